@@ -18,18 +18,20 @@ use vatra_api_types::limits::{BODY_BYTES_MAX, BULK_LARGE_GROUPS_IN_FLIGHT};
 use vatra_api_types::{Endpoint, Problem, Query, RawRequest};
 use vatra_formats::export::blocklist::Allowlist;
 use vatra_model::pacing::Rate;
-use vatra_stream::Hub;
+use vatra_node::Caller;
+use vatra_node::admin::Readiness;
+use vatra_node::config::{ACCESS_FILE, NodeConfig};
+use vatra_node::read::RecordReader;
+use vatra_node::{NodeHandle, wall};
 
 use crate::feed_cache::FeedCache;
-use crate::inbox::InboxStorage;
-use crate::middleware::auth::{AccessConfig, AccessState, Authenticator, wall};
+use crate::middleware::auth::{AccessConfig, AccessState, Authenticator, Token};
 use crate::middleware::body::{check_content_encoding, check_content_length, collect_body};
 use crate::middleware::cors::AllowedOrigins;
 use crate::middleware::login_codes::LoginCodes;
 use crate::middleware::metrics::ApiMetrics;
 use crate::middleware::oidc::Provider;
 use crate::middleware::pool::{Pool, Reservation};
-use crate::service::{Caller, Readiness, Service};
 
 /// API configuration.
 ///
@@ -45,8 +47,7 @@ pub struct ApiConfig {
     ///
     /// Requests from any other foreign origin are rejected. Requests without an `Origin` header are not affected.
     pub origins: Vec<String>,
-    /// Directory for TAXII submissions, created on first use.
-    pub inbox: PathBuf,
+
     /// Values that blocklists must never cover.
     pub allowlist: Arc<Allowlist>,
     /// Timeout for non-streaming requests. If too low, writes fail while the disk is busy.
@@ -74,13 +75,41 @@ pub struct ApiConfig {
     pub token_requests_burst: u32,
 }
 
+impl ApiConfig {
+    /// Derives the API's configuration from the node's. The limits that `node.toml` does not set keep their defaults.
+    #[must_use]
+    pub fn of_node(config: &NodeConfig) -> ApiConfig {
+        let tokens = config.api.tokens.iter().map(|token| Token {
+            may_address: token.may_address.clone(),
+            exercises: token.exercises,
+            expires: token.expires,
+            ..Token::new(&token.name, token.sha256, token.role.into(), token.tlp)
+        });
+        let access = AccessConfig {
+            tokens: tokens.collect(),
+            oidc: config.api.oidc.clone(),
+            session_ms: u64::from(config.api.session_hours) * 3_600_000,
+            revoked: config.api.revoked.clone(),
+        };
+
+        ApiConfig {
+            access,
+            access_file: Some(config.dir.join(ACCESS_FILE)),
+            origins: config.api.origins.clone(),
+            allowlist: config.allowlist.clone(),
+            bundle_bytes_max: config.limits.bundle_bytes(),
+            ..ApiConfig::default()
+        }
+    }
+}
+
 impl Default for ApiConfig {
     fn default() -> ApiConfig {
         ApiConfig {
             access: AccessConfig::default(),
             access_file: None,
             origins: Vec::new(),
-            inbox: "inbox".into(),
+
             allowlist: Arc::default(),
             request_timeout: Duration::from_secs(30),
             body_timeout: Duration::from_secs(30),
@@ -98,31 +127,23 @@ impl Default for ApiConfig {
 }
 
 /// The HTTP API of one node. Clones share the same state.
-pub struct Api<S> {
-    pub(crate) shared: Arc<ApiState<S>>,
+#[derive(Clone)]
+pub struct Api {
+    pub(crate) shared: Arc<ApiState>,
 }
 
-impl<S> Clone for Api<S> {
-    fn clone(&self) -> Api<S> {
-        Api {
-            shared: Arc::clone(&self.shared),
-        }
-    }
-}
-
-impl<S: Service> Api<S> {
-    /// Creates an API backed by `service`, with event streams served from `hub`.
+impl Api {
+    /// Creates the API of `node`.
     ///
     /// `metrics` must have been registered in `registry`, which also holds the node's metrics and is served at
     /// `/metrics`.
     #[must_use]
     pub fn new(
-        service: S,
-        hub: Hub,
+        node: NodeHandle,
         config: ApiConfig,
         metrics: ApiMetrics,
         registry: Arc<Registry>,
-    ) -> Api<S> {
+    ) -> Api {
         let saved = config
             .access_file
             .as_deref()
@@ -143,7 +164,7 @@ impl<S: Service> Api<S> {
         };
         let pools = Pools {
             connections: Pool::new("connections", config.connections_max),
-            subscribers: Pool::new("stream subscribers", hub.subscribers_max()),
+            subscribers: Pool::new("stream subscribers", node.subscribers_max()),
             requests: Pool::new("concurrent requests", config.requests_max),
             searches: Pool::new("concurrent searches", config.searches_max),
             bulk: Pool::new("concurrent bulk requests", config.bulk_max),
@@ -155,8 +176,7 @@ impl<S: Service> Api<S> {
         };
         Api {
             shared: Arc::new(ApiState {
-                service,
-                hub,
+                node,
                 authenticator: Authenticator::new(
                     access,
                     saved.ok().flatten().unwrap_or_default(),
@@ -166,10 +186,10 @@ impl<S: Service> Api<S> {
                 saving: Arc::default(),
                 origins: AllowedOrigins::new(origins),
                 logins: LoginCodes::default(),
-                inbox: Arc::new(InboxStorage::new(config.inbox.clone())),
+
                 feeds: FeedCache::default(),
                 allowlist: Mutex::new((0, config.allowlist.clone())),
-                decisions: Arc::new(Semaphore::new(1)),
+
                 bundle_bytes_max: config.bundle_bytes_max.into(),
                 pools,
                 large_groups: Semaphore::new(BULK_LARGE_GROUPS_IN_FLIGHT),
@@ -181,7 +201,7 @@ impl<S: Service> Api<S> {
         }
     }
 
-    /// Applies the credentials, origins, allowlist and bundle size limit of `config`, and the hub's current subscriber limit, without a
+    /// Applies the credentials, origins, allowlist and bundle size limit of `config`, and the node's current subscriber limit, without a
     /// restart.
     ///
     /// Streams opened with a token that was removed or changed are closed. All other settings are ignored.
@@ -199,7 +219,7 @@ impl<S: Service> Api<S> {
         shared
             .pools
             .subscribers
-            .set_max(shared.hub.subscribers_max());
+            .set_max(shared.node.subscribers_max());
     }
 
     /// Closes the streams of expired tokens and sessions, and saves the [`AccessState`], every second. Never returns.
@@ -219,7 +239,7 @@ impl<S: Service> Api<S> {
             Some((at, check)) if at.elapsed() < READINESS_CACHE_TTL => check.clone(),
             _ => {
                 let api = self.clone();
-                let check = async move { api.shared.service.readiness().await }
+                let check = async move { api.shared.node.admin().readiness().await }
                     .boxed()
                     .shared();
                 latest.insert((Instant::now(), check)).1.clone()
@@ -233,9 +253,8 @@ const READINESS_CACHE_TTL: Duration = Duration::from_secs(1);
 
 type ReadinessCheck = Shared<BoxFuture<'static, Readiness>>;
 
-pub(crate) struct ApiState<S> {
-    pub(crate) service: S,
-    pub(crate) hub: Hub,
+pub(crate) struct ApiState {
+    pub(crate) node: NodeHandle,
     /// Startup configuration, without the tokens and origins. Reloadable settings are stored in their own fields.
     pub(crate) config: ApiConfig,
     pub(crate) bundle_bytes_max: AtomicU64,
@@ -250,16 +269,14 @@ pub(crate) struct ApiState<S> {
     pub(crate) provider: Provider,
     /// Held while the access file is written.
     saving: Arc<tokio::sync::Mutex<()>>,
-    pub(crate) inbox: Arc<InboxStorage>,
-    /// Serialises the submission, release and rejection of drafts in the inbox.
-    pub(crate) decisions: Arc<Semaphore>,
+
     pub(crate) origins: AllowedOrigins,
     pub(crate) feeds: FeedCache,
     /// The allowlist of the blocklists, after the number of times that it has been replaced.
     pub(crate) allowlist: Mutex<(u64, Arc<Allowlist>)>,
 }
 
-impl<S> ApiState<S> {
+impl ApiState {
     /// Writes the access file if its content has changed. Waits at most a second, so that a stalled disk does not prevent
     /// a sign-in.
     pub(crate) async fn save_access_state(&self) {
@@ -297,8 +314,8 @@ pub(crate) struct Pools {
 }
 
 /// An authenticated request, as passed to a handler.
-pub(crate) struct Call<S> {
-    pub(crate) api: Api<S>,
+pub(crate) struct Call {
+    pub(crate) api: Api,
     pub(crate) caller: Caller,
     pub(crate) params: Vec<(String, String)>,
     pub(crate) request: Request,
@@ -306,10 +323,15 @@ pub(crate) struct Call<S> {
     pub(crate) body: Option<(Bytes, Reservation)>,
 }
 
-impl<S: Service> Call<S> {
-    /// Returns the service behind the API.
-    pub(crate) fn service(&self) -> &S {
-        &self.api.shared.service
+impl Call {
+    /// Returns the node behind the API.
+    pub(crate) fn node(&self) -> &NodeHandle {
+        &self.api.shared.node
+    }
+
+    /// Returns a reader of the records that the client may see.
+    pub(crate) fn reader(&self) -> RecordReader {
+        self.node().reader(&self.caller)
     }
 
     /// Returns the value of a path parameter, or an empty string if the route has no such parameter.

@@ -7,8 +7,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use vatra_model::WallMs;
 use vatra_model::schema::enums::Tlp;
-use vatra_model::{RecordId, WallMs};
+use vatra_node::read::Exported;
 
 pub(crate) use self::misp_index::{IndexEntry, MispIndex};
 
@@ -28,15 +29,8 @@ pub(crate) struct CachedFile {
     pub(crate) valid_until: Option<WallMs>,
     pub(crate) etag: String,
     pub(crate) tlp: Tlp,
-    pub(crate) content: Option<CachedContent>,
-}
-
-/// The body of a blocklist.
-#[derive(Clone, Debug)]
-pub(crate) struct CachedContent {
-    pub(crate) body: Bytes,
-    /// The restricted alerts that contribute to it, for the audit log.
-    pub(crate) sources: Arc<[(RecordId, Tlp)]>,
+    /// The body of a blocklist.
+    pub(crate) content: Option<Exported<Bytes>>,
 }
 
 /// The most recently updated files, newest first.
@@ -70,7 +64,7 @@ impl FeedCache {
             match bytes_left.checked_sub(
                 file.content
                     .as_ref()
-                    .map_or(0, |content| content.body.len()),
+                    .map_or(0, |content| content.size_bytes()),
             ) {
                 Some(left) => bytes_left = left,
                 None if is_exceeded => file.content = None,
@@ -88,10 +82,7 @@ mod tests {
     fn newest_oversized_list_stays_cached() {
         let cache = FeedCache::default();
         let insert = |key: &str, bytes: usize| {
-            let content = Some(CachedContent {
-                body: vec![0; bytes].into(),
-                sources: Arc::default(),
-            });
+            let content = Some(Exported::unrestricted(vec![0; bytes].into()));
             let (etag, tlp) = (String::new(), Tlp::Clear);
             cache.insert(
                 key.into(),

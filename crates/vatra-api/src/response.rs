@@ -9,7 +9,7 @@ use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
 use serde::Serialize;
 use vatra_api_types::{PROBLEM_TYPE, Problem};
-use vatra_stream::{CursorError, FilterError, SubscribeError};
+use vatra_stream::{CursorError, SubscribeError};
 
 /// The result of a handler whose route declares the response type `T`.
 pub(crate) type Handled<T> = Result<Reply<T>, Problem>;
@@ -65,9 +65,9 @@ impl<T> Reply<T> {
             // Unlike other headers, each cookie needs a line of its own.
             let headers = self.0.headers_mut();
             if name == SET_COOKIE {
-                _ = headers.append(name, value)
+                headers.append(name, value);
             } else {
-                _ = headers.insert(name, value)
+                headers.insert(name, value);
             }
         }
         self
@@ -100,17 +100,6 @@ pub(crate) fn raw_problem_response(problem: &Problem) -> Bytes {
 
 fn problem_json(problem: &Problem) -> String {
     serde_json::to_string(problem).expect("problems have string keys, so serialisation cannot fail")
-}
-
-pub(crate) fn filter_problem(error: FilterError) -> Problem {
-    let problem = Problem::parameter(error.field().unwrap_or("filter"), error.to_string());
-    match error {
-        FilterError::BadLength { .. } => {
-            problem.with_limit(vatra_stream::FILTER_VALUE_BYTES_MAX as u64)
-        }
-        FilterError::TooMany => problem.with_limit(vatra_stream::FILTER_CONDITIONS_MAX as u64),
-        _ => problem,
-    }
 }
 
 pub(crate) fn cursor_problem(error: CursorError) -> Problem {

@@ -7,9 +7,8 @@ use percent_encoding::percent_decode_str;
 use vatra_api_types::Problem;
 use vatra_model::schema::enums::Tlp;
 use vatra_model::{MemberCode, WallMs};
+use vatra_node::read::filter_problem;
 use vatra_stream::Filter;
-
-use crate::response::filter_problem;
 
 /// The conditions of the MISP feed. The other feeds lack the last, and TAXII the last two.
 ///
@@ -101,12 +100,12 @@ impl Selection {
         Ok(selection)
     }
 
-    /// Lowers `clearance` to the strictest selected label. An alert stays in a filter after its label is raised, and
-    /// must then become a stub.
-    pub(crate) fn limit(&self, clearance: Tlp) -> Tlp {
+    /// Returns the strictest selected label. An alert stays in a filter after its label is raised above it, and must then
+    /// become a placeholder.
+    pub(crate) fn strictest_label(&self) -> Tlp {
         self.filter
             .as_ref()
-            .map_or(clearance, |filter| clearance.min(filter.strictest_label()))
+            .map_or(Tlp::Red, Filter::strictest_label)
     }
 
     /// Returns the start of the time window. It advances once an hour, so that conditional requests stay cheap.

@@ -24,13 +24,12 @@ use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use vatra_api_types::limits::{CONNECTION_BUFFER_BYTES, HEADER_BYTES_MAX, HEADERS_MAX};
+use vatra_node::config::Tls;
 
-pub use self::tls::{Tls, TlsFiles};
 use crate::context::Api;
 use crate::middleware::connections::{Connection, UnauthenticatedConnections};
 use crate::server::head_errors::HeadErrorRewriter;
 use crate::server::stall::StallGuard;
-use crate::service::Service;
 
 /// Delay after a failed accept, for example when file descriptors are exhausted.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
@@ -80,8 +79,8 @@ pub enum ServeError {
 ///
 /// # Errors
 /// Returns [`ServeError::Listener`] if the listener cannot be registered with the runtime.
-pub async fn serve<S: Service>(
-    api: Api<S>,
+pub async fn serve(
+    api: Api,
     listener: TcpListener,
     tls: Option<Arc<Tls>>,
     config: ServerConfig,
@@ -122,7 +121,7 @@ pub async fn serve<S: Service>(
                 None => serve_connection(stream, connection, service, config, stopped).await,
                 Some(tls) => {
                     let handshake = tokio::select! {
-                        handshake = tokio::time::timeout(config.head_timeout, tls.accept(stream)) => handshake.ok().flatten(),
+                        handshake = tokio::time::timeout(config.head_timeout, tls::accept(tls, stream)) => handshake.ok().flatten(),
                         () = connection.evicted() => None,
                         _changed = stopped.wait_for(|stopped| *stopped) => None,
                     };
@@ -135,7 +134,7 @@ pub async fn serve<S: Service>(
         });
     }
     drop(listener);
-    api.shared.hub.close();
+    api.shared.node.close_streams();
     // Each connection closes once it has finished its current request.
     stopping.send_replace(true);
     let drained = async { while connections.join_next().await.is_some() {} };

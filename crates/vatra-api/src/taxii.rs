@@ -11,14 +11,15 @@ use vatra_api_types::Problem;
 use vatra_api_types::limits::BODY_BYTES_MAX;
 use vatra_formats::export::named_uuid;
 use vatra_model::exercise::TITLE_PREFIX;
+use vatra_node::NodeHandle;
+use vatra_node::read::Realm;
 
 use self::objects::{CollectionKind, Resource};
 use self::query::Query;
+use crate::blocking::blocking;
 use crate::context::Call;
-use crate::middleware::audit::audit_reads;
 use crate::response::problem_response;
 use crate::selection::{Selection, TAXII_KEYS};
-use crate::service::{Service, blocking};
 
 const TAXII: &str = "application/taxii+json;version=2.1";
 
@@ -54,7 +55,7 @@ impl Collection {
     }
 }
 
-async fn collections(service: &impl Service, root: &str) -> Result<Vec<Collection>, Problem> {
+fn collections(node: &NodeHandle, root: &str) -> Vec<Collection> {
     let is_exercise = root == "exercise";
     let prefix = if is_exercise { TITLE_PREFIX } else { "" };
     let collection = |alias: &str, title: &str, contents| Collection {
@@ -74,32 +75,26 @@ async fn collections(service: &impl Service, root: &str) -> Result<Vec<Collectio
         collection("roster", "Contacts", Some(CollectionKind::Roster)),
         collection("inbox", "Inbox for manual review", None),
     ];
-    let groups = service
-        .charter()
-        .await?
-        .groups
-        .into_iter()
-        .filter(|(_, members)| members.contains(service.identity().member));
-    all.extend(groups.map(|(name, members)| {
-        collection(
-            &format!("alerts-{name}"),
-            &format!("Alerts addressed only to {name}"),
-            Some(CollectionKind::Alerts(Some(members))),
-        )
-    }));
-    all.retain(|candidate| {
-        !is_exercise
-            || matches!(
-                candidate.contents,
-                Some(
-                    CollectionKind::Alerts(None)
-                        | CollectionKind::Responses
-                        | CollectionKind::Sightings
-                )
-            )
-    });
+
+    if is_exercise {
+        all.retain(|collection| {
+            !matches!(collection.contents, Some(CollectionKind::Roster) | None)
+        });
+    } else {
+        for (name, members) in node.desk().charter().groups {
+            if members.contains(node.identity().member) {
+                let title = format!("Alerts addressed only to {name}");
+                all.push(collection(
+                    &format!("alerts-{name}"),
+                    &title,
+                    Some(CollectionKind::Alerts(Some(members))),
+                ));
+            }
+        }
+    }
+
     all.sort_by_cached_key(Collection::id);
-    Ok(all)
+    all
 }
 
 fn taxii_response(status: StatusCode, json: String) -> Response {
@@ -158,7 +153,7 @@ fn check_accept(headers: &HeaderMap) -> Result<(), Problem> {
     ))
 }
 
-pub(crate) async fn serve<S: Service>(call: Call<S>) -> Result<Response, Problem> {
+pub(crate) async fn serve(call: Call) -> Result<Response, Problem> {
     let uri = call.request.uri().clone();
     let Some(path) = uri.path().strip_suffix('/') else {
         let query = uri
@@ -176,11 +171,11 @@ pub(crate) async fn serve<S: Service>(call: Call<S>) -> Result<Response, Problem
     let segments = Vec::from_iter(Selection::other_segments(path).skip(1));
     let conditions = Selection::parse(path, &[], TAXII_KEYS, false)?.path;
     if let ["api", root, ..] = segments[..] {
-        call.caller.check_realm(root == "exercise")?;
+        call.reader().archive(realm(root == "exercise"))?;
     }
     let resource = match &segments[..] {
         ["taxii2"] => {
-            let title = format!("Vatra at {}", call.service().identity().node);
+            let title = format!("Vatra at {}", call.node().identity().node);
             let root = format!(
                 "/api/{}{conditions}/",
                 if call.caller.is_for_exercises() {
@@ -194,10 +189,15 @@ pub(crate) async fn serve<S: Service>(call: Call<S>) -> Result<Response, Problem
         ["api", "ops"] => root("Operations"),
         ["api", "exercise"] => root("Exercises"),
         ["api", "ops", "status", id] => {
-            crate::inbox::status(&call.api.shared.inbox, &call.caller, id).await?
+            call.node().inbox().request_status(&call.caller, id).await?
         }
         ["api", root @ ("ops" | "exercise"), "collections"] => {
-            json!({"collections": Vec::from_iter(collections(call.service(), root).await?.iter().map(Collection::resource))})
+            let resources = Vec::from_iter(
+                collections(call.node(), root)
+                    .iter()
+                    .map(Collection::resource),
+            );
+            json!({ "collections": resources })
         }
         [
             "api",
@@ -206,8 +206,7 @@ pub(crate) async fn serve<S: Service>(call: Call<S>) -> Result<Response, Problem
             name,
             rest @ ..,
         ] => {
-            let found = collections(call.service(), root)
-                .await?
+            let found = collections(call.node(), root)
                 .into_iter()
                 .find(|candidate| candidate.alias == *name || candidate.id() == *name);
             let collection = found.ok_or_else(|| Problem::not_found("collection not found"))?;
@@ -227,8 +226,16 @@ pub(crate) async fn serve<S: Service>(call: Call<S>) -> Result<Response, Problem
     Ok(taxii_response(StatusCode::OK, resource.to_string()))
 }
 
-async fn serve_collection<S: Service>(
-    mut call: Call<S>,
+fn realm(is_exercise: bool) -> Realm {
+    if is_exercise {
+        Realm::Exercises
+    } else {
+        Realm::Operations
+    }
+}
+
+async fn serve_collection(
+    call: Call,
     collection: Collection,
     path: &[&str],
 ) -> Result<Response, Problem> {
@@ -243,75 +250,71 @@ async fn serve_collection<S: Service>(
             ));
         }
     };
+
     let method = call.request.method().clone();
     if !methods.split(", ").any(|allowed| allowed == method) {
         return Err(Problem::method_not_allowed(methods));
     }
+
     let slot = call.api.shared.pools.searches.acquire(&call.caller, 1)?;
     match (method, collection.contents) {
         (Method::GET, Some(contents)) => {
             let mut parameters = call.query()?;
-            let (path, conditions) = (call.request.uri().path(), parameters.take_all(TAXII_KEYS));
-            let selection =
-                Selection::parse(path, &conditions, TAXII_KEYS, collection.is_exercise)?;
-            let clearance = match contents {
-                CollectionKind::Roster => call.caller.clearance(),
-                _ => selection.limit(call.caller.clearance()),
-            };
+            let conditions = parameters.take_all(TAXII_KEYS);
+            let selection = Selection::parse(
+                call.request.uri().path(),
+                &conditions,
+                TAXII_KEYS,
+                collection.is_exercise,
+            )?;
+
+            let mut archive = call.reader().archive(realm(collection.is_exercise))?;
+            if !matches!(contents, CollectionKind::Roster) {
+                archive = archive.limited_to(selection.strictest_label());
+            }
+
             let query = Query::parse(
                 parameters,
                 id,
-                call.api.shared.hub.store_id(),
+                call.node().store_id(),
                 &collection.alias,
                 selection,
             )?;
-            let (response, records) = blocking(call.service().archive(), move |archive| {
-                slot.while_held(objects::page(
-                    archive,
-                    &contents,
-                    collection.is_exercise,
-                    clearance,
-                    query,
-                    resource,
-                ))
+            blocking(move || {
+                slot.while_held(objects::read_page(&archive, &contents, query, resource))
             })
-            .await?;
-            let action = match resource {
-                Resource::Envelope => "readTaxiiObjects",
-                Resource::Manifest => "readTaxiiManifest",
-                Resource::Versions => "readTaxiiVersions",
-            };
-            audit_reads(call.service(), &call.caller, action, records);
-            Ok(response)
+            .await
         }
-        (Method::POST, None) => {
-            let media_type = call
-                .request
-                .headers()
-                .get(CONTENT_TYPE)
-                .and_then(|value| value.to_str().ok());
-            let accepted = ["application/taxii+json", "application/stix+json"];
-            if !media_type.is_some_and(|given| matches_media_type(given, &accepted)) {
-                return Err(Problem::new(
-                    StatusCode::UNSUPPORTED_MEDIA_TYPE,
-                    "unsupported",
-                    "Unsupported media type",
-                    format!("Content-Type must be {TAXII} or {STIX}"),
-                ));
-            }
-            let envelope = call.raw_body().await?;
-            Ok(taxii_response(
-                StatusCode::ACCEPTED,
-                call.api
-                    .submit_envelope(&call.caller, envelope)
-                    .await?
-                    .to_string(),
-            ))
-        }
+        (Method::POST, None) => submit(call).await,
         _ => Err(Problem::forbidden(
             "the inbox is write-only, and all other collections are read-only",
         )),
     }
+}
+
+async fn submit(mut call: Call) -> Result<Response, Problem> {
+    let media_type = call
+        .request
+        .headers()
+        .get(CONTENT_TYPE)
+        .and_then(|value| value.to_str().ok());
+    let accepted = ["application/taxii+json", "application/stix+json"];
+    if !media_type.is_some_and(|given| matches_media_type(given, &accepted)) {
+        return Err(Problem::new(
+            StatusCode::UNSUPPORTED_MEDIA_TYPE,
+            "unsupported",
+            "Unsupported media type",
+            format!("Content-Type must be {TAXII} or {STIX}"),
+        ));
+    }
+
+    let envelope = call.raw_body().await?;
+    let status = call
+        .node()
+        .inbox()
+        .submit_envelope(&call.caller, envelope)
+        .await?;
+    Ok(taxii_response(StatusCode::ACCEPTED, status.to_string()))
 }
 
 #[cfg(test)]

@@ -7,6 +7,7 @@
 //! chain, which is only detectable by comparison with a hash that was recorded elsewhere.
 
 mod cursor;
+mod event;
 mod queue;
 mod restore;
 mod verifier;
@@ -20,16 +21,15 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
-use vatra_api::AuditEvent;
 use vatra_model::WallMs;
 
-use crate::config::layout::AUDIT_DIR;
-
 pub(crate) use self::cursor::Cursor;
+pub use self::event::{AuditClass, AuditEvent, is_restricted, with_source};
 pub(crate) use self::queue::{Disclosure, Reads};
 pub(crate) use self::restore::restore;
 pub use self::verifier::{Verdict, Verifier};
 pub(crate) use self::writer::{AuditHealth, AuditWriter};
+use crate::config::layout::AUDIT_DIR;
 
 /// Action of the lines that count the events of an actor that were not logged individually.
 pub const OMIT_EVENTS: &str = "omitEvents";

@@ -6,6 +6,7 @@
 mod export;
 mod import;
 mod spool;
+mod transfer;
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -19,11 +20,15 @@ use vatra_model::{MemberCode, Secret};
 use vatra_replica::Trust;
 
 pub(crate) use self::spool::RESERVED_BYTES;
+pub use self::transfer::{
+    BundleChunk, BundleDownload, BundleProgressSender, BundleRequest, BundleUpload, LIMIT_FIELD,
+    LIMIT_REMEDY, bundle_too_large,
+};
 use crate::config::NodeConfig;
 use crate::config::layout::BUNDLE_SPOOL_FILE;
+use crate::errors::shutdown_error;
 use crate::runtime::clock::wall;
 use crate::runtime::driver::DriverHandle;
-use crate::service::shutdown_error;
 
 /// Maximum decompressed size of a bundle's entries, as a multiple of the bundle size limit.
 ///

@@ -19,6 +19,7 @@ pub(crate) mod retired_keys;
 mod schema;
 pub mod sealing;
 mod source;
+mod tls;
 mod tokens;
 mod values;
 
@@ -29,7 +30,6 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use vatra_api::{OidcConfig, Tls};
 pub use vatra_core::NotAdmitted;
 use vatra_core::SealingConfig;
 use vatra_egress::allowlist::Destination;
@@ -39,8 +39,6 @@ use vatra_model::charter::{CHARTER_BYTES_MAX, Charter};
 use vatra_model::schema::enums::Tlp;
 use vatra_model::{Class, MemberCode, NodeKey, WallMs};
 use vatra_transport::DialAddress;
-
-use crate::site::host::is_sibling;
 
 pub use self::backup_keys::BackupRecipients;
 pub use self::changes::Change;
@@ -52,12 +50,15 @@ pub use self::layout::{
     TOKENS_FILE,
 };
 pub use self::mesh::{FallbackSettings, MeshConfig, ProxySetting};
+pub use self::oidc::{GroupRule, OidcConfig};
+pub use self::tls::{Tls, TlsFiles};
 pub use self::tokens::{TokensFile, check_token_name};
 pub use self::values::{EngineKind, LogLevel, PeerSource, TokenRole};
 use crate::config::keys::{Key, KeyKind, Purpose};
+use crate::site::host::is_sibling;
 
 /// Name under which the token in [`HELPER_TOKEN_FILE`] appears in logs.
-pub(crate) const HELPER_TOKEN_NAME: &str = "local helper";
+pub const HELPER_TOKEN_NAME: &str = "local helper";
 
 /// Validated configuration, with everything that a node needs to start.
 #[derive(Clone, Debug)]

@@ -1,6 +1,6 @@
 //! Node diagnostics (`vatra doctor`) and metrics.
 //!
-//! The rules are separate from data collection. A running node collects its own facts (`service::doctor`), and the
+//! The rules are separate from data collection. A running node collects its own facts (`admin::doctor`), and the
 //! facts of a stopped node are read from its directory (`stopped`). The same rules evaluate both.
 //!
 //! Each finding has a message that states the problem and a remedy. The remedy is either an existing command or
@@ -42,7 +42,6 @@ use vatra_api_types::{
     Diagnosis, Finding, IssueSeverity, QuarantinedOrigin, Reachability, RunState,
 };
 use vatra_model::WallMs;
-
 use vatra_projection::incarnations::IncarnationInfo;
 
 /// Maximum number of findings in a diagnosis. A large outage produces more, but they are repetitive.

@@ -1,52 +1,90 @@
-//! The Vatra node: the daemon that combines replication, storage, transport and the HTTP API.
+//! The Vatra node, which combines replication, storage and transport with the features that clients use.
 //!
 //! # Structure
 //!
-//! - The private `runtime` module contains the threads that drive [`vatra_core::NodeCore`] and exchange frames with
-//!   peers. The private `service` module implements the HTTP API on top of them.
+//! [`Node`] starts and stops a node, and its [`NodeHandle`] gives access to the features:
+//!
+//! - [`read`] decides which records a [`Caller`] sees. All other features obtain records from it.
+//! - [`records`] writes alerts, responses and contacts.
+//! - [`desk`] provides the board, the attention list, the shift report and claims.
+//! - [`delivery`] runs named subscriptions and sinks.
+//! - [`import`] polls sources and keeps the inbox.
+//! - [`admin`] reports the status and carries out an operator's commands.
+//!
+//! Below them, the private `runtime` module contains the threads that drive the core and exchange frames with peers.
+//! These modules also serve the commands that work on a stopped node:
+//!
 //! - [`config`] loads and validates a node directory.
-//! - [`maintenance`] works on the store of a stopped node: backup, restore, consistency checks and repair.
+//! - [`maintenance`] works on the store: backup, restore, consistency checks and repair.
 //! - [`health`] contains the rules of `vatra doctor` and the Prometheus metrics.
 //! - [`audit`] reads and appends to the hash-chained audit log.
 //! - [`privileges`] switches from root to the node's user, and disables core dumps.
 //!
-//! # Call sequence
-//!
-//! To run a daemon, load a [`config::NodeConfig`] and pass it to [`run()`], which blocks until the process receives
-//! SIGTERM or SIGINT.
+//! The crate knows nothing about the HTTP server, which is in `vatra-api`.
 //!
 //! # Example
 //!
 //! ```no_run
 //! use std::path::Path;
-//! use std::process::ExitCode;
 //!
-//! use vatra_node::LogFormat;
+//! use prometheus_client::registry::Registry;
+//! use tokio::runtime::Handle;
+//! use vatra_api_types::Role;
+//! use vatra_model::schema::enums::Tlp;
 //! use vatra_node::config::NodeConfig;
+//! use vatra_node::{Caller, Node};
 //!
-//! fn main() -> anyhow::Result<ExitCode> {
+//! async fn print_attention_items() -> anyhow::Result<()> {
 //!     // The directory was created by `vatra node init`.
 //!     let config = NodeConfig::load(Path::new("/var/lib/vatra"))?;
-//!     vatra_node::run(config, LogFormat::Text, env!("CARGO_PKG_VERSION"))
+//!     let node = Node::start(config, "example", &Handle::current(), &mut Registry::default()).await?;
+//!
+//!     let caller = Caller::new("officer", Role::Subscriber, Tlp::Green);
+//!     let attention = node.handle().desk().attention(&caller).await?;
+//!     println!("{} open items", attention.items.len());
+//!
+//!     node.stop().await;
+//!     Ok(())
 //! }
 //! ```
 
+// Each module uses only its own group and the groups above it, which `chaos-tests/tests/workspace.rs` checks.
 pub mod audit;
-mod bundles;
+pub mod bundles;
+mod caller;
 pub mod config;
+
+mod errors;
 pub mod health;
 pub mod maintenance;
 pub mod privileges;
-mod run;
 mod runtime;
-mod service;
 mod site;
-
 #[cfg(test)]
 mod testing;
 #[cfg(test)]
 mod tests;
 
-pub use self::run::logging::LogFormat;
-pub use self::run::run;
+mod context;
+
+mod mesh;
+
+pub mod read;
+
+pub mod records;
+
+pub mod desk;
+
+pub mod delivery;
+
+pub mod import;
+
+pub mod admin;
+
+mod node;
+
+pub use self::caller::{
+    ANONYMOUS, Caller, NAME_CHARS_MAX, Restrictions, SSO_PREFIX, is_valid_name,
+};
+pub use self::node::{Node, NodeHandle, StartError, install_abort_handler};
 pub use self::runtime::clock::wall;

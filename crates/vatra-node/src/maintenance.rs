@@ -8,12 +8,12 @@ mod rekey;
 pub mod revoked;
 mod stopped;
 
-pub(crate) use self::backup::earlier_repair;
+pub use self::backup::earlier_repair;
 pub use self::backup::{
     BackupSource, Manifest, RepairOutcome, Restoration, back_up, back_up_snapshot, clone_store,
     external_files, record_backup, repair, restore_archive, restore_copy, verify_backup,
 };
-pub(crate) use self::fsck::has_non_entry_corruption;
+pub use self::fsck::has_non_entry_corruption;
 pub use self::fsck::{FsckOutcome, fsck};
 pub use self::heads::{StoredHead, stored_heads};
 pub use self::rekey::mark_own_logs_complete;

@@ -10,27 +10,28 @@ use vatra_model::draft::AlertDraft;
 use vatra_model::schema::enums::Tlp;
 
 use crate::config::{NodeConfig, PeerSource};
-use crate::run::{Node, start_mesh};
 use crate::runtime::driver::DriverInput;
 use crate::runtime::mailbox::{Urgency, Weight};
+use crate::runtime::node_runtime::{NodeRuntime, start_mesh};
 
 mod corruption;
 mod revocation;
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-pub(super) async fn start(dir: &Path) -> Node {
+pub(super) async fn start(dir: &Path) -> NodeRuntime {
     start_with(NodeConfig::load(dir).expect("lab node configuration loads")).await
 }
 
-async fn start_with(config: NodeConfig) -> Node {
+async fn start_with(config: NodeConfig) -> NodeRuntime {
     // The socket of a node that was stopped in this process stays bound until its connections have drained.
     wait_until("the port is free", || {
         std::net::UdpSocket::bind(config.mesh.listen).is_ok()
     })
     .await;
     let (mesh, events) = start_mesh(&config).await.expect("transport starts");
-    let node = Node::start(&config, mesh, events, &mut Registry::default()).expect("node starts");
+    let node =
+        NodeRuntime::start(&config, mesh, events, &mut Registry::default()).expect("node starts");
     node.shared.serials.wait_for_first_block().await;
     // Reserve serial numbers up front, because numbering an alert later would add a second change.
     node.shared.serials.reserve(1_000).await;
@@ -85,7 +86,7 @@ pub(super) fn draft(title: &str) -> LocalOp {
     }
 }
 
-pub(super) async fn call(node: &Node, ops: Vec<LocalOp>) -> Vec<LocalResult> {
+pub(super) async fn call(node: &NodeRuntime, ops: Vec<LocalOp>) -> Vec<LocalResult> {
     let (reply, response) = oneshot::channel();
     assert!(node.shared.mailbox.post(
         Urgency::Local,
@@ -118,7 +119,7 @@ async fn flood_is_throttled_without_losing_entries() {
         NodeConfig::load(&dir.path().join("lab/lt-1")).expect("lab node configuration loads");
     config.limits.origin_entries_per_second = 1;
     let lt = start_with(config).await;
-    let state = |node: &Node| *node.shared.state.borrow();
+    let state = |node: &NodeRuntime| *node.shared.state.borrow();
     call(&ua, vec![draft("first")]).await;
     wait_until("the nodes are linked", || state(&lt).alerts == 1).await;
     let count = 150;
@@ -164,7 +165,7 @@ async fn two_nodes_converge() {
         "{first:?}"
     );
     let lt = start(&dir.path().join("lab/lt-1")).await;
-    let state = |node: &Node| *node.shared.state.borrow();
+    let state = |node: &NodeRuntime| *node.shared.state.borrow();
     wait_until("the backlog is caught up", || {
         state(&lt).alerts == 300 && state(&lt).digest == state(&ua).digest
     })

@@ -9,12 +9,14 @@
 //!   federation.
 //!
 //! The `cli` module defines the command tree, with one submodule per command group. The `founding` module implements
-//! the file formats and checks behind the founding commands. The node itself is in the `vatra-node` crate.
+//! the file formats and checks behind the founding commands. The `daemon` module runs the node of `vatra-node` and the
+//! server of `vatra-api` as one process.
 //!
 //! `main` installs the TLS provider and the panic hook, then calls `cli::main`, which parses the arguments, runs the
 //! command and maps the result to an exit code (see `docs/reference/exit-codes.md`).
 
 mod cli;
+mod daemon;
 mod founding;
 
 use std::panic;

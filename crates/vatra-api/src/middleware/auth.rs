@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, LazyLock};
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, Instant};
 
 use axum::http::Uri;
 use axum::http::header::{AUTHORIZATION, HeaderMap};
@@ -22,17 +22,18 @@ use vatra_api_types::{Problem, Query, Role};
 use vatra_model::pacing::{Rate, TokenBucket};
 use vatra_model::schema::enums::Tlp;
 use vatra_model::{MemberCode, MonoMs, WallMs};
+use vatra_node::Caller;
+
+use vatra_node::config::OidcConfig;
+use vatra_node::{Restrictions, wall};
 
 pub(crate) use self::sessions::Credential;
 pub use self::sessions::{AccessState, Session};
-use crate::middleware::oidc::{Cookie, OidcConfig};
-use crate::service::Caller;
-pub(crate) use crate::service::SSO_PREFIX;
+use crate::middleware::oidc::Cookie;
 
 /// Maximum length of a token, in bytes.
 const TOKEN_BYTES_MAX: usize = 512;
-/// Maximum length of the name of a token or person, in characters.
-pub const NAME_CHARS_MAX: usize = 64;
+
 /// Header that must accompany a session cookie. Other origins cannot send it, which prevents cross-site request forgery.
 const SESSION_HEADER: &str = "vatra-session";
 /// Resolution of the last-used time, in milliseconds.
@@ -174,20 +175,6 @@ fn now() -> MonoMs {
     MonoMs(START.elapsed().as_millis() as u64)
 }
 
-pub(crate) fn wall() -> WallMs {
-    WallMs(
-        SystemTime::UNIX_EPOCH
-            .elapsed()
-            .map_or(0, |elapsed| elapsed.as_millis() as u64),
-    )
-}
-
-/// Returns whether `name` has 1 to [`NAME_CHARS_MAX`] printable characters.
-#[must_use]
-pub fn is_valid_name(name: &str) -> bool {
-    (1..=NAME_CHARS_MAX).contains(&name.chars().count()) && !name.chars().any(char::is_control)
-}
-
 /// Returns 256 random bits in hexadecimal.
 pub(crate) fn random_secret() -> Result<String, Problem> {
     let mut random = [0; 32];
@@ -272,7 +259,7 @@ impl State {
             .config
             .oidc
             .as_ref()
-            .and_then(|oidc| oidc.read_cookie(Cookie::Session, headers));
+            .and_then(|oidc| Cookie::Session.read(&oidc, headers));
         cookie
             .map(str::as_bytes)
             .ok_or_else(|| Problem::unauthorized("the session has ended"))
@@ -465,14 +452,17 @@ impl Authenticator {
 impl TokenEntry {
     fn new(token: Token, is_session: bool) -> TokenEntry {
         let (sender, receiver) = watch::channel(());
-        let caller = Caller {
-            token: Some(receiver),
+        let restrictions = Restrictions {
             may_address: token.may_address.as_deref().map(Arc::from),
-            exercises: token.exercises,
+            is_for_exercises: token.exercises,
             operations: token.operations,
-            is_session,
-            ..Caller::new(&token.name, token.role, token.clearance)
         };
+        let caller = Caller::new(&token.name, token.role, token.clearance).with_credential(
+            restrictions,
+            is_session,
+            receiver,
+        );
+
         TokenEntry {
             token,
             caller,
@@ -487,7 +477,8 @@ impl TokenEntry {
         result.map_err(|wait| {
             let detail = format!(
                 "token {:?} exceeded its rate limit of {} requests per second",
-                self.caller.name, rate.per_second
+                self.caller.name(),
+                rate.per_second
             );
             let status = axum::http::StatusCode::TOO_MANY_REQUESTS;
             Problem::new(status, "too-many-requests", "Too many requests", detail)

@@ -12,9 +12,9 @@ use std::sync::Arc;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 use vatra_api_types::Problem;
+use vatra_node::Caller;
 
 use crate::middleware::pool::{Pool, Reservation};
-use crate::service::Caller;
 
 /// The bounded set of connections that have not presented a valid token.
 #[derive(Debug)]

@@ -6,10 +6,10 @@
 
 use std::collections::BTreeMap;
 use std::error::Error;
+use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use std::{fmt, io};
 
 use axum::http::header::{COOKIE, HeaderMap};
 use base64::Engine as _;
@@ -29,11 +29,9 @@ use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 use subtle::ConstantTimeEq as _;
 use tokio::sync::{Mutex, Semaphore};
-use vatra_api_types::Role;
-use vatra_egress::address::is_loopback;
 use vatra_egress::http::{ProxyPolicy, client_builder};
 use vatra_egress::tls::ServerSettings;
-use vatra_model::schema::enums::Tlp;
+use vatra_node::config::OidcConfig;
 
 /// Timeout for one request to the provider.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -44,48 +42,6 @@ const METADATA_TTL: Duration = Duration::from_secs(5);
 /// Maximum number of concurrent code exchanges.
 const EXCHANGES_MAX: usize = 8;
 
-/// Settings of the identity provider.
-#[derive(Clone, Default, PartialEq, Eq)]
-pub struct OidcConfig {
-    /// Issuer identifier, exactly as the provider states it.
-    pub issuer: String,
-    /// Client ID of this node at the provider.
-    pub client_id: String,
-    /// Client secret, or `None` for a public client.
-    pub client_secret: Option<String>,
-    /// URL of this node's console, to which the provider sends the browser back.
-    pub redirect_url: String,
-    /// File with the CA certificates for the provider, or `None` to use those of the system.
-    pub ca_file: Option<PathBuf>,
-    /// Scopes to request in addition to `openid`.
-    pub scopes: Vec<String>,
-    /// Claim that contains the person's name.
-    pub name_claim: String,
-    /// Claim that lists the person's groups.
-    pub groups_claim: String,
-    /// Permissions by group. The first rule that matches applies.
-    pub groups: Vec<GroupRule>,
-}
-
-/// The permissions of the members of one group.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct GroupRule {
-    /// Name of the group at the provider.
-    pub name: String,
-    /// Permission level.
-    pub role: Role,
-    /// Most restrictive TLP label that the members may read.
-    pub clearance: Tlp,
-}
-
-impl fmt::Debug for OidcConfig {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("OidcConfig")
-            .field("issuer", &self.issuer)
-            .finish_non_exhaustive()
-    }
-}
-
 /// The two cookies of single sign-on.
 #[derive(Clone, Copy)]
 pub(crate) enum Cookie {
@@ -95,39 +51,10 @@ pub(crate) enum Cookie {
     Session,
 }
 
-impl OidcConfig {
-    /// Returns whether `url` uses HTTPS, or HTTP to a loopback address.
-    #[must_use]
-    pub fn is_secure_url(url: &str) -> bool {
-        Url::parse(url).is_ok_and(|url| {
-            url.scheme() == "https" || (url.scheme() == "http" && is_loopback(&url))
-        })
-    }
-
-    pub(crate) fn rule_for(&self, groups: &[String]) -> Option<&GroupRule> {
-        self.groups.iter().find(|rule| groups.contains(&rule.name))
-    }
-
-    /// Browsers share cookies between the ports of a host, so the name depends on the console's URL.
-    fn cookie_name(&self, cookie: Cookie) -> String {
-        let prefix = if self.redirect_url.starts_with("https:") {
-            "__Host-"
-        } else {
-            ""
-        };
-        let purpose = match cookie {
-            Cookie::Login => "login",
-            Cookie::Session => "session",
-        };
-        format!(
-            "{prefix}vatra-{purpose}-{}",
-            hex::encode(&Sha256::digest(&self.redirect_url)[..4])
-        )
-    }
-
+impl Cookie {
     /// Returns a `Set-Cookie` value (RFC 6265). A lifetime of 0 seconds deletes the cookie.
-    pub(crate) fn set_cookie(&self, cookie: Cookie, value: &str, seconds: u64) -> String {
-        let name = self.cookie_name(cookie);
+    pub(crate) fn set(self, config: &OidcConfig, value: &str, seconds: u64) -> String {
+        let name = self.name(config);
         let secure = if name.starts_with("__Host-") {
             "; Secure"
         } else {
@@ -136,22 +63,29 @@ impl OidcConfig {
         format!("{name}={value}; Max-Age={seconds}; Path=/; HttpOnly; SameSite=Strict{secure}")
     }
 
-    pub(crate) fn read_cookie<'h>(
-        &self,
-        cookie: Cookie,
-        headers: &'h HeaderMap,
-    ) -> Option<&'h str> {
-        let name = self.cookie_name(cookie);
-        let mut pairs = headers
-            .get_all(COOKIE)
-            .iter()
-            .flat_map(|line| line.as_bytes().split(|byte| *byte == b';'));
-        str::from_utf8(pairs.find_map(|pair| {
-            pair.trim_ascii()
-                .strip_prefix(name.as_bytes())?
-                .strip_prefix(b"=")
-        })?)
-        .ok()
+    pub(crate) fn read<'h>(self, config: &OidcConfig, headers: &'h HeaderMap) -> Option<&'h str> {
+        let prefix = format!("{}=", self.name(config));
+
+        let lines = headers.get_all(COOKIE).iter();
+        let mut pairs = lines.flat_map(|line| line.as_bytes().split(|byte| *byte == b';'));
+        let value = pairs.find_map(|pair| pair.trim_ascii().strip_prefix(prefix.as_bytes()))?;
+        str::from_utf8(value).ok()
+    }
+
+    /// Browsers share cookies between the ports of a host, so the name depends on the console's URL.
+    fn name(self, config: &OidcConfig) -> String {
+        let prefix = if config.redirect_url.starts_with("https:") {
+            "__Host-"
+        } else {
+            ""
+        };
+        let purpose = match self {
+            Cookie::Login => "login",
+            Cookie::Session => "session",
+        };
+
+        let console = hex::encode(&Sha256::digest(&config.redirect_url)[..4]);
+        format!("{prefix}vatra-{purpose}-{console}")
     }
 }
 
@@ -458,17 +392,18 @@ mod tests {
             config("https://node.example:4443/"),
             config("https://node.example:4444/"),
         );
-        let line = one.set_cookie(Cookie::Session, "secret", 60);
+        let line = Cookie::Session.set(&one, "secret", 60);
         assert!(
             line.starts_with("__Host-") && line.ends_with("HttpOnly; SameSite=Strict; Secure"),
             "{line}"
         );
         let sent = format!("theme=dark; {}", line.split(';').next().unwrap());
         let headers = HeaderMap::from_iter([(COOKIE, sent.parse().unwrap())]);
-        assert_eq!(one.read_cookie(Cookie::Session, &headers), Some("secret"));
+        assert_eq!(Cookie::Session.read(&one, &headers), Some("secret"));
         assert_eq!(
-            one.read_cookie(Cookie::Login, &headers)
-                .or(other.read_cookie(Cookie::Session, &headers)),
+            Cookie::Login
+                .read(&one, &headers)
+                .or(Cookie::Session.read(&other, &headers)),
             None
         );
     }

@@ -11,8 +11,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use vatra_api_types::Problem;
-
-use crate::service::Caller;
+use vatra_node::Caller;
 
 /// A limited resource that is shared between clients.
 #[derive(Debug)]

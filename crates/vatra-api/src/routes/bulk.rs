@@ -26,14 +26,16 @@ use vatra_api_types::{
     BulkLine, Lines, NDJSON, Problem, Receipt, check_content_type, exceeds_depth,
 };
 use vatra_model::draft::AlertDraft;
+use vatra_node::Caller;
+use vatra_node::audit::with_source;
+use vatra_node::records::{NewAlert, OnExisting, idempotent_nonce};
 
 use self::lines::{Line, LineSplitter};
 use self::results::{ResultSender, result_queue};
 use crate::context::{Api, Call};
-use crate::middleware::audit::{audit_action, with_source};
+use crate::middleware::audit::audit_refusal;
 use crate::middleware::body::{check_content_encoding, check_content_length};
 use crate::response::{Handled, Reply};
-use crate::service::{Caller, NewAlert, OnExisting, Service, idempotent_nonce};
 
 const TYPES: &[&str] = &[
     "application/x-ndjson",
@@ -41,8 +43,8 @@ const TYPES: &[&str] = &[
     "application/jsonl",
 ];
 
-pub(crate) async fn create<S: Service>(
-    mut call: Call<S>,
+pub(crate) async fn create(
+    mut call: Call,
     CreateAlerts { key, update }: CreateAlerts,
 ) -> Handled<Lines<BulkLine>> {
     let on_existing = if update {
@@ -115,8 +117,8 @@ enum State {
 }
 
 /// The task that drives one bulk request.
-struct BulkTask<S> {
-    publisher: GroupPublisher<S>,
+struct BulkTask {
+    publisher: GroupPublisher,
     body: Body,
     timeout: Duration,
     results: ResultSender,
@@ -128,7 +130,7 @@ struct BulkTask<S> {
     state: State,
 }
 
-impl<S: Service> BulkTask<S> {
+impl BulkTask {
     async fn run(mut self) {
         loop {
             self.fill_group();
@@ -260,14 +262,14 @@ impl<S: Service> BulkTask<S> {
 }
 
 /// Submits groups of lines to the node.
-struct GroupPublisher<S> {
-    api: Api<S>,
+struct GroupPublisher {
+    api: Api,
     caller: Caller,
     key: Option<Arc<str>>,
     on_existing: OnExisting,
 }
 
-impl<S: Service> GroupPublisher<S> {
+impl GroupPublisher {
     /// Parses and publishes a group on its own task, so that parsing can use several CPUs.
     fn spawn(&self, group: Group) -> BoxFuture<'static, Bytes> {
         let numbers: Vec<u64> = group.lines.iter().map(|(number, _)| *number).collect();
@@ -305,8 +307,8 @@ impl<S: Service> GroupPublisher<S> {
 }
 
 /// Parses a group, submits the valid lines to the node, and returns one serialised result per line, in order.
-async fn publish<S: Service>(
-    api: &Api<S>,
+async fn publish(
+    api: &Api,
     caller: &Caller,
     key: Option<&str>,
     on_existing: OnExisting,
@@ -328,11 +330,15 @@ async fn publish<S: Service>(
             Err(problem) => outcomes.push((number, Some(problem))),
         }
     }
-    let service = &api.shared.service;
-    let receipts = match alerts.is_empty() {
-        true => Vec::new(),
-        false => with_source(caller.source(), service.create_alerts(caller, alerts)).await,
-    };
+    let node = &api.shared.node;
+    let mut receipts = Vec::new();
+    if !alerts.is_empty() {
+        receipts = with_source(
+            caller.source(),
+            node.records().create_alerts(caller, alerts),
+        )
+        .await;
+    }
     let mut receipts = receipts.into_iter();
     let mut text = Vec::with_capacity(outcomes.len() * 80);
     let metrics = &api.shared.metrics;
@@ -352,13 +358,7 @@ async fn publish<S: Service>(
             Err(problem) => {
                 metrics.bulk_lines_rejected.inc();
                 if problem.status == StatusCode::FORBIDDEN {
-                    audit_action(
-                        service,
-                        caller,
-                        Operation::CreateAlerts,
-                        "forbidden",
-                        Vec::new(),
-                    );
+                    audit_refusal(node, caller, Operation::CreateAlerts);
                 }
                 write_line(&rejected(number, problem), &mut text);
             }

@@ -17,20 +17,20 @@ use vatra_api_types::{
     BUNDLE_TYPE, BundleImportProgress, BundleLine, ENTRIES_HEADER, Lines, NDJSON, Problem,
     RECEIPT_TYPE, Raw, ServiceError, ServiceErrorKind, check_content_type,
 };
+use vatra_node::Caller;
+use vatra_node::bundles::{
+    BundleChunk, BundleRequest, BundleUpload, LIMIT_FIELD, LIMIT_REMEDY, bundle_too_large,
+};
 
 use crate::context::{Api, Call};
 use crate::middleware::body::{check_content_encoding, check_content_length};
 use crate::response::{Handled, Reply};
-use crate::service::{
-    BundleChunk, BundleRequest, BundleUpload, Caller, LIMIT_FIELD, LIMIT_REMEDY, Service,
-    bundle_too_large,
-};
 
 /// Interval between progress lines, which also act as a keep-alive.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
-pub(crate) async fn export<S: Service>(
-    call: Call<S>,
+pub(crate) async fn export(
+    call: Call,
     ExportBundle {
         r#for: receiver,
         since,
@@ -48,7 +48,8 @@ pub(crate) async fn export<S: Service>(
         receiver,
     };
     let download = call
-        .service()
+        .node()
+        .admin()
         .export_bundle(&call.caller, export_request)
         .await?;
     tracing::info!(
@@ -70,10 +71,7 @@ pub(crate) async fn export<S: Service>(
     }))
 }
 
-pub(crate) async fn import<S: Service>(
-    mut call: Call<S>,
-    _: ImportBundle,
-) -> Handled<Lines<BundleLine>> {
+pub(crate) async fn import(mut call: Call, _: ImportBundle) -> Handled<Lines<BundleLine>> {
     let bytes_max = call.api.shared.bundle_bytes_max.load(Ordering::Relaxed);
     let headers = call.request.headers();
     check_content_type(headers, &[BUNDLE_TYPE])?;
@@ -108,10 +106,10 @@ pub(crate) async fn import<S: Service>(
     Ok(Reply::encoded(NDJSON, Body::from_stream(lines)))
 }
 
-pub(crate) async fn frontier<S: Service>(call: Call<S>, _: ReadFrontier) -> Handled<Raw> {
+pub(crate) async fn frontier(call: Call, _: ReadFrontier) -> Handled<Raw> {
     Ok(Reply::encoded(
         RECEIPT_TYPE,
-        call.service().frontier_file(&call.caller).await?,
+        call.node().admin().frontier_file().await?,
     ))
 }
 
@@ -130,7 +128,9 @@ async fn receive(
     let error = loop {
         let frame = tokio::time::timeout(timeout, body.frame()).await;
         // The receiver is gone if the client has disconnected.
-        started.take().map(|started| started.send(()));
+        if let Some(started) = started.take() {
+            let _ = started.send(());
+        }
         match frame {
             Ok(None) => return,
             Ok(Some(Ok(frame))) => {
@@ -157,16 +157,11 @@ async fn receive(
 }
 
 /// Runs the import and sends progress lines, followed by the result or the problem.
-async fn run_import<S: Service>(
-    api: &Api<S>,
-    caller: &Caller,
-    upload: BundleUpload,
-    lines: &mpsc::Sender<Bytes>,
-) {
+async fn run_import(api: &Api, caller: &Caller, upload: BundleUpload, lines: &mpsc::Sender<Bytes>) {
     let (progress, latest) = watch::channel(None);
     let mut ticks = tokio::time::interval(PROGRESS_INTERVAL);
     ticks.reset();
-    let import = api.shared.service.import_bundle(caller, upload, progress);
+    let import = api.shared.node.admin().import_bundle(upload, progress);
     let mut import = std::pin::pin!(import);
     let outcome = loop {
         tokio::select! {

@@ -2,28 +2,18 @@
 
 use vatra_api_types::routes::{ClaimAlert, ListClaims, ReleaseAlert};
 use vatra_api_types::{CLAIMANT_BYTES_MAX, Claim, ClaimReleaseResult, Claims, Problem};
+use vatra_node::desk::ClaimRequest;
 
 use crate::context::Call;
-use crate::middleware::audit::audit_reads_by_id;
 use crate::response::{Handled, Reply};
-use crate::routes::alerts::readable_alert;
-use crate::service::{ClaimRequest, Service};
+use crate::routes::alerts::require_alert;
 
-pub(crate) async fn list<S: Service>(call: Call<S>, _: ListClaims) -> Handled<Claims> {
-    let items = call.service().claims(call.caller.clearance());
-    audit_reads_by_id(
-        call.service(),
-        &call.caller,
-        "listClaims",
-        items.iter().map(|item| item.alert),
-    );
+pub(crate) async fn list(call: Call, _: ListClaims) -> Handled<Claims> {
+    let items = call.node().desk().claims(&call.caller).await?;
     Ok(Reply::json(&Claims { items }))
 }
 
-pub(crate) async fn claim<S: Service>(
-    call: Call<S>,
-    ClaimAlert { id, body }: ClaimAlert,
-) -> Handled<Claim> {
+pub(crate) async fn claim(call: Call, ClaimAlert { id, body }: ClaimAlert) -> Handled<Claim> {
     let by = body.by.unwrap_or_else(|| call.caller.name().to_owned());
     if by.trim().is_empty() || by.chars().any(char::is_control) {
         return Err(Problem::field("by", "by must be a single non-empty line"));
@@ -35,19 +25,19 @@ pub(crate) async fn claim<S: Service>(
         );
         return Err(Problem::field("by", detail).with_limit(CLAIMANT_BYTES_MAX as u64));
     }
-    readable_alert(&call, id).await?;
+    require_alert(call.reader(), id).await?;
     let request = ClaimRequest {
         by,
         takes_over: body.takes_over,
     };
-    Ok(Reply::json(&call.service().claim_alert(id, request).await?))
+    Ok(Reply::json(&call.node().desk().claim(id, request).await?))
 }
 
-pub(crate) async fn release<S: Service>(
-    call: Call<S>,
+pub(crate) async fn release(
+    call: Call,
     ReleaseAlert { id, token }: ReleaseAlert,
 ) -> Handled<ClaimReleaseResult> {
-    readable_alert(&call, id).await?;
-    call.service().release_alert(id, token).await?;
+    require_alert(call.reader(), id).await?;
+    call.node().desk().release(id, token).await?;
     Ok(Reply::json(&ClaimReleaseResult { released: token }))
 }

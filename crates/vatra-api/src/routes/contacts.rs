@@ -1,7 +1,5 @@
 //! Handlers for the contact and roster routes.
 
-use std::sync::Arc;
-
 use serde_json::json;
 use vatra_api_types::routes::{
     CreateContact, ExtractContacts, ListContacts, ReadContact, ReadRoster, RemoveContact,
@@ -11,90 +9,99 @@ use vatra_api_types::{
     ExtractedContacts, ListParameters, PageResponse, Problem, Receipt, RosterPage, Stored,
 };
 use vatra_formats::import::vcard::{self, Cards};
+use vatra_model::RecordKind;
 use vatra_model::view::ContactView;
+use vatra_node::read::ListQuery;
+use vatra_node::read::filter_problem;
+use vatra_node::records::{NewContact, idempotent_nonce};
 
+use crate::blocking::blocking;
 use crate::context::Call;
-use crate::response::{Handled, Reply, filter_problem};
+use crate::response::{Handled, Reply};
 use crate::routes::pages::{
     RecordList, list_query, more_records, page_reply, record_page, to_chunk,
 };
 use crate::routes::records::{located, update_reply, view_reply};
-use crate::service::{ListQuery, NewContact, Service, blocking, idempotent_nonce};
 
-pub(crate) async fn list<S: Service>(
-    call: Call<S>,
+pub(crate) async fn list(
+    call: Call,
     ListContacts { query }: ListContacts,
 ) -> Handled<PageResponse<Stored<ContactView>>> {
     record_page(&call, RecordList::Contacts, contact_query(&call, query)?).await
 }
 
-pub(crate) async fn create<S: Service>(
-    call: Call<S>,
+pub(crate) async fn create(
+    call: Call,
     CreateContact { key, body: draft }: CreateContact,
 ) -> Handled<Receipt> {
     let nonce = key.map(|key| idempotent_nonce(&call.caller, &key.0, 0));
     let receipt = call
-        .service()
+        .node()
+        .records()
         .create_contact(&call.caller, NewContact { draft, nonce })
         .await?;
     Ok(located(Reply::json(&receipt), "/api/v1/contacts", &receipt))
 }
 
-pub(crate) async fn extract<S: Service>(
-    call: Call<S>,
+pub(crate) async fn extract(
+    call: Call,
     ExtractContacts { body }: ExtractContacts,
 ) -> Handled<ExtractedContacts> {
     let _slot = call.api.shared.pools.searches.acquire(&call.caller, 1)?;
-    let Cards { contacts, warnings } =
-        blocking(Arc::new(body.text), |text| Ok(vcard::read(text)?)).await?;
+    let Cards { contacts, warnings } = blocking(move || Ok(vcard::read(&body.text)?)).await?;
     Ok(Reply::json(&ExtractedContacts { contacts, warnings }))
 }
 
-pub(crate) async fn read<S: Service>(
-    call: Call<S>,
+pub(crate) async fn read(
+    call: Call,
     ReadContact { id }: ReadContact,
 ) -> Handled<Stored<ContactView>> {
-    let view = call.service().contact(id).await?;
-    let view = view.filter(|view| view.summary.tlp <= call.caller.clearance());
+    let view = call.reader().contact(id).await?;
     let view =
         view.ok_or_else(|| Problem::not_found(format!("contact {id} not found on this node")))?;
     Ok(view_reply(&view))
 }
 
-pub(crate) async fn update<S: Service>(
-    call: Call<S>,
+pub(crate) async fn update(
+    call: Call,
     UpdateContact { id, if_match, body }: UpdateContact,
 ) -> Handled<Receipt> {
     let outcome = call
-        .service()
+        .node()
+        .records()
         .update_contact(&call.caller, id, body, if_match.clone())
         .await;
-    update_reply(&if_match, outcome, || call.api.shared.service.contact(id)).await
+    update_reply(call.reader(), id, RecordKind::Contact, &if_match, outcome).await
 }
 
-pub(crate) async fn remove<S: Service>(
-    call: Call<S>,
+pub(crate) async fn remove(
+    call: Call,
     RemoveContact { id, if_match }: RemoveContact,
 ) -> Handled<Receipt> {
     let outcome = call
-        .service()
+        .node()
+        .records()
         .remove_contact(&call.caller, id, if_match.clone())
         .await;
-    update_reply(&if_match, outcome, || call.api.shared.service.contact(id)).await
+    update_reply(call.reader(), id, RecordKind::Contact, &if_match, outcome).await
 }
 
-pub(crate) async fn roster<S: Service>(
-    call: Call<S>,
+pub(crate) async fn roster(
+    call: Call,
     ReadRoster { member, mut query }: ReadRoster,
 ) -> Handled<RosterPage> {
     query.filters = query.filters.with("owner", member);
     let query = contact_query(&call, query)?;
-    let roster = call.service().roster(member, query.clone()).await?;
+    let roster = call
+        .node()
+        .desk()
+        .roster(&call.caller, member, query.clone())
+        .await?;
     let start = format!(
         "{{\"member\":\"{member}\",\"heard_at\":{},",
         json!(roster.heard_at)
     );
-    let first = to_chunk(call.service(), &call.caller, "readRoster", roster.page);
+    let first = to_chunk(roster.page);
     let (limit, more) = (
         query.limit,
         more_records(&call.api, &call.caller, RecordList::Contacts, query),
@@ -103,10 +110,7 @@ pub(crate) async fn roster<S: Service>(
 }
 
 /// Validates the parameters of a list of contacts. Those with the status `left` are excluded unless the client filters by status.
-fn contact_query<S: Service>(
-    call: &Call<S>,
-    parameters: ListParameters,
-) -> Result<ListQuery, Problem> {
+fn contact_query(call: &Call, parameters: ListParameters) -> Result<ListQuery, Problem> {
     let mut query = list_query(call, parameters)?;
     if !query.filter.has("status") {
         query

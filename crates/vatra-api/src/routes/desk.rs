@@ -5,16 +5,15 @@ use vatra_api_types::routes::{ListAudiences, ReadBoard, ReadCharter, ReadDuty, R
 use vatra_api_types::{
     Audiences, BoardAlert, CharterStatus, DutyReport, Me, MeshStatus, PageResponse,
 };
+use vatra_node::read::filter_problem;
 
 use crate::context::Call;
-use crate::middleware::audit::audit_reads_by_id;
-use crate::response::{Handled, Reply, filter_problem};
+use crate::response::{Handled, Reply};
 use crate::routes::pages::{RecordList, list_query, record_page};
-use crate::service::Service;
 
-pub(crate) async fn me<S: Service>(call: Call<S>, _: ReadMe) -> Handled<Me> {
+pub(crate) async fn me(call: Call, _: ReadMe) -> Handled<Me> {
     let caller = &call.caller;
-    let identity = call.service().identity();
+    let identity = call.node().identity();
     let me = Me {
         name: caller.name().to_owned(),
         role: caller.role().as_str().into(),
@@ -26,23 +25,22 @@ pub(crate) async fn me<S: Service>(call: Call<S>, _: ReadMe) -> Handled<Me> {
     Ok(Reply::json(&me))
 }
 
-pub(crate) async fn charter<S: Service>(call: Call<S>, _: ReadCharter) -> Handled<CharterStatus> {
-    Ok(Reply::json(&call.service().charter().await?))
+pub(crate) async fn charter(call: Call, _: ReadCharter) -> Handled<CharterStatus> {
+    Ok(Reply::json(&call.node().desk().charter()))
 }
 
-pub(crate) async fn mesh<S: Service>(call: Call<S>, _: ReadMesh) -> Handled<MeshStatus> {
-    Ok(Reply::json(&call.service().mesh().await?))
+pub(crate) async fn mesh(call: Call, _: ReadMesh) -> Handled<MeshStatus> {
+    Ok(Reply::json(&call.node().desk().topology().await?))
 }
 
-pub(crate) async fn audiences<S: Service>(call: Call<S>, _: ListAudiences) -> Handled<Audiences> {
+pub(crate) async fn audiences(call: Call, _: ListAudiences) -> Handled<Audiences> {
     let _slot = call.api.shared.pools.searches.acquire(&call.caller, 1)?;
-    Ok(Reply::json(&Audiences {
-        items: call.service().audiences(call.caller.clearance()).await?,
-    }))
+    let items = call.node().desk().audiences(&call.caller).await?;
+    Ok(Reply::json(&Audiences { items }))
 }
 
-pub(crate) async fn board<S: Service>(
-    call: Call<S>,
+pub(crate) async fn board(
+    call: Call,
     ReadBoard {
         newest_first,
         query,
@@ -60,27 +58,10 @@ pub(crate) async fn board<S: Service>(
     record_page(&call, RecordList::Board, query).await
 }
 
-pub(crate) async fn duty<S: Service>(
-    call: Call<S>,
-    ReadDuty { since }: ReadDuty,
-) -> Handled<DutyReport> {
+pub(crate) async fn duty(call: Call, ReadDuty { since }: ReadDuty) -> Handled<DutyReport> {
     // The report reads as many alerts as a search, so it takes a search slot.
     let _slot = call.api.shared.pools.searches.acquire(&call.caller, 1)?;
-    let mut report = call.service().duty(&call.caller, since).await?;
-    report.attention.inbox = crate::inbox::waiting(&call.api.shared.inbox, &call.caller).await;
-    let alerts = [
-        &report.new,
-        &report.not_reached,
-        &report.unanswered,
-        &report.changed_since_answer,
-    ];
-    let contacts = report.on_call.iter().filter_map(|on_call| on_call.contact);
-    let records = alerts
-        .into_iter()
-        .flatten()
-        .map(|alert| alert.id)
-        .chain(contacts);
-    let records = records.chain(report.attention.items.iter().map(|item| item.alert));
-    audit_reads_by_id(call.service(), &call.caller, "readDuty", records);
+    let mut report = call.node().desk().duty_report(&call.caller, since).await?;
+    report.attention.inbox = call.node().inbox().waiting(&call.caller).await;
     Ok(Reply::json(&report))
 }

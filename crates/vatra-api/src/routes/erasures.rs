@@ -9,17 +9,17 @@ use vatra_model::erasure::STATEMENT_ITEMS_MAX;
 
 use crate::context::Call;
 use crate::response::{Handled, Reply};
-use crate::service::Service;
 
-pub(crate) async fn erase<S: Service>(
-    call: Call<S>,
+pub(crate) async fn erase(
+    call: Call,
     Erase {
         id,
         body: EraseBody { reason },
     }: Erase,
 ) -> Handled<Erasure> {
     check_reason(&reason)?;
-    call.service()
+    call.node()
+        .records()
         .erase(&call.caller, id, reason.clone())
         .await?;
     Ok(read(call, ReadErasure { id })
@@ -27,22 +27,16 @@ pub(crate) async fn erase<S: Service>(
         .with_audit_detail(reason))
 }
 
-pub(crate) async fn read<S: Service>(
-    call: Call<S>,
-    ReadErasure { id }: ReadErasure,
-) -> Handled<Erasure> {
-    Ok(Reply::json(&call.service().erasure(id).await?))
+pub(crate) async fn read(call: Call, ReadErasure { id }: ReadErasure) -> Handled<Erasure> {
+    Ok(Reply::json(&call.node().records().erasure(id).await?))
 }
 
-pub(crate) async fn delete_now<S: Service>(
-    call: Call<S>,
-    DeleteNow { id, body }: DeleteNow,
-) -> Handled<Erasure> {
+pub(crate) async fn delete_now(call: Call, DeleteNow { id, body }: DeleteNow) -> Handled<Erasure> {
     let DeleteNowBody {
         statements,
         signature,
     } = body;
-    call.service().erasure(id).await?;
+    call.node().records().erasure(id).await?;
     let invalid = |field: &str, problem: String| {
         ServiceError::from(DraftError::new(field, problem, "use `vatra erase --now`"))
     };
@@ -59,24 +53,23 @@ pub(crate) async fn delete_now<S: Service>(
             "expected 128 hexadecimal characters".to_owned(),
         )
     })?;
-    call.service()
+    call.node()
+        .records()
         .delete_now(&call.caller, id, statements, signature)
         .await?;
     read(call, ReadErasure { id }).await
 }
 
-pub(crate) async fn open_deletions<S: Service>(
-    call: Call<S>,
-    _: ListDeletions,
-) -> Handled<OpenDeletions> {
-    Ok(Reply::json(&call.service().open_deletions()))
+pub(crate) async fn open_deletions(call: Call, _: ListDeletions) -> Handled<OpenDeletions> {
+    Ok(Reply::json(&call.node().records().open_deletions()))
 }
 
-pub(crate) async fn confirm_deletions<S: Service>(
-    call: Call<S>,
-    _: ConfirmDeletions,
-) -> Handled<OpenDeletions> {
+pub(crate) async fn confirm_deletions(call: Call, _: ConfirmDeletions) -> Handled<OpenDeletions> {
     Ok(Reply::json(
-        &call.service().confirm_deletions(&call.caller).await?,
+        &call
+            .node()
+            .records()
+            .confirm_deletions(&call.caller)
+            .await?,
     ))
 }

@@ -1,36 +1,27 @@
 //! Handlers for exercises, which are stored in the alerts that announce them.
 
-use std::time::{SystemTime, UNIX_EPOCH};
-
 use vatra_api_types::routes::{ControlExercise, ListExercises, StartExercise};
 use vatra_api_types::{
     ControlCommand, ExerciseStatus, Exercises, IfMatch, Problem, SPEED_MAX, StartBody,
 };
-use vatra_model::WallMs;
 use vatra_model::draft::{AlertDraft, AlertPatch, SetPatch};
 use vatra_model::exercise::{ANNOUNCEMENT, Exercise};
 use vatra_model::schema::alert_elements::TimelineEntry;
 use vatra_model::schema::enums::{AlertKind, AlertStatus, Sector, Severity, Tlp};
+use vatra_node::records::{NewAlert, OnExisting};
+use vatra_node::wall;
 
 use crate::context::Call;
-use crate::middleware::audit::audit_reads_by_id;
 use crate::response::{Handled, Reply};
-use crate::service::{NewAlert, OnExisting, Service};
 
-pub(crate) async fn list<S: Service>(call: Call<S>, _: ListExercises) -> Handled<Exercises> {
+pub(crate) async fn list(call: Call, _: ListExercises) -> Handled<Exercises> {
     let _slot = call.api.shared.pools.searches.acquire(&call.caller, 1)?;
-    let items = call.service().exercises(call.caller.clearance()).await?;
-    audit_reads_by_id(
-        call.service(),
-        &call.caller,
-        "listExercises",
-        items.iter().map(|item| item.announcement),
-    );
+    let items = call.node().records().exercises(&call.caller).await?;
     Ok(Reply::json(&Exercises { items }))
 }
 
-pub(crate) async fn start<S: Service>(
-    call: Call<S>,
+pub(crate) async fn start(
+    call: Call,
     StartExercise { body }: StartExercise,
 ) -> Handled<ExerciseStatus> {
     let StartBody {
@@ -57,15 +48,20 @@ pub(crate) async fn start<S: Service>(
         nonce: None,
         on_existing: OnExisting::Keep,
     };
-    call.service()
+    call.node()
+        .records()
         .create_alert(&call.caller, alert, IfMatch::default())
         .await?;
-    let started = controlled_exercise(call.service(), call.caller.clearance(), &name).await?;
+    let started = call
+        .node()
+        .records()
+        .controlled_exercise(&call.caller, &name)
+        .await?;
     Ok(Reply::json(&started).with_audit_detail(format!("{name} until {until}")))
 }
 
-pub(crate) async fn control<S: Service>(
-    call: Call<S>,
+pub(crate) async fn control(
+    call: Call,
     ControlExercise {
         exercise,
         body: command,
@@ -80,16 +76,12 @@ pub(crate) async fn control<S: Service>(
             ),
         ));
     }
-    let exercise =
-        controlled_exercise(call.service(), call.caller.clearance(), &exercise.0).await?;
-    let now = WallMs(
-        SystemTime::now()
-            .duration_since(UNIX_EPOCH)
-            .unwrap_or_default()
-            .as_millis()
-            .try_into()
-            .unwrap_or(0),
-    );
+    let exercise = call
+        .node()
+        .records()
+        .controlled_exercise(&call.caller, &exercise.0)
+        .await?;
+    let now = wall();
     // Keep command times strictly increasing, even if this node's clock is behind the previous command.
     let at = exercise
         .orders
@@ -108,7 +100,8 @@ pub(crate) async fn control<S: Service>(
         }],
         remove: Vec::new(),
     };
-    call.service()
+    call.node()
+        .records()
         .update_alert(
             &call.caller,
             exercise.announcement,
@@ -116,28 +109,10 @@ pub(crate) async fn control<S: Service>(
             IfMatch::default(),
         )
         .await?;
-    let controlled =
-        controlled_exercise(call.service(), call.caller.clearance(), &exercise.name).await?;
+    let controlled = call
+        .node()
+        .records()
+        .controlled_exercise(&call.caller, &exercise.name)
+        .await?;
     Ok(Reply::json(&controlled).with_audit_detail(text))
-}
-
-/// Returns the exercise with this name that this member controls, preferring a running one.
-///
-/// An exercise above `clearance` is treated as nonexistent.
-async fn controlled_exercise(
-    service: &impl Service,
-    clearance: Tlp,
-    name: &str,
-) -> Result<ExerciseStatus, Problem> {
-    let all = service.exercises(clearance).await?;
-    let own = all.iter().filter(|exercise| {
-        exercise.controller == service.identity().member && exercise.name.eq_ignore_ascii_case(name)
-    });
-    match own.min_by_key(|exercise| !exercise.running) {
-        Some(own) => Ok(own.clone()),
-        None => Err(Problem::forbidden(format!(
-            "only member {} may control this exercise",
-            ExerciseStatus::find(&all, name)?.controller
-        ))),
-    }
 }

@@ -1,7 +1,5 @@
 //! Handlers for the attention list, and for the comments, related alerts and attachments of an alert.
 
-use std::sync::Arc;
-
 use axum::http::header::{
     CONTENT_DISPOSITION, CONTENT_SECURITY_POLICY, CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS,
 };
@@ -16,50 +14,44 @@ use vatra_api_types::{
 };
 use vatra_model::draft::{CommentDraft, ResponseDraft};
 use vatra_model::file::FILE_BYTES_MAX;
+use vatra_node::records::{File, idempotent_nonce};
 
+use crate::blocking::blocking;
 use crate::context::Call;
-use crate::middleware::audit::audit_reads;
 use crate::response::{Handled, Reply};
-use crate::routes::alerts::readable_alert;
-use crate::service::{File, Service, blocking, idempotent_nonce};
+use crate::routes::alerts::require_alert;
 
 const OCTET_STREAM: &str = "application/octet-stream";
 
-pub(crate) async fn attention<S: Service>(call: Call<S>, _: ReadAttention) -> Handled<Attention> {
+pub(crate) async fn attention(call: Call, _: ReadAttention) -> Handled<Attention> {
     let _slot = call.api.shared.pools.searches.acquire(&call.caller, 1)?;
-    let mut attention = call.service().attention(call.caller.clearance()).await?;
-    attention.inbox = crate::inbox::waiting(&call.api.shared.inbox, &call.caller).await;
-    let alerts = std::collections::BTreeMap::from_iter(
-        attention.items.iter().map(|item| (item.alert, item.tlp)),
-    );
-    audit_reads(call.service(), &call.caller, "readAttention", alerts);
+    let mut attention = call.node().desk().attention(&call.caller).await?;
+    attention.inbox = call.node().inbox().waiting(&call.caller).await;
     Ok(Reply::json(&attention))
 }
 
-pub(crate) async fn clear<S: Service>(
-    call: Call<S>,
+pub(crate) async fn clear(
+    call: Call,
     ClearAttention { id, body }: ClearAttention,
 ) -> Handled<Receipt> {
     let draft = ResponseDraft::clearing(&body.keys)?;
     Ok(Reply::json(
         &call
-            .service()
+            .node()
+            .records()
             .respond(&call.caller, id, draft, IfMatch::default())
             .await?,
     ))
 }
 
-pub(crate) async fn comments<S: Service>(
-    call: Call<S>,
-    ListComments { id }: ListComments,
-) -> Handled<Comments> {
+pub(crate) async fn comments(call: Call, ListComments { id }: ListComments) -> Handled<Comments> {
     Ok(Reply::json(
-        &call.service().comments(id, call.caller.clearance()).await?,
+        &call.node().desk().comments(&call.caller, id).await?,
     ))
 }
 
-pub(crate) async fn add_comment<S: Service>(
-    call: Call<S>,
+pub(crate) async fn add_comment(
+    call: Call,
     AddComment { id, key, body }: AddComment,
 ) -> Handled<Receipt> {
     let CommentBody { text, to, by } = body;
@@ -79,43 +71,35 @@ pub(crate) async fn add_comment<S: Service>(
     draft.check()?;
     Ok(Reply::json(
         &call
-            .service()
+            .node()
+            .records()
             .respond(&call.caller, id, draft, IfMatch::default())
             .await?,
     ))
 }
 
-pub(crate) async fn related<S: Service>(
-    call: Call<S>,
+pub(crate) async fn related(
+    call: Call,
     ListRelatedAlerts { id }: ListRelatedAlerts,
 ) -> Handled<RelatedAlerts> {
     let _slot = call.api.shared.pools.searches.acquire(&call.caller, 1)?;
-    let related = call.service().related(id, call.caller.clearance()).await?;
-    audit_reads(
-        call.service(),
-        &call.caller,
-        "listRelatedAlerts",
-        related.items.iter().map(|it| (it.id, it.tlp)),
-    );
+    let related = call.node().desk().related(&call.caller, id).await?;
     Ok(Reply::json(&related))
 }
 
-pub(crate) async fn attachments<S: Service>(
-    call: Call<S>,
+pub(crate) async fn attachments(
+    call: Call,
     ListAttachments { id }: ListAttachments,
 ) -> Handled<Attachments> {
     let _slot = call.api.shared.pools.searches.acquire(&call.caller, 1)?;
     Ok(Reply::json(
-        &call
-            .service()
-            .attachments(id, call.caller.clearance())
-            .await?,
+        &call.node().records().attachments(&call.caller, id).await?,
     ))
 }
 
 /// Buffers the whole file before anything is stored, so that an interrupted upload has no effect.
-pub(crate) async fn upload<S: Service>(
-    mut call: Call<S>,
+pub(crate) async fn upload(
+    mut call: Call,
     UploadAttachment { id, name, sha256 }: UploadAttachment,
 ) -> Handled<Receipt> {
     let media_type = call
@@ -130,13 +114,11 @@ pub(crate) async fn upload<S: Service>(
         .to_ascii_lowercase();
     // A browser reports a response that arrives before the end of its upload as a network error, so receive first.
     call.receive_body_up_to(FILE_BYTES_MAX).await?;
-    readable_alert(&call, id).await?;
+    require_alert(call.reader(), id).await?;
     let content = call.raw_body().await?;
     if let Some(expected) = sha256 {
-        let actual = blocking(Arc::new(content.clone()), |content| {
-            Ok(hex::encode(Sha256::digest(content)))
-        })
-        .await?;
+        let hashed = content.clone();
+        let actual = blocking(move || Ok(hex::encode(Sha256::digest(hashed)))).await?;
         if !actual.eq_ignore_ascii_case(&expected) {
             let detail = format!(
                 "the {} bytes that arrived have the hash {actual}; nothing was stored",
@@ -147,7 +129,8 @@ pub(crate) async fn upload<S: Service>(
     }
     Ok(Reply::json(
         &call
-            .service()
+            .node()
+            .records()
             .attach(
                 &call.caller,
                 id,
@@ -162,14 +145,15 @@ pub(crate) async fn upload<S: Service>(
 }
 
 /// Serves a file so that no browser renders or executes it: the content comes from another member.
-pub(crate) async fn download<S: Service>(
-    call: Call<S>,
+pub(crate) async fn download(
+    call: Call,
     DownloadAttachment { id, sha256 }: DownloadAttachment,
 ) -> Handled<Raw> {
     let _slot = call.api.shared.pools.searches.acquire(&call.caller, 1)?;
     let file = call
-        .service()
-        .download(id, sha256.to_ascii_lowercase(), call.caller.clearance())
+        .node()
+        .records()
+        .download(&call.caller, id, sha256.to_ascii_lowercase())
         .await?;
     // RFC 6266, section 4.3.
     let disposition = format!(

@@ -1,7 +1,5 @@
 //! Handlers for the lookup and extraction of indicators.
 
-use std::sync::Arc;
-
 use vatra_api_types::limits::{EXTRACT_BYTES_MAX, LOOKUP_VALUES_MAX};
 use vatra_api_types::routes::{ExtractIndicators, LookUpIndicators};
 use vatra_api_types::{
@@ -9,15 +7,15 @@ use vatra_api_types::{
 };
 use vatra_formats::indicators::{self, Extraction};
 use vatra_model::schema::PATTERN_BYTES_MAX;
+use vatra_node::read::LookupQuery;
 
+use crate::blocking::blocking;
 use crate::context::Call;
-use crate::middleware::audit::audit_reads;
 use crate::response::{Handled, Reply};
 use crate::routes::pages::parse_filters;
-use crate::service::{LookupQuery, Service, blocking};
 
-pub(crate) async fn look_up<S: Service>(
-    call: Call<S>,
+pub(crate) async fn look_up(
+    call: Call,
     LookUpIndicators { filters, body }: LookUpIndicators,
 ) -> Handled<LookupResult> {
     if body.values.len() > LOOKUP_VALUES_MAX {
@@ -48,25 +46,13 @@ pub(crate) async fn look_up<S: Service>(
     let query = LookupQuery {
         values: body.values,
         filter,
-        clearance: call.caller.clearance(),
     };
-    let result = call.service().look_up(query).await?;
-    let alerts = result
-        .items
-        .iter()
-        .flat_map(|item| &item.alerts)
-        .map(|alert| (alert.id, alert.tlp));
-    audit_reads(
-        call.service(),
-        &call.caller,
-        "lookUpIndicators",
-        std::collections::BTreeMap::from_iter(alerts),
-    );
+    let result = call.reader().look_up(query).await?;
     Ok(Reply::json(&result))
 }
 
-pub(crate) async fn extract<S: Service>(
-    call: Call<S>,
+pub(crate) async fn extract(
+    call: Call,
     ExtractIndicators { body }: ExtractIndicators,
 ) -> Handled<ExtractionResult> {
     if body.text.len() > EXTRACT_BYTES_MAX {
@@ -79,7 +65,7 @@ pub(crate) async fn extract<S: Service>(
         found,
         rejected,
         vulnerabilities,
-    } = blocking(Arc::new(body.text), |text| Ok(indicators::extract(text))).await?;
+    } = blocking(move || Ok(indicators::extract(&body.text))).await?;
     let indicators = found.into_iter().map(|found| ExtractedIndicator {
         kind: found.observable.type_name().into(),
         value: found.observable.to_string(),

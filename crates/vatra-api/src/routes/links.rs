@@ -6,14 +6,10 @@ use vatra_api_types::{CutRequest, HealResult};
 
 use crate::context::Call;
 use crate::response::{Handled, Reply};
-use crate::service::Service;
 
-pub(crate) async fn cut<S: Service>(
-    call: Call<S>,
-    CutLinks { body: cut }: CutLinks,
-) -> Handled<CutRequest> {
+pub(crate) async fn cut(call: Call, CutLinks { body: cut }: CutLinks) -> Handled<CutRequest> {
     tracing::info!(caller = call.caller.name(), ?cut, "cutting links for drill");
-    call.service().cut_links(&call.caller, cut.clone()).await?;
+    call.node().admin().cut_links(&call.caller, cut.clone())?;
     Ok(Reply::json(&cut).with_audit_detail(format!(
         "{} for {} s: {}",
         json!(cut.members),
@@ -22,8 +18,8 @@ pub(crate) async fn cut<S: Service>(
     )))
 }
 
-pub(crate) async fn heal<S: Service>(call: Call<S>, _: HealLinks) -> Handled<HealResult> {
-    let healed = call.service().heal_links(&call.caller).await?;
+pub(crate) async fn heal(call: Call, _: HealLinks) -> Handled<HealResult> {
+    let healed = call.node().admin().heal_links();
     tracing::info!(caller = call.caller.name(), healed, "ended drill link cuts");
     Ok(Reply::json(&HealResult { healed }))
 }

@@ -12,23 +12,23 @@ use vatra_api_types::{
     LoginBody, LoginCode, LoginOptions, LoginToken, Problem, SessionEnd, SsoCallback, SsoRedirect,
     TokenRevocation,
 };
+use vatra_node::audit::{AuditClass, AuditEvent};
+use vatra_node::config::OidcConfig;
+use vatra_node::{NAME_CHARS_MAX, SSO_PREFIX, is_valid_name, wall};
 
 use crate::context::Call;
 use crate::middleware::audit::audit_failed_authentication;
-use crate::middleware::auth::{
-    Credential, NAME_CHARS_MAX, SSO_PREFIX, bearer, is_valid_name, random_secret, wall,
-};
+use crate::middleware::auth::{Credential, bearer, random_secret};
 use crate::middleware::login_codes::CODE_TTL;
-use crate::middleware::oidc::{Cookie, OidcConfig, SignInError};
+use crate::middleware::oidc::{Cookie, SignInError};
 use crate::response::{Handled, Reply};
-use crate::service::{AuditClass, AuditEvent, Service};
 
 /// Time in which a person must complete a sign-in at the identity provider, in seconds.
 const SSO_SECONDS: u64 = 600;
 
-pub(crate) async fn create_code<S: Service>(call: Call<S>, _: OfferLogin) -> Handled<LoginCode> {
+pub(crate) async fn create_code(call: Call, _: OfferLogin) -> Handled<LoginCode> {
     // Otherwise a session could renew itself forever.
-    if call.caller.is_session {
+    if call.caller.is_session() {
         return Err(Problem::forbidden("a session cannot open another session")
             .with_remedy("use an API token"));
     }
@@ -47,8 +47,8 @@ pub(crate) async fn create_code<S: Service>(call: Call<S>, _: OfferLogin) -> Han
     }))
 }
 
-pub(crate) async fn exchange_code<S: Service>(
-    call: Call<S>,
+pub(crate) async fn exchange_code(
+    call: Call,
     Login {
         body: LoginBody { code },
     }: Login,
@@ -79,14 +79,11 @@ pub(crate) async fn exchange_code<S: Service>(
     Ok(Reply::json(&LoginToken { token, expires }))
 }
 
-pub(crate) async fn options<S: Service>(
-    call: Call<S>,
-    _: ReadLoginOptions,
-) -> Handled<LoginOptions> {
+pub(crate) async fn options(call: Call, _: ReadLoginOptions) -> Handled<LoginOptions> {
     let Some(oidc) = call.api.shared.authenticator.oidc() else {
         return Ok(Reply::json(&LoginOptions::default()));
     };
-    let secret = oidc.read_cookie(Cookie::Session, call.request.headers());
+    let secret = Cookie::Session.read(&oidc, call.request.headers());
     let is_signed_in =
         secret.is_some_and(|secret| call.api.shared.authenticator.is_session(secret));
     Ok(Reply::json(&LoginOptions {
@@ -95,26 +92,26 @@ pub(crate) async fn options<S: Service>(
     }))
 }
 
-pub(crate) async fn begin_sso<S: Service>(call: Call<S>, _: BeginSso) -> Handled<SsoRedirect> {
+pub(crate) async fn begin_sso(call: Call, _: BeginSso) -> Handled<SsoRedirect> {
     let (shared, oidc, secret) = (call.api.shared.clone(), oidc(&call)?, random_secret()?);
     match shared.provider.authorization_url(&oidc, &secret).await {
         Ok(url) => {
-            let cookie = oidc.set_cookie(Cookie::Login, &secret, SSO_SECONDS);
+            let cookie = Cookie::Login.set(&oidc, &secret, SSO_SECONDS);
             Ok(Reply::json(&SsoRedirect { url }).with_header(SET_COOKIE, cookie))
         }
         Err(error) => Err(fail(call, Operation::BeginSso, error).await),
     }
 }
 
-pub(crate) async fn complete_sso<S: Service>(
-    call: Call<S>,
+pub(crate) async fn complete_sso(
+    call: Call,
     CompleteSso {
         body: SsoCallback { code, state },
     }: CompleteSso,
 ) -> Handled<SessionEnd> {
     let (shared, oidc, source) = (call.api.shared.clone(), oidc(&call)?, call.caller.source());
-    let secret = oidc
-        .read_cookie(Cookie::Login, call.request.headers())
+    let secret = Cookie::Login
+        .read(&oidc, call.request.headers())
         .map(str::to_owned);
     let person = match secret {
         Some(secret) => {
@@ -172,7 +169,7 @@ pub(crate) async fn complete_sso<S: Service>(
         subjects,
     );
     let Some((secret, expires)) = session else {
-        shared.service.audit_request(
+        shared.node.audit_request(
             AuditEvent {
                 outcome: "forbidden",
                 ..event
@@ -187,22 +184,18 @@ pub(crate) async fn complete_sso<S: Service>(
         return Err(problem.with_remedy("ask an administrator to check the groups in [api.oidc]"));
     };
     shared
-        .service
+        .node
         .audit_request(event, AuditClass::Essential, source);
     shared.save_access_state().await;
-    let cookie = oidc.set_cookie(
-        Cookie::Session,
-        &secret,
-        expires.0.saturating_sub(wall().0) / 1000,
-    );
+    let cookie = Cookie::Session.set(&oidc, &secret, expires.0.saturating_sub(wall().0) / 1000);
     let reply = Reply::json(&SessionEnd {
         expires: Some(expires),
     })
     .with_header(SET_COOKIE, cookie);
-    Ok(reply.with_header(SET_COOKIE, oidc.set_cookie(Cookie::Login, "", 0)))
+    Ok(reply.with_header(SET_COOKIE, Cookie::Login.set(&oidc, "", 0)))
 }
 
-pub(crate) async fn sign_out<S: Service>(call: Call<S>, _: SignOut) -> Handled<SessionEnd> {
+pub(crate) async fn sign_out(call: Call, _: SignOut) -> Handled<SessionEnd> {
     let shared = call.api.shared.clone();
     let has_ended = shared.authenticator.close_session(call.request.headers());
     // The browser may have a cookie of its own while this tab uses a token.
@@ -214,13 +207,14 @@ pub(crate) async fn sign_out<S: Service>(call: Call<S>, _: SignOut) -> Handled<S
     let reply = Reply::json(&SessionEnd {
         expires: has_ended.then(wall),
     });
-    Ok(oidc.into_iter().fold(reply, |reply, it| {
-        reply.with_header(SET_COOKIE, it.set_cookie(Cookie::Session, "", 0))
-    }))
+    match oidc {
+        Some(oidc) => Ok(reply.with_header(SET_COOKIE, Cookie::Session.set(&oidc, "", 0))),
+        None => Ok(reply),
+    }
 }
 
-pub(crate) async fn revoke<S: Service>(
-    call: Call<S>,
+pub(crate) async fn revoke(
+    call: Call,
     RevokeToken { body }: RevokeToken,
 ) -> Handled<TokenRevocation> {
     let name = body.name;
@@ -230,7 +224,7 @@ pub(crate) async fn revoke<S: Service>(
             format!("must have 1 to {NAME_CHARS_MAX} printable characters"),
         ));
     }
-    let revoked = call.service().revoke_token(name.clone()).await?;
+    let revoked = call.node().admin().revoke_token(name.clone()).await?;
     call.api.shared.save_access_state().await;
     Ok(Reply::json(&TokenRevocation {
         name: name.clone(),
@@ -239,7 +233,7 @@ pub(crate) async fn revoke<S: Service>(
     .with_audit_detail(name))
 }
 
-fn oidc<S: Service>(call: &Call<S>) -> Result<Arc<OidcConfig>, Problem> {
+fn oidc(call: &Call) -> Result<Arc<OidcConfig>, Problem> {
     let missing = || {
         Problem::not_found("single sign-on is not configured")
             .with_remedy("sign in with an API token")
@@ -248,7 +242,7 @@ fn oidc<S: Service>(call: &Call<S>) -> Result<Arc<OidcConfig>, Problem> {
 }
 
 /// Audits a failed sign-in, and delays the response like that to an invalid token.
-async fn fail<S: Service>(call: Call<S>, operation: Operation, error: SignInError) -> Problem {
+async fn fail(call: Call, operation: Operation, error: SignInError) -> Problem {
     let (reason, problem) = match error {
         SignInError::Rejected { reason, detail } => (reason, Problem::unauthorized(detail)),
         SignInError::Unavailable(cause) => {
@@ -259,7 +253,7 @@ async fn fail<S: Service>(call: Call<S>, operation: Operation, error: SignInErro
             )
         }
     };
-    audit_failed_authentication(call.service(), call.caller.source(), operation, reason);
+    audit_failed_authentication(call.node(), call.caller.source(), operation, reason);
     tokio::time::sleep(call.api.shared.authenticator.throttle_failure()).await;
     problem
 }

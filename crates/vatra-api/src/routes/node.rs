@@ -11,18 +11,18 @@ use vatra_api_types::routes::{
 };
 use vatra_api_types::{Diagnosis, Logs, Problem, Raw, ReloadResult, StatusResponse, StreamsStatus};
 use vatra_model::Seq;
+use vatra_node::admin::LogsQuery;
 
 use self::metrics::{Format, sink_metrics, source_metrics, status_metrics};
 use crate::context::Call;
 use crate::response::{Handled, JSON, Reply};
-use crate::service::{LogsQuery, Service};
 
 /// Maximum time that a readiness probe waits for the node.
 const READINESS_TIMEOUT: Duration = Duration::from_secs(5);
 
-pub(crate) async fn status<S: Service>(call: Call<S>, _: ReadStatus) -> Handled<StatusResponse> {
-    let status = call.service().status(&call.caller).await?;
-    let hub = call.api.shared.hub.stats();
+pub(crate) async fn status(call: Call, _: ReadStatus) -> Handled<StatusResponse> {
+    let status = call.node().admin().status(&call.caller).await?;
+    let hub = call.node().stream_stats();
     let streams = StreamsStatus {
         subscribers: hub.subscribers,
         lagged: hub.lagged_count,
@@ -31,12 +31,14 @@ pub(crate) async fn status<S: Service>(call: Call<S>, _: ReadStatus) -> Handled<
     Ok(Reply::json(&StatusResponse { status, streams }))
 }
 
-pub(crate) async fn diagnose<S: Service>(call: Call<S>, _: Diagnose) -> Handled<Diagnosis> {
-    Ok(Reply::json(&call.service().diagnosis(&call.caller).await?))
+pub(crate) async fn diagnose(call: Call, _: Diagnose) -> Handled<Diagnosis> {
+    Ok(Reply::json(
+        &call.node().admin().diagnose(&call.caller).await?,
+    ))
 }
 
-pub(crate) async fn logs<S: Service>(
-    call: Call<S>,
+pub(crate) async fn logs(
+    call: Call,
     ListLogs {
         node,
         log,
@@ -64,40 +66,41 @@ pub(crate) async fn logs<S: Service>(
         entry: log.zip(seq.map(Seq)),
         count_from: log.zip(from.map(Seq)),
     };
-    let logs = call.service().logs(query).await?;
+    let logs = call.node().admin().logs(query).await?;
     Ok(Reply::json(&Logs { logs }))
 }
 
-pub(crate) async fn reload<S: Service>(call: Call<S>, _: Reload) -> Handled<ReloadResult> {
-    Ok(Reply::json(&call.service().reload(&call.caller).await?))
+pub(crate) async fn reload(call: Call, _: Reload) -> Handled<ReloadResult> {
+    Ok(Reply::json(&call.node().admin().reload().await?))
 }
 
-pub(crate) async fn snapshot<S: Service>(call: Call<S>, _: WriteSnapshot) -> Handled<Raw> {
-    // Log first, because the snapshot is written even if the client disconnects.
-    call.service().audit_snapshot(&call.caller);
-    call.service().write_snapshot().await?;
+pub(crate) async fn snapshot(call: Call, _: WriteSnapshot) -> Handled<Raw> {
+    call.node().admin().write_snapshot(&call.caller).await?;
     Ok(Reply::encoded(JSON, "{}"))
 }
 
-pub(crate) async fn openapi<S: Service>(_: Call<S>, _: ReadOpenapi) -> Handled<Raw> {
+pub(crate) async fn openapi(_: Call, _: ReadOpenapi) -> Handled<Raw> {
     static DOCUMENT: LazyLock<String> = LazyLock::new(|| crate::openapi::document().to_string());
     Ok(Reply::encoded(JSON, DOCUMENT.as_str()))
 }
 
-pub(crate) async fn metrics<S: Service>(call: Call<S>, _: ReadMetrics) -> Handled<Raw> {
+pub(crate) async fn metrics(call: Call, _: ReadMetrics) -> Handled<Raw> {
     let shared = &call.api.shared;
-    shared.metrics.update_stream_stats(shared.hub.stats());
+    shared
+        .metrics
+        .update_stream_stats(shared.node.stream_stats());
     // Serve the registered metrics even if the node cannot report its status.
     let status = call
-        .service()
+        .node()
+        .admin()
         .status(&call.caller)
         .await
         .map(|status| status_metrics(&status))
         .unwrap_or_default();
     let format = Format::negotiate(call.request.headers());
     let (sinks, sources) = (
-        sink_metrics(call.service().subscriptions()),
-        source_metrics(call.service().sources()),
+        sink_metrics(call.node().subscriptions().list()),
+        source_metrics(call.node().sources().list()),
     );
     let text = format.encode(&[&shared.registry, &status, &sinks, &sources]);
     Ok(Reply::encoded(
@@ -106,11 +109,11 @@ pub(crate) async fn metrics<S: Service>(call: Call<S>, _: ReadMetrics) -> Handle
     ))
 }
 
-pub(crate) async fn live<S: Service>(_: Call<S>, _: Live) -> Handled<Raw> {
+pub(crate) async fn live(_: Call, _: Live) -> Handled<Raw> {
     Ok(Reply::encoded("text/plain", "live\n"))
 }
 
-pub(crate) async fn ready<S: Service>(call: Call<S>, Ready { max_lag }: Ready) -> Handled<Raw> {
+pub(crate) async fn ready(call: Call, Ready { max_lag }: Ready) -> Handled<Raw> {
     let Ok(readiness) = tokio::time::timeout(READINESS_TIMEOUT, call.api.readiness()).await else {
         return Err(not_ready(
             "timed out waiting for the node's readiness state".to_owned(),

@@ -13,12 +13,13 @@ use serde_json::Value;
 use vatra_api_types::limits::{PAGE_BYTES_MAX, PAGE_CHUNK_BYTES};
 use vatra_api_types::{CursorText, Filters, ListParameters, Problem};
 use vatra_model::Position;
+use vatra_node::Caller;
+use vatra_node::read::filter_problem;
+use vatra_node::read::{ListQuery, Page, ViewJson};
 use vatra_stream::{Cursor, Filter};
 
 use crate::context::{Api, Call};
-use crate::middleware::audit::audit_reads;
-use crate::response::{Handled, JSON, Reply, cursor_problem, filter_problem};
-use crate::service::{Caller, ListQuery, Page, Service, ViewJson};
+use crate::response::{Handled, JSON, Reply, cursor_problem};
 
 /// A chunk of a page, with each item serialised as JSON.
 pub(crate) type Chunk = Page<Bytes>;
@@ -28,8 +29,8 @@ pub(crate) type ReadChunk =
     Box<dyn Fn(Position, usize) -> BoxFuture<'static, Result<Chunk, Problem>> + Send>;
 
 /// State of a page that is being streamed to a client.
-struct PageWriter<S> {
-    api: Api<S>,
+struct PageWriter {
+    api: Api,
     caller: Caller,
     read: ReadChunk,
     total: u64,
@@ -45,8 +46,8 @@ struct PageWriter<S> {
 ///
 /// `start` is the JSON text that precedes `"items"`: the opening brace and any other fields. A page that fits in one
 /// chunk is not streamed.
-pub(crate) fn page_reply<S: Service, T>(
-    api: &Api<S>,
+pub(crate) fn page_reply<T>(
+    api: &Api,
     caller: &Caller,
     start: &str,
     limit: usize,
@@ -82,7 +83,7 @@ pub(crate) fn page_reply<S: Service, T>(
     Ok(Reply::encoded(JSON, Body::from_stream(chunks)))
 }
 
-impl<S: Service> PageWriter<S> {
+impl PageWriter {
     fn is_complete(&self) -> bool {
         self.next.is_none() || self.items_left == 0 || self.bytes_left == 0
     }
@@ -128,7 +129,7 @@ impl<S: Service> PageWriter<S> {
     }
 
     fn write_trailer(&self, text: &mut Vec<u8>) {
-        let store = self.api.shared.hub.store_id();
+        let store = self.api.shared.node.store_id();
         let next = Value::from(
             self.next
                 .map(|position| Cursor { store, position }.to_string()),
@@ -155,7 +156,7 @@ impl<S: Service> PageWriter<S> {
     }
 }
 
-/// A list of records that the service can read.
+/// A list of records.
 #[derive(Clone, Copy)]
 pub(crate) enum RecordList {
     Alerts,
@@ -164,11 +165,11 @@ pub(crate) enum RecordList {
 }
 
 /// Builds the response for a page of `list`.
-pub(crate) fn record_page<S: Service, T>(
-    call: &Call<S>,
+pub(crate) fn record_page<T>(
+    call: &Call,
     list: RecordList,
     query: ListQuery,
-) -> impl Future<Output = Handled<T>> + use<S, T> {
+) -> impl Future<Output = Handled<T>> + use<T> {
     let (api, caller) = (call.api.clone(), call.caller.clone());
     async move {
         let first = read_records(&api, &caller, list, query.clone()).await?;
@@ -184,8 +185,8 @@ pub(crate) fn record_page<S: Service, T>(
 }
 
 /// Returns the callback that reads the remaining chunks of a page of records.
-pub(crate) fn more_records<S: Service>(
-    api: &Api<S>,
+pub(crate) fn more_records(
+    api: &Api,
     caller: &Caller,
     list: RecordList,
     query: ListQuery,
@@ -204,53 +205,35 @@ pub(crate) fn more_records<S: Service>(
     })
 }
 
-async fn read_records<S: Service>(
-    api: &Api<S>,
+async fn read_records(
+    api: &Api,
     caller: &Caller,
     list: RecordList,
     query: ListQuery,
 ) -> Result<Chunk, Problem> {
     let is_search = query.filter.needs_view() || query.indicator.is_some();
-    let _slot = is_search
-        .then(|| api.shared.pools.searches.acquire(caller, 1))
-        .transpose()?;
-    let service = &api.shared.service;
-    let (action, page) = match list {
-        RecordList::Alerts => ("listAlerts", service.alerts(query).await?),
-        RecordList::Board => ("readBoard", service.board(query).await?),
-        RecordList::Contacts => ("listContacts", service.contacts(query).await?),
+    let _slot = if is_search {
+        Some(api.shared.pools.searches.acquire(caller, 1)?)
+    } else {
+        None
     };
-    Ok(to_chunk(service, caller, action, page))
+
+    let node = &api.shared.node;
+    let page = match list {
+        RecordList::Alerts => node.reader(caller).alerts(query).await?,
+        RecordList::Board => node.desk().board(caller, query).await?,
+        RecordList::Contacts => node.reader(caller).contacts(query).await?,
+    };
+    Ok(to_chunk(page))
 }
 
-/// Converts a page of views into a chunk without copying their JSON, and audits them as read through `action`.
-pub(crate) fn to_chunk(
-    service: &impl Service,
-    caller: &Caller,
-    action: &'static str,
-    page: Page<ViewJson>,
-) -> Chunk {
-    let grouped = page
-        .items
-        .iter()
-        .flat_map(|view| view.same_item.iter().copied());
-    audit_reads(
-        service,
-        caller,
-        action,
-        page.items
-            .iter()
-            .map(|view| (view.id, view.summary.tlp))
-            .chain(grouped),
-    );
+/// Converts a page of views into a chunk without copying their JSON.
+pub(crate) fn to_chunk(page: Page<ViewJson>) -> Chunk {
     page.map(|view| Bytes::from_owner(view.json))
 }
 
 /// Validates the parameters of a list.
-pub(crate) fn list_query<S: Service>(
-    call: &Call<S>,
-    parameters: ListParameters,
-) -> Result<ListQuery, Problem> {
+pub(crate) fn list_query(call: &Call, parameters: ListParameters) -> Result<ListQuery, Problem> {
     let ListParameters {
         limit,
         cursor,
@@ -267,7 +250,7 @@ pub(crate) fn list_query<S: Service>(
         filter: parse_filters(&filters)?,
         id,
         indicator,
-        clearance: call.caller.clearance(),
+
         is_grouped: grouped,
         is_by_urgency: false,
         // Grouping scans the whole list, so read the page in one chunk instead of repeating the scan.
@@ -291,15 +274,15 @@ pub(crate) fn parse_filters(filters: &Filters) -> Result<Filter, Problem> {
 }
 
 /// Returns the position of a page's cursor. Fails if the cursor was issued by a different store.
-pub(crate) fn page_position<S>(
-    call: &Call<S>,
+pub(crate) fn page_position(
+    call: &Call,
     cursor: Option<CursorText>,
 ) -> Result<Option<Position>, Problem> {
     // Any position is valid for a page, so check only the store id.
     let resolve = |text: CursorText| {
         text.0
             .parse::<Cursor>()?
-            .resolve(call.api.shared.hub.store_id(), Position(u64::MAX))
+            .resolve(call.api.shared.node.store_id(), Position(u64::MAX))
     };
     cursor.map(resolve).transpose().map_err(cursor_problem)
 }

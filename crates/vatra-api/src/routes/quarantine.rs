@@ -5,22 +5,19 @@ use vatra_api_types::{Problem, QuarantineBody, QuarantinedOrigins, check_reason}
 
 use crate::context::Call;
 use crate::response::{Handled, Reply};
-use crate::service::Service;
 
-pub(crate) async fn list<S: Service>(
-    call: Call<S>,
-    _: ListQuarantine,
-) -> Handled<QuarantinedOrigins> {
-    let items = call.service().quarantined(&call.caller).await?;
+pub(crate) async fn list(call: Call, _: ListQuarantine) -> Handled<QuarantinedOrigins> {
+    let items = call.node().admin().quarantined(&call.caller).await?;
     Ok(Reply::json(&QuarantinedOrigins { items }))
 }
 
-pub(crate) async fn add<S: Service>(
-    call: Call<S>,
+pub(crate) async fn add(
+    call: Call,
     QuarantineOrigin { body }: QuarantineOrigin,
 ) -> Handled<QuarantinedOrigins> {
     let detail = audit_detail(&body)?;
-    call.service()
+    call.node()
+        .admin()
         .quarantine(&call.caller, &body.origin, body.reason.unwrap_or_default())
         .await?;
     Ok(list(call, ListQuarantine {})
@@ -28,12 +25,12 @@ pub(crate) async fn add<S: Service>(
         .with_audit_detail(detail))
 }
 
-pub(crate) async fn release<S: Service>(
-    call: Call<S>,
+pub(crate) async fn release(
+    call: Call,
     ReleaseOrigin { body }: ReleaseOrigin,
 ) -> Handled<QuarantinedOrigins> {
     let detail = audit_detail(&body)?;
-    call.service().release_origin(&body.origin).await?;
+    call.node().admin().release_origin(&body.origin).await?;
     Ok(list(call, ListQuarantine {})
         .await?
         .with_audit_detail(detail))

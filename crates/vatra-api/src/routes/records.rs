@@ -2,60 +2,62 @@
 
 use axum::http::header::{ETAG, LOCATION};
 use vatra_api_types::{IfMatch, Problem, Receipt, ServiceError, ServiceErrorKind};
+use vatra_model::{RecordId, RecordKind};
+use vatra_node::read::{RecordReader, ViewJson};
 
 use crate::response::{Handled, JSON, Reply};
-use crate::service::ViewJson;
 
-/// Builds the response to an update.
+/// Builds the response to an update of the record `id`.
 ///
 /// If the client sent `If-Match`, a successful response carries the new `ETag`. A failed precondition returns 412 with
-/// the current record. `read` fetches the record and is called only in these two cases.
-pub(crate) async fn update_reply<F>(
+/// the current record.
+pub(crate) async fn update_reply(
+    reader: RecordReader,
+    id: RecordId,
+    kind: RecordKind,
     if_match: &IfMatch,
     outcome: Result<Receipt, ServiceError>,
-    read: impl FnOnce() -> F,
-) -> Handled<Receipt>
-where
-    F: Future<Output = Result<Option<ViewJson>, ServiceError>>,
-{
-    match outcome {
-        Ok(receipt) => {
-            let current = if if_match.0.is_some() {
-                read().await?
-            } else {
-                None
-            };
-            Ok(current.iter().fold(Reply::json(&receipt), |reply, view| {
-                reply.with_header(ETAG, etag(view))
-            }))
-        }
+) -> Handled<Receipt> {
+    let receipt = match outcome {
+        Ok(receipt) => receipt,
         Err(error) if error.kind == ServiceErrorKind::Stale => {
-            let current = read().await?;
-            let problem = Problem::from(error);
-            Err(match current {
-                Some(view) => etag(&view)
-                    .parse()
-                    .into_iter()
-                    .fold(problem.with_current(&view.json), |problem, tag| {
-                        problem.with_header(ETAG, tag)
-                    }),
-                None => problem,
-            })
+            let current = reader.current_view(id, kind).await?;
+            return Err(stale_problem(error, current));
         }
-        Err(error) => Err(error.into()),
+        Err(error) => return Err(error.into()),
+    };
+
+    let mut reply = Reply::json(&receipt);
+    if if_match.0.is_some()
+        && let Some(version) = reader.version(id, kind).await?
+    {
+        reply = reply.with_header(ETAG, etag(&version));
+    }
+
+    Ok(reply)
+}
+
+fn stale_problem(error: ServiceError, current: Option<ViewJson>) -> Problem {
+    let problem = Problem::from(error);
+    let Some(view) = current else { return problem };
+
+    let problem = problem.with_current(&view.json);
+    match etag(&view.version).parse() {
+        Ok(tag) => problem.with_header(ETAG, tag),
+        Err(_) => problem,
     }
 }
 
 /// Builds a response with a record's view and its `ETag`.
 pub(crate) fn view_reply<T>(view: &ViewJson) -> Reply<T> {
-    Reply::encoded(JSON, view.json.to_vec()).with_header(ETAG, etag(view))
+    Reply::encoded(JSON, view.json.to_vec()).with_header(ETAG, etag(&view.version))
 }
 
 /// Returns the entity tag of a record.
 ///
 /// It covers only the record's core section, so member responses do not invalidate an editor's `If-Match`.
-fn etag(view: &ViewJson) -> String {
-    format!("\"{}\"", view.version)
+fn etag(version: &str) -> String {
+    format!("\"{version}\"")
 }
 
 /// Completes the response to a create request with the record's location, and with status 201 if the record is new.

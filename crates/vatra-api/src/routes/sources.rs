@@ -2,64 +2,60 @@
 
 use vatra_api_types::routes::{ListSources, PutSource, RemoveSource, RunSource};
 use vatra_api_types::{Problem, SourceList, SourceStatus};
+use vatra_node::Caller;
 
 use crate::context::Call;
 use crate::response::{Handled, Reply};
-use crate::service::{Caller, Service};
 
-pub(crate) async fn list<S: Service>(call: Call<S>, _: ListSources) -> Handled<SourceList> {
+pub(crate) async fn list(call: Call, _: ListSources) -> Handled<SourceList> {
     let items = call
-        .service()
+        .node()
         .sources()
+        .list()
         .into_iter()
         .map(|source| redact_for(&call.caller, source))
         .collect();
     Ok(Reply::json(&SourceList { items }))
 }
 
-pub(crate) async fn put<S: Service>(
-    call: Call<S>,
-    PutSource { name, body }: PutSource,
-) -> Handled<SourceStatus> {
-    let (name, tlp, clearance) = (name.checked()?, body.source.tlp, call.caller.clearance());
-    if tlp > clearance {
+pub(crate) async fn put(call: Call, PutSource { name, body }: PutSource) -> Handled<SourceStatus> {
+    let name = name.checked()?;
+    let tlp = body.source.tlp;
+    if !call.caller.is_cleared_for(tlp) {
+        let clearance = call.caller.clearance();
         return Err(Problem::forbidden(format!(
             "tlp {tlp} exceeds the token's clearance of {clearance}"
         ))
         .with_field("tlp"));
     }
     Ok(Reply::json(
-        &call.service().put_source(&call.caller, name, body).await?,
+        &call.node().sources().put(&call.caller, name, body).await?,
     ))
 }
 
-pub(crate) async fn run<S: Service>(
-    call: Call<S>,
+pub(crate) async fn run(
+    call: Call,
     RunSource { name, approve }: RunSource,
 ) -> Handled<SourceStatus> {
     if approve {
         call.caller.check_role(vatra_api_types::Role::Admin)?;
     }
     let approver = approve.then_some(&call.caller);
-    Ok(Reply::json(&redact_for(
-        &call.caller,
-        call.service().run_source(name.checked()?, approver).await?,
-    )))
+    let source = call.node().sources().run(name.checked()?, approver).await?;
+    Ok(Reply::json(&redact_for(&call.caller, source)))
 }
 
-pub(crate) async fn remove<S: Service>(
-    call: Call<S>,
+pub(crate) async fn remove(
+    call: Call,
     RemoveSource { name }: RemoveSource,
 ) -> Handled<SourceStatus> {
-    Ok(Reply::json(&redact_for(
-        &call.caller,
-        call.service().remove_source(name.checked()?).await?,
-    )))
+    let source = call.node().sources().remove(name.checked()?).await?;
+    Ok(Reply::json(&redact_for(&call.caller, source)))
 }
 
 /// Removes everything that names an item or its readers if the client's clearance is lower than the source's label.
 fn redact_for(caller: &Caller, mut source: SourceStatus) -> SourceStatus {
-    if source.tlp > caller.clearance() {
+    if !caller.is_cleared_for(source.tlp) {
         source.audience = None;
         if let Some(failure) = &mut source.failing {
             failure.reason = "the reason requires a higher clearance".to_owned();

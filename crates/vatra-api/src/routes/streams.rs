@@ -1,5 +1,7 @@
 //! Event stream handlers, which serve a subscription as server-sent events or NDJSON.
 
+use std::convert::Infallible;
+
 use axum::body::Body;
 use axum::http::HeaderName;
 use bytes::{Bytes, BytesMut};
@@ -7,15 +9,12 @@ use futures::{FutureExt as _, StreamExt as _, stream};
 use vatra_api_types::limits::STREAM_CHUNK_BYTES;
 use vatra_api_types::routes::{FollowStream, FollowStreamLines};
 use vatra_api_types::{Event, Lines, NDJSON, Problem, Raw, StreamParameters, StreamStart};
-use vatra_model::RecordId;
-use vatra_model::schema::enums::Tlp;
-use vatra_stream::{EncodedEvent, Start, StreamError, Subscription};
+use vatra_node::read::{EventStream, StreamOptions, filter_problem};
+use vatra_stream::{EncodedEvent, Start, StreamError};
 
 use crate::context::Call;
-use crate::middleware::audit::audit_reads;
-use crate::response::{Handled, Reply, cursor_problem, filter_problem, subscribe_problem};
+use crate::response::{Handled, Reply, cursor_problem, subscribe_problem};
 use crate::routes::pages::parse_filters;
-use crate::service::Service;
 
 /// Wire format of an event stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,117 +29,69 @@ enum Framing {
 /// turn a block with only this field into an empty event.
 const SSE_RETRY: &[u8] = b"retry: 1000\n";
 
-pub(crate) async fn server_sent_events<S: Service>(
-    call: Call<S>,
+pub(crate) async fn server_sent_events(
+    call: Call,
     FollowStream { query }: FollowStream,
 ) -> Handled<Raw> {
     follow(call, query, Framing::Sse).await
 }
 
-pub(crate) async fn lines<S: Service>(
-    call: Call<S>,
+pub(crate) async fn lines(
+    call: Call,
     FollowStreamLines { query }: FollowStreamLines,
 ) -> Handled<Lines<Event>> {
     follow(call, query, Framing::Ndjson).await
 }
 
-async fn follow<S: Service, T>(
-    call: Call<S>,
-    query: StreamParameters,
-    framing: Framing,
-) -> Handled<T> {
-    let (start, filter) = (start(&query)?, parse_filters(&query.filters)?);
-    let StreamParameters {
-        name,
-        grouped: is_grouped,
-        status_changes: wants_status,
-        ..
-    } = query;
-    let (hub, clearance) = (&call.api.shared.hub, call.caller.clearance());
-    let (subscription, changed) = match name {
-        Some(name) => {
-            let opened = call
-                .service()
-                .open_subscription(&call.caller, name.checked()?, start)
-                .await?;
-            let subscription = hub
-                .subscribe(
-                    &opened.start,
-                    filter.with(&opened.filter).map_err(filter_problem)?,
-                    clearance,
-                )
-                .map_err(subscribe_problem)?;
-            let subscription = opened
-                .incomplete
-                .into_iter()
-                .fold(subscription, Subscription::incomplete);
-            // Grouping picks each item's representative alert by stream order, so flash alerts must not be reordered.
-            (
-                if is_grouped {
-                    subscription
-                } else {
-                    subscription.flash_first()
-                },
-                opened.changed,
-            )
-        }
-        None => (
-            hub.subscribe(&start, filter, clearance)
-                .map_err(subscribe_problem)?,
-            std::future::pending().boxed(),
-        ),
+async fn follow<T>(call: Call, query: StreamParameters, framing: Framing) -> Handled<T> {
+    let mut start = start(&query)?;
+    let mut filter = parse_filters(&query.filters)?;
+    let mut options = StreamOptions {
+        is_grouped: query.grouped,
+        wants_node_changes: query.status_changes,
+        ..StreamOptions::default()
     };
-    let subscription = if is_grouped {
-        subscription.once_per_item()
-    } else {
-        subscription
+
+    let mut changed = std::future::pending().boxed();
+    if let Some(name) = query.name {
+        let opened = call
+            .node()
+            .subscriptions()
+            .open(&call.caller, name.checked()?, start)
+            .await?;
+
+        start = opened.start;
+        filter = filter.with(&opened.filter).map_err(filter_problem)?;
+        changed = opened.changed;
+        options.incomplete = opened.incomplete;
+        // Grouping picks each item's representative alert by stream order, so flash alerts must not be reordered.
+        options.is_flash_first = !options.is_grouped;
+    }
+
+    let (action, media_type) = match framing {
+        Framing::Sse => ("followStream", "text/event-stream"),
+        Framing::Ndjson => ("followStreamLines", NDJSON),
     };
-    let subscription = if wants_status {
-        subscription.with_node_changes()
-    } else {
-        subscription
-    };
+    let events = call
+        .reader()
+        .subscribe(action, &start, filter, options)
+        .map_err(subscribe_problem)?;
+
     let writer = EventWriter {
-        subscription,
+        events,
         framing,
         needs_retry_field: framing == Framing::Sse,
-        records: Vec::new(),
     };
-    let action = if framing == Framing::Sse {
-        "followStream"
-    } else {
-        "followStreamLines"
-    };
-    let chunks = stream::unfold(
-        (writer, call.api.clone(), call.caller.clone()),
-        move |(mut writer, api, caller)| async move {
-            let chunk = writer.next_chunk().await?;
-            audit_reads(
-                &api.shared.service,
-                &caller,
-                action,
-                writer.records.drain(..),
-            );
-            Some((
-                Ok::<_, std::convert::Infallible>(chunk),
-                (writer, api, caller),
-            ))
-        },
-    );
-    let body = Body::from_stream(
-        chunks
-            .take_until(changed)
-            .take_until(call.caller.clone().revoked()),
-    );
-    let reply = Reply::encoded(
-        if framing == Framing::Sse {
-            "text/event-stream"
-        } else {
-            NDJSON
-        },
-        body,
-    );
+    let chunks = stream::unfold(writer, async |mut writer| {
+        let chunk = writer.next_chunk().await?;
+        Some((Ok::<_, Infallible>(chunk), writer))
+    });
+    let chunks = chunks
+        .take_until(changed)
+        .take_until(call.caller.clone().revoked());
+
     // Disable response buffering in reverse proxies that support this header.
+    let reply = Reply::encoded(media_type, Body::from_stream(chunks));
     Ok(reply.with_header(HeaderName::from_static("x-accel-buffering"), "no"))
 }
 
@@ -165,18 +116,16 @@ fn start(query: &StreamParameters) -> Result<Start, Problem> {
 
 /// Encodes a subscription's events as chunks of a response body.
 struct EventWriter {
-    subscription: Subscription,
+    events: EventStream,
     framing: Framing,
     needs_retry_field: bool,
-    /// Ids and labels of the records in the chunks that have not been audited yet.
-    records: Vec<(RecordId, Tlp)>,
 }
 
 impl EventWriter {
     /// Waits for the next event and returns it, coalesced with any events that are already queued. Returns `None` at
     /// the end of the stream.
     async fn next_chunk(&mut self) -> Option<Bytes> {
-        let item = item_or_end(self.subscription.next().await)?;
+        let item = item_or_end(self.events.next().await)?;
         let mut first = self.frame(item.encoded());
         if std::mem::take(&mut self.needs_retry_field) {
             first = [SSE_RETRY, &first[..]].concat().into();
@@ -197,16 +146,11 @@ impl EventWriter {
     }
 
     fn try_next_frame(&mut self) -> Option<Bytes> {
-        let item = item_or_end(self.subscription.try_next())?;
+        let item = item_or_end(self.events.try_next())?;
         Some(self.frame(item.encoded()))
     }
 
-    fn frame(&mut self, event: &EncodedEvent) -> Bytes {
-        self.records.extend(
-            event
-                .visible_record()
-                .zip(event.summary().map(|summary| summary.tlp)),
-        );
+    fn frame(&self, event: &EncodedEvent) -> Bytes {
         match self.framing {
             Framing::Sse => event.sse(),
             Framing::Ndjson => event.line(),

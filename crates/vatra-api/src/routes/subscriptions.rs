@@ -9,23 +9,22 @@ use vatra_api_types::{
 };
 use vatra_model::RecordId;
 use vatra_model::schema::enums::Tlp;
+use vatra_node::Caller;
+use vatra_node::delivery::SubscriptionAction;
 use vatra_sinks::Sink;
 use vatra_stream::{Cursor, Filter};
 
 use crate::context::Call;
 use crate::response::{Handled, Reply, cursor_problem};
-use crate::service::{Caller, Service, SubscriptionAction};
 
-pub(crate) async fn list<S: Service>(
-    call: Call<S>,
-    _: ListSubscriptions,
-) -> Handled<SubscriptionList> {
+pub(crate) async fn list(call: Call, _: ListSubscriptions) -> Handled<SubscriptionList> {
     let is_visible = |item: &NamedSubscription| {
         call.caller.role() >= Role::Operator || item.token.as_deref() == Some(call.caller.name())
     };
     let items = call
-        .service()
+        .node()
         .subscriptions()
+        .list()
         .into_iter()
         .filter(is_visible)
         .map(|item| redact_for(&call.caller, item))
@@ -33,8 +32,8 @@ pub(crate) async fn list<S: Service>(
     Ok(Reply::json(&SubscriptionList { items }))
 }
 
-pub(crate) async fn put<S: Service>(
-    call: Call<S>,
+pub(crate) async fn put(
+    call: Call,
     PutSubscription {
         name,
         body: mut request,
@@ -51,7 +50,7 @@ pub(crate) async fn put<S: Service>(
         ));
     }
     if let Some(sink) = &request.sink {
-        if sink.tlp > call.caller.clearance() {
+        if !call.caller.is_cleared_for(sink.tlp) {
             return Err(Problem::forbidden(format!(
                 "sink tlp {} exceeds the token's clearance of {}",
                 sink.tlp,
@@ -71,49 +70,48 @@ pub(crate) async fn put<S: Service>(
             request.filter.push("class=flash".to_owned());
         }
     }
-    Ok(Reply::json(&redact_for(
-        &call.caller,
-        call.service()
-            .put_subscription(&call.caller, name, request)
-            .await?,
-    )))
+    let subscription = call
+        .node()
+        .subscriptions()
+        .put(&call.caller, name, request)
+        .await?;
+    Ok(Reply::json(&redact_for(&call.caller, subscription)))
 }
 
-pub(crate) async fn acknowledge<S: Service>(
-    call: Call<S>,
+pub(crate) async fn acknowledge(
+    call: Call,
     AcknowledgeStream { name, body }: AcknowledgeStream,
 ) -> Handled<NamedSubscription> {
     let cursor: Cursor = body.cursor.0.parse().map_err(cursor_problem)?;
-    let hub = &call.api.shared.hub;
     cursor
-        .resolve(hub.store_id(), hub.last_position())
+        .resolve(call.node().store_id(), call.node().last_position())
         .map_err(cursor_problem)?;
     control(call, name, SubscriptionAction::Acknowledge(cursor)).await
 }
 
-pub(crate) async fn pause<S: Service>(
-    call: Call<S>,
+pub(crate) async fn pause(
+    call: Call,
     PauseSubscription { name }: PauseSubscription,
 ) -> Handled<NamedSubscription> {
     control(call, name, SubscriptionAction::Pause).await
 }
 
-pub(crate) async fn resume<S: Service>(
-    call: Call<S>,
+pub(crate) async fn resume(
+    call: Call,
     ResumeSubscription { name }: ResumeSubscription,
 ) -> Handled<NamedSubscription> {
     control(call, name, SubscriptionAction::Resume).await
 }
 
-pub(crate) async fn replay<S: Service>(
-    call: Call<S>,
+pub(crate) async fn replay(
+    call: Call,
     ReplaySubscription { name, body }: ReplaySubscription,
 ) -> Handled<NamedSubscription> {
     control(call, name, SubscriptionAction::Replay(body.since)).await
 }
 
-pub(crate) async fn discard<S: Service>(
-    call: Call<S>,
+pub(crate) async fn discard(
+    call: Call,
     DiscardDeadLetters { name, body }: DiscardDeadLetters,
 ) -> Handled<NamedSubscription> {
     control(
@@ -126,15 +124,15 @@ pub(crate) async fn discard<S: Service>(
     .await
 }
 
-pub(crate) async fn remove<S: Service>(
-    call: Call<S>,
+pub(crate) async fn remove(
+    call: Call,
     RemoveSubscription { name }: RemoveSubscription,
 ) -> Handled<NamedSubscription> {
     control(call, name, SubscriptionAction::Remove).await
 }
 
-async fn control<S: Service>(
-    call: Call<S>,
+async fn control(
+    call: Call,
     name: SubscriptionName,
     action: SubscriptionAction,
 ) -> Handled<NamedSubscription> {
@@ -144,18 +142,19 @@ async fn control<S: Service>(
     };
     // Otherwise a lesser token could stop the forwarding of its own actions.
     if call.caller.role() >= Role::Operator
-        && call.service().subscriptions().iter().any(is_audit_sink)
+        && call.node().subscriptions().list().iter().any(is_audit_sink)
     {
         call.caller.check_role(Role::Admin)?;
-        if call.caller.clearance() < Tlp::Red {
+        if !call.caller.is_cleared_for(Tlp::Red) {
             return Err(Problem::forbidden(
                 "changing an audit sink requires a token that is cleared for tlp red",
             ));
         }
     }
     let subscription = call
-        .service()
-        .control_subscription(&call.caller, name, action)
+        .node()
+        .subscriptions()
+        .control(&call.caller, name, action)
         .await?;
     Ok(Reply::json(&redact_for(&call.caller, subscription)))
 }
@@ -165,7 +164,7 @@ fn redact_for(caller: &Caller, mut subscription: NamedSubscription) -> NamedSubs
     if let Some(sink) = subscription
         .sink
         .as_mut()
-        .filter(|sink| sink.tlp > caller.clearance())
+        .filter(|sink| !caller.is_cleared_for(sink.tlp))
     {
         let placeholders = (0_u128..).map(|number| RecordId(number.to_be_bytes()));
         sink.dead_letters = placeholders

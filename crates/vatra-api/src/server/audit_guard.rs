@@ -1,15 +1,16 @@
-//! Audit logging of the outcome of each request: changes, refusals, and reads of the record that the path names.
+//! Audit logging of the outcome of each request: changes and refusals. The node's reader audits the records in a response.
 
 use axum::http::StatusCode;
 use axum::response::Response;
 use vatra_api_types::routes::Operation;
 use vatra_api_types::{Access, Problem, Role, Route};
 use vatra_model::RecordId;
+use vatra_model::schema::enums::Tlp;
+use vatra_node::Caller;
+use vatra_node::audit::{AuditClass, AuditEvent, is_restricted};
 
 use crate::context::{ApiState, Call};
-use crate::middleware::audit::{audit_reads, audit_reads_by_id};
 use crate::response::AuditDetail;
-use crate::service::{AuditClass, AuditEvent, Caller, Service, is_restricted};
 
 /// Maximum length of a path parameter in an event, in bytes.
 const PARAMETER_BYTES_MAX: usize = 160;
@@ -17,8 +18,8 @@ const PARAMETER_BYTES_MAX: usize = 160;
 /// Guard that audits a request in progress.
 ///
 /// If dropped before `end`, for example because the client disconnected, it logs a write with the outcome `unknown`.
-pub(crate) struct AuditGuard<'s, S: Service> {
-    state: &'s ApiState<S>,
+pub(crate) struct AuditGuard<'s> {
+    state: &'s ApiState,
     route: &'static Route,
     caller: Caller,
     /// The objects that the request names.
@@ -27,8 +28,8 @@ pub(crate) struct AuditGuard<'s, S: Service> {
     is_pending: bool,
 }
 
-impl<'s, S: Service> AuditGuard<'s, S> {
-    pub(crate) fn begin(state: &'s ApiState<S>, route: &'static Route, call: &Call<S>) -> Self {
+impl<'s> AuditGuard<'s> {
+    pub(crate) fn begin(state: &'s ApiState, route: &'static Route, call: &Call) -> Self {
         let is_pending = match route.operation {
             // The console requests this route first after any kind of sign-in.
             Operation::ReadMe => true,
@@ -99,10 +100,10 @@ impl<'s, S: Service> AuditGuard<'s, S> {
                 );
                 self.log_action("done");
                 if self.requires(Role::Operator) {
-                    self.state.service.flush_audit().await;
+                    self.state.node.flush_audit().await;
                 }
             }
-            Ok(_) => self.log_read(),
+            Ok(_) => {}
             Err(problem) => match problem.status {
                 // The handler has logged this with the name of the person.
                 StatusCode::FORBIDDEN if self.route.operation == Operation::CompleteSso => {}
@@ -112,21 +113,14 @@ impl<'s, S: Service> AuditGuard<'s, S> {
                     let (operation, path) = (self.route.operation, self.objects.first());
                     let Some(path) = path else { return };
                     if let Some(object) =
-                        super::hidden_objects::find(self.state, &self.caller, operation, path).await
+                        super::hidden_objects::find(&self.state.node, &self.caller, operation, path)
+                            .await
                     {
                         self.objects = vec![object];
                         self.log("forbidden", AuditClass::Restricted);
                     }
                 }
-                // This response contains the current state of the record.
-                StatusCode::PRECONDITION_FAILED => {
-                    audit_reads_by_id(
-                        &self.state.service,
-                        &self.caller,
-                        "readCurrentVersion",
-                        self.record(),
-                    );
-                }
+
                 status if status.is_server_error() && is_pending => self.log_action("unknown"),
                 _ => {}
             },
@@ -137,41 +131,10 @@ impl<'s, S: Service> AuditGuard<'s, S> {
         matches!(self.route.access, Access::Role(required) if required >= role)
     }
 
-    /// Returns the record that the path names.
-    fn record(&self) -> Option<RecordId> {
-        self.objects.first()?.parse().ok()
-    }
-
-    fn log_read(&self) {
-        let action = match self.route.operation {
-            Operation::ReadAlert => "readAlert",
-            Operation::ReadAlertIndicators => "readAlertIndicators",
-            Operation::ReadAlertHistory => "readAlertHistory",
-            Operation::ReadAlertReach => "readAlertReach",
-            Operation::ListComments => "listComments",
-            Operation::ListAttachments => "listAttachments",
-            Operation::DownloadAttachment => "downloadAttachment",
-            Operation::ReadContact => "readContact",
-            _ => return,
-        };
-        let (service, Some(record)) = (&self.state.service, self.record()) else {
-            return;
-        };
-        // The history of a sealed alert can contain changes that were made under a stricter label than the current one.
-        if self.route.operation == Operation::ReadAlertHistory
-            && service
-                .summary_of(record)
-                .is_some_and(|summary| summary.is_sealed)
-        {
-            audit_reads(
-                service,
-                &self.caller,
-                action,
-                [(record, self.caller.clearance())],
-            );
-        } else {
-            audit_reads_by_id(service, &self.caller, action, [record]);
-        }
+    /// Returns the label of the stored record that the path names.
+    fn label(&self) -> Option<Tlp> {
+        let record = self.objects.first()?.parse().ok()?;
+        self.state.node.reader(&self.caller).unchecked_label(record)
     }
 
     fn log_action(&mut self, outcome: &'static str) {
@@ -179,9 +142,7 @@ impl<'s, S: Service> AuditGuard<'s, S> {
         let is_plausible = outcome == "done"
             || self.objects.is_empty()
             || self.requires(Role::Operator)
-            || self
-                .record()
-                .is_some_and(|record| self.state.service.summary_of(record).is_some());
+            || self.label().is_some();
         let is_essential = is_plausible && self.requires(Role::Contributor);
         self.log(
             outcome,
@@ -194,10 +155,7 @@ impl<'s, S: Service> AuditGuard<'s, S> {
     }
 
     fn log_refusal(&mut self, outcome: &'static str) {
-        let summary = self
-            .record()
-            .and_then(|record| self.state.service.summary_of(record));
-        let is_restricted = summary.is_some_and(|summary| is_restricted(summary.tlp));
+        let is_restricted = self.label().is_some_and(is_restricted);
         self.log(
             outcome,
             if is_restricted {
@@ -220,12 +178,12 @@ impl<'s, S: Service> AuditGuard<'s, S> {
             subjects: std::mem::take(&mut self.objects),
         };
         self.state
-            .service
+            .node
             .audit_request(event, class, self.caller.source());
     }
 }
 
-impl<S: Service> Drop for AuditGuard<'_, S> {
+impl Drop for AuditGuard<'_> {
     fn drop(&mut self) {
         if self.is_pending {
             self.log_action("unknown");

@@ -23,15 +23,16 @@ use vatra_api_types::limits::SMALL_RESPONSE_BYTES;
 use vatra_api_types::routes::{Operation, ROUTES};
 use vatra_api_types::{Access, Endpoint, Problem, RequestClass, Role, Route, routes};
 use vatra_model::schema::enums::Tlp;
+use vatra_node::Caller;
+use vatra_node::audit::with_source;
 
 use crate::context::{Api, ApiState, Call, Pools};
-use crate::middleware::audit::{audit_failed_authentication, with_source};
+use crate::middleware::audit::audit_failed_authentication;
 use crate::middleware::auth::{basic_as_bearer, parameter_as_bearer};
 use crate::middleware::connections::Connection;
 use crate::response::{Handled, problem_response};
 use crate::routes::*;
 use crate::server::audit_guard::AuditGuard;
-use crate::service::{Caller, Service};
 
 /// Path prefixes defined by other specifications (TAXII and feeds), routed for any method.
 const PREFIX_ROUTES: &[Route] = &[
@@ -54,13 +55,13 @@ const fn prefix_route(path: &'static str, operation: Operation) -> Route {
     }
 }
 
-impl<S: Service> Api<S> {
+impl Api {
     /// Builds the router from the route table and the console files. Unknown paths and methods return problem
     /// documents.
     pub(crate) fn router(&self) -> Router {
-        let mut paths: BTreeMap<&str, MethodRouter<Api<S>>> = BTreeMap::new();
+        let mut paths: BTreeMap<&str, MethodRouter<Api>> = BTreeMap::new();
         let handler = |route| {
-            move |State(api): State<Api<S>>,
+            move |State(api): State<Api>,
                   params: Result<RawPathParams, RawPathParamsRejection>,
                   request: Request| { api.handle(route, params, request) }
         };
@@ -74,7 +75,7 @@ impl<S: Service> Api<S> {
         for (path, methods) in paths {
             let allowed = allowed_methods(path);
             let other_method =
-                async move |State(api): State<Api<S>>, method: Method, headers: HeaderMap| {
+                async move |State(api): State<Api>, method: Method, headers: HeaderMap| {
                     let preflight = (method == Method::OPTIONS)
                         .then(|| api.shared.origins.preflight(&headers, &allowed));
                     preflight
@@ -161,7 +162,7 @@ impl<S: Service> Api<S> {
             .check(request.headers(), is_encrypted)
             .inspect_err(|_| {
                 audit_failed_authentication(
-                    &shared.service,
+                    &shared.node,
                     source,
                     route.operation,
                     "origin not allowed",
@@ -202,9 +203,9 @@ impl<S: Service> Api<S> {
 
     /// Checks the client's role, applies the route's concurrency limit and timeout, and runs the handler.
     async fn execute(
-        shared: &ApiState<S>,
+        shared: &ApiState,
         route: &Route,
-        mut call: Call<S>,
+        mut call: Call,
     ) -> Result<Response, Problem> {
         let caller = call.caller.clone();
         if let Access::Role(role) = route.access
@@ -253,7 +254,7 @@ impl<S: Service> Api<S> {
     }
 }
 
-impl<S: Service> ApiState<S> {
+impl ApiState {
     /// Authenticates a request and counts its connection against the client's share.
     ///
     /// Failed attempts are delayed to slow down token guessing.
@@ -271,7 +272,7 @@ impl<S: Service> ApiState<S> {
                     // Log before the delay, because a client that disconnects cancels this future.
                     let reason = self.authenticator.failure_reason(headers);
                     let source = connection.as_ref().map(Connection::source);
-                    audit_failed_authentication(&self.service, source, route.operation, reason);
+                    audit_failed_authentication(&self.node, source, route.operation, reason);
                     tokio::time::sleep(self.authenticator.throttle_failure()).await;
                 }
                 return Err(problem);
@@ -318,9 +319,9 @@ macro_rules! dispatch {
         ///
         /// Each handler's future is boxed separately. A combined future would be as large as the largest one, and is moved
         /// several times.
-        fn dispatch<S: Service>(call: Call<S>, operation: Operation) -> BoxFuture<'static, Result<Response, Problem>> {
+        fn dispatch(call: Call, operation: Operation) -> BoxFuture<'static, Result<Response, Problem>> {
             match operation {
-                $(Operation::$route => run::<S, routes::$route, _>(call, $handler).boxed(),)+
+                $(Operation::$route => run::<routes::$route, _>(call, $handler).boxed(),)+
                 Operation::Taxii => crate::taxii::serve(call).boxed(),
                 Operation::Feed => crate::feeds::serve(call).boxed(),
             }
@@ -331,9 +332,9 @@ macro_rules! dispatch {
 vatra_api_types::handlers!(dispatch);
 
 /// Decodes the request and runs `handler`, whose types must be those that the route `E` declares.
-async fn run<S: Service, E: Endpoint, F: Future<Output = Handled<E::Response>>>(
-    mut call: Call<S>,
-    handler: impl FnOnce(Call<S>, E) -> F,
+async fn run<E: Endpoint, F: Future<Output = Handled<E::Response>>>(
+    mut call: Call,
+    handler: impl FnOnce(Call, E) -> F,
 ) -> Result<Response, Problem> {
     let request = call.decode()?;
     Ok(handler(call, request).await?.0)

@@ -12,13 +12,12 @@ use serde_json::json;
 use uuid::Uuid;
 use vatra_api_types::Problem;
 use vatra_formats::export::{Publisher, stix};
-use vatra_model::schema::enums::Tlp;
 use vatra_model::view::WallUs;
-use vatra_model::{Audience, RecordId, RecordKind, WallMs};
+use vatra_model::{Audience, Position, RecordId, RecordKind, WallMs};
+use vatra_node::read::{Archive, ArchiveEntry, ArchiveQuery, Dating, Export, ExportedRecord};
 
 use super::query::{ObjectPosition, Query, version_of};
 use super::{STIX, taxii_response};
-use crate::service::{Archive, ArchiveEntry, ArchiveQuery, Dating, ExportedRecord};
 
 /// Number of archive entries selected per batch.
 const SELECT_BATCH_RECORDS: usize = 1_024;
@@ -168,9 +167,208 @@ struct Page<'q> {
     has_more: bool,
     /// Whether any version of a requested object exists.
     has_match: bool,
+    /// The dates of the records that are listed again later, so that their other revisions need not be read.
+    known_dates: BTreeMap<(RecordId, Position), [WallMs; 2]>,
+}
+
+/// The records through which a client pages. The tests of paging provide their own.
+pub(super) trait RecordPages {
+    /// See [`Archive::select`].
+    fn select(&self, query: &ArchiveQuery<'_>) -> Vec<ArchiveEntry>;
+
+    /// See [`Export::include`].
+    fn include(
+        &mut self,
+        entry: &ArchiveEntry,
+        render: impl FnOnce(&ExportedRecord) -> bool,
+    ) -> Result<(), Problem>;
+}
+
+impl RecordPages for Export<'_> {
+    fn select(&self, query: &ArchiveQuery<'_>) -> Vec<ArchiveEntry> {
+        self.archive().select(query)
+    }
+
+    fn include(
+        &mut self,
+        entry: &ArchiveEntry,
+        render: impl FnOnce(&ExportedRecord) -> bool,
+    ) -> Result<(), Problem> {
+        Ok(Export::include(self, entry, render)?)
+    }
+}
+
+/// Reads one page of a collection. Blocks on the disk.
+pub(super) fn read_page(
+    archive: &Archive,
+    contents: &CollectionKind,
+    mut query: Query,
+    resource: Resource,
+) -> Result<Response, Problem> {
+    let action = match resource {
+        Resource::Envelope => "readTaxiiObjects",
+        Resource::Manifest => "readTaxiiManifest",
+        Resource::Versions => "readTaxiiVersions",
+    };
+
+    query.replace_invalid_cursors(archive);
+    archive.export(action, |export| {
+        page(export, &archive.publisher(), contents, &query, resource)
+    })
+}
+
+pub(super) fn page(
+    records: &mut impl RecordPages,
+    publisher: &Publisher,
+    contents: &CollectionKind,
+    query: &Query,
+    resource: Resource,
+) -> Result<Response, Problem> {
+    let mut page = Page {
+        query,
+        resource,
+        items: Vec::new(),
+        ids: BTreeSet::new(),
+        bytes: 0,
+        has_more: false,
+        has_match: false,
+        known_dates: BTreeMap::new(),
+    };
+
+    if query.ids.is_some() {
+        page.add(
+            SHARED_ADDED,
+            &place(&stix::all_shared(publisher), [true; 2]),
+        );
+    }
+    if contents.may_have_type(query, None) && (query.wants_stix_2_1 || query.is_single_object) {
+        page.fill(records, publisher, contents)?;
+    }
+
+    if query.is_single_object && !page.has_match {
+        return Err(Problem::not_found("object not found in this collection"));
+    }
+    Ok(page.into_response())
+}
+
+/// Selects the next batch of records that are listed at `from` or later and may have a requested object.
+fn select_batch(
+    records: &impl RecordPages,
+    contents: &CollectionKind,
+    query: &Query,
+    from: WallMs,
+) -> Vec<ArchiveEntry> {
+    let uuids: Option<Vec<Uuid>> = query.ids.as_ref().map(|ids| {
+        ids.iter()
+            .filter_map(|id| id.split_once("--")?.1.parse().ok())
+            .collect()
+    });
+    let predicate = |entry: &ArchiveEntry| {
+        entry.added >= from
+            && contents.may_contain(entry)
+            && uuids
+                .as_ref()
+                .is_none_or(|uuids| uuids.iter().any(|uuid| entry.may_contain(uuid)))
+            && contents.may_have_type(query, Some(entry))
+    };
+
+    let (kind, filter) = match contents {
+        CollectionKind::Roster => (RecordKind::Contact, None),
+        _ => (RecordKind::Alert, query.filter.as_ref()),
+    };
+    let dating = match contents {
+        CollectionKind::Alerts(_) => Dating::EveryRevision,
+        _ => Dating::LastChange,
+    };
+
+    records.select(&ArchiveQuery {
+        kind,
+        filter,
+        dating,
+        predicate: &predicate,
+        newest_first: false,
+        limit: SELECT_BATCH_RECORDS,
+    })
 }
 
 impl Page<'_> {
+    /// Adds records until the page is full or the collection ends.
+    fn fill(
+        &mut self,
+        records: &mut impl RecordPages,
+        publisher: &Publisher,
+        contents: &CollectionKind,
+    ) -> Result<(), Problem> {
+        let query = self.query;
+        let mut from = if query.is_single_object {
+            WallMs(0)
+        } else {
+            query.after.0.max(query.added_after.to_ms())
+        };
+
+        while !self.has_more {
+            let entries = select_batch(records, contents, query, from);
+            for entry in &entries {
+                if self.has_more {
+                    break;
+                }
+
+                let dates = self.known_dates.get(&(entry.record, entry.revision));
+                if dates.is_none_or(|dates| dates.contains(&entry.added)) {
+                    records.include(entry, |record| {
+                        self.add_record(contents, publisher, entry, record)
+                    })?;
+                }
+            }
+
+            let Some(last) = entries.get(SELECT_BATCH_RECORDS - 1) else {
+                break;
+            };
+            from = last.added.plus(1);
+        }
+
+        Ok(())
+    }
+
+    /// Adds the objects of `record` that are listed at the date of `entry`. Returns whether one of them is on the page.
+    fn add_record(
+        &mut self,
+        contents: &CollectionKind,
+        publisher: &Publisher,
+        entry: &ArchiveEntry,
+        record: &ExportedRecord,
+    ) -> bool {
+        let dates = contents.dates(entry, record, publisher);
+        if dates[1] > entry.added {
+            self.known_dates
+                .insert((entry.record, entry.revision), dates);
+        }
+        if !dates.contains(&entry.added) {
+            return false;
+        }
+
+        let Some(objects) = contents.objects(record, publisher) else {
+            return false;
+        };
+        let objects = place(&objects, dates.map(|date| date == entry.added));
+
+        // If the record changed while the page was being built, the page already has its earlier version. End the page
+        // here.
+        self.has_more = objects.iter().any(|Placed { object, .. }| {
+            object.get("object_marking_refs").is_some()
+                && object["id"]
+                    .as_str()
+                    .is_some_and(|id| self.ids.contains(id))
+        });
+        if self.has_more {
+            return false;
+        }
+
+        self.add(entry.added, &objects);
+        self.items
+            .last()
+            .is_some_and(|((added, _), ..)| *added == entry.added)
+    }
     fn add(&mut self, added: WallMs, objects: &[Placed<'_>]) {
         for &Placed {
             index,
@@ -247,131 +445,4 @@ impl Page<'_> {
         )
             .into_response()
     }
-}
-
-/// Builds a page, and returns it with the id and label of each record that has an object on it.
-pub(super) fn page(
-    archive: &dyn Archive,
-    contents: &CollectionKind,
-    is_exercise: bool,
-    clearance: Tlp,
-    mut query: Query,
-    resource: Resource,
-) -> Result<(Response, Vec<(RecordId, Tlp)>), Problem> {
-    query.replace_invalid_cursors(archive);
-    let query = &query;
-    let (publisher, mut sources) = (archive.publisher(), Vec::new());
-    let mut page = Page {
-        query,
-        resource,
-        items: Vec::new(),
-        ids: BTreeSet::new(),
-        bytes: 0,
-        has_more: false,
-        has_match: false,
-    };
-    let uuids: Option<Vec<Uuid>> = query.ids.as_ref().map(|ids| {
-        ids.iter()
-            .filter_map(|id| id.split_once("--")?.1.parse().ok())
-            .collect()
-    });
-    if uuids.is_some() {
-        page.add(
-            SHARED_ADDED,
-            &place(&stix::all_shared(&publisher), [true; 2]),
-        );
-    }
-    let kind = if matches!(contents, CollectionKind::Roster) {
-        RecordKind::Contact
-    } else {
-        RecordKind::Alert
-    };
-    let mut from = if query.is_single_object {
-        WallMs(0)
-    } else {
-        query.after.0.max(query.added_after.to_ms())
-    };
-    let may_match =
-        contents.may_have_type(query, None) && (query.wants_stix_2_1 || query.is_single_object);
-    let dating = if matches!(contents, CollectionKind::Alerts(_)) {
-        Dating::EveryRevision
-    } else {
-        Dating::LastChange
-    };
-    // The dates of the records that are listed again later, so that their other revisions need not be read.
-    let mut known_dates = BTreeMap::<_, [WallMs; 2]>::new();
-    while may_match && !page.has_more {
-        let is_requested = |entry: &ArchiveEntry| {
-            uuids
-                .as_ref()
-                .is_none_or(|uuids| uuids.iter().any(|uuid| entry.may_contain(uuid)))
-        };
-        let predicate = |entry: &ArchiveEntry| {
-            entry.added >= from
-                && contents.may_contain(entry)
-                && is_requested(entry)
-                && contents.may_have_type(query, Some(entry))
-        };
-        let records = archive.select(&ArchiveQuery {
-            kind,
-            is_exercise,
-            clearance,
-            filter: query.filter.as_ref().filter(|_| kind == RecordKind::Alert),
-            dating,
-            predicate: &predicate,
-            newest_first: false,
-            limit: SELECT_BATCH_RECORDS,
-        });
-        for entry in &records {
-            if page.has_more {
-                break;
-            }
-            if known_dates
-                .get(&(entry.record, entry.revision))
-                .is_some_and(|dates| !dates.contains(&entry.added))
-            {
-                continue;
-            }
-            let Some(record) = archive.read(entry, clearance)? else {
-                continue;
-            };
-            let dates = contents.dates(entry, &record, &publisher);
-            if dates[1] > entry.added {
-                known_dates.insert((entry.record, entry.revision), dates);
-            }
-            if !dates.contains(&entry.added) {
-                continue;
-            }
-            let Some(objects) = contents.objects(&record, &publisher) else {
-                continue;
-            };
-            let objects = place(&objects, dates.map(|date| date == entry.added));
-            // If the record changed while the page was being built, the page already has its earlier version. End the
-            // page here.
-            page.has_more = objects.iter().any(|Placed { object, .. }| {
-                object.get("object_marking_refs").is_some()
-                    && object["id"]
-                        .as_str()
-                        .is_some_and(|id| page.ids.contains(id))
-            });
-            if !page.has_more {
-                page.add(entry.added, &objects);
-                if page
-                    .items
-                    .last()
-                    .is_some_and(|((added, _), ..)| *added == entry.added)
-                {
-                    sources.push(record.id_and_label(entry));
-                }
-            }
-        }
-        let Some(last) = records.get(SELECT_BATCH_RECORDS - 1) else {
-            break;
-        };
-        from = last.added.plus(1);
-    }
-    if query.is_single_object && !page.has_match {
-        return Err(Problem::not_found("object not found in this collection"));
-    }
-    Ok((page.into_response(), sources))
 }

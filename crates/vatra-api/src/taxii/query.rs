@@ -8,10 +8,10 @@ use vatra_api_types::limits::PAGE_ITEMS_MAX;
 use vatra_formats::export::named_uuid;
 use vatra_model::WallMs;
 use vatra_model::view::WallUs;
+use vatra_node::read::Archive;
 use vatra_stream::{Filter, StoreId};
 
 use crate::selection::Selection;
-use crate::service::Archive;
 
 /// Sort position of an object: the date at which it is listed, and its index among its record's objects.
 pub(super) type ObjectPosition = (WallMs, usize);
@@ -143,7 +143,7 @@ impl Query {
     }
 
     /// Replaces the cursors that come from a clock that was ahead, and would cause the client to miss objects.
-    pub(super) fn replace_invalid_cursors(&mut self, archive: &dyn Archive) {
+    pub(super) fn replace_invalid_cursors(&mut self, archive: &Archive) {
         if let Some(date) = archive.replace_cursor(self.added_after.to_ms()) {
             self.added_after = WallUs::new(date, 0);
         }

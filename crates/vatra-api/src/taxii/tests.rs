@@ -1,20 +1,18 @@
 //! Tests of TAXII paging, over an archive in memory.
 
-use std::sync::Arc;
-
 use proptest::prelude::*;
 use serde_json::{Value, json};
-use vatra_api_types::ServiceError;
+use vatra_api_types::Problem;
 use vatra_formats::export::{History, Publisher};
 use vatra_model::schema::enums::Tlp;
 use vatra_model::view::View;
 use vatra_model::{Position, WallMs};
+use vatra_node::read::{ArchiveEntry, ArchiveQuery, ExportedRecord};
 use vatra_stream::StoreId;
 
-use super::objects::{CollectionKind, Resource, page};
+use super::objects::{CollectionKind, RecordPages, Resource, page};
 use super::query::Query;
 use crate::selection::Selection;
-use crate::service::{Archive, ArchiveEntry, ArchiveQuery, EventUuids, ExportedRecord};
 
 const STORE: StoreId = StoreId([1; 16]);
 
@@ -54,12 +52,11 @@ impl Alerts {
     /// Returns the manifest page for a query string, and its `X-TAXII-Date-Added-Last` header.
     fn manifest(&self, query: &str) -> (Value, String) {
         let query = parse(query, "alerts");
-        let (response, _) = page(
-            self,
+        let response = page(
+            &mut &*self,
+            &Publisher::default(),
             &CollectionKind::Alerts(None),
-            false,
-            Tlp::Green,
-            query,
+            &query,
             Resource::Manifest,
         )
         .unwrap();
@@ -109,29 +106,29 @@ fn parse(query: &str, collection: &str) -> Query {
     .unwrap()
 }
 
-impl Archive for Alerts {
-    fn is_current(&self, entry: &ArchiveEntry) -> bool {
-        self.0.iter().any(|(added, _)| *added == entry.added)
-    }
+/// The alerts as a client with TLP:GREEN clearance receives them.
+impl RecordPages for &Alerts {
+    fn include(
+        &mut self,
+        entry: &ArchiveEntry,
+        render: impl FnOnce(&ExportedRecord) -> bool,
+    ) -> Result<(), Problem> {
+        let history = History {
+            created: entry.added,
+            modified: entry.added,
+            revisions: vec![entry.added],
+            ..History::default()
+        };
+        if let Some((_, view)) = self.0.iter().find(|(added, _)| *added == entry.added) {
+            render(&ExportedRecord {
+                view: view.clone(),
+                label: entry.summary.tlp,
+                history,
+                dates: vec![entry.added],
+            });
+        }
 
-    fn event_uuids(&self, _: Tlp) -> Result<Arc<EventUuids>, ServiceError> {
-        Ok(Arc::default())
-    }
-
-    fn publisher(&self) -> Publisher {
-        Publisher::default()
-    }
-
-    fn now(&self) -> WallMs {
-        WallMs(0)
-    }
-
-    fn generation(&self) -> u64 {
-        self.0.last().map_or(0, |(added, _)| added.0)
-    }
-
-    fn quarantine_rules(&self) -> u64 {
-        0
+        Ok(())
     }
 
     fn select(&self, query: &ArchiveQuery<'_>) -> Vec<ArchiveEntry> {
@@ -148,27 +145,8 @@ impl Archive for Alerts {
             .0
             .iter()
             .map(entry)
-            .filter(|entry| entry.summary.tlp <= query.clearance);
+            .filter(|entry| entry.summary.tlp <= Tlp::Green);
         readable.filter(query.predicate).take(query.limit).collect()
-    }
-
-    fn replace_cursor(&self, _: WallMs) -> Option<WallMs> {
-        None
-    }
-
-    fn read(&self, entry: &ArchiveEntry, _: Tlp) -> Result<Option<ExportedRecord>, ServiceError> {
-        let history = History {
-            created: entry.added,
-            modified: entry.added,
-            revisions: vec![entry.added],
-            ..History::default()
-        };
-        let stored = self.0.iter().find(|(added, _)| *added == entry.added);
-        Ok(stored.map(|(_, view)| ExportedRecord {
-            view: view.clone(),
-            history,
-            dates: vec![entry.added],
-        }))
     }
 }
 

@@ -11,12 +11,13 @@ use std::net::{IpAddr, Ipv6Addr};
 use std::time::{Duration, Instant};
 
 use hashbrown::HashMap;
-use vatra_api::{ANONYMOUS, AuditClass, AuditEvent, Caller};
 use vatra_model::{RecordId, WallMs};
 
 pub(crate) use self::reads::Disclosure;
 use self::reads::ReadTracker;
 use super::Entry;
+use crate::audit::{AuditClass, AuditEvent};
+use crate::caller::{ANONYMOUS, Caller};
 
 /// Period after which budgets are renewed and repeated events are logged again.
 const WINDOW: Duration = Duration::from_secs(600);

@@ -5,10 +5,10 @@ use std::fs::{self, File};
 use std::io;
 use std::path::Path;
 
-use vatra_api::AuditEvent;
 use vatra_model::WallMs;
 
 use super::{Appender, AuditLine, Entry, files, read};
+use crate::audit::AuditEvent;
 use crate::config::layout::AUDIT_DIR;
 
 /// Number of lines that are appended at once.

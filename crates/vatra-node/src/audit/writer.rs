@@ -9,11 +9,12 @@ use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
-use vatra_api::{AuditClass, AuditEvent, request_source};
 use vatra_sinks::Failure;
 
+use super::event::request_source;
 use super::queue::{Now, Queue, Reads};
 use super::{Appender, Entry};
+use crate::audit::{AuditClass, AuditEvent};
 use crate::runtime::clock::wall;
 
 /// Batching interval. The record ids of one client and action within a batch share a line.

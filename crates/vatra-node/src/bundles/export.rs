@@ -11,7 +11,6 @@ use anyhow::Context;
 use bytes::{Bytes, BytesMut};
 use sha2::{Digest, Sha256};
 use tokio::sync::mpsc;
-use vatra_api::{BundleChunk, BundleRequest};
 use vatra_api_types::{ServiceError, ServiceErrorKind};
 use vatra_bundle::{BundleWriter, LogRange, Manifest, SignedReceipt, WriteError, signer_remedy};
 use vatra_core::LogInventory;
@@ -25,6 +24,7 @@ use vatra_replica::Trust;
 use vatra_store::{PageLimits, Reader};
 
 use super::{Bundles, store_read_error};
+use crate::bundles::{BundleChunk, BundleRequest};
 use crate::runtime::clock::wall;
 
 /// Number of bytes to buffer before a chunk is sent to the client.

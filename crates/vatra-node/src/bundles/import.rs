@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use tokio::sync::oneshot;
-use vatra_api::{BundleProgressSender, BundleUpload};
 use vatra_api_types::{
     BundleCreator, BundleImportProgress, BundleImportResult, BundleRejection, BundleStage,
     ServiceError, ServiceErrorKind,
@@ -23,9 +22,10 @@ use vatra_store::{Health, ReadOnlyReason};
 
 use super::spool::Spool;
 use super::{Bundles, INFLATION_MAX};
+use crate::bundles::{BundleProgressSender, BundleUpload};
+use crate::errors::shutdown_error;
 use crate::runtime::driver::DriverInput;
 use crate::runtime::mailbox::{Source, Urgency, Weight};
-use crate::service::shutdown_error;
 
 /// Maximum number of entries per batch. The driver handles local alerts between batches.
 const BATCH_ENTRIES_MAX: usize = 256;

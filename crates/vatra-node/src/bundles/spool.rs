@@ -8,10 +8,11 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
-use vatra_api::{BundleProgressSender, BundleUpload, bundle_too_large};
 use vatra_api_types::{BundleImportProgress, BundleStage, ServiceError, ServiceErrorKind};
 use vatra_seal::{SEALED_MAGIC, SealedReader, SealingKeys};
 use vatra_store::ReadOnlyReason;
+
+use crate::bundles::{BundleProgressSender, BundleUpload, bundle_too_large};
 
 /// Disk space that is reserved for the store. Bundles and backups never use it.
 pub(crate) const RESERVED_BYTES: u64 = 256 << 20;

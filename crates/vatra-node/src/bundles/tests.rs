@@ -4,7 +4,6 @@ use std::path::Path;
 
 use bytes::Bytes;
 use tokio::sync::{mpsc, watch};
-use vatra_api::{BundleRequest, BundleUpload};
 use vatra_bundle::{
     BundleItem, BundleReader, BundleWriter, LogRange, Manifest, ReadLimits, Receipt, SignedReceipt,
 };
@@ -20,16 +19,17 @@ use vatra_model::{
 use vatra_replica::Input;
 
 use super::*;
+use crate::bundles::{BundleRequest, BundleUpload};
 use crate::config::keys::{Key, KeyKind};
-use crate::run::Node;
 use crate::runtime::driver::DriverInput;
 use crate::runtime::mailbox::{Urgency, Weight};
+use crate::runtime::node_runtime::NodeRuntime;
 use crate::testing::root_key;
 use crate::tests::{call, draft, lab_directory, start, wait_until};
 
 /// A running UA node, plus the configuration of LT's node for signing test data.
 struct Fixture {
-    node: Node,
+    node: NodeRuntime,
     bundles: Arc<Bundles>,
     lt: NodeConfig,
     _dir: tempfile::TempDir,

@@ -8,7 +8,6 @@ use std::sync::Arc;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use toml::Spanned;
-use vatra_api::{Tls, TlsFiles};
 use vatra_egress::allowlist::Destination;
 use vatra_formats::export::blocklist::Allowlist;
 use vatra_model::certificate::{CERTIFICATE_BYTES_MAX, SignedCertificate, check_name};
@@ -27,6 +26,7 @@ use super::{
     PeerConfig, ProxySetting, StoreConfig, TlsConfig, TokenConfig,
 };
 use crate::config::keys::Purpose;
+use crate::config::{Tls, TlsFiles};
 
 /// Maximum number of configured peers.
 const PEERS_MAX: usize = 256;

@@ -1,14 +1,77 @@
-//! Validation of the `[api.oidc]` section.
+//! The settings of single sign-on, and validation of the `[api.oidc]` section.
 
-use std::path::Path;
+use std::fmt;
+use std::path::{Path, PathBuf};
 
 use toml::Spanned;
-use vatra_api::{GroupRule, OidcConfig};
+use url::Url;
+use vatra_api_types::Role;
+use vatra_egress::address::is_loopback;
+use vatra_model::schema::enums::Tlp;
 
 use super::error::ConfigError;
 use super::schema::{GROUPS_CLAIM, NAME_CLAIM, RawGroup, RawOidc, SCOPE};
 use super::source::Source;
 use super::tokens::read_permissions;
+
+/// Settings of the identity provider.
+#[derive(Clone, Default, PartialEq, Eq)]
+pub struct OidcConfig {
+    /// Issuer identifier, exactly as the provider states it.
+    pub issuer: String,
+    /// Client ID of this node at the provider.
+    pub client_id: String,
+    /// Client secret, or `None` for a public client.
+    pub client_secret: Option<String>,
+    /// URL of this node's console, to which the provider sends the browser back.
+    pub redirect_url: String,
+    /// File with the CA certificates for the provider, or `None` to use those of the system.
+    pub ca_file: Option<PathBuf>,
+    /// Scopes to request in addition to `openid`.
+    pub scopes: Vec<String>,
+    /// Claim that contains the person's name.
+    pub name_claim: String,
+    /// Claim that lists the person's groups.
+    pub groups_claim: String,
+    /// Permissions by group. The first rule that matches applies.
+    pub groups: Vec<GroupRule>,
+}
+
+/// The permissions of the members of one group.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct GroupRule {
+    /// Name of the group at the provider.
+    pub name: String,
+    /// Permission level.
+    pub role: Role,
+    /// Most restrictive TLP label that the members may read.
+    pub clearance: Tlp,
+}
+
+impl fmt::Debug for OidcConfig {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("OidcConfig")
+            .field("issuer", &self.issuer)
+            .finish_non_exhaustive()
+    }
+}
+
+impl OidcConfig {
+    /// Returns whether `url` uses HTTPS, or HTTP to a loopback address.
+    #[must_use]
+    pub fn is_secure_url(url: &str) -> bool {
+        let Ok(url) = Url::parse(url) else {
+            return false;
+        };
+        url.scheme() == "https" || (url.scheme() == "http" && is_loopback(&url))
+    }
+
+    /// Returns the first rule that applies to a member of `groups`.
+    #[must_use]
+    pub fn rule_for(&self, groups: &[String]) -> Option<&GroupRule> {
+        self.groups.iter().find(|rule| groups.contains(&rule.name))
+    }
+}
 
 /// Returns the settings of the identity provider, resolving a relative path against `dir`.
 ///

@@ -5,7 +5,6 @@ use std::path::Path;
 
 use serde::Deserialize;
 use toml::Spanned;
-use vatra_api::{NAME_CHARS_MAX, SSO_PREFIX, is_valid_name};
 use vatra_model::schema::enums::Tlp;
 use vatra_model::{MemberCode, WallMs};
 
@@ -13,6 +12,7 @@ use super::error::ConfigError;
 use super::schema::RawToken;
 use super::source::{Source, one_of};
 use super::{HELPER_TOKEN_NAME, TOKENS_FILE, TokenConfig, TokenRole};
+use crate::caller::{NAME_CHARS_MAX, SSO_PREFIX, is_valid_name};
 
 /// Maximum number of API tokens per node, across both files.
 const TOKENS_MAX: usize = 256;

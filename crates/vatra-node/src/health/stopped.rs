@@ -13,7 +13,7 @@ use super::{
 };
 use crate::config::NodeConfig;
 use crate::maintenance::{self, StoppedStore};
-use crate::wall;
+use crate::runtime::clock::wall;
 
 /// Finding code for a node that is running although an offline diagnosis was requested.
 pub const RUNNING: &str = "node-running";

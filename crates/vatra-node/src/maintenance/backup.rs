@@ -33,8 +33,8 @@ use self::files::{
 };
 pub use self::latest::record_backup;
 pub(crate) use self::latest::{BackupCollector, LatestBackup};
-pub use self::repair::{RepairOutcome, repair};
-pub(crate) use self::repair::{check_space, earlier_repair};
+pub(crate) use self::repair::check_space;
+pub use self::repair::{RepairOutcome, earlier_repair, repair};
 pub use self::restore::{BackupSource, restore_archive, verify_backup};
 use crate::config::directory::ensure_absent;
 use crate::config::layout::{self, CONFIG_FILE, Locations, Policy, STORE_DIR};

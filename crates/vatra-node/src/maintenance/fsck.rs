@@ -90,7 +90,7 @@ pub fn fsck(config: &NodeConfig, progress: impl FnMut(u64, u64)) -> anyhow::Resu
 }
 
 /// Returns whether a stopped node's store can be opened and has corruption in data other than entries.
-pub(crate) fn has_non_entry_corruption(config: &NodeConfig) -> bool {
+pub fn has_non_entry_corruption(config: &NodeConfig) -> bool {
     let Ok(store) = startup::open_store(config) else {
         return false;
     };

@@ -35,11 +35,11 @@ use crate::runtime::ingest::SharedTrust;
 use crate::runtime::links::Links;
 use crate::runtime::mailbox::{Mailbox, Urgency, Weight};
 use crate::runtime::peer_policy::PeerPolicy;
+use crate::runtime::recent_events::RecentEvents;
 use crate::runtime::scrub::Scrub;
 use crate::runtime::search_index::SearchIndex;
 use crate::runtime::serve_queue::ServeQueue;
 use crate::runtime::served::ServedFile;
-use crate::service::recent::RecentEvents;
 use crate::site::SerialNumbers;
 
 /// Maximum number of changes per round. Larger rounds would make the next alert wait for a longer commit.

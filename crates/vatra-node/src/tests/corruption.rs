@@ -180,7 +180,7 @@ async fn corrupt_entries_are_refetched_from_peer() {
     let dir = lab_directory();
     let [ua_dir, lt_dir] = ["ua-1", "lt-1"].map(|name| dir.path().join("lab").join(name));
     let (ua, lt) = (start(&ua_dir).await, start(&lt_dir).await);
-    let state = |node: &Node| *node.shared.state.borrow();
+    let state = |node: &NodeRuntime| *node.shared.state.borrow();
     call(&ua, vec![draft("first")]).await;
     wait_until("the nodes are linked", || state(&lt).alerts == 1).await;
     // Entry 0 opens the log, and the log row records the height in steps of 256.
@@ -254,7 +254,7 @@ async fn corrupt_entries_are_refetched_from_peer() {
 }
 
 /// Reads all events after a position from the store. Returns their change IDs and the end position.
-fn read_events(node: &Node, mut after: Position) -> (Vec<ChangeId>, Position) {
+fn read_events(node: &NodeRuntime, mut after: Position) -> (Vec<ChangeId>, Position) {
     let mut read = Vec::new();
     loop {
         let (events, end) = node
@@ -298,10 +298,10 @@ async fn skipped_events_are_reemitted_after_repair() {
     .await
     .remove(0)
     .expect("operation succeeds");
-    let digest = |node: &Node| node.shared.state.borrow().digest;
+    let digest = |node: &NodeRuntime| node.shared.state.borrow().digest;
     wait_until("all alerts have replicated", || digest(&lt) == digest(&ua)).await;
     // The digest and the metrics change shortly before the driver notifies subscribers.
-    let is_announced = |node: &Node| {
+    let is_announced = |node: &NodeRuntime| {
         node.shared.views.reader.last_position().ok() == Some(*node.shared.durable.borrow())
     };
     wait_until("subscribers are notified", || is_announced(&lt)).await;
@@ -384,7 +384,7 @@ async fn skipped_events_are_reemitted_after_repair() {
 type Records = BTreeMap<RecordId, (Vec<u8>, u64)>;
 
 /// Returns a node's visible records and its state digest.
-fn visible_state(node: &Node) -> (Records, [u8; 32]) {
+fn visible_state(node: &NodeRuntime) -> (Records, [u8; 32]) {
     let snapshot = node.shared.views.reader.snapshot().expect("readable");
     let mut records = BTreeMap::new();
     for position in (1..=node.shared.durable.borrow().0).map(Position) {
@@ -428,8 +428,8 @@ async fn store_is_rebuilt_from_entries() {
     }
     assert!(!check(&ua).is_clean() && !check(&ua).is_repairable());
 
-    let repaired =
-        crate::maintenance::repair(&config, crate::wall(), |_, _| ()).expect("rebuild succeeds");
+    let repaired = crate::maintenance::repair(&config, crate::runtime::clock::wall(), |_, _| ())
+        .expect("rebuild succeeds");
     assert_eq!(repaired.lost, 0);
     assert!(
         repaired.kept.join("FORMAT").exists(),

@@ -10,7 +10,7 @@ use std::process::ExitCode;
 use anyhow::Context;
 use clap::{ArgMatches, Subcommand};
 use serde_json::json;
-use vatra_api::AuditEvent;
+use vatra_node::audit::AuditEvent;
 use vatra_node::audit::{self, Verdict, Verifier};
 use vatra_node::privileges;
 

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::{Context, anyhow};
-use clap::{Args, Subcommand, ValueEnum};
+use clap::{Args, Subcommand};
 use serde_json::json;
 use vatra_model::MemberCode;
 use vatra_model::certificate::SignedCertificate;
@@ -27,6 +27,7 @@ use super::reload;
 use super::sealing_keys::{self, KeyCommand};
 use super::signing::{self, AcceptArgs, RootKey, RootKeyArgs};
 use super::target::Target;
+use crate::daemon::{self, LogFormat};
 use crate::founding::MemberKeys;
 use crate::founding::node_register::{DEFAULT_SITE, NodeRegister};
 use crate::founding::signing_request::{NewNode, NodeToCertify, SigningRequest};
@@ -125,25 +126,6 @@ pub(super) fn parse_socket_address(text: &str) -> Result<String, String> {
         .map_err(|error| error.to_string())
 }
 
-/// Log output format.
-#[derive(Clone, Copy, Debug, Default, ValueEnum)]
-enum LogFormat {
-    /// Human-readable text.
-    #[default]
-    Text,
-    /// One JSON object per line.
-    Json,
-}
-
-impl From<LogFormat> for vatra_node::LogFormat {
-    fn from(format: LogFormat) -> vatra_node::LogFormat {
-        match format {
-            LogFormat::Text => vatra_node::LogFormat::Text,
-            LogFormat::Json => vatra_node::LogFormat::Json,
-        }
-    }
-}
-
 /// Runs a `vatra node` subcommand. `node run` returns the daemon's own exit code.
 pub(crate) fn run(
     command: NodeCommand,
@@ -152,11 +134,7 @@ pub(crate) fn run(
 ) -> anyhow::Result<ExitCode> {
     let exit = match command {
         NodeCommand::Run(args) => {
-            return vatra_node::run(
-                NodeConfig::load(&args.dir)?,
-                args.log_format.into(),
-                crate::VERSION,
-            );
+            return daemon::run(NodeConfig::load(&args.dir)?, args.log_format);
         }
         NodeCommand::Init(args) => init(&args, out)?,
         NodeCommand::Show(args) => show(&args, out)?,

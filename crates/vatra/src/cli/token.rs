@@ -7,23 +7,24 @@ use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
-use vatra_api::{AccessState, SSO_PREFIX};
+use vatra_api::AccessState;
 use vatra_api_types::RevokeTokenBody;
 use vatra_api_types::routes::RevokeToken;
 use vatra_model::schema::enums::Tlp;
 use vatra_model::{MemberCode, WallMs};
+use vatra_node::SSO_PREFIX;
 use vatra_node::config::directory::{lock_files, random_token};
 use vatra_node::config::{
     ACCESS_FILE, CONFIG_FILE, ConfigFile, TOKENS_FILE, TokenConfig, TokenRole, TokensFile,
     check_token_name,
 };
+use vatra_store::replace_file;
 
 use super::exit::Exit;
 use super::input;
 use super::print::{self, Printer};
 use super::reload;
 use super::target::Target;
-use vatra_store::replace_file;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum TokenCommand {

@@ -13,9 +13,9 @@ use futures::stream::unfold;
 use tokio::sync::mpsc;
 use vatra_api_types::Problem;
 use vatra_api_types::limits::BULK_LINES_MAX;
+use vatra_node::Caller;
 
 use crate::middleware::pool::Pool;
-use crate::service::Caller;
 
 /// Maximum number of queued chunks: one per line, plus a final chunk that reports why reading stopped.
 const CHUNKS_MAX: usize = BULK_LINES_MAX as usize + 1;

@@ -8,10 +8,10 @@ use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 use hashbrown::{HashMap, HashSet};
-use vatra_api::AuditEvent;
 use vatra_model::RecordId;
 
 use super::{Account, BUDGET_BYTES, Batch, Entry, ID_BYTES, LINE_BYTES, Now, Omission, Reads};
+use crate::audit::AuditEvent;
 
 /// Period after which every read counts as a first read again.
 const DAY: Duration = Duration::from_secs(24 * 3_600);

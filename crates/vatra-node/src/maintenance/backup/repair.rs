@@ -126,7 +126,7 @@ pub(crate) fn check_space(dir: &Path, bytes: u64) -> anyhow::Result<()> {
 /// interrupted.
 ///
 /// A node does not repair its store automatically while such a directory exists.
-pub(crate) fn earlier_repair(config: &NodeConfig) -> Option<PathBuf> {
+pub fn earlier_repair(config: &NodeConfig) -> Option<PathBuf> {
     let staged = sibling_path(&config.store.path, STAGED);
     if staged.exists() {
         return Some(staged);

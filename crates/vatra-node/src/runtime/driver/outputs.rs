@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tokio::sync::oneshot;
-use vatra_api::AuditEvent;
 use vatra_core::local::{CallOptions, LocalOp};
 use vatra_core::{CoreInput, Output, Request};
 use vatra_model::draft::ResponseDraft;
@@ -18,6 +17,7 @@ use vatra_stream::{EventType, StoredEvent};
 use vatra_transport::{Lane, SendError};
 
 use super::{Driver, DriverInput, ROUND_CHANGES_MAX, Urgency, Weight};
+use crate::audit::AuditEvent;
 use crate::runtime::clock::wall;
 use crate::runtime::egress::frames_of;
 use crate::runtime::links::{Disconnect, Sender, encode};

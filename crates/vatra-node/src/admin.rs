@@ -1,0 +1,78 @@
+//! What an operator does with a running node: status and diagnosis, logs, drills, quarantine, tokens, bundles and
+//! reloads.
+//!
+//! These operations concern log entries and the node itself. Where they mention records, they use a reader.
+
+mod bundles;
+mod doctor;
+mod drills;
+mod logs;
+mod origin_quarantine;
+mod reload;
+mod status;
+mod token_revocations;
+
+use std::sync::Arc;
+
+use tokio::sync::{mpsc, oneshot};
+use vatra_api_types::{ReloadResult, ServiceError, ServiceErrorKind};
+use vatra_transport::Mesh;
+
+pub use self::logs::LogsQuery;
+pub use self::reload::ConfigListener;
+pub(crate) use self::reload::{RELOADS_QUEUED_MAX, ReloadReply, Reloader};
+pub use self::status::Readiness;
+use crate::bundles::Bundles;
+use crate::caller::Caller;
+use crate::context::Context;
+use crate::delivery::Subscriptions;
+use crate::errors::{read_store, shutdown_error};
+use crate::import::Sources;
+use crate::mesh::MeshView;
+use crate::read::Catalog;
+use crate::runtime::drill::Drills;
+use crate::runtime::driver::DriverHandle;
+
+/// Administration of a running node.
+pub struct Admin {
+    pub(crate) context: Arc<Context>,
+    pub(crate) catalog: Arc<Catalog>,
+    pub(crate) driver: Arc<DriverHandle>,
+    pub(crate) transport: Mesh,
+    pub(crate) mesh: MeshView,
+    pub(crate) drills: Arc<Drills>,
+    pub(crate) bundles: Arc<Bundles>,
+    pub(crate) subscriptions: Arc<Subscriptions>,
+    pub(crate) sources: Arc<Sources>,
+    pub(crate) reloads: mpsc::Sender<ReloadReply>,
+    /// Software version and build.
+    pub(crate) version: &'static str,
+}
+
+impl Admin {
+    /// Reloads the node's configuration. An invalid configuration fails with `Invalid` and changes nothing.
+    pub async fn reload(&self) -> Result<ReloadResult, ServiceError> {
+        let (reply, response) = oneshot::channel();
+        self.reloads
+            .send(reply)
+            .await
+            .map_err(|_| shutdown_error())?;
+        response.await.unwrap_or_else(|_| Err(shutdown_error()))
+    }
+
+    /// Writes a point-in-time snapshot next to the store, and audits it as an export of every restricted record.
+    pub async fn write_snapshot(&self, caller: &Caller) -> Result<(), ServiceError> {
+        // Audit first, because the snapshot is written even if the client disconnects.
+        self.catalog.audit_snapshot(caller);
+
+        let config = self.context.config();
+        let store = self.driver.views.reader.clone();
+        let written =
+            read_store(move || Ok(crate::maintenance::write_snapshot(&config, &store))).await?;
+
+        written.map_err(|error| {
+            let detail = format!("failed to write the snapshot: {error:#}");
+            ServiceError::new(ServiceErrorKind::Conflict, detail)
+        })
+    }
+}

@@ -1,0 +1,341 @@
+//! Collection of diagnostic facts from a running node.
+
+use std::sync::Arc;
+
+use vatra_api_types::{Diagnosis, ServiceError};
+use vatra_model::certificate::NodeCertificate;
+use vatra_model::{Incarnation, LogId, NodeKey, Seq, WallMs};
+use vatra_projection::entry_codec::unpack_header;
+use vatra_projection::incarnations;
+use vatra_projection::views::Views;
+use vatra_replica::{ReplicaStatus, Trust};
+use vatra_store::Health;
+
+use super::Admin;
+use crate::caller::Caller;
+use crate::config::keys::Purpose;
+use crate::config::{NodeConfig, NotAdmitted};
+use crate::desk::own_contacts;
+use crate::errors::read_store;
+use crate::health::deletions::{DeletionFacts, open_deletions};
+use crate::health::{
+    self, ApiCertificate, Facts, RevokedEntries, SealingFacts, SharedKey, StoreFacts,
+    TrafficCounters,
+};
+use crate::maintenance::revoked;
+use crate::mesh::wall_ms;
+use crate::runtime::clock::wall;
+use crate::runtime::names::name_of;
+
+impl Admin {
+    /// Runs all health checks. They name only records that the caller sees.
+    pub async fn diagnose(self: &Arc<Self>, caller: &Caller) -> Result<Diagnosis, ServiceError> {
+        let (replica, health) = self.context.replica_status().await?;
+        let admin = self.clone();
+        let reader = self.catalog.reader(caller);
+
+        reader
+            .read_unaudited(move |records| {
+                let views = &admin.driver.views;
+                let member = admin.context.member;
+                let config = admin.context.config();
+
+                let incarnations = Incarnations::read(views, &own_logs(&replica))?;
+                let mut facts = admin.facts(&replica, health, incarnations);
+                facts.revoked = admin.revoked(&replica)?;
+                facts.contacts = own_contacts(records, member)?;
+                facts.records_near_limit = records.near_limit(member)?;
+                facts.store.has_erased_pages = vatra_projection::rows::garbage(&views.reader)
+                    .is_ok_and(|count| count == u64::MAX);
+                facts.store.old_copies = health::old_copies(&config.store.path);
+
+                match NodeConfig::load(&config.dir) {
+                    Ok(mut file) => {
+                        file.api.apply_revocations(config.api.revoked.clone());
+                        facts.configuration = health::review(&file, wall());
+                        facts.unapplied = Ok(config.changes_to(&file));
+                    }
+                    Err(error) => facts.unapplied = Err(format!("{error:#}")),
+                }
+
+                Ok(health::diagnose(&facts))
+            })
+            .await
+    }
+
+    pub(super) async fn incarnations(
+        &self,
+        replica: &ReplicaStatus,
+    ) -> Result<Incarnations, ServiceError> {
+        let views = self.driver.views.clone();
+        let logs = own_logs(replica);
+        read_store(move || Incarnations::read(&views, &logs)).await
+    }
+
+    /// Collects the facts that are available without scanning the store or the disk.
+    ///
+    /// The omitted facts can only produce notes, so the node status and `vatra doctor` agree on whether the node is
+    /// healthy.
+    pub(super) fn facts(
+        &self,
+        replica: &ReplicaStatus,
+        health: Health,
+        incarnations: Incarnations,
+    ) -> Facts {
+        let context = &self.context;
+        let config = context.config();
+        let trust = context.trust();
+        let site = context.site();
+
+        let with_other_charter = replica.nodes.iter().filter(|node| node.has_other_charter);
+        let name = |key| trust.node(key).map(|_| name_of(&trust, key));
+        let quota = health::QuotaFacts {
+            quota: trust.charter().current().quota,
+            origins: replica
+                .usage
+                .iter()
+                .map(|origin| (*origin, name(&origin.node)))
+                .collect(),
+        };
+        let network = health::NetworkFacts::new(
+            self.mesh.links(replica),
+            self.transport.tcp_listen_error(),
+            &config,
+            wall(),
+        );
+
+        Facts {
+            at: wall(),
+            node: replica.node,
+            name: context.name.clone(),
+            member: replica.member,
+            paths: health::NodePaths {
+                dir: config.dir.clone(),
+                store: config.store.path.clone(),
+                is_lab: config.key.purpose() == Purpose::Lab,
+            },
+            // Derive the start time from the current wall clock, which may have been adjusted since.
+            running_since: Some(context.clock.wall_of(context.started.mono)),
+            store: self.store_facts(health, incarnations.is_unconfirmed),
+            incarnations: incarnations.local,
+            foreign_incarnations: incarnations.foreign,
+            next_incarnation: None,
+            forks: self.mesh.forks(replica),
+            revoked: Vec::new(),
+            members: self.mesh.members(replica),
+            peers: self.mesh.wanted_peers(),
+            has_no_peers: config.has_no_peers(),
+            network,
+            shared_keys: self.shared_keys(),
+            api_certificate: ApiCertificate::of(&config),
+            certificates: configured_certificates(&config, &trust),
+            received_certificates: trust.nodes().cloned().collect(),
+            not_admitted: NotAdmitted::check(trust.charter(), &config.certificate).err(),
+            charter_epochs: (replica.charter_epoch, config.charter.current().epoch),
+            other_charters: with_other_charter
+                .map(|node| name_of(&trust, &node.node))
+                .collect(),
+            quarantine: self.quarantined_changes(),
+            traffic: self.traffic(),
+            quarantined_origins: self
+                .quarantined_origins()
+                .into_iter()
+                .map(|(_, status)| status)
+                .collect(),
+            lacks_site_quorum: !site.status().has_quorum,
+            site_state_lost_at: self.site_state_lost_at(),
+            defers_serials: !site.read(|state| state.knows_serials),
+            cuts: self.active_drills(),
+            warnings: config.warnings.clone(),
+            unapplied: Ok(Vec::new()),
+            hlc_time: self.driver.state.borrow().hlc.wall(),
+            contacts: Vec::new(),
+            limits: health::LimitUsage::collect(replica, trust.charter(), &self.driver.views),
+            quota,
+            records_near_limit: Vec::new(),
+            search_problem: self.driver.search.problem(),
+            subscriptions: self.subscriptions.list(),
+            sources: self.sources.list(),
+            sealing: SealingFacts::of(&config, trust.charter()),
+            configuration: health::review(&config, wall()),
+        }
+    }
+
+    fn store_facts(&self, health: Health, is_unconfirmed: bool) -> StoreFacts {
+        let trust = self.context.trust();
+        let charter = trust.charter().current();
+        let (read_only_reason, read_only_since) = match health {
+            Health::Writable => (None, None),
+            Health::ReadOnly { reason, since } => (Some(reason), Some(since)),
+        };
+
+        StoreFacts {
+            read_only_reason,
+            read_only_since,
+            corrupt_rows: self.driver.views.reader.corrupt_count(),
+            free_bytes: health::free_space(&self.context.config().store.path),
+            exists: true,
+            is_lost: false,
+            has_erased_pages: false,
+            deletions: DeletionFacts {
+                open: open_deletions(self.context.origins(), &trust),
+                full_members: charter.full_members().map(|member| member.code).collect(),
+                invalid: self.driver.metrics.invalid_statement_counts(),
+            },
+            is_unconfirmed,
+            waived: charter
+                .retention
+                .as_ref()
+                .map(|retention| retention.waived.clone()),
+            old_copies: Vec::new(),
+        }
+    }
+
+    /// Returns the time at which the site lost its state, unless a subscription has been changed since.
+    fn site_state_lost_at(&self) -> Option<WallMs> {
+        let site = self.context.site();
+        site.group()?;
+
+        site.read(|state| {
+            let lost_at = state.complete_since.filter(|at| at.0 > 0)?;
+            let is_repaired = state
+                .subscriptions
+                .values()
+                .any(|known| known.version.generation >= lost_at.0);
+            (!is_repaired).then_some(lost_at)
+        })
+    }
+
+    fn revoked(&self, replica: &ReplicaStatus) -> anyhow::Result<Vec<RevokedEntries>> {
+        let views = &self.driver.views;
+        let logs = replica
+            .logs
+            .iter()
+            .filter_map(|log| Some((log.log, views.origins.descriptor(&log.log)?)));
+        revoked::scan(&views.reader, self.context.trust().charter(), logs)
+    }
+
+    fn shared_keys(&self) -> Vec<SharedKey> {
+        let trust = self.context.trust();
+        let name = |node: &NodeKey| name_of(&trust, node);
+        let keys = self
+            .transport
+            .shared_keys()
+            .into_iter()
+            .map(|key| SharedKey {
+                node: (key.reported_by.is_none()).then(|| name(&key.node)),
+                addresses: key.holders,
+                since: wall_ms(key.since),
+            });
+        keys.collect()
+    }
+
+    fn traffic(&self) -> TrafficCounters {
+        let metrics = &self.driver.metrics;
+        TrafficCounters {
+            queued: u64::try_from(metrics.queued.get()).unwrap_or(0),
+            rejected: metrics.core.rejection_counts(),
+            audit: self.context.audit().health(),
+            shed: metrics.shed.get(),
+            throttled: metrics.throttled.get(),
+            newer: metrics.core.projector.newer.get(),
+            commits_failed: metrics.commits_failed.get(),
+            panics: metrics.core.projector.panics.get(),
+        }
+    }
+}
+
+/// Returns the certificates of this node and of the configured peers that are still in use.
+fn configured_certificates(config: &NodeConfig, trust: &Trust) -> Vec<NodeCertificate> {
+    let own = config.certificate.certificate();
+    let mut certificates = vec![own.clone()];
+
+    for peer in &config.peers {
+        if !peer.is_obsolete(own, config.mesh.peers, trust.charter()) {
+            certificates.push(peer.certificate.certificate().clone());
+        }
+    }
+
+    certificates
+}
+
+/// Returns the logs written with this node's key, and their heights.
+fn own_logs(replica: &ReplicaStatus) -> Vec<(LogId, u64)> {
+    let own = replica
+        .logs
+        .iter()
+        .filter(|log| (log.origin, log.member) == (replica.node, replica.member));
+    own.map(|log| (log.log, log.head.height)).collect()
+}
+
+/// The incarnations of this node's key.
+#[derive(Default)]
+pub(super) struct Incarnations {
+    /// Incarnations that this store opened.
+    pub(super) local: Vec<incarnations::IncarnationInfo>,
+    /// Other incarnations, each with the time of its newest stored entry.
+    foreign: Vec<(Incarnation, WallMs)>,
+    is_unconfirmed: bool,
+}
+
+impl Incarnations {
+    fn read(views: &Views, own_logs: &[(LogId, u64)]) -> anyhow::Result<Incarnations> {
+        let local = incarnations::read(&views.reader)?;
+        let written = |(log, height): &(LogId, u64)| {
+            let incarnation = views.origins.descriptor(log)?.incarnation;
+            if local.iter().any(|known| known.number == incarnation) {
+                return None;
+            }
+            // Skip unreadable entries. The store rules report corruption.
+            let bytes = views
+                .reader
+                .entry(*log, Seq(height.checked_sub(1)?))
+                .ok()??;
+            Some((incarnation, unpack_header(&bytes).ok()?.0.hlc.wall()))
+        };
+        let foreign = own_logs.iter().filter_map(written).collect();
+        Ok(Incarnations {
+            local,
+            foreign,
+            is_unconfirmed: crate::maintenance::are_own_logs_complete(&views.reader)
+                .is_ok_and(|is_whole| !is_whole),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use vatra_model::Change;
+    use vatra_store::Commit;
+
+    use super::*;
+    use vatra_projection::testing::{ProjectorFixture, UA, create};
+
+    #[test]
+    fn foreign_incarnations_are_found_with_last_write_time() {
+        let mut fixture = ProjectorFixture::new();
+        let entries: Vec<_> = (1..=2)
+            .map(|number| fixture.entry(UA, &[Change::Create(create(number))]))
+            .collect();
+        let (log, written_at) = (entries[1].header().log, entries[1].header().hlc.wall());
+        fixture.ingest(entries);
+        let read = |fixture: &ProjectorFixture| {
+            Incarnations::read(&fixture.projector.views, &[(log, 2), (LogId([9; 16]), 0)])
+                .expect("in-memory store is readable")
+        };
+        assert_eq!(read(&fixture).foreign, [(Incarnation(1), written_at)]);
+        let incarnation = incarnations::IncarnationInfo {
+            number: Incarnation(1),
+            opened: WallMs(1),
+            reason: None,
+        };
+        let mut commit = Commit::default();
+        incarnations::append(&mut commit, Vec::new(), incarnation);
+        fixture
+            .store
+            .commit(&commit)
+            .expect("in-memory commit succeeds");
+        let read = read(&fixture);
+        assert_eq!((read.foreign, read.local.len()), (Vec::new(), 1));
+    }
+}

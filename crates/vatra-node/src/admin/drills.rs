@@ -1,0 +1,55 @@
+//! Partition drills, which cut links deliberately.
+
+use vatra_api_types::{CutRequest, CutStatus, CutTarget, ServiceError, ServiceErrorKind};
+
+use super::Admin;
+use crate::caller::Caller;
+
+impl Admin {
+    /// Cuts the links to the requested members. Fails with `Invalid` for an unknown member or for this node's own.
+    pub fn cut_links(&self, caller: &Caller, request: CutRequest) -> Result<(), ServiceError> {
+        let members = match request.members {
+            CutTarget::All => Vec::new(),
+            CutTarget::Members(members) => members,
+        };
+
+        let trust = self.context.trust();
+        for &member in &members {
+            let detail = if trust.charter().current().member(member).is_none() {
+                format!("{member} is not a member of this federation")
+            } else if member == self.context.member {
+                format!("{member} is this node's own member")
+            } else {
+                continue;
+            };
+            return Err(ServiceError::new(ServiceErrorKind::Invalid, detail).with_field("members"));
+        }
+
+        let by = caller.name().to_owned();
+        self.drills.cut(
+            members.into_iter().collect(),
+            request.seconds,
+            request.reason,
+            by,
+        );
+        Ok(())
+    }
+
+    /// Ends all link cuts, and returns how many there were.
+    pub fn heal_links(&self) -> usize {
+        usize::from(self.drills.heal())
+    }
+
+    pub(super) fn active_drills(&self) -> Vec<CutStatus> {
+        let drills = self.drills.active().into_iter();
+        drills
+            .map(|drill| CutStatus {
+                members: drill.members.into_iter().collect(),
+                since: drill.since,
+                until: drill.until,
+                reason: drill.reason,
+                by: drill.by,
+            })
+            .collect()
+    }
+}

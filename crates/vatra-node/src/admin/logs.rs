@@ -1,0 +1,195 @@
+//! API queries for the height, last entry and statements of each stored log.
+
+use std::collections::BTreeSet;
+
+use anyhow::Context;
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
+use vatra_api_types::{LogContents, LogEntry, LogHead, ServiceError, ServiceErrorKind};
+use vatra_model::certificate::SignedCertificate;
+use vatra_model::fork::stray_log;
+use vatra_model::{Change, EntryHash, LogId, NodeKey, RecordKind, SectionId, Seq};
+use vatra_projection::entry_codec::unpack_header;
+use vatra_projection::strays;
+use vatra_projection::views::Views;
+use vatra_replica::LogStatus;
+use vatra_store::{PageLimits, ReadError};
+
+use super::Admin;
+use crate::errors::read_store;
+use crate::maintenance::heads::{last_stray, statements_by_log};
+
+/// Maximum number of entries whose changes one request counts, excluding strays.
+const COUNTED_ENTRIES_MAX: usize = 65_536;
+/// Row and byte limits of each read.
+const PAGE: PageLimits = PageLimits {
+    rows_max: 512,
+    bytes_max: 16 << 20,
+};
+
+/// Query for log heads.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct LogsQuery {
+    /// Restricts the result to the logs of this node.
+    pub node: Option<NodeKey>,
+    /// Restricts the result to this log, and reports the entry with this sequence number instead of the last one.
+    pub entry: Option<(LogId, Seq)>,
+    /// Restricts the result to this log, and counts the changes in its entries from this sequence number.
+    pub count_from: Option<(LogId, Seq)>,
+}
+
+impl Admin {
+    /// Lists the heads of the stored logs, sorted by log ID.
+    pub async fn logs(&self, query: LogsQuery) -> Result<Vec<LogHead>, ServiceError> {
+        let (replica, _) = self.context.replica_status().await?;
+        let is_requested = |status: &LogStatus| {
+            query.node.is_none_or(|node| node == status.origin)
+                && query
+                    .entry
+                    .or(query.count_from)
+                    .is_none_or(|(log, _)| log == status.log)
+        };
+        // A cut must list a hidden log too, or voiding the checkpoint would not restore it.
+        let requested: Vec<LogStatus> = replica
+            .logs
+            .into_iter()
+            .chain(replica.dormant_logs)
+            .filter(is_requested)
+            .collect();
+        if let Some((log, seq)) = query.entry {
+            let height = requested.first().map_or(0, |status| status.head.height);
+            if seq.0 >= height {
+                let detail = format!(
+                    "entry {seq} of log {log} is beyond this node's height for that log ({height} contiguous entries)"
+                );
+                return Err(ServiceError::new(ServiceErrorKind::NotFound, detail).with_field("seq"));
+            }
+        }
+        let views = self.driver.views.clone();
+        read_store(move || {
+            let ledger = views.origins.erasure_ledger();
+            let members = BTreeSet::from_iter(requested.iter().map(|status| status.member));
+            let mut valid =
+                statements_by_log(members.iter().flat_map(|member| ledger.statements(*member)));
+            let mut void = statements_by_log(
+                members
+                    .iter()
+                    .flat_map(|member| ledger.inactive_statements(*member)),
+            );
+
+            let mut heads = Vec::new();
+            for status in &requested {
+                let Some(mut head) = head(&views, status, query)? else {
+                    continue;
+                };
+                head.statements = valid.remove(&status.log).unwrap_or_default();
+                head.void_statements = void.remove(&status.log).unwrap_or_default();
+                heads.push(head);
+            }
+
+            Ok(heads)
+        })
+        .await
+    }
+}
+
+/// Describes one log and its last entry, or the requested entry, without its statements.
+///
+/// Returns `None` if nothing of the log is on disk yet.
+fn head(views: &Views, status: &LogStatus, query: LogsQuery) -> anyhow::Result<Option<LogHead>> {
+    let entry = query.entry;
+
+    let Some(descriptor) = views.origins.descriptor(&status.log) else {
+        return Ok(None);
+    };
+    let signed = SignedCertificate::decode(&descriptor.certificate)?;
+    // Read the hash from the store, because the core may still be resolving the log's last entry.
+    let seq = entry
+        .map(|(_, seq)| seq)
+        .or(status.head.height.checked_sub(1).map(Seq));
+    let last = seq.map(|seq| -> anyhow::Result<LogEntry> {
+        let read = views.reader.entry(status.log, seq);
+        let is_disk_error = matches!(read, Err(ReadError::Engine(_)));
+        let hash = read.map_err(anyhow::Error::from).and_then(|bytes| {
+            let bytes =
+                bytes.with_context(|| format!("entry {seq} of log {} is missing", status.log))?;
+            Ok(unpack_header(&bytes)?.1)
+        });
+        let hash = match hash {
+            // One corrupt row must not prevent an operator from revoking a key. Fall back to the core's head hash, if
+            // it is known.
+            Err(_) if entry.is_none() && status.head.head != EntryHash::ZERO && !is_disk_error => {
+                status.head.head
+            }
+            hash => hash?,
+        };
+        Ok(LogEntry { seq, hash })
+    });
+    let last = last.transpose()?;
+    // A member cut needs the entries past the end too, in case it makes a unilateral revocation lapse.
+    let ended = views.origins.end_of(&status.log).map(|end| end.height());
+    let reached_fork = status
+        .forked
+        .or(ended)
+        .filter(|seq| *seq == status.head.height);
+    let last_stray = reached_fork
+        .map(|fork_seq| last_stray(&views.reader, status.log, fork_seq))
+        .transpose()?
+        .flatten();
+    Ok(Some(LogHead {
+        log: status.log,
+        node: status.origin,
+        name: signed.certificate().node.clone(),
+        member: status.member,
+        certificate: BASE64_STANDARD.encode(&descriptor.certificate),
+        incarnation: descriptor.incarnation,
+        entries: status.head.height,
+        last,
+        ended,
+        last_stray: last_stray.map(|(seq, hash)| LogEntry { seq, hash }),
+        statements: Vec::new(),
+        void_statements: Vec::new(),
+        contents: query
+            .count_from
+            .map(|(log, from)| count_contents(views, log, from))
+            .transpose()?,
+    }))
+}
+
+/// Counts the changes in the valid entries of `log` from the sequence number `from`, including strays.
+fn count_contents(views: &Views, log: LogId, from: Seq) -> anyhow::Result<LogContents> {
+    let (snapshot, mut contents) = (views.reader.snapshot()?, LogContents::default());
+    let (mut entries, mut next) = (Vec::new(), Some(from));
+    while let Some(from) = next.filter(|_| entries.len() < COUNTED_ENTRIES_MAX) {
+        let page = snapshot.entries(log, from, Seq(u64::MAX), PAGE)?;
+        entries.extend(page.rows.iter().map(|row| (log, row.seq)));
+        next = page.last.and_then(Seq::next).filter(|_| page.has_more);
+    }
+    contents.truncated = next.is_some();
+    let strays = strays::listed(&views.reader, log)?
+        .into_iter()
+        .filter(|stray| stray.seq >= from.0);
+    entries.extend(strays.map(|stray| (stray_log(log, stray.hash), Seq(stray.seq))));
+    for (stored, seq) in entries {
+        let entry = views.entry(&snapshot, stored, seq)?;
+        if entry.entry.header.is_announcement() {
+            continue;
+        }
+        let indexes = (0..entry.entry.header.change_count).filter(|_| !views.is_past_end(&entry));
+        for change in indexes
+            .filter(|index| !entry.is_dropped(*index))
+            .map(|index| entry.change(index))
+        {
+            match change {
+                Ok(Change::Create(create)) => {
+                    contents.records += u64::from(create.kind != RecordKind::Part)
+                }
+                Ok(Change::Edit(edit)) if edit.section == SectionId::Core => contents.edits += 1,
+                Ok(Change::Edit(_)) => contents.responses += 1,
+                Ok(_) => {}
+                Err(_) => contents.unreadable += 1,
+            }
+        }
+    }
+    Ok(contents)
+}

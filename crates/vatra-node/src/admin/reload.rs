@@ -1,0 +1,252 @@
+//! Configuration reload at runtime.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use parking_lot::Mutex;
+use tokio::sync::{mpsc, oneshot, watch};
+use vatra_api_types::{ReloadResult, ServiceError, ServiceErrorKind};
+use vatra_replica::Input;
+use vatra_store::replace_file;
+
+use crate::config::directory::lock_files;
+use crate::config::{NodeConfig, read_charter};
+use crate::read::Catalog;
+use crate::runtime::driver::{DriverHandle, DriverInput};
+use crate::runtime::mailbox::{Urgency, Weight};
+use crate::runtime::peer_policy::PeerPolicy;
+use crate::runtime::rate_limit::OriginRate;
+
+/// Maximum number of queued reload requests.
+pub(crate) const RELOADS_QUEUED_MAX: usize = 16;
+
+/// Channel for the result of a reload request.
+pub(crate) type ReloadReply = oneshot::Sender<Result<ReloadResult, ServiceError>>;
+
+/// Applies a configuration to what runs on top of the node, such as the HTTP API. Returns warnings for the operator.
+pub type ConfigListener = Box<dyn FnMut(&NodeConfig) -> Vec<String> + Send>;
+
+/// Applies configuration changes, with handles to every component that they affect.
+pub(crate) struct Reloader {
+    /// The active configuration.
+    pub(crate) config: watch::Sender<Arc<NodeConfig>>,
+    pub(crate) shared: Arc<DriverHandle>,
+    pub(crate) origin_rate: OriginRate,
+    pub(crate) catalog: Arc<Catalog>,
+    pub(crate) listener: Mutex<Option<ConfigListener>>,
+}
+
+impl Reloader {
+    /// Handles reload requests one at a time, applies token revocations and keeps the charter file up to date.
+    pub(crate) async fn run(
+        self: Arc<Self>,
+        mut requests: mpsc::Receiver<ReloadReply>,
+        mut revocations: watch::Receiver<()>,
+    ) {
+        self.sync_charter_file().await;
+
+        loop {
+            tokio::select! {
+                Some(reply) = requests.recv() => {
+                    let result = self.reload().await;
+                    self.sync_charter_file().await;
+                    log_result(&result);
+
+                    // The client may have disconnected.
+                    let _ = reply.send(result);
+                }
+                Ok(()) = revocations.changed() => {
+                    let config = NodeConfig::clone(&self.config.borrow());
+                    self.activate(Arc::new(self.with_revocations(config)));
+                }
+                () = self.shared.charter_changed.notified() => self.sync_charter_file().await,
+            }
+        }
+    }
+
+    /// Calls `listener` with the active configuration, and from now on with each new one.
+    pub(crate) fn set_listener(&self, mut listener: ConfigListener) {
+        let mut slot = self.listener.lock();
+        let config = self.config.borrow().clone();
+
+        listener(&config);
+        *slot = Some(listener);
+    }
+
+    /// Makes `config` the active configuration, and returns the listener's warnings.
+    fn activate(&self, config: Arc<NodeConfig>) -> Vec<String> {
+        // The listener comes first, because a revocation is reported as effective as soon as the configuration has it.
+        let mut listener = self.listener.lock();
+        let warnings = match &mut *listener {
+            Some(listener) => listener(&config),
+            None => Vec::new(),
+        };
+
+        self.config.send_replace(config);
+        warnings
+    }
+
+    /// Writes the current charter to the charter file, which CLI commands read. A file that is newer or has diverged is
+    /// left alone.
+    async fn sync_charter_file(&self) {
+        let charter = self.shared.trust.read().charter().clone();
+        let (dir, path) = (
+            self.config.borrow().dir.clone(),
+            self.config.borrow().charter_file.clone(),
+        );
+        let write = {
+            let charter = charter.clone();
+            move || -> anyhow::Result<()> {
+                let _lock = lock_files(&dir)?;
+                let bytes = charter.encode();
+                if path.exists() {
+                    let merged = charter.merged(&read_charter(&path)?.encode())?;
+                    anyhow::ensure!(
+                        merged.diverged.is_none(),
+                        "the charter file has diverged from the current charter"
+                    );
+                    if merged.charter.is_some() || !merged.peer_is_behind {
+                        return Ok(());
+                    }
+                }
+                Ok(replace_file(&path, &bytes)?)
+            }
+        };
+        let written = tokio::task::spawn_blocking(write)
+            .await
+            .map_err(anyhow::Error::from);
+        if let Err(error) = written.and_then(|written| written) {
+            let error = format!("{error:#}");
+            return tracing::warn!(
+                error,
+                "failed to update charter file; the store contains the current charter"
+            );
+        }
+        self.config
+            .send_modify(|config| Arc::make_mut(config).charter = charter);
+    }
+
+    async fn reload(&self) -> Result<ReloadResult, ServiceError> {
+        let dir = self.config.borrow().dir.clone();
+        let read = tokio::task::spawn_blocking(move || NodeConfig::load(&dir)).await;
+        let read =
+            read.map_err(|error| ServiceError::new(ServiceErrorKind::Fault, error.to_string()))?;
+        let newer = read.map_err(|error| {
+            ServiceError::new(ServiceErrorKind::Invalid, format!("{error:#}")).with_remedy(
+                "fix the configuration and reload again; the node is still using the previous one",
+            )
+        })?;
+        Ok(self.apply(self.with_revocations(newer)))
+    }
+
+    fn with_revocations(&self, mut config: NodeConfig) -> NodeConfig {
+        config
+            .api
+            .apply_revocations(self.shared.site.read(|state| state.revoked_tokens.clone()));
+        config
+    }
+
+    fn apply(&self, newer: NodeConfig) -> ReloadResult {
+        let running = self.config.borrow().clone();
+        let mut result = ReloadResult {
+            warnings: newer.warnings.clone(),
+            ..ReloadResult::default()
+        };
+        for change in running.changes_to(&newer) {
+            if change.needs_restart {
+                result.needs_restart.push(change.key.to_owned());
+            } else {
+                result.changed.push(change.key.to_owned());
+            }
+        }
+
+        let config = Arc::new(running.updated_by(newer));
+        self.catalog.set_subscribers_max(config.limits.subscribers);
+        result.warnings.extend(self.activate(config.clone()));
+
+        let peer_policy = PeerPolicy::new(config.mesh.peers, &config.peers);
+        if !self.post(DriverInput::PeerPolicy(peer_policy)) {
+            let warning =
+                "peer changes were not applied because the node is overloaded; reload again";
+            result.warnings.push(warning.to_owned());
+        }
+        if !self.post(DriverInput::Sealing(config.sealing.clone())) {
+            let warning = "sealing keys and sealing.hold were not applied because the node is overloaded; reload again";
+            result.warnings.push(warning.to_owned());
+        }
+
+        self.origin_rate
+            .store(config.limits.origin_entries_per_second, Ordering::Relaxed);
+        if let Some(tls) = &config.api.tls {
+            tls.certificate.refresh();
+        }
+
+        match self.reload_charter(&config) {
+            Ok(true) => result.changed.push("node.charter_file".to_owned()),
+            Ok(false) => {}
+            Err(reason) => result
+                .warnings
+                .push(format!("the charter file was not applied: {reason}")),
+        }
+
+        result
+    }
+
+    /// Sends `input` to the driver. Returns `false` if its mailbox is full.
+    fn post(&self, input: DriverInput) -> bool {
+        self.shared
+            .mailbox
+            .try_post(Urgency::Control, Weight::SMALL, input)
+            .is_ok()
+    }
+
+    /// Submits the charter file to the core if it extends the current charter. Returns whether it did.
+    fn reload_charter(&self, config: &NodeConfig) -> Result<bool, String> {
+        let trust = self.shared.trust.read().clone();
+        let bytes = config.charter.encode();
+        let merged = trust
+            .charter()
+            .merged(&bytes)
+            .map_err(|error| error.to_string())?;
+        if let Some(epoch) = merged.diverged {
+            return Err(format!(
+                "its epoch {epoch} conflicts with the current charter; run `vatra doctor` for instructions"
+            ));
+        }
+        if merged.charter.is_none() {
+            return Ok(false);
+        }
+        let weight = Weight {
+            bytes: bytes.len(),
+            ..Weight::SMALL
+        };
+        let posted = self.shared.mailbox.try_post(
+            Urgency::Control,
+            weight,
+            DriverInput::Replica(Input::Charter { bytes }),
+        );
+        posted
+            .map(|()| true)
+            .map_err(|_| "the node is overloaded; reload again".to_owned())
+    }
+}
+
+fn log_result(result: &Result<ReloadResult, ServiceError>) {
+    let result = match result {
+        Ok(result) => result,
+        Err(error) => {
+            return tracing::error!(%error, "failed to reload configuration; keeping the previous one");
+        }
+    };
+
+    tracing::info!(
+        changed = result.changed.join(", "),
+        "reloaded configuration"
+    );
+    for key in &result.needs_restart {
+        tracing::warn!(key, "configuration change needs a restart");
+    }
+    for warning in &result.warnings {
+        tracing::warn!("{warning}");
+    }
+}

@@ -1,0 +1,195 @@
+//! The node's status report and readiness.
+
+use vatra_api_types::{
+    FrontierStatus, IncarnationStatus, QuarantineStatus, ServiceError, SiteGroup, SiteMember,
+    Status, StoreState, StoreStatus,
+};
+use vatra_model::schema::enums::Tlp;
+use vatra_model::view::Digest;
+use vatra_projection::quarantine::WHOLE_ENTRY;
+use vatra_store::{FORMAT_VERSION, Health};
+
+use super::Admin;
+use super::doctor::Incarnations;
+use crate::caller::Caller;
+use crate::health;
+use crate::mesh::behind;
+
+/// Maximum number of quarantined changes in a status response.
+const QUARANTINE_SHOWN_MAX: usize = 20;
+
+/// Readiness of a node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Readiness {
+    /// Whether the node is serving reads and streams.
+    pub is_serving: bool,
+    /// Largest replication lag behind any member, in seconds.
+    pub behind_seconds: u64,
+}
+
+impl Admin {
+    /// Returns the node's status. Its counts exclude the records above the caller's clearance.
+    pub async fn status(&self, caller: &Caller) -> Result<Status, ServiceError> {
+        let mut status = self.report().await?;
+
+        if !caller.is_cleared_for(Tlp::Red) {
+            let counts = self
+                .catalog
+                .reader(caller)
+                .read_unaudited(|records| Ok(records.counts()))
+                .await?;
+            status.alerts = counts.alerts;
+            status.contacts = counts.contacts;
+        }
+
+        Ok(status)
+    }
+
+    /// Returns whether the node is serving, and how far it is behind.
+    pub async fn readiness(&self) -> Readiness {
+        let Ok(status) = self.report().await else {
+            return Readiness {
+                is_serving: false,
+                behind_seconds: 0,
+            };
+        };
+
+        let behind_seconds = status
+            .behind
+            .values()
+            .map(|lag| lag.seconds)
+            .max()
+            .unwrap_or(0);
+        Readiness {
+            is_serving: true,
+            behind_seconds,
+        }
+    }
+
+    async fn report(&self) -> Result<Status, ServiceError> {
+        let (replica, health) = self.context.replica_status().await?;
+        let state = *self.driver.state.borrow();
+
+        let incarnations = self.incarnations(&replica).await.unwrap_or_else(|error| {
+            tracing::error!(?error, "failed to read incarnations");
+            Incarnations::default()
+        });
+        let local_incarnations = incarnations
+            .local
+            .iter()
+            .cloned()
+            .map(incarnation_status)
+            .collect();
+        let diagnosis = health::diagnose(&self.facts(&replica, health, incarnations));
+
+        Ok(Status {
+            node: replica.node,
+            name: self.context.name.clone(),
+            member: replica.member,
+            site: self.context.config().site.clone(),
+            site_group: self.site_group(),
+            incarnation: replica.incarnation,
+            version: self.version.to_owned(),
+            started_at: self.context.started.wall,
+            digest: Digest(state.digest),
+            alerts: state.alerts,
+            contacts: state.contacts,
+            position: self.context.last_position(),
+            links: self.mesh.links(&replica),
+            behind: replica
+                .behind
+                .iter()
+                .map(|(member, lag)| (*member, behind(lag)))
+                .collect(),
+            members: self.mesh.members(&replica),
+            incarnations: local_incarnations,
+            forks: self.mesh.forks(&replica),
+            quarantined: self
+                .context
+                .quarantined_changes()
+                .by_member()
+                .values()
+                .sum(),
+            quarantine: self.quarantined_changes(),
+            charter_epoch: replica.charter_epoch,
+            charter_hash: hex::encode(replica.charter_hash),
+            store: self.store_status(&health),
+            cuts: self.active_drills(),
+            state: diagnosis.state,
+            healthy: diagnosis.healthy,
+            issues: diagnosis.issues(),
+            frontier: FrontierStatus {
+                logs: replica.logs.len() as u64,
+                entries: replica.logs.iter().map(|log| log.head.height).sum(),
+                hash: hex::encode(replica.frontier_hash),
+            },
+        })
+    }
+
+    fn store_status(&self, health: &Health) -> StoreStatus {
+        let reader = &self.driver.views.reader;
+        StoreStatus {
+            state: if matches!(health, Health::Writable) {
+                StoreState::Ok
+            } else {
+                StoreState::ReadOnly
+            },
+            engine: reader.engine().to_string(),
+            format: FORMAT_VERSION,
+            reason: match health {
+                Health::Writable => None,
+                Health::ReadOnly { reason, .. } => Some(reason.to_string()),
+            },
+            damaged: reader.corrupt_count(),
+        }
+    }
+
+    /// Returns this node's view of the site's Raft group.
+    fn site_group(&self) -> SiteGroup {
+        let (group, trust) = (self.context.site().status(), self.context.trust());
+        let members = group.members.iter().map(|&(key, votes)| SiteMember {
+            name: trust
+                .node(&key)
+                .map_or_else(|| key.short(), |node| node.node.clone()),
+            votes,
+            leads: group.leader == Some(key),
+        });
+        let mut members: Vec<SiteMember> = members.collect();
+        members.sort_by(|a, b| a.name.cmp(&b.name));
+        SiteGroup {
+            has_quorum: group.has_quorum,
+            members,
+        }
+    }
+
+    /// Returns the most recently quarantined changes.
+    pub(super) fn quarantined_changes(&self) -> Vec<QuarantineStatus> {
+        let newest = self
+            .context
+            .quarantined_changes()
+            .newest()
+            .into_iter()
+            .take(QUARANTINE_SHOWN_MAX);
+        let status = newest.map(|change| QuarantineStatus {
+            log: change.log,
+            seq: change.seq,
+            index: (change.index != WHOLE_ENTRY).then_some(change.index),
+            member: change.member,
+            node: change.node,
+            reason: change.reason.name().into(),
+            is_fault: change.reason.is_bug(),
+            at: change.at,
+        });
+        status.collect()
+    }
+}
+
+fn incarnation_status(
+    incarnation: vatra_projection::incarnations::IncarnationInfo,
+) -> IncarnationStatus {
+    IncarnationStatus {
+        incarnation: incarnation.number,
+        opened: incarnation.opened,
+        reason: incarnation.reason,
+    }
+}

@@ -1,0 +1,226 @@
+//! The authenticated client on whose behalf an operation runs.
+
+use std::future::pending;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use tokio::sync::watch;
+use vatra_api_types::routes::Operation;
+use vatra_api_types::{Problem, Role};
+use vatra_model::MemberCode;
+use vatra_model::schema::enums::Tlp;
+
+/// Actor of the requests that have no valid token.
+pub const ANONYMOUS: &str = "anonymous";
+/// Prefix of the name of a person who has signed in through the identity provider.
+pub const SSO_PREFIX: &str = "sso:";
+/// Maximum length of the name of a token or person, in characters.
+pub const NAME_CHARS_MAX: usize = 64;
+/// Prefix of the name under which a source acts.
+const SOURCE_PREFIX: &str = "source ";
+/// Prefix of the name under which a sink acts.
+const SINK_PREFIX: &str = "sink ";
+
+/// The identity and permissions of a token, a person, a source or a sink.
+#[derive(Clone, Debug)]
+pub struct Caller {
+    name: Arc<str>,
+    role: Role,
+    clearance: Tlp,
+    restrictions: Restrictions,
+    is_session: bool,
+    /// Channel that closes when the token is removed or changed.
+    token: Option<watch::Receiver<()>>,
+    source: Option<IpAddr>,
+}
+
+/// Limits of a token beyond its role and clearance.
+#[derive(Clone, Debug, Default)]
+pub struct Restrictions {
+    /// Members to which the client may address records. `None` means all.
+    pub may_address: Option<Arc<[MemberCode]>>,
+    /// Whether TAXII and the feeds serve exercises to the client instead of real data.
+    pub is_for_exercises: bool,
+    /// The only operations that the client may call. `None` means all that its role allows.
+    pub operations: Option<&'static [Operation]>,
+}
+
+impl Caller {
+    /// Creates an identity that is not tied to a token, for tests and unauthenticated routes.
+    #[must_use]
+    pub fn new(name: &str, role: Role, clearance: Tlp) -> Caller {
+        Caller {
+            name: name.into(),
+            role,
+            clearance,
+            restrictions: Restrictions::default(),
+            is_session: false,
+            token: None,
+            source: None,
+        }
+    }
+
+    /// Creates the identity under which the node imports the items of the source `name`.
+    pub(crate) fn of_source(name: &str, clearance: Tlp) -> Caller {
+        Caller::new(
+            &format!("{SOURCE_PREFIX}{name}"),
+            Role::Contributor,
+            clearance,
+        )
+    }
+
+    /// Creates the identity under which the node reads records for the sink `name`.
+    pub(crate) fn of_sink(name: &str, clearance: Tlp) -> Caller {
+        Caller::new(&format!("{SINK_PREFIX}{name}"), Role::Subscriber, clearance)
+    }
+
+    /// Ties the identity to a token or session. The sender of `lifetime` must be dropped when that ends or changes.
+    #[must_use]
+    pub fn with_credential(
+        self,
+        restrictions: Restrictions,
+        is_session: bool,
+        lifetime: watch::Receiver<()>,
+    ) -> Caller {
+        Caller {
+            restrictions,
+            is_session,
+            token: Some(lifetime),
+            ..self
+        }
+    }
+
+    /// Sets the address from which the client connected.
+    #[must_use]
+    pub fn connected_from(self, source: Option<IpAddr>) -> Caller {
+        Caller { source, ..self }
+    }
+
+    /// Lowers the clearance to `clearance`. Never raises it.
+    #[must_use]
+    pub fn limited_to(self, clearance: Tlp) -> Caller {
+        Caller {
+            clearance: self.clearance.min(clearance),
+            ..self
+        }
+    }
+
+    /// Returns the token's configured name.
+    #[must_use]
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
+    /// Returns a shared copy of the token's name.
+    #[must_use]
+    pub fn shared_name(&self) -> Arc<str> {
+        Arc::clone(&self.name)
+    }
+
+    /// Returns the client's name as an actor in the audit log.
+    #[must_use]
+    pub fn actor(&self) -> String {
+        let name = self.name();
+        let is_connector = name.starts_with(SOURCE_PREFIX) || name.starts_with(SINK_PREFIX);
+
+        if name.is_empty() {
+            ANONYMOUS.to_owned()
+        } else if is_connector && self.token.is_none() {
+            name.to_owned()
+        } else if name.starts_with(SSO_PREFIX) {
+            format!("user {name}")
+        } else {
+            format!("token {name}")
+        }
+    }
+
+    /// Returns the address from which the client connected, or `None` outside a request.
+    #[must_use]
+    pub fn source(&self) -> Option<IpAddr> {
+        self.source
+    }
+
+    /// Returns the client's role.
+    #[must_use]
+    pub fn role(&self) -> Role {
+        self.role
+    }
+
+    /// Returns the most restrictive TLP label that the client may read.
+    #[must_use]
+    pub fn clearance(&self) -> Tlp {
+        self.clearance
+    }
+
+    /// Returns whether the client may read or write what is labelled `label`.
+    #[must_use]
+    pub fn is_cleared_for(&self, label: Tlp) -> bool {
+        label <= self.clearance
+    }
+
+    /// Returns the members to which the client may address records, or `None` if unrestricted.
+    #[must_use]
+    pub fn may_address(&self) -> Option<&[MemberCode]> {
+        self.restrictions.may_address.as_deref()
+    }
+
+    /// Returns whether TAXII and the feeds serve exercises to the client instead of real data.
+    #[must_use]
+    pub fn is_for_exercises(&self) -> bool {
+        self.restrictions.is_for_exercises
+    }
+
+    /// Returns whether the client has presented a session instead of a token.
+    #[must_use]
+    pub fn is_session(&self) -> bool {
+        self.is_session
+    }
+
+    /// Checks the client's role.
+    ///
+    /// # Errors
+    /// Fails with 403 if the role is lower than `required`.
+    pub fn check_role(&self, required: Role) -> Result<(), Problem> {
+        if self.role >= required {
+            return Ok(());
+        }
+        Err(Problem::forbidden(format!(
+            "this operation requires the {required} role, but token {:?} has the {} role",
+            self.name, self.role
+        )))
+    }
+
+    /// Checks that the client may call `operation`.
+    ///
+    /// # Errors
+    /// Fails with 403 if the token is restricted to other operations.
+    pub fn check_operation(&self, operation: Operation) -> Result<(), Problem> {
+        if self
+            .restrictions
+            .operations
+            .is_none_or(|allowed| allowed.contains(&operation))
+        {
+            return Ok(());
+        }
+        let detail = format!(
+            "no API token for this node: token {:?} is only for health checks and maintenance",
+            self.name
+        );
+        Err(Problem::forbidden(detail)
+            .with_remedy("set VATRA_TOKEN, or create a token with `vatra token add`"))
+    }
+
+    /// Resolves when the client's token is removed or changed. Used to close the client's streams.
+    pub async fn revoked(self) {
+        match self.token {
+            Some(mut token) => while token.changed().await.is_ok() {},
+            None => pending().await,
+        }
+    }
+}
+
+/// Returns whether `name` has 1 to [`NAME_CHARS_MAX`] printable characters.
+#[must_use]
+pub fn is_valid_name(name: &str) -> bool {
+    (1..=NAME_CHARS_MAX).contains(&name.chars().count()) && !name.chars().any(char::is_control)
+}

@@ -1,0 +1,231 @@
+//! The part of the runtime that every feature of the node may use.
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::time::Duration;
+
+use tokio::sync::{oneshot, watch};
+use vatra_api_types::{ServiceError, ServiceErrorKind};
+use vatra_core::NodeCore;
+use vatra_core::StreamPoint;
+use vatra_core::local::{CallOptions, LocalOp, LocalResult};
+use vatra_model::{MemberCode, NodeKey, Position};
+use vatra_projection::origins::Origins;
+use vatra_projection::quarantine::Quarantine;
+use vatra_replica::{Now, Replica, ReplicaStatus, Trust};
+use vatra_seal::Readers;
+use vatra_site::{Command, NoMajority, Outcome, Site};
+use vatra_store::Health;
+use vatra_stream::StoreId;
+
+use crate::audit::AuditWriter;
+use crate::config::NodeConfig;
+use crate::errors::{service_error, shutdown_error, store_read_error};
+use crate::runtime::clock::Clock;
+use crate::runtime::driver::{DriverHandle, DriverInput};
+use crate::runtime::links::Links;
+use crate::runtime::mailbox::{Source, Urgency, Weight};
+use crate::runtime::node_runtime::NodeRuntime;
+
+/// Interval at which a request that is waiting for the driver checks for a stalled disk.
+const STALL_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The node's identity and configuration, and access to its core, its site and its audit log.
+///
+/// It gives no access to records, which are available only through [`crate::read`].
+pub(crate) struct Context {
+    pub(crate) name: String,
+    pub(crate) member: MemberCode,
+    pub(crate) key: NodeKey,
+    pub(crate) store_id: StoreId,
+    pub(crate) clock: Clock,
+    pub(crate) started: Now,
+    config: watch::Receiver<Arc<NodeConfig>>,
+    driver: Arc<DriverHandle>,
+}
+
+/// The place of a call in the driver's mailbox.
+#[derive(Clone, Copy)]
+pub(crate) struct Queue {
+    pub(crate) urgency: Urgency,
+    pub(crate) source: Source,
+}
+
+impl Context {
+    pub(crate) fn new(runtime: &NodeRuntime, config: watch::Receiver<Arc<NodeConfig>>) -> Context {
+        let initial = config.borrow().clone();
+        Context {
+            name: initial.name.clone(),
+            member: initial.member,
+            key: initial.certificate.certificate().key,
+            store_id: runtime.store_id,
+            clock: runtime.clock,
+            started: runtime.clock.now(),
+            config,
+            driver: runtime.shared.clone(),
+        }
+    }
+
+    /// Returns the active configuration.
+    pub(crate) fn config(&self) -> Arc<NodeConfig> {
+        self.config.borrow().clone()
+    }
+
+    pub(crate) fn config_changes(&self) -> watch::Receiver<Arc<NodeConfig>> {
+        self.config.clone()
+    }
+
+    /// Returns the current charter and the admitted nodes.
+    pub(crate) fn trust(&self) -> Arc<Trust> {
+        self.driver.trust.read().clone()
+    }
+
+    pub(crate) fn site(&self) -> &Arc<Site> {
+        &self.driver.site
+    }
+
+    pub(crate) fn audit(&self) -> &AuditWriter {
+        &self.driver.audit
+    }
+
+    pub(crate) fn origins(&self) -> &Arc<Origins> {
+        &self.driver.views.origins
+    }
+
+    pub(crate) fn links(&self) -> &Links {
+        &self.driver.links
+    }
+
+    /// Returns the changes that could not be applied.
+    pub(crate) fn quarantined_changes(&self) -> &Quarantine {
+        &self.driver.quarantine
+    }
+
+    /// Returns the flag that is set while the sinks of a node that was rolled back have not been paused.
+    pub(crate) fn has_unchecked_sinks(&self) -> &AtomicBool {
+        &self.driver.has_unchecked_sinks
+    }
+
+    /// Returns the position of the last durable event.
+    pub(crate) fn last_position(&self) -> Position {
+        *self.driver.durable.borrow()
+    }
+
+    pub(crate) fn position_changes(&self) -> watch::Receiver<Position> {
+        self.driver.durable.subscribe()
+    }
+
+    /// Returns the state of replication and of the store. Fails instead of waiting for a stalled disk.
+    pub(crate) async fn replica_status(&self) -> Result<(ReplicaStatus, Health), ServiceError> {
+        let response = self
+            .driver
+            .query(|core, now| (core.replica().status(now), core.health()));
+        let mut response = response.ok_or_else(shutdown_error)?;
+
+        loop {
+            match tokio::time::timeout(STALL_CHECK_INTERVAL, &mut response).await {
+                Ok(response) => return response.map_err(|_| shutdown_error()),
+                // The driver can be blocked on the disk for minutes.
+                Err(_) => self.driver.disk.check()?,
+            }
+        }
+    }
+
+    /// Runs `read` on the driver thread.
+    pub(crate) async fn query_replica<T: Send + 'static>(
+        &self,
+        read: impl FnOnce(&Replica) -> T + Send + 'static,
+    ) -> Result<T, ServiceError> {
+        self.query(|core| read(core.replica())).await
+    }
+
+    /// Returns the current end of the stream and the log heights that it covers.
+    pub(crate) async fn stream_point(&self) -> Result<StreamPoint, ServiceError> {
+        let point = self.query(NodeCore::stream_point).await?;
+        point.map_err(|error| store_read_error(&error.into()))
+    }
+
+    /// Checks that this node could seal a new record for `readers`.
+    pub(crate) async fn check_readers(&self, readers: Readers) -> Result<(), ServiceError> {
+        let checked = self
+            .query(move |core| core.check_readers(&readers, true))
+            .await?;
+        checked.map_err(service_error)
+    }
+
+    async fn query<T: Send + 'static>(
+        &self,
+        read: impl FnOnce(&NodeCore) -> T + Send + 'static,
+    ) -> Result<T, ServiceError> {
+        let response = self
+            .driver
+            .query(|core, _| read(core))
+            .ok_or_else(shutdown_error)?;
+        response.await.map_err(|_| shutdown_error())
+    }
+
+    /// Waits, for a bounded time, until the site has granted serial numbers for `count` alerts.
+    pub(crate) async fn reserve_serials(&self, count: usize) {
+        self.driver.serials.reserve(count).await;
+    }
+
+    /// Submits operations to the core, and returns their results once they are durable.
+    pub(crate) async fn submit(
+        &self,
+        ops: Vec<LocalOp>,
+        options: CallOptions,
+        queue: Queue,
+    ) -> Result<Vec<LocalResult>, ServiceError> {
+        self.driver.disk.check()?;
+
+        // No byte weight is needed, because both the number and the size of operations are already bounded.
+        let changes = ops.iter().map(LocalOp::change_count).sum();
+        let weight = Weight {
+            changes,
+            ..Weight::small(queue.source)
+        };
+
+        let (reply, response) = oneshot::channel();
+        let call = DriverInput::Call {
+            ops,
+            options,
+            reply,
+        };
+        if self
+            .driver
+            .mailbox
+            .try_post(queue.urgency, weight, call)
+            .is_err()
+        {
+            let error = ServiceError::new(ServiceErrorKind::Busy, "the node is overloaded");
+            return Err(error.with_remedy("retry shortly"));
+        }
+
+        response.await.map_err(|_| shutdown_error())
+    }
+
+    /// Commits a command in the site's Raft group. Fails with `Unavailable` if the site has no quorum.
+    pub(crate) async fn propose(&self, command: Command) -> Result<Outcome, ServiceError> {
+        self.site().write(command).await.map_err(|error: NoMajority| {
+            ServiceError::new(ServiceErrorKind::Unavailable, error.to_string()).with_remedy(
+                "retry once this site's nodes can reach each other; alerts, responses and streams are not affected",
+            )
+        })
+    }
+}
+
+/// Converts an unsuccessful outcome of a site command about `resource`.
+pub(crate) fn outcome_error(outcome: &Outcome, resource: &str) -> ServiceError {
+    match outcome {
+        Outcome::Full { limit } => ServiceError::new(
+            ServiceErrorKind::Conflict,
+            format!("the site has reached its limit of {limit} {resource}"),
+        )
+        .with_limit(*limit as u64)
+        .with_remedy(format!("remove {resource} that are no longer needed")),
+        _ => ServiceError::new(
+            ServiceErrorKind::Fault,
+            "the site returned an unexpected result for this command",
+        ),
+    }
+}

@@ -1,0 +1,54 @@
+//! Delivery of events to named subscriptions and sinks, whose settings and cursors the site replicates.
+
+mod attention_mail;
+mod audit_sinks;
+mod connectors;
+mod scheduler;
+mod sink_changes;
+mod sinks;
+mod subscriptions;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+
+pub(crate) use self::connectors::{
+    Connectors, USE_READING_NODE, Update, forbidden, source_key, source_name, successor,
+};
+pub use self::subscriptions::{OpenedSubscription, SubscriptionAction};
+use crate::context::Context;
+use crate::desk::Desk;
+use crate::read::Catalog;
+use crate::site::PortableCursors;
+
+/// The site's named subscriptions and sinks. Changes require a quorum, but listing and consuming do not.
+pub struct Subscriptions {
+    context: Arc<Context>,
+    catalog: Arc<Catalog>,
+    connectors: Arc<Connectors>,
+    /// The source of the attention items that e-mail sinks send.
+    desk: Desk,
+    /// Local progress of the named subscriptions.
+    cursors: PortableCursors,
+    /// The generation in which each named subscription was last opened on this node.
+    opened: Mutex<BTreeMap<String, u64>>,
+}
+
+impl Subscriptions {
+    pub(crate) fn new(
+        context: Arc<Context>,
+        catalog: Arc<Catalog>,
+        connectors: Arc<Connectors>,
+        desk: Desk,
+    ) -> Subscriptions {
+        Subscriptions {
+            context,
+            catalog,
+            connectors,
+            desk,
+            cursors: PortableCursors::default(),
+            opened: Mutex::default(),
+        }
+    }
+}

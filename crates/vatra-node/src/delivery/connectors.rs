@@ -1,0 +1,300 @@
+//! Storage and authentication of subscriptions, sinks and sources in the site's replicated state.
+//!
+//! All three are stored as a [`Subscription`]. The key of a source has a prefix that is not valid in the name of a
+//! subscription, so the routes for subscriptions cannot reach it. `site::sink_trust` explains why a node that bypasses
+//! the checks here still cannot make another node deliver sealed records.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use vatra_api_types::{ServiceError, ServiceErrorKind};
+use vatra_site::{
+    Command, Outcome, SETTINGS_BYTES_MAX, SUBSCRIPTIONS_MAX, StreamPosition, Subscription, Version,
+};
+
+use crate::caller::{Caller, SSO_PREFIX};
+use crate::context::{Context, outcome_error};
+use crate::runtime::clock::wall;
+use crate::site::sink_trust::{Connector, Inspection, Settings, SinkAuthority, SinkInspector};
+
+/// Number of attempts to change a subscription that other clients are changing at the same time.
+const ATTEMPTS_MAX: usize = 5;
+/// Prefix of the keys of sources among the site's subscriptions.
+const KEY_PREFIX: &str = "source:";
+/// Remedy for a request that needs the member's sealing key.
+pub(crate) const USE_READING_NODE: &str =
+    "send the request to a node of this site that has the member's current sealing key";
+
+/// The subscriptions, sinks and sources of this node's site.
+pub(crate) struct Connectors {
+    context: Arc<Context>,
+    inspector: SinkInspector,
+}
+
+/// The result of applying a request to the current version of a subscription.
+pub(crate) enum Update {
+    /// The subscription already is as requested.
+    Keep,
+    Put(Box<Subscription>),
+    Remove,
+}
+
+impl Connectors {
+    pub(crate) fn new(context: Arc<Context>) -> Connectors {
+        let inspector = SinkInspector::new(&context.config());
+        Connectors { context, inspector }
+    }
+
+    pub(crate) fn find(&self, name: &str) -> Result<Subscription, ServiceError> {
+        let known = self
+            .context
+            .site()
+            .read(|state| state.subscriptions.get(name).cloned());
+        known.ok_or_else(|| not_found_error(name))
+    }
+
+    /// Returns the entry `name` if it is still in `generation`.
+    pub(crate) fn in_generation(&self, name: &str, generation: u64) -> Option<Subscription> {
+        self.find(name)
+            .ok()
+            .filter(|known| known.version.generation == generation)
+    }
+
+    /// Returns the keys and tokens with which this node creates and verifies sinks and sources.
+    pub(crate) fn authority(&self) -> Arc<SinkAuthority> {
+        self.inspector
+            .authority(self.context.config(), self.context.trust())
+    }
+
+    /// Decrypts and verifies a sink or source.
+    pub(crate) fn inspect(&self, name: &str, sink: &Subscription) -> Arc<Inspection> {
+        self.inspector.inspect(&self.authority(), name, sink)
+    }
+
+    /// Inspects all sinks and sources, applies the automatic changes that they need, and offers to run those that this
+    /// node can.
+    pub(super) async fn offer(&self) -> Vec<(String, Subscription, Arc<Inspection>)> {
+        let site = self.context.site();
+        let authority = self.authority();
+
+        let mut inspected = Vec::new();
+        for (name, mut sink) in site.read(|state| state.subscriptions.clone()) {
+            if !sink.is_sink() {
+                continue;
+            }
+
+            let mut inspection = self.inspector.inspect(&authority, &name, &sink);
+            if let Some(revised) = authority.revision(&name, &sink, &inspection) {
+                site.revise(name.clone(), revised.clone());
+                inspection = self.inspector.inspect(&authority, &name, &revised);
+                sink = revised;
+            }
+            inspected.push((name, sink, inspection));
+        }
+
+        let offers = inspected
+            .iter()
+            .map(|(name, sink, inspection)| (name.clone(), (sink.version, inspection.rank)));
+        site.offer(offers.collect());
+
+        self.inspector.remember(&inspected).await;
+        inspected
+    }
+
+    /// Checks that this node may change or remove `known` at all.
+    pub(crate) fn check_may_change(
+        &self,
+        name: &str,
+        known: &Subscription,
+    ) -> Result<(), ServiceError> {
+        let is_local = Settings::of(known).sink.is_some_and(|sink| sink.is_local);
+        if known.is_sink() && !is_local && self.authority().current_key().is_none() {
+            let detail = match source_name(name) {
+                Some(name) => format!(
+                    "source {name} is encrypted, and this node lacks the current sealing key"
+                ),
+                None => format!(
+                    "sink {name} can receive sealed records, and this node lacks the current sealing key"
+                ),
+            };
+            return Err(forbidden(detail)
+                .with_field("name")
+                .with_remedy(USE_READING_NODE));
+        }
+        Ok(())
+    }
+
+    /// Makes `sink` a sink or source that this node and the client's token have created.
+    pub(crate) fn create(
+        &self,
+        caller: &Caller,
+        name: &str,
+        sink: &mut Subscription,
+        filter: Vec<String>,
+        config: &Connector,
+    ) -> Result<(), ServiceError> {
+        if caller.name().starts_with(SSO_PREFIX) {
+            let detail = "a sink or source belongs to the token that created it, so it cannot be created with single sign-on";
+            return Err(forbidden(detail).with_remedy("use an admin token from `vatra token add`"));
+        }
+
+        let authority = self.authority();
+        let Some(token) = authority
+            .config
+            .api
+            .tokens
+            .iter()
+            .find(|token| token.name == caller.name())
+        else {
+            return Err(forbidden(
+                "the token was removed while the request was in progress",
+            ));
+        };
+
+        // A rollback that was revealed while the site had no sinks does not concern this one.
+        let has_sinks = self
+            .context
+            .site()
+            .read(|state| state.subscriptions.values().any(Subscription::is_sink));
+        if !has_sinks {
+            self.context
+                .has_unchecked_sinks()
+                .store(false, Ordering::Relaxed);
+        }
+
+        authority.create(name, sink, filter, config, token);
+        Ok(())
+    }
+
+    /// Changes a subscription with compare-and-swap. `change` receives the current subscription and the next version.
+    /// Returns the resulting subscription, or its last state if it was removed.
+    pub(crate) async fn update(
+        &self,
+        name: &str,
+        change: impl Fn(Option<&Subscription>, Version) -> Result<Update, ServiceError>,
+    ) -> Result<Subscription, ServiceError> {
+        self.context
+            .propose(Command::Read {
+                name: name.to_owned(),
+            })
+            .await?;
+        for _ in 0..ATTEMPTS_MAX {
+            let site = self.context.site();
+            let (known, based_on) = site.read(|state| {
+                (
+                    state.subscriptions.get(name).cloned(),
+                    state.generation(name),
+                )
+            });
+            let version = Version::after(based_on, wall());
+            let (command, result) = match change(known.as_ref(), version)? {
+                Update::Keep => return known.ok_or_else(|| not_found_error(name)),
+                Update::Remove => (
+                    Command::Remove {
+                        name: name.to_owned(),
+                        based_on,
+                        generation: version.generation,
+                    },
+                    known,
+                ),
+                Update::Put(new) => {
+                    check_size(name, &new)?;
+                    (
+                        Command::Put {
+                            name: name.to_owned(),
+                            based_on,
+                            new: new.clone(),
+                        },
+                        Some(*new),
+                    )
+                }
+            };
+            match self.context.propose(command).await? {
+                Outcome::Done => return result.ok_or_else(|| not_found_error(name)),
+                Outcome::Stale => {}
+                Outcome::Full { limit } if limit < SUBSCRIPTIONS_MAX => {
+                    return Err(quota_error(limit));
+                }
+                other => return Err(outcome_error(&other, "subscriptions")),
+            }
+        }
+        Err(ServiceError::new(
+            ServiceErrorKind::Conflict,
+            format!("subscription {name} is being changed by another client"),
+        )
+        .with_remedy("retry the request"))
+    }
+}
+
+/// Returns the key of the source `name` in the site's state.
+pub(crate) fn source_key(name: &str) -> String {
+    format!("{KEY_PREFIX}{name}")
+}
+
+/// Returns the name of the source that has this key in the site's state, or `None` for a subscription or sink.
+pub(crate) fn source_name(key: &str) -> Option<&str> {
+    key.strip_prefix(KEY_PREFIX)
+}
+
+/// Returns `known`, or a subscription that starts at `place`, as the basis of a new `version`.
+pub(crate) fn successor(
+    known: Option<&Subscription>,
+    version: Version,
+    place: &StreamPosition,
+) -> Subscription {
+    let new = || Subscription {
+        place: place.clone(),
+        ..Subscription::default()
+    };
+    Subscription {
+        version,
+        acknowledgements: 0,
+        ..known.cloned().unwrap_or_else(new)
+    }
+}
+
+pub(crate) fn forbidden(detail: impl Into<String>) -> ServiceError {
+    ServiceError::new(ServiceErrorKind::NotCleared, detail)
+}
+
+pub(super) fn not_found_error(name: &str) -> ServiceError {
+    ServiceError::new(
+        ServiceErrorKind::NotFound,
+        format!("this site has no subscription named {name}"),
+    )
+    .with_remedy("run `vatra subscription list` to see the existing subscriptions")
+}
+
+fn check_size(name: &str, subscription: &Subscription) -> Result<(), ServiceError> {
+    let bytes = subscription.settings.len() + subscription.secret.len();
+    if bytes <= SETTINGS_BYTES_MAX {
+        return Ok(());
+    }
+    let field = if subscription.is_sink() {
+        "sink"
+    } else {
+        "filter"
+    };
+    Err(ServiceError::new(
+        ServiceErrorKind::Invalid,
+        format!("the settings are too large: {bytes} bytes"),
+    )
+    .with_field(source_name(name).map_or(field, |_| "source"))
+    .with_limit(SETTINGS_BYTES_MAX as u64)
+    .with_remedy("use fewer certificates or filter conditions, or a shorter template"))
+}
+
+fn quota_error(limit: usize) -> ServiceError {
+    let whose = if limit == vatra_site::SUBSCRIPTIONS_PER_CLIENT_MAX {
+        "this token has"
+    } else {
+        "this site's clients have"
+    };
+    ServiceError::new(
+        ServiceErrorKind::Conflict,
+        format!("{whose} already created {limit} subscriptions"),
+    )
+    .with_field("name")
+    .with_limit(limit as u64)
+    .with_remedy("reuse an existing name, or ask an administrator to run `vatra subscription add`")
+}

@@ -1,0 +1,163 @@
+//! Scheduling of sinks and sources: offers to run those that this node can verify, and runs those for which it is
+//! selected.
+//!
+//! Alerts must never wait for a quorum, so each partition of a site selects its own node. A receiver may then get
+//! duplicate events (ADR 0061).
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use tokio::task::{AbortHandle, JoinSet};
+use tracing::Instrument;
+use vatra_api_types::SourceConfig;
+use vatra_site::{Deliverer, Subscription};
+
+use super::Subscriptions;
+use super::connectors::source_name;
+use crate::audit::AuditEvent;
+use crate::site::sink_trust::{Inspection, ROLLED_BACK};
+
+impl Subscriptions {
+    /// Starts and stops sinks and sources as they change and as nodes come and go. Never returns; dropping the future
+    /// stops them all.
+    ///
+    /// `poll_source` receives the key, the generation and the settings of a source, and returns the task that polls it.
+    pub(crate) async fn run_connectors<F>(
+        self: Arc<Self>,
+        poll_source: impl Fn(String, u64, SourceConfig) -> F,
+    ) where
+        F: Future<Output = ()> + Send + 'static,
+    {
+        let site = self.context.site();
+        let mut changes = site.subscription_changes();
+        let mut offers = site.offer_changes();
+        let mut config = self.context.config_changes();
+
+        let mut tasks = JoinSet::new();
+        let mut running = BTreeMap::<(String, u64), AbortHandle>::new();
+        loop {
+            self.pause_after_rollback();
+
+            let mut stale = std::mem::take(&mut running);
+            for (name, sink, inspection) in self.connectors.offer().await {
+                // A changed sink has a new generation, so it gets a new task.
+                let generation = sink.version.generation;
+                let id = (name.clone(), generation);
+                let task = stale.remove(&id).filter(|task| !task.is_finished());
+
+                if !self.is_selected(&name, &inspection, task.is_some()) {
+                    if let Some(task) = task {
+                        stale.insert(id, task);
+                    }
+                    continue;
+                }
+
+                let source = inspection
+                    .opened
+                    .as_ref()
+                    .and_then(|opened| opened.source());
+                let task = match (task, source) {
+                    (Some(task), _) => task,
+                    (None, Some(source)) => {
+                        let span = tracing::warn_span!("source", name = source_name(&name));
+                        tasks.spawn(poll_source(name, generation, source.clone()).instrument(span))
+                    }
+                    (None, None) => {
+                        let span = tracing::warn_span!("sink", name);
+                        tasks.spawn(
+                            self.clone()
+                                .run_sink(name, sink, inspection)
+                                .instrument(span),
+                        )
+                    }
+                };
+                running.insert(id, task);
+            }
+
+            for ((name, _), task) in stale {
+                task.abort();
+                if source_name(&name).is_none() {
+                    self.clean_up_audit_sink(&name);
+                    self.context.audit().record(AuditEvent::done(
+                        "node".into(),
+                        "stopSink",
+                        vec![name],
+                    ));
+                }
+            }
+            while tasks.try_join_next().is_some() {}
+
+            // While there are sinks, the site polls for offers continuously, which also covers changes to the charter.
+            tokio::select! {
+                Ok(()) = changes.changed() => {}
+                Ok(()) = offers.changed() => {}
+                Ok(()) = config.changed() => {}
+                else => return,
+            }
+        }
+    }
+
+    /// Returns whether this node should run the sink or source `name`.
+    fn is_selected(&self, name: &str, inspection: &Inspection, is_running: bool) -> bool {
+        let config = inspection
+            .opened
+            .as_ref()
+            .and_then(|opened| opened.config());
+        let is_able = inspection.rank > 0;
+
+        match self.context.site().deliverer(name) {
+            Deliverer::Me => true,
+            Deliverer::Undecided => is_running && is_able,
+            // Every node that can forwards its own audit log.
+            Deliverer::Sibling(_) => is_able && config.is_some_and(|config| config.audit),
+            Deliverer::NoCandidate | Deliverer::Outdated | Deliverer::Unconfirmed => false,
+        }
+    }
+
+    /// Pauses all sinks if the site's only node has turned out to be an old copy.
+    fn pause_after_rollback(&self) {
+        let has_unchecked_sinks = self.context.has_unchecked_sinks();
+        if !has_unchecked_sinks.load(Ordering::Relaxed) {
+            return;
+        }
+
+        for (name, sink) in self
+            .context
+            .site()
+            .read(|state| state.subscriptions.clone())
+        {
+            self.pause_automatically(&name, sink.version.generation, ROLLED_BACK);
+        }
+        has_unchecked_sinks.store(false, Ordering::Relaxed);
+    }
+
+    pub(super) fn pause_automatically(&self, name: &str, generation: u64, reason: &str) {
+        let Some(sink) = self
+            .connectors
+            .in_generation(name, generation)
+            .filter(Subscription::is_sink)
+        else {
+            return;
+        };
+        let inspection = self.connectors.inspect(name, &sink);
+        let Some(opened) = inspection
+            .opened
+            .as_ref()
+            .filter(|opened| opened.is_trusted)
+        else {
+            return;
+        };
+
+        let paused = sink.paused.clone().or_else(|| Some(reason.to_owned()));
+        let mut revised = Subscription {
+            version: sink.version.revised(),
+            paused,
+            ..sink
+        };
+        self.connectors
+            .authority()
+            .authenticate(name, &mut revised, opened);
+        self.context.site().revise(name.to_owned(), revised);
+    }
+}

@@ -1,0 +1,227 @@
+//! Authorisation of changes to sinks, and their status.
+
+use vatra_api_types::{Role, ServiceError, ServiceErrorKind, SinkCreator, SinkStatus};
+use vatra_model::schema::enums::Tlp;
+use vatra_sinks::{Failure, Report, SinkConfig};
+use vatra_site::{Deliverer, Subscription};
+
+use super::connectors::{USE_READING_NODE, Update, forbidden};
+use super::subscriptions::report;
+use super::{SubscriptionAction, Subscriptions};
+use crate::audit::AuditEvent;
+use crate::caller::Caller;
+use crate::site::sink_trust::ConnectorKind;
+
+/// Returns the name, destinations and clearance of a sink, for the audit log. A URL's path is omitted, because it is
+/// often secret.
+pub(super) fn audit_subjects(name: &str, config: &SinkConfig) -> Vec<String> {
+    let mut subjects = vec![name.to_owned(), format!("to={}", config.receiver())];
+    for recipient in &config.to {
+        subjects.push(format!("to={recipient}"));
+    }
+
+    subjects.push(format!("tlp={}", config.tlp.as_str()));
+    subjects
+}
+
+impl Subscriptions {
+    pub(super) fn audit_sink(
+        &self,
+        caller: &Caller,
+        action: &str,
+        name: &str,
+        config: &SinkConfig,
+    ) {
+        let event = AuditEvent::done(caller.actor(), action, audit_subjects(name, config));
+        self.context.audit().record(event);
+    }
+
+    /// Checks that this node may create a sink with `config`.
+    pub(super) fn check_new_sink(&self, config: &SinkConfig) -> Result<(), ServiceError> {
+        let authority = self.connectors.authority();
+        // A relay-only node may forward its own audit log, which names no sealed record.
+        if authority.is_relay() && config.tlp > Tlp::Green && !config.audit {
+            let detail = format!(
+                "a relay-only node cannot create a sink for tlp {}",
+                config.tlp.as_str()
+            );
+            return Err(forbidden(detail)
+                .with_field("tlp")
+                .with_remedy(USE_READING_NODE));
+        }
+        if !authority.is_relay() && authority.current_key().is_none() {
+            let detail = "this node does not have the member's current sealing key, so it cannot create a sink";
+            return Err(forbidden(detail)
+                .with_field("sink")
+                .with_remedy("install the key with `vatra node key add`"));
+        }
+        let Some(allowed) = &authority.config.allowed_destinations else {
+            return Ok(());
+        };
+        vatra_sinks::check_destinations(config, allowed).map_err(|error| {
+            forbidden(format!("{} {}", error.field, error.problem))
+                .with_field(error.field)
+                .with_remedy(error.remedy)
+        })
+    }
+
+    /// Authorises and authenticates `new`, the result of applying `action` to the sink `known`.
+    pub(super) fn control_sink(
+        &self,
+        caller: &Caller,
+        name: &str,
+        known: &Subscription,
+        mut new: Subscription,
+        action: SubscriptionAction,
+    ) -> Result<Update, ServiceError> {
+        let inspection = self.connectors.inspect(name, known);
+        let is_local = inspection
+            .settings
+            .sink
+            .as_ref()
+            .is_some_and(|sink| sink.is_local);
+        let untrusted = inspection
+            .opened
+            .as_ref()
+            .filter(|opened| !opened.is_trusted)
+            .and(inspection.obstacle.as_ref());
+        let cannot_open = || {
+            let reason = inspection.obstacle.as_deref().unwrap_or_default();
+            forbidden(format!("this node cannot change sink {name}: {reason}")).with_field("name").with_remedy(
+                "send the request to a node that can deliver the sink, or remove the sink and add it again",
+            )
+        };
+        let Some(reason) = inspection.hold.as_ref().or(untrusted) else {
+            match &inspection.opened {
+                Some(opened) => self
+                    .connectors
+                    .authority()
+                    .authenticate(name, &mut new, opened),
+                // The version and paused state of a local sink are not authenticated.
+                None if is_local => {}
+                None => return Err(cannot_open()),
+            }
+            return Ok(Update::Put(Box::new(new)));
+        };
+        match action {
+            SubscriptionAction::Pause if inspection.hold.is_some() => Ok(Update::Keep),
+            SubscriptionAction::Resume => {
+                let config = inspection
+                    .opened
+                    .as_ref()
+                    .and_then(|opened| opened.config())
+                    .ok_or_else(cannot_open)?;
+                if caller.role() < Role::Admin || !caller.is_cleared_for(config.tlp) {
+                    let remedy = format!(
+                        "use an admin token that is cleared for tlp {}",
+                        config.tlp.as_str()
+                    );
+                    return Err(forbidden(format!("sink {name} needs approval: {reason}"))
+                        .with_remedy(remedy));
+                }
+                self.check_new_sink(config)?;
+                new.is_unconfirmed = false;
+                self.connectors.create(
+                    caller,
+                    name,
+                    &mut new,
+                    inspection.settings.filter.clone(),
+                    &config.into(),
+                )?;
+                self.audit_sink(caller, "approveSink", name, config);
+                Ok(Update::Put(Box::new(new)))
+            }
+            _ => Err(ServiceError::new(
+                ServiceErrorKind::Conflict,
+                format!("sink {name} needs approval: {reason}"),
+            )
+            .with_remedy(format!(
+                "run `vatra sink resume {name}` or `vatra sink remove {name}`"
+            ))),
+        }
+    }
+
+    /// Returns the status of a sink and the reason why it needs approval, or `None` if `sink` is not a sink.
+    pub(super) fn describe_sink(
+        &self,
+        name: &str,
+        sink: &Subscription,
+    ) -> Option<(SinkStatus, Option<String>)> {
+        if !sink.is_sink() {
+            return None;
+        }
+
+        let inspection = self.connectors.inspect(name, sink);
+        let summary = inspection.settings.sink.clone()?;
+        let ConnectorKind::Sink(kind) = summary.kind else {
+            return None;
+        };
+        let deliverer = self.context.site().deliverer(name);
+        // After a key rotation, the creator has a version with its new key before the other nodes do.
+        let hold = inspection
+            .hold
+            .clone()
+            .filter(|_| deliverer != Deliverer::Outdated);
+        let is_running = hold.is_none() && sink.paused.is_none();
+        let obstacle = match deliverer {
+            _ if !is_running => None,
+            Deliverer::Unconfirmed => {
+                Some("delivery waits until the restored node has rejoined its site".to_owned())
+            }
+            _ => inspection
+                .obstacle
+                .clone()
+                .filter(|_| deliverer == Deliverer::NoCandidate || summary.audit),
+        };
+        let Report {
+            failing,
+            dead_letters,
+        } = report(sink);
+        let failing = if summary.audit {
+            self.context.audit().sink_failures().get(name).cloned()
+        } else {
+            failing
+        };
+        // A node is not expected to forward its log to the audit sinks of nodes that it cannot trust or decrypt.
+        let is_expected = summary.audit
+            && inspection.opened.is_none()
+            && (summary.is_local || self.connectors.authority().is_relay());
+        let delivered_by = match deliverer {
+            _ if summary.audit => None,
+            Deliverer::Me => Some(self.context.name.clone()),
+            Deliverer::Sibling(key) => self
+                .context
+                .trust()
+                .node(&key)
+                .map(|node| node.node.clone()),
+            Deliverer::NoCandidate
+            | Deliverer::Outdated
+            | Deliverer::Undecided
+            | Deliverer::Unconfirmed => None,
+        };
+        let status = SinkStatus {
+            kind,
+            receiver: summary.receiver,
+            tlp: summary.tlp,
+            audit: summary.audit,
+            sealed: !summary.is_local,
+            created_by: SinkCreator {
+                node: inspection.creator.clone(),
+                token: summary.token,
+            },
+            delivered_by: delivered_by.filter(|_| is_running),
+            needs_approval: hold.is_some(),
+            undeliverable: obstacle.is_some(),
+            failing: obstacle
+                .filter(|_| !is_expected)
+                .map(|reason| Failure {
+                    since: inspection.at,
+                    reason,
+                    withdrawal: None,
+                })
+                .or(failing),
+            dead_letters,
+        };
+        Some((status, hold))
+    }
+}

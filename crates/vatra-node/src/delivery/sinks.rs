@@ -1,0 +1,222 @@
+//! The task of one sink: it delivers events and checkpoints its progress in the site's replicated state.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
+use vatra_model::Position;
+use vatra_sinks::{Progress, Sink, SinkConfig, SinkKind, SinkStopReason};
+use vatra_site::Subscription;
+use vatra_stream::{Cursor, Filter, ResumePoint, Start};
+
+use super::Subscriptions;
+use super::sink_changes::audit_subjects;
+use super::subscriptions::report;
+use crate::audit::AuditEvent;
+use crate::caller::Caller;
+use crate::read::RecordReader;
+use crate::site::sink_trust::{Inspection, Settings};
+
+/// Interval between checkpoints of a sink's cursor. Events since the last checkpoint are delivered again after a crash.
+const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(1);
+/// Maximum checkpoint rate across all sinks. Each checkpoint is a disk write, so the interval grows with the number of
+/// sinks.
+const CHECKPOINTS_PER_SECOND: usize = 20;
+/// Interval between checkpoints while a sink only skips events that do not match its filter.
+const IDLE_CHECKPOINT_INTERVAL: Duration = Duration::from_secs(30);
+/// Delay before restarting a sink that failed to start or to read events.
+const RETRY_DELAY: Duration = Duration::from_secs(5);
+
+impl Subscriptions {
+    /// Runs a sink until it may no longer deliver. Dropping the future stops it.
+    pub(super) async fn run_sink(
+        self: Arc<Self>,
+        name: String,
+        subscription: Subscription,
+        inspection: Arc<Inspection>,
+    ) {
+        let Some(config) = inspection
+            .opened
+            .as_ref()
+            .and_then(|opened| opened.config())
+        else {
+            return;
+        };
+
+        let mut subjects = audit_subjects(&name, config);
+        if let Some(sink) = &inspection.settings.sink {
+            subjects.push(format!("creator={}@{}", sink.token, inspection.creator));
+        }
+        self.context
+            .audit()
+            .record(AuditEvent::done("node".into(), "startSink", subjects));
+
+        if config.audit {
+            return self.run_audit_sink(name, &subscription, config).await;
+        }
+
+        let start = self.start_at(&subscription.place);
+        let position = match &start {
+            Start::After(ResumePoint::Cursor(cursor)) if cursor.store == self.context.store_id => {
+                cursor.position
+            }
+            _ => Position::default(),
+        };
+        let task = SinkTask {
+            subscriptions: &self,
+            name: &name,
+            generation: subscription.version.generation,
+            config,
+            settings: &inspection.settings,
+            reader: self.catalog.reader(&Caller::of_sink(&name, config.tlp)),
+            progress: watch::Sender::new(Progress {
+                position,
+                delivered: 0,
+                report: report(&subscription),
+            }),
+        };
+
+        tokio::select! {
+            biased;
+            never = task.mail_attention() => match never {},
+            () = task.checkpoint_progress() => {}
+            () = task.deliver(start, position) => {}
+        }
+    }
+}
+
+/// One generation of a sink that is running on this node.
+struct SinkTask<'a> {
+    subscriptions: &'a Subscriptions,
+    name: &'a str,
+    generation: u64,
+    config: &'a SinkConfig,
+    settings: &'a Settings,
+    reader: RecordReader,
+    progress: watch::Sender<Progress>,
+}
+
+impl SinkTask<'_> {
+    /// Delivers events from `start`, which corresponds to `initial` in this store, and restarts after failures.
+    async fn deliver(&self, mut start: Start, initial: Position) {
+        loop {
+            let reason = match self.deliver_from(&start).await {
+                Ok(SinkStopReason::Closed) => return,
+                Ok(SinkStopReason::Gone) => break,
+                Ok(SinkStopReason::Unreadable(error)) => error.to_string(),
+                Err(error) => error.to_string(),
+            };
+            self.progress.send_modify(|progress| {
+                progress.report.record_failure(&reason);
+            });
+
+            let position = self.progress.borrow().position;
+            if position != initial {
+                let store = self.subscriptions.context.store_id;
+                start = Start::After(ResumePoint::Cursor(Cursor { store, position }));
+            }
+            sleep(RETRY_DELAY).await;
+        }
+
+        tracing::warn!("receiver responded with 410 Gone; pausing sink");
+        self.subscriptions.pause_automatically(
+            self.name,
+            self.generation,
+            "the receiver responded with 410 Gone",
+        );
+    }
+
+    async fn deliver_from(&self, start: &Start) -> anyhow::Result<SinkStopReason> {
+        let sink = self.guarded_sink()?;
+        let events = self.reader.subscribe_sink(start, self.filter()?);
+
+        let Err(reason) = sink.deliver(events, &self.progress).await;
+        Ok(reason)
+    }
+
+    async fn mail_attention(&self) -> Infallible {
+        if self.config.kind == SinkKind::Email
+            && let Ok(sink) = self.guarded_sink()
+            && let Ok(filter) = self.filter()
+        {
+            return self
+                .subscriptions
+                .mail_attention(&self.reader, sink, filter)
+                .await;
+        }
+
+        std::future::pending().await
+    }
+
+    /// Builds a sink that audits the restricted records that it sends, and stops as soon as it may no longer deliver.
+    fn guarded_sink(&self) -> anyhow::Result<Sink> {
+        let context = self.subscriptions.context.clone();
+        let sink = Sink::new(self.config, &context.name)?;
+
+        // The scheduler would stop the sink too, but possibly only after one more event.
+        let connectors = self.subscriptions.connectors.clone();
+        let name = self.name.to_owned();
+        let generation = self.generation;
+        let is_permitted = move || {
+            !context.has_unchecked_sinks().load(Ordering::Relaxed)
+                && connectors
+                    .in_generation(&name, generation)
+                    .is_some_and(|sink| connectors.inspect(&name, &sink).rank > 0)
+        };
+
+        Ok(self.reader.audit_deliveries(sink).only_while(is_permitted))
+    }
+
+    /// Returns the sink's filter. A local sink is denied sealed records even if its node is later given the sealing key.
+    fn filter(&self) -> anyhow::Result<Filter> {
+        let filter = Filter::default().with(&self.settings.filter)?;
+
+        match &self.settings.sink {
+            Some(sink) if !sink.is_local => Ok(filter),
+            _ => Ok(filter.without_sealed()),
+        }
+    }
+
+    async fn checkpoint_progress(&self) {
+        let mut progress = self.progress.subscribe();
+        let mut saved = progress.borrow().clone();
+        let mut saved_at = Instant::now();
+
+        while progress.changed().await.is_ok() {
+            sleep(self.checkpoint_interval()).await;
+
+            let current = progress.borrow_and_update().clone();
+            let has_changed =
+                current.delivered != saved.delivered || current.report != saved.report;
+            let is_due =
+                has_changed || (current != saved && saved_at.elapsed() >= IDLE_CHECKPOINT_INTERVAL);
+            if !is_due {
+                continue;
+            }
+
+            // A failed checkpoint is retried after the stream next reports progress.
+            let report = serde_json::json!(current.report).to_string();
+            let result = self
+                .subscriptions
+                .save_progress(self.name, self.generation, current.position, report)
+                .await;
+            if result.is_ok() {
+                saved = current;
+                saved_at = Instant::now();
+            }
+        }
+    }
+
+    fn checkpoint_interval(&self) -> Duration {
+        let count = self
+            .subscriptions
+            .context
+            .site()
+            .read(|state| state.subscriptions.len());
+        let factor = u32::try_from(count.div_ceil(CHECKPOINTS_PER_SECOND)).unwrap_or(1);
+        CHECKPOINT_INTERVAL * factor.max(1)
+    }
+}

@@ -1,0 +1,523 @@
+//! Named subscriptions: their settings, and the cursors from which consumers resume.
+
+use std::pin::Pin;
+
+use vatra_api_types::{NamedSubscription, ServiceError, ServiceErrorKind, SubscriptionRequest};
+use vatra_core::StreamPoint;
+use vatra_model::{Position, WallMs};
+use vatra_sinks::Report;
+use vatra_site::{Command, Outcome, StreamPosition, Subscription};
+use vatra_stream::{Cursor, KeyTag, Start};
+
+use super::Subscriptions;
+use super::connectors::{Update, not_found_error, source_name, successor};
+use crate::audit::AuditEvent;
+use crate::caller::Caller;
+use crate::runtime::clock::wall;
+use crate::site::sink_trust::Settings;
+
+/// A named subscription that has been opened for consumption.
+pub struct OpenedSubscription {
+    /// Point from which delivery resumes.
+    pub start: Start,
+    /// Stored filter conditions.
+    pub filter: Vec<String>,
+    /// Future that resolves when the subscription is paused, repositioned or removed.
+    pub changed: Pin<Box<dyn Future<Output = ()> + Send>>,
+    /// Reason why this node cannot deliver all of the subscription's events, if it cannot.
+    pub incomplete: Option<String>,
+}
+
+/// An action on a named subscription.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SubscriptionAction {
+    /// Records that the consumer has processed all events up to this cursor.
+    Acknowledge(Cursor),
+    /// Stops delivery and keeps the cursor.
+    Pause,
+    /// Resumes delivery immediately, starting with the dead letters.
+    Resume,
+    /// Redelivers the events stored since the given time, or all events if `None`.
+    Replay(Option<WallMs>),
+    /// Discards the dead letters.
+    Discard {
+        /// Whether to include those that withdraw a record, such as cancellations and erasures.
+        withdrawals: bool,
+    },
+    /// Deletes the subscription.
+    Remove,
+}
+
+impl Subscriptions {
+    /// Lists all subscriptions and sinks, sorted by name.
+    #[must_use]
+    pub fn list(&self) -> Vec<NamedSubscription> {
+        let all = self
+            .context
+            .site()
+            .read(|state| state.subscriptions.clone());
+
+        let subscriptions = all.iter().filter(|(name, _)| source_name(name).is_none());
+        subscriptions
+            .map(|(name, subscription)| self.describe(name, subscription))
+            .collect()
+    }
+
+    /// Creates a subscription or sink, or replaces its settings.
+    pub async fn put(
+        &self,
+        caller: &Caller,
+        name: String,
+        request: SubscriptionRequest,
+    ) -> Result<NamedSubscription, ServiceError> {
+        if let Some(token) = &request.token
+            && self
+                .context
+                .config()
+                .api
+                .tokens
+                .iter()
+                .all(|configured| configured.name != *token)
+        {
+            return Err(ServiceError::new(
+                ServiceErrorKind::Invalid,
+                "token does not name an API token on this node",
+            )
+            .with_field("token")
+            .with_remedy("run `vatra token list` to see the available tokens"));
+        }
+        if let Some(config) = &request.sink {
+            self.check_new_sink(config)?;
+        }
+
+        let place = self.initial_place(request.from_start).await?;
+        let put = |known: Option<&Subscription>, version| {
+            match known {
+                Some(known) if request.replace => self.check_may_replace(caller, &name, known)?,
+                Some(known) if self.has_settings(&name, known, &request) => {
+                    return Ok(Update::Keep);
+                }
+                Some(_) => return Err(exists_error(&name)),
+                None => {}
+            }
+
+            let mut new = Subscription {
+                client: None,
+                is_unconfirmed: false,
+                ..successor(known, version, &place)
+            };
+            if known.is_some_and(|known| {
+                known.is_sink() && self.connectors.inspect(&name, known).hold.is_some()
+            }) {
+                new.paused = None;
+            }
+
+            let filter = request.filter.clone();
+            match &request.sink {
+                Some(config) => {
+                    self.connectors
+                        .create(caller, &name, &mut new, filter, &config.into())?
+                }
+                None => {
+                    new.settings = Settings {
+                        filter,
+                        token: request.token.clone(),
+                        sink: None,
+                    }
+                    .encode();
+                    new.secret.clear();
+                    new.tag.clear();
+                }
+            }
+
+            Ok(Update::Put(Box::new(new)))
+        };
+        let subscription = self.connectors.update(&name, put).await?;
+
+        if let Some(config) = &request.sink {
+            self.audit_sink(caller, "configureSink", &name, config);
+        }
+        Ok(self.describe(&name, &subscription))
+    }
+
+    fn check_may_replace(
+        &self,
+        caller: &Caller,
+        name: &str,
+        known: &Subscription,
+    ) -> Result<(), ServiceError> {
+        self.connectors.check_may_change(name, known)?;
+
+        if Settings::of(known)
+            .sink
+            .is_some_and(|sink| !caller.is_cleared_for(sink.tlp))
+        {
+            let detail = format!("sink {name} receives a label above the token's clearance");
+            return Err(ServiceError::new(ServiceErrorKind::NotCleared, detail)
+                .with_field("name")
+                .with_remedy("use a token that is cleared for the sink's label"));
+        }
+
+        Ok(())
+    }
+
+    /// Opens a subscription for consumption. An unknown name creates a subscription that begins at `start`.
+    pub async fn open(
+        &self,
+        caller: &Caller,
+        name: String,
+        start: Start,
+    ) -> Result<OpenedSubscription, ServiceError> {
+        let subscription = self.find_or_subscribe(caller, &name, start).await?;
+        check_owner(caller, &subscription)?;
+        if let Some(reason) = &subscription.paused {
+            let detail = format!("subscription {name} is paused: {reason}");
+            return Err(ServiceError::new(ServiceErrorKind::Unavailable, detail)
+                .with_remedy(format!("run `vatra subscription resume {name}`")));
+        }
+
+        let site = self.context.site().clone();
+        let generation = subscription.version.generation;
+        self.opened
+            .lock()
+            .retain(|name, _| site.read(|state| state.subscriptions.contains_key(name)));
+        self.opened.lock().insert(name.clone(), generation);
+
+        let mut incomplete = None;
+        if self.connectors.authority().current_key().is_none() {
+            incomplete = Some(format!(
+                "{} cannot decrypt sealed records; their events are kept for this subscription until it is consumed \
+                 on a node that has the sealing key",
+                self.context.name
+            ));
+        }
+
+        let changed = Box::pin(async move {
+            let mut changes = site.subscription_changes();
+            while site.read(|state| state.version(&name).generation) == generation {
+                if changes.changed().await.is_err() {
+                    break;
+                }
+            }
+        });
+
+        Ok(OpenedSubscription {
+            start: self.start_at(&subscription.place),
+            filter: Settings::of(&subscription).filter,
+            changed,
+            incomplete,
+        })
+    }
+
+    async fn find_or_subscribe(
+        &self,
+        caller: &Caller,
+        name: &str,
+        start: Start,
+    ) -> Result<Subscription, ServiceError> {
+        // Opening an existing subscription needs no quorum, because a stale cursor only repeats events.
+        let not_found = match self.connectors.find(name) {
+            Ok(existing) => return Ok(existing),
+            Err(error) => error,
+        };
+
+        if matches!(start, Start::Now | Start::Beginning) {
+            return self
+                .subscribe_client(caller, name, start == Start::Beginning)
+                .await;
+        }
+
+        // A client that presents a cursor has used this subscription before. Recreating it would silently lose its
+        // filter and position.
+        let site = self.context.site();
+        if site.status().leader.is_some() && site.group().is_some() {
+            return Err(not_found);
+        }
+
+        let detail = "this node has not synchronised with its site yet";
+        Err(ServiceError::new(ServiceErrorKind::Unavailable, detail))
+    }
+
+    /// Applies an action to a subscription or sink, and returns its state.
+    pub async fn control(
+        &self,
+        caller: &Caller,
+        name: String,
+        action: SubscriptionAction,
+    ) -> Result<NamedSubscription, ServiceError> {
+        let place = match action {
+            SubscriptionAction::Acknowledge(cursor) => {
+                let subscription = self.acknowledge(caller, &name, cursor).await?;
+                return Ok(self.describe(&name, &subscription));
+            }
+            SubscriptionAction::Replay(since) => self.progress_at(&self.point_before(since).await?),
+            _ => StreamPosition::default(),
+        };
+        let control = |known: Option<&Subscription>, version| {
+            let known = known.ok_or_else(|| not_found_error(&name))?;
+            self.connectors.check_may_change(&name, known)?;
+            let mut new = successor(Some(known), version, &place);
+            match action {
+                SubscriptionAction::Acknowledge(_) => return Ok(Update::Keep),
+                SubscriptionAction::Remove => return Ok(Update::Remove),
+                SubscriptionAction::Pause => new.paused = Some(format!("by {}", caller.name())),
+                SubscriptionAction::Resume => new.paused = None,
+                SubscriptionAction::Replay(_) => new.place = place.clone(),
+                SubscriptionAction::Discard { withdrawals } => {
+                    let mut dead_letters = report(known).dead_letters;
+                    dead_letters.retain(|_, failure| failure.withdrawal.is_some() && !withdrawals);
+                    new.report = serde_json::json!(Report {
+                        failing: None,
+                        dead_letters
+                    })
+                    .to_string();
+                }
+            }
+            if known.is_sink() {
+                self.control_sink(caller, &name, known, new, action)
+            } else {
+                Ok(Update::Put(Box::new(new)))
+            }
+        };
+        let subscription = self.connectors.update(&name, control).await?;
+        Ok(self.describe(&name, &subscription))
+    }
+
+    fn describe(&self, name: &str, subscription: &Subscription) -> NamedSubscription {
+        let Settings { filter, token, .. } = Settings::of(subscription);
+        let StreamPosition {
+            cursor,
+            portable,
+            at,
+        } = subscription.place.clone();
+        let (sink, hold) = self.describe_sink(name, subscription).unzip();
+        let here = self
+            .local_cursor(&subscription.place)
+            .filter(|_| sink.as_ref().is_none_or(|sink| !sink.audit));
+        NamedSubscription {
+            name: name.to_owned(),
+            filter,
+            incomplete: token.is_some()
+                && self.opened.lock().contains_key(name)
+                && here.is_some()
+                && self.connectors.authority().current_key().is_none(),
+            token,
+            sink,
+            paused: hold.flatten().or_else(|| subscription.paused.clone()),
+            cursor,
+            portable_cursor: portable,
+            at,
+            behind: here.map(|here| {
+                self.context
+                    .last_position()
+                    .0
+                    .saturating_sub(here.position.0)
+            }),
+        }
+    }
+
+    /// Returns whether `known` has exactly the settings in `request`.
+    fn has_settings(
+        &self,
+        name: &str,
+        known: &Subscription,
+        request: &SubscriptionRequest,
+    ) -> bool {
+        let (settings, inspection) = (
+            Settings::of(known),
+            known
+                .is_sink()
+                .then(|| self.connectors.inspect(name, known)),
+        );
+        let config = inspection
+            .as_ref()
+            .and_then(|inspection| inspection.opened.as_ref()?.config());
+        (&settings.filter, &settings.token, config)
+            == (&request.filter, &request.token, request.sink.as_ref())
+    }
+
+    fn local_cursor(&self, progress: &StreamPosition) -> Option<Cursor> {
+        progress
+            .cursor
+            .parse::<Cursor>()
+            .ok()
+            .filter(|cursor| cursor.store == self.context.store_id)
+    }
+
+    /// Returns the point at which a subscription resumes on this node. If its cursor is unusable, the stream reports
+    /// the loss and starts again.
+    pub(super) fn start_at(&self, progress: &StreamPosition) -> Start {
+        let portable = progress
+            .portable
+            .as_ref()
+            .filter(|_| self.local_cursor(progress).is_none());
+        portable
+            .unwrap_or(&progress.cursor)
+            .parse()
+            .map_or_else(Start::InvalidCursor, Start::After)
+    }
+
+    fn progress_at(&self, point: &StreamPoint) -> StreamPosition {
+        StreamPosition {
+            cursor: Cursor {
+                store: self.context.store_id,
+                position: point.position,
+            }
+            .to_string(),
+            portable: point.portable(),
+            at: wall(),
+        }
+    }
+
+    /// Returns the stream point just before `since`, or the start of the stream if `since` is `None`.
+    async fn point_before(&self, since: Option<WallMs>) -> Result<StreamPoint, ServiceError> {
+        let Some(since) = since else {
+            return Ok(StreamPoint::default());
+        };
+
+        let end = self.context.stream_point().await?;
+        self.catalog.rewind(end, since).await
+    }
+
+    /// Returns the position at which a new subscription starts.
+    async fn initial_place(&self, from_start: bool) -> Result<StreamPosition, ServiceError> {
+        let mut point = if from_start {
+            StreamPoint::default()
+        } else {
+            self.context.stream_point().await?
+        };
+        // Cover the keys that this node lacks too, so that another node does not deliver their old events.
+        point.keys.extend(
+            self.context
+                .trust()
+                .charter()
+                .sealing_keys(self.context.member)
+                .map(|key| KeyTag::of(&key)),
+        );
+        Ok(self.progress_at(&point))
+    }
+
+    /// Creates the subscription that a client asks for by following an unknown name.
+    async fn subscribe_client(
+        &self,
+        caller: &Caller,
+        name: &str,
+        from_start: bool,
+    ) -> Result<Subscription, ServiceError> {
+        let (place, client) = (
+            self.initial_place(from_start).await?,
+            Some(caller.name().to_owned()),
+        );
+        let settings = Settings {
+            token: client.clone(),
+            ..Settings::default()
+        }
+        .encode();
+        let subscribe = |known: Option<&Subscription>, version| {
+            let new = Subscription {
+                settings: settings.clone(),
+                client: client.clone(),
+                ..successor(None, version, &place)
+            };
+            Ok(if known.is_some() {
+                Update::Keep
+            } else {
+                Update::Put(Box::new(new))
+            })
+        };
+        let subscription = self.connectors.update(name, subscribe).await?;
+        if subscription.client == client {
+            self.context.audit().record(AuditEvent::done(
+                caller.actor(),
+                "createSubscription",
+                vec![name.to_owned()],
+            ));
+        }
+        Ok(subscription)
+    }
+
+    async fn acknowledge(
+        &self,
+        caller: &Caller,
+        name: &str,
+        cursor: Cursor,
+    ) -> Result<Subscription, ServiceError> {
+        let subscription = self.connectors.find(name)?;
+        check_owner(caller, &subscription)?;
+        // Never move the cursor backwards, even with two consumers under one name or a delayed acknowledgement.
+        if self.local_cursor(&subscription.place) >= Some(cursor) {
+            return Ok(subscription);
+        }
+        let generation = self
+            .opened
+            .lock()
+            .get(name)
+            .copied()
+            .unwrap_or(subscription.version.generation);
+        self.save_progress(name, generation, cursor.position, String::new())
+            .await?;
+        self.connectors.find(name)
+    }
+
+    /// Records in the site's state that all events up to `position` of this store have been delivered.
+    pub(super) async fn save_progress(
+        &self,
+        name: &str,
+        generation: u64,
+        position: Position,
+        report: String,
+    ) -> Result<(), ServiceError> {
+        let mut point = self.context.stream_point().await?;
+        point.carry_over(self.connectors.find(name)?.place.portable.as_deref());
+        let place = StreamPosition {
+            cursor: Cursor {
+                store: self.context.store_id,
+                position,
+            }
+            .to_string(),
+            portable: self.cursors.advance(name, position, point),
+            at: wall(),
+        };
+        match self
+            .context
+            .propose(Command::Acknowledge {
+                name: name.to_owned(),
+                generation,
+                place,
+                report,
+            })
+            .await?
+        {
+            Outcome::Done => Ok(()),
+            _ => Err(ServiceError::new(
+                ServiceErrorKind::Conflict,
+                format!("subscription {name} has changed since this event was delivered"),
+            )
+            .with_remedy("reconnect to the subscription")),
+        }
+    }
+}
+
+pub(super) fn report(subscription: &Subscription) -> Report {
+    serde_json::from_str(&subscription.report).unwrap_or_default()
+}
+
+fn exists_error(name: &str) -> ServiceError {
+    ServiceError::new(
+        ServiceErrorKind::Conflict,
+        format!("subscription {name} already exists with different settings"),
+    )
+    .with_remedy("choose another name, or pass --replace")
+}
+
+/// Checks that the subscription belongs to the client's token. A client that could move another's cursor could make it
+/// miss alerts.
+fn check_owner(caller: &Caller, subscription: &Subscription) -> Result<(), ServiceError> {
+    if !subscription.is_sink() && Settings::of(subscription).token.as_deref() == Some(caller.name())
+    {
+        return Ok(());
+    }
+    Err(ServiceError::new(ServiceErrorKind::NotCleared, "this subscription name belongs to another token or to a sink")
+        .with_field("name")
+        .with_remedy("choose another name; an application's tokens must have the same name on all nodes of the site"))
+}

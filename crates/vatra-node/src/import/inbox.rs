@@ -1,0 +1,257 @@
+//! The inbox: drafts from TAXII clients and sources stay on this node until a user releases or rejects them.
+//!
+//! Each draft or withdrawal is a submission of its own. A submission is immutable: a newer version replaces it under
+//! another ID, so a reviewer never releases content that arrived after the review.
+
+mod collection;
+mod review;
+mod storage;
+mod submissions;
+mod targets;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use serde_json::Value;
+use tokio::sync::{Mutex, OwnedMutexGuard};
+use vatra_api_types::{Problem, Role, Submission, SubmissionState, WaitingDrafts};
+use vatra_formats::origin::federation_id;
+use vatra_model::draft::AlertDraft;
+use vatra_model::schema::enums::Tlp;
+use vatra_model::view::AlertView;
+use vatra_stream::Filter;
+
+use self::storage::{Entry, InboxStorage};
+use self::submissions::Items;
+use crate::caller::Caller;
+use crate::context::Context;
+use crate::read::{Catalog, filter_problem};
+use crate::records::Records;
+
+/// The submissions that wait for review on this node.
+///
+/// Methods that store something return when it is on disk. They fail with 503 if the inbox cannot be written, or if the
+/// submitter would have more than 5,000 drafts or 64 MiB waiting.
+pub struct Inbox {
+    context: Arc<Context>,
+    catalog: Arc<Catalog>,
+    records: Arc<Records>,
+    storage: Arc<InboxStorage>,
+    /// Held during a submission, release or rejection, so that a submission is not replaced while it is being released.
+    turn: Arc<Mutex<()>>,
+}
+
+impl Inbox {
+    pub(crate) fn new(
+        context: Arc<Context>,
+        catalog: Arc<Catalog>,
+        records: Arc<Records>,
+    ) -> Inbox {
+        let storage = Arc::new(InboxStorage::new(context.config().store.inbox_path()));
+        Inbox {
+            context,
+            catalog,
+            records,
+            storage,
+            turn: Arc::default(),
+        }
+    }
+
+    /// Stores the body of a TAXII request, and returns its status resource.
+    pub async fn submit_envelope(&self, caller: &Caller, body: Bytes) -> Result<Value, Problem> {
+        let federation = self.federation();
+        let caller = caller.clone();
+        let turn = self.turn.clone().lock_owned().await;
+
+        self.write(turn, move |storage| {
+            submissions::submit(storage, &caller, &federation, &body)
+        })
+        .await
+    }
+
+    /// Returns the status resource of one of the caller's TAXII requests.
+    pub async fn request_status(&self, caller: &Caller, id: &str) -> Result<Value, Problem> {
+        let by = caller.shared_name();
+        let id = id.to_owned();
+        self.with_storage(move |storage| submissions::request_status(storage, &by, &id))
+            .await
+    }
+
+    /// Counts the drafts that `caller` may review, by submitter. The result has no content of any draft.
+    pub async fn waiting(&self, caller: &Caller) -> Vec<WaitingDrafts> {
+        if caller.role() < Role::Contributor {
+            return Vec::new();
+        }
+
+        let caller = caller.clone();
+        let is_waiting = move |submission: &Submission| {
+            submission.state == SubmissionState::Pending && caller.is_cleared_for(submission.tlp)
+        };
+        let pending = match self
+            .with_storage(move |storage| storage.entries(is_waiting))
+            .await
+        {
+            Ok(pending) => pending,
+            // An unreadable inbox must not hide the other attention items.
+            Err(error) => {
+                tracing::warn!(?error, "failed to read the inbox");
+                return Vec::new();
+            }
+        };
+
+        let mut counts = BTreeMap::new();
+        for Entry { submission, .. } in pending {
+            let first = WaitingDrafts {
+                by: submission.by.clone(),
+                drafts: 0,
+                since: submission.at,
+            };
+            counts.entry(submission.by).or_insert(first).drafts += submission.drafts;
+        }
+
+        counts.into_values().collect()
+    }
+
+    /// Returns the label of a submission regardless of any clearance, so that a refusal can be audited. Returns `None`
+    /// if it does not exist or the inbox cannot be read.
+    pub async fn unchecked_label(&self, id: &str) -> Option<Tlp> {
+        let id = id.to_owned();
+        let found = self
+            .with_storage(move |storage| storage.entries(|submission| submission.id == id))
+            .await
+            .ok()?;
+        found.first().map(|entry| entry.submission.tlp)
+    }
+
+    /// Stores the drafts of the source `source`. Fails, and stores nothing, if a draft has no external ID.
+    ///
+    /// A draft replaces the waiting one with the same external ID, unless it is older or would lose its indicators. It
+    /// is ignored if it equals the source's last version, also for a week after that was released or rejected. A
+    /// release keeps the draft's class, and its audience unless the reviewer gives another.
+    pub(super) async fn submit_drafts(
+        &self,
+        source: &str,
+        drafts: Vec<AlertDraft>,
+    ) -> Result<(), Problem> {
+        let mut items = Items::new();
+        for draft in drafts {
+            let Some(id) = draft.external_id.clone() else {
+                return Err(Problem::field("external_id", "external_id is missing"));
+            };
+            items.insert(id, Some(draft));
+        }
+
+        let turn = self.turn.clone().lock_owned().await;
+        self.submit_items(turn, source, items, BTreeSet::new())
+            .await
+    }
+
+    /// Removes the waiting drafts of `source` that have these external IDs. For each that has an active alert, stores
+    /// its cancellation.
+    pub(super) async fn submit_withdrawals(
+        &self,
+        source: &str,
+        external_ids: Vec<String>,
+    ) -> Result<(), Problem> {
+        let turn = self.turn.clone().lock_owned().await;
+
+        let alerts = self
+            .own_alerts(external_ids.iter().map(String::as_str).collect())
+            .await?;
+        let active = alerts
+            .into_iter()
+            .filter(|alert| !alert.status.is_terminal());
+        let published = active.filter_map(|alert| alert.external_id).collect();
+
+        let items = external_ids.into_iter().map(|id| (id, None)).collect();
+        self.submit_items(turn, source, items, published).await
+    }
+
+    /// Removes the waiting submissions of `source` that have these external IDs.
+    pub(super) async fn discard_drafts(
+        &self,
+        source: &str,
+        external_ids: Vec<String>,
+    ) -> Result<(), Problem> {
+        let items = external_ids.into_iter().map(|id| (id, None)).collect();
+        let turn = self.turn.clone().lock_owned().await;
+        self.submit_items(turn, source, items, BTreeSet::new())
+            .await
+    }
+
+    async fn submit_items(
+        &self,
+        turn: OwnedMutexGuard<()>,
+        source: &str,
+        items: Items,
+        published: BTreeSet<String>,
+    ) -> Result<(), Problem> {
+        let source = source.to_owned();
+        self.write(turn, move |storage| {
+            submissions::submit_from_source(storage, &source, items, &published)
+        })
+        .await
+    }
+
+    /// Returns this member's alerts that have one of the external `ids`, whatever their label.
+    async fn own_alerts(&self, ids: BTreeSet<&str>) -> Result<Vec<AlertView>, Problem> {
+        // Query by the longest common prefix of the sorted IDs, then keep only exact matches.
+        let first = ids.first().copied().unwrap_or_default();
+        let last = ids.last().copied().unwrap_or_default();
+        let common = first
+            .chars()
+            .zip(last.chars())
+            .take_while(|(one, other)| one == other);
+        let pattern: String = common
+            .map(|(character, _)| character)
+            .chain(['*'])
+            .collect();
+
+        let conditions = [
+            ("external_id", pattern.as_str()),
+            ("owner", self.context.member.as_str()),
+        ];
+        let filter = Filter::parse(conditions).map_err(filter_problem)?;
+        let reader = self.catalog.fully_cleared_reader();
+        let mut alerts = reader
+            .read_unaudited(move |records| records.all_alerts(&filter))
+            .await?;
+
+        alerts.retain(|alert| {
+            alert
+                .external_id
+                .as_deref()
+                .is_some_and(|id| ids.contains(id))
+        });
+        Ok(alerts)
+    }
+
+    /// Returns the ID by which the importer recognises this federation's own exports.
+    fn federation(&self) -> String {
+        federation_id(&hex::encode(self.context.trust().charter().founding_hash()))
+    }
+
+    /// Like [`Inbox::with_storage`], but keeps `turn` until `work` has ended, even if the client disconnects.
+    async fn write<T: Send + 'static>(
+        &self,
+        turn: OwnedMutexGuard<()>,
+        work: impl FnOnce(&InboxStorage) -> Result<T, Problem> + Send + 'static,
+    ) -> Result<T, Problem> {
+        self.with_storage(move |storage| {
+            let _turn = turn;
+            work(storage)
+        })
+        .await
+    }
+
+    /// Runs `work` on a blocking thread.
+    async fn with_storage<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&InboxStorage) -> Result<T, Problem> + Send + 'static,
+    ) -> Result<T, Problem> {
+        let storage = self.storage.clone();
+        let result = tokio::task::spawn_blocking(move || work(&storage)).await;
+        result.map_err(|_| Problem::fault("internal error while handling the request"))?
+    }
+}

@@ -1,0 +1,312 @@
+//! Review of submissions: listing, reading, release and rejection.
+
+use serde_json::json;
+use vatra_api_types::{
+    Drafts, IfMatch, Problem, Receipt, ReleaseBody, ServiceError, ServiceErrorKind, Submission,
+    SubmissionId, SubmissionState,
+};
+use vatra_formats::export::Uuid;
+use vatra_model::audience::check_addressable;
+use vatra_model::draft::AlertDraft;
+use vatra_model::schema::enums::Tlp;
+use vatra_model::view::AlertView;
+
+use super::Inbox;
+use super::storage::InboxStorage;
+use super::submissions::{Parsed, read_items};
+use super::targets::Targets;
+use crate::audit::{AuditEvent, is_restricted};
+use crate::caller::Caller;
+use crate::records::{CloseAction, NewAlert, OnExisting};
+use crate::runtime::clock::wall;
+
+/// The writes of a release, all of which have been authorised.
+struct Release<'a> {
+    alerts: Vec<NewAlert>,
+    withdrawn: Vec<&'a AlertView>,
+    /// The strictest label of the drafts and of the alerts that they update.
+    label: Tlp,
+}
+
+impl Inbox {
+    /// Lists the submissions within the caller's clearance, oldest first.
+    pub async fn submissions(&self, caller: &Caller) -> Result<Vec<Submission>, Problem> {
+        let submissions = self.readable(caller).await?;
+        self.audit_reads(caller, "listSubmissions", &submissions);
+        Ok(submissions)
+    }
+
+    /// Returns the drafts of a pending submission, and the alerts that its release would change.
+    pub async fn drafts(&self, caller: &Caller, id: &SubmissionId) -> Result<Drafts, Problem> {
+        let submission = self.pending(caller, id).await?;
+        self.audit_reads(caller, "readSubmission", std::slice::from_ref(&submission));
+
+        let content = self.content(&submission, Some(Tlp::Green)).await?;
+        let targets = Targets::find(self, caller, &submission, &content).await?;
+
+        let mut drafts = Drafts {
+            left_out: content.left_out,
+            ..Drafts::default()
+        };
+        for (external_id, draft) in content.items {
+            drafts
+                .changes
+                .extend(targets.preview(&external_id, draft.as_ref().map(|draft| draft.tlp)));
+            match draft {
+                Some(draft) => drafts.drafts.push(json!(draft)),
+                None => drafts.withdrawn.push(external_id),
+            }
+        }
+
+        let changed = drafts.changes.iter().map(|target| (target.id, target.tlp));
+        self.catalog.reader(caller).audit("readSubmission", changed);
+        Ok(drafts)
+    }
+
+    /// Publishes the drafts of a submission.
+    ///
+    /// A release needs the permissions of both the reviewer and the token that submitted it. They are checked for every
+    /// draft before anything is written. If the release fails partway for another reason, the submission stays pending.
+    /// A retry is safe, because it finds the alerts already created by their external IDs.
+    pub async fn release(
+        &self,
+        caller: &Caller,
+        id: &SubmissionId,
+        request: ReleaseBody,
+    ) -> Result<Submission, Problem> {
+        let _turn = self.turn.lock().await;
+        let mut submission = self.pending(caller, id).await?;
+        let content = self.content(&submission, request.unlabelled_tlp).await?;
+        let targets = Targets::find(self, caller, &submission, &content).await?;
+
+        let release = self
+            .authorise(caller, &submission, &targets, content, request.audience)
+            .await?;
+        if release.alerts.is_empty() && release.withdrawn.is_empty() {
+            let detail = "submission only withdraws alerts that were never released";
+            return Err(ServiceError::new(ServiceErrorKind::Conflict, detail)
+                .with_remedy("reject it")
+                .into());
+        }
+
+        submission.tlp = release.label;
+        let mut receipts: Vec<Receipt> = Vec::new();
+        for alert in release
+            .withdrawn
+            .into_iter()
+            .filter(|alert| !alert.status.is_terminal())
+        {
+            let reason = Some("Withdrawn by its source".to_owned());
+            let receipt = self
+                .records
+                .close_alert(
+                    caller,
+                    alert.id,
+                    CloseAction::Cancel,
+                    reason,
+                    IfMatch::default(),
+                )
+                .await?;
+
+            receipts.push(receipt);
+            submission.tlp = submission.tlp.max(alert.tlp);
+        }
+        for result in self.records.create_alerts(caller, release.alerts).await {
+            receipts.push(result?);
+        }
+
+        submission.alerts = receipts.iter().map(|receipt| receipt.id).collect();
+        receipts.retain(|receipt| !receipt.kept.is_empty());
+        submission.kept = receipts
+            .into_iter()
+            .map(|receipt| (receipt.id.to_string(), receipt.kept))
+            .collect();
+
+        self.decide(
+            submission,
+            SubmissionState::Released,
+            format!("released by {}", caller.name()),
+        )
+        .await
+    }
+
+    /// Rejects a pending submission. `reason` is shown to the submitter.
+    pub async fn reject(
+        &self,
+        caller: &Caller,
+        id: &SubmissionId,
+        reason: &str,
+    ) -> Result<Submission, Problem> {
+        vatra_model::schema::check::line("reason", reason)?;
+
+        let _turn = self.turn.lock().await;
+        let submission = self.pending(caller, id).await?;
+
+        let decision = format!("rejected by {}: {reason}", caller.name());
+        self.decide(submission, SubmissionState::Rejected, decision)
+            .await
+    }
+
+    async fn authorise<'a>(
+        &self,
+        reviewer: &Caller,
+        submission: &Submission,
+        targets: &'a Targets,
+        content: Parsed,
+        audience: Option<Vec<String>>,
+    ) -> Result<Release<'a>, Problem> {
+        let mut release = Release {
+            alerts: Vec::new(),
+            withdrawn: Vec::new(),
+            label: submission.tlp,
+        };
+
+        for (external_id, draft) in content.items {
+            let Some(mut draft) = draft else {
+                release.withdrawn.extend(targets.to_cancel(&external_id)?);
+                continue;
+            };
+
+            draft.audience = audience.clone().or(draft.audience);
+            if draft.audience.is_none() && is_restricted(draft.tlp) {
+                return Err(Problem::field("audience", "the draft is restricted or has no label, so it needs an audience")
+                    .with_remedy("specify the recipients with --to, or label an unlabelled draft with --unlabelled-tlp"));
+            }
+
+            match self
+                .authorise_draft(reviewer, submission, targets, &external_id, &draft)
+                .await
+            {
+                Ok(label) => release.label = release.label.max(label),
+                Err(error) => {
+                    targets.audit_refusal(self.context.audit(), &external_id, draft.tlp);
+                    return Err(error.into());
+                }
+            }
+            release.alerts.push(NewAlert {
+                draft,
+                nonce: None,
+                on_existing: OnExisting::Update,
+            });
+        }
+
+        Ok(release)
+    }
+
+    /// Checks that the reviewer and the submitter may publish `draft`, and returns the label that its alert would have.
+    async fn authorise_draft(
+        &self,
+        reviewer: &Caller,
+        submission: &Submission,
+        targets: &Targets,
+        external_id: &str,
+        draft: &AlertDraft,
+    ) -> Result<Tlp, ServiceError> {
+        let audience = self
+            .records
+            .preview_alert(reviewer, draft.clone())
+            .await?
+            .audience;
+        check_addressable(
+            audience.as_ref(),
+            self.context.member,
+            submission.may_address.as_deref(),
+        )
+        .map_err(|error| targets.submitter_error(error))?;
+
+        match targets.to_update(external_id, audience.as_ref())? {
+            Some(existing) => Ok(existing.tlp.max(draft.tlp)),
+            None => Ok(draft.tlp),
+        }
+    }
+
+    async fn content(
+        &self,
+        submission: &Submission,
+        unlabelled_tlp: Option<Tlp>,
+    ) -> Result<Parsed, Problem> {
+        let federation = self.federation();
+        let submission = submission.clone();
+        self.with_storage(move |storage| {
+            read_items(storage, &submission, &federation, unlabelled_tlp)
+        })
+        .await
+    }
+
+    async fn readable(&self, caller: &Caller) -> Result<Vec<Submission>, Problem> {
+        let mut all = self.with_storage(InboxStorage::list).await?;
+        all.retain(|submission| caller.is_cleared_for(submission.tlp));
+        Ok(all)
+    }
+
+    /// Returns the submission with this ID. Fails with 409 if it has already been released or rejected.
+    async fn pending(&self, caller: &Caller, id: &SubmissionId) -> Result<Submission, Problem> {
+        let Ok(id) = id.0.parse::<Uuid>() else {
+            return Err(Problem::parameter(
+                "submission",
+                "submission id must be a UUID",
+            ));
+        };
+
+        let id = id.to_string();
+        let Some(submission) = self
+            .readable(caller)
+            .await?
+            .into_iter()
+            .find(|candidate| candidate.id == id)
+        else {
+            return Err(
+                Problem::not_found("submission not found in this node's inbox")
+                    .with_remedy("list the inbox again; a newer version of a draft has another id"),
+            );
+        };
+
+        if let Some(decision) = &submission.decision {
+            let detail = format!("submission was already {decision}");
+            return Err(ServiceError::new(ServiceErrorKind::Conflict, detail).into());
+        }
+        Ok(submission)
+    }
+
+    /// Audits the restricted submissions that a response discloses. A decided submission no longer has a title or
+    /// drafts.
+    fn audit_reads(&self, caller: &Caller, action: &str, submissions: &[Submission]) {
+        let is_disclosed = |submission: &&Submission| {
+            is_restricted(submission.tlp) && submission.state == SubmissionState::Pending
+        };
+        let ids = Vec::from_iter(
+            submissions
+                .iter()
+                .filter(is_disclosed)
+                .map(|submission| submission.id.clone()),
+        );
+
+        if !ids.is_empty() {
+            self.context
+                .audit()
+                .record(AuditEvent::done(caller.actor(), action, ids));
+        }
+    }
+
+    async fn decide(
+        &self,
+        mut submission: Submission,
+        state: SubmissionState,
+        decision: String,
+    ) -> Result<Submission, Problem> {
+        submission.state = state;
+        submission.decided_at = Some(wall());
+        submission.decision = Some(decision);
+
+        // Do not keep the title of a restricted submission on disk in plaintext.
+        if is_restricted(submission.tlp) {
+            submission.title.clear();
+        }
+
+        self.with_storage(move |storage| {
+            storage.decide(&submission)?;
+            Ok(submission)
+        })
+        .await
+    }
+}

@@ -1,0 +1,295 @@
+//! On-disk storage of inbox submissions, with an index in memory.
+//!
+//! Each request has a `state` file with one line per submission, a `versions` file and, while any of its submissions is
+//! pending, an `envelope` file.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
+use std::path::PathBuf;
+use std::{fs, io};
+
+use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
+use serde::{Deserialize, Serialize};
+use vatra_api_types::{Problem, ServiceError, ServiceErrorKind, Submission, SubmissionState};
+use vatra_model::WallMs;
+use vatra_store::{create_private_dir, replace_file};
+
+use super::collection::Collection;
+use crate::runtime::clock::wall;
+
+/// Maximum number of pending submissions per submitter.
+pub(super) const PENDING_MAX: usize = 5_000;
+
+/// Maximum total size of the envelopes with pending submissions of one submitter, in bytes.
+const PENDING_BYTES_MAX: usize = 64 << 20;
+
+/// Retention time of decided submissions. TAXII recommends keeping a status for at least a day.
+const DECIDED_RETENTION_MS: u64 = 7 * 24 * 3_600_000;
+
+/// The submissions of each request, by the request's id.
+type Index = BTreeMap<String, Vec<Entry>>;
+
+/// A submission, and what is needed to compare it with another version of its item.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct Entry {
+    #[serde(flatten)]
+    pub(super) submission: Submission,
+    #[serde(default)]
+    pub(super) digest: String,
+    pub(super) modified: Option<WallMs>,
+    #[serde(default)]
+    pub(super) has_indicators: bool,
+    #[serde(default)]
+    pub(super) is_partial: bool,
+    #[serde(default)]
+    pub(super) is_update_only: bool,
+}
+
+impl Entry {
+    fn is_pending(&self) -> bool {
+        self.submission.state == SubmissionState::Pending
+    }
+
+    fn has_submitter_of(&self, other: &Entry) -> bool {
+        self.submission.by == other.submission.by
+            && self.submission.from_source == other.submission.from_source
+    }
+}
+
+pub(super) struct InboxStorage {
+    path: PathBuf,
+    /// `None` until the directory has been read.
+    index: Mutex<Option<Index>>,
+    /// The recent objects of each token. Lock this before `index`.
+    pub(super) collections: Mutex<BTreeMap<String, Collection>>,
+}
+
+fn unavailable(error: io::Error) -> Problem {
+    ServiceError::new(
+        ServiceErrorKind::Unavailable,
+        format!("failed to access the inbox directory: {error}"),
+    )
+    .with_remedy("check the node's disk")
+    .into()
+}
+
+fn request_of<'a>(
+    index: &'a Index,
+    submission: &str,
+) -> Result<(&'a String, &'a Vec<Entry>), Problem> {
+    let found = index.iter().find(|(_, entries)| {
+        entries
+            .iter()
+            .any(|entry| entry.submission.id == submission)
+    });
+    found.ok_or_else(|| Problem::not_found("submission not found in this node's inbox"))
+}
+
+impl InboxStorage {
+    pub(super) fn new(path: PathBuf) -> InboxStorage {
+        InboxStorage {
+            path,
+            index: Mutex::default(),
+            collections: Mutex::default(),
+        }
+    }
+
+    fn file(&self, request: &str, extension: &str) -> PathBuf {
+        self.path.join(format!("{request}.{extension}"))
+    }
+
+    fn index(&self) -> Result<MappedMutexGuard<'_, Index>, Problem> {
+        let load = || -> io::Result<Index> {
+            let mut index = Index::new();
+            for item in fs::read_dir(&self.path)? {
+                let path = item?.path();
+                if let Some(request) = path
+                    .file_name()
+                    .and_then(|name| name.to_str()?.strip_suffix(".state"))
+                {
+                    let bytes = fs::read(&path)?;
+                    let entries = serde_json::Deserializer::from_slice(&bytes).into_iter::<Entry>();
+                    index.insert(request.to_owned(), entries.map_while(Result::ok).collect());
+                }
+            }
+            Ok(index)
+        };
+        let mut index = self.index.lock();
+        if index.is_none() && self.path.exists() {
+            *index = Some(load().map_err(unavailable)?);
+        }
+        Ok(MutexGuard::map(index, Option::get_or_insert_default))
+    }
+
+    /// Returns the entries whose submissions match, oldest first.
+    pub(super) fn entries(
+        &self,
+        matches: impl Fn(&Submission) -> bool,
+    ) -> Result<Vec<Entry>, Problem> {
+        let mut found = Vec::from_iter(
+            self.index()?
+                .values()
+                .flatten()
+                .filter(|it| matches(&it.submission))
+                .cloned(),
+        );
+        found.sort_by_key(|entry| entry.submission.at);
+        Ok(found)
+    }
+
+    /// Returns all submissions, oldest first.
+    pub(super) fn list(&self) -> Result<Vec<Submission>, Problem> {
+        Ok(self
+            .entries(|_| true)?
+            .into_iter()
+            .map(|entry| entry.submission)
+            .collect())
+    }
+
+    /// Returns the submissions of a request that have not been replaced.
+    pub(super) fn request(&self, request: &str) -> Result<Vec<Submission>, Problem> {
+        Ok(self
+            .index()?
+            .get(request)
+            .into_iter()
+            .flatten()
+            .map(|entry| entry.submission.clone())
+            .collect())
+    }
+
+    /// Reads the request's file with the given extension.
+    pub(super) fn read(&self, request: &str, extension: &str) -> Result<Vec<u8>, Problem> {
+        fs::read(self.file(request, extension)).map_err(unavailable)
+    }
+
+    /// Reads the envelope that contains a pending submission.
+    pub(super) fn envelope_of(&self, submission: &str) -> Result<Vec<u8>, Problem> {
+        self.read(request_of(&*self.index()?, submission)?.0, "envelope")
+    }
+
+    /// Returns the ids of the submissions of which `new` has a later version by the same submitter.
+    pub(super) fn superseded_by(&self, new: &[Entry]) -> Result<BTreeSet<String>, Problem> {
+        let new = BTreeMap::from_iter(
+            new.iter()
+                .map(|entry| (&entry.submission.external_id, entry)),
+        );
+        let is_superseded = |old: &&Entry| {
+            new.get(&old.submission.external_id).is_some_and(|new| {
+                let is_older = new.modified.is_some() && new.modified < old.modified;
+                let needs_old = (new.is_partial && old.has_indicators)
+                    || (new.is_update_only && !old.is_update_only);
+                new.has_submitter_of(old) && !is_older && !needs_old
+            })
+        };
+        Ok(self
+            .index()?
+            .values()
+            .flatten()
+            .filter(is_superseded)
+            .map(|old| old.submission.id.clone())
+            .collect())
+    }
+
+    /// Stores the submissions of one request, if it has any. Then removes those of `replaced` that are pending, and
+    /// the decided ones that have expired. Fails with 503, and changes nothing, if the submitter's quota is exhausted.
+    pub(super) fn add(
+        &self,
+        request: &str,
+        new: Vec<Entry>,
+        envelope: &[u8],
+        versions: &[u8],
+        replaced: &BTreeSet<String>,
+    ) -> Result<(), Problem> {
+        let (mut index, now) = (self.index()?, wall());
+        let stays = |entry: &Entry| match entry.submission.decided_at {
+            Some(at) => now <= at.plus(DECIDED_RETENTION_MS),
+            None => !replaced.contains(&entry.submission.id),
+        };
+        let changed = index
+            .iter()
+            .filter(|(_, entries)| !entries.iter().all(stays));
+        let changed = Vec::from_iter(changed.map(|(request, entries)| {
+            (
+                request.clone(),
+                Vec::from_iter(entries.iter().filter(|entry| stays(entry)).cloned()),
+            )
+        }));
+        if let Some(first) = new.first() {
+            let (mut count, mut bytes) = (new.len(), envelope.len());
+            for entries in index.values() {
+                let mut waiting = entries
+                    .iter()
+                    .filter(|it| it.is_pending() && it.has_submitter_of(first) && stays(it));
+                if let Some(entry) = waiting.next() {
+                    (count, bytes) = (count + 1 + waiting.count(), bytes + entry.submission.bytes);
+                }
+            }
+            if count > PENDING_MAX || bytes > PENDING_BYTES_MAX {
+                let detail = format!(
+                    "the inbox quota of {PENDING_MAX} drafts or 64 MiB per submitter is exhausted"
+                );
+                return Err(
+                    Problem::busy(detail).with_remedy("release or reject the pending submissions")
+                );
+            }
+            // Write the state file last, because it makes the submissions visible.
+            self.write(request, "envelope", envelope)?;
+            self.write(request, "versions", versions)?;
+            self.save(&mut index, request, new)?;
+        }
+        changed
+            .into_iter()
+            .try_for_each(|(request, entries)| self.save(&mut index, &request, entries))
+    }
+
+    pub(super) fn decide(&self, decided: &Submission) -> Result<(), Problem> {
+        if let Some(collection) = self.collections.lock().get_mut(&decided.by) {
+            collection.close(&decided.id);
+        }
+        let mut index = self.index()?;
+        let (request, entries) = request_of(&index, &decided.id)?;
+        let (request, mut entries) = (request.clone(), entries.clone());
+        for entry in entries
+            .iter_mut()
+            .filter(|entry| entry.submission.id == decided.id)
+        {
+            entry.submission = decided.clone();
+        }
+        self.save(&mut index, &request, entries)
+    }
+
+    /// Replaces the submissions of a request, and deletes the files that they do not need.
+    fn save(&self, index: &mut Index, request: &str, entries: Vec<Entry>) -> Result<(), Problem> {
+        let unused: &[&str] = if entries.is_empty() {
+            index.remove(request);
+            &["state", "envelope", "versions"]
+        } else {
+            let lines = String::from_iter(
+                entries
+                    .iter()
+                    .map(|entry| format!("{}\n", serde_json::json!(entry))),
+            );
+            self.write(request, "state", lines.as_bytes())?;
+            let is_pending = entries.iter().any(Entry::is_pending);
+            index.insert(request.to_owned(), entries);
+            if is_pending { &[] } else { &["envelope"] }
+        };
+        unused.iter().try_for_each(|extension| {
+            match fs::remove_file(self.file(request, extension)) {
+                Err(error) if error.kind() != io::ErrorKind::NotFound => Err(unavailable(error)),
+                _ => Ok(()),
+            }
+        })
+    }
+
+    /// Writes a file atomically and durably. The caller must hold the index.
+    fn write(&self, request: &str, extension: &str, bytes: &[u8]) -> Result<(), Problem> {
+        let write = || {
+            create_private_dir(&self.path)?;
+            replace_file(&self.file(request, extension), bytes)?;
+            // The inbox directory itself may be new.
+            File::open(self.path.join(".."))?.sync_all()
+        };
+        write().map_err(unavailable)
+    }
+}

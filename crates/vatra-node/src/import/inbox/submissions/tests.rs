@@ -1,0 +1,256 @@
+//! Collection, replacement and limits of submissions.
+
+use tempfile::TempDir;
+use vatra_model::schema::enums::{AlertKind, Sector, Severity};
+
+use super::*;
+use crate::import::inbox::collection::{Collection, GROUP_IDLE_MS, OBJECTS_MAX};
+use crate::import::inbox::storage::PENDING_MAX;
+
+const GREEN: &str = "marking-definition--34098fce-860f-48ae-8e50-ebd3cc5e41da";
+const AMBER: &str = "marking-definition--f88d31f6-486f-44da-b317-01333bde0b82";
+
+fn id(kind: &str, number: usize) -> String {
+    format!("{kind}--5d0c7a44-1b2e-4c3d-8e4f-{number:012}")
+}
+
+fn object(kind: &str, number: usize, marking: &str) -> Value {
+    json!({
+        "type": kind, "spec_version": "2.1", "id": id(kind, number), "name": format!("{kind} {number}"),
+        "created": "2026-01-01T00:00:00.000Z", "modified": "2026-01-01T00:00:00.000Z", "object_marking_refs": [marking],
+    })
+}
+
+fn indicator(number: usize, marking: &str) -> Value {
+    let mut indicator = object("indicator", number, marking);
+    indicator["pattern"] = format!("[domain-name:value = 'h{number}.example']").into();
+    indicator
+}
+
+fn report(indicators: &[usize]) -> Value {
+    let mut report = object("report", 0, GREEN);
+    report["object_refs"] = indicators
+        .iter()
+        .map(|number| id("indicator", *number))
+        .collect();
+    report
+}
+
+struct Inbox(InboxStorage, TempDir);
+
+impl Inbox {
+    fn new() -> Inbox {
+        let dir = TempDir::new().unwrap();
+        Inbox(InboxStorage::new(dir.path().join("inbox")), dir)
+    }
+
+    fn restart(&mut self) {
+        self.0 = InboxStorage::new(self.1.path().join("inbox"));
+    }
+
+    fn push(&self, token: &str, object: &Value) -> Value {
+        let bundle =
+            json!({"type": "bundle", "id": id("bundle", 0), "objects": [object]}).to_string();
+        submit(
+            &self.0,
+            &Caller::new(token, Role::Subscriber, Tlp::Green),
+            "ours",
+            bundle.as_bytes(),
+        )
+        .unwrap()
+    }
+
+    /// Returns the title and number of indicators of each pending draft, sorted.
+    fn drafts(&self) -> Vec<String> {
+        let pending = self
+            .0
+            .list()
+            .unwrap()
+            .into_iter()
+            .filter(|it| it.state == SubmissionState::Pending);
+        let describe = |submission: Submission| {
+            let items = read_items(&self.0, &submission, "ours", Some(Tlp::Green))
+                .unwrap()
+                .items;
+            assert_eq!(items.len(), 1);
+            format!(
+                "{}: {}",
+                submission.title,
+                items[0]
+                    .1
+                    .as_ref()
+                    .map_or(0, |draft| draft.indicators.len())
+            )
+        };
+        let mut drafts = Vec::from_iter(pending.map(describe));
+        drafts.sort();
+        drafts
+    }
+
+    fn reject_all(&self) {
+        for submission in self.0.list().unwrap() {
+            let decided = Submission {
+                state: SubmissionState::Rejected,
+                decided_at: Some(now()),
+                ..submission
+            };
+            self.0.decide(&decided).unwrap();
+        }
+    }
+}
+
+#[test]
+fn related_objects_form_one_draft_in_any_order() {
+    let mut objects = vec![
+        object("identity", 0, GREEN),
+        indicator(1, GREEN),
+        indicator(2, GREEN),
+        report(&[1, 2]),
+    ];
+    for _ in 0..objects.len() {
+        let mut inbox = Inbox::new();
+        for object in objects.iter().chain(&objects).chain([&indicator(3, GREEN)]) {
+            inbox.push("tool", object);
+        }
+        inbox.restart();
+        assert_eq!(inbox.drafts(), ["indicator 3: 1", "report 0: 2"]);
+        objects.rotate_left(1);
+    }
+}
+
+#[test]
+fn collection_mixes_neither_labels_nor_submitters() {
+    let inbox = Inbox::new();
+    inbox.push("tool", &indicator(1, GREEN));
+    inbox.push("tool", &indicator(2, AMBER));
+    inbox.push("other", &indicator(3, GREEN));
+    inbox.push("tool", &report(&[1, 2, 3]));
+    assert_eq!(
+        inbox.drafts(),
+        ["indicator 2: 1", "indicator 3: 1", "report 0: 1"]
+    );
+}
+
+#[test]
+fn marking_from_an_earlier_request_applies() {
+    let (inbox, marking) = (Inbox::new(), id("marking-definition", 1));
+    let definition = json!({"type": "marking-definition", "id": marking, "definition_type": "tlp", "definition": {"tlp": "red"}});
+    assert_eq!(inbox.push("tool", &definition)["status"], "complete");
+    assert_eq!(
+        inbox.push("tool", &indicator(1, &marking))["status"],
+        "pending"
+    );
+    assert_eq!(inbox.0.list().unwrap()[0].tlp, Tlp::Red);
+}
+
+#[test]
+fn changed_draft_gets_a_new_id_and_decided_objects_do_not_return() {
+    let inbox = Inbox::new();
+    let reviewed = inbox.push("tool", &report(&[1, 2]))["id"].take();
+    inbox.push("tool", &indicator(1, GREEN));
+    inbox.push("tool", &report(&[1, 2]));
+    assert!(
+        inbox
+            .0
+            .list()
+            .unwrap()
+            .iter()
+            .all(|submission| submission.id != reviewed)
+    );
+    inbox.reject_all();
+    inbox.push("tool", &indicator(2, GREEN));
+    assert_eq!(inbox.drafts(), ["indicator 2: 1"]);
+}
+
+#[test]
+fn partial_version_does_not_replace_collected_indicators() {
+    let mut inbox = Inbox::new();
+    inbox.push("tool", &indicator(1, GREEN));
+    inbox.push("tool", &report(&[1]));
+    inbox.restart();
+    inbox.push("tool", &report(&[1, 2]));
+    assert_eq!(inbox.drafts(), ["report 0: 0", "report 0: 1"]);
+}
+
+#[test]
+fn only_alerts_of_this_federation_are_skipped() {
+    for (federation, drafts) in [("ours", 0), ("theirs", 1)] {
+        let (inbox, mut report) = (Inbox::new(), report(&[1]));
+        report["labels"] = json!([format!("vatra:origin=\"{federation}/UA\"")]);
+        inbox.push("tool", &report);
+        assert_eq!(inbox.drafts().len(), drafts, "{federation}");
+    }
+}
+
+#[test]
+fn collection_is_bounded_in_size_and_time() {
+    let mut collection = Collection::default();
+    for numbers in [0..1, 1..OBJECTS_MAX + 1] {
+        let objects = Vec::from_iter(
+            numbers
+                .clone()
+                .map(|number| json!({"id": id("tool", number)})),
+        );
+        let (group, versions) = Group::parse(
+            json!({"objects": objects}).to_string().as_bytes(),
+            WallMs(0),
+        )
+        .unwrap();
+        let request = Request {
+            id: numbers.start.to_string(),
+            body_hash: String::new(),
+            at: WallMs(0),
+            versions,
+        };
+        collection.insert(group, request);
+    }
+    assert_eq!(
+        Vec::from_iter(collection.requests().map(|request| &*request.id)),
+        ["1"]
+    );
+    assert!(
+        collection.expire(WallMs(GROUP_IDLE_MS)) && !collection.expire(WallMs(GROUP_IDLE_MS + 1))
+    );
+}
+
+#[test]
+fn source_replaces_and_withdraws_its_waiting_drafts() {
+    let inbox = Inbox::new();
+    let draft = |title: &str| {
+        AlertDraft::new(
+            AlertKind::Threat,
+            title.to_owned(),
+            Severity::Minor,
+            vec![Sector::Energy],
+            Tlp::Green,
+        )
+    };
+    let published = BTreeSet::from(["published".to_owned()]);
+    let send = |id: &str, title: Option<&str>| {
+        submit_from_source(
+            &inbox.0,
+            "kev",
+            Items::from([(id.to_owned(), title.map(draft))]),
+            &published,
+        )
+        .unwrap();
+    };
+    send("rejected", Some("Rejected"));
+    inbox.reject_all();
+    for (id, title) in [
+        ("rejected", "Rejected"),
+        ("a", "Old"),
+        ("a", "New"),
+        ("a", "New"),
+        ("b", "Mistake"),
+    ] {
+        send(id, Some(title));
+    }
+    send("b", None);
+    send("published", None);
+    assert_eq!(inbox.drafts(), ["A withdrawal: 0", "New: 0"]);
+
+    let flood = (0..PENDING_MAX - 1).map(|number| (number.to_string(), Some(draft("Flood"))));
+    assert!(submit_from_source(&inbox.0, "kev", flood.collect(), &published).is_err());
+    assert_eq!(inbox.drafts().len(), 2);
+}

@@ -1,0 +1,199 @@
+//! The existing alerts that a submission would change, and the permission to change them.
+
+use vatra_api_types::{Problem, ServiceError, ServiceErrorKind, Submission, SubmissionTarget};
+use vatra_model::audience::check_addressable;
+use vatra_model::draft::DraftError;
+use vatra_model::schema::enums::Tlp;
+use vatra_model::view::AlertView;
+use vatra_model::{Audience, MemberCode};
+
+use super::Inbox;
+use super::storage::InboxStorage;
+use super::submissions::Parsed;
+use crate::audit::{AuditEvent, AuditWriter};
+use crate::caller::Caller;
+use crate::errors::forbidden_field;
+
+/// This member's alerts that have the external ids of a submission, whatever their label.
+pub(super) struct Targets {
+    alerts: Vec<AlertView>,
+    member: MemberCode,
+    reviewer: Caller,
+    submission: Submission,
+    /// The other submissions of the same token that are still retained.
+    earlier: Vec<Submission>,
+}
+
+impl Targets {
+    pub(super) async fn find(
+        inbox: &Inbox,
+        reviewer: &Caller,
+        submission: &Submission,
+        content: &Parsed,
+    ) -> Result<Targets, Problem> {
+        let mut earlier = inbox.with_storage(InboxStorage::list).await?;
+        earlier.retain(|other| {
+            other.by == submission.by && other.from_source == submission.from_source
+        });
+
+        let external_ids = content.items.iter().map(|(id, _)| id.as_str()).collect();
+        let alerts = inbox.own_alerts(external_ids).await?;
+
+        Ok(Targets {
+            alerts,
+            member: inbox.context.member,
+            reviewer: reviewer.clone(),
+            submission: submission.clone(),
+            earlier,
+        })
+    }
+
+    fn with_id(&self, external_id: &str) -> impl Iterator<Item = &AlertView> {
+        self.alerts
+            .iter()
+            .filter(move |alert| alert.external_id.as_deref() == Some(external_id))
+    }
+
+    /// Describes the alerts within the reviewer's clearance that an item would change. `draft_tlp` is `None` for a
+    /// withdrawal.
+    pub(super) fn preview(
+        &self,
+        external_id: &str,
+        draft_tlp: Option<Tlp>,
+    ) -> Vec<SubmissionTarget> {
+        let is_affected = |alert: &AlertView| {
+            draft_tlp.map_or(!alert.status.is_terminal(), |_| is_updatable(alert))
+        };
+        let readable = self
+            .with_id(external_id)
+            .filter(|alert| self.reviewer.is_cleared_for(alert.tlp));
+        let describe = |alert: &AlertView| SubmissionTarget {
+            action: if draft_tlp.is_some() {
+                "update"
+            } else {
+                "cancel"
+            }
+            .into(),
+            id: alert.id,
+            external_id: external_id.to_owned(),
+            title: alert.title.clone(),
+            status: alert.status,
+            tlp: alert.tlp,
+            draft_tlp,
+            audience: alert.audience.clone(),
+            refusal: self.check(alert).err().map(|error| error.detail),
+        };
+        readable
+            .filter(|alert| is_affected(alert))
+            .map(describe)
+            .collect()
+    }
+
+    /// Returns the alerts that a withdrawal applies to. Fails unless all active ones may be changed.
+    pub(super) fn to_cancel(&self, external_id: &str) -> Result<Vec<&AlertView>, ServiceError> {
+        self.with_id(external_id)
+            .filter(|alert| !alert.status.is_terminal())
+            .try_for_each(|alert| self.check(alert))?;
+        Ok(self.with_id(external_id).collect())
+    }
+
+    /// Returns the alert that a draft for `audience` would update, or `None` if it would create one.
+    pub(super) fn to_update(
+        &self,
+        external_id: &str,
+        audience: Option<&Audience>,
+    ) -> Result<Option<&AlertView>, ServiceError> {
+        let same = Vec::from_iter(
+            self.with_id(external_id)
+                .filter(|alert| alert.audience.as_ref() == audience),
+        );
+        // With a different audience, the draft would become a separate alert instead of a new version.
+        if same.is_empty()
+            && let Some(other) = self.with_id(external_id).min_by_key(|alert| alert.tlp)
+        {
+            self.check_reviewer_clearance(other)?;
+            let detail = "an earlier version was released to a different audience";
+            return Err(ServiceError::new(ServiceErrorKind::Conflict, detail)
+                .with_field("audience")
+                .with_remedy("specify the same audience with --to"));
+        }
+        same.into_iter()
+            .find(|alert| is_updatable(alert))
+            .map(|alert| self.check(alert).map(|()| alert))
+            .transpose()
+    }
+
+    /// Audits the label changes that a refused draft asked for.
+    pub(super) fn audit_refusal(&self, log: &AuditWriter, external_id: &str, to: Tlp) {
+        for alert in self.with_id(external_id).filter(|alert| alert.tlp != to) {
+            log.record(AuditEvent::label_change(
+                &self.reviewer,
+                alert.id,
+                alert.tlp,
+                to,
+                "forbidden",
+            ));
+        }
+    }
+
+    /// Converts the result of an audience check into a refusal that names the submitting token.
+    pub(super) fn submitter_error(&self, error: DraftError) -> ServiceError {
+        let detail = format!(
+            "submitted by token {:?}: {} {}",
+            self.submission.by, error.field, error.problem
+        );
+        ServiceError::new(ServiceErrorKind::NotCleared, detail)
+            .with_field(error.field)
+            .with_remedy(error.remedy)
+    }
+
+    /// Checks that both the reviewer and the submitting token may change `alert`.
+    fn check(&self, alert: &AlertView) -> Result<(), ServiceError> {
+        self.check_reviewer_clearance(alert)?;
+        // A tool may revise what it submitted itself, unless the label has been raised since.
+        let is_own = self
+            .earlier
+            .iter()
+            .any(|earlier| earlier.alerts.contains(&alert.id) && earlier.tlp >= alert.tlp);
+        if alert.tlp > self.submission.clearance && !is_own {
+            let Submission { by, clearance, .. } = &self.submission;
+            let detail = format!(
+                "the submission would change alert {} with tlp {}, but token {by:?} is only cleared for {clearance}",
+                alert.id, alert.tlp
+            );
+            return Err(ServiceError::new(ServiceErrorKind::NotCleared, detail)
+                .with_field("tlp")
+                .with_remedy(format!(
+                    "reject it, or have it submitted with a token created with --tlp {}",
+                    alert.tlp
+                )));
+        }
+        let audience = alert.audience.as_ref();
+        check_addressable(
+            audience,
+            self.member,
+            self.submission.may_address.as_deref(),
+        )
+        .map_err(|error| self.submitter_error(error))?;
+        check_addressable(audience, self.member, self.reviewer.may_address())
+            .map_err(forbidden_field)
+    }
+
+    /// Rejects an alert that the reviewer cannot read. The error reveals only that the external id is in use (ADR 0044).
+    fn check_reviewer_clearance(&self, alert: &AlertView) -> Result<(), ServiceError> {
+        if self.reviewer.is_cleared_for(alert.tlp) {
+            return Ok(());
+        }
+        Err(ServiceError::new(
+            ServiceErrorKind::Conflict,
+            "external_id belongs to a record that this token cannot access",
+        )
+        .with_field("external_id")
+        .with_remedy("ask a reviewer with a higher clearance to decide on the submission"))
+    }
+}
+
+/// Returns whether a draft can update `alert`. Writers are part of a record's id, and drafts have no co-writers.
+fn is_updatable(alert: &AlertView) -> bool {
+    alert.writers.len() == 1
+}

@@ -1,0 +1,105 @@
+//! The task that polls one source on the node that was selected for it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::sleep;
+use vatra_api_types::{PollCounts, SourceConfig};
+use vatra_formats::origin::federation_id;
+use vatra_sources::{Cursor, PollError, Source};
+
+use super::Sources;
+use super::intake::Intake;
+use super::report::{RETRY_AFTER_MAX, Report};
+use crate::audit::AuditEvent;
+use crate::caller::Caller;
+use crate::delivery::source_name;
+use crate::runtime::clock::wall;
+
+impl Sources {
+    /// Polls the source `key` on its schedule until it leaves `generation`. Dropping the future cancels the poll.
+    pub(crate) async fn poll(self: Arc<Self>, key: String, generation: u64, config: SourceConfig) {
+        let name = source_name(&key).unwrap_or(&key);
+        let interval = Duration::from_secs(config.effective_interval_seconds().into());
+
+        while let Some(source) = self.connectors.in_generation(&key, generation) {
+            // The schedule continues across restarts and failovers. The bound guards against a wrong clock.
+            let previous = Report::of(&source);
+            if let Some(due) = previous.next_poll
+                && previous.generation == generation
+            {
+                let delay = Duration::from_millis(due.0.saturating_sub(wall().0));
+                sleep(delay.min(interval.max(RETRY_AFTER_MAX))).await;
+            }
+
+            let Some(source) = self.connectors.in_generation(&key, generation) else {
+                return;
+            };
+            let mut cursor = Cursor::decode(source.place.portable.as_deref().unwrap_or_default());
+            let mut report = Report::of(&source);
+            report.counts = PollCounts::default();
+
+            let caller = Caller::of_source(name, config.tlp);
+            let mut intake = Intake {
+                sources: &self,
+                key: &key,
+                generation,
+                config: &config,
+                caller,
+                report,
+            };
+            let result = self.poll_once(&mut cursor, &mut intake).await;
+            self.log_poll(&intake, result.is_ok());
+
+            intake.report.generation = generation;
+            intake.report.finish(&result, interval, wall());
+            intake.save(&cursor).await;
+        }
+    }
+
+    async fn poll_once(
+        &self,
+        cursor: &mut Cursor,
+        intake: &mut Intake<'_>,
+    ) -> Result<(), PollError> {
+        // If a member of the audience has left the federation, the source must fail instead of rejecting every item.
+        let mut audience = intake.config.audience.clone();
+        self.records
+            .resolve_audience(&intake.caller, &mut audience)
+            .map_err(PollError::temporary)?;
+
+        let config = intake.config.clone();
+        let federation =
+            federation_id(&hex::encode(self.context.trust().charter().founding_hash()));
+        let source =
+            tokio::task::spawn_blocking(move || Source::new(config, Some(federation))).await;
+        let mut source = source
+            .map_err(PollError::temporary)?
+            .map_err(PollError::temporary)?;
+
+        source.poll(cursor, intake, wall()).await
+    }
+
+    /// Logs a change between failure and success, and audits a poll that has written anything.
+    fn log_poll(&self, intake: &Intake<'_>, is_success: bool) {
+        // The reason is not logged, because it can name a restricted item.
+        match (is_success, &intake.report.failing) {
+            (false, None) => {
+                tracing::warn!("source is failing; `vatra source list` gives the cause")
+            }
+            (true, Some(_)) => tracing::info!("source has recovered"),
+            _ => {}
+        }
+
+        let counts = intake.report.counts;
+        if counts.new + counts.updated + counts.withdrawn + counts.submitted > 0 {
+            let mut event = AuditEvent::done(
+                intake.caller.actor(),
+                "pollSource",
+                vec![counts.to_string()],
+            );
+            event.outcome = if is_success { "done" } else { "partly" };
+            self.context.audit().record(event);
+        }
+    }
+}

@@ -1,0 +1,326 @@
+//! The site's sources: changes to them, and their status (ADR 0084).
+//!
+//! A source is stored, authenticated and assigned to a node like a sink.
+
+use std::sync::Arc;
+
+use vatra_api_types::{
+    Failure, ServiceError, ServiceErrorKind, SinkCreator, SourceConfig, SourceRequest, SourceStatus,
+};
+use vatra_site::{Deliverer, StreamPosition, Subscription};
+use vatra_sources::Source;
+
+use super::Inbox;
+use super::report::Report;
+use crate::audit::AuditEvent;
+use crate::caller::Caller;
+use crate::context::Context;
+use crate::delivery::{
+    Connectors, USE_READING_NODE, Update, forbidden, source_key, source_name, successor,
+};
+use crate::errors::shutdown_error;
+use crate::read::Catalog;
+use crate::records::Records;
+use crate::runtime::clock::wall;
+use crate::site::sink_trust::{Connector, ConnectorKind};
+
+/// The sources that the site polls for alerts. Changes require a quorum, but listing and polling do not.
+pub struct Sources {
+    pub(super) context: Arc<Context>,
+    pub(super) catalog: Arc<Catalog>,
+    pub(super) records: Arc<Records>,
+    pub(super) connectors: Arc<Connectors>,
+    pub(super) inbox: Arc<Inbox>,
+}
+
+impl Sources {
+    pub(crate) fn new(
+        context: Arc<Context>,
+        catalog: Arc<Catalog>,
+        records: Arc<Records>,
+        connectors: Arc<Connectors>,
+        inbox: Arc<Inbox>,
+    ) -> Sources {
+        Sources {
+            context,
+            catalog,
+            records,
+            connectors,
+            inbox,
+        }
+    }
+
+    /// Lists all sources, sorted by name.
+    #[must_use]
+    pub fn list(&self) -> Vec<SourceStatus> {
+        let sources = self.context.site().read(|state| {
+            let sources = state
+                .subscriptions
+                .iter()
+                .filter(|(key, _)| source_name(key).is_some());
+            Vec::from_iter(sources.map(|(key, source)| (key.clone(), source.clone())))
+        });
+
+        sources
+            .iter()
+            .filter_map(|(key, source)| self.describe(key, source).ok())
+            .collect()
+    }
+
+    /// Validates a source, and adds or replaces it.
+    pub async fn put(
+        &self,
+        caller: &Caller,
+        name: String,
+        request: SourceRequest,
+    ) -> Result<SourceStatus, ServiceError> {
+        let SourceRequest {
+            source: mut config,
+            replace,
+        } = request;
+
+        // An alert's ID depends on its audience, so a later change to a group must not change the audience.
+        self.records
+            .resolve_audience(caller, &mut config.audience)?;
+        let checked = config.clone();
+        tokio::task::spawn_blocking(move || Source::new(checked, None))
+            .await
+            .map_err(|_| shutdown_error())??;
+
+        let authority = self.connectors.authority();
+        if authority.current_key().is_none() && (config.audience.is_some() || !authority.is_relay())
+        {
+            let detail = "this node does not have the member's current sealing key, so it cannot add this source";
+            return Err(forbidden(detail).with_remedy(USE_READING_NODE));
+        }
+
+        let key = source_key(&name);
+        let connector = Connector::Source(Box::new(config.clone()));
+        let put = |known: Option<&Subscription>, version| {
+            match known {
+                Some(known) if replace => self.connectors.check_may_change(&key, known)?,
+                Some(known) if self.has_settings(&key, known, &config) => return Ok(Update::Keep),
+                Some(_) => {
+                    let detail = format!("source {name} already exists with different settings");
+                    return Err(ServiceError::new(ServiceErrorKind::Conflict, detail)
+                        .with_remedy("choose another name, or pass --replace"));
+                }
+                None => {}
+            }
+
+            // The cursor is reset, so that the new policy also applies to the items that the old one rejected.
+            let mut new = successor(None, version, &StreamPosition::default());
+            self.connectors
+                .create(caller, &key, &mut new, Vec::new(), &connector)?;
+            Ok(Update::Put(Box::new(new)))
+        };
+        let source = self.connectors.update(&key, put).await?;
+
+        self.audit(caller, "configureSource", &name, &config);
+        self.describe(&key, &source)
+    }
+
+    fn has_settings(&self, key: &str, known: &Subscription, config: &SourceConfig) -> bool {
+        let inspection = self.connectors.inspect(key, known);
+        inspection
+            .opened
+            .as_ref()
+            .and_then(|opened| opened.source())
+            == Some(config)
+    }
+
+    /// Starts a new generation of a source. Whichever node is selected for it polls at once, and a poll in progress is
+    /// cancelled.
+    ///
+    /// If the source waits for approval, `approver` approves it and becomes its creator.
+    pub async fn run(
+        &self,
+        name: String,
+        approver: Option<&Caller>,
+    ) -> Result<SourceStatus, ServiceError> {
+        let key = source_key(&name);
+        let restart = |known: Option<&Subscription>, version| {
+            let known = known.ok_or_else(|| not_found_error(&name))?;
+            let inspection = self.connectors.inspect(&key, known);
+            let mut new = successor(Some(known), version, &known.place);
+
+            if let Some(reason) = inspection.hold.as_ref().or(known.paused.as_ref()) {
+                let config = inspection
+                    .opened
+                    .as_ref()
+                    .and_then(|opened| opened.source());
+                let (Some(caller), Some(config)) = (approver, config) else {
+                    let detail = format!("source {name} is paused: {reason}");
+                    return Err(ServiceError::new(ServiceErrorKind::Conflict, detail)
+                        .with_remedy("approve it with `vatra source run --approve`, or add it again with --replace"));
+                };
+
+                self.connectors.check_may_change(&key, known)?;
+                self.approve(caller, &name, &mut new, config)?;
+                return Ok(Update::Put(Box::new(new)));
+            }
+
+            let Some(opened) = inspection
+                .opened
+                .as_ref()
+                .filter(|opened| opened.is_trusted)
+            else {
+                let reason = inspection.obstacle.as_deref().unwrap_or_default();
+                return Err(
+                    forbidden(format!("this node cannot run source {name}: {reason}"))
+                        .with_remedy("send the request to the node that polls the source"),
+                );
+            };
+
+            self.connectors
+                .authority()
+                .authenticate(&key, &mut new, opened);
+            Ok(Update::Put(Box::new(new)))
+        };
+
+        let source = self.connectors.update(&key, restart).await?;
+        self.describe(&key, &source)
+    }
+
+    fn approve(
+        &self,
+        caller: &Caller,
+        name: &str,
+        source: &mut Subscription,
+        config: &SourceConfig,
+    ) -> Result<(), ServiceError> {
+        self.records
+            .resolve_audience(caller, &mut config.audience.clone())?;
+
+        source.paused = None;
+        source.is_unconfirmed = false;
+        let connector = Connector::Source(Box::new(config.clone()));
+        self.connectors
+            .create(caller, &source_key(name), source, Vec::new(), &connector)?;
+
+        self.audit(caller, "approveSource", name, config);
+        Ok(())
+    }
+
+    /// Removes a source and returns its last status. Its alerts are kept.
+    pub async fn remove(&self, name: String) -> Result<SourceStatus, ServiceError> {
+        let key = source_key(&name);
+        let remove = |known: Option<&Subscription>, _| {
+            let known = known.ok_or_else(|| not_found_error(&name))?;
+            self.connectors.check_may_change(&key, known)?;
+            Ok(Update::Remove)
+        };
+
+        let source = self.connectors.update(&key, remove).await?;
+        self.describe(&key, &source)
+    }
+
+    fn describe(&self, key: &str, source: &Subscription) -> Result<SourceStatus, ServiceError> {
+        let (name, inspection) = (
+            source_name(key).unwrap_or(key),
+            self.connectors.inspect(key, source),
+        );
+        let summary = inspection
+            .settings
+            .sink
+            .clone()
+            .ok_or_else(|| not_found_error(name))?;
+        let ConnectorKind::Source(kind) = summary.kind else {
+            return Err(not_found_error(name));
+        };
+        let config = inspection
+            .opened
+            .as_ref()
+            .and_then(|opened| opened.source());
+        let deliverer = self.context.site().deliverer(key);
+        // After a key rotation, the creator has a version with its new key before the other nodes do.
+        let paused = inspection
+            .hold
+            .clone()
+            .filter(|_| deliverer != Deliverer::Outdated)
+            .or(source.paused.clone());
+        let (polled_by, obstacle) = match deliverer {
+            _ if paused.is_some() => (None, None),
+            Deliverer::Me => (Some(self.context.name.clone()), None),
+            Deliverer::Sibling(node) => (
+                self.context
+                    .trust()
+                    .node(&node)
+                    .map(|node| node.node.clone()),
+                None,
+            ),
+            Deliverer::NoCandidate => (None, inspection.obstacle.clone()),
+            Deliverer::Unconfirmed => (
+                None,
+                Some("polling waits until the restored node has rejoined its site".to_owned()),
+            ),
+            Deliverer::Outdated | Deliverer::Undecided => (None, None),
+        };
+        let mut report = Report::of(source);
+        report.expire_problems(wall());
+        Ok(SourceStatus {
+            name: name.to_owned(),
+            kind,
+            origin: summary.receiver,
+            tlp: summary.tlp,
+            audience: config.and_then(|config| config.audience.clone()),
+            review: config.map(|config| config.review),
+            created_by: SinkCreator {
+                node: inspection.creator.clone(),
+                token: summary.token,
+            },
+            polled_by,
+            paused,
+            pending: report.generation != source.version.generation,
+            stalled: obstacle.is_some(),
+            failing: obstacle
+                .map(|reason| Failure {
+                    since: inspection.at,
+                    reason,
+                    withdrawal: None,
+                })
+                .or(report.failing),
+            last_success: report.last_success,
+            next_poll: report.next_poll,
+            last_poll: report.counts,
+            problems: report.problems,
+        })
+    }
+
+    /// Audits `action` with the name, origin and policy of a source.
+    fn audit(&self, caller: &Caller, action: &str, name: &str, config: &SourceConfig) {
+        let mut subjects = vec![
+            name.to_owned(),
+            format!("from={}", config.origin()),
+            format!("tlp={}", config.tlp.as_str()),
+        ];
+
+        if let Some(tlp) = config.unlabelled_tlp {
+            subjects.push(format!("unlabelled={}", tlp.as_str()));
+        }
+        if let Some(tlp) = config.relabel_tlp {
+            subjects.push(format!("relabel={}", tlp.as_str()));
+        }
+        if let Some(members) = &config.audience {
+            subjects.push(format!("to={}", members.join(",")));
+        }
+        if config.review {
+            subjects.push("review".to_owned());
+        }
+        for marking in &config.accepted_markings {
+            subjects.push(format!("accept={marking}"));
+        }
+
+        self.context
+            .audit()
+            .record(AuditEvent::done(caller.actor(), action, subjects));
+    }
+}
+
+fn not_found_error(name: &str) -> ServiceError {
+    ServiceError::new(
+        ServiceErrorKind::NotFound,
+        format!("this site has no source named {name}"),
+    )
+    .with_remedy("run `vatra source list` to see the existing sources")
+}

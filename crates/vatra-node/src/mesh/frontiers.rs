@@ -1,0 +1,222 @@
+//! The frontiers (version vectors) that other nodes have reported, and the topology of the mesh.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use vatra_api_types::{MeshLink, MeshNode, MeshStatus, ServiceError};
+use vatra_model::{Audience, LogId, MemberCode, NodeKey, Position};
+use vatra_projection::listing::ListRow;
+use vatra_projection::origins::Origins;
+use vatra_projection::views::{ListItem, SourceEntry};
+use vatra_replica::{Cost, Replica, Trust};
+
+use super::MeshView;
+
+/// The number of contiguous entries that a node has of each log.
+type Heights = BTreeMap<LogId, u64>;
+
+/// This node's knowledge of every node's frontier and of the links between nodes.
+struct KnownFrontiers {
+    own: Heights,
+    heights: BTreeMap<NodeKey, Heights>,
+    links: Vec<(NodeKey, NodeKey, u32, Cost)>,
+}
+
+impl KnownFrontiers {
+    fn of(replica: &Replica) -> KnownFrontiers {
+        let nodes = replica.trust().nodes().map(|node| node.key);
+        KnownFrontiers {
+            own: replica
+                .frontier()
+                .0
+                .iter()
+                .map(|(log, head)| (*log, head.height))
+                .collect(),
+            heights: nodes
+                .map(|node| (node, replica.heights_of(&node)))
+                .collect(),
+            links: replica.mesh_links(),
+        }
+    }
+
+    /// Returns the number of this node's entries that a node with the heights `theirs` is missing.
+    fn missing_from(&self, theirs: &Heights) -> u64 {
+        let missing = self
+            .own
+            .iter()
+            .map(|(log, ours)| ours.saturating_sub(theirs.get(log).copied().unwrap_or(0)));
+        missing.sum()
+    }
+}
+
+/// The frontiers of each member's nodes.
+pub(crate) struct MemberFrontiers {
+    members: Vec<(MemberCode, Vec<Heights>)>,
+    own: MemberCode,
+    /// Whether every other member has a node with all the entries that this node has.
+    are_complete: bool,
+    /// A position up to which `are_complete` applies.
+    as_of: Position,
+    pub(crate) trust: Arc<Trust>,
+    origins: Arc<Origins>,
+}
+
+impl MeshView {
+    pub(crate) async fn member_frontiers(&self) -> Result<MemberFrontiers, ServiceError> {
+        let as_of = self.context.last_position();
+        let mut known = self.context.query_replica(KnownFrontiers::of).await?;
+        let trust = self.context.trust();
+        let own = self.context.member;
+
+        let mut members = Vec::new();
+        let mut are_complete = true;
+        for member in &trust.charter().current().members {
+            let nodes = trust.nodes().filter(|node| node.member == member.code);
+            let nodes: Vec<Heights> = nodes
+                .filter_map(|node| known.heights.remove(&node.key))
+                .collect();
+
+            are_complete &=
+                member.code == own || nodes.iter().any(|node| known.missing_from(node) == 0);
+            members.push((member.code, nodes));
+        }
+
+        Ok(MemberFrontiers {
+            members,
+            own,
+            are_complete,
+            as_of,
+            trust,
+            origins: self.context.origins().clone(),
+        })
+    }
+
+    /// Returns the topology of the mesh and the number of entries that each node is missing.
+    pub(crate) async fn topology(&self) -> Result<MeshStatus, ServiceError> {
+        let known = self.context.query_replica(KnownFrontiers::of).await?;
+        let (replica, _) = self.context.replica_status().await?;
+
+        let mut nodes = Vec::new();
+        for certificate in self.context.trust().nodes() {
+            let key = certificate.key;
+            let last_seen = replica
+                .nodes
+                .iter()
+                .find(|node| node.node == key)
+                .and_then(|node| node.last_seen);
+            let missing_entries = match known.heights.get(&key) {
+                _ if key == replica.node => Some(0),
+                Some(theirs) if !theirs.is_empty() => Some(known.missing_from(theirs)),
+                _ => None,
+            };
+
+            nodes.push(MeshNode {
+                key,
+                name: certificate.node.clone(),
+                member: certificate.member,
+                site: certificate.site.clone(),
+                own: key == replica.node,
+                heard_at: last_seen.map(|at| self.context.clock.wall_of(at)),
+                lacks: missing_entries,
+            });
+        }
+        nodes.sort_by_key(|node| node.key);
+
+        let mut links = Vec::new();
+        for (from, to, rtt_ms, cost) in known.links {
+            let cost = match cost {
+                Cost::Lan => "lan",
+                Cost::Wan => "wan",
+                Cost::Metered => "metered",
+            };
+            links.push(MeshLink {
+                from,
+                to,
+                rtt_ms,
+                cost: cost.into(),
+            });
+        }
+
+        Ok(MeshStatus { nodes, links })
+    }
+}
+
+impl MemberFrontiers {
+    /// Returns `false` if every member is known to have the alert of `row`.
+    pub(crate) fn may_be_missing(&self, row: &ListRow) -> bool {
+        !self.are_complete || row.summary.is_sealed || row.latest > self.as_of
+    }
+
+    /// Returns the members that can read a record with `audience`.
+    pub(crate) fn readers<'a>(
+        &'a self,
+        audience: Option<&'a Audience>,
+    ) -> impl Iterator<Item = MemberCode> + 'a {
+        let members = self.members.iter().map(|(member, _)| *member);
+        members.filter(move |member| audience.is_none_or(|audience| audience.contains(*member)))
+    }
+
+    /// Returns the other members that can read a record with `audience`.
+    pub(crate) fn other_readers<'a>(
+        &'a self,
+        audience: Option<&'a Audience>,
+    ) -> impl Iterator<Item = MemberCode> + 'a {
+        self.readers(audience).filter(|member| *member != self.own)
+    }
+
+    /// Returns whether a node of `member` has reported that it has `entry`.
+    pub(crate) fn has_entry(&self, member: MemberCode, entry: &SourceEntry) -> bool {
+        self.nodes_of(member).iter().any(|node| covers(node, entry))
+    }
+
+    /// Returns the members that may store the entries of an alert, but cannot decrypt them.
+    pub(crate) fn without_key(&self, alert: &ListItem) -> Vec<MemberCode> {
+        let keys = alert.sources.iter().filter_map(|entry| entry.key);
+        self.origins
+            .members_without_key(keys, self.trust.charter())
+            .into_iter()
+            .collect()
+    }
+
+    /// Returns the members of an alert's audience that are not known to have its current version.
+    pub(crate) fn lacking(&self, alert: &ListItem) -> Vec<MemberCode> {
+        let without_key = self.without_key(alert);
+
+        let readers = self.readers(alert.audience.as_ref());
+        readers
+            .filter(|member| without_key.contains(member) || !self.has_version(*member, alert))
+            .collect()
+    }
+
+    fn has_version(&self, member: MemberCode, alert: &ListItem) -> bool {
+        let response = alert.responses.get(&member);
+        let has_answered =
+            response.is_some_and(|response| response.version.as_ref() == Some(&alert.version));
+        if member == self.own || has_answered {
+            return true;
+        }
+        if alert.sources.is_empty() {
+            return false;
+        }
+
+        // A member always has its own entries, even if it has not reported so or has no nodes left.
+        let of_others = || alert.sources.iter().filter(|entry| entry.member != member);
+        of_others().next().is_none()
+            || self
+                .nodes_of(member)
+                .iter()
+                .any(|node| of_others().all(|entry| covers(node, entry)))
+    }
+
+    fn nodes_of(&self, member: MemberCode) -> &[Heights] {
+        match self.members.iter().find(|(code, _)| *code == member) {
+            Some((_, nodes)) => nodes,
+            None => &[],
+        }
+    }
+}
+
+fn covers(node: &Heights, entry: &SourceEntry) -> bool {
+    node.get(&entry.log)
+        .is_some_and(|height| *height > entry.seq.0)
+}

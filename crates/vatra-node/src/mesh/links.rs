@@ -1,0 +1,125 @@
+//! Status of this node's links.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use vatra_api_types::{LinkState, LinkStatus, LinkTransport};
+use vatra_model::certificate::NodeCertificate;
+use vatra_model::{NodeKey, WallMs};
+use vatra_replica::ReplicaStatus;
+use vatra_transport::{LinkInfo, Transport};
+
+use super::MeshView;
+use crate::config::PeerSource;
+use crate::runtime::links::Disconnect;
+use crate::runtime::peer_policy;
+
+impl MeshView {
+    /// Returns the status of all established links and of the links to configured peers that are down.
+    pub(crate) fn links(&self, replica: &ReplicaStatus) -> Vec<LinkStatus> {
+        let trust = self.context.trust();
+        let live: BTreeMap<NodeKey, LinkInfo> = self
+            .mesh
+            .links()
+            .into_iter()
+            .map(|link| (link.node, link))
+            .collect();
+
+        let mut nodes = BTreeSet::from_iter(self.wanted_peers());
+        nodes.extend(live.keys());
+
+        let mut statuses = Vec::new();
+        for node in nodes {
+            let Some(certificate) = trust.node(&node) else {
+                continue;
+            };
+            let is_greeted = replica
+                .links
+                .iter()
+                .any(|link| link.node == node && link.greeted);
+            statuses.push(self.link_status(certificate, live.get(&node), is_greeted));
+        }
+
+        statuses
+    }
+
+    fn link_status(
+        &self,
+        peer: &NodeCertificate,
+        link: Option<&LinkInfo>,
+        is_greeted: bool,
+    ) -> LinkStatus {
+        let lanes = || link.iter().flat_map(|link| &link.lanes);
+        let mut status = LinkStatus {
+            node: peer.key,
+            name: Some(peer.node.clone()),
+            member: peer.member,
+            state: LinkState::Down,
+            since: None,
+            rtt_ms: None,
+            transport: None,
+            proxied: false,
+            route_failure: None,
+            bytes_in: lanes().map(|lane| lane.received_bytes).sum(),
+            bytes_out: lanes().map(|lane| lane.sent_bytes).sum(),
+            reason: None,
+        };
+
+        match link {
+            // A link carries entries only after the hello exchange.
+            Some(link) if is_greeted => {
+                status.state = LinkState::Up;
+                status.since = Some(wall_ms(link.since));
+                status.rtt_ms = Some(link.rtt.as_secs_f64() * 1000.0);
+                status.transport = Some(match link.transport {
+                    Transport::Quic => LinkTransport::Quic,
+                    Transport::Tcp => LinkTransport::Tcp,
+                    Transport::WebSocket => LinkTransport::WebSocket,
+                });
+                status.proxied = link.is_proxied;
+                status.route_failure = link.route_failure.clone();
+            }
+            _ => {
+                let disconnect = self.context.links().last_disconnect(&peer.key);
+                status.since = disconnect.as_ref().map(|disconnect| disconnect.at);
+                status.reason = self.link_down_reason(peer.key, disconnect);
+            }
+        }
+
+        status
+    }
+
+    /// Returns the nodes that this node tries to keep links to.
+    pub(crate) fn wanted_peers(&self) -> Vec<NodeKey> {
+        let config = self.context.config();
+        let mut peers: Vec<NodeKey> = config.peer_keys().collect();
+        if config.mesh.peers == PeerSource::Charter {
+            let wanted =
+                peer_policy::desired_peers(&self.context.trust(), self.mesh.node()).into_iter();
+            peers.extend(wanted.filter(|key| !config.peer_keys().any(|listed| listed == *key)));
+        }
+        peers
+    }
+
+    /// Returns the reason why there is no link to `node`: its rejection of this node, the last dial error, or the
+    /// reason why the last link closed.
+    pub(super) fn link_down_reason(
+        &self,
+        node: NodeKey,
+        disconnect: Option<Disconnect>,
+    ) -> Option<String> {
+        let rejection = self
+            .context
+            .links()
+            .rejected_by(&node)
+            .map(|rejection| rejection.reason);
+        rejection
+            .or_else(|| self.mesh.failed_dial(node))
+            .or(disconnect.map(|disconnect| disconnect.reason))
+    }
+}
+
+pub(crate) fn wall_ms(at: SystemTime) -> WallMs {
+    let since = at.duration_since(UNIX_EPOCH).unwrap_or_default();
+    WallMs(u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
+}

@@ -1,0 +1,324 @@
+//! Status of members and their nodes: reachability, replication lag and forks.
+
+use std::collections::BTreeMap;
+
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
+use vatra_api_types::{
+    ForkStatus, LinkState, LinkStatus, MemberStatus, NodeStatus, Reachability, ReplicationLag,
+    ServiceError,
+};
+use vatra_model::certificate::NodeCertificate;
+use vatra_model::charter::CharterMember;
+use vatra_model::{MemberCode, NodeKey, WallMs};
+use vatra_replica::{MemberLag, ReplicaStatus, Trust};
+
+use super::MeshView;
+use crate::runtime::clock::wall;
+
+impl MeshView {
+    /// Returns the status of every member of the charter, ordered by code.
+    pub(crate) fn members(&self, replica: &ReplicaStatus) -> Vec<MemberStatus> {
+        let trust = self.context.trust();
+        let forks = self.forks(replica);
+        let quarantined = self.context.quarantined_changes().by_member();
+
+        let mut nodes: BTreeMap<MemberCode, Vec<NodeStatus>> = BTreeMap::new();
+        for (member, node) in self.node_statuses(replica, &trust) {
+            nodes.entry(member).or_default().push(node);
+        }
+
+        let mut statuses = Vec::new();
+        for member in &trust.charter().current().members {
+            let nodes = nodes.remove(&member.code).unwrap_or_default();
+            let lag = replica
+                .behind
+                .get(&member.code)
+                .map(behind)
+                .unwrap_or_default();
+            let forks = forks.iter().filter(|fork| fork.member == member.code);
+
+            let mut status = member_status(member.code, nodes, lag, forks);
+            status.quarantined = quarantined.get(&member.code).copied().unwrap_or(0);
+            if status.reachability == Reachability::Unreachable {
+                status.reason = self.with_dial_failures(member, status.reason);
+            }
+            statuses.push(status);
+        }
+
+        statuses
+    }
+
+    /// Adds the failures at the member's addresses in the charter, which are dialled without a key until a node has
+    /// responded there.
+    fn with_dial_failures(&self, member: &CharterMember, reason: Option<String>) -> Option<String> {
+        let known = reason.clone().unwrap_or_default();
+        let mut reasons = Vec::from_iter(reason);
+
+        for address in &member.addresses {
+            if let Ok(address) = address.parse()
+                && let Some(failure) = self.mesh.failed_dial_to(&address)
+                && !known.contains(&failure)
+            {
+                reasons.push(failure);
+            }
+        }
+
+        if reasons.is_empty() {
+            None
+        } else {
+            Some(reasons.join("; "))
+        }
+    }
+
+    pub(crate) async fn unreachable_members(&self) -> Result<Vec<MemberCode>, ServiceError> {
+        let (replica, _) = self.context.replica_status().await?;
+
+        let members = self.members(&replica).into_iter();
+        let unreachable = members.filter(|status| status.reachability == Reachability::Unreachable);
+        Ok(unreachable.map(|status| status.member).collect())
+    }
+
+    /// Returns the status of every admitted node, together with its member.
+    pub(super) fn node_statuses(
+        &self,
+        replica: &ReplicaStatus,
+        trust: &Trust,
+    ) -> Vec<(MemberCode, NodeStatus)> {
+        let links: BTreeMap<NodeKey, LinkStatus> = self
+            .links(replica)
+            .into_iter()
+            .map(|link| (link.node, link))
+            .collect();
+
+        let mut statuses = Vec::new();
+        for certificate in trust.nodes() {
+            let status = self.node_status(replica, trust, certificate, links.get(&certificate.key));
+            statuses.push((certificate.member, status));
+        }
+
+        statuses
+    }
+
+    fn node_status(
+        &self,
+        replica: &ReplicaStatus,
+        trust: &Trust,
+        certificate: &NodeCertificate,
+        link: Option<&LinkStatus>,
+    ) -> NodeStatus {
+        let node = certificate.key;
+        let is_own = node == replica.node;
+        let is_linked = link.is_some_and(|link| link.state == LinkState::Up);
+        let gossip = replica.nodes.iter().find(|status| status.node == node);
+        let last_seen = gossip
+            .and_then(|gossip| gossip.last_seen)
+            .map(|at| self.context.clock.wall_of(at));
+
+        let disconnect = self.context.links().last_disconnect(&node);
+        let disconnected_at = disconnect.as_ref().map(|disconnect| disconnect.at);
+
+        let (reachability, since) = if is_own {
+            (Reachability::Own, Some(self.context.started.wall))
+        } else if is_linked {
+            (Reachability::Linked, link.and_then(|link| link.since))
+        } else if gossip.is_some_and(|gossip| gossip.reachable) {
+            (Reachability::Relayed, disconnected_at)
+        } else {
+            (Reachability::Unreachable, disconnected_at.max(last_seen))
+        };
+
+        NodeStatus {
+            node,
+            name: certificate.node.clone(),
+            certificate: trust
+                .signed_certificate(&node)
+                .map(|signed| BASE64_STANDARD.encode(signed.encode())),
+            reachability,
+            since,
+            reason: if is_own || is_linked {
+                None
+            } else {
+                self.link_down_reason(node, disconnect)
+            },
+            heard_at: if is_own { Some(wall()) } else { last_seen },
+            writable: gossip
+                .filter(|gossip| gossip.last_seen.is_some())
+                .map(|gossip| gossip.writable),
+            clock_ahead_ms: replica
+                .links
+                .iter()
+                .find(|link| link.node == node)
+                .map(|link| link.clock_ahead_ms),
+        }
+    }
+
+    /// Returns the time at which any node of `member` was last seen.
+    pub(crate) fn last_seen(&self, replica: &ReplicaStatus, member: MemberCode) -> Option<WallMs> {
+        if member == replica.member {
+            return Some(wall());
+        }
+        let nodes = replica
+            .nodes
+            .iter()
+            .filter(|node| node.member == Some(member));
+        nodes
+            .filter_map(|node| node.last_seen)
+            .max()
+            .map(|at| self.context.clock.wall_of(at))
+    }
+
+    /// Returns the forked logs, whose origin signed two different entries with the same sequence number.
+    pub(crate) fn forks(&self, replica: &ReplicaStatus) -> Vec<ForkStatus> {
+        let trust = self.context.trust();
+        let current = |node: NodeKey| match node == replica.node {
+            true => Some(replica.incarnation),
+            false => replica
+                .nodes
+                .iter()
+                .find(|status| status.node == node)
+                .and_then(|status| status.incarnation),
+        };
+        let forks = replica.logs.iter().filter_map(|log| {
+            let seq = log.forked?;
+            let name = trust
+                .node(&log.origin)
+                .map_or_else(|| log.origin.short(), |node| node.node.clone());
+            let forked = self
+                .context
+                .origins()
+                .descriptor(&log.log)
+                .map(|descriptor| descriptor.incarnation);
+            let settled = current(log.origin)
+                .zip(forked)
+                .is_some_and(|(current, forked)| current != forked);
+            Some(ForkStatus {
+                log: log.log,
+                node: log.origin,
+                name,
+                member: log.member,
+                seq,
+                strays: log.strays as u64,
+                settled,
+            })
+        });
+        forks.collect()
+    }
+}
+
+pub(crate) fn behind(lag: &MemberLag) -> ReplicationLag {
+    ReplicationLag {
+        entries: lag.entries,
+        seconds: lag.behind_ms / 1000,
+        eta_seconds: lag.eta_ms.map(|eta| eta.div_ceil(1000)),
+    }
+}
+
+/// Aggregates node statuses into a member status. A member's reachability is that of its most reachable node.
+fn member_status<'a>(
+    member: MemberCode,
+    nodes: Vec<NodeStatus>,
+    behind: ReplicationLag,
+    forks: impl Iterator<Item = &'a ForkStatus>,
+) -> MemberStatus {
+    let reachability = nodes
+        .iter()
+        .map(|node| node.reachability)
+        .max()
+        .unwrap_or(Reachability::Unreachable);
+    let best = || {
+        nodes
+            .iter()
+            .filter(|node| node.reachability == reachability)
+    };
+    let since = match reachability {
+        // A member has been linked since its oldest link came up, and unreachable since its last node was lost.
+        Reachability::Own | Reachability::Linked => best().filter_map(|node| node.since).min(),
+        Reachability::Relayed | Reachability::Unreachable => {
+            best().filter_map(|node| node.since).max()
+        }
+    };
+    let reason = match reachability {
+        Reachability::Own | Reachability::Linked => None,
+        _ => best()
+            .max_by_key(|node| node.since)
+            .and_then(|node| node.reason.clone()),
+    };
+    let last_seen: Option<WallMs> = nodes.iter().filter_map(|node| node.heard_at).max();
+    let (forks, strays) = forks.fold((0, 0), |(forks, strays), fork| {
+        (forks + 1, strays + fork.strays)
+    });
+    MemberStatus {
+        member,
+        reachability,
+        since,
+        reason,
+        heard_at: last_seen,
+        behind,
+        forks,
+        strays,
+        quarantined: 0,
+        nodes,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn node(reachability: Reachability, since: Option<u64>, reason: Option<&str>) -> NodeStatus {
+        NodeStatus {
+            node: NodeKey([1; 32]),
+            name: "lt-1".to_owned(),
+            certificate: None,
+            reachability,
+            since: since.map(WallMs),
+            reason: reason.map(str::to_owned),
+            heard_at: since.map(WallMs),
+            writable: None,
+            clock_ahead_ms: None,
+        }
+    }
+
+    fn member(nodes: Vec<NodeStatus>) -> (Reachability, Option<u64>, Option<String>) {
+        let status = member_status(
+            "LT".parse().unwrap(),
+            nodes,
+            ReplicationLag::default(),
+            [].iter(),
+        );
+        (
+            status.reachability,
+            status.since.map(|since| since.0),
+            status.reason,
+        )
+    }
+
+    #[test]
+    fn member_reachability_is_that_of_best_node() {
+        use Reachability::{Linked, Relayed, Unreachable};
+        assert_eq!(
+            member(vec![]),
+            (Unreachable, None, None),
+            "the member has no known node"
+        );
+        let down = || node(Unreachable, Some(9), Some("silent"));
+        assert_eq!(
+            member(vec![
+                node(Linked, Some(7), None),
+                node(Linked, Some(5), None),
+                down()
+            ]),
+            (Linked, Some(5), None)
+        );
+        assert_eq!(
+            member(vec![down(), node(Relayed, Some(3), Some("left"))]),
+            (Relayed, Some(3), Some("left".into()))
+        );
+        assert_eq!(
+            member(vec![node(Unreachable, Some(2), Some("left")), down()]),
+            (Unreachable, Some(9), Some("silent".into())),
+            "the member is unreachable since its last node was lost"
+        );
+    }
+}

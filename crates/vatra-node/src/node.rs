@@ -1,0 +1,369 @@
+//! A running node: startup, the handle through which clients use it, and graceful shutdown.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use prometheus_client::registry::Registry;
+use thiserror::Error;
+use tokio::runtime::Handle;
+use tokio::sync::{mpsc, watch};
+use tokio::task::JoinSet;
+use vatra_api_types::Identity;
+use vatra_model::Position;
+use vatra_store::{Health, ReadOnlyReason};
+use vatra_stream::{HubStats, StoreId};
+
+use crate::admin::{Admin, ConfigListener, RELOADS_QUEUED_MAX, ReloadReply, Reloader};
+use crate::audit::{AuditClass, AuditEvent};
+use crate::bundles::Bundles;
+use crate::caller::Caller;
+use crate::config::NodeConfig;
+use crate::context::Context;
+use crate::delivery::{Connectors, Subscriptions};
+use crate::desk::Desk;
+use crate::import::{Inbox, Sources};
+use crate::mesh::MeshView;
+use crate::read::{Catalog, RecordReader};
+use crate::records::Records;
+use crate::runtime::crash_marker;
+use crate::runtime::node_runtime::{NodeRuntime, start_mesh};
+use crate::runtime::startup::crash_marker_path;
+use crate::site::ledger_file;
+
+/// Maximum time since the driver's last round for which the node counts as responsive.
+const DRIVER_STALL_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// A running node. It owns the threads and tasks, which run until [`Node::stop`].
+pub struct Node {
+    runtime: NodeRuntime,
+    handle: NodeHandle,
+    reloader: Arc<Reloader>,
+    /// The reloader, and the scheduler of sinks and sources.
+    tasks: JoinSet<()>,
+}
+
+/// The reason why a node did not start.
+#[derive(Debug, Error)]
+pub enum StartError {
+    /// The transport could not be started, for example because its port is in use.
+    #[error(transparent)]
+    Transport(anyhow::Error),
+    /// The store could not be opened, or the threads that use it could not be started.
+    #[error(transparent)]
+    Store(anyhow::Error),
+}
+
+impl Node {
+    /// Opens the store, connects to the mesh, and starts the sinks and sources that the site assigns to this node.
+    ///
+    /// Links run on the current Tokio runtime. Event streams, sinks and sources run on `clients`, which may be the same
+    /// one. `version` is the software version that the status reports, and the node's metrics are added to `registry`.
+    ///
+    /// # Errors
+    /// Fails if the transport cannot listen or the store cannot be opened.
+    pub async fn start(
+        mut config: NodeConfig,
+        version: &'static str,
+        clients: &Handle,
+        registry: &mut Registry,
+    ) -> Result<Node, StartError> {
+        let (mesh, events) = start_mesh(&config).await.map_err(StartError::Transport)?;
+        let runtime =
+            NodeRuntime::start(&config, mesh, events, registry).map_err(StartError::Store)?;
+        let driver = runtime.shared.clone();
+
+        crate::maintenance::remove_snapshots(&config);
+        driver.serials.wait_for_first_block().await;
+        ledger_file::apply_restored_revocations(&config.dir, &driver.site).await;
+
+        // Subscribe before reading, so that no revocation is missed.
+        let revocations = driver.site.token_revocations();
+        config
+            .api
+            .apply_revocations(driver.site.read(|state| state.revoked_tokens.clone()));
+
+        let config = watch::Sender::new(Arc::new(config));
+        let (reloads, reload_requests) = mpsc::channel(RELOADS_QUEUED_MAX);
+        let handle = {
+            let _entered = clients.enter();
+            NodeHandle::new(&runtime, &config, reloads, version)
+        };
+        driver.audit.record(AuditEvent::done(
+            "node".into(),
+            "start",
+            vec![version.to_owned()],
+        ));
+
+        let reloader = Arc::new(Reloader {
+            config,
+            shared: driver,
+            origin_rate: runtime.origin_rate.clone(),
+            catalog: handle.0.catalog.clone(),
+            listener: Mutex::default(),
+        });
+        let sources = handle.0.sources.clone();
+        let poll_source =
+            move |key, generation, config| sources.clone().poll(key, generation, config);
+
+        let mut tasks = JoinSet::new();
+        tasks.spawn(reloader.clone().run(reload_requests, revocations));
+        tasks.spawn_on(
+            handle.0.subscriptions.clone().run_connectors(poll_source),
+            clients,
+        );
+
+        Ok(Node {
+            runtime,
+            handle,
+            reloader,
+            tasks,
+        })
+    }
+
+    /// Returns the handle through which clients use the node.
+    #[must_use]
+    pub fn handle(&self) -> NodeHandle {
+        self.handle.clone()
+    }
+
+    /// Calls `listener` with the active configuration, and from now on before each reload or token revocation takes
+    /// effect. Replaces any earlier listener.
+    pub fn on_reconfigure(&self, listener: ConfigListener) {
+        self.reloader.set_listener(listener);
+    }
+
+    /// Returns whether the core is running rounds, or is only waiting for the disk.
+    #[must_use]
+    pub fn is_responsive(&self) -> bool {
+        let driver = &self.runtime.shared;
+        driver.pulse.borrow().elapsed() < DRIVER_STALL_TIMEOUT
+            || driver.disk.write_started_at().is_some()
+    }
+
+    /// Returns whether data other than entries is corrupt, so that the store must be rebuilt.
+    #[must_use]
+    pub fn needs_rebuild(&self) -> bool {
+        let store = &self.runtime.shared.views.reader;
+
+        // An engine that finds corruption in its own structures stays read-only until the store is rebuilt.
+        let is_engine_corrupt = matches!(
+            store.health(),
+            Health::ReadOnly {
+                reason: ReadOnlyReason::Corrupt,
+                ..
+            }
+        );
+        is_engine_corrupt || store.needs_rebuild()
+    }
+
+    /// Waits until a thread or task of the node terminates unexpectedly, and returns the error. From then on, writes
+    /// fail instead of waiting for the core.
+    pub async fn failed(&self) -> anyhow::Error {
+        let error = self.runtime.failed().await;
+        self.runtime.shared.mailbox.close();
+        error
+    }
+
+    /// Stops sinks, sources and reloads, and ends all event streams. Other requests can still finish.
+    pub fn begin_shutdown(&mut self) {
+        self.tasks.abort_all();
+        self.handle.close_streams();
+    }
+
+    /// Commits what was already accepted, completes the audit log, and closes the links and the store.
+    pub async fn stop(mut self) {
+        self.begin_shutdown();
+
+        let audit = &self.runtime.shared.audit;
+        audit.summarise();
+        audit.record(AuditEvent::done("node".into(), "stop", Vec::new()));
+        audit.flush().await;
+
+        self.runtime.stop().await;
+    }
+}
+
+/// Makes the process record an abort in the node directory, so that the next start can tell it from a kill. The handler
+/// applies to the whole process, so only a process that runs a single node should install it.
+///
+/// # Errors
+/// Fails if the file cannot be created or the signal handler cannot be installed.
+pub fn install_abort_handler(config: &NodeConfig) -> std::io::Result<()> {
+    crash_marker::install_abort_handler(&crash_marker_path(config))
+}
+
+/// Access to the features of a running node. Cheap to clone.
+#[derive(Clone)]
+pub struct NodeHandle(Arc<Features>);
+
+struct Features {
+    context: Arc<Context>,
+    catalog: Arc<Catalog>,
+    records: Arc<Records>,
+    desk: Desk,
+    subscriptions: Arc<Subscriptions>,
+    inbox: Arc<Inbox>,
+    sources: Arc<Sources>,
+    admin: Arc<Admin>,
+}
+
+impl NodeHandle {
+    fn new(
+        runtime: &NodeRuntime,
+        config: &watch::Sender<Arc<NodeConfig>>,
+        reloads: mpsc::Sender<ReloadReply>,
+        version: &'static str,
+    ) -> NodeHandle {
+        let driver = &runtime.shared;
+        let context = Arc::new(Context::new(runtime, config.subscribe()));
+        let catalog = Arc::new(Catalog::start(context.clone(), driver.clone()));
+        let mesh = MeshView::new(context.clone(), runtime.mesh.clone());
+
+        let records = Arc::new(Records::new(context.clone(), catalog.clone(), mesh.clone()));
+        let desk = Desk::new(context.clone(), catalog.clone(), mesh.clone());
+
+        let connectors = Arc::new(Connectors::new(context.clone()));
+        let subscriptions = Arc::new(Subscriptions::new(
+            context.clone(),
+            catalog.clone(),
+            connectors.clone(),
+            desk.clone(),
+        ));
+
+        let inbox = Arc::new(Inbox::new(
+            context.clone(),
+            catalog.clone(),
+            records.clone(),
+        ));
+        let sources = Arc::new(Sources::new(
+            context.clone(),
+            catalog.clone(),
+            records.clone(),
+            connectors,
+            inbox.clone(),
+        ));
+
+        let admin = Arc::new(Admin {
+            context: context.clone(),
+            catalog: catalog.clone(),
+            driver: driver.clone(),
+            transport: runtime.mesh.clone(),
+            mesh,
+            drills: runtime.drills.clone(),
+            bundles: Arc::new(Bundles::new(driver.clone(), config.subscribe())),
+            subscriptions: subscriptions.clone(),
+            sources: sources.clone(),
+            reloads,
+            version,
+        });
+
+        NodeHandle(Arc::new(Features {
+            context,
+            catalog,
+            records,
+            desk,
+            subscriptions,
+            inbox,
+            sources,
+            admin,
+        }))
+    }
+
+    /// Returns a reader of the records and events that `caller` may see.
+    #[must_use]
+    pub fn reader(&self, caller: &Caller) -> RecordReader {
+        self.0.catalog.reader(caller)
+    }
+
+    /// Returns the writer of alerts, responses and contacts.
+    #[must_use]
+    pub fn records(&self) -> &Records {
+        &self.0.records
+    }
+
+    /// Returns the overviews for the duty desk.
+    #[must_use]
+    pub fn desk(&self) -> &Desk {
+        &self.0.desk
+    }
+
+    /// Returns the site's named subscriptions and sinks.
+    #[must_use]
+    pub fn subscriptions(&self) -> &Subscriptions {
+        &self.0.subscriptions
+    }
+
+    /// Returns the site's sources.
+    #[must_use]
+    pub fn sources(&self) -> &Sources {
+        &self.0.sources
+    }
+
+    /// Returns the submissions that wait for review.
+    #[must_use]
+    pub fn inbox(&self) -> &Inbox {
+        &self.0.inbox
+    }
+
+    /// Returns the operations on the node itself.
+    #[must_use]
+    pub fn admin(&self) -> &Arc<Admin> {
+        &self.0.admin
+    }
+
+    /// Returns the node's name and member.
+    #[must_use]
+    pub fn identity(&self) -> Identity {
+        Identity {
+            node: self.0.context.name.clone(),
+            member: self.0.context.member,
+        }
+    }
+
+    /// Returns the active configuration.
+    #[must_use]
+    pub fn config(&self) -> Arc<NodeConfig> {
+        self.0.context.config()
+    }
+
+    /// Returns the ID of the store, which is part of every cursor that this node issues.
+    #[must_use]
+    pub fn store_id(&self) -> StoreId {
+        self.0.context.store_id
+    }
+
+    /// Returns the position of the last event that a subscriber may have received.
+    #[must_use]
+    pub fn last_position(&self) -> Position {
+        self.0.catalog.last_streamed_position()
+    }
+
+    /// Returns the numbers of current, lagged and rejected subscribers.
+    #[must_use]
+    pub fn stream_stats(&self) -> HubStats {
+        self.0.catalog.stream_stats()
+    }
+
+    /// Returns the maximum number of concurrent subscribers.
+    #[must_use]
+    pub fn subscribers_max(&self) -> usize {
+        self.0.catalog.subscribers_max()
+    }
+
+    /// Ends all event streams, so that a server can drain its connections. No further stream delivers events.
+    pub fn close_streams(&self) {
+        self.0.catalog.close_streams();
+    }
+
+    /// Queues an audit event that a request from the address `source` has caused. Does not block.
+    pub fn audit_request(&self, event: AuditEvent, class: AuditClass, source: Option<IpAddr>) {
+        self.0.context.audit().record_request(event, class, source);
+    }
+
+    /// Waits, for at most half a second, until all queued audit events are durable.
+    pub async fn flush_audit(&self) {
+        self.0.context.audit().flush().await;
+    }
+}

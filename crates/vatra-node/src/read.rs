@@ -1,0 +1,39 @@
+//! Read access to records. Everything that leaves the node as an alert, a contact or an event passes through here.
+//!
+//! A [`RecordReader`] is built from a [`Caller`](crate::Caller). It applies the caller's clearance and realm and the
+//! site's quarantine, and writes the restricted records that it returns to the audit log. The rules themselves are in
+//! `read/visibility.rs`.
+//!
+//! The other features of the node have no access to the store, the listing, the search index or the event hub, so a
+//! read that omits a check does not compile. The few internal tasks that must ignore a caller's scope use methods of
+//! `Catalog` whose names say so.
+
+mod archive;
+mod catalog;
+mod erasures;
+mod event_source;
+mod events;
+mod grouping;
+mod history;
+mod indicators;
+mod lists;
+mod query;
+mod reader;
+mod search;
+mod statistics;
+mod visibility;
+mod visible_records;
+
+pub use self::archive::{
+    Archive, ArchiveEntry, ArchiveQuery, Dating, EventUuids, Export, Exported, ExportedRecord,
+};
+pub(crate) use self::catalog::Catalog;
+pub use self::events::{EventStream, StreamOptions};
+pub(crate) use self::lists::{PageItem, URGENCY_RANKS, urgency};
+pub use self::query::{
+    HistoryQuery, IndicatorsQuery, ListQuery, LookupQuery, Page, ViewJson, filter_problem,
+};
+pub(crate) use self::reader::Disclosed;
+pub use self::reader::RecordReader;
+pub use self::visibility::Realm;
+pub(crate) use self::visible_records::VisibleRecords;

@@ -1,0 +1,415 @@
+//! Loading of records for export, with their revision history, and auditing of the exported records.
+
+use std::sync::Arc;
+
+use serde_json::json;
+use vatra_api_types::ServiceError;
+use vatra_formats::export::{History, Publication, Publisher};
+use vatra_model::exercise::Exercise;
+use vatra_model::schema::enums::{AlertStatus, Tlp};
+use vatra_model::view::{View, WallUs};
+use vatra_model::{RecordId, RecordKind, WallMs};
+use vatra_projection::listing::{Corrections, Revision};
+use vatra_projection::views::exports::{ContentRows, Residue, RevisionRow};
+use vatra_store::Snapshot;
+
+use super::{Archive, ArchiveEntry};
+use crate::audit::is_restricted;
+use crate::errors::{disk_error, store_read_error};
+use crate::read::visible_records::VisibleRecords;
+
+/// A record loaded for export.
+pub struct ExportedRecord {
+    /// The record's view, or its placeholder. For an alert, it includes all indicators.
+    pub view: View,
+    /// The label of the record. For a placeholder, it is that of the record that it replaces.
+    pub label: Tlp,
+    /// The record's history on this node.
+    pub history: History,
+    /// The date at which each revision is listed.
+    pub dates: Vec<WallMs>,
+}
+
+impl ExportedRecord {
+    /// Returns the input of the exporters in `vatra-formats`, or `None` if the record is not an alert.
+    #[must_use]
+    pub fn alert<'a>(&'a self, publisher: &'a Publisher) -> Option<Publication<'a>> {
+        Some(Publication {
+            alert: self.view.as_alert()?,
+            history: &self.history,
+            publisher,
+        })
+    }
+}
+
+/// A document that is being rendered from the records of an archive.
+pub struct Export<'a> {
+    archive: &'a Archive,
+    restricted: Vec<(RecordId, Tlp)>,
+}
+
+/// A rendered document that may be cached. Its content is available only through [`Archive::release`], which audits it.
+#[derive(Clone, Debug)]
+pub struct Exported<T> {
+    content: T,
+    restricted: Arc<[(RecordId, Tlp)]>,
+}
+
+impl Archive {
+    /// Renders a document for the caller, and audits the records in it as read through `action`.
+    ///
+    /// # Errors
+    /// Returns the error of `render`, in which case nothing is audited.
+    pub fn export<T, E>(
+        &self,
+        action: &'static str,
+        render: impl FnOnce(&mut Export<'_>) -> Result<T, E>,
+    ) -> Result<T, E> {
+        let mut export = self.begin_export();
+        let content = render(&mut export)?;
+        Ok(self.release(action, export.finish(content)))
+    }
+
+    /// Begins a document that is cached, and may be sent several times or not at all.
+    #[must_use]
+    pub fn begin_export(&self) -> Export<'_> {
+        Export {
+            archive: self,
+            restricted: Vec::new(),
+        }
+    }
+
+    /// Audits the records in a document as read through `action`, and returns its content.
+    pub fn release<T>(&self, action: &'static str, document: Exported<T>) -> T {
+        self.reader
+            .audit(action, document.restricted.iter().copied());
+        document.content
+    }
+}
+
+impl<T: AsRef<[u8]>> Exported<T> {
+    /// Wraps content that was not rendered from records.
+    pub fn unrestricted(content: T) -> Exported<T> {
+        Exported {
+            content,
+            restricted: Arc::default(),
+        }
+    }
+
+    /// Returns the size of the content.
+    pub fn size_bytes(&self) -> usize {
+        self.content.as_ref().len()
+    }
+}
+
+impl Export<'_> {
+    /// Returns the archive from which the document is rendered.
+    #[must_use]
+    pub fn archive(&self) -> &Archive {
+        self.archive
+    }
+
+    /// Loads the record of `entry` and passes it to `render`, which returns whether it has added any of it to the
+    /// document.
+    ///
+    /// A record that the caller no longer sees is passed as a placeholder: ended and without content. A corrupt record
+    /// is skipped, and is listed again once it has been repaired.
+    ///
+    /// # Errors
+    /// Fails if the disk cannot be read.
+    pub fn include(
+        &mut self,
+        entry: &ArchiveEntry,
+        render: impl FnOnce(&ExportedRecord) -> bool,
+    ) -> Result<(), ServiceError> {
+        let record = match load(&self.archive.reader.records(), entry) {
+            Ok(record) => record,
+            Err(error) if disk_error(&error).is_some() => return Err(store_read_error(&error)),
+            Err(error) => {
+                tracing::error!(record = %entry.record, error = format!("{error:#}"), "failed to export record");
+                None
+            }
+        };
+
+        if let Some(record) = record
+            && render(&record)
+        {
+            self.include_cached(entry.record, record.label);
+        }
+
+        Ok(())
+    }
+
+    /// Notes that the document contains text that an earlier export has rendered from `record`.
+    pub fn include_cached(&mut self, record: RecordId, label: Tlp) {
+        if is_restricted(label) {
+            self.restricted.push((record, label));
+        }
+    }
+
+    /// Completes the document.
+    pub fn finish<T>(self, content: T) -> Exported<T> {
+        Exported {
+            content,
+            restricted: self.restricted.into(),
+        }
+    }
+}
+
+fn load(
+    records: &VisibleRecords<'_>,
+    entry: &ArchiveEntry,
+) -> anyhow::Result<Option<ExportedRecord>> {
+    let Some((revisions, corrections)) = revisions_of(records, entry) else {
+        return Ok(None);
+    };
+
+    let snapshot = records.snapshot()?;
+    let view = records.views.whole_view(&snapshot, entry.record)?;
+    let content = records
+        .views
+        .content_rows(&snapshot, entry.record, view.as_ref())?;
+    let visible = view
+        .as_ref()
+        .map(View::summary)
+        .filter(|summary| records.scope.is_cleared_for(summary.tlp));
+
+    // After an edit by a quarantined origin, clients keep the version that they have. A withdrawal is never withheld.
+    if let Some(edit) = content.as_ref().and_then(|content| content.rows.last())
+        && visible.is_some_and(|summary| !summary.status.is_terminal())
+        && !records.scope.shows_change(&snapshot, edit)?
+    {
+        return Ok(None);
+    }
+
+    let stored = StoredRecord {
+        records,
+        snapshot: &snapshot,
+        entry,
+        view: view.as_ref(),
+        content: content.as_ref(),
+        revisions: &revisions,
+        corrections: &corrections,
+    };
+    let history = stored.history(visible.is_some())?;
+
+    let clearance = records.scope.clearance();
+    let view = match view {
+        Some(view) if visible.is_some() => view,
+        Some(_) => placeholder(
+            entry,
+            clearance,
+            AlertStatus::Superseded,
+            "No longer shared with this recipient",
+        )?,
+        None if content.is_none() => placeholder(
+            entry,
+            clearance,
+            AlertStatus::Cancelled,
+            "Erased by its owner",
+        )?,
+        None => placeholder(
+            entry,
+            clearance,
+            AlertStatus::Cancelled,
+            "Retracted because the signing key was revoked",
+        )?,
+    };
+
+    let label = entry.summary.tlp.max(view.summary().tlp);
+    let dates = revisions.iter().map(|revision| revision.added).collect();
+    Ok(Some(ExportedRecord {
+        view,
+        label,
+        history,
+        dates,
+    }))
+}
+
+/// Returns the revisions of a record up to that of `entry`, and the corrections of the clock.
+fn revisions_of(
+    records: &VisibleRecords<'_>,
+    entry: &ArchiveEntry,
+) -> Option<(Vec<Revision>, Corrections)> {
+    let listing = records.lock_listing();
+    let row = listing
+        .get_any(entry.record)
+        .filter(|row| records.scope.has_shown_row(row))?;
+    let mut revisions = match listing.revisions(row) {
+        Some(revisions) => revisions.to_vec(),
+        None => vec![row.as_revision()],
+    };
+
+    // A revision that is newer than the selection must not move a client's cursor past records that it has not seen.
+    let selected = revisions.partition_point(|revision| revision.position <= entry.revision);
+    revisions.truncate(selected.max(1));
+
+    Some((revisions, listing.corrections().clone()))
+}
+
+/// What the node has stored of a record, which may have been erased or retracted.
+struct StoredRecord<'a> {
+    records: &'a VisibleRecords<'a>,
+    snapshot: &'a Snapshot,
+    entry: &'a ArchiveEntry,
+    view: Option<&'a View>,
+    content: Option<&'a ContentRows>,
+    revisions: &'a [Revision],
+    corrections: &'a Corrections,
+}
+
+impl StoredRecord<'_> {
+    fn history(&self, is_visible: bool) -> anyhow::Result<History> {
+        let StoredRecord {
+            records,
+            snapshot,
+            entry,
+            ..
+        } = *self;
+        let has_past = self.revisions.len() > 1 || !is_visible;
+        let residue = if has_past {
+            records.views.residue(snapshot, entry.record)?
+        } else {
+            None
+        };
+        let rows = self.revision_rows()?;
+
+        let mut history = History {
+            created: residue
+                .as_ref()
+                .map_or(entry.added, |residue| residue.created),
+            modified: entry.modified,
+            versions: self
+                .revisions
+                .iter()
+                .map(|revision| revision.modified)
+                .collect(),
+            revisions: self.revision_times(&rows, residue.as_ref()),
+            is_expired: entry.summary.is_expired && self.content.is_some(),
+            is_sealed: entry.summary.is_sealed,
+            ..History::default()
+        };
+
+        if let Some(content) = self.content {
+            let arrival = self
+                .corrections
+                .revision_time(content.create.position, content.create.received);
+            history.created = content.created(self.view).min(arrival);
+            history.salt = records.views.salt(snapshot, content)?;
+
+            // This fails if the sealing key is unavailable, so that such a record is not mistaken for a retracted one.
+            if has_past {
+                history.inventory =
+                    records
+                        .views
+                        .inventory(snapshot, content, &rows, records.scope.clearance())?;
+            }
+        }
+
+        if let Some(residue) = residue {
+            for (uuid, element) in residue.elements {
+                if records.scope.is_cleared_for(element.label) {
+                    history.inventory.elements.entry(uuid).or_insert(element);
+                }
+            }
+        }
+
+        if !is_visible {
+            history.inventory.reset = self.revisions.len() - 1;
+            history
+                .inventory
+                .tags
+                .retain(|tag| tag.starts_with("tlp:") || tag.starts_with("vatra:status="));
+        }
+
+        Ok(history)
+    }
+
+    fn revision_rows(&self) -> anyhow::Result<Vec<RevisionRow>> {
+        let mut rows = Vec::with_capacity(self.revisions.len());
+
+        for &Revision {
+            position,
+            added,
+            summary,
+            ..
+        } in self.revisions
+        {
+            let row = match self.content {
+                Some(content) if content.create.position == position => Some(content.create),
+                _ => self.snapshot.stream_row(position)?,
+            };
+            let received = row.map_or(added, |row| row.received);
+            rows.push(RevisionRow {
+                position,
+                received,
+                summary,
+            });
+        }
+
+        Ok(rows)
+    }
+
+    /// Returns the time of each revision. The times are whole seconds and strictly increasing, also across an erasure.
+    fn revision_times(&self, rows: &[RevisionRow], residue: Option<&Residue>) -> Vec<WallMs> {
+        let mut times: Vec<WallMs> = Vec::with_capacity(rows.len());
+
+        for row in rows {
+            let corrected = self.corrections.revision_time(row.position, row.received);
+            let mut time = WallMs(corrected.0 / 1_000 * 1_000);
+
+            if let Some(previous) = times.last() {
+                time = time.max(previous.plus(1_000));
+            }
+            if let Some(residue) = residue
+                && row.position > residue.last
+            {
+                time = time.max(residue.next_revision);
+            }
+            times.push(time);
+        }
+
+        times
+    }
+}
+
+/// Builds the placeholder for a record that a consumer may have fetched earlier but can no longer see.
+fn placeholder(
+    entry: &ArchiveEntry,
+    clearance: Tlp,
+    final_status: AlertStatus,
+    reason: &str,
+) -> serde_json::Result<View> {
+    let summary = &entry.summary;
+    let (record, status) = match summary.record_kind {
+        RecordKind::Contact => ("contact", "left"),
+        _ => ("alert", final_status.as_str()),
+    };
+    let exercise = if summary.is_exercise {
+        Exercise::from_name("UNKNOWN").ok()
+    } else {
+        None
+    };
+
+    serde_json::from_value(json!({
+        "record": record,
+        "id": entry.record,
+        "code": entry.record.short(),
+        "owner": summary.owner,
+        "writers": [],
+        "kind": summary.alert_kind,
+        "status": status,
+        "title": reason,
+        "name": reason,
+        "tlp": summary.tlp.min(clearance),
+        "class": "routine",
+        "severity": "unknown",
+        "sectors": [],
+        "cancel_disputed": false,
+        "newer_than_node": false,
+        "issued_at": entry.added,
+        "modified_at": WallUs::new(entry.added, 0),
+        "version": [],
+        "exercise": exercise,
+    }))
+}

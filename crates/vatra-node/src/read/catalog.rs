@@ -1,0 +1,202 @@
+//! The owner of the node's read path, which creates readers.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use vatra_api_types::{Role, ServiceError};
+use vatra_core::StreamPoint;
+use vatra_model::schema::enums::Tlp;
+use vatra_model::view::Summary;
+use vatra_model::{Audience, LogId, Position, RecordId, WallMs};
+use vatra_store::PAGE_ROWS_MAX;
+use vatra_stream::{Hub, HubConfig, HubStats, Origin};
+
+use super::archive::ImportedEvents;
+use super::event_source::NodeEvents;
+use super::reader::RecordReader;
+use crate::audit::{Disclosure, Reads, is_restricted};
+use crate::caller::Caller;
+use crate::context::Context;
+use crate::errors::read_store;
+use crate::runtime::driver::DriverHandle;
+
+/// The records of this node. Its fields are private to `read`.
+pub(crate) struct Catalog {
+    pub(super) context: Arc<Context>,
+    pub(super) driver: Arc<DriverHandle>,
+    pub(super) hub: Hub,
+    pub(super) imported_events: Mutex<ImportedEvents>,
+}
+
+impl Catalog {
+    /// Starts the event hub on the current Tokio runtime.
+    pub(crate) fn start(context: Arc<Context>, driver: Arc<DriverHandle>) -> Catalog {
+        let events = NodeEvents::new(context.store_id, &driver);
+        let origin = Origin {
+            member: context.member,
+            node: context.key,
+        };
+        let limits = HubConfig {
+            subscribers_max: context.config().limits.subscribers,
+            ..HubConfig::default()
+        };
+        let hub = Hub::start(Arc::new(events), origin, limits);
+
+        Catalog {
+            context,
+            driver,
+            hub,
+            imported_events: Mutex::default(),
+        }
+    }
+
+    /// Returns a reader of the records that `caller` may see.
+    pub(crate) fn reader(self: &Arc<Self>, caller: &Caller) -> RecordReader {
+        RecordReader {
+            catalog: self.clone(),
+            caller: caller.clone(),
+        }
+    }
+
+    /// Returns a reader that is cleared for every label, for decisions that must consider all of the member's records.
+    /// The quarantine still applies. What it reads must not be returned to a client.
+    pub(crate) fn fully_cleared_reader(self: &Arc<Self>) -> RecordReader {
+        self.reader(&Caller::new("node", Role::Admin, Tlp::Red))
+    }
+
+    /// Returns the summary of a record regardless of clearance and quarantine, to authorise a write or audit a refusal.
+    pub(crate) fn unchecked_summary(&self, record: RecordId) -> Option<Summary> {
+        self.driver
+            .listing
+            .read()
+            .get(record)
+            .map(|row| row.summary)
+    }
+
+    /// Returns the label and the audience of a record regardless of clearance and quarantine, to authorise and audit a
+    /// readdress.
+    pub(crate) async fn unchecked_addressing(
+        &self,
+        record: RecordId,
+    ) -> Result<Option<(Tlp, Option<Audience>)>, ServiceError> {
+        let views = self.driver.views.clone();
+
+        read_store(move || {
+            let view = views.view(&views.reader.snapshot()?, record)?;
+            Ok(view.map(|view| (view.summary().tlp, view.audience().cloned())))
+        })
+        .await
+    }
+
+    pub(crate) fn stream_stats(&self) -> HubStats {
+        self.hub.stats()
+    }
+
+    pub(crate) fn subscribers_max(&self) -> usize {
+        self.hub.subscribers_max()
+    }
+
+    pub(crate) fn set_subscribers_max(&self, max: usize) {
+        self.hub.set_subscribers_max(max);
+    }
+
+    /// Ends all event streams.
+    pub(crate) fn close_streams(&self) {
+        self.hub.close();
+    }
+
+    /// Moves `point` back to just before the first event that was received at `since` or later.
+    pub(crate) async fn rewind(
+        &self,
+        point: StreamPoint,
+        since: WallMs,
+    ) -> Result<StreamPoint, ServiceError> {
+        let store = self.driver.views.reader.clone();
+
+        read_store(move || {
+            let snapshot = store.snapshot()?;
+            let mut point = point.clone();
+
+            loop {
+                let end = Position(point.position.0 + 1);
+                let rows = snapshot.stream_before(Some(end), PAGE_ROWS_MAX)?.rows;
+                if rows.first().is_none_or(|row| row.received < since) {
+                    return Ok(point);
+                }
+
+                for row in rows.iter().take_while(|row| row.received >= since) {
+                    point.position = Position(row.position.0 - 1);
+                    if let Some(height) = point.heights.get_mut(&row.log) {
+                        *height = row.seq.0.min(*height);
+                    }
+                }
+            }
+        })
+        .await
+    }
+
+    /// Audits the export of every restricted record, in a snapshot of the store.
+    pub(crate) fn audit_snapshot(&self, caller: &Caller) {
+        self.audit_export(caller, "writeSnapshot", &self.restricted_records());
+    }
+
+    /// Audits the export of the restricted records that have a change within the `ranges` of sequence numbers.
+    pub(crate) async fn audit_bundle(
+        self: &Arc<Self>,
+        caller: &Caller,
+        ranges: BTreeMap<LogId, Range<u64>>,
+    ) -> Result<(), ServiceError> {
+        let catalog = self.clone();
+        let records = read_store(move || catalog.restricted_records_in(&ranges)).await?;
+
+        self.audit_export(caller, "exportBundle", &records);
+        Ok(())
+    }
+
+    fn audit_export(&self, caller: &Caller, action: &'static str, records: &[RecordId]) {
+        self.context.audit().record_reads(Reads {
+            caller,
+            disclosure: Disclosure::Export,
+            action,
+            records,
+        });
+    }
+
+    fn restricted_records(&self) -> Vec<RecordId> {
+        let listing = self.driver.listing.read();
+        listing
+            .all()
+            .filter(|row| is_restricted(row.summary.tlp))
+            .map(|row| row.record)
+            .collect()
+    }
+
+    fn restricted_records_in(
+        &self,
+        ranges: &BTreeMap<LogId, Range<u64>>,
+    ) -> anyhow::Result<Vec<RecordId>> {
+        let mut remaining = BTreeSet::from_iter(self.restricted_records());
+        let snapshot = self.driver.views.reader.snapshot()?;
+        let mut records = Vec::new();
+        let mut after = Position(0);
+
+        while !remaining.is_empty() {
+            let rows = snapshot.stream_after(after, PAGE_ROWS_MAX)?.rows;
+            let Some(last) = rows.last() else { break };
+            after = last.position;
+
+            for row in &rows {
+                let is_exported = ranges
+                    .get(&row.log)
+                    .is_some_and(|range| range.contains(&row.seq.0));
+                if is_exported && remaining.remove(&row.record) {
+                    records.push(row.record);
+                }
+            }
+        }
+
+        Ok(records)
+    }
+}

@@ -1,0 +1,418 @@
+//! The event source for subscriptions: recent events come from memory, and older ones from the store.
+
+use std::cmp::Reverse;
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use parking_lot::RwLock;
+use tokio::sync::watch;
+use vatra_core::origin_quarantine::OriginFilter;
+use vatra_model::schema::enums::AlertStatus;
+use vatra_model::view::{ItemTag, Summary};
+use vatra_model::{Class, Position, RecordId, WallMs};
+use vatra_projection::listing::{ListRow, Listing};
+use vatra_projection::views::{Views, event_type, is_restoration};
+use vatra_store::engine::EngineError;
+use vatra_store::{ReadError, StreamRow};
+use vatra_stream::{
+    CursorPart, EventBatch, EventSource, EventType, KeyTag, NodeChangeCounts, StoreId, StoredEvent,
+};
+
+use crate::runtime::driver::DriverHandle;
+use crate::runtime::recent_events::RecentEvents;
+
+/// Number of stream rows per read when only their positions are needed.
+const PAGE_ROWS: usize = 4_096;
+/// Maximum number of missed ranges per subscriber. Beyond this, the last range is extended, so the subscriber receives
+/// some duplicates.
+const RANGES_MAX: usize = 65_536;
+
+/// Time by which another node may retract or restore a record later than this one, although it receives newer entries,
+/// in milliseconds.
+const STATEMENT_LAG_MS_MAX: u64 = 3_600_000;
+
+/// What a stream row means for a subscriber that resumes from another node's cursor.
+#[derive(Clone, Copy)]
+enum RowRole {
+    /// A row whose entry the subscriber has not received.
+    Missed,
+    /// A change that the subscriber has received.
+    Received,
+    /// A notice that a statement has hidden a record.
+    Retraction,
+    /// A notice that a record is restored. The received changes in its commit are repetitions.
+    Restoration,
+    /// Any other notice, such as an expiry.
+    Notice,
+}
+
+impl RowRole {
+    fn of(row: &StreamRow, is_received: bool) -> RowRole {
+        if !is_received {
+            RowRole::Missed
+        } else if !row.is_notice() {
+            RowRole::Received
+        } else if is_restoration(row) {
+            RowRole::Restoration
+        } else if event_type(row.kind).is_some_and(EventType::is_retraction) {
+            RowRole::Retraction
+        } else {
+            RowRole::Notice
+        }
+    }
+}
+
+/// Builder for the stream ranges that a subscriber has missed when it resumes from another node's cursor.
+///
+/// Each node emits notices independently, at its own positions. A notice that precedes a received change here is assumed
+/// to have preceded it on the other node too. For retractions and restorations, it must do so by
+/// [`STATEMENT_LAG_MS_MAX`].
+#[derive(Default)]
+struct MissedRanges {
+    ranges: Vec<(Position, Position)>,
+    /// Notices that the subscriber may have missed, other than retractions and restorations.
+    notices: VecDeque<Position>,
+    /// Retractions and restorations that the subscriber may have missed, with their times.
+    statement_notices: VecDeque<(Position, WallMs)>,
+    /// The last received change and its time, until the end of its commit shows that it is not a repetition.
+    last_received: Option<(Position, WallMs)>,
+}
+
+impl MissedRanges {
+    fn add(&mut self, position: Position, at: WallMs, role: RowRole) {
+        if self
+            .last_received
+            .is_some_and(|(_, received)| received != at)
+        {
+            self.drop_delivered_notices();
+        }
+        match role {
+            RowRole::Received => self.last_received = Some((position, at)),
+            RowRole::Notice => self.notices.push_back(position),
+            RowRole::Retraction => self.statement_notices.push_back((position, at)),
+            RowRole::Restoration => {
+                self.last_received = None;
+                self.statement_notices.push_back((position, at));
+            }
+            RowRole::Missed => {
+                self.flush_notices();
+                self.push(position);
+            }
+        }
+    }
+
+    fn drop_delivered_notices(&mut self) {
+        let Some((position, at)) = self.last_received.take() else {
+            return;
+        };
+        self.notices.retain(|notice| *notice > position);
+        while self
+            .statement_notices
+            .front()
+            .is_some_and(|(_, emitted)| emitted.plus(STATEMENT_LAG_MS_MAX) < at)
+        {
+            self.statement_notices.pop_front();
+        }
+    }
+
+    fn flush_notices(&mut self) {
+        self.drop_delivered_notices();
+        let mut notices = Vec::from_iter(self.notices.drain(..));
+        notices.extend(
+            self.statement_notices
+                .drain(..)
+                .map(|(position, _)| position),
+        );
+        notices.sort_unstable();
+        for position in notices {
+            self.push(position);
+        }
+    }
+
+    fn push(&mut self, position: Position) {
+        let is_full = self.ranges.len() >= RANGES_MAX;
+        match self.ranges.last_mut() {
+            Some((_, last)) if last.0 + 1 == position.0 || is_full => *last = position,
+            _ => self.ranges.push((position, position)),
+        }
+    }
+
+    fn into_ranges(mut self) -> Vec<(Position, Position)> {
+        self.flush_notices();
+        self.ranges
+    }
+}
+
+/// The node's implementation of [`EventSource`].
+pub(super) struct NodeEvents {
+    store_id: StoreId,
+    views: Arc<Views>,
+    recent: Arc<RecentEvents>,
+    durable: watch::Receiver<Position>,
+    listing: Arc<RwLock<Listing>>,
+    origin_filter: Arc<OriginFilter>,
+    node_changes: watch::Receiver<NodeChangeCounts>,
+}
+
+impl NodeEvents {
+    pub(super) fn new(store_id: StoreId, driver: &DriverHandle) -> NodeEvents {
+        NodeEvents {
+            store_id,
+            views: driver.views.clone(),
+            recent: driver.recent.clone(),
+            durable: driver.durable.subscribe(),
+            listing: driver.listing.clone(),
+            origin_filter: driver.origin_filter.clone(),
+            node_changes: driver.node_changes.subscribe(),
+        }
+    }
+
+    /// Removes the events that a quarantine withholds.
+    fn filtered(&self, events: Vec<StoredEvent>, end: Position) -> Result<EventBatch, ReadError> {
+        if self.origin_filter.rules().is_empty() {
+            return Ok(EventBatch { events, end });
+        }
+
+        let snapshot = self.views.reader.snapshot()?;
+        let mut passed = Vec::new();
+        for event in events {
+            if let Some(row) = snapshot.stream_row(event.position)?
+                && self.origin_filter.withholds(&self.views, &snapshot, &row)?
+            {
+                continue;
+            }
+            passed.push(event);
+        }
+
+        Ok(EventBatch {
+            events: passed,
+            end,
+        })
+    }
+
+    fn event_at(&self, position: Position) -> Result<Option<StoredEvent>, ReadError> {
+        let batch = self.events_after(Position(position.0.saturating_sub(1)), 1)?;
+        Ok(batch
+            .events
+            .into_iter()
+            .find(|event| event.position == position))
+    }
+}
+
+impl EventSource for NodeEvents {
+    fn store_id(&self) -> StoreId {
+        self.store_id
+    }
+
+    fn is_removed(&self, record: RecordId) -> bool {
+        self.listing.read().get(record).is_none()
+    }
+
+    fn pruned_to(&self) -> Position {
+        Position(0)
+    }
+
+    fn events_after(&self, after: Position, limit: usize) -> Result<EventBatch, ReadError> {
+        let durable = *self.durable.borrow();
+        if let Some(events) = self.recent.after(after, limit) {
+            // Events enter the cache before `durable` announces them, so the next call returns anything beyond this
+            // end.
+            let end = events
+                .last()
+                .map_or(durable.max(after), |event| event.position);
+            return self.filtered(events, end);
+        }
+        let (events, end) = match self.views.events(after, limit) {
+            // The engine was reopened during the read because the disk failed or recovered. Retry rather than end the
+            // stream.
+            Err(ReadError::Engine(EngineError::Reopened)) => self.views.events(after, limit)?,
+            read => read?,
+        };
+        self.recent
+            .record_store_read(self.views.reader.last_position().unwrap_or(end));
+        self.filtered(events, end)
+    }
+
+    fn node_changes(&self) -> Option<watch::Receiver<NodeChangeCounts>> {
+        Some(self.node_changes.clone())
+    }
+
+    fn active_alerts(&self, item: ItemTag, at: Position) -> Result<Vec<StoredEvent>, ReadError> {
+        let is_wanted = |row: &&ListRow| {
+            let summary = &row.summary;
+            summary.item == Some(item)
+                && summary.status == AlertStatus::Active
+                && !summary.is_expired
+        };
+        let mut rows: Vec<ListRow> = {
+            let listing = self.listing.read();
+            listing
+                .oldest_first(None)
+                .filter(is_wanted)
+                .copied()
+                .collect()
+        };
+        rows.sort_by_key(|row| Reverse(row.summary.severity));
+        let mut events = Vec::new();
+        for row in rows {
+            let (latest, _) = self
+                .views
+                .events(Position(row.latest.0.saturating_sub(1)), 1)?;
+            // The subscriber has only seen another alert about this item, so present this one as newly created.
+            events.extend(
+                latest
+                    .into_iter()
+                    .filter(|event| event.record == row.record)
+                    .map(|event| StoredEvent {
+                        position: at,
+                        event_type: EventType::AlertCreated,
+                        is_notice: true,
+                        earlier: [None; 2],
+                        ..event
+                    }),
+            );
+        }
+        Ok(events)
+    }
+
+    fn new_flash_alerts(
+        &self,
+        after: Position,
+        limit: usize,
+        is_wanted: &dyn Fn(Position, &Summary) -> bool,
+    ) -> Result<Vec<StoredEvent>, ReadError> {
+        let fits = |ListRow {
+                        created, summary, ..
+                    }: &&ListRow| {
+            summary.class == Some(Class::Flash)
+                && summary.status == AlertStatus::Active
+                && !summary.is_expired
+                && is_wanted(*created, summary)
+        };
+        let positions: Vec<Position> = {
+            let listing = self.listing.read();
+            listing
+                .oldest_first(Some(after))
+                .filter(fits)
+                .take(limit)
+                .map(|row| row.created)
+                .collect()
+        };
+        positions
+            .into_iter()
+            .filter_map(|position| self.event_at(position).transpose())
+            .collect()
+    }
+
+    fn latest(&self, record: RecordId) -> Result<Option<StoredEvent>, ReadError> {
+        self.views
+            .reader
+            .snapshot()?
+            .id(record)?
+            .map_or(Ok(None), |id| self.event_at(id.latest))
+    }
+
+    fn undelivered_ranges(
+        &self,
+        frontier: &[CursorPart],
+        to: Position,
+    ) -> Result<Vec<(Position, Position)>, ReadError> {
+        let snapshot = self.views.reader.snapshot()?;
+        let lineage = vatra_projection::lineage::Lineage::load(&self.views, &snapshot, None);
+        let expand = |part: &CursorPart| CursorPart {
+            heights: lineage.expand(&part.heights),
+            keys: part.keys.clone(),
+        };
+        let frontier = Vec::from_iter(frontier.iter().map(expand));
+        let mut missed = MissedRanges::default();
+        let mut at = Position(0);
+        while at < to {
+            let page = snapshot.stream_after(at, PAGE_ROWS)?;
+            for row in page.rows.iter().filter(|row| row.position <= to) {
+                let key = row.key.and_then(|id| self.views.origins.keys.get(id));
+                let was_readable = |part: &CursorPart| {
+                    let Some((key, tags)) = key.as_ref().zip(part.keys.as_ref()) else {
+                        return true;
+                    };
+                    key.readers()
+                        .keys()
+                        .any(|public| tags.contains(&KeyTag::of(public)))
+                };
+                let has_entry = |part: &&CursorPart| {
+                    part.heights
+                        .get(&row.log)
+                        .is_some_and(|height| row.seq.0 < *height)
+                };
+                let is_received = frontier.iter().filter(has_entry).any(was_readable);
+                missed.add(row.position, row.received, RowRole::of(row, is_received));
+            }
+            let Some(last) = page.last else { break };
+            at = last;
+        }
+        Ok(missed.into_ranges())
+    }
+
+    fn views_ahead_to(&self) -> Position {
+        self.recent.store_read_at()
+    }
+
+    fn stale_to(&self) -> Position {
+        self.recent.stale_to()
+    }
+
+    fn durable(&self) -> watch::Receiver<Position> {
+        self.durable.clone()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the missed ranges of a stream with one letter per row.
+    ///
+    /// `h` is a received change, `l` a missed row, `x` a retraction, `r` a restoration and `n` another notice. A space
+    /// starts a new commit, and `+` one that is two hours later.
+    fn ranges(rows: &str) -> Vec<(u64, u64)> {
+        let (mut missed, mut position, mut at) = (MissedRanges::default(), 0, WallMs(0));
+        for row in rows.chars() {
+            let role = match row {
+                'h' => RowRole::Received,
+                'l' => RowRole::Missed,
+                'x' => RowRole::Retraction,
+                'r' => RowRole::Restoration,
+                'n' => RowRole::Notice,
+                pause => {
+                    at = at.plus(if pause == '+' {
+                        2 * STATEMENT_LAG_MS_MAX
+                    } else {
+                        1
+                    });
+                    continue;
+                }
+            };
+            position += 1;
+            missed.add(Position(position), at, role);
+        }
+        missed
+            .into_ranges()
+            .into_iter()
+            .map(|(first, last)| (first.0, last.0))
+            .collect()
+    }
+
+    #[test]
+    fn missed_ranges_cover_recent_retractions_and_restorations() {
+        assert_eq!(ranges("n x+hrhr hr"), [(1, 2), (4, 4), (6, 6), (8, 8)]);
+        assert_eq!(ranges("n x hr h"), [(2, 2), (4, 4)]);
+        assert_eq!(ranges("n x hr+h"), []);
+    }
+
+    #[test]
+    fn missed_ranges_cover_missing_entries_and_trailing_notices() {
+        assert_eq!(ranges("hhnhh"), []);
+        assert_eq!(ranges("hnhllhn"), [(4, 5), (7, 7)]);
+        assert_eq!(ranges("hnlnh"), [(2, 3)]);
+        assert_eq!(ranges("lll"), [(1, 3)]);
+    }
+}

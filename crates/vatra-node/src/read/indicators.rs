@@ -1,0 +1,136 @@
+//! Paging through an alert's indicators: first those of the core section, then those of each part.
+
+use std::collections::BTreeSet;
+
+use vatra_api_types::limits::PAGE_BYTES_MAX;
+use vatra_api_types::{IndicatorCursor, IndicatorPage};
+use vatra_model::part::PartRef;
+use vatra_model::schema::alert_elements::{Indicator, write_element};
+use vatra_model::view::View;
+use vatra_model::{MemberCode, RecordId};
+use vatra_projection::views::{Views, has_position};
+use vatra_store::Snapshot;
+
+use super::query::IndicatorsQuery;
+use super::visible_records::VisibleRecords;
+
+impl VisibleRecords<'_> {
+    /// Returns a page of an alert's indicators.
+    pub(super) fn indicators(
+        &self,
+        id: RecordId,
+        query: &IndicatorsQuery,
+    ) -> anyhow::Result<Option<IndicatorPage>> {
+        let snapshot = self.snapshot()?;
+        let Some(View::Alert(alert)) = self.views.user_view(&snapshot, id)? else {
+            return Ok(None);
+        };
+        if !self.shows(id, alert.tlp)? {
+            return Ok(None);
+        }
+
+        let page = IndicatorPage {
+            tlp: alert.tlp,
+            items: Vec::new(),
+            next: None,
+            total: alert.indicators_total,
+            missing: 0,
+        };
+        let mut pager = Pager {
+            query,
+            bytes: 0,
+            last: None,
+            seen: BTreeSet::new(),
+            page,
+        };
+        let mut is_full = pager.add(None, alert.indicators.clone());
+
+        for part in alert.active_parts() {
+            let part_key = (part.owner, part.number);
+            let is_before = query
+                .after
+                .as_ref()
+                .is_some_and(|after| Some(part_key) < after.part);
+
+            // Parts outside this page are not read, but are still checked so that `missing` covers the whole alert.
+            // Earlier parts are needed if they may contain copies of the indicators on this page.
+            if is_full || (is_before && !alert.needs_recount) {
+                if !is_stored(self.views, &snapshot, &part)? {
+                    pager.page.missing += u64::from(part.indicators);
+                }
+                continue;
+            }
+
+            match read(self.views, &snapshot, &part)? {
+                Some(indicators) => is_full = pager.add(Some(part_key), indicators),
+                None => pager.page.missing += u64::from(part.indicators),
+            }
+        }
+
+        if is_full {
+            pager.page.next = pager.last;
+        }
+        Ok(Some(pager.page))
+    }
+}
+
+/// Builder for one page of indicators.
+struct Pager<'q> {
+    query: &'q IndicatorsQuery,
+    bytes: usize,
+    last: Option<IndicatorCursor>,
+    /// The IDs of the indicators that have been read, including those before the cursor.
+    seen: BTreeSet<String>,
+    page: IndicatorPage,
+}
+
+impl Pager<'_> {
+    /// Appends the indicators that follow the query's cursor. Returns `true` if the page is full and more indicators
+    /// remain.
+    fn add(&mut self, part: Option<(MemberCode, u16)>, indicators: Vec<Indicator>) -> bool {
+        for indicator in indicators {
+            let cursor = IndicatorCursor {
+                part,
+                iid: indicator.iid.clone(),
+            };
+            let is_duplicate = !self.seen.insert(indicator.iid.clone());
+            if is_duplicate
+                || self
+                    .query
+                    .after
+                    .as_ref()
+                    .is_some_and(|after| cursor <= *after)
+            {
+                continue;
+            }
+            if self.page.items.len() >= self.query.limit || self.bytes >= PAGE_BYTES_MAX {
+                return true;
+            }
+            self.bytes += write_element(&indicator).len();
+            self.page.items.push(indicator);
+            self.last = Some(cursor);
+        }
+        false
+    }
+}
+
+fn is_stored(views: &Views, snapshot: &Snapshot, part: &PartRef) -> anyhow::Result<bool> {
+    Ok(has_position(snapshot, part.id)? && views.is_visible(snapshot, part.id)?)
+}
+
+/// Returns a part's indicators, or `None` if the part has not arrived or is corrupt and must be fetched again.
+fn read(
+    views: &Views,
+    snapshot: &Snapshot,
+    part: &PartRef,
+) -> anyhow::Result<Option<Vec<Indicator>>> {
+    match views.view(snapshot, part.id) {
+        Ok(Some(View::Part(view))) => Ok(Some(view.indicators)),
+        Ok(_) => Ok(None),
+        Err(error) if error.is_io() => Err(error.into()),
+        Err(error) => {
+            tracing::error!(part = %part.id, error = format!("{error:#}"), "failed to read alert part");
+            Ok(None)
+        }
+    }
+}

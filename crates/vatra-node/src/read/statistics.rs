@@ -1,0 +1,102 @@
+//! Counts and digests of records. They reveal no single record, so they are not audited.
+
+use std::collections::BTreeMap;
+
+use vatra_api_types::AudienceStatus;
+use vatra_model::view::Digest;
+use vatra_model::{MemberCode, RecordId, RecordKind};
+use vatra_projection::listing::ListRow;
+
+use super::visible_records::VisibleRecords;
+
+/// The number of records of each kind.
+#[derive(Default)]
+pub(crate) struct Counts {
+    pub(crate) alerts: u64,
+    pub(crate) contacts: u64,
+}
+
+impl VisibleRecords<'_> {
+    pub(crate) fn counts(&self) -> Counts {
+        let mut counts = Counts::default();
+        self.scan(|row| match row.summary.record_kind {
+            RecordKind::Alert => counts.alerts += 1,
+            RecordKind::Contact => counts.contacts += 1,
+            RecordKind::Part => {}
+        });
+
+        counts
+    }
+
+    /// Returns the active alerts and contacts in which `member` is close to a section limit.
+    pub(crate) fn near_limit(&self, member: MemberCode) -> anyhow::Result<Vec<RecordId>> {
+        let mut records = vatra_projection::near_limit::records(&*self.snapshot()?, member)?;
+        let is_open = |row: ListRow| {
+            row.summary.record_kind != RecordKind::Part && !row.summary.status.is_terminal()
+        };
+
+        records.retain(|record| self.row(*record).is_some_and(is_open));
+        Ok(records)
+    }
+
+    /// Counts the records within the caller's clearance that each quarantine rule withholds, by the rule's index.
+    pub(crate) fn withheld_counts(&self) -> BTreeMap<usize, u64> {
+        let mut counts = BTreeMap::new();
+
+        for row in self.lock_listing().all() {
+            if let Some(rule) = row.withheld_by
+                && !row.is_hidden
+                && self.scope.is_cleared_for(row.summary.tlp)
+            {
+                *counts.entry(usize::from(rule)).or_default() += 1;
+            }
+        }
+
+        counts
+    }
+
+    /// Computes record counts and a digest for each audience, over the sealed records within the caller's clearance.
+    ///
+    /// Withheld records are included, because members compare these digests and a quarantine is local. The totals are
+    /// never stored, because they would reveal the audiences to anyone who can read the disk.
+    pub(crate) fn audience_totals(&self) -> anyhow::Result<Vec<AudienceStatus>> {
+        let is_counted =
+            |row: &&ListRow| !row.is_hidden && row.summary.is_sealed && !row.summary.is_exercise;
+        let records = Vec::from_iter(
+            self.lock_listing()
+                .all()
+                .filter(is_counted)
+                .map(|row| row.record),
+        );
+
+        let snapshot = self.snapshot()?;
+        let mut totals = BTreeMap::new();
+        for record in records {
+            let Some(view) = self.views.view(&snapshot, record)? else {
+                continue;
+            };
+            let Some(audience) = view.audience() else {
+                continue;
+            };
+            if !self.scope.is_cleared_for(view.summary().tlp) {
+                continue;
+            }
+
+            let total = totals
+                .entry(audience.clone())
+                .or_insert_with(|| AudienceStatus {
+                    audience: audience.clone(),
+                    alerts: 0,
+                    contacts: 0,
+                    digest: Digest::ZERO,
+                });
+            total
+                .digest
+                .add(&Digest::item(record, &view.canonical_bytes()));
+            total.alerts += u64::from(view.kind() == RecordKind::Alert);
+            total.contacts += u64::from(view.kind() == RecordKind::Contact);
+        }
+
+        Ok(totals.into_values().collect())
+    }
+}

@@ -1,0 +1,133 @@
+//! The rules that decide whether a caller sees a record.
+//!
+//! A caller sees a record if all of the following hold:
+//!
+//! 1. **Existence.** This node can decrypt the record, and it has not been erased, retracted or pruned. The projection
+//!    decides this for all callers alike.
+//! 2. **Clearance.** The record's TLP label does not exceed the caller's clearance.
+//! 3. **Quarantine.** The record was not created by an origin that this site has quarantined (ADR 0076).
+//! 4. **Realm.** For TAXII and the feeds, the record is in the realm of the caller's token. Lists and streams select a
+//!    realm with a filter instead, which is not a permission.
+
+use vatra_api_types::Problem;
+use vatra_core::origin_quarantine::OriginFilter;
+use vatra_model::schema::enums::Tlp;
+use vatra_model::{Position, RecordId};
+use vatra_projection::listing::ListRow;
+use vatra_projection::views::Views;
+use vatra_store::{ReadError, Snapshot, StreamRow};
+
+use crate::caller::Caller;
+
+/// What one caller may see.
+#[derive(Clone, Copy)]
+pub(super) struct Scope<'a> {
+    caller: &'a Caller,
+    views: &'a Views,
+    quarantine: &'a OriginFilter,
+}
+
+impl<'a> Scope<'a> {
+    pub(super) fn new(
+        caller: &'a Caller,
+        views: &'a Views,
+        quarantine: &'a OriginFilter,
+    ) -> Scope<'a> {
+        Scope {
+            caller,
+            views,
+            quarantine,
+        }
+    }
+
+    /// Returns whether the caller sees the record of a row in the listing.
+    ///
+    /// The listing can be one commit behind the store, so whatever is then loaded must pass [`Scope::shows`] too.
+    pub(super) fn shows_row(&self, row: &ListRow) -> bool {
+        !row.is_hidden && row.withheld_by.is_none() && self.is_cleared_for(row.summary.tlp)
+    }
+
+    /// Returns whether the caller sees a record that was loaded from `snapshot` with `label`.
+    pub(super) fn shows(
+        &self,
+        snapshot: &Snapshot,
+        record: RecordId,
+        label: Tlp,
+    ) -> Result<bool, ReadError> {
+        if !self.is_cleared_for(label) {
+            return Ok(false);
+        }
+
+        let rule = self
+            .quarantine
+            .rule_for(self.views, snapshot, record, Position(0))?;
+        Ok(rule.is_none())
+    }
+
+    /// Returns whether the caller sees the record of `row`, or may have seen it before it was erased or relabelled.
+    ///
+    /// A consumer that keeps copies must receive a placeholder for such a record.
+    pub(super) fn has_shown_row(&self, row: &ListRow) -> bool {
+        row.withheld_by.is_none() && self.is_cleared_for(row.lowest_tlp)
+    }
+
+    /// Returns whether the caller may learn of the change of `row`, which a quarantined origin may have written.
+    pub(super) fn shows_change(
+        &self,
+        snapshot: &Snapshot,
+        row: &StreamRow,
+    ) -> Result<bool, ReadError> {
+        Ok(!self.quarantine.withholds(self.views, snapshot, row)?)
+    }
+
+    pub(super) fn is_cleared_for(&self, label: Tlp) -> bool {
+        self.caller.is_cleared_for(label)
+    }
+
+    /// Returns the clearance, for the code in other crates that evaluates labels: the event hub and the inventory of an
+    /// exported alert.
+    pub(super) fn clearance(&self) -> Tlp {
+        self.caller.clearance()
+    }
+}
+
+/// The two separate sets of records that TAXII and the feeds serve.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Realm {
+    /// Real records.
+    Operations,
+    /// The records of exercises.
+    Exercises,
+}
+
+impl Realm {
+    /// Returns whether this is the realm of exercises.
+    #[must_use]
+    pub fn is_exercise(self) -> bool {
+        self == Realm::Exercises
+    }
+
+    /// Checks that the token is for this realm. A token is for exactly one, because consumers merge everything that
+    /// they can read.
+    pub(super) fn check(self, caller: &Caller) -> Result<(), Problem> {
+        if self.is_exercise() == caller.is_for_exercises() {
+            return Ok(());
+        }
+
+        let (detail, remedy) = match self {
+            Realm::Exercises => (
+                "was not created for exercises",
+                "create a token with `vatra token add --exercises`",
+            ),
+            Realm::Operations => (
+                "was created for exercises and cannot access real data over TAXII or feeds",
+                "use /api/exercise/ or /feeds/exercise/, or a token created without --exercises",
+            ),
+        };
+        Err(Problem::forbidden(format!("token {:?} {detail}", caller.name())).with_remedy(remedy))
+    }
+
+    pub(super) fn contains(self, row: &ListRow) -> bool {
+        row.summary.is_exercise == self.is_exercise()
+    }
+}

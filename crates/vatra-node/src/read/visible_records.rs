@@ -1,0 +1,317 @@
+//! Blocking access to the records within one caller's scope, from which lists, reports and threads are built.
+
+use std::cell::RefCell;
+use std::collections::BTreeSet;
+use std::ops::ControlFlow;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use parking_lot::{RwLock, RwLockReadGuard};
+use vatra_model::file::StoredFile;
+use vatra_model::schema::enums::Tlp;
+use vatra_model::view::{AlertView, View};
+use vatra_model::{KeyId, LogId, MemberCode, Position, RecordId, RecordKind, Seq, WallMs};
+use vatra_projection::listing::{ListRow, Listing};
+use vatra_projection::views::{DecodedEntry, ListItem, SourceEntry, Views};
+use vatra_store::{ReadError, Snapshot};
+
+use super::query::ViewJson;
+use super::visibility::Scope;
+use crate::caller::Caller;
+use crate::runtime::clock::wall;
+use crate::runtime::driver::DriverHandle;
+use crate::runtime::search_index::SearchIndex;
+
+/// Number of rows scanned before the listing's read lock is released, so that a long scan does not block the driver.
+const ROWS_PER_LOCK: usize = 32_768;
+
+/// The records that one caller sees. Methods that load a record block on the disk.
+pub(crate) struct VisibleRecords<'a> {
+    pub(super) scope: Scope<'a>,
+    pub(super) views: &'a Views,
+    pub(super) listing: &'a RwLock<Listing>,
+    pub(super) listing_changes: &'a AtomicU64,
+    pub(super) search: &'a SearchIndex,
+    /// Taken on first use, and again after the listing has been read, so that it is never older than a row.
+    pub(super) snapshot: RefCell<Option<Rc<Snapshot>>>,
+}
+
+/// One chunk of an attached file. It has the visibility of its alert.
+pub(crate) struct FileChunk(RecordId);
+
+/// The entries that a node needs to show a record and its parts.
+#[derive(Default)]
+pub(crate) struct RecordEntries {
+    pub(crate) entries: BTreeSet<(LogId, Seq)>,
+    /// The content keys with which the entries are sealed.
+    pub(crate) keys: BTreeSet<KeyId>,
+}
+
+impl<'a> VisibleRecords<'a> {
+    pub(super) fn new(driver: &'a DriverHandle, caller: &'a Caller) -> VisibleRecords<'a> {
+        VisibleRecords {
+            scope: Scope::new(caller, &driver.views, &driver.origin_filter),
+            views: &driver.views,
+            listing: &driver.listing,
+            listing_changes: &driver.listing_changes,
+            search: &driver.search,
+            snapshot: RefCell::default(),
+        }
+    }
+
+    /// Loads a record.
+    pub(crate) fn view(&self, id: RecordId) -> vatra_projection::Result<Option<View>> {
+        let Some(view) = self.views.view(&*self.snapshot()?, id)? else {
+            return Ok(None);
+        };
+
+        let is_shown = self.shows(id, view.summary().tlp)?;
+        Ok(is_shown.then_some(view))
+    }
+
+    /// Loads an alert.
+    pub(crate) fn alert(&self, id: RecordId) -> vatra_projection::Result<Option<Box<AlertView>>> {
+        match self.view(id)? {
+            Some(View::Alert(alert)) => Ok(Some(alert)),
+            _ => Ok(None),
+        }
+    }
+
+    /// Loads the record of `row` in the cached form that lists use.
+    pub(crate) fn list_item(
+        &self,
+        row: &ListRow,
+    ) -> vatra_projection::Result<Option<Arc<ListItem>>> {
+        let Some(item) = self
+            .views
+            .list_item(&*self.snapshot()?, row.record, row.latest)?
+        else {
+            return Ok(None);
+        };
+
+        let is_shown = self.shows(row.record, item.summary.tlp)?;
+        Ok(is_shown.then_some(item))
+    }
+
+    /// Loads a record as the API returns it, unless it is of another kind.
+    pub(super) fn view_json(
+        &self,
+        id: RecordId,
+        kind: RecordKind,
+    ) -> anyhow::Result<Option<ViewJson>> {
+        let Some(item) = self.views.current_item(&*self.snapshot()?, id)? else {
+            return Ok(None);
+        };
+
+        let view = ViewJson::of(&item);
+        let is_shown = view.summary.record_kind == kind && self.shows(id, view.summary.tlp)?;
+        Ok(is_shown.then_some(view))
+    }
+
+    /// Returns whether the caller sees what was derived from `record` while it was labelled `label`.
+    pub(crate) fn shows(&self, record: RecordId, label: Tlp) -> Result<bool, ReadError> {
+        self.scope.shows(&*self.snapshot()?, record, label)
+    }
+
+    /// Returns the row of a record.
+    pub(crate) fn row(&self, id: RecordId) -> Option<ListRow> {
+        self.lock_listing()
+            .get(id)
+            .filter(|row| self.scope.shows_row(row))
+            .copied()
+    }
+
+    /// Visits all rows, newest first. `visit` runs under the listing's lock, so it must not block or read records.
+    pub(crate) fn scan(&self, mut visit: impl FnMut(&ListRow)) {
+        self.scan_before(None, |row| {
+            visit(row);
+            ControlFlow::Continue(())
+        });
+    }
+
+    /// Returns the IDs of the newest records that match `predicate`, at most `limit` of them.
+    pub(crate) fn newest(
+        &self,
+        limit: usize,
+        predicate: impl Fn(&ListRow) -> bool,
+    ) -> Vec<RecordId> {
+        let mut records = Vec::new();
+        self.scan_before(None, |row| {
+            if records.len() == limit {
+                return ControlFlow::Break(());
+            }
+
+            if predicate(row) {
+                records.push(row.record);
+            }
+            ControlFlow::Continue(())
+        });
+
+        records
+    }
+
+    /// Visits the rows that were created before `before`, newest first, until `visit` breaks.
+    pub(super) fn scan_before(
+        &self,
+        mut before: Option<Position>,
+        mut visit: impl FnMut(&ListRow) -> ControlFlow<()>,
+    ) {
+        loop {
+            let listing = self.lock_listing();
+            let mut last = None;
+
+            for row in listing.newest_first(before).take(ROWS_PER_LOCK) {
+                last = Some(row.created);
+                if self.scope.shows_row(row) && visit(row).is_break() {
+                    return;
+                }
+            }
+
+            if last.is_none() {
+                return;
+            }
+            before = last;
+        }
+    }
+
+    /// Visits the rows that were created at `positions`, which are in descending order, until `visit` breaks.
+    pub(super) fn scan_positions(
+        &self,
+        positions: &[Position],
+        mut visit: impl FnMut(&ListRow) -> ControlFlow<()>,
+    ) -> ControlFlow<()> {
+        for chunk in positions.chunks(ROWS_PER_LOCK) {
+            let listing = self.lock_listing();
+            for row in listing.created_at_each(chunk) {
+                if self.scope.shows_row(row) {
+                    visit(row)?;
+                }
+            }
+        }
+
+        ControlFlow::Continue(())
+    }
+
+    /// Visits the rows of all contacts, newest first, like [`VisibleRecords::scan`].
+    pub(crate) fn scan_contacts(&self, mut visit: impl FnMut(&ListRow)) {
+        for row in self.lock_listing().contacts() {
+            if self.scope.shows_row(row) {
+                visit(row);
+            }
+        }
+    }
+
+    /// Removes the keys of `cache` whose records no longer exist, whoever may see them.
+    pub(crate) fn evict_removed<T>(&self, cache: &mut std::collections::HashMap<RecordId, T>) {
+        let listing = self.lock_listing();
+        cache.retain(|record, _| listing.get(*record).is_some());
+    }
+
+    /// Returns the time at which this node stored the record of `row`.
+    pub(crate) fn received_at(&self, row: &ListRow) -> Result<WallMs, ReadError> {
+        let first = self.snapshot()?.stream_row(row.created)?;
+        Ok(self.corrected_arrival(row, first.map(|first| first.received)))
+    }
+
+    /// Applies later corrections of the clock to `stored_at`, the time in the first stream row of `row`.
+    pub(crate) fn corrected_arrival(&self, row: &ListRow, stored_at: Option<WallMs>) -> WallMs {
+        match stored_at {
+            Some(at) => self
+                .current_listing()
+                .corrections()
+                .local_time(row.created, at),
+            None => row.latest_at,
+        }
+    }
+
+    /// Returns the changes of `alert` that have not been revoked, each as an entry and an index in it. Returns none if
+    /// they cannot be read.
+    pub(crate) fn changes_of(&self, alert: &AlertView) -> Vec<(Arc<DecodedEntry>, u16)> {
+        let Ok(snapshot) = self.snapshot() else {
+            return Vec::new();
+        };
+
+        let mut changes = self
+            .views
+            .changes_of(&snapshot, alert.id)
+            .unwrap_or_default();
+        changes.retain(|(entry, _)| !self.views.is_past_end(entry));
+        changes
+    }
+
+    /// Returns the entries of `alert` and its parts, excluding responses.
+    pub(crate) fn entries_of(&self, alert: &AlertView) -> anyhow::Result<RecordEntries> {
+        let snapshot = self.snapshot()?;
+        let mut found = RecordEntries::default();
+
+        for record in self.views.with_parts(&snapshot, alert.id)?.records() {
+            for SourceEntry { log, seq, key, .. } in self.views.source_entries(&snapshot, record)? {
+                found.entries.insert((log, seq));
+                found.keys.extend(key);
+            }
+        }
+
+        for id in &found.keys {
+            if let Some(key) = self.views.origins.keys.get(*id) {
+                found.entries.insert((key.log(), key.reference().announced));
+            }
+        }
+
+        Ok(found)
+    }
+
+    /// Returns the chunks of a file that is attached to `alert`, in order.
+    pub(crate) fn chunks_of(&self, alert: &AlertView, file: &StoredFile) -> Vec<FileChunk> {
+        file.part_ids(alert).map(FileChunk).collect()
+    }
+
+    /// Returns the entry that contains `chunk`, or `None` if it has not arrived.
+    pub(crate) fn chunk_entry(&self, chunk: &FileChunk) -> anyhow::Result<Option<SourceEntry>> {
+        let entries = self.views.source_entries(&*self.snapshot()?, chunk.0)?;
+        Ok(entries.into_iter().next())
+    }
+
+    /// Returns the content of `chunk` in base64, or `None` if it has not arrived.
+    pub(crate) fn chunk_content(&self, chunk: &FileChunk) -> anyhow::Result<Option<String>> {
+        match self.views.view(&*self.snapshot()?, chunk.0)? {
+            Some(View::Part(part)) => Ok(Some(part.content.unwrap_or_default())),
+            _ => Ok(None),
+        }
+    }
+
+    /// Returns whether `owner` has left a tombstone for a record that has been erased or pruned.
+    pub(crate) fn has_tombstone(&self, id: RecordId, owner: MemberCode) -> anyhow::Result<bool> {
+        Ok(!self
+            .views
+            .tombstones(&*self.snapshot()?, id, owner)?
+            .is_empty())
+    }
+
+    pub(super) fn snapshot(&self) -> Result<Rc<Snapshot>, ReadError> {
+        let mut cached = self.snapshot.borrow_mut();
+        if let Some(snapshot) = &*cached {
+            return Ok(snapshot.clone());
+        }
+
+        let snapshot = Rc::new(self.views.reader.snapshot()?);
+        Ok(cached.insert(snapshot).clone())
+    }
+
+    /// Locks the listing in order to read rows.
+    pub(super) fn lock_listing(&self) -> RwLockReadGuard<'a, Listing> {
+        self.snapshot.take();
+        self.listing.read()
+    }
+
+    /// Locks the listing in order to read its dates, after applying a correction of the clock that no commit has
+    /// revealed yet.
+    pub(super) fn current_listing(&self) -> RwLockReadGuard<'a, Listing> {
+        if self.listing.read().is_ahead_of(wall()) {
+            self.listing.write().observe_clock(wall());
+            self.listing_changes.fetch_add(1, Ordering::Release);
+        }
+
+        self.listing.read()
+    }
+}

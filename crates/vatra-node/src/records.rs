@@ -1,0 +1,188 @@
+//! Writes to alerts and contacts: authorisation, submission to the core, and auditing.
+//!
+//! A write returns once it is durable on this node. It never waits for another node.
+
+mod alerts;
+mod attachments;
+mod audiences;
+mod cap_chains;
+mod contacts;
+mod erasures;
+mod exercises;
+mod labels;
+mod publication;
+
+use std::sync::Arc;
+
+use sha2::{Digest as _, Sha256};
+use tokio::sync::Semaphore;
+use vatra_api_types::{IfMatch, Receipt, Role, ServiceError, ServiceErrorKind};
+use vatra_core::local::{self, CallOptions, LocalOp};
+use vatra_model::MemberCode;
+use vatra_model::schema::enums::Tlp;
+
+pub use self::alerts::CloseAction;
+pub use self::attachments::File;
+pub use self::contacts::NewContact;
+pub(crate) use self::publication::adds_readers;
+pub use self::publication::{NewAlert, OnExisting};
+use crate::caller::Caller;
+use crate::context::{Context, Queue};
+use crate::errors::{service_error, shutdown_error};
+use crate::mesh::MeshView;
+use crate::read::Catalog;
+use crate::runtime::mailbox::{Source, Urgency};
+use crate::runtime::startup::random;
+
+/// Maximum number of local changes in flight, applied separately to imports and to other calls. Further clients wait.
+const OPS_IN_FLIGHT_MAX: usize = 8_192;
+
+/// Creates and changes this member's alerts, responses and contacts.
+///
+/// Each method checks the caller's clearance and audience permissions. A record that the caller may not see is reported
+/// as `NotFound`. A method that fails has no effect, unless the error's kind is `Fault`.
+pub struct Records {
+    context: Arc<Context>,
+    catalog: Arc<Catalog>,
+    mesh: MeshView,
+    op_permits: Semaphore,
+    /// Separate permits for imports, so that a large import never blocks an alert.
+    import_permits: Semaphore,
+}
+
+impl Records {
+    pub(crate) fn new(context: Arc<Context>, catalog: Arc<Catalog>, mesh: MeshView) -> Records {
+        Records {
+            context,
+            catalog,
+            mesh,
+            op_permits: Semaphore::new(OPS_IN_FLIGHT_MAX),
+            import_permits: Semaphore::new(OPS_IN_FLIGHT_MAX),
+        }
+    }
+
+    async fn submit(
+        &self,
+        caller: &Caller,
+        op: LocalOp,
+        if_match: IfMatch,
+    ) -> Result<Receipt, ServiceError> {
+        let urgency = if op.is_urgent() {
+            Urgency::Urgent
+        } else {
+            Urgency::Local
+        };
+        let queue = Queue {
+            urgency,
+            source: Source::LOCAL,
+        };
+
+        let mut results = self
+            .submit_all(vec![op], call_options(caller, if_match), queue)
+            .await;
+        results.pop().unwrap_or_else(|| Err(shutdown_error()))
+    }
+
+    /// Submits operations to the core and returns one result for each. They are committed together where possible.
+    async fn submit_all(
+        &self,
+        ops: Vec<LocalOp>,
+        options: CallOptions,
+        queue: Queue,
+    ) -> Vec<Result<Receipt, ServiceError>> {
+        let count = ops.len();
+        let changes: usize = ops.iter().map(LocalOp::change_count).sum();
+        let permits = u32::try_from(changes.clamp(1, OPS_IN_FLIGHT_MAX))
+            .expect("value is clamped to fit in u32");
+
+        let semaphore = if queue.source == Source::IMPORTS {
+            &self.import_permits
+        } else {
+            &self.op_permits
+        };
+        let Ok(_permits) = semaphore.acquire_many(permits).await else {
+            return vec![Err(shutdown_error()); count];
+        };
+
+        // Reserve serial numbers for all operations in flight, because numbering an alert later costs a second change.
+        if count > 1 {
+            let in_flight = OPS_IN_FLIGHT_MAX - semaphore.available_permits();
+            self.context.reserve_serials(in_flight).await;
+        }
+
+        match self.context.submit(ops, options, queue).await {
+            Ok(results) => results
+                .into_iter()
+                .map(|result| result.map(api_receipt).map_err(service_error))
+                .collect(),
+            Err(error) => vec![Err(error); count],
+        }
+    }
+}
+
+/// Derives a record nonce from the token name, the idempotency key and the bulk line number (0 outside bulk). The same
+/// inputs give the same record id, so a retry finds the record even after a restart.
+#[must_use]
+pub fn idempotent_nonce(caller: &Caller, key: &str, line: u64) -> [u8; 16] {
+    let mut hash = Sha256::new();
+    hash.update(b"vatra idempotency v1");
+    for text in [caller.name(), key] {
+        hash.update((text.len() as u64).to_le_bytes());
+        hash.update(text.as_bytes());
+    }
+    hash.update(line.to_le_bytes());
+    let full: [u8; 32] = hash.finalize().into();
+    let mut nonce = [0; 16];
+    nonce.copy_from_slice(&full[..16]);
+    nonce
+}
+
+/// Returns the options with which the core enforces the permissions of `caller` and attributes its changes.
+fn call_options(caller: &Caller, if_match: IfMatch) -> CallOptions {
+    CallOptions {
+        clearance: caller.clearance(),
+        may_address: caller.may_address().map(<[MemberCode]>::to_vec),
+        may_widen: caller.role() >= Role::Operator,
+        token_name: Some(caller.name().to_owned()),
+        versions: if_match.0,
+    }
+}
+
+/// Rejects a TLP label above the client's clearance, so that a client cannot write a record that it could not read.
+fn check_clearance(caller: &Caller, tlp: Tlp) -> Result<(), ServiceError> {
+    if caller.is_cleared_for(tlp) {
+        return Ok(());
+    }
+
+    let detail = format!(
+        "tlp is {tlp}, but token {:?} is only cleared for {}",
+        caller.name(),
+        caller.clearance()
+    );
+    Err(ServiceError::new(ServiceErrorKind::NotCleared, detail)
+        .with_field("tlp")
+        .with_remedy(format!("use a token created with --tlp {tlp}")))
+}
+
+fn nonce(given: Option<[u8; 16]>) -> Result<[u8; 16], ServiceError> {
+    match given {
+        Some(nonce) => Ok(nonce),
+        None => {
+            random().map_err(|error| ServiceError::new(ServiceErrorKind::Fault, error.to_string()))
+        }
+    }
+}
+
+fn api_receipt(receipt: local::Receipt) -> Receipt {
+    Receipt {
+        id: receipt.record,
+        position: receipt.position,
+        log: receipt.log,
+        seq: receipt.seq,
+        created: receipt.created,
+        changed: receipt.changed,
+        kept: receipt.kept_fields,
+        without_key: receipt.without_key,
+        limit_used_percent: receipt.limit_used_percent,
+    }
+}

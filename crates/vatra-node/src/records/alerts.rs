@@ -1,0 +1,124 @@
+//! Edits of existing alerts, and this member's responses to them.
+
+use vatra_api_types::{IfMatch, Receipt, ServiceError, ServiceErrorKind};
+use vatra_core::local::LocalOp;
+use vatra_model::RecordId;
+use vatra_model::draft::{AlertPatch, CommentDraft, Patched, ResponseDraft, SetPatch};
+use vatra_model::schema::alert_elements::TimelineEntry;
+use vatra_model::schema::enums::AlertStatus;
+
+use super::Records;
+use crate::caller::Caller;
+use crate::runtime::clock::wall;
+
+/// The way in which an alert is closed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CloseAction {
+    /// The alert should not have been sent.
+    Cancel,
+    /// The threat or incident has ended.
+    Resolve,
+}
+
+impl Records {
+    /// Updates fields of an alert's core section.
+    pub async fn update_alert(
+        &self,
+        caller: &Caller,
+        id: RecordId,
+        patch: AlertPatch,
+        if_match: IfMatch,
+    ) -> Result<Receipt, ServiceError> {
+        self.check_exercise_control(caller, id).await?;
+
+        let tlp = patch.tlp.as_new().copied();
+        let op = LocalOp::PatchAlert {
+            record: id,
+            patch: Box::new(patch),
+        };
+        self.submit_patch(caller, op, tlp, if_match).await
+    }
+
+    /// Sets this member's response to an alert, or adds a comment to it.
+    pub async fn respond(
+        &self,
+        caller: &Caller,
+        id: RecordId,
+        mut response: ResponseDraft,
+        if_match: IfMatch,
+    ) -> Result<Receipt, ServiceError> {
+        // A note replaces the previous one, so keep each in the thread too.
+        if let Some(text) = response.note.as_new().cloned() {
+            let by = match response.acknowledged.as_new() {
+                Some(acknowledgement) => acknowledgement.by.clone(),
+                None => caller.name().to_owned(),
+            };
+            response.comment = Some(CommentDraft {
+                id: None,
+                by,
+                to: None,
+                text,
+            });
+        }
+
+        if let Some(to) = response.comment.as_ref().and_then(|comment| comment.to)
+            && self
+                .context
+                .trust()
+                .charter()
+                .current()
+                .member(to)
+                .is_none()
+        {
+            let detail = format!("{to} is not a member of this federation");
+            return Err(ServiceError::new(ServiceErrorKind::Invalid, detail)
+                .with_field("to")
+                .with_remedy("correct the code"));
+        }
+
+        let op = LocalOp::Respond {
+            record: id,
+            draft: Box::new(response),
+        };
+        self.submit(caller, op, if_match).await
+    }
+
+    /// Cancels or resolves an alert, appending `reason` to its timeline.
+    pub async fn close_alert(
+        &self,
+        caller: &Caller,
+        id: RecordId,
+        action: CloseAction,
+        reason: Option<String>,
+        if_match: IfMatch,
+    ) -> Result<Receipt, ServiceError> {
+        let status = match action {
+            CloseAction::Cancel => AlertStatus::Cancelled,
+            CloseAction::Resolve => AlertStatus::Resolved,
+        };
+        let mut patch = AlertPatch {
+            status: Patched::To(status),
+            ..AlertPatch::default()
+        };
+        if let Some(text) = reason {
+            let entry = TimelineEntry {
+                at: wall(),
+                author: Some(caller.name().to_owned()),
+                text,
+            };
+            patch.timeline = SetPatch::Change {
+                add: vec![entry],
+                remove: Vec::new(),
+            };
+        }
+
+        patch.check()?;
+        self.check_exercise_control(caller, id).await?;
+
+        let op = LocalOp::PatchAlert {
+            record: id,
+            patch: Box::new(patch),
+        };
+        self.submit(caller, op, if_match).await
+    }
+}

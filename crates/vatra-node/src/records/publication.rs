@@ -1,0 +1,391 @@
+//! Authorisation, submission and auditing of new alerts, either singly or as a group from an import.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use vatra_api_types::{ExerciseStatus, IfMatch, Receipt, ServiceError, ServiceErrorKind};
+use vatra_core::local::LocalOp;
+use vatra_model::change::{Create, IdSource, Source as ChangeSource, record_id};
+use vatra_model::draft::{AlertCreates, AlertDraft};
+use vatra_model::schema::enums::Tlp;
+use vatra_model::{Audience, MemberCode, RecordId, RecordKind};
+
+use super::cap_chains::Chains;
+use super::labels::LabelAudit;
+use super::{Records, call_options, check_clearance, nonce};
+use crate::audit::{AuditClass, AuditEvent};
+use crate::caller::Caller;
+use crate::context::Queue;
+use crate::errors::shutdown_error;
+use crate::runtime::mailbox::{Source, Urgency};
+
+/// Request to create an alert.
+#[derive(Clone, Debug)]
+pub struct NewAlert {
+    /// The validated draft.
+    pub draft: AlertDraft,
+    /// Record nonce, derived from the client's idempotency key. Random if `None`. Ignored if the draft has an external
+    /// id.
+    pub nonce: Option<[u8; 16]>,
+    /// Action to take if the alert already exists.
+    pub on_existing: OnExisting,
+}
+
+/// Action to take when an alert to be created already exists.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum OnExisting {
+    /// Leaves the alert unchanged and returns its receipt.
+    #[default]
+    Keep,
+    /// Applies the changes made at the alert's source, preserving local edits.
+    Update,
+    /// Like `Keep`, but also creates an imported alert that has ended and has been pruned.
+    Republish,
+}
+
+/// State that the alerts of one call share.
+#[derive(Default)]
+pub(super) struct CallCache {
+    exercises: Option<Vec<ExerciseStatus>>,
+    /// The label that each record has after the earlier operations of the call.
+    labels: BTreeMap<RecordId, Tlp>,
+    /// The audiences that this member has written to.
+    audiences: Option<BTreeSet<Audience>>,
+    chains: Chains,
+}
+
+impl Records {
+    /// Creates an alert. [`NewAlert::on_existing`] applies if its external ID or nonce already exists.
+    pub async fn create_alert(
+        &self,
+        caller: &Caller,
+        alert: NewAlert,
+        if_match: IfMatch,
+    ) -> Result<Receipt, ServiceError> {
+        let (op, label_audit) = self
+            .checked_op(caller, alert, &mut CallCache::default())
+            .await?;
+
+        let audit = PublicationAudit::begin(self, caller, std::slice::from_ref(&op));
+        let result = self.submit(caller, op, if_match).await;
+        audit.end(std::slice::from_ref(&result));
+
+        if let Some(label_audit) = label_audit {
+            label_audit.end(result.as_ref());
+        }
+        result
+    }
+
+    /// Creates a batch of alerts, in one commit where possible. Returns one result per alert, in order. Single alerts
+    /// take priority over batches.
+    pub async fn create_alerts(
+        &self,
+        caller: &Caller,
+        alerts: Vec<NewAlert>,
+    ) -> Vec<Result<Receipt, ServiceError>> {
+        let mut cache = CallCache::default();
+        let mut ops = Vec::with_capacity(alerts.len());
+        let mut rejections = Vec::with_capacity(alerts.len());
+        let mut label_audits = Vec::new();
+
+        for alert in alerts {
+            match self.checked_op(caller, alert, &mut cache).await {
+                Ok((op, label_audit)) => {
+                    if let Some(label_audit) = label_audit {
+                        label_audits.push((ops.len(), label_audit));
+                    }
+                    ops.push(op);
+                    rejections.push(None);
+                }
+                Err(error) => rejections.push(Some(error)),
+            }
+        }
+
+        // Groups are scheduled fairly with entries from peers. If they had priority, an importing node would drop
+        // incoming pushes and then have to fetch and verify them again.
+        let queue = match ops.as_slice() {
+            // A single urgent alert, such as a submission that was just released, keeps its priority.
+            [only] if only.is_urgent() => Queue {
+                urgency: Urgency::Urgent,
+                source: Source::LOCAL,
+            },
+            _ => Queue {
+                urgency: Urgency::Bulk,
+                source: Source::IMPORTS,
+            },
+        };
+
+        let audit = PublicationAudit::begin(self, caller, &ops);
+        let submitted = self
+            .submit_all(ops, call_options(caller, IfMatch::default()), queue)
+            .await;
+        audit.end(&submitted);
+        for (index, label_audit) in label_audits {
+            label_audit.end(submitted[index].as_ref());
+        }
+
+        let mut submitted = submitted.into_iter();
+        let results = rejections.into_iter().map(|rejection| match rejection {
+            Some(error) => Err(error),
+            None => submitted.next().unwrap_or_else(|| Err(shutdown_error())),
+        });
+        results.collect()
+    }
+
+    /// Checks the client's clearance and audience permissions, and builds the operation that creates the alert.
+    ///
+    /// Also begins to audit the operation if it gives an existing alert another label.
+    async fn checked_op(
+        &self,
+        caller: &Caller,
+        mut alert: NewAlert,
+        cache: &mut CallCache,
+    ) -> Result<(LocalOp, Option<LabelAudit<'_>>), ServiceError> {
+        self.join_exercise(caller, &mut alert.draft, &mut cache.exercises)
+            .await?;
+        self.resolve_audience(caller, &mut alert.draft.audience)?;
+        self.continue_cap_chain(caller, &mut alert.draft, &mut cache.chains)
+            .await?;
+
+        let member = self.context.member;
+        let tlp = alert.draft.tlp;
+        let is_update_only = alert.draft.update_only;
+        let op = create_op(member, alert)?;
+
+        if is_update_only && self.catalog.unchecked_summary(op.record(member)).is_none() {
+            let detail = "this member has no alert with this external id, and the request may only update one";
+            return Err(ServiceError::new(ServiceErrorKind::Gone, detail).with_field("update_only"));
+        }
+
+        let mut label_audit = None;
+        if let LocalOp::Upsert { .. } = op {
+            let record = op.record(member);
+            let from = cache
+                .labels
+                .get(&record)
+                .copied()
+                .or_else(|| self.label_of(record))
+                .unwrap_or(tlp);
+
+            label_audit = LabelAudit::edit(self.context.audit(), caller, record, from, tlp);
+            if caller.is_cleared_for(tlp) {
+                cache.labels.insert(record, from.max(tlp));
+            }
+        }
+
+        if let Err(error) = check_clearance(caller, tlp) {
+            if let Some(label_audit) = label_audit {
+                label_audit.end(Err(&error));
+            }
+            return Err(error);
+        }
+
+        if let LocalOp::Create { create, .. } | LocalOp::Upsert { create, .. } = &op {
+            self.check_not_widened(caller, create, tlp, cache)?;
+        }
+        Ok((op, label_audit))
+    }
+
+    /// Rejects a new record that would publish an active sealed record's item to more readers or under a lower label.
+    ///
+    /// A record's ID depends on its audience, so such an import would create a second alert instead of an update.
+    pub(super) fn check_not_widened(
+        &self,
+        caller: &Caller,
+        create: &Create,
+        tlp: Tlp,
+        cache: &mut CallCache,
+    ) -> Result<(), ServiceError> {
+        let is_exercise = create
+            .audience
+            .as_ref()
+            .is_some_and(|audience| audience.exercise().is_some());
+        if matches!(create.id_source, IdSource::Nonce(_)) || is_exercise {
+            return Ok(());
+        }
+
+        let member = self.context.member;
+        let audiences = cache.audiences.get_or_insert_with(|| {
+            let audiences = self.context.origins().keys.own_audiences().into_iter();
+            audiences
+                .filter(|audience| audience.exercise().is_none())
+                .collect()
+        });
+        if audiences.is_empty()
+            || self
+                .catalog
+                .unchecked_summary(record_id(member, create))
+                .is_some()
+        {
+            return Ok(());
+        }
+
+        let mut earlier = Create {
+            kind: create.kind,
+            writers: create.writers.clone(),
+            id_source: create.id_source.clone(),
+            ops: Vec::new(),
+            source: create.source,
+            audience: None,
+        };
+        for audience in audiences.iter() {
+            earlier.audience = Some(audience.clone());
+            let record = record_id(member, &earlier);
+            let Some(summary) = self.catalog.unchecked_summary(record) else {
+                continue;
+            };
+
+            // A client that cannot read the earlier alert discloses nothing of it, and must not learn that it exists.
+            if summary.status.is_terminal() || !caller.is_cleared_for(summary.tlp) {
+                continue;
+            }
+
+            if adds_readers(audience, create.audience.as_ref()) || tlp < summary.tlp {
+                self.context.audit().record(AuditEvent::label_change(
+                    caller,
+                    record,
+                    summary.tlp,
+                    tlp,
+                    "forbidden",
+                ));
+                return Err(widening_error(create.kind, record, summary.tlp, audience));
+            }
+        }
+
+        Ok(())
+    }
+}
+
+/// Returns whether the audience `new` has a member that `old` does not. `None` is the whole federation.
+pub(crate) fn adds_readers(old: &Audience, new: Option<&Audience>) -> bool {
+    new.is_none_or(|new| new.members().iter().any(|member| !old.contains(*member)))
+}
+
+fn widening_error(
+    kind: RecordKind,
+    record: RecordId,
+    label: Tlp,
+    audience: &Audience,
+) -> ServiceError {
+    let members = audience.codes().join(", ");
+
+    if kind == RecordKind::Contact {
+        let detail = format!(
+            "contact {record} has this external id with tlp {label} and the audience {members}"
+        );
+        return ServiceError::new(ServiceErrorKind::NotCleared, detail)
+            .with_field("audience")
+            .with_remedy("use the same label and audience, or remove that contact first");
+    }
+
+    let detail = format!(
+        "alert {record} has this external id with tlp {label} and the audience {members}; only readdressing can add \
+         readers or lower the label"
+    );
+    ServiceError::new(ServiceErrorKind::NotCleared, detail)
+        .with_field("audience")
+        .with_remedy(format!(
+            "use the same audience, or run `vatra alert readdress {record}`"
+        ))
+}
+
+fn create_op(member: MemberCode, mut alert: NewAlert) -> Result<LocalOp, ServiceError> {
+    alert.draft.bind_translations();
+    let (class, is_partial) = (alert.draft.class(), alert.draft.source_partial);
+    let AlertCreates {
+        alert: create,
+        parts,
+    } = alert.draft.into_creates(member, nonce(alert.nonce)?)?;
+    let create = Box::new(create);
+    Ok(match alert.on_existing {
+        OnExisting::Keep => LocalOp::Create {
+            create,
+            parts,
+            class,
+        },
+        OnExisting::Republish => LocalOp::Create {
+            create: Box::new(Create {
+                source: ChangeSource::Person,
+                ..*create
+            }),
+            parts,
+            class,
+        },
+        OnExisting::Update => LocalOp::Upsert {
+            create,
+            parts,
+            class,
+            is_partial,
+        },
+    })
+}
+
+/// Guard that writes an audit event for submitted alerts when it is dropped, so that they are audited even if the
+/// client disconnects.
+struct PublicationAudit<'a> {
+    records: &'a Records,
+    caller: &'a Caller,
+    ids: Vec<RecordId>,
+    outcome: &'static str,
+}
+
+impl<'a> PublicationAudit<'a> {
+    fn begin(records: &'a Records, caller: &'a Caller, ops: &[LocalOp]) -> PublicationAudit<'a> {
+        let ids = ops
+            .iter()
+            .map(|op| op.record(records.context.member))
+            .collect();
+        PublicationAudit {
+            records,
+            caller,
+            ids,
+            outcome: "unknown",
+        }
+    }
+
+    fn end(mut self, results: &[Result<Receipt, ServiceError>]) {
+        let mut changed = Vec::new();
+        for (id, result) in self.ids.iter().zip(results) {
+            match result {
+                Ok(receipt) if receipt.changed => changed.push(receipt.id),
+                Ok(_) => {}
+                Err(_) => self.audit_if_hidden(*id),
+            }
+        }
+
+        self.ids = changed;
+        self.outcome = "done";
+    }
+
+    /// Audits a failed publication that would have changed an alert above the client's clearance. The request does not
+    /// name such an alert, because its ID is derived from an external ID.
+    fn audit_if_hidden(&self, id: RecordId) {
+        if self
+            .records
+            .label_of(id)
+            .is_none_or(|label| self.caller.is_cleared_for(label))
+        {
+            return;
+        }
+
+        let mut event = AuditEvent::done(self.caller.actor(), "publishAlert", vec![id.to_string()]);
+        event.outcome = "forbidden";
+        self.records.context.audit().record_request(
+            event,
+            AuditClass::Restricted,
+            self.caller.source(),
+        );
+    }
+}
+
+impl Drop for PublicationAudit<'_> {
+    fn drop(&mut self) {
+        if self.ids.is_empty() {
+            return;
+        }
+
+        let ids = self.ids.iter().map(ToString::to_string).collect();
+        let mut event = AuditEvent::done(self.caller.actor(), "publishAlert", ids);
+        event.outcome = self.outcome;
+        self.records.context.audit().record(event);
+    }
+}

@@ -1,0 +1,252 @@
+//! Assembly, start and stop of the runtime: the store, the core, the transport and their threads.
+
+use std::sync::Arc;
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+
+use anyhow::Context;
+use parking_lot::{Mutex, RwLock};
+use prometheus_client::registry::Registry;
+use tokio::sync::{Notify, watch};
+use tokio::task::JoinSet;
+use vatra_projection::incarnations::{self, IncarnationRequest};
+use vatra_projection::listing::{ClockBounds, Listing};
+use vatra_replica::Workers;
+use vatra_site::{Site, StoreHistory};
+use vatra_stream::StoreId;
+use vatra_transport::{Identity, Mesh, MeshConfig, MeshEvents, MeshLimits};
+
+use super::address_book::AddressBook;
+use super::clock::Clock;
+use super::drill::Drills;
+use super::driver::{Driver, DriverHandle, DriverInput};
+use super::links::Links;
+use super::mailbox::Mailbox;
+use super::peer_policy::PeerPolicy;
+use super::rate_limit::OriginRate;
+use super::recent_events::RecentEvents;
+use super::scrub::Scrub;
+use super::search_index::SearchIndex;
+use super::serve_queue::ServeQueue;
+use super::served::ServedFile;
+use super::startup::{fence_path, start_core};
+use super::supervisor::start_threads;
+use crate::audit::AuditWriter;
+use crate::config::{FallbackSettings, NodeConfig};
+use crate::health::disk_wait::DiskWait;
+use crate::health::mesh_metrics;
+use crate::health::metrics::Metrics;
+use crate::site::{SerialNumbers, SiteHost, ledger_file};
+
+/// Maximum number of threads for the parallel stages of a round. With more, the sequential stage would dominate anyway.
+const WORKERS_MAX: usize = 8;
+
+pub(crate) async fn start_mesh(config: &NodeConfig) -> anyhow::Result<(Mesh, MeshEvents)> {
+    let mut seed = *config.key.seed();
+    let mesh = MeshConfig {
+        identity: Identity::from_seed(&mut seed),
+        listen: config.mesh.listen,
+        limits: MeshLimits {
+            links_max: config.limits.links,
+            ..MeshLimits::default()
+        },
+        fallback: config
+            .mesh
+            .fallback
+            .as_ref()
+            .map(FallbackSettings::load)
+            .transpose()?,
+    };
+    let (mesh, events) = vatra_transport::start(mesh)
+        .await
+        .context("failed to start the transport (check [mesh] in node.toml)")?;
+    if let Some(error) = mesh.tcp_listen_error() {
+        tracing::warn!(error, "accepting links only over QUIC");
+    }
+    Ok((mesh, events))
+}
+
+/// The threads and tasks that replicate and store, and the state that they share.
+pub(crate) struct NodeRuntime {
+    pub shared: Arc<DriverHandle>,
+    pub mesh: Mesh,
+    pub drills: Arc<Drills>,
+    pub clock: Clock,
+    pub store_id: StoreId,
+    pub origin_rate: OriginRate,
+
+    threads: Vec<JoinHandle<()>>,
+    /// Background tasks, aborted when the node stops.
+    tasks: JoinSet<()>,
+    faults: watch::Receiver<Option<&'static str>>,
+}
+
+impl NodeRuntime {
+    pub(crate) fn start(
+        config: &NodeConfig,
+        mesh: Mesh,
+        events: MeshEvents,
+        registry: &mut Registry,
+    ) -> anyhow::Result<NodeRuntime> {
+        let (driver, store_id) = NodeRuntime::assemble(config, &mesh, registry)?;
+        let (shared, clock) = (driver.shared.clone(), driver.clock);
+        let (faults, faults_rx) = watch::channel(None);
+        let origin_rate = OriginRate::new(config.limits.origin_entries_per_second.into());
+        let (threads, tasks) = start_threads(
+            &shared,
+            &mesh,
+            events,
+            &origin_rate,
+            driver,
+            &faults,
+            config,
+        )?;
+        let drills = Arc::new(Drills::new(mesh.clone(), shared.trust.clone()));
+        Ok(NodeRuntime {
+            shared,
+            mesh,
+            drills,
+            clock,
+            store_id,
+            origin_rate,
+
+            threads,
+            tasks,
+            faults: faults_rx,
+        })
+    }
+
+    /// Opens the store and builds the driver and its shared state, without starting the driver thread.
+    pub(crate) fn assemble(
+        config: &NodeConfig,
+        mesh: &Mesh,
+        registry: &mut Registry,
+    ) -> anyhow::Result<(Driver, StoreId)> {
+        let clock = Clock::start();
+        let metrics = Arc::new(Metrics::register(registry));
+        mesh_metrics::register(registry, mesh.clone());
+        registry.register_collector(Box::new(crate::maintenance::BackupCollector(
+            config.dir.clone(),
+        )));
+        // Opening the core creates the fence, so check for it first.
+        let ledger = ledger_file::load(&config.dir, fence_path(&config.dir).exists());
+        let disk = Arc::new(DiskWait::new(&metrics));
+        let (mut core, store_id) = start_core(config, &metrics, disk.clone(), clock.now())?;
+        let reader = &core.views().reader.clone();
+        let end = reader.last_position()?;
+        let (mailbox, links): (Arc<Mailbox<DriverInput>>, Arc<Links>) = Default::default();
+        let trust = Arc::new(RwLock::new(Arc::new(core.replica().trust().clone())));
+        let me = config.certificate.certificate();
+        let host = SiteHost {
+            me: me.clone(),
+            dir: config.dir.clone(),
+            mailbox: mailbox.clone(),
+            trust: trust.clone(),
+            links: links.clone(),
+            mesh: mesh.clone(),
+            reader: reader.clone(),
+            packer: Mutex::default(),
+        };
+        let reason = incarnations::read(reader)?
+            .pop()
+            .and_then(|current| current.reason);
+        let is_restored = reason.as_deref() == Some(IncarnationRequest::Restored.reason());
+        let history = StoreHistory {
+            incarnation: core.incarnation().number,
+            is_restored,
+            ledger,
+        };
+        let site = Arc::new(Site::start(Arc::new(host), me.key, history));
+        let serials = Arc::new(SerialNumbers::new(site.clone(), me));
+        core.set_serial_allocator(serials.clone());
+        let cores = std::thread::available_parallelism().map_or(1, usize::from);
+        core.set_workers(
+            Workers::start(cores.min(WORKERS_MAX), "vatra-worker")
+                .context("failed to start worker threads")?,
+        );
+        core.restore_quarantined(site.read(|state| state.quarantined()))?;
+        let served = ServedFile::load(&config.dir);
+        let bounds = ClockBounds {
+            not_before: core.not_before(),
+            served: served.get(),
+        };
+        let shared = Arc::new(DriverHandle {
+            mailbox,
+            serve_queue: Arc::new(ServeQueue::default()),
+            links,
+            trust,
+            charter_changed: Notify::new(),
+            listing: Arc::new(RwLock::new(Listing::load_with(core.views(), bounds)?)),
+            listing_changes: 0.into(),
+            quarantine_changes: 0.into(),
+            search: SearchIndex::default(),
+            served,
+            recent: Arc::new(RecentEvents::starting_at(end)),
+            views: core.views().clone(),
+            metrics,
+            quarantine: core.quarantine().clone(),
+            origin_filter: core.origin_filter().clone(),
+            scrub: Arc::new(Scrub::default()),
+            audit: AuditWriter::start(config.dir.clone())?,
+            durable: watch::Sender::new(end),
+            node_changes: watch::Sender::default(),
+            state: watch::Sender::new(core.state()),
+            pulse: watch::Sender::new(Instant::now()),
+            disk,
+            site,
+            has_unchecked_sinks: false.into(),
+            serials,
+        });
+        shared.withhold_quarantined(&mut shared.listing.write(), vatra_model::Position(0));
+        let address_book = AddressBook::load(reader)?;
+        mesh.restore_names(address_book.names().clone());
+        let policy = PeerPolicy::new(config.mesh.peers, &config.peers);
+        Ok((
+            Driver::new(shared, clock, core, mesh.clone(), policy, address_book),
+            store_id,
+        ))
+    }
+
+    /// Waits until a thread or task of the node terminates unexpectedly, and returns the error.
+    pub(crate) async fn failed(&self) -> anyhow::Error {
+        let mut faults = self.faults.clone();
+        match faults
+            .wait_for(Option::is_some)
+            .await
+            .map(|component| *component)
+        {
+            Ok(Some(component)) => {
+                anyhow::anyhow!(
+                    "{component} terminated unexpectedly; this is a bug, see the preceding log messages"
+                )
+            }
+            // Every component holds a sender, so a closed channel means that all of them have exited.
+            _ => anyhow::anyhow!(
+                "all threads and tasks of the node terminated unexpectedly; this is a bug, see the preceding log \
+                 messages"
+            ),
+        }
+    }
+
+    /// Shuts down gracefully: stops accepting input, commits what was already accepted, and drains and closes the
+    /// links.
+    pub(crate) async fn stop(mut self) {
+        self.shared.site.stop().await;
+        self.shared.mailbox.close();
+        self.mesh.shutdown().await;
+        self.tasks.shutdown().await;
+        let threads = self.threads;
+        let joined = tokio::task::spawn_blocking(move || {
+            for thread in threads {
+                // A panic has already been logged.
+                let _ = thread.join();
+            }
+        });
+        if tokio::time::timeout(Duration::from_secs(1), joined)
+            .await
+            .is_err()
+        {
+            tracing::warn!("threads did not stop in time; detaching them");
+        }
+    }
+}
