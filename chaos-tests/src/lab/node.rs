@@ -31,6 +31,7 @@ pub struct Node {
     detached: bool,
     environment: Vec<(String, String)>,
     launcher: Vec<String>,
+    logs_json: bool,
     process: Option<Child>,
 }
 
@@ -58,6 +59,7 @@ impl Node {
             detached,
             environment: Vec::new(),
             launcher: Vec::new(),
+            logs_json: false,
             process: None,
         })
     }
@@ -65,6 +67,11 @@ impl Node {
     /// Sets an environment variable for all later starts of the process.
     pub fn set_environment(&mut self, name: &str, value: &str) {
         self.environment.push((name.to_owned(), value.to_owned()));
+    }
+
+    /// Makes the process log one JSON object per line at all later starts.
+    pub fn use_json_log(&mut self) {
+        self.logs_json = true;
     }
 
     /// Sets the program and arguments that precede the `vatra` binary at all later starts.
@@ -176,6 +183,9 @@ impl Node {
         let log = OpenOptions::new().create(true).append(true).open(&self.log);
         let log = log.with_context(|| self.log.display().to_string())?;
         command.args(["node", "run", "--dir"]).arg(&self.dir);
+        if self.logs_json {
+            command.args(["--log-format", "json"]);
+        }
         command
             .stdin(Stdio::null())
             .stdout(log.try_clone()?)

@@ -61,5 +61,6 @@ mod sources;
 mod stores;
 mod streams;
 mod tombstones;
+mod traces;
 mod trust;
 mod writes;

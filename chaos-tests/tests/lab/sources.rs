@@ -1,6 +1,6 @@
 //! Sources on real nodes: each protocol, cursors, failures, proxies, untrusted links, failover and review.
 
-mod server;
+pub(crate) mod server;
 
 use std::fs;
 use std::path::Path;

@@ -26,6 +26,7 @@ use crate::runtime::driver::{DriverHandle, DriverInput};
 use crate::runtime::links::Links;
 use crate::runtime::mailbox::{Source, Urgency, Weight};
 use crate::runtime::node_runtime::NodeRuntime;
+use crate::runtime::trace;
 
 /// Interval at which a request that is waiting for the driver checks for a stalled disk.
 const STALL_CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -201,7 +202,9 @@ impl Context {
             return Err(error.with_remedy("retry shortly"));
         }
 
-        response.await.map_err(|_| shutdown_error())
+        let results = response.await.map_err(|_| shutdown_error())?;
+        trace::published(&self.driver.listing, &results);
+        Ok(results)
     }
 
     /// Commits a command in the site's Raft group. Fails with `Unavailable` if the site has no quorum.

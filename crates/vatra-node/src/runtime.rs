@@ -26,3 +26,4 @@ pub(crate) mod serve_queue;
 pub(crate) mod served;
 pub(crate) mod startup;
 mod supervisor;
+pub(crate) mod trace;

@@ -357,6 +357,7 @@ impl Sink {
 
     /// Sends a batch, retrying until the receiver accepts it or the record becomes a dead letter. Only syslog batches
     /// contain more than one message.
+    #[tracing::instrument(name = "delivery", level = "debug", skip_all)]
     async fn send(
         &mut self,
         mut batch: Vec<Message>,
@@ -403,6 +404,7 @@ impl Sink {
                 Ok(Err(SendError::Unavailable(reason))) => reason,
                 Err(_) => format!("no response within {} s", SEND_TIMEOUT.as_secs()),
             };
+            trace_attempt(&batch, "not delivered");
 
             let mut is_dead_letter = false;
             progress.send_modify(|Progress { report, .. }| {
@@ -419,6 +421,7 @@ impl Sink {
             sleep(BACKOFF.delay(retries)).await;
             retries += 1;
         }
+        trace_attempt(&batch, "delivered");
 
         progress.send_modify(|progress| {
             progress.delivered += batch.len() as u64;
@@ -437,6 +440,20 @@ impl Sink {
 fn is_news(message: &Message) -> bool {
     let class = message.encoded.summary().and_then(|summary| summary.class);
     message.is_notable && class != Some(Class::Bulk)
+}
+
+/// Logs the outcome of an attempt for each message. The ID of a sealed record is omitted, because it can reveal the
+/// record's subject.
+fn trace_attempt(batch: &[Message], outcome: &str) {
+    for message in batch {
+        let summary = message.encoded.summary();
+        let is_unsealed = summary.is_some_and(|summary| !summary.is_sealed);
+        tracing::debug!(
+            record = is_unsealed.then_some(tracing::field::display(message.record)),
+            position = message.encoded.position().0,
+            "{outcome}"
+        );
+    }
 }
 
 /// Returns whether `message` is some other event of an alert whose cancellation is the dead letter `failure`.

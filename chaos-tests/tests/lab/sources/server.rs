@@ -23,14 +23,14 @@ struct State {
     requests: Vec<Request>,
 }
 
-pub(super) struct Server {
-    pub(super) url: String,
+pub(crate) struct Server {
+    pub(crate) url: String,
     state: Arc<Mutex<State>>,
 }
 
 impl Server {
     /// Starts a server that keeps listening until the process exits.
-    pub(super) fn start() -> anyhow::Result<Server> {
+    pub(crate) fn start() -> anyhow::Result<Server> {
         let listener = TcpListener::bind("127.0.0.1:0")?;
         let server = Server {
             url: format!("http://{}", listener.local_addr()?),
@@ -45,7 +45,7 @@ impl Server {
         Ok(server)
     }
 
-    pub(super) fn put(&self, target: &str, body: impl ToString) {
+    pub(crate) fn put(&self, target: &str, body: impl ToString) {
         self.respond(target, 200, &body.to_string());
     }
 

@@ -17,6 +17,7 @@ use futures::StreamExt as _;
 use futures::future::BoxFuture;
 use futures::stream::FuturesOrdered;
 use http_body_util::BodyExt as _;
+use tracing::Instrument as _;
 use vatra_api_types::limits::{
     BULK_BODY_BYTES_MAX, BULK_GROUP_BYTES_MAX, BULK_GROUP_LINES, BULK_GROUPS_IN_FLIGHT,
     BULK_LINE_BYTES_MAX, BULK_LINES_MAX, JSON_DEPTH_MAX,
@@ -77,10 +78,11 @@ pub(crate) async fn create(
         in_flight: FuturesOrdered::new(),
         state: State::Reading,
     };
-    tokio::spawn(async move {
+    let task = async move {
         intake.run().await;
         drop(slot);
-    });
+    };
+    tokio::spawn(task.in_current_span());
     Ok(Reply::encoded(NDJSON, Body::from_stream(queue)))
 }
 
@@ -280,7 +282,7 @@ impl GroupPublisher {
             self.on_existing,
         );
         let metrics = api.shared.metrics.clone();
-        let task = tokio::spawn(async move {
+        let work = async move {
             // A parsed line takes several times its size in memory, so limit the number of large groups across all
             // requests.
             let is_large = group.bytes > BULK_GROUP_BYTES_MAX;
@@ -290,7 +292,8 @@ impl GroupPublisher {
                 None
             };
             publish(&api, &caller, key.as_deref(), on_existing, group).await
-        });
+        };
+        let task = tokio::spawn(work.in_current_span());
         Box::pin(async move {
             task.await.unwrap_or_else(|_panic| {
                 metrics.panics.inc();

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
 use axum::Router;
@@ -19,6 +20,7 @@ use axum::routing::{MethodFilter, MethodRouter, any, on};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use http_body_util::BodyExt as _;
+use tracing::{Instrument as _, Span};
 use vatra_api_types::limits::SMALL_RESPONSE_BYTES;
 use vatra_api_types::routes::{Operation, ROUTES};
 use vatra_api_types::{Access, Endpoint, Problem, RequestClass, Role, Route, routes};
@@ -33,6 +35,9 @@ use crate::middleware::connections::Connection;
 use crate::response::{Handled, problem_response};
 use crate::routes::*;
 use crate::server::audit_guard::AuditGuard;
+
+/// Counter that numbers the spans of requests, so that concurrent ones can be told apart.
+static TRACED_REQUESTS: AtomicU64 = AtomicU64::new(1);
 
 /// Path prefixes defined by other specifications (TAXII and feeds), routed for any method.
 const PREFIX_ROUTES: &[Route] = &[
@@ -63,7 +68,10 @@ impl Api {
         let handler = |route| {
             move |State(api): State<Api>,
                   params: Result<RawPathParams, RawPathParamsRejection>,
-                  request: Request| { api.handle(route, params, request) }
+                  request: Request| {
+                api.handle(route, params, request)
+                    .instrument(request_span(route))
+            }
         };
         for &route in ROUTES {
             let filter = MethodFilter::try_from(route.method.clone())
@@ -140,6 +148,7 @@ impl Api {
         shared
             .metrics
             .observe(route, response.status(), started.elapsed());
+        tracing::debug!(status = response.status().as_u16(), "responded");
         response
     }
 
@@ -338,6 +347,17 @@ async fn run<E: Endpoint, F: Future<Output = Handled<E::Response>>>(
 ) -> Result<Response, Problem> {
     let request = call.decode()?;
     Ok(handler(call, request).await?.0)
+}
+
+/// Returns the span of a request. It has the route's template, because the actual path and query can contain external
+/// IDs, search terms and tokens.
+fn request_span(route: &Route) -> Span {
+    tracing::debug_span!(
+        "request",
+        number = TRACED_REQUESTS.fetch_add(1, Ordering::Relaxed),
+        method = %route.method,
+        route = route.path,
+    )
 }
 
 fn allowed_methods(path: &str) -> String {

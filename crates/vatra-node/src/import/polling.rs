@@ -57,6 +57,7 @@ impl Sources {
         }
     }
 
+    #[tracing::instrument(name = "poll", level = "debug", skip_all)]
     async fn poll_once(
         &self,
         cursor: &mut Cursor,

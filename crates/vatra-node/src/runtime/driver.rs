@@ -245,6 +245,8 @@ pub(crate) struct Driver {
     /// Reply channels of the import batches in progress.
     importers: HashMap<u64, oneshot::Sender<ImportResult>>,
     next_id: u64,
+    /// Number of rounds since the node started.
+    rounds: u64,
     /// Position of the last event that is visible to readers.
     published_to: Position,
     /// Inputs for the next round that resulted from carrying out outputs.
@@ -277,6 +279,7 @@ impl Driver {
             callers: HashMap::new(),
             importers: HashMap::new(),
             next_id: 0,
+            rounds: 0,
             published_to,
             late_inputs: Vec::new(),
             announced: AnnouncedState::default(),
@@ -336,6 +339,9 @@ impl Driver {
     }
 
     fn round(&mut self, items: impl Iterator<Item = DriverInput>) {
+        self.rounds += 1;
+        let _round = tracing::debug_span!("round", number = self.rounds).entered();
+
         self.apply_quarantine_changes();
         let mut inputs = std::mem::take(&mut self.late_inputs);
         for item in items {

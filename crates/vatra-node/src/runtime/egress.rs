@@ -16,6 +16,7 @@ use crate::runtime::ingest::SharedTrust;
 use crate::runtime::links::{Links, Sender, encode};
 use crate::runtime::names::current_name_of;
 use crate::runtime::serve_queue::ServeQueue;
+use crate::runtime::trace;
 
 /// State of a thread that serves catch-up requests.
 pub(crate) struct Egress {
@@ -35,6 +36,8 @@ impl Egress {
         let mut packer = Packer::new();
         while let Some((peer, request)) = serve_queue.next() {
             let lane = Lane::from(request.response_lane());
+            let _link = trace::link_span(&self.trust, &peer, lane).entered();
+
             match serve(reader, &mut packer, request, |packer, frame| {
                 self.send(packer, peer, lane, frame)
             }) {

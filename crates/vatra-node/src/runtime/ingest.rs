@@ -29,6 +29,7 @@ use crate::runtime::links::Links;
 use crate::runtime::mailbox::{Mailbox, Source, Urgency, Weight};
 use crate::runtime::names::current_name_of;
 use crate::runtime::rate_limit::{OriginRate, PushRateLimiter};
+use crate::runtime::trace;
 use crate::site::is_sibling;
 
 /// The current trust state, replaced atomically when it changes.
@@ -129,6 +130,8 @@ impl Ingest {
     /// the frame was rejected or needs no processing by the core.
     pub(crate) fn check(&mut self, frame: Frame) -> Vec<(Weight, DriverInput)> {
         let (node, link, lane) = (frame.node, frame.link, frame.lane);
+        let _link = trace::link_span(&self.trust, &node, lane).entered();
+
         let started = Instant::now();
         let opened = self.open_guarded(link, lane, node, &frame.bytes);
         let entries: usize = opened
@@ -142,10 +145,14 @@ impl Ingest {
             self.metrics.slow_frames.inc();
         }
         match opened {
-            Ok(inputs) => inputs
-                .into_iter()
-                .map(|(weight, input)| (weight, DriverInput::FromLink { node, link, input }))
-                .collect(),
+            Ok(inputs) => {
+                let mut items = Vec::with_capacity(inputs.len());
+                for (weight, input) in inputs {
+                    trace::received(&input);
+                    items.push((weight, DriverInput::FromLink { node, link, input }));
+                }
+                items
+            }
             Err(reject) => {
                 self.report_rejection(node, &reject);
                 Vec::new()

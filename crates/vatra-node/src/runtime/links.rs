@@ -16,6 +16,8 @@ use vatra_transport::{Lane, LinkId, Mesh, SendError};
 
 use vatra_projection::origins::Origins;
 
+use crate::runtime::trace;
+
 /// Registry of live links.
 ///
 /// A lane's lock is held while a frame is queued. A frame that omits a descriptor is therefore always queued after the
@@ -171,6 +173,8 @@ impl Links {
             None => sender.encode(&Message::Entries(frame.clone())),
         };
         sender.mesh.send(peer, lane, bytes.clone())?;
+        trace::sent(sender.origins, entries.iter().map(|(entry, _)| *entry));
+
         // Mark the descriptors as sent only after the frame was queued, so that a dropped frame does not lose them.
         descriptors.mark_sent(&frame);
         *last = Some(EncodedFrame { frame, bytes });

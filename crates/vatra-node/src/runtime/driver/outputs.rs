@@ -22,6 +22,7 @@ use crate::runtime::clock::wall;
 use crate::runtime::egress::frames_of;
 use crate::runtime::links::{Disconnect, Sender, encode};
 use crate::runtime::names::name_of;
+use crate::runtime::trace;
 
 /// Duration of the ban that forces a peer's link to reconnect.
 const RECONNECT_BAN: Duration = Duration::from_millis(500);
@@ -58,7 +59,10 @@ impl Driver {
 
     fn handle_output(&mut self, output: Output) {
         match output {
-            Output::Stored(batch) => self.audit_statements(&batch),
+            Output::Stored(batch) => {
+                trace::committed(&self.shared.views.origins, &batch.entries);
+                self.audit_statements(&batch);
+            }
             Output::Readers(update) => {
                 self.confirm_injects(&update.events);
                 self.published_to = self
@@ -224,6 +228,7 @@ impl Driver {
             );
             let mut last = None;
             for peer in peers {
+                let _link = trace::link_span(&shared.trust, peer, Lane::from(class)).entered();
                 let (mesh, origins) = (&self.mesh, &*shared.views.origins);
                 let sender = &mut Sender {
                     mesh,
