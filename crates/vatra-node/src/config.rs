@@ -38,6 +38,7 @@ use vatra_model::certificate::{NodeCertificate, SignedCertificate};
 use vatra_model::charter::{CHARTER_BYTES_MAX, Charter};
 use vatra_model::schema::enums::Tlp;
 use vatra_model::{Class, MemberCode, NodeKey, WallMs};
+use vatra_stream::HubConfig;
 use vatra_transport::DialAddress;
 
 pub use self::backup_keys::BackupRecipients;
@@ -101,6 +102,9 @@ pub struct NodeConfig {
     pub peers: Vec<PeerConfig>,
     /// Resource limits.
     pub limits: LimitsConfig,
+    /// Timeouts and buffer sizes of event streams, which `node.toml` does not set. The subscriber limit is taken from
+    /// `limits`.
+    pub hub: HubConfig,
     /// Acknowledgement deadlines.
     pub attention: AttentionConfig,
     /// Minimum level of logged messages.
@@ -376,6 +380,7 @@ impl NodeConfig {
             api,
             store: file.store(dir)?,
             limits: file.limits()?,
+            hub: HubConfig::default(),
             attention: file.attention()?,
             log_level: file.log_level()?,
             name: identity.name,

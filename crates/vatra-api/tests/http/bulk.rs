@@ -8,7 +8,8 @@ use vatra_api::ApiConfig;
 use vatra_api_types::Role;
 use vatra_api_types::limits::{BULK_GROUP_LINES, BULK_LINE_BYTES_MAX, BULK_LINES_MAX};
 
-use crate::client::{Client, alert};
+use crate::client::{Client, Response, alert};
+use crate::federation::Federation;
 use crate::harness::{Server, TestConfig};
 
 const PATH: &str = "/api/v1/alerts/bulk";
@@ -21,7 +22,10 @@ fn lines(count: usize) -> String {
 }
 
 fn post(client: &Client, body: &[u8]) -> Vec<Value> {
-    let response = client.send("POST", PATH, &[NDJSON], body);
+    results_of(&client.send("POST", PATH, &[NDJSON], body))
+}
+
+fn results_of(response: &Response) -> Vec<Value> {
     assert_eq!(response.status, 200, "{}", response.text());
     response
         .text()
@@ -34,7 +38,10 @@ fn post(client: &Client, body: &[u8]) -> Vec<Value> {
 fn client_that_reads_after_sending_gets_all_results_in_order() {
     let server = Server::start(&TestConfig::default());
     let count = 100_000;
-    let results = post(&server.client(Role::Contributor), lines(count).as_bytes());
+    let client = server.client(Role::Contributor);
+    let response = client.send("POST", PATH, &[NDJSON], lines(count).as_bytes());
+
+    let results = results_of(&response);
     assert_eq!(results.len(), count);
     for (index, result) in results.iter().enumerate() {
         assert_eq!(result["line"], index + 1, "{result}");
@@ -43,8 +50,12 @@ fn client_that_reads_after_sending_gets_all_results_in_order() {
             "{result}"
         );
     }
-    assert_eq!(server.memory.alert_count(), count);
-    let groups = server.memory.groups();
+    assert_eq!(server.alert_count(), count);
+
+    // The results of each group are sent as one chunk.
+    let line_count = |chunk: &Vec<u8>| chunk.split_inclusive(|byte| *byte == b'\n').count();
+    let groups: Vec<usize> = response.chunks.iter().map(line_count).collect();
+    assert_eq!(groups.iter().sum::<usize>(), count);
     assert!(groups.iter().all(|size| *size <= BULK_GROUP_LINES));
     assert!(
         groups.len() < count / BULK_GROUP_LINES * 4,
@@ -55,13 +66,22 @@ fn client_that_reads_after_sending_gets_all_results_in_order() {
 
 #[test]
 fn valid_lines_are_accepted_despite_invalid_lines_and_retry_is_idempotent() {
-    let server = Server::start(&TestConfig::default());
+    let server = Server::start_ua(&Federation::with_smallest_quota(), &TestConfig::default());
+    server.admin().exhaust_quota();
+    let earlier = server.alert_count();
+
+    // Only flash alerts may use the quota's reserve.
+    let flash = |title| {
+        let mut flash = alert(title);
+        flash["class"] = "flash".into();
+        flash.to_string()
+    };
     let mut long = alert("long");
     long["body"] = "x".repeat(BULK_LINE_BYTES_MAX).into();
     let mut unknown = alert("unknown");
     unknown["colour"] = "red".into();
     let texts = [
-        alert("one").to_string(),
+        flash("one"),
         "{".to_owned(),
         String::new(),
         unknown.to_string(),
@@ -69,7 +89,7 @@ fn valid_lines_are_accepted_despite_invalid_lines_and_retry_is_idempotent() {
         "\u{fffd}".to_owned(),
         long.to_string(),
         "[".repeat(1000),
-        alert("last").to_string(),
+        flash("last"),
     ];
     let body = texts.join("\r\n");
     let headers = [NDJSON, ("Idempotency-Key", "import-7")];
@@ -97,13 +117,13 @@ fn valid_lines_are_accepted_despite_invalid_lines_and_retry_is_idempotent() {
     assert_eq!(statuses[..6], expected);
     assert_eq!(statuses[6..], [(8, Some(400)), (9, None)]);
     assert_eq!(results[2]["problem"]["field"], "colour");
-    assert_eq!(server.memory.alert_count(), 2);
+    assert_eq!(server.alert_count(), earlier + 2);
     let again = send();
     assert_eq!(
         (&again[0]["created"], &again[0]["id"]),
         (&Value::Bool(false), &results[0]["id"])
     );
-    assert_eq!(server.memory.alert_count(), 2);
+    assert_eq!(server.alert_count(), earlier + 2);
 }
 
 #[test]
@@ -174,14 +194,16 @@ fn stalled_body_is_reported_at_its_line() {
         (&results[1]["line"], &results[1]["problem"]["status"]),
         (&Value::from(2), &Value::from(408))
     );
-    assert_eq!(server.memory.alert_count(), 1);
+    assert_eq!(server.alert_count(), 1);
 }
 
 #[test]
-fn service_panic_fails_every_line_of_its_group() {
+fn panic_fails_every_line_of_its_group() {
     let server = Server::start(&TestConfig::default());
     let body = format!("{}\n{}\n", alert("panic"), alert("beside"));
-    let results = post(&server.admin(), body.as_bytes());
+    let results = server
+        .panics
+        .during(|| post(&server.admin(), body.as_bytes()));
     assert_eq!(results.len(), 2);
     assert!(
         results

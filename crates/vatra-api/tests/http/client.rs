@@ -5,6 +5,8 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
 use serde_json::Value;
 
 use crate::conformance;
@@ -18,6 +20,8 @@ pub(crate) struct Response {
     pub(crate) status: u16,
     pub(crate) headers: Vec<(String, String)>,
     pub(crate) body: Vec<u8>,
+    /// The parts in which a chunked body arrived.
+    pub(crate) chunks: Vec<Vec<u8>>,
 }
 
 impl Response {
@@ -110,9 +114,11 @@ impl Exchange {
                 .map(|(_, value)| value.clone())
         };
         let mut body = Vec::new();
+        let mut chunks = Vec::new();
         if find("transfer-encoding").as_deref() == Some("chunked") {
             while let Some(chunk) = self.chunk() {
-                body.extend(chunk);
+                body.extend(&chunk);
+                chunks.push(chunk);
             }
         } else if let Some(length) = find("content-length") {
             body.resize(length.parse().unwrap(), 0);
@@ -122,6 +128,7 @@ impl Exchange {
             status,
             headers,
             body,
+            chunks,
         }
     }
 
@@ -203,6 +210,25 @@ impl Client {
         response.json()["id"].as_str().unwrap().to_owned()
     }
 
+    /// Publishes a [`large_alert`] with this title and returns the receipt.
+    pub(crate) fn publish_large(&self, title: &str) -> Value {
+        let response = self.json("POST", "/api/v1/alerts", &large_alert(title));
+        assert_eq!(response.status, 201, "{}", response.text());
+        response.json()
+    }
+
+    /// Publishes alerts until the member's quota admits only urgent writes.
+    pub(crate) fn exhaust_quota(&self) {
+        for _ in 0..100 {
+            let response = self.json("POST", "/api/v1/alerts", &large_alert("filler"));
+            if response.status == 507 {
+                return;
+            }
+            assert_eq!(response.status, 201, "{}", response.text());
+        }
+        panic!("the quota is too large to exhaust");
+    }
+
     pub(crate) fn follow(&self, path: &str, headers: &[(&str, &str)]) -> Events {
         let mut exchange = self.open("GET", path, headers, b"");
         let (status, _) = exchange.head();
@@ -218,6 +244,16 @@ impl Client {
 /// Returns a minimal valid alert.
 pub(crate) fn alert(title: &str) -> Value {
     serde_json::json!({"kind": "incident", "title": title, "severity": "minor", "sectors": ["energy"], "tlp": "green"})
+}
+
+/// Returns an alert with a body of 60,000 bytes that does not compress well.
+fn large_alert(title: &str) -> Value {
+    let mut noise = vec![0; 45_000];
+    getrandom::fill(&mut noise).unwrap();
+
+    let mut alert = alert(title);
+    alert["body"] = BASE64_STANDARD.encode(noise).into();
+    alert
 }
 
 /// Reader of an event stream.

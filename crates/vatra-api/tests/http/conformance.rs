@@ -11,7 +11,7 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use vatra_api_types::{Endpoint, Lines, Problem, Raw, routes};
 
-use crate::client::Response;
+use crate::client::{Response, alert};
 use crate::harness::{Server, TestConfig};
 
 /// Maximum number of lines of an NDJSON response that are validated.
@@ -177,6 +177,10 @@ fn request_examples_match_schema_and_are_accepted() {
                     .json("POST", "/api/v1/contacts", &json!({"name": "Desk"}))
                     .json()["id"]
                     .clone()
+            } else if path.ends_with("/readdress") {
+                let mut sealed = alert("A sealed alert");
+                sealed["audience"] = json!(["LT"]);
+                admin.json("POST", "/api/v1/alerts", &sealed).json()["id"].clone()
             } else {
                 admin.publish("An alert").into()
             };

@@ -2,19 +2,23 @@
 
 use serde_json::json;
 use vatra_api::ApiConfig;
+use vatra_api_types::Role;
 use vatra_api_types::limits::BODY_BYTES_MAX;
-use vatra_api_types::{CutTarget, Role};
 
 use crate::client::{Exchange, alert};
+use crate::federation::Federation;
 use crate::harness::{Server, TestConfig};
 
 const JSON: (&str, &str) = ("Content-Type", "application/json");
 
 #[test]
 fn invalid_input_is_rejected_by_name_without_side_effects() {
-    let server = Server::start(&TestConfig::default());
+    let server = Server::start_ua(&Federation::with_smallest_quota(), &TestConfig::default());
     let client = server.admin();
     let id = client.publish("One");
+    client.exhaust_quota();
+    let before = server.status();
+
     let missing = "f".repeat(32);
     let with = |field: &str, value: serde_json::Value| {
         let mut alert = alert("A title");
@@ -264,8 +268,11 @@ fn invalid_input_is_rejected_by_name_without_side_effects() {
         assert_eq!(response.status, status, "{context}");
         assert_eq!(response.problem_field().as_deref(), field, "{context}");
     }
-    assert_eq!(server.memory.alert_count(), 1);
-    assert!(server.memory.cuts().is_empty());
+
+    let after = server.status();
+    assert_eq!(after["alerts"], before["alerts"]);
+    assert_eq!(after["digest"], before["digest"]);
+    assert_eq!(after["cuts"], json!([]));
 }
 
 #[test]
@@ -424,7 +431,7 @@ fn idempotency_key_prevents_duplicates() {
 #[test]
 fn panic_and_timeout_are_reported_counted_and_isolated() {
     let api = ApiConfig {
-        request_timeout: std::time::Duration::from_millis(200),
+        request_timeout: std::time::Duration::from_secs(3),
         ..TestConfig::default().api
     };
     let server = Server::start(&TestConfig {
@@ -432,9 +439,15 @@ fn panic_and_timeout_are_reported_counted_and_isolated() {
         ..TestConfig::default()
     });
     let client = server.admin();
-    let fault = client.json("POST", "/api/v1/alerts", &alert("panic"));
+    let fault = server
+        .panics
+        .during(|| client.json("POST", "/api/v1/alerts", &alert("panic")));
     assert_eq!((fault.status, fault.problem_field()), (500, None));
-    let late = client.json("POST", "/api/v1/alerts", &alert("slow"));
+
+    // The node must read the list of exercises before it can publish an alert of one.
+    let mut slow = alert("slow");
+    slow["exercise"] = "drill".into();
+    let late = server.with_reads_stalled(|| client.json("POST", "/api/v1/alerts", &slow));
     assert_eq!((late.status, late.header("retry-after")), (503, Some("1")));
     client.publish("well");
     let metrics = client.get("/metrics");
@@ -477,12 +490,13 @@ fn slow_body_and_exceeded_rate_limit_are_rejected() {
 }
 
 #[test]
-fn cut_and_heal_requests_reach_service() {
+fn cut_and_heal_requests_reach_node() {
     let server = Server::start(&TestConfig::default());
     let operator = server.client(Role::Operator);
     let cut = json!({"members": "all", "seconds": 30, "reason": "drill"});
     assert_eq!(operator.json("POST", "/api/v1/links/cut", &cut).json(), cut);
-    assert_eq!(server.memory.cuts()[0].members, CutTarget::All);
+    // An empty list stands for all members.
+    assert_eq!(server.status()["cuts"][0]["members"], json!([]));
     // Healing works with and without a body.
     assert_eq!(
         operator.send("POST", "/api/v1/links/heal", &[], b"").json(),

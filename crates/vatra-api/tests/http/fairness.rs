@@ -166,7 +166,7 @@ fn half_closed_client_receives_response() {
         exchange.socket.shutdown(Shutdown::Write).unwrap();
         assert_eq!(exchange.into_response().status, 201);
     }
-    assert_eq!(server.memory.alert_count(), 30);
+    assert_eq!(server.alert_count(), 30);
 }
 
 #[test]

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use serde_json::{Value, json};
 
 use crate::client::{Client, alert};
-use crate::harness::{Server, TestConfig};
+use crate::harness::{Server, TestConfig, wait_until};
 
 /// Reads all pages of a list, calling `between` before each page after the first.
 fn pages(client: &Client, path: &str, mut between: impl FnMut()) -> Vec<Value> {
@@ -20,6 +20,23 @@ fn pages(client: &Client, path: &str, mut between: impl FnMut()) -> Vec<Value> {
         next = format!("{path}limit=7&cursor={cursor}");
         between();
     }
+}
+
+/// Returns the element of `list` that describes `member`.
+fn of_member<'v>(list: &'v Value, member: &str) -> &'v Value {
+    let mut elements = list.as_array().unwrap().iter();
+    elements
+        .find(|element| element["member"] == member)
+        .unwrap()
+}
+
+/// Waits until a lagging server has stopped accepting LT's entries.
+fn wait_for_quota_issue(server: &Server) {
+    wait_until("LT's quota is reported", || {
+        let status = server.status();
+        status["issues"][0]["severity"] == "critical"
+            && status["behind"]["LT"]["seconds"].as_u64() > Some(0)
+    });
 }
 
 #[test]
@@ -55,8 +72,12 @@ fn pagination_is_stable_while_alerts_arrive() {
 fn lists_are_filtered_and_sorted_newest_first() {
     let server = Server::start(&TestConfig::default());
     let client = server.admin();
-    client.publish("Grid down");
+    // The record IDs that UA derives from these two external IDs have the same reference code.
+    let mut minor = alert("Grid down");
+    minor["external_id"] = "case-2421553".into();
+    assert_eq!(client.json("POST", "/api/v1/alerts", &minor).status, 201);
     let mut extreme = alert("Water plant");
+    extreme["external_id"] = "case-2825035".into();
     extreme["severity"] = "extreme".into();
     extreme["sectors"] = json!(["water"]);
     assert_eq!(client.json("POST", "/api/v1/alerts", &extreme).status, 201);
@@ -80,8 +101,7 @@ fn lists_are_filtered_and_sorted_newest_first() {
         .unwrap()
         .to_owned();
     assert_eq!(titles(&format!("?id={id}")), ["Water plant"]);
-    // The fake service assigns sequential ids, so both share this prefix.
-    assert_eq!(titles("?id=0000-0000").len(), 2);
+    assert_eq!(titles("?id=Q2EP-R0ND").len(), 2);
 }
 
 #[test]
@@ -147,8 +167,8 @@ fn alert_view_history_and_reach_are_served() {
         (3, &json!(4))
     );
     assert_eq!(
-        first["items"][0]["ops"][0],
-        json!({"op": "set", "field": "title", "value": "x"})
+        first["items"][1]["ops"][0],
+        json!({"op": "set", "field": "title", "value": "Two"})
     );
     let rest = client
         .get(&format!(
@@ -161,19 +181,16 @@ fn alert_view_history_and_reach_are_served() {
         (1, &Value::Null)
     );
     let reach = client.get(&format!("{path}/reach")).json();
-    assert_eq!(
-        (
-            &reach["members"][0]["member"],
-            &reach["members"][0]["holds"]
-        ),
-        (&json!("UA"), &json!(true))
-    );
+    assert_eq!(of_member(&reach["members"], "UA")["holds"], true);
+    assert_eq!(of_member(&reach["members"], "LT")["holds"], false);
 }
 
 #[test]
 fn status_has_expected_fields() {
-    let server = Server::start(&TestConfig::default());
-    let status = server.admin().get("/api/v1/status").json();
+    let (server, _peers) = Server::start_lagging();
+    wait_for_quota_issue(&server);
+
+    let status = server.status();
     for field in [
         "node",
         "member",
@@ -187,42 +204,62 @@ fn status_has_expected_fields() {
     ] {
         assert!(!status[field].is_null(), "{field} is missing in {status}");
     }
-    assert_eq!(status["incarnation"], "00000000000000ff");
+
+    let incarnation = status["incarnation"].as_str().unwrap();
+    assert!(
+        incarnation.len() == 16 && u64::from_str_radix(incarnation, 16).is_ok(),
+        "{incarnation}"
+    );
+    assert_eq!(status["incarnations"][0]["incarnation"], incarnation);
+
     assert_eq!(status["links"][0]["state"], "up");
-    assert_eq!(status["behind"]["LT"], json!({"entries": 4, "seconds": 2}));
-    assert_eq!(
-        status["members"][0]["behind"],
-        json!({"entries": 4, "seconds": 2})
+    let lag = &status["behind"]["LT"];
+    assert!(
+        lag["entries"].as_u64() > Some(0) && lag["seconds"].as_u64() > Some(0),
+        "{lag}"
     );
-    assert_eq!(status["members"][0]["reachability"], "linked");
-    assert_eq!(status["incarnations"][0]["incarnation"], "00000000000000ff");
+    assert_eq!(status["behind"]["UA"], json!({"entries": 0, "seconds": 0}));
+    let member = of_member(&status["members"], "LT");
+    assert_eq!(member["behind"], *lag);
+    assert_eq!(member["reachability"], "linked");
+
     assert_eq!(status["healthy"], false);
+    let issue = &status["issues"][0];
+    assert!(issue["message"].is_string(), "{issue}");
     assert_eq!(
-        status["issues"],
-        json!([{"severity": "critical", "code": "grave", "message": "test finding"}])
+        *issue,
+        json!({"severity": "critical", "code": "quota-reached", "message": issue["message"]})
     );
+    let mut issues = status["issues"].as_array().unwrap().iter();
+    assert!(issues.all(|issue| issue["severity"] != "note"), "{status}");
+
     assert_eq!(status["digest"].as_str().unwrap().len(), 64);
     assert_eq!(status["streams"]["subscribers"], 0);
 }
 
 #[test]
 fn diagnosis_lists_most_severe_finding_first() {
-    let server = Server::start(&TestConfig::default());
+    let (server, _peers) = Server::start_lagging();
+    wait_for_quota_issue(&server);
+
     let diagnosis = server.admin().get("/api/v1/doctor").json();
     assert_eq!(diagnosis["healthy"], false);
-    let codes: Vec<&Value> = diagnosis["findings"]
-        .as_array()
-        .unwrap()
+    let findings = diagnosis["findings"].as_array().unwrap();
+    assert_eq!(findings[0]["code"], "quota-reached");
+
+    let mut severities: Vec<&Value> = findings
         .iter()
-        .map(|finding| &finding["code"])
+        .map(|finding| &finding["severity"])
         .collect();
-    assert_eq!(codes, ["grave", "small"]);
-    assert_eq!(diagnosis["findings"][0]["severity"], "critical");
+    severities.dedup();
+    assert_eq!(severities, ["critical", "warning", "note"], "{diagnosis}");
 }
 
 #[test]
 fn logs_are_filtered_by_node_or_entry() {
     let server = Server::start(&TestConfig::default());
+    // The log's opening entry precedes the alert.
+    server.admin().publish("One");
     let logs = server.admin().get("/api/v1/logs").json();
     let log = &logs["logs"][0];
     let (id, node) = (
@@ -231,9 +268,11 @@ fn logs_are_filtered_by_node_or_entry() {
     );
     assert_eq!(
         (&log["entries"], &log["incarnation"]),
-        (&json!(2), &json!("00000000000000ff"))
+        (&json!(2), &server.status()["incarnation"])
     );
-    assert_eq!(log["last"], json!({"seq": 1, "hash": "06".repeat(32)}));
+    let hash = log["last"]["hash"].as_str().unwrap();
+    assert_eq!(hex::decode(hash).unwrap().len(), 32);
+    assert_eq!(log["last"], json!({"seq": 1, "hash": hash}));
     assert_eq!(
         server
             .admin()

@@ -1,4 +1,4 @@
-//! Integration tests of the API over real sockets, backed by an in-memory service.
+//! Integration tests of the API over real sockets, backed by real nodes in the same process.
 
 #![expect(
     clippy::unwrap_used,
@@ -11,9 +11,10 @@ mod client;
 mod conformance;
 mod errors;
 mod fairness;
+mod federation;
 mod harness;
 mod lists;
-mod memory;
+mod panics;
 mod roles;
 mod server;
 mod streams;

@@ -3,36 +3,71 @@
 use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
+use sha2::{Digest as _, Sha256};
 use vatra_api_types::{Access, Role, Route, routes::ROUTES};
 
-use crate::harness::{Server, TestConfig};
+use crate::harness::{Server, TestConfig, wait_until};
 
-fn path_of(route: &Route, alert: &str, contact: &str) -> String {
+const ATTACHMENT: &[u8] = b"A file";
+
+/// The records that a test refers to in paths.
+struct Records {
+    alert: String,
+    contact: String,
+    erased: String,
+}
+
+fn path_of(route: &Route, records: &Records) -> String {
     let id = if route.path.contains("contacts") {
-        contact
+        &records.contact
+    } else if route.path.contains("erasures") {
+        &records.erased
     } else {
-        alert
+        &records.alert
     };
     route
         .path
         .replace("{id}", id)
         .replace("{member}", "UA")
-        .replace("{sha256}", &"ab".repeat(32))
+        .replace("{sha256}", &hex::encode(Sha256::digest(ATTACHMENT)))
 }
 
-fn ids(server: &Server) -> (String, String) {
-    let alert = server.admin().publish("An alert");
-    let contact = server
-        .admin()
-        .json("POST", "/api/v1/contacts", &json!({"name": "Duty officer"}));
+fn create_records(server: &Server) -> Records {
+    let admin = server.admin();
+
+    let alert = admin.publish("An alert");
+    let upload = format!("/api/v1/alerts/{alert}/attachments?name=file.txt");
+    let attached = admin.send(
+        "POST",
+        &upload,
+        &[("Content-Type", "text/plain")],
+        ATTACHMENT,
+    );
+    assert!(attached.status < 300, "{}", attached.text());
+
+    let erased = admin.publish("An erased alert");
+    let erasure = admin.json(
+        "POST",
+        &format!("/api/v1/erasures/{erased}"),
+        &json!({"reason": "A mistake"}),
+    );
+    assert_eq!(erasure.status, 200, "{}", erasure.text());
+
+    let contact = admin.json("POST", "/api/v1/contacts", &json!({"name": "Duty officer"}));
     assert_eq!(contact.status, 201, "{}", contact.text());
-    (alert, contact.json()["id"].as_str().unwrap().to_owned())
+    let contact = contact.json()["id"].as_str().unwrap().to_owned();
+
+    Records {
+        alert,
+        contact,
+        erased,
+    }
 }
 
 #[test]
 fn every_route_requires_its_minimum_role() {
     let server = Server::start(&TestConfig::default());
-    let (alert, contact) = ids(&server);
+    let records = create_records(&server);
     let tokens = [
         "",
         "wrong",
@@ -42,7 +77,7 @@ fn every_route_requires_its_minimum_role() {
         "token-admin",
     ];
     for route in ROUTES {
-        let path = path_of(route, &alert, &contact);
+        let path = path_of(route, &records);
         for token in tokens {
             let role = Role::ALL
                 .into_iter()
@@ -77,7 +112,7 @@ fn every_route_requires_its_minimum_role() {
 #[test]
 fn router_and_openapi_document_have_same_routes() {
     let server = Server::start(&TestConfig::default());
-    let (alert, contact) = ids(&server);
+    let records = create_records(&server);
     let document = server.admin().get("/api/v1/openapi.json").json();
     let described: BTreeSet<(String, String)> = document["paths"]
         .as_object()
@@ -98,7 +133,7 @@ fn router_and_openapi_document_have_same_routes() {
             "{}",
             route.path
         );
-        let path = path_of(route, &alert, &contact);
+        let path = path_of(route, &records);
         for method in ["GET", "POST", "PUT", "PATCH", "DELETE"] {
             let known = described.contains(&(method.to_owned(), route.path.to_owned()));
             let (status, _) = server.admin().open(method, &path, &[], b"").head();
@@ -110,7 +145,7 @@ fn router_and_openapi_document_have_same_routes() {
 #[test]
 fn records_above_clearance_are_hidden() {
     let server = Server::start(&TestConfig::default());
-    let (alert, contact) = ids(&server);
+    let Records { alert, contact, .. } = create_records(&server);
     let low = server.with_token("token-low");
     for path in [
         format!("/api/v1/alerts/{alert}"),
@@ -149,14 +184,30 @@ fn probes_expose_only_health() {
         ),
         (200, "ready\n".to_owned())
     );
-    assert_eq!(anonymous.get("/readyz?max_lag=2").status, 200);
-    let behind = anonymous.get("/readyz?max_lag=1");
-    assert_eq!((behind.status, behind.problem_field()), (503, None));
+    assert_eq!(
+        anonymous.get("/readyz?max_lag=0").status,
+        200,
+        "a lag that equals the maximum is acceptable"
+    );
     let bad = anonymous.get("/readyz?max_lag=soon");
     assert_eq!(
         (bad.status, bad.problem_field().as_deref()),
         (400, Some("max_lag"))
     );
+}
+
+#[test]
+fn lagging_node_is_not_ready_beyond_maximum_lag() {
+    let (server, _peers) = Server::start_lagging();
+    let anonymous = server.with_token("");
+    wait_until("the lag exceeds one second", || {
+        anonymous.get("/readyz?max_lag=1").status != 200
+    });
+
+    let behind = anonymous.get("/readyz?max_lag=1");
+    assert_eq!((behind.status, behind.problem_field()), (503, None));
+    assert_eq!(anonymous.get("/readyz?max_lag=3600").status, 200);
+    assert_eq!(anonymous.get("/readyz").status, 200);
 }
 
 #[test]

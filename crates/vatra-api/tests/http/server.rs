@@ -7,7 +7,7 @@ use std::time::Duration;
 use vatra_api::ServerConfig;
 
 use crate::client::{Exchange, TEST_TIMEOUT};
-use crate::harness::{Server, TestConfig};
+use crate::harness::{Server, TestConfig, wait_until};
 
 /// Reads until the connection is closed or reset.
 fn read_to_end(mut socket: &TcpStream) -> Vec<u8> {
@@ -98,22 +98,15 @@ fn stalled_client_is_disconnected() {
         ..ServerConfig::default()
     }));
     let client = server.admin();
-    server
-        .memory
-        .padding
-        .store(256 * 1024, std::sync::atomic::Ordering::Relaxed);
-    for number in 0..100 {
-        client.publish(&format!("number {number}"));
+    // Publish enough to overflow the socket buffers.
+    for number in 0..200 {
+        client.publish_large(&format!("number {number}"));
     }
+
     let stalled = client.follow("/api/v1/stream?from=start", &[]);
-    let deadline = std::time::Instant::now() + TEST_TIMEOUT;
-    while client.get("/api/v1/status").json()["streams"]["subscribers"] != 0 {
-        assert!(
-            std::time::Instant::now() < deadline,
-            "the stalled subscriber was not disconnected"
-        );
-        std::thread::yield_now();
-    }
+    wait_until("the stalled subscriber is disconnected", || {
+        server.status()["streams"]["subscribers"] == 0
+    });
     drop(stalled);
 }
 

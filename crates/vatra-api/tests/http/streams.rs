@@ -1,6 +1,5 @@
 //! Tests of event streams: resumption, framing, filters, slow subscribers and the subscriber limit.
 
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use serde_json::{Value, json};
@@ -8,7 +7,6 @@ use vatra_api_types::Role;
 use vatra_stream::HubConfig;
 
 use crate::harness::{Server, TestConfig};
-use crate::memory::STORE;
 
 fn titles_of(events: &[Value]) -> Vec<String> {
     events
@@ -94,15 +92,16 @@ fn invalid_last_event_id_resets_stream() {
     let server = Server::start(&TestConfig::default());
     let client = server.admin();
     client.publish("One");
+    let store = server.store_id();
     let foreign = format!("{}.1", "8".repeat(32));
-    let beyond = format!("{STORE}.999");
+    let beyond = format!("{store}.999");
     let long = "7".repeat(5_000);
     for cursor in ["nonsense", "p1.x", &foreign, &beyond, &long] {
         let mut events = client.follow("/api/v1/stream?from=now", &[("Last-Event-ID", cursor)]);
         let reset = events.next().unwrap();
         assert_eq!(
             (&reset["type"], &reset["cursor"]),
-            (&json!("vatra.reset"), &json!(format!("{STORE}.0")))
+            (&json!("vatra.reset"), &json!(format!("{store}.0")))
         );
         assert!(reset["data"]["reason"].is_string(), "{reset}");
         assert_eq!(
@@ -157,13 +156,14 @@ fn checkpoints_advance_cursor_past_filtered_events() {
         ..TestConfig::default()
     });
     let client = server.admin();
+    let store = server.store_id();
     let mut events = client.follow("/api/v1/stream?severity=extreme", &[]);
-    assert_eq!(events.next().unwrap()["cursor"], format!("{STORE}.0"));
+    assert_eq!(events.next().unwrap()["cursor"], format!("{store}.0"));
     client.publish("minor");
     loop {
         let event = events.next().unwrap();
         assert_eq!(event["type"], "vatra.checkpoint");
-        if event["cursor"] == format!("{STORE}.1") {
+        if event["cursor"] == format!("{store}.1") {
             break;
         }
     }
@@ -193,12 +193,13 @@ fn slow_subscriber_receives_lagged_event_and_resumes() {
         ..TestConfig::default()
     });
     let client = server.admin();
-    // Make the events large enough to overflow the socket buffers.
-    server.memory.padding.store(256 * 1024, Ordering::Relaxed);
+    let store = server.store_id();
+    // Enough large events to overflow the socket buffers.
+    let count = 200;
     let mut slow = client.follow("/api/v1/stream.ndjson?from=now", &[]);
     let mut quick = client.follow("/api/v1/stream.ndjson?from=now", &[]);
-    for number in 0..100 {
-        client.publish(&format!("number {number}"));
+    for number in 0..count {
+        client.publish_large(&format!("number {number}"));
         assert_eq!(
             quick.next_record()["data"]["title"],
             format!("number {number}"),
@@ -215,16 +216,16 @@ fn slow_subscriber_receives_lagged_event_and_resumes() {
         last = event;
     }
     assert_eq!(last["type"], "vatra.lagged", "{last}");
-    assert_eq!(last["data"]["from"], format!("{STORE}.{}", seen.len()));
-    assert_eq!(last["data"]["to"], format!("{STORE}.100"));
+    assert_eq!(last["data"]["from"], format!("{store}.{}", seen.len()));
+    assert_eq!(last["data"]["to"], format!("{store}.{count}"));
     let cursor = last["cursor"].as_str().unwrap();
     let mut again = client.follow(&format!("/api/v1/stream.ndjson?cursor={cursor}"), &[]);
-    while seen.len() < 100 {
+    while seen.len() < count {
         seen.push(again.next_record());
     }
     assert_eq!(
         titles_of(&seen),
-        (0..100)
+        (0..count)
             .map(|number| format!("number {number}"))
             .collect::<Vec<_>>()
     );

@@ -103,6 +103,7 @@ impl NodeConfig {
                 links: self.limits.links,
                 ..newer.limits
             },
+            hub: self.hub,
             charter: newer.charter,
             charter_file: newer.charter_file,
             peers: newer.peers,

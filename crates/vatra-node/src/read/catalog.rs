@@ -40,7 +40,7 @@ impl Catalog {
         };
         let limits = HubConfig {
             subscribers_max: context.config().limits.subscribers,
-            ..HubConfig::default()
+            ..context.config().hub
         };
         let hub = Hub::start(Arc::new(events), origin, limits);
 
