@@ -242,17 +242,27 @@ fn diagnosis_lists_most_severe_finding_first() {
     let (server, _peers) = Server::start_lagging();
     wait_for_quota_issue(&server);
 
+    // A quarantine adds a warning.
+    let quarantine = json!({"origin": "LT", "reason": "Flood"});
+    let response = server
+        .admin()
+        .json("POST", "/api/v1/quarantine/add", &quarantine);
+    assert_eq!(response.status, 200, "{}", response.text());
+
     let diagnosis = server.admin().get("/api/v1/doctor").json();
     assert_eq!(diagnosis["healthy"], false);
     let findings = diagnosis["findings"].as_array().unwrap();
     assert_eq!(findings[0]["code"], "quota-reached");
+    assert_eq!(findings[0]["severity"], "critical");
 
-    let mut severities: Vec<&Value> = findings
-        .iter()
-        .map(|finding| &finding["severity"])
-        .collect();
-    severities.dedup();
-    assert_eq!(severities, ["critical", "warning", "note"], "{diagnosis}");
+    let rank = |finding: &Value| {
+        ["critical", "warning", "note"]
+            .iter()
+            .position(|severity| finding["severity"] == *severity)
+            .unwrap()
+    };
+    let ranks: Vec<usize> = findings.iter().map(rank).collect();
+    assert!(ranks.is_sorted() && ranks.contains(&1), "{diagnosis}");
 }
 
 #[test]
