@@ -83,6 +83,8 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "vatra-formats",
             "vatra-stream",
             "vatra-store",
+            "vatra-seal",
+            "vatra-node",
         ],
     ),
     (
@@ -104,7 +106,6 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "vatra-egress",
             "vatra-transport",
             "vatra-api-types",
-            "vatra-api",
         ],
     ),
     (
@@ -563,40 +564,125 @@ fn generated_reference_is_up_to_date() {
     );
 }
 
-/// The groups of `mod` lines in the crate root are the layers.
 #[test]
 fn api_modules_use_only_lower_layers() {
-    let src = Path::new(env!("CARGO_MANIFEST_DIR")).join("../crates/vatra-api/src");
-    let root = fs::read_to_string(src.join("lib.rs")).unwrap();
-    let layer_of = |module: &str| {
-        root.split("\n\n")
-            .position(|group| group.contains(&format!("mod {module};")))
-    };
-    for path in rust_files(&src)
-        .into_iter()
-        .filter(|path| !path.ends_with("lib.rs"))
-    {
-        let relative = path.strip_prefix(&src).unwrap().to_str().unwrap();
-        let (own, text) = (
-            relative.split(['/', '.']).next().unwrap(),
-            fs::read_to_string(&path).unwrap(),
-        );
-        for line in text
-            .lines()
-            .filter(|line| !line.trim_start().starts_with("//"))
-        {
-            for rest in line.split("crate::").skip(1) {
-                let used = rest
-                    .split(|c: char| !c.is_alphanumeric() && c != '_')
-                    .next()
-                    .unwrap();
-                assert!(
-                    used == own || layer_of(used).is_some_and(|layer| Some(layer) < layer_of(own)),
-                    "{relative}: {line}"
-                );
+    let layers = Layers::of("vatra-api");
+
+    for import in layers.imports() {
+        assert!(import.used < import.own, "{}", import.location);
+    }
+}
+
+/// The features of the node each have a layer of their own, so there is no import cycle between them.
+#[test]
+fn node_modules_use_no_higher_layer() {
+    let layers = Layers::of("vatra-node");
+    let features = ["read", "records", "desk", "delivery", "import", "admin"];
+    let distinct = BTreeSet::from_iter(features.map(|feature| layers.layer_of(feature).unwrap()));
+    assert_eq!(distinct.len(), features.len());
+
+    for import in layers.imports() {
+        assert!(import.used <= import.own, "{}", import.location);
+    }
+}
+
+/// A feature that held the driver's state could load a record without applying the caller's scope.
+#[test]
+fn node_features_reach_records_only_through_the_reader() {
+    let src = root().join("crates/vatra-node/src");
+    let driver_state = ["DriverHandle", "NodeRuntime"];
+    let banned: [(&str, &[&str]); 6] = [
+        ("mesh", &driver_state),
+        ("records", &driver_state),
+        ("desk", &driver_state),
+        ("delivery", &driver_state),
+        ("import", &driver_state),
+        ("admin", &[".listing", ".view(", "_view(", "_item("]),
+    ];
+
+    for (feature, names) in banned {
+        let mut files = rust_files(&src.join(feature));
+        files.push(src.join(format!("{feature}.rs")));
+
+        for path in files {
+            let text = fs::read_to_string(&path).unwrap();
+            for name in names {
+                assert!(!text.contains(name), "{} uses {name}", path.display());
             }
         }
     }
+}
+
+/// The layers of a crate: the groups of `mod` declarations in its `lib.rs`, lowest first.
+struct Layers {
+    src: PathBuf,
+    root: String,
+}
+
+/// A use of another top-level module, with the layers of both.
+struct Import {
+    own: usize,
+    used: usize,
+    location: String,
+}
+
+impl Layers {
+    fn of(name: &str) -> Layers {
+        let src = root().join("crates").join(name).join("src");
+        let root = fs::read_to_string(src.join("lib.rs")).unwrap();
+        Layers { src, root }
+    }
+
+    fn layer_of(&self, module: &str) -> Option<usize> {
+        let declaration = format!("mod {module};");
+        self.root
+            .split("\n\n")
+            .position(|group| group.contains(&declaration))
+    }
+
+    fn imports(&self) -> Vec<Import> {
+        let mut imports = Vec::new();
+
+        for path in rust_files(&self.src) {
+            let relative = path.strip_prefix(&self.src).unwrap().to_str().unwrap();
+            let module = relative.split(['/', '.']).next().unwrap();
+            if module == "lib" {
+                continue;
+            }
+
+            let own = self.layer_of(module).unwrap();
+            for line in fs::read_to_string(&path).unwrap().lines() {
+                for used in modules_named_in(line).filter(|used| *used != module) {
+                    let location = format!("{relative}: {line}");
+                    let Some(used) = self.layer_of(used) else {
+                        panic!("import from a module instead of the crate root: {location}");
+                    };
+                    imports.push(Import {
+                        own,
+                        used,
+                        location,
+                    });
+                }
+            }
+        }
+
+        assert!(!imports.is_empty());
+        imports
+    }
+}
+
+/// Returns the name after each `crate::` in a line of code.
+fn modules_named_in(line: &str) -> impl Iterator<Item = &str> {
+    let code = if line.trim_start().starts_with("//") {
+        ""
+    } else {
+        line
+    };
+    let is_separator = |character: char| !character.is_alphanumeric() && character != '_';
+
+    code.split("crate::")
+        .skip(1)
+        .filter_map(move |rest| rest.split(is_separator).next())
 }
 
 fn rust_files(dir: &Path) -> Vec<PathBuf> {
