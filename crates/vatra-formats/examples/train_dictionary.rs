@@ -44,13 +44,11 @@ const SAMPLE_BYTES_MAX: usize = 8 * 1024;
 )]
 fn main() -> Result<()> {
     let mut arguments = std::env::args().skip(1);
-    let (Some(output), Some(extracts), inputs) = (
-        arguments.next(),
-        arguments.next(),
-        arguments.collect::<Vec<_>>(),
-    ) else {
+    let (Some(output), Some(extracts)) = (arguments.next(), arguments.next()) else {
         bail!("usage: train_dictionary OUTPUT|- EXTRACTS INPUT...");
     };
+    let inputs: Vec<_> = arguments.collect();
+
     let read = |path: &Path| {
         std::fs::read(path).with_context(|| format!("failed to read {}", path.display()))
     };

@@ -190,41 +190,27 @@ impl Builder {
         let before = (self.entries.len(), self.exclusions.len());
         let mut candidates = Vec::new();
         for indicator in &alert.indicators {
-            let period = alert.actionable_period(indicator, self.for_exercise);
-            let Some(period) = period.filter(|period| period.end > self.now) else {
+            let Some(period) = alert.actionable_period(indicator, self.for_exercise) else {
                 continue;
             };
-            collect_candidates(self.format, indicator, &mut candidates);
-            let has_started = period.start <= self.now;
-            if !candidates.is_empty() {
-                self.valid_until = self.valid_until.min(if has_started {
-                    period.end
-                } else {
-                    period.start
-                });
+            if period.end <= self.now {
+                continue;
             }
-            for candidate in candidates.drain(..).filter(|_| has_started) {
-                match candidate.and_then(|value| self.screen(value)) {
-                    Ok(_) if self.format == Format::Excluded => {}
-                    Ok(value) => {
-                        let start = self.keys.len();
-                        key::encode(&value, &mut self.keys);
-                        self.entries.push(Entry {
-                            start,
-                            length: (self.keys.len() - start) as u32,
-                            source,
-                        });
-                    }
-                    Err((text, reason)) => {
-                        let value = text.chars().take(EXCLUDED_CHARS_MAX).collect();
-                        self.exclusions.insert(Exclusion {
-                            value,
-                            reason,
-                            alert: alert.id,
-                            member: alert.owner,
-                        });
-                    }
-                }
+
+            collect_candidates(self.format, indicator, &mut candidates);
+            if candidates.is_empty() {
+                continue;
+            }
+
+            if period.start > self.now {
+                self.valid_until = self.valid_until.min(period.start);
+                candidates.clear();
+                continue;
+            }
+
+            self.valid_until = self.valid_until.min(period.end);
+            for candidate in candidates.drain(..) {
+                self.add_candidate(candidate, alert, source);
             }
         }
         let has_contributed = (self.entries.len(), self.exclusions.len()) != before;
@@ -234,35 +220,58 @@ impl Builder {
             } else {
                 String::new()
             };
-            let AlertView {
-                tlp,
-                issued_at,
-                id,
-                owner,
-                ..
-            } = *alert;
             self.sources.push(Source {
-                tlp,
-                issued_at,
-                id,
-                owner,
+                tlp: alert.tlp,
+                issued_at: alert.issued_at,
+                id: alert.id,
+                owner: alert.owner,
                 title,
             });
         }
         has_contributed
     }
 
+    /// Lists a value of `alert`, or records why it is excluded. `source` is the alert's index in `sources`.
+    fn add_candidate(&mut self, candidate: Candidate, alert: &AlertView, source: u32) {
+        match candidate.and_then(|value| self.screen(value)) {
+            Ok(_) if self.format == Format::Excluded => {}
+            Ok(value) => {
+                let start = self.keys.len();
+                key::encode(&value, &mut self.keys);
+                self.entries.push(Entry {
+                    start,
+                    length: (self.keys.len() - start) as u32,
+                    source,
+                });
+            }
+            Err((text, reason)) => {
+                let value = text.chars().take(EXCLUDED_CHARS_MAX).collect();
+                self.exclusions.insert(Exclusion {
+                    value,
+                    reason,
+                    alert: alert.id,
+                    member: alert.owner,
+                });
+            }
+        }
+    }
+
     /// Rejects a value that is unsafe to block.
     fn screen(&self, value: Observable) -> Candidate {
         let is_too_long = matches!(self.format, Format::Rpz | Format::Excluded)
             && matches!(&value, Observable::Domain(name) if name.len() > RPZ_DOMAIN_BYTES_MAX);
-        let reason = hazard(&value)
-            .or_else(|| self.allowlist.protects(&value).then_some("allowlist"))
-            .or(is_too_long.then_some("name too long for the policy zone"));
-        match reason {
-            Some(reason) => Err((value.to_string(), reason)),
-            None => Ok(value),
-        }
+
+        let reason = if let Some(reason) = hazard(&value) {
+            reason
+        } else if self.allowlist.protects(&value) {
+            "allowlist"
+        } else if is_too_long {
+            "name too long for the policy zone"
+        } else {
+            return Ok(value);
+        };
+
+        Err((value.to_string(), reason))
     }
 
     /// Removes duplicate and covered entries, and writes the file.
@@ -291,7 +300,11 @@ impl Builder {
             .iter()
             .filter_map(|entry| Some((key::decode(key(entry))?, source(entry))));
         let (body, etag_hash) = writer::write(self.format, &header, values);
-        let valid_until = Some(self.valid_until).filter(|at| at.0 < u64::MAX);
+        let valid_until = if self.valid_until.0 < u64::MAX {
+            Some(self.valid_until)
+        } else {
+            None
+        };
         Blocklist {
             body,
             etag_hash,
@@ -311,42 +324,40 @@ fn collect_candidates(format: Format, indicator: &Indicator, candidates: &mut Ve
             .ok_or_else(|| (text.to_owned(), "invalid value"))
     };
     let is_listed = |value: &Observable| format.lists(value.value_type());
-    let plain = indicator
-        .value
-        .as_deref()
-        .zip(ValueType::of(&indicator.kind));
-    if plain.is_some_and(|(_, value_type)| !format.lists(value_type)) {
-        return;
-    }
+    let plain = match (indicator.value.as_deref(), ValueType::of(&indicator.kind)) {
+        (Some(_), Some(value_type)) if !format.lists(value_type) => return,
+        (Some(text), Some(value_type)) => Some((text, value_type)),
+        _ => None,
+    };
+
     if plain.is_none() && indicator.value.is_some() && indicator.has_known_type() {
         // A hash identifies a file under any name. The halves of other composite values are harmless on their own.
-        return candidates.extend(indicator.typed_values().filter(is_listed).map(
-            |value| match value {
+        for value in indicator.typed_values().filter(is_listed) {
+            candidates.push(match value {
                 Observable::Hash(..) => Ok(value),
                 _ => Err((
                     value.to_string(),
                     "applies only together with a port or another value",
                 )),
-            },
-        ));
+            });
+        }
+        return;
     }
     match (indicator.pattern.as_deref().map(pattern::parse), plain) {
         (Some(pattern), _) if !pattern.is_disjunction => {
-            let values = observables(indicator).into_iter().filter(is_listed);
-            candidates.extend(
-                values.map(|value| Err((value.to_string(), "pattern has further conditions"))),
-            );
+            for value in observables(indicator).into_iter().filter(is_listed) {
+                candidates.push(Err((value.to_string(), "pattern has further conditions")));
+            }
         }
         (_, Some((text, value_type))) => candidates.push(parse(value_type, text)),
         (Some(pattern), None) => {
-            candidates.extend(pattern.equalities.iter().filter_map(|equality| {
-                Some(parse(
-                    equality
-                        .value_type()
-                        .filter(|value_type| format.lists(*value_type))?,
-                    &equality.value,
-                ))
-            }))
+            for equality in &pattern.equalities {
+                if let Some(value_type) = equality.value_type()
+                    && format.lists(value_type)
+                {
+                    candidates.push(parse(value_type, &equality.value));
+                }
+            }
         }
         (None, None) => {}
     }

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use vatra_model::WallMs;
 use vatra_model::schema::area::Area;
 use vatra_model::schema::enums::{Action, AlertStatus, Handling, Tlp};
+use vatra_model::view::AlertView;
 
 use super::{
     Publication, Publisher, classification, encode_uri, named_uuid, sector_names, timestamp_prefix,
@@ -72,67 +73,43 @@ pub fn message(publication: Publication<'_>) -> String {
         history,
         publisher,
     } = publication;
-    let earlier = history
-        .revisions
-        .iter()
-        .enumerate()
-        .rev()
-        .skip(1)
-        .take(REFERENCES_MAX);
-    let earlier = Vec::from_iter(earlier.map(|(index, at)| {
-        format!(
-            "{},{}.{},{}",
-            publisher.sender,
-            alert.id,
-            index + 1,
-            time(*at)
-        )
-    }));
+    let earlier = earlier_messages(publication);
     let kind = match alert.status {
         AlertStatus::Cancelled | AlertStatus::Superseded => "Cancel",
         _ if earlier.is_empty() => "Alert",
         _ => "Update",
     };
-    let readers = alert
-        .audience
-        .as_ref()
-        .map(|audience| format!(", only for {audience}"))
-        .unwrap_or_default();
-    let restriction = (alert.tlp > Tlp::Clear || alert.audience.is_some())
-        .then(|| tlp_label(alert.tlp) + &readers);
-    let parts = [
+    let status = if alert.exercise.is_some() {
+        "Exercise"
+    } else {
+        "Actual"
+    };
+    let restriction = restriction(alert);
+    let scope = if restriction.is_some() {
+        "Restricted"
+    } else {
+        "Public"
+    };
+    let references = if earlier.is_empty() {
+        None
+    } else {
+        Some(earlier.join(" "))
+    };
+    let handling = alert.handling.iter().map(|handling| handling.as_str());
+
+    let mut parts = vec![
         elements("identifier", [identifier(publication)]),
         elements("sender", [&publisher.sender]),
         elements("sent", [time(history.last_revision())]),
-        elements(
-            "status",
-            [if alert.exercise.is_some() {
-                "Exercise"
-            } else {
-                "Actual"
-            }],
-        ),
+        elements("status", [status]),
         elements("msgType", [kind]),
         elements("source", [alert.owner.as_str()]),
-        elements(
-            "scope",
-            [if restriction.is_some() {
-                "Restricted"
-            } else {
-                "Public"
-            }],
-        ),
+        elements("scope", [scope]),
         elements("restriction", restriction),
-        elements(
-            "code",
-            alert.handling.iter().map(|handling| handling.as_str()),
-        ),
+        elements("code", handling),
         elements("code", [publication.origin().mark()]),
         elements("note", alert.timeline.last().map(|entry| &entry.text)),
-        elements(
-            "references",
-            (!earlier.is_empty()).then(|| earlier.join(" ")),
-        ),
+        elements("references", references),
         elements("incidents", &alert.serial),
         info(
             publication,
@@ -140,18 +117,56 @@ pub fn message(publication: Publication<'_>) -> String {
             &publication.title(),
             alert.body.as_deref(),
         ),
-        alert
-            .translations
-            .iter()
-            // A warning system would broadcast an outdated translation beside the corrected original.
-            .filter(|(_, text)| !text.outdated)
-            .map(|(lang, text)| info(publication, Some(lang), &text.title, text.body.as_deref()))
-            .collect(),
     ];
+    for (lang, text) in &alert.translations {
+        // A warning system would broadcast an outdated translation beside the corrected original.
+        if !text.outdated {
+            parts.push(info(
+                publication,
+                Some(lang),
+                &text.title,
+                text.body.as_deref(),
+            ));
+        }
+    }
+
     format!(
         "{DECLARATION}<alert xmlns=\"urn:oasis:names:tc:emergency:cap:1.2\">\n{}</alert>\n",
         parts.concat()
     )
+}
+
+/// Returns `sender,identifier,sent` for the most recent earlier revisions, newest first.
+fn earlier_messages(publication: Publication<'_>) -> Vec<String> {
+    let Publication {
+        alert,
+        history,
+        publisher,
+    } = publication;
+
+    let mut messages = Vec::new();
+    let revisions = history.revisions.iter().enumerate();
+    for (index, at) in revisions.rev().skip(1).take(REFERENCES_MAX) {
+        let number = index + 1;
+        messages.push(format!(
+            "{},{}.{number},{}",
+            publisher.sender,
+            alert.id,
+            time(*at)
+        ));
+    }
+
+    messages
+}
+
+/// Describes who may read the alert. Returns `None` if it is public.
+fn restriction(alert: &AlertView) -> Option<String> {
+    let label = tlp_label(alert.tlp);
+    match &alert.audience {
+        Some(audience) => Some(format!("{label}, only for {audience}")),
+        None if alert.tlp > Tlp::Clear => Some(label),
+        None => None,
+    }
 }
 
 /// Writes the `<info>` block for one language.
@@ -171,6 +186,44 @@ fn info(
     if categories.is_empty() {
         categories.insert("Other");
     }
+    let urgency = if publication.has_ended() {
+        Some("past")
+    } else {
+        alert.urgency.map(|word| word.as_str())
+    };
+    let certainty = alert.certainty.map(|word| word.as_str());
+    let effective = alert.effective.unwrap_or(history.created);
+    let web = alert
+        .references
+        .iter()
+        .find_map(|reference| reference.url.as_deref());
+
+    let parts = [
+        elements("language", lang),
+        elements("category", categories),
+        elements("event", capitalize(Some(alert.kind.as_str()))),
+        elements("responseType", response_types(publication)),
+        elements("urgency", capitalize(urgency)),
+        elements("severity", capitalize(Some(alert.severity.as_str()))),
+        elements("certainty", capitalize(certainty)),
+        pairs("eventCode", "classification", classification(alert)),
+        elements("effective", [time(effective)]),
+        elements("onset", alert.onset.map(time)),
+        elements("expires", alert.expires.map(time)),
+        elements("senderName", [publisher.name_of(alert.owner)]),
+        elements("headline", [title]),
+        elements("description", body),
+        elements("instruction", &alert.instruction),
+        elements("web", web.map(encode_uri)),
+        parameters(alert),
+        alert.areas.iter().map(area_block).collect(),
+        countries_block(alert),
+    ];
+    format!("<info>\n{}</info>\n", parts.concat())
+}
+
+fn response_types(publication: Publication<'_>) -> BTreeSet<&'static str> {
+    let alert = publication.alert;
     let response = |action: &Action| match action {
         Action::Monitor => "Monitor",
         Action::AcknowledgeBy | Action::ReportSightings => "Assess",
@@ -181,16 +234,31 @@ fn info(
         }
         Action::Patch | Action::Isolate => "Execute",
     };
-    let responses = match alert.status {
+
+    match alert.status {
         AlertStatus::Resolved => BTreeSet::from(["AllClear"]),
         _ if publication.has_ended() => BTreeSet::from(["None"]),
         _ => alert.actions.iter().map(response).collect(),
-    };
-    let urgency = if publication.has_ended() {
-        Some("past")
-    } else {
-        alert.urgency.map(|word| word.as_str())
-    };
+    }
+}
+
+/// Writes the `<parameter>` elements, for the fields that CAP has no element for.
+fn parameters(alert: &AlertView) -> String {
+    let sectors = alert.sectors.iter().map(|sector| sector.as_str());
+    let confidence = alert.confidence.map(|percent| percent.to_string());
+    let indicators = alert.indicators_total.to_string();
+
+    [
+        pairs("parameter", "sector", sectors),
+        pairs("parameter", "vulnerability", &alert.vulnerabilities),
+        pairs("parameter", "confidence", confidence),
+        pairs("parameter", "indicators", [indicators]),
+    ]
+    .concat()
+}
+
+/// Writes the `<area>` block for the countries that the alert concerns as a whole, if there are any.
+fn countries_block(alert: &AlertView) -> String {
     // CAP unites the areas of a block, so listing a country would extend a local warning to all of it.
     let has_subdivision = |country: &String| {
         alert
@@ -203,69 +271,15 @@ fn info(
         .areas
         .iter()
         .any(|area| !area.polygons.is_empty() || !area.circles.is_empty());
-    let countries = Vec::from_iter(
-        alert
-            .countries
-            .iter()
-            .filter(|country| !has_shape && !has_subdivision(country))
-            .cloned(),
-    );
-    let area =
-        elements("areaDesc", [countries.join(", ")]) + &pairs("geocode", "ISO 3166-1", &countries);
-    let parts = [
-        elements("language", lang),
-        elements("category", categories),
-        elements("event", capitalize(Some(alert.kind.as_str()))),
-        elements("responseType", responses),
-        elements("urgency", capitalize(urgency)),
-        elements("severity", capitalize(Some(alert.severity.as_str()))),
-        elements(
-            "certainty",
-            capitalize(alert.certainty.map(|word| word.as_str())),
-        ),
-        pairs("eventCode", "classification", classification(alert)),
-        elements(
-            "effective",
-            [time(alert.effective.unwrap_or(history.created))],
-        ),
-        elements("onset", alert.onset.map(time)),
-        elements("expires", alert.expires.map(time)),
-        elements("senderName", [publisher.name_of(alert.owner)]),
-        elements("headline", [title]),
-        elements("description", body),
-        elements("instruction", &alert.instruction),
-        elements(
-            "web",
-            alert
-                .references
-                .iter()
-                .find_map(|reference| reference.url.as_deref())
-                .map(encode_uri),
-        ),
-        pairs(
-            "parameter",
-            "sector",
-            alert.sectors.iter().map(|sector| sector.as_str()),
-        ),
-        pairs("parameter", "vulnerability", &alert.vulnerabilities),
-        pairs(
-            "parameter",
-            "confidence",
-            alert.confidence.map(|percent| percent.to_string()),
-        ),
-        pairs(
-            "parameter",
-            "indicators",
-            [alert.indicators_total.to_string()],
-        ),
-        alert.areas.iter().map(area_block).collect(),
-        if countries.is_empty() {
-            String::new()
-        } else {
-            format!("<area>\n{area}</area>\n")
-        },
-    ];
-    format!("<info>\n{}</info>\n", parts.concat())
+    let mut countries = alert.countries.clone();
+    countries.retain(|country| !has_shape && !has_subdivision(country));
+    if countries.is_empty() {
+        return String::new();
+    }
+
+    let description = elements("areaDesc", [countries.join(", ")]);
+    let codes = pairs("geocode", "ISO 3166-1", &countries);
+    format!("<area>\n{description}{codes}</area>\n")
 }
 
 fn area_block(area: &Area) -> String {

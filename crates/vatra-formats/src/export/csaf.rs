@@ -67,25 +67,31 @@ pub fn document(publication: Publication<'_>) -> Value {
         Tlp::Red => "RED",
     };
     let mut terms = vec![tlp_label(alert.tlp)];
-    terms.extend(
-        alert
-            .audience
-            .iter()
-            .map(|audience| format!("only for {audience}")),
-    );
+    if let Some(audience) = &alert.audience {
+        terms.push(format!("only for {audience}"));
+    }
     terms.extend(alert.handling.iter().map(ToString::to_string));
-    let revisions = history.revisions.iter().zip(1..).map(|(at, number): (_, usize)| {
-json!({"date": at, "number": number.to_string(), "summary": if number == 1 { "Issued" } else { "Changed" }})
-});
-    let references = alert.references.iter().filter_map(|reference| {
-        Some(
-            json!({"url": encode_uri(reference.url.as_ref()?), "summary": reference.source.as_deref().unwrap_or("Reference")}),
-        )
-    });
-    let vulnerability = |id: &String| match is_cve(id) {
-        true => json!({"cve": id}),
-        false => json!({"ids": [{"system_name": "Vatra", "text": id}]}),
-    };
+
+    let mut revisions = Vec::new();
+    for (index, at) in history.revisions.iter().enumerate() {
+        let number = (index + 1).to_string();
+        let summary = if index == 0 { "Issued" } else { "Changed" };
+        revisions.push(json!({"date": at, "number": number, "summary": summary}));
+    }
+
+    let mut references = Vec::new();
+    for reference in &alert.references {
+        if let Some(url) = &reference.url {
+            let summary = reference.source.as_deref().unwrap_or("Reference");
+            references.push(json!({"url": encode_uri(url), "summary": summary}));
+        }
+    }
+
+    let vulnerabilities: Vec<Value> = alert
+        .vulnerabilities
+        .iter()
+        .map(|id| vulnerability(id))
+        .collect();
     let title = if publication.is_cancelled() {
         format!("Withdrawn: {}", alert.title)
     } else {
@@ -102,15 +108,23 @@ json!({"date": at, "number": number.to_string(), "summary": if number == 1 { "Is
             "distribution": {"tlp": {"label": tlp}, "text": terms.join(", ")},
             "notes": [{"category": "summary", "text": alert.body.as_ref().unwrap_or(&alert.title)}, instruction],
             "publisher": issuer(publisher, alert.owner),
-            "references": Vec::from_iter(references),
+            "references": references,
             "tracking": {
                 "id": alert.id, "aliases": [alert.serial, publication.origin().mark()], "status": "final",
-                "version": history.revisions.len().to_string(), "revision_history": Vec::from_iter(revisions),
+                "version": history.revisions.len().to_string(), "revision_history": revisions,
                 "initial_release_date": history.revisions.first(), "current_release_date": history.last_revision(),
             },
         },
-        "vulnerabilities": Vec::from_iter(alert.vulnerabilities.iter().map(vulnerability)),
+        "vulnerabilities": vulnerabilities,
     }))
+}
+
+fn vulnerability(id: &str) -> Value {
+    if is_cve(id) {
+        json!({"cve": id})
+    } else {
+        json!({"ids": [{"system_name": "Vatra", "text": id}]})
+    }
 }
 
 #[cfg(test)]

@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 
 use vatra_model::WallMs;
+use vatra_model::schema::contact_elements::Shift;
 use vatra_model::schema::enums::{ShiftDuty, Tlp};
 use vatra_model::view::ContactView;
 
@@ -15,12 +16,11 @@ use super::{record_uuid, timestamp_prefix, tlp_label};
 ///
 /// A shift that names its person by record id shows the name and numbers of that contact, if it is among `contacts`.
 pub fn calendar(contacts: &[(ContactView, WallMs)]) -> String {
-    let by_id = BTreeMap::from_iter(
-        contacts
-            .iter()
-            .map(|(contact, at)| (contact.id.to_string(), (contact, *at))),
-    );
-    let time = |at| format!("{}Z", timestamp_prefix(19, at).replace(['-', ':'], ""));
+    let mut by_id = BTreeMap::new();
+    for (contact, modified) in contacts {
+        by_id.insert(contact.id.to_string(), (contact, *modified));
+    }
+
     let mut lines = [
         "BEGIN:VCALENDAR",
         "VERSION:2.0",
@@ -31,60 +31,73 @@ pub fn calendar(contacts: &[(ContactView, WallMs)]) -> String {
     .to_vec();
     for (contact, modified) in contacts {
         for shift in &contact.shifts {
-            let (person, person_modified) = by_id.get(&shift.person).copied().unzip();
-            let tlp = person.map_or(contact.tlp, |person| person.tlp.max(contact.tlp));
-            let name = person.map_or(&shift.person, |person| &person.name);
-            let duty = if shift.duty == Some(ShiftDuty::Backup) {
-                "backup"
-            } else {
-                "on call"
+            let event = match by_id.get(&shift.person) {
+                Some(&(person, person_modified)) => {
+                    event(contact, shift, Some(person), person_modified.max(*modified))
+                }
+                None => event(contact, shift, None, *modified),
             };
-            let numbers = person
-                .into_iter()
-                .chain([contact])
-                .flat_map(|it| &it.phones)
-                .map(|phone| phone.number.clone());
-            let details = [tlp_label(tlp), contact.name.clone()]
-                .into_iter()
-                .chain(numbers)
-                .chain(shift.note.clone());
-            let label = if tlp > Tlp::Green {
-                tlp_label(tlp) + " "
-            } else {
-                String::new()
-            };
-            lines.extend([
-                "BEGIN:VEVENT".to_owned(),
-                format!("UID:{}-{}", record_uuid(contact.id), escape_text(&shift.id)),
-                format!(
-                    "DTSTAMP:{}",
-                    time(person_modified.unwrap_or(*modified).max(*modified))
-                ),
-                format!("DTSTART:{}", time(shift.from)),
-                format!("DTEND:{}", time(shift.to)),
-                format!(
-                    "SUMMARY:{}",
-                    escape_text(&format!("{label}{} {duty}: {name}", contact.owner))
-                ),
-                format!(
-                    "DESCRIPTION:{}",
-                    escape_text(&Vec::from_iter(details).join("\n"))
-                ),
-                format!(
-                    "CLASS:{}",
-                    if tlp > Tlp::Clear {
-                        "CONFIDENTIAL"
-                    } else {
-                        "PUBLIC"
-                    }
-                ),
-                "TRANSP:TRANSPARENT".to_owned(),
-                "END:VEVENT".to_owned(),
-            ]);
+            lines.extend(event);
         }
     }
     lines.push("END:VCALENDAR".to_owned());
     lines.iter().map(|line| fold_line(line)).collect()
+}
+
+/// Returns the lines of the event for a `shift` of `contact`. `person` is the contact that the shift names, if known.
+fn event(
+    contact: &ContactView,
+    shift: &Shift,
+    person: Option<&ContactView>,
+    modified: WallMs,
+) -> Vec<String> {
+    let mut tlp = contact.tlp;
+    let mut name = &shift.person;
+    let mut phones = Vec::new();
+    if let Some(person) = person {
+        tlp = tlp.max(person.tlp);
+        name = &person.name;
+        phones.extend(&person.phones);
+    }
+    phones.extend(&contact.phones);
+
+    let mut details = vec![tlp_label(tlp), contact.name.clone()];
+    details.extend(phones.iter().map(|phone| phone.number.clone()));
+    details.extend(shift.note.clone());
+
+    let duty = if shift.duty == Some(ShiftDuty::Backup) {
+        "backup"
+    } else {
+        "on call"
+    };
+    let label = if tlp > Tlp::Green {
+        tlp_label(tlp) + " "
+    } else {
+        String::new()
+    };
+    let summary = format!("{label}{} {duty}: {name}", contact.owner);
+    let class = if tlp > Tlp::Clear {
+        "CONFIDENTIAL"
+    } else {
+        "PUBLIC"
+    };
+
+    vec![
+        "BEGIN:VEVENT".to_owned(),
+        format!("UID:{}-{}", record_uuid(contact.id), escape_text(&shift.id)),
+        format!("DTSTAMP:{}", time(modified)),
+        format!("DTSTART:{}", time(shift.from)),
+        format!("DTEND:{}", time(shift.to)),
+        format!("SUMMARY:{}", escape_text(&summary)),
+        format!("DESCRIPTION:{}", escape_text(&details.join("\n"))),
+        format!("CLASS:{class}"),
+        "TRANSP:TRANSPARENT".to_owned(),
+        "END:VEVENT".to_owned(),
+    ]
+}
+
+fn time(at: WallMs) -> String {
+    format!("{}Z", timestamp_prefix(19, at).replace(['-', ':'], ""))
 }
 
 #[cfg(test)]

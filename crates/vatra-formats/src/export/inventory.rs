@@ -209,11 +209,11 @@ impl Replay {
     pub fn apply(&mut self, part: Option<Part>, ops: &[Op]) {
         for op in ops {
             let (field, key, value) = match op {
-                Op::Set { field, value } => (
-                    field.as_str(),
-                    "",
-                    Some(value).filter(|value| **value != Value::Null),
-                ),
+                Op::Set {
+                    field,
+                    value: Value::Null,
+                } => (field.as_str(), "", None),
+                Op::Set { field, value } => (field.as_str(), "", Some(value)),
                 Op::Add { set, key, value } => (set.as_str(), key.as_str(), Some(value)),
                 Op::Remove { set, key } => (set.as_str(), key.as_str(), None),
                 _ => continue,
@@ -296,11 +296,14 @@ impl Replay {
                 false => (content.0 - 1, content.1.wrapping_sub(hash)),
             };
         }
-        for uuid in slot.ever.iter().filter(|_| !self.is_linear) {
-            self.inventory
-                .elements
-                .entry(*uuid)
-                .and_modify(|element| element.revision = self.revision);
+
+        if !self.is_linear {
+            for uuid in &slot.ever {
+                self.inventory
+                    .elements
+                    .entry(*uuid)
+                    .and_modify(|element| element.revision = self.revision);
+            }
         }
     }
 
@@ -310,17 +313,14 @@ impl Replay {
             return;
         };
         let counts: Vec<Option<u32>> = serde_json::from_str(counts).unwrap_or_default();
-        let mut active = BTreeSet::from_iter(
-            self.active_parts
-                .iter()
-                .copied()
-                .filter(|(member, _)| *member != owner),
-        );
-        active.extend(
-            (1..=u16::MAX)
-                .zip(counts)
-                .filter_map(|(number, count)| count.map(|_| (owner, number))),
-        );
+        let mut active = self.active_parts.clone();
+        active.retain(|(member, _)| *member != owner);
+        for (number, count) in (1..=u16::MAX).zip(counts) {
+            if count.is_some() {
+                active.insert((owner, number));
+            }
+        }
+
         let changed = BTreeSet::from_iter(active.symmetric_difference(&self.active_parts).copied());
         self.active_parts = active;
         if !self.is_linear {
@@ -341,11 +341,8 @@ impl Replay {
     fn settle(&mut self) {
         for (uuid, before) in std::mem::take(&mut self.before) {
             let now = self.contents.get(&uuid).copied().unwrap_or_default();
-            if let Some(element) = self
-                .inventory
-                .elements
-                .get_mut(&uuid)
-                .filter(|_| now != before)
+            if now != before
+                && let Some(element) = self.inventory.elements.get_mut(&uuid)
             {
                 (element.revision, element.is_held) = (self.revision, now.0 > 0);
             }
@@ -377,7 +374,9 @@ impl Replay {
     }
 
     fn add_tag(&mut self, field: &str, word: &str) {
-        if let Some(tag) = misp::tag(field, word).filter(|_| self.tags.len() < TAGS_MAX) {
+        if self.tags.len() < TAGS_MAX
+            && let Some(tag) = misp::tag(field, word)
+        {
             let label = self.tags.entry(tag).or_insert(self.summary.tlp);
             *label = self.summary.tlp.min(*label);
         }

@@ -5,11 +5,11 @@ use std::collections::BTreeSet;
 use md5::{Digest, Md5};
 use serde_json::{Value, json};
 use uuid::Uuid;
-use vatra_model::RecordId;
 use vatra_model::schema::ID_CHARS_MAX;
 use vatra_model::schema::alert_elements::{Indicator, Keyed};
 use vatra_model::schema::enums::{Handling, Sector, Severity, Tlp};
 use vatra_model::view::AlertView;
+use vatra_model::{RecordId, WallMs};
 
 use super::inventory::ElementKind;
 use super::{
@@ -62,8 +62,16 @@ fn fit(text: &str) -> String {
 fn fit_all(value: &mut Value) {
     match value {
         Value::String(text) if !text.is_ascii() => *text = fit(text),
-        Value::Array(items) => items.iter_mut().for_each(fit_all),
-        Value::Object(fields) => fields.values_mut().for_each(fit_all),
+        Value::Array(items) => {
+            for item in items {
+                fit_all(item);
+            }
+        }
+        Value::Object(fields) => {
+            for field in fields.values_mut() {
+                fit_all(field);
+            }
+        }
         _ => {}
     }
 }
@@ -131,60 +139,22 @@ fn tags(publication: Publication<'_>) -> Vec<String> {
 pub fn event(publication: Publication<'_>, uuid_of: impl Fn(RecordId) -> Uuid) -> Value {
     let alert = publication.alert;
     let mut event = manifest_entry(publication);
-    let mut text = Vec::from_iter(alert.body.clone());
-    text.extend(
-        alert
-            .instruction
-            .iter()
-            .map(|instruction| format!("## What to do\n\n{instruction}")),
-    );
-    text.extend(
-        alert
-            .timeline
-            .iter()
-            .map(|entry| format!("- {}: {}", entry.at, entry.text)),
-    );
-    text.push(format!(
-        "Alert {} of {}: {}.",
-        alert.serial.as_ref().unwrap_or(&alert.code),
-        alert.owner,
-        publication.status()
-    ));
+
     // MISP does not pull an event that has neither attributes nor a report.
     event["EventReport"] = json!([{
         "uuid": element_uuid(alert.id, "body", "").to_string(), "name": publication.origin().report_name(),
-        "content": text.join("\n\n"), "timestamp": event["timestamp"], "distribution": INHERIT,
+        "content": report_text(publication), "timestamp": event["timestamp"], "distribution": INHERIT,
     }]);
     event["uuid"] = uuid_of(alert.id).to_string().into();
     event["published"] = true.into();
     event["publish_timestamp"] = event["timestamp"].clone();
-    // The levels are 0 for "Your organisation only", 1 for "This community only" and 3 for "All communities".
-    event["distribution"] = match alert.tlp {
-        _ if alert.audience.is_some() || publication.history.is_sealed => 0,
-        Tlp::Clear => 3,
-        Tlp::Green => 1,
-        Tlp::Amber | Tlp::AmberStrict | Tlp::Red => 0,
-    }
-    .into();
+    event["distribution"] = distribution(publication).into();
     event["extends_uuid"] = alert
         .supersedes
         .first()
         .map(|earlier| uuid_of(*earlier).to_string())
         .into();
-    // MISP keeps a tag that is merely absent.
-    let current = tags(publication);
-    let former = publication
-        .history
-        .inventory
-        .tags
-        .iter()
-        .filter(|name| !current.contains(name));
-    let former = former.map(|name| json!({"name": name, "deleted": true}));
-    event["Tag"] = current
-        .iter()
-        .map(|name| json!({"name": name}))
-        .chain(former)
-        .collect();
+    event["Tag"] = current_and_former_tags(publication).into();
     event["Attribute"] = attributes(publication).into();
     // The source can update an event with its own UUID, which would give the merged parts the source's distribution.
     if event["distribution"] == 0 && uuid_of(alert.id) != super::record_uuid(alert.id) {
@@ -196,6 +166,54 @@ pub fn event(publication: Publication<'_>, uuid_of: impl Fn(RecordId) -> Uuid) -
     }
     fit_all(&mut event);
     json!({"Event": strip_empty(event)})
+}
+
+/// Returns the Markdown content of the event's report.
+fn report_text(publication: Publication<'_>) -> String {
+    let alert = publication.alert;
+    let mut paragraphs = Vec::from_iter(alert.body.clone());
+    if let Some(instruction) = &alert.instruction {
+        paragraphs.push(format!("## What to do\n\n{instruction}"));
+    }
+    for entry in &alert.timeline {
+        paragraphs.push(format!("- {}: {}", entry.at, entry.text));
+    }
+    paragraphs.push(format!(
+        "Alert {} of {}: {}.",
+        alert.serial.as_ref().unwrap_or(&alert.code),
+        alert.owner,
+        publication.status()
+    ));
+
+    paragraphs.join("\n\n")
+}
+
+/// Returns the distribution level: 0 for "Your organisation only", 1 for "This community only" and 3 for "All
+/// communities".
+fn distribution(publication: Publication<'_>) -> u8 {
+    let alert = publication.alert;
+    if alert.audience.is_some() || publication.history.is_sealed {
+        return 0;
+    }
+
+    match alert.tlp {
+        Tlp::Clear => 3,
+        Tlp::Green => 1,
+        Tlp::Amber | Tlp::AmberStrict | Tlp::Red => 0,
+    }
+}
+
+/// Returns the event's tags, followed by its former tags marked as deleted. MISP keeps a tag that is merely absent.
+fn current_and_former_tags(publication: Publication<'_>) -> Vec<Value> {
+    let current = tags(publication);
+    let mut all: Vec<Value> = current.iter().map(|name| json!({"name": name})).collect();
+    for name in &publication.history.inventory.tags {
+        if !current.contains(name) {
+            all.push(json!({"name": name, "deleted": true}));
+        }
+    }
+
+    all
 }
 
 /// Returns the kind, attribute type and value of each vulnerability and reference.
@@ -236,48 +254,37 @@ fn attributes(publication: Publication<'_>) -> Vec<Value> {
             "timestamp": history.revision_time(revision).0 / 1000,
         })
     };
-    let (mut all, mut present, now) =
-        (Vec::new(), BTreeSet::new(), history.time_of(history.last()));
+    let now = history.time_of(history.last());
+
+    let mut all = Vec::new();
+    let mut present = BTreeSet::new();
     for (kind, misp_type, value) in links(alert) {
         let uuid = publication.uuid(kind, &value);
         present.insert(uuid);
-        all.push(attribute(
-            uuid,
-            history.revision_of(uuid, true),
-            misp_type,
-            &value,
-        ));
+        let revision = history.revision_of(uuid, true);
+        all.push(attribute(uuid, revision, misp_type, &value));
     }
     for (uuid, group) in publication.indicators() {
         let Some(item) = publication.representative(&group, now) else {
             continue;
         };
-        // The detection flag also changes with the first revision after the start or end of a validity period.
-        let bounds = group
-            .iter()
-            .flat_map(|item| [item.valid_from, item.valid_until, alert.expires])
-            .flatten();
-        let passed = bounds.filter(|bound| *bound <= now).max();
-        let flipped = passed.map_or(0, |bound| {
-            let by_version = history.versions.partition_point(|at| *at < bound);
-            by_version
-                .min(history.revisions.partition_point(|at| *at < bound))
-                .min(history.last())
-        });
+
+        let revision =
+            history
+                .revision_of(uuid, true)
+                .max(validity_revision(publication, &group, now));
         let (misp_type, value) = attribute_type_and_value(item);
-        let mut entry = attribute(
-            uuid,
-            history.revision_of(uuid, true).max(flipped),
-            &misp_type,
-            &value,
-        );
+        let mut comment = Vec::new();
+        if misp_type == "other" {
+            comment.push(item.kind.as_str());
+        }
+        comment.extend(item.comment.as_deref());
+
+        let mut entry = attribute(uuid, revision, &misp_type, &value);
         entry["to_ids"] = publication.is_actionable(item, now).into();
-        let comment = (misp_type == "other")
-            .then_some(&*item.kind)
-            .into_iter()
-            .chain(item.comment.as_deref());
-        entry["comment"] = Vec::from_iter(comment).join(": ").into();
-        (entry["first_seen"], entry["last_seen"]) = (json!(item.first_seen), json!(item.last_seen));
+        entry["comment"] = comment.join(": ").into();
+        entry["first_seen"] = json!(item.first_seen);
+        entry["last_seen"] = json!(item.last_seen);
         present.insert(uuid);
         all.push(entry);
     }
@@ -288,17 +295,31 @@ fn attributes(publication: Publication<'_>) -> Vec<Value> {
         ElementKind::Reference,
     ] {
         for uuid in history.removed(kind, |uuid| present.contains(uuid)) {
-            let mut tombstone = attribute(
-                uuid,
-                history.revision_of(uuid, false),
-                "other",
-                &format!("withdrawn {uuid}"),
-            );
+            let revision = history.revision_of(uuid, false);
+            let mut tombstone = attribute(uuid, revision, "other", &format!("withdrawn {uuid}"));
             tombstone["deleted"] = true.into();
             all.push(tombstone);
         }
     }
     all
+}
+
+/// Returns the first revision after the latest start or end of a validity period in `group`, or 0 if none has passed.
+///
+/// The detection flag changes with that revision.
+fn validity_revision(publication: Publication<'_>, group: &[&Indicator], now: WallMs) -> usize {
+    let Publication { alert, history, .. } = publication;
+    let bounds = group
+        .iter()
+        .flat_map(|item| [item.valid_from, item.valid_until, alert.expires])
+        .flatten();
+    let Some(bound) = bounds.filter(|bound| *bound <= now).max() else {
+        return 0;
+    };
+
+    let by_version = history.versions.partition_point(|at| *at < bound);
+    let by_revision = history.revisions.partition_point(|at| *at < bound);
+    by_version.min(by_revision).min(history.last())
 }
 
 /// Returns the MISP attribute type and value for an indicator.

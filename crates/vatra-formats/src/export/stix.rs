@@ -182,7 +182,8 @@ impl<'a> ObjectListBuilder<'a> {
         if fields["x_opencti_detection"].is_boolean() || fields["x_opencti_negative"].is_boolean() {
             fields["extensions"][shared::OPENCTI_EXTENSION] =
                 json!({"extension_type": "toplevel-property-extension"});
-            if !std::mem::replace(&mut self.has_opencti_definition, true) {
+            if !self.has_opencti_definition {
+                self.has_opencti_definition = true;
                 self.list.push(Cow::Borrowed(&shared::OPENCTI_DEFINITION));
             }
         }
@@ -219,58 +220,76 @@ pub fn alert(publication: Publication<'_>) -> Vec<Object> {
     } = publication;
     let mut objects = ObjectListBuilder::for_alert(publication);
     objects.set_author(publisher, alert.owner);
-    let (mut refs, mut present, modified) =
-        (Vec::new(), BTreeSet::new(), history.version(history.last()));
-    let mut element = |kind: ElementKind, key: &str| {
-        let uuid = publication.uuid(kind, key);
-        present.insert(uuid);
-        uuid
-    };
+    let modified = history.version(history.last());
+
+    let mut refs = Vec::new();
+    let mut present = BTreeSet::new();
     let context = indicators::add(&mut objects, publication, &mut refs);
-    refs.extend(
-        alert
-            .sectors
-            .iter()
-            .map(|sector| objects.push(Cow::Borrowed(&shared::SECTORS[*sector as usize]))),
-    );
-    refs.extend(
-        alert
-            .countries
-            .iter()
-            .map(|code| objects.push(Cow::Owned(shared::country(code)))),
-    );
-    for id in &alert.vulnerabilities {
-        let reference = is_cve(id).then(|| json!({"source_name": "cve", "external_id": id}));
-        let fields = json!({"name": id, "external_references": [reference]});
-        refs.push(objects.add_element(
-            "vulnerability",
-            element(ElementKind::Vulnerability, id),
-            true,
-            fields,
-        ));
-    }
-    if let Some(text) = &alert.instruction {
-        let fields =
-            json!({"name": format!("What to do about {}", alert.code), "description": text});
-        refs.push(objects.add_element(
-            "course-of-action",
-            element(ElementKind::Instruction, ""),
-            true,
-            fields,
-        ));
-    }
+    add_subjects(&mut objects, publication, &mut refs, &mut present);
     // STIX requires a non-empty `object_refs`.
     if refs.is_empty() {
         refs.push(objects.author.clone());
     }
-    let report = objects.add_version(
-        "report",
-        record_uuid(alert.id),
-        modified,
-        report(publication, refs, &context),
-    );
+
+    let fields = report(publication, refs, &context);
+    let report_id = objects.add_version("report", record_uuid(alert.id), modified, fields);
+
+    add_notes(&mut objects, publication, &report_id, &mut present);
+    if !alert.translations.is_empty() {
+        let uuid = publication.uuid(ElementKind::Translations, "");
+        present.insert(uuid);
+        let fields = translations(publication, &report_id);
+        objects.add_version("language-content", uuid, modified, fields);
+    }
+    overwrite_removed(&mut objects, &report_id, &present);
+
+    objects.list
+}
+
+/// Adds the alert's sectors, countries, vulnerabilities and instruction, and appends their IDs to `refs`.
+fn add_subjects(
+    objects: &mut ObjectListBuilder<'_>,
+    publication: Publication<'_>,
+    refs: &mut Vec<Value>,
+    present: &mut BTreeSet<Uuid>,
+) {
+    let alert = publication.alert;
+    for sector in &alert.sectors {
+        refs.push(objects.push(Cow::Borrowed(&shared::SECTORS[*sector as usize])));
+    }
+    for code in &alert.countries {
+        refs.push(objects.push(Cow::Owned(shared::country(code))));
+    }
+
+    for id in &alert.vulnerabilities {
+        let uuid = publication.uuid(ElementKind::Vulnerability, id);
+        present.insert(uuid);
+        let reference = is_cve(id).then(|| json!({"source_name": "cve", "external_id": id}));
+        let fields = json!({"name": id, "external_references": [reference]});
+        refs.push(objects.add_element("vulnerability", uuid, true, fields));
+    }
+
+    if let Some(text) = &alert.instruction {
+        let uuid = publication.uuid(ElementKind::Instruction, "");
+        present.insert(uuid);
+        let fields =
+            json!({"name": format!("What to do about {}", alert.code), "description": text});
+        refs.push(objects.add_element("course-of-action", uuid, true, fields));
+    }
+}
+
+/// Adds a note about `report` for each timeline entry.
+fn add_notes(
+    objects: &mut ObjectListBuilder<'_>,
+    publication: Publication<'_>,
+    report: &Value,
+    present: &mut BTreeSet<Uuid>,
+) {
+    let Publication { alert, history, .. } = publication;
     for entry in &alert.timeline {
-        let uuid = element(ElementKind::Note, &entry.key());
+        let uuid = publication.uuid(ElementKind::Note, &entry.key());
+        present.insert(uuid);
+
         let version = history.version(revision_of(history, uuid, true));
         let created = if entry.at <= version {
             entry.at
@@ -280,28 +299,34 @@ pub fn alert(publication: Publication<'_>) -> Vec<Object> {
         let fields = json!({"created": created, "content": entry.text, "authors": [entry.author], "object_refs": [report]});
         objects.add_version("note", uuid, version, fields);
     }
-    if !alert.translations.is_empty() {
+}
+
+/// Returns the fields of the `language-content` object for `report`.
+fn translations(publication: Publication<'_>, report: &Value) -> Value {
+    let mut contents = BTreeMap::new();
+    for (lang, text) in &publication.alert.translations {
         // Consumers keep an object that is omitted, so an outdated translation is marked instead.
-        let texts = alert.translations.iter().map(|(lang, text)| {
-            let mark = if text.outdated {
-                "[Outdated translation] "
-            } else {
-                ""
-            };
-            (
-                lang,
-                json!({"name": format!("{mark}{}", text.title), "description": text.body}),
-            )
-        });
-        let fields = json!({"object_ref": report, "contents": BTreeMap::from_iter(texts)});
-        objects.add_version(
-            "language-content",
-            element(ElementKind::Translations, ""),
-            modified,
-            fields,
-        );
+        let mark = if text.outdated {
+            "[Outdated translation] "
+        } else {
+            ""
+        };
+        let name = format!("{mark}{}", text.title);
+        contents.insert(lang, json!({"name": name, "description": text.body}));
     }
-    // Vulnerabilities are not overwritten, because platforms merge them by name with those of other sources.
+
+    json!({"object_ref": report, "contents": contents})
+}
+
+/// Overwrites the text of each note, instruction and set of translations that is no longer `present`.
+///
+/// Vulnerabilities are not overwritten, because platforms merge them by name with those of other sources.
+fn overwrite_removed(
+    objects: &mut ObjectListBuilder<'_>,
+    report: &Value,
+    present: &BTreeSet<Uuid>,
+) {
+    let history = objects.history;
     for kind in [
         ElementKind::Note,
         ElementKind::Instruction,
@@ -323,7 +348,6 @@ pub fn alert(publication: Publication<'_>) -> Vec<Object> {
             objects.add_element(kind, uuid, false, fields);
         }
     }
-    objects.list
 }
 
 fn report(publication: Publication<'_>, refs: Vec<Value>, context: &[&Indicator]) -> Value {
@@ -390,13 +414,11 @@ pub fn responses(publication: Publication<'_>) -> Vec<Object> {
             (Some(_), true) => "acknowledged before the severity was raised",
             (None, _) => "responded",
         };
-        let summary = format!(
-            "{member} {step}{}",
-            response
-                .assessment
-                .map(|word| format!(": {word}"))
-                .unwrap_or_default()
-        );
+        let summary = match response.assessment {
+            Some(assessment) => format!("{member} {step}: {assessment}"),
+            None => format!("{member} {step}"),
+        };
+
         let mut extension_fields = json!(response);
         for field in [
             "sightings",
@@ -443,19 +465,23 @@ pub fn sightings(publication: Publication<'_>) -> Vec<Object> {
     }
     let mut objects = ObjectListBuilder::for_alert(publication);
     // A sighting cannot refer to an observable, so that of a context value refers to the report.
-    let indicators = alert
-        .indicators
-        .iter()
-        .filter(|item| !alert.is_context(item));
-    let indicators = BTreeMap::from_iter(indicators.map(|item| (&item.iid, item)));
+    let mut indicators = BTreeMap::new();
+    for item in &alert.indicators {
+        if !alert.is_context(item) {
+            indicators.insert(&item.iid, item);
+        }
+    }
+
     for (member, response) in with_sightings {
         objects.set_author(publisher, *member);
         for sighting in &response.sightings {
-            let of = sighting.of.as_ref().and_then(|iid| indicators.get(iid));
-            let of = of.map_or_else(
-                || report_id(alert.id),
-                |item| format!("indicator--{}", publication.indicator_uuid(item)),
-            );
+            let of = if let Some(iid) = &sighting.of
+                && let Some(item) = indicators.get(iid)
+            {
+                format!("indicator--{}", publication.indicator_uuid(item))
+            } else {
+                report_id(alert.id)
+            };
             let is_negative = !sighting.is_positive();
             let count = if is_negative { Some(0) } else { sighting.count };
             let fields = json!({

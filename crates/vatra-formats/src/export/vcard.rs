@@ -25,17 +25,15 @@ pub fn card(contact: &ContactView, history: &History, publisher: &Publisher) -> 
         _ => "org",
     };
     // Some address books show no name without `N`. The roster has one name field, so assume that the family name is last.
-    let (given, family) = contact
-        .name
-        .rsplit_once(' ')
-        .filter(|_| kind == "individual")
-        .unwrap_or(("", &contact.name));
-    let units = [
-        &Some(publisher.name_of(contact.owner)),
-        &contact.agency,
-        &contact.team,
-    ]
-    .map(|unit| unit.as_deref().map(escape_text));
+    let (given, family) = match contact.name.rsplit_once(' ') {
+        Some(parts) if kind == "individual" => parts,
+        _ => ("", contact.name.as_str()),
+    };
+
+    let mut units = vec![escape_text(&publisher.name_of(contact.owner))];
+    units.extend(contact.agency.as_deref().map(escape_text));
+    units.extend(contact.team.as_deref().map(escape_text));
+
     let mut lines = vec![
         "BEGIN:VCARD".to_owned(),
         "VERSION:4.0".to_owned(),
@@ -43,24 +41,31 @@ pub fn card(contact: &ContactView, history: &History, publisher: &Publisher) -> 
         format!("KIND:{kind}"),
         format!("FN:{}", escape_text(&contact.name)),
         format!("N:{};{};;;", escape_text(family), escape_text(given)),
-        format!(
-            "ORG:{}",
-            Vec::from_iter(units.into_iter().flatten()).join(";")
-        ),
+        format!("ORG:{}", units.join(";")),
         format!("CATEGORIES:{},{}", contact.owner, tlp_label(contact.tlp)),
         format!(
             "REV:{}Z",
             timestamp_prefix(19, history.last_revision()).replace(['-', ':'], "")
         ),
     ];
-    lines.extend(contact.role.map(|role| format!("ROLE:{role}")));
-    lines.extend(contact.languages.iter().map(|lang| format!("LANG:{lang}")));
-    lines.extend(
-        contact
-            .tz
-            .iter()
-            .map(|zone| format!("TZ:{}", escape_text(zone))),
-    );
+    if let Some(role) = contact.role {
+        lines.push(format!("ROLE:{role}"));
+    }
+    for lang in &contact.languages {
+        lines.push(format!("LANG:{lang}"));
+    }
+    if let Some(zone) = &contact.tz {
+        lines.push(format!("TZ:{}", escape_text(zone)));
+    }
+    add_addresses(contact, &mut lines);
+    lines.push(format!("NOTE:{}", escape_text(&note(contact))));
+    lines.push("END:VCARD".to_owned());
+
+    lines.iter().map(|line| fold_line(line)).collect()
+}
+
+/// Appends the contact's telephone numbers, e-mail and chat addresses, keys and web pages to `lines`.
+fn add_addresses(contact: &ContactView, lines: &mut Vec<String>) {
     for phone in &contact.phones {
         let kind = match phone.usage {
             Some(PhoneUsage::Fax) => "fax",
@@ -71,34 +76,24 @@ pub fn card(contact: &ContactView, history: &History, publisher: &Publisher) -> 
         };
         lines.push(format!("TEL;TYPE={kind}:{}", escape_text(&phone.number)));
     }
-    lines.extend(
-        contact
-            .emails
-            .iter()
-            .map(|email| format!("EMAIL:{}", escape_text(&email.address))),
-    );
-    let by_uri = contact
-        .chat
-        .iter()
-        .filter(|chat| matches!(chat.service, ChatService::Xmpp | ChatService::Sip));
-    lines.extend(by_uri.map(|chat| format!("IMPP:{}", encode_uri(&chat.key()))));
-    lines.extend(
-        contact
-            .keys
-            .iter()
-            .filter_map(|key| Some(format!("KEY:{}", encode_uri(key.url.as_ref()?)))),
-    );
-    lines.extend(
-        [&contact.rfc2350, &contact.security_txt]
-            .into_iter()
-            .flatten()
-            .map(|url| format!("URL:{}", encode_uri(url))),
-    );
-    lines.extend([
-        format!("NOTE:{}", escape_text(&note(contact))),
-        "END:VCARD".to_owned(),
-    ]);
-    lines.iter().map(|line| fold_line(line)).collect()
+
+    for email in &contact.emails {
+        lines.push(format!("EMAIL:{}", escape_text(&email.address)));
+    }
+    for chat in &contact.chat {
+        if matches!(chat.service, ChatService::Xmpp | ChatService::Sip) {
+            lines.push(format!("IMPP:{}", encode_uri(&chat.key())));
+        }
+    }
+
+    for key in &contact.keys {
+        if let Some(url) = &key.url {
+            lines.push(format!("KEY:{}", encode_uri(url)));
+        }
+    }
+    for url in contact.rfc2350.iter().chain(&contact.security_txt) {
+        lines.push(format!("URL:{}", encode_uri(url)));
+    }
 }
 
 /// Returns the `NOTE` text: the details that a person needs to make contact and that have no vCard property. Every

@@ -250,16 +250,16 @@ impl DraftBuilder {
     }
 
     fn push_ranked(&mut self, mut indicator: Indicator, observed: bool) {
-        let Indicator {
-            first_seen,
-            valid_until,
-            ..
-        } = indicator;
-        indicator.last_seen.take_if(|last| Some(*last) < first_seen);
+        if indicator.last_seen < indicator.first_seen {
+            indicator.last_seen = None;
+        }
         // Keep the end and drop the start, so that an indicator that has ended does not become permanent.
-        indicator
-            .valid_from
-            .take_if(|from| valid_until.is_some_and(|until| until < *from));
+        if let (Some(from), Some(until)) = (indicator.valid_from, indicator.valid_until)
+            && until < from
+        {
+            indicator.valid_from = None;
+        }
+
         let (written, is_known) = (indicator.value.clone(), indicator.has_known_type());
         let pattern_of =
             |item: &Indicator| patterns::from_observable(&item.kind, item.value.as_deref()?);
@@ -451,20 +451,23 @@ impl DraftBuilder {
             total - self.classification.len(),
             "labels of the source were left out.",
         );
-        let more = split_off_excess(&mut self.countries, COUNTRIES_MAX);
-        self.note_overflow("Countries", more);
-        let more = split_off_excess(&mut self.vulnerabilities, VULNERABILITIES_MAX);
-        self.note_overflow("Vulnerabilities", more);
-        let more = split_off_excess_keys(&mut self.references, REFERENCES_MAX);
-        self.note_overflow("References", more);
+
+        let countries = split_off_excess(&mut self.countries, COUNTRIES_MAX);
+        self.note_overflow("Countries", countries);
+        let vulnerabilities = split_off_excess(&mut self.vulnerabilities, VULNERABILITIES_MAX);
+        self.note_overflow("Vulnerabilities", vulnerabilities);
+        let references = split_off_excess_keys(&mut self.references, REFERENCES_MAX);
+        self.note_overflow("References", references);
+
         // Keep the latest entries, which are the most relevant.
         let early = self.timeline.len().saturating_sub(TIMELINE_MAX);
         for _ in 0..early {
             self.timeline.pop_first();
         }
         self.add_count_note(early, "earlier entries of its history were not imported.");
-        let more = split_off_excess_keys(&mut self.translations, TRANSLATIONS_MAX);
-        self.note_overflow("Translations", more);
+
+        let translations = split_off_excess_keys(&mut self.translations, TRANSLATIONS_MAX);
+        self.note_overflow("Translations", translations);
     }
 
     /// Adds a note that lists the values dropped from a list. Values that do not fit into the note are counted instead.
@@ -576,7 +579,8 @@ impl DraftBuilder {
 
 /// Converts the source's text to the comment of an indicator.
 pub(crate) fn comment(text: &str) -> Option<String> {
-    Some(text::single_line(text, LINE_CHARS_MAX).text).filter(|line| !line.is_empty())
+    let line = text::single_line(text, LINE_CHARS_MAX).text;
+    if line.is_empty() { None } else { Some(line) }
 }
 
 /// Removes and returns all but the first `count_max` elements of `set`.

@@ -59,7 +59,10 @@ pub fn message_ids(external_id: Option<&str>, timeline: &[TimelineEntry]) -> Vec
 /// format may belong. Check each result with [`is_alert_of`].
 #[must_use]
 pub fn candidate_filter(external_id: &str) -> String {
-    sender_prefix(external_id).map_or_else(|| external_id.to_owned(), |prefix| format!("{prefix}*"))
+    match sender_prefix(external_id) {
+        Some(prefix) => format!("{prefix}*"),
+        None => external_id.to_owned(),
+    }
 }
 
 /// Returns whether `alert` was imported from the item `external_id` of any format, or from a chain that includes it.
@@ -74,10 +77,12 @@ pub fn is_alert_of(alert: &AlertView, external_id: &str) -> bool {
 
 /// Returns the start of a CAP external ID that names the sender, `cap:<sender>|`.
 fn sender_prefix(external_id: &str) -> Option<&str> {
-    external_id
-        .find('|')
-        .filter(|_| external_id.starts_with("cap:"))
-        .map(|end| &external_id[..=end])
+    if !external_id.starts_with("cap:") {
+        return None;
+    }
+
+    let end = external_id.find('|')?;
+    Some(&external_id[..=end])
 }
 
 /// Returns whether the first bytes of a file are those of a CAP message or of a feed.
@@ -174,65 +179,20 @@ impl<'a> Message<'a> {
         defaults: &ImportDefaults,
         skipped: &mut BTreeMap<String, usize>,
     ) -> Result<Option<Message<'a>>, ImportProblem> {
-        let required =
-            |field: &str| text(node, field).ok_or_else(|| ImportProblem::new(field, "is missing"));
-        let invalid = |field: &str, value: &str, expected: &str| {
-            ImportProblem::new(
-                field,
-                format!("is \"{}\", but must be {expected}", excerpt(value)),
-            )
-        };
-        let codes = children(node, "info").flat_map(|info| children(info, "eventCode"));
-        let marks =
-            Vec::from_iter(texts(node, "code").chain(codes.filter_map(|code| text(code, "value"))));
-        let (status, kind) = (required("status")?, required("msgType")?);
-        let reason_to_skip = match (status.as_str(), kind.as_str()) {
-            _ if origin::is_own(&marks, defaults.federation.as_deref()) => {
-                Some(OWN_ALERT.to_owned())
-            }
-            ("Test" | "System" | "Draft", _) => Some(format!("{status} message")),
-            (_, "Ack" | "Error") => Some(format!("{kind} message")),
-            ("Exercise", _) => {
-                let problem = ImportProblem::new("status", "the message belongs to an exercise");
-                return Err(problem.caused_by(ProblemCause::Exercise));
-            }
-            ("Actual", "Alert" | "Update" | "Cancel") => None,
-            ("Actual", _) => {
-                return Err(invalid(
-                    "msgType",
-                    &kind,
-                    "Alert, Update, Cancel, Ack or Error",
-                ));
-            }
-            _ => {
-                return Err(invalid(
-                    "status",
-                    &status,
-                    "Actual, Exercise, System, Test or Draft",
-                ));
-            }
-        };
-        if let Some(reason) = reason_to_skip {
+        let status = required(node, "status")?;
+        let kind = required(node, "msgType")?;
+        if let Some(reason) = reason_to_skip(node, &status, &kind, defaults)? {
             count(skipped, &reason, 1);
             return Ok(None);
         }
-        let name_in = |field: &str| {
-            let value = required(field)?;
-            name(&value).ok_or_else(|| {
-                invalid(
-                    field,
-                    &value,
-                    &format!("at most {NAME_BYTES_MAX} bytes long"),
-                )
-            })
+
+        let sender = required_name(node, "sender")?;
+        let identifier = required_name(node, "identifier")?;
+        let sent_text = required(node, "sent")?;
+        let Some(sent) = timestamps::parse(&sent_text) else {
+            return Err(invalid("sent", &sent_text, "a date and time"));
         };
-        let (sender, identifier, sent) = (
-            name_in("sender")?,
-            name_in("identifier")?,
-            required("sent")?,
-        );
-        let sent =
-            timestamps::parse(&sent).ok_or_else(|| invalid("sent", &sent, "a date and time"))?;
+
         let references = if kind == "Alert" {
             Vec::new()
         } else {
@@ -259,6 +219,64 @@ impl<'a> Message<'a> {
     fn external_id(&self, identifier: &str) -> String {
         format!("cap:{}|{identifier}", self.sender)
     }
+}
+
+/// Returns why a message is only counted, or `None` if it is imported. Fails for an exercise or an unknown value.
+fn reason_to_skip(
+    message: Node<'_, '_>,
+    status: &str,
+    kind: &str,
+    defaults: &ImportDefaults,
+) -> Result<Option<String>, ImportProblem> {
+    let mut marks = Vec::from_iter(texts(message, "code"));
+    for info in children(message, "info") {
+        marks.extend(children(info, "eventCode").filter_map(|code| text(code, "value")));
+    }
+    if origin::is_own(&marks, defaults.federation.as_deref()) {
+        return Ok(Some(OWN_ALERT.to_owned()));
+    }
+
+    match (status, kind) {
+        ("Test" | "System" | "Draft", _) => Ok(Some(format!("{status} message"))),
+        (_, "Ack" | "Error") => Ok(Some(format!("{kind} message"))),
+        ("Exercise", _) => {
+            let problem = ImportProblem::new("status", "the message belongs to an exercise");
+            Err(problem.caused_by(ProblemCause::Exercise))
+        }
+        ("Actual", "Alert" | "Update" | "Cancel") => Ok(None),
+        ("Actual", _) => Err(invalid(
+            "msgType",
+            kind,
+            "Alert, Update, Cancel, Ack or Error",
+        )),
+        _ => Err(invalid(
+            "status",
+            status,
+            "Actual, Exercise, System, Test or Draft",
+        )),
+    }
+}
+
+fn required(message: Node<'_, '_>, field: &str) -> Result<String, ImportProblem> {
+    text(message, field).ok_or_else(|| ImportProblem::new(field, "is missing"))
+}
+
+fn required_name(message: Node<'_, '_>, field: &str) -> Result<String, ImportProblem> {
+    let value = required(message, field)?;
+    name(&value).ok_or_else(|| {
+        invalid(
+            field,
+            &value,
+            &format!("at most {NAME_BYTES_MAX} bytes long"),
+        )
+    })
+}
+
+fn invalid(field: &str, value: &str, expected: &str) -> ImportProblem {
+    ImportProblem::new(
+        field,
+        format!("is \"{}\", but must be {expected}", excerpt(value)),
+    )
 }
 
 /// Converts a sender or identifier to a part of an external ID. Returns `None` if it is empty or too long.
@@ -316,7 +334,10 @@ fn chains<'m, 'a>(messages: &'m [Message<'a>]) -> Vec<Chain<'m, 'a>> {
                 .iter()
                 .map(|(at, identifier)| (*at, identifier.as_str())),
         );
-        linked.extend((!message.is_cancel).then_some((message.sent, message.identifier.as_str())));
+        if !message.is_cancel {
+            linked.push((message.sent, message.identifier.as_str()));
+        }
+
         // A cancellation may end several alerts, so each of its references is followed separately.
         for group in linked.chunks(if message.is_cancel { 1 } else { linked.len() }) {
             let ids = Vec::from_iter(
@@ -356,22 +377,27 @@ impl Chain<'_, '_> {
         let location = latest.position.location();
         if latest.is_cancel {
             // The note of a restricted message could reach more readers through an earlier, public alert.
-            let note = text(latest.node, "note")
-                .filter(|_| info::label(latest.node) == Label::from_tlp(Some(Tlp::Clear)));
-            let reason = note.map(|note| single_line(&note, REASON_CHARS_MAX).text);
+            let is_public = info::label(latest.node) == Label::from_tlp(Some(Tlp::Clear));
+            let reason = match text(latest.node, "note") {
+                Some(note) if is_public => Some(single_line(&note, REASON_CHARS_MAX).text),
+                _ => None,
+            };
             return Imported::withdrawn(location, external_id, Some(latest.sent), reason);
         }
-        let builder = info::build(latest, &external_id, defaults, skipped).map(|mut builder| {
-            for (identifier, at) in history {
-                builder.add_timeline_entry(
-                    at,
-                    Some(&latest.sender),
-                    &format!("{MESSAGE_ENTRY}{identifier}"),
-                );
+
+        let builder = match info::build(latest, &external_id, defaults, skipped) {
+            Ok(mut builder) => {
+                for (identifier, at) in history {
+                    builder.add_timeline_entry(
+                        at,
+                        Some(&latest.sender),
+                        &format!("{MESSAGE_ENTRY}{identifier}"),
+                    );
+                }
+                Ok(builder)
             }
-            builder
-        });
-        let builder = builder.map_err(|problem| latest.position.locate(problem));
+            Err(problem) => Err(latest.position.locate(problem)),
+        };
         Imported {
             source_modified: Some(latest.sent),
             ..Imported::built(location, external_id, builder, defaults, skipped)

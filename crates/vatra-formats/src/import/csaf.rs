@@ -144,16 +144,12 @@ impl<'a> Advisory<'a> {
 
     /// Returns the date and summary of each revision, oldest first.
     fn revisions(&self) -> Vec<(Option<WallMs>, String)> {
-        let revisions = self.tracking.objects("revision_history");
-        let mut revisions: Vec<_> = revisions
-            .iter()
-            .map(|revision| {
-                (
-                    revision.time("date"),
-                    revision.text("summary").unwrap_or_default().into_owned(),
-                )
-            })
-            .collect();
+        let mut revisions = Vec::new();
+        for revision in self.tracking.objects("revision_history") {
+            let summary = revision.text("summary").unwrap_or_default().into_owned();
+            revisions.push((revision.time("date"), summary));
+        }
+
         revisions.sort_by_key(|(at, _)| *at);
         revisions
     }
@@ -194,11 +190,9 @@ impl<'a> Advisory<'a> {
         let mut label = Label::from_tlp(word.map(|word| {
             label::parse_tlp_tag(&word).unwrap_or_else(|| label::parse_tlp_colour(&word))
         }));
-        label.merge(Label::from_tlp(
-            distribution
-                .text("text")
-                .and_then(|text| label::find_tlp_in_text(&text)),
-        ));
+        if let Some(text) = distribution.text("text") {
+            label.merge(Label::from_tlp(label::find_tlp_in_text(&text)));
+        }
         if distribution.get("sharing_group").is_some() {
             let id = distribution
                 .object("sharing_group")
@@ -223,33 +217,21 @@ impl<'a> Advisory<'a> {
             self.stated_severity(),
             decision.tlp,
         );
-        let title = self
-            .document
-            .text("title")
-            .unwrap_or_else(|| "Advisory without a title".into());
-        let id = self.tracking.text("id").unwrap_or_default();
-        let title = if title.contains(&*id) {
-            title.into_owned()
-        } else {
-            format!("{id}: {title}")
-        };
+
+        let title = self.title();
         let is_unaffected = !vulnerabilities.is_empty()
             && vulnerabilities.iter().all(vulnerabilities::affects_nothing);
-        builder.set_title(&if is_unaffected {
-            format!("Not affected: {title}")
-        } else {
-            title
-        });
         if is_unaffected {
+            builder.set_title(&format!("Not affected: {title}"));
             builder.severity = Severity::Minor;
+        } else {
+            builder.set_title(&title);
         }
-        for alias in self
-            .tracking
-            .texts("aliases")
-            .iter()
-            .filter(|alias| alias.starts_with(origin::PREFIX))
-        {
-            builder.add_classification(alias);
+
+        for alias in &self.tracking.texts("aliases") {
+            if alias.starts_with(origin::PREFIX) {
+                builder.add_classification(alias);
+            }
         }
         if let Some(note) = &decision.note {
             builder.add_note(note);
@@ -273,6 +255,21 @@ impl<'a> Advisory<'a> {
         }
         self.add_provenance(&mut builder);
         Ok(builder)
+    }
+
+    /// Returns the title, prefixed with the tracking ID unless it already contains it.
+    fn title(&self) -> String {
+        let title = self
+            .document
+            .text("title")
+            .unwrap_or_else(|| "Advisory without a title".into());
+        let id = self.tracking.text("id").unwrap_or_default();
+
+        if title.contains(&*id) {
+            title.into_owned()
+        } else {
+            format!("{id}: {title}")
+        }
     }
 
     fn kind(&self, has_vulnerabilities: bool) -> AlertKind {

@@ -30,9 +30,15 @@ pub fn detect(head: &[u8], name: &str) -> Option<Format> {
     if cap::is_cap(head) {
         return Some(Format::Cap);
     }
-    let Some(outline) = Outline::scan(head) else {
-        return list::detect(&String::from_utf8_lossy(head));
-    };
+
+    match Outline::scan(head) {
+        Some(outline) => detect_json(&outline),
+        None => list::detect(&String::from_utf8_lossy(head)),
+    }
+}
+
+/// Detects a JSON format from the keys that are characteristic of it.
+fn detect_json(outline: &Outline) -> Option<Format> {
     let has = |key: &str| outline.keys.iter().any(|(candidate, _)| candidate == key);
     let value = |key: &str| {
         outline
@@ -41,7 +47,7 @@ pub fn detect(head: &[u8], name: &str) -> Option<Format> {
             .find(|(candidate, _)| candidate == key)
             .and_then(|(_, value)| value.as_deref())
     };
-    let event = [
+    let has_misp_key = [
         "Event",
         "Attribute",
         "Object",
@@ -60,7 +66,7 @@ pub fn detect(head: &[u8], name: &str) -> Option<Format> {
         Some(Format::Csaf)
     } else if has("catalogVersion") || has("cveID") || (has("dateReleased") && has("count")) {
         Some(Format::Kev)
-    } else if event {
+    } else if has_misp_key {
         Some(Format::Misp)
     } else if has("vulnerabilities") && outline.nested_strings.iter().any(|key| key == "cveID") {
         // The `vulnerabilities` array precedes the catalogue's metadata and extends beyond `head`.
@@ -110,18 +116,16 @@ impl Outline {
                 }
                 b'"' => {
                     let end = string_end(head, at + 1);
+                    let string = &head[at + 1..end.min(head.len())];
                     if depth == wanted_depth {
-                        outline.record_string(
-                            &head[at + 1..end.min(head.len())],
-                            head.get(end + 1..).unwrap_or_default(),
-                        );
+                        let rest = head.get(end + 1..).unwrap_or_default();
+                        outline.record_string(string, rest);
                     } else if depth > wanted_depth
                         && outline.nested_strings.len() < NESTED_STRINGS_MAX
                     {
-                        outline.nested_strings.push(
-                            String::from_utf8_lossy(&head[at + 1..end.min(head.len())])
-                                .into_owned(),
-                        );
+                        outline
+                            .nested_strings
+                            .push(String::from_utf8_lossy(string).into_owned());
                     }
                     at = end;
                 }

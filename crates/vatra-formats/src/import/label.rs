@@ -138,10 +138,10 @@ impl Label {
             (Some(_), _, Some(chosen)) => {
                 // The chosen label replaces only a label that is too strict. TLP:GREEN with an unrecognised marking
                 // stays TLP:GREEN.
-                let tlp = self
-                    .tlp
-                    .filter(|tlp| *tlp <= OPEN_MAX)
-                    .map_or(chosen, |tlp| tlp.max(chosen));
+                let tlp = match self.tlp {
+                    Some(own) if own <= OPEN_MAX => own.max(chosen),
+                    _ => chosen,
+                };
                 let note = format!(
                     "At its source this {}; its importer chose TLP:{}.",
                     self.describe(),
@@ -239,9 +239,12 @@ impl Label {
 ///
 /// Returns `None` if `text` is not a TLP label. An unrecognised colour is treated as TLP:AMBER+STRICT.
 pub(crate) fn parse_tlp_tag(text: &str) -> Option<Tlp> {
-    strip_tlp_prefix(text)
-        .filter(|_| !is_chatham_house(text))
-        .map(parse_tlp_colour)
+    let colour = strip_tlp_prefix(text)?;
+    if is_chatham_house(text) {
+        return None;
+    }
+
+    Some(parse_tlp_colour(colour))
 }
 
 /// Parses free text that consists of only a valid TLP label, such as `TLP:AMBER`.
@@ -319,16 +322,19 @@ pub(crate) fn is_chatham_house(tag: &str) -> bool {
 ///
 /// PAP restricts what recipients may do with the information, not who may receive it.
 pub(crate) fn parse_pap(text: &str) -> Option<Handling> {
-    let rest = text.trim().to_ascii_lowercase();
-    let rest = rest.strip_prefix("pap")?;
+    let lower = text.trim().to_ascii_lowercase();
+    let rest = lower.strip_prefix("pap")?;
+    if !rest.starts_with(|c: char| !c.is_alphanumeric()) {
+        return None;
+    }
+
     let letters: String = rest.chars().filter(char::is_ascii_alphabetic).collect();
-    rest.starts_with(|c: char| !c.is_alphanumeric())
-        .then_some(match letters.as_str() {
-            "white" | "clear" => Handling::PapClear,
-            "green" => Handling::PapGreen,
-            "amber" => Handling::PapAmber,
-            _ => Handling::PapRed,
-        })
+    Some(match letters.as_str() {
+        "white" | "clear" => Handling::PapClear,
+        "green" => Handling::PapGreen,
+        "amber" => Handling::PapAmber,
+        _ => Handling::PapRed,
+    })
 }
 
 /// Returns the most restrictive TLP label mentioned in free text, such as "(TLPv2: TLP:CLEAR)".

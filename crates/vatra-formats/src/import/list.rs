@@ -74,21 +74,8 @@ impl Reader<'_> {
             );
             return Err(ImportProblem::new("", detail).with_remedy("split the file"));
         }
-        let comments = text.lines().filter(|line| is_comment(line));
-        let mut file_label = Label::from_tlp(comments.filter_map(label::find_tlp_in_text).max());
-        // The label of one row does not permit sharing the rows that have none.
-        let is_unlabelled =
-            file_label.tlp.is_none() && rows.iter().any(|row| row.label == Label::default());
-        rows.iter()
-            .for_each(|row| file_label.merge(row.label.clone()));
-        let mut decision = file_label.decide("tlp", self.defaults)?;
-        if is_unlabelled {
-            decision = std::cmp::max_by_key(
-                Label::default().decide("tlp", self.defaults)?,
-                decision,
-                |one| one.tlp,
-            );
-        }
+
+        let decision = self.decide_label(text, &rows)?;
         let mut builder = DraftBuilder::new(id, AlertKind::Threat, Severity::Unknown, decision.tlp);
         builder.set_title(if name.is_empty() {
             "List of indicators"
@@ -98,41 +85,18 @@ impl Reader<'_> {
         if let Some(note) = &decision.note {
             builder.add_note(note);
         }
-        let words = text
-            .lines()
-            .filter(|line| is_comment(line))
-            .flat_map(|line| line.split([' ', '\t', ',', ';', '#']));
-        builder.handling.extend(
-            words
-                .filter(|word| word.contains(':'))
-                .filter_map(label::parse_pap),
-        );
-        for Row {
-            indicator,
-            invalid_time,
-            ..
-        } in rows
-        {
-            if let Some(time) = invalid_time {
-                builder.reject_indicator(&format!(
-                    "validity is not a time such as 2026-01-31T00:00:00Z: {time:?}"
-                ));
-                continue;
-            }
-            match indicator
-                .value
-                .as_deref()
-                .filter(|_| indicator.kind.is_empty())
-                .and_then(Observable::detect)
-            {
-                Some(Observable::Domain(name)) if !has_known_suffix(&name) => {
-                    builder.reject_indicator(&format!(
-                        "value has an unknown top-level domain: {name:?}"
-                    ));
+        for line in text.lines().filter(|line| is_comment(line)) {
+            for word in line.split([' ', '\t', ',', ';', '#']) {
+                if word.contains(':') {
+                    builder.handling.extend(label::parse_pap(word));
                 }
-                _ => builder.add_indicator(indicator),
             }
         }
+
+        for row in rows {
+            add_indicator(&mut builder, row);
+        }
+
         // An empty or garbled download must not remove the indicators of the previous import.
         if !builder.has_indicators() {
             let remedy = "write one indicator per line, or give the table a column named `value`";
@@ -142,6 +106,50 @@ impl Reader<'_> {
         }
         Ok(builder)
     }
+
+    /// Decides the TLP label from the comment lines in `text` and from the labels of the `rows`.
+    fn decide_label(&self, text: &str, rows: &[Row]) -> Result<label::Decision, ImportProblem> {
+        let comments = text.lines().filter(|line| is_comment(line));
+        let mut file_label = Label::from_tlp(comments.filter_map(label::find_tlp_in_text).max());
+        // The label of one row does not permit sharing the rows that have none.
+        let is_unlabelled =
+            file_label.tlp.is_none() && rows.iter().any(|row| row.label == Label::default());
+        for row in rows {
+            file_label.merge(row.label.clone());
+        }
+
+        let decision = file_label.decide("tlp", self.defaults)?;
+        if is_unlabelled {
+            let unlabelled = Label::default().decide("tlp", self.defaults)?;
+            if unlabelled.tlp > decision.tlp {
+                return Ok(unlabelled);
+            }
+        }
+
+        Ok(decision)
+    }
+}
+
+/// Adds the indicator of `row` to the draft, or records why it is rejected.
+fn add_indicator(builder: &mut DraftBuilder, row: Row) {
+    if let Some(time) = row.invalid_time {
+        builder.reject_indicator(&format!(
+            "validity is not a time such as 2026-01-31T00:00:00Z: {time:?}"
+        ));
+        return;
+    }
+
+    let indicator = row.indicator;
+    if indicator.kind.is_empty()
+        && let Some(value) = &indicator.value
+        && let Some(Observable::Domain(name)) = Observable::detect(value)
+        && !has_known_suffix(&name)
+    {
+        builder.reject_indicator(&format!("value has an unknown top-level domain: {name:?}"));
+        return;
+    }
+
+    builder.add_indicator(indicator);
 }
 
 /// Detects a list or table from its first lines.
@@ -170,11 +178,14 @@ pub(super) fn detect(head: &str) -> Option<Format> {
     let tabulated = lines()
         .filter(|line| cells(line).iter().any(|cell| is_value(cell)))
         .count();
-    (listed + tabulated > 0).then_some(if listed >= tabulated {
-        Format::List
+
+    if listed == 0 && tabulated == 0 {
+        None
+    } else if listed >= tabulated {
+        Some(Format::List)
     } else {
-        Format::Csv
-    })
+        Some(Format::Csv)
+    }
 }
 
 #[derive(Clone, Default)]
@@ -294,12 +305,7 @@ fn table_rows(text: &str) -> Result<Vec<Row>, ImportProblem> {
     let Some(first) = data_lines(text).next() else {
         return Ok(Vec::new());
     };
-    let delimiter = DELIMITERS
-        .into_iter()
-        .max_by_key(|mark| first.bytes().filter(|byte| byte == mark).count());
-    let delimiter = delimiter
-        .filter(|mark| first.as_bytes().contains(mark))
-        .unwrap_or(b',');
+
     let start: usize = text
         .split_inclusive('\n')
         .take_while(|line| data_lines(line).next().is_none())
@@ -307,17 +313,18 @@ fn table_rows(text: &str) -> Result<Vec<Row>, ImportProblem> {
         .sum();
     let mut builder = csv::ReaderBuilder::new();
     builder
-        .delimiter(delimiter)
+        .delimiter(detect_delimiter(first))
         .has_headers(false)
         .flexible(true)
         .trim(csv::Trim::All)
         .comment(Some(b'#'));
-    let (mut header, mut rows) = (None, Vec::new());
-    for (index, record) in builder
+    let records = builder
         .from_reader(&text.as_bytes()[start..])
-        .into_records()
-        .enumerate()
-    {
+        .into_records();
+
+    let mut header = None;
+    let mut rows = Vec::new();
+    for (index, record) in records.enumerate() {
         let record =
             record.map_err(|error| ImportProblem::new("", format!("invalid CSV: {error}")))?;
         if index == 0
@@ -328,29 +335,43 @@ fn table_rows(text: &str) -> Result<Vec<Row>, ImportProblem> {
         } else if let Some(columns) = &header {
             add_rows(columns, &record, &mut rows);
         } else {
-            let mut columns = Vec::from_iter(record.iter().map(Column::guess));
-            // Only the first value is the indicator. Without a valid one, report the first cell that could be it.
-            let value = [Column::Value, Column::Comment]
-                .iter()
-                .find_map(|kind| columns.iter().position(|one| one == kind));
-            for (index, column) in columns
-                .iter_mut()
-                .enumerate()
-                .filter(|(_, column)| **column != Column::Type)
-            {
-                *column = if Some(index) == value {
-                    Column::Value
-                } else {
-                    Column::Comment
-                };
-            }
-            add_rows(&columns, &record, &mut rows);
+            add_rows(&guess_columns(&record), &record, &mut rows);
         }
         if rows.len() > INDICATORS_TOTAL_MAX {
             break;
         }
     }
     Ok(rows)
+}
+
+/// Returns the delimiter that occurs most often in `line`, or a comma if none occurs.
+fn detect_delimiter(line: &str) -> u8 {
+    let most_frequent = DELIMITERS
+        .into_iter()
+        .max_by_key(|mark| line.bytes().filter(|byte| byte == mark).count());
+    match most_frequent {
+        Some(mark) if line.as_bytes().contains(&mark) => mark,
+        _ => b',',
+    }
+}
+
+/// Guesses the columns of a record in a table that has no header.
+fn guess_columns(record: &csv::StringRecord) -> Vec<Column> {
+    let mut columns = Vec::from_iter(record.iter().map(Column::guess));
+
+    // Only the first value is the indicator. Without a valid one, report the first cell that could be it.
+    let value = [Column::Value, Column::Comment]
+        .iter()
+        .find_map(|kind| columns.iter().position(|one| one == kind));
+    for (index, column) in columns.iter_mut().enumerate() {
+        if Some(index) == value {
+            *column = Column::Value;
+        } else if *column != Column::Type {
+            *column = Column::Comment;
+        }
+    }
+
+    columns
 }
 
 /// Appends the indicator in a record's value column or, if there is no such column, those in its typed columns.
@@ -363,28 +384,7 @@ fn add_rows(columns: &[Column], record: &csv::StringRecord, rows: &mut Vec<Row>)
     };
     let mut row = Row::default();
     for (cell, column) in cells() {
-        let item = &mut row.indicator;
-        match column {
-            Column::Value => drop(item.value.get_or_insert_with(|| cell.to_owned())),
-            Column::Type => item.kind = Vec::from_iter(cell.split_whitespace()).join("-"),
-            Column::Pattern => item.pattern = Some(cell.to_owned()),
-            Column::ToIds => {
-                item.to_ids = Some(matches!(
-                    &*cell.to_ascii_lowercase(),
-                    "1" | "true" | "yes" | "y"
-                ))
-            }
-            Column::FirstSeen => item.first_seen = timestamps::parse(cell),
-            Column::LastSeen => item.last_seen = timestamps::parse(cell),
-            Column::ValidFrom | Column::ValidUntil if timestamps::parse(cell).is_none() => {
-                row.invalid_time = Some(single_line(cell, NAME_CHARS_MAX).text);
-            }
-            Column::ValidFrom => item.valid_from = timestamps::parse(cell),
-            Column::ValidUntil => item.valid_until = timestamps::parse(cell),
-            Column::Comment => row.set_comment(cell),
-            Column::Tlp => row.label.merge(Label::from_tlp_field(Some(cell))),
-            Column::Typed(_) | Column::Ignored => {}
-        }
+        set_cell(&mut row, column, cell);
     }
     if !columns.contains(&Column::Value) {
         for (cell, column) in cells() {
@@ -414,5 +414,35 @@ fn add_rows(columns: &[Column], record: &csv::StringRecord, rows: &mut Vec<Row>)
             item.kind.clear();
         }
         rows.push(row);
+    }
+}
+
+/// Stores a non-empty `cell` in the field of `row` that its `column` names.
+fn set_cell(row: &mut Row, column: &Column, cell: &str) {
+    let item = &mut row.indicator;
+    match column {
+        Column::Value => {
+            if item.value.is_none() {
+                item.value = Some(cell.to_owned());
+            }
+        }
+        Column::Type => item.kind = Vec::from_iter(cell.split_whitespace()).join("-"),
+        Column::Pattern => item.pattern = Some(cell.to_owned()),
+        Column::ToIds => {
+            item.to_ids = Some(matches!(
+                &*cell.to_ascii_lowercase(),
+                "1" | "true" | "yes" | "y"
+            ))
+        }
+        Column::FirstSeen => item.first_seen = timestamps::parse(cell),
+        Column::LastSeen => item.last_seen = timestamps::parse(cell),
+        Column::ValidFrom | Column::ValidUntil if timestamps::parse(cell).is_none() => {
+            row.invalid_time = Some(single_line(cell, NAME_CHARS_MAX).text);
+        }
+        Column::ValidFrom => item.valid_from = timestamps::parse(cell),
+        Column::ValidUntil => item.valid_until = timestamps::parse(cell),
+        Column::Comment => row.set_comment(cell),
+        Column::Tlp => row.label.merge(Label::from_tlp_field(Some(cell))),
+        Column::Typed(_) | Column::Ignored => {}
     }
 }

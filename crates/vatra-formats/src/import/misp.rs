@@ -67,46 +67,54 @@ pub(crate) struct Reader<'a> {
 
 impl FormatReader for Reader<'_> {
     fn next_item(&mut self, skipped: &mut BTreeMap<String, usize>) -> Option<Imported> {
-        let (location, event) = loop {
+        loop {
             let Some((location, entry)) = self.entries.next() else {
                 return self.trailing_problem.take();
             };
-            match entry
-                .into_event()
-                .map(|event| returned::without_own_content(event, self.defaults))
-                .transpose()
-            {
-                Some(event) => break (location, event),
+            let event = match entry.into_event() {
+                Ok(event) => event,
+                Err(problem) => return Some(Imported::rejected(location, problem)),
+            };
+
+            match returned::without_own_content(event, self.defaults) {
+                Some(event) => return Some(import_event(location, &event, self.defaults, skipped)),
                 None => count(skipped, OWN_ALERT, 1),
             }
-        };
-        Some(
-            match event.and_then(|event| Ok((event_id(&event)?, event))) {
-                Ok((external_id, event))
-                    if !self.defaults.include_unpublished && event.is_unpublished() =>
-                {
-                    let problem = ImportProblem::new("published", "the event has not been published at its source")
-                    .caused_by(ProblemCause::Unpublished)
-                    .with_remedy("publish the event in MISP, or use --include-unpublished if its author agrees");
-                    Imported::new(location, external_id, event.modified(), Err(problem))
-                }
-                Ok((external_id, event))
-                    if event.tags().vatra_value("status") == Some("cancelled") =>
-                {
-                    Imported::withdrawn(location, external_id, event.modified(), None)
-                }
-                Ok((external_id, event)) => {
-                    let builder = build(&event, &external_id, self.defaults, skipped);
-                    let imported =
-                        Imported::built(location, external_id, builder, self.defaults, skipped);
-                    Imported {
-                        source_modified: event.modified(),
-                        ..imported
-                    }
-                }
-                Err(problem) => Imported::rejected(location, problem),
-            },
+        }
+    }
+}
+
+/// Converts an event to a draft, a withdrawal or a problem.
+fn import_event(
+    location: ItemLocation,
+    event: &Event<'_>,
+    defaults: &ImportDefaults,
+    skipped: &mut BTreeMap<String, usize>,
+) -> Imported {
+    let external_id = match event_id(event) {
+        Ok(id) => id,
+        Err(problem) => return Imported::rejected(location, problem),
+    };
+
+    if !defaults.include_unpublished && event.is_unpublished() {
+        let problem = ImportProblem::new(
+            "published",
+            "the event has not been published at its source",
         )
+        .caused_by(ProblemCause::Unpublished)
+        .with_remedy(
+            "publish the event in MISP, or use --include-unpublished if its author agrees",
+        );
+        return Imported::new(location, external_id, event.modified(), Err(problem));
+    }
+    if event.tags().vatra_value("status") == Some("cancelled") {
+        return Imported::withdrawn(location, external_id, event.modified(), None);
+    }
+
+    let builder = build(event, &external_id, defaults, skipped);
+    Imported {
+        source_modified: event.modified(),
+        ..Imported::built(location, external_id, builder, defaults, skipped)
     }
 }
 
@@ -147,38 +155,14 @@ fn build(
         let detail = format!("the event belongs to an exercise: {}", excerpt(exercise));
         return Err(ImportProblem::new("Tag", detail).caused_by(ProblemCause::Exercise));
     }
-    let mut label = tags.label.clone().without_accepted(defaults);
-    label.is_restricted |= has_restricted_distribution(&event.fields);
-    // These restrictions apply to the whole event, but an open label among them does not permit sharing it.
-    let mut minimum = attributes::record_label(&event.attributes);
-    minimum.merge(Label::from_tlp_properties(&event.fields));
-    minimum.merge(tags.local_label.clone());
-    let open_minimum = minimum.tlp.filter(|_| minimum.is_open());
-    if !minimum.is_open() {
-        label.merge(minimum);
-    }
-    let decision = label
-        .decide("Tag", defaults)
-        .map_err(|problem| match problem.cause {
-            ProblemCause::Unlabelled if event.is_selection => {
-                let detail = format!(
-                    "{}; attribute search results do not include event tags",
-                    problem.detail
-                );
-                ImportProblem { detail, ..problem }
-            }
-            _ => problem,
-        })?;
+
+    let (decision, open_minimum) = decide_label(event, &tags, defaults)?;
     let severity = tags
         .vatra_value("severity")
         .and_then(Severity::find)
         .unwrap_or_else(|| severity(event));
-    let mut builder = DraftBuilder::new(
-        external_id,
-        tags.kind.unwrap_or(AlertKind::Threat),
-        severity,
-        decision.tlp,
-    );
+    let kind = tags.kind.unwrap_or(AlertKind::Threat);
+    let mut builder = DraftBuilder::new(external_id, kind, severity, decision.tlp);
     builder.raise_tlp(open_minimum.unwrap_or(decision.tlp));
     count(skipped, LOCAL_TAG, Tags::parse(&event.fields).local.len());
     let uuid = event
@@ -200,12 +184,8 @@ fn build(
     }
     builder.is_partial = event.is_partial();
     builder.is_update_only = event.is_returned;
-    builder.confidence = tags.confidence;
-    builder.sectors.clone_from(&tags.sectors);
-    builder.handling.clone_from(&tags.handling);
-    for code in &tags.classification {
-        builder.add_classification(code);
-    }
+    apply_tags(&mut builder, &tags);
+
     // Each pull of our feed sets these times, so importing them would cause another revision and another pull.
     if !event.is_returned {
         builder.effective = event
@@ -222,6 +202,51 @@ fn build(
     }
     add_provenance(&mut builder, event, &uuid);
     Ok(builder)
+}
+
+/// Decides the label of an event.
+///
+/// Also returns the TLP level of its open event-wide labels, if any. It can raise the label, but cannot permit sharing.
+fn decide_label(
+    event: &Event<'_>,
+    tags: &Tags,
+    defaults: &ImportDefaults,
+) -> Result<(label::Decision, Option<Tlp>), ImportProblem> {
+    let mut label = tags.label.clone().without_accepted(defaults);
+    label.is_restricted |= has_restricted_distribution(&event.fields);
+
+    // These restrictions apply to the whole event, but an open label among them does not permit sharing it.
+    let mut minimum = attributes::record_label(&event.attributes);
+    minimum.merge(Label::from_tlp_properties(&event.fields));
+    minimum.merge(tags.local_label.clone());
+    let mut open_minimum = None;
+    if minimum.is_open() {
+        open_minimum = minimum.tlp;
+    } else {
+        label.merge(minimum);
+    }
+
+    match label.decide("Tag", defaults) {
+        Ok(decision) => Ok((decision, open_minimum)),
+        Err(problem) if problem.cause == ProblemCause::Unlabelled && event.is_selection => {
+            let detail = format!(
+                "{}; attribute search results do not include event tags",
+                problem.detail
+            );
+            Err(ImportProblem { detail, ..problem })
+        }
+        Err(problem) => Err(problem),
+    }
+}
+
+/// Copies the confidence, sectors, handling and classification from the event's tags to the draft.
+fn apply_tags(builder: &mut DraftBuilder, tags: &Tags) {
+    builder.confidence = tags.confidence;
+    builder.sectors.clone_from(&tags.sectors);
+    builder.handling.clone_from(&tags.handling);
+    for code in &tags.classification {
+        builder.add_classification(code);
+    }
 }
 
 fn severity(event: &Event<'_>) -> Severity {

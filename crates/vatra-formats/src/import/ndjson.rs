@@ -61,25 +61,8 @@ fn parse_line(line: &[u8], defaults: &ImportDefaults) -> Result<AlertDraft, Impo
             format!("JSON is nested deeper than {NESTING_MAX} levels"),
         ));
     }
-    let read = vatra_model::draft::json::parse(line, &[]).and_then(|mut draft: AlertDraft| {
-        // A line must not override the audience that the operator specified for the import.
-        if draft
-            .audience
-            .as_ref()
-            .zip(defaults.audience.as_ref())
-            .is_some_and(|(own, given)| own != given)
-        {
-            return Err(DraftError::new(
-                "audience",
-                "differs from the audience specified for the whole file",
-                "specify only one of the two",
-            ));
-        }
-        draft.audience = draft.audience.or_else(|| defaults.audience.clone());
-        draft.normalize()?;
-        draft.check().map(|()| draft)
-    });
-    let mut draft = read.map_err(|error| {
+
+    let mut draft = parse_draft(line, defaults).map_err(|error| {
         ImportProblem::new(
             excerpt(&error.field),
             format!("{}; {}", escape_message(&error.problem), error.remedy),
@@ -92,6 +75,29 @@ fn parse_line(line: &[u8], defaults: &ImportDefaults) -> Result<AlertDraft, Impo
     if draft.external_id.is_none() {
         draft.external_id = Some(derived_id(line));
     }
+    Ok(draft)
+}
+
+/// Parses, normalises and validates a draft, with the audience in `defaults` unless it has its own.
+fn parse_draft(line: &[u8], defaults: &ImportDefaults) -> Result<AlertDraft, DraftError> {
+    let mut draft: AlertDraft = vatra_model::draft::json::parse(line, &[])?;
+
+    // A line must not override the audience that the operator specified for the import.
+    if let (Some(own), Some(given)) = (&draft.audience, &defaults.audience)
+        && own != given
+    {
+        return Err(DraftError::new(
+            "audience",
+            "differs from the audience specified for the whole file",
+            "specify only one of the two",
+        ));
+    }
+    if draft.audience.is_none() {
+        draft.audience.clone_from(&defaults.audience);
+    }
+
+    draft.normalize()?;
+    draft.check()?;
     Ok(draft)
 }
 

@@ -61,9 +61,8 @@ pub(crate) fn read<'a>(
     if let Some(problem) = document.problem("objects") {
         return reject(problem);
     }
-    if let Some(version) = document
-        .head("spec_version")
-        .filter(|version| !version.starts_with("2."))
+    if let Some(version) = document.head("spec_version")
+        && !version.starts_with("2.")
     {
         let detail = format!(
             "unsupported version {}; convert the bundle to STIX 2.1",
@@ -201,11 +200,12 @@ impl Reader<'_> {
         // Mark the object and its parts as consumed before any check can fail, so that a rejection is reported once and
         // its parts are not also counted as skipped.
         self.consumed.insert(index);
-        let refs = ["object_refs", "created_by_ref"]
-            .into_iter()
-            .flat_map(|key| object.texts(key));
-        self.consumed
-            .extend(refs.filter_map(|id| self.bundle.find(&id)));
+        for key in ["object_refs", "created_by_ref"] {
+            for id in object.texts(key) {
+                self.consumed.extend(self.bundle.find(&id));
+            }
+        }
+
         if object
             .texts("labels")
             .iter()
@@ -243,11 +243,11 @@ impl Reader<'_> {
             is_open_ended && (self.is_page || self.bundle.related(index).is_empty());
         contents.collect(index, &object)?;
         self.consumed.extend(contents.consumed);
-        for marking in marking::ids(&object)
-            .iter()
-            .filter(|id| self.defaults.accepted_markings.contains(id))
-        {
-            builder.add_note(&format!("Its importer accepted the marking {marking}."));
+
+        for marking in marking::ids(&object) {
+            if self.defaults.accepted_markings.contains(&marking) {
+                builder.add_note(&format!("Its importer accepted the marking {marking}."));
+            }
         }
         builder.add_note(&format!("Imported from STIX {id}."));
         Ok(builder)
@@ -387,15 +387,17 @@ fn property(object: &Fields<'_>, keys: &[&str]) -> Option<String> {
 
 /// Derives a title from the object's name, pattern, description or context, in that order of preference.
 fn title(kind: &str, object: &Fields<'_>) -> String {
-    let text = |key: &str| object.text(key).map(|text| text.into_owned());
-    let pattern = || text("pattern").map(|pattern| format!("Indicator {pattern}"));
-    let described = || text("description").map(|text| single_line(&text, TITLE_CHARS_MAX).text);
-    let context = || text("context").map(|context| format!("{kind}: {context}"));
-    text("name")
-        .or_else(pattern)
-        .or_else(described)
-        .or_else(context)
-        .unwrap_or_else(|| format!("{kind} without a name"))
+    if let Some(name) = object.text("name") {
+        name.into_owned()
+    } else if let Some(pattern) = object.text("pattern") {
+        format!("Indicator {pattern}")
+    } else if let Some(description) = object.text("description") {
+        single_line(&description, TITLE_CHARS_MAX).text
+    } else if let Some(context) = object.text("context") {
+        format!("{kind}: {context}")
+    } else {
+        format!("{kind} without a name")
+    }
 }
 
 fn add_common_properties(builder: &mut DraftBuilder, object: &Fields<'_>) {

@@ -25,9 +25,11 @@ pub(crate) fn parse(text: &str) -> Option<WallMs> {
     }
     let (date, rest) = text.split_at_checked(10)?;
     let rest = rest.trim_start_matches(['T', 't', ' ']);
-    let (clock, zone) = rest
-        .find(['Z', 'z', '+', '-', 'U', 'G'])
-        .map_or((rest, "Z"), |at| rest.split_at(at));
+    let (clock, zone) = match rest.find(['Z', 'z', '+', '-', 'U', 'G']) {
+        Some(at) => rest.split_at(at),
+        None => (rest, "Z"),
+    };
+
     let clock = clock.trim().replace(',', ".");
     let clock = match clock.matches(':').count() {
         0 if clock.is_empty() => "00:00:00".to_owned(),

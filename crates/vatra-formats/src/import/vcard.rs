@@ -37,9 +37,6 @@ pub fn read(text: &str) -> Result<Cards, DraftError> {
     let mut parser = Parser::new(text.trim_start_matches('\u{feff}')).strict();
     let (mut cards, mut count) = (Cards::default(), 0);
     loop {
-        let invalid = |problem: &str| {
-            DraftError::new("text", problem, "export the contacts again as a .vcf file")
-        };
         match parser.entry() {
             Entry::VCard(_) if count == CARDS_MAX => {
                 return Err(DraftError::new(
@@ -48,45 +45,53 @@ pub fn read(text: &str) -> Result<Cards, DraftError> {
                     "split the file",
                 ));
             }
-            Entry::VCard(mut card) => {
+            Entry::VCard(card) => {
                 count += 1;
-                let mut warn = |warning: String| match cards.warnings.len() {
-                    ..WARNINGS_MAX => cards.warnings.push(format!("card {count}: {warning}")),
-                    WARNINGS_MAX => cards
-                        .warnings
-                        .push("further warnings are omitted".to_owned()),
-                    _ => {}
-                };
-                if card.entries.len() > PROPERTIES_MAX {
-                    card.entries.truncate(PROPERTIES_MAX);
-                    warn(format!(
-                        "only the first {PROPERTIES_MAX} properties were read"
-                    ));
-                }
-                let Some(contact) = contact_of(&card, &mut warn) else {
-                    continue;
-                };
-                if cards
-                    .contacts
-                    .iter()
-                    .any(|other| other.external_id == contact.external_id)
-                {
-                    warn(format!(
-                        "skipped, because an earlier card for {} has the same identity",
-                        contact.name
-                    ));
-                } else {
-                    cards.contacts.push(contact);
-                }
+                add_card(&mut cards, card, count);
             }
             Entry::Eof if count > 0 => return Ok(cards),
             _ => {
-                return Err(invalid(&format!(
-                    "is not a complete vCard at card {}",
-                    count + 1
-                )));
+                let problem = format!("is not a complete vCard at card {}", count + 1);
+                return Err(DraftError::new(
+                    "text",
+                    problem,
+                    "export the contacts again as a .vcf file",
+                ));
             }
         }
+    }
+}
+
+/// Adds the contact on `card`, which has position `number` in the file, or the reasons why it is skipped.
+fn add_card(cards: &mut Cards, mut card: VCard, number: usize) {
+    let mut warn = |warning: String| match cards.warnings.len() {
+        ..WARNINGS_MAX => cards.warnings.push(format!("card {number}: {warning}")),
+        WARNINGS_MAX => cards
+            .warnings
+            .push("further warnings are omitted".to_owned()),
+        _ => {}
+    };
+
+    if card.entries.len() > PROPERTIES_MAX {
+        card.entries.truncate(PROPERTIES_MAX);
+        warn(format!(
+            "only the first {PROPERTIES_MAX} properties were read"
+        ));
+    }
+    let Some(contact) = contact_of(&card, &mut warn) else {
+        return;
+    };
+    if cards
+        .contacts
+        .iter()
+        .any(|other| other.external_id == contact.external_id)
+    {
+        warn(format!(
+            "skipped, because an earlier card for {} has the same identity",
+            contact.name
+        ));
+    } else {
+        cards.contacts.push(contact);
     }
 }
 
@@ -99,31 +104,18 @@ fn texts(entry: &VCardEntry) -> impl Iterator<Item = String> {
 }
 
 fn contact_of(card: &VCard, warn: &mut impl FnMut(String)) -> Option<ContactDraft> {
-    let all = |name: VCardProperty| card.entries.iter().filter(move |entry| entry.name == name);
-    let values = |name| Vec::from_iter(all(name).flat_map(texts).filter(|text| !text.is_empty()));
-    let first = |name| values(name).into_iter().next();
-    // N lists the family name, then the given name.
-    let parts = Vec::from_iter(
-        all(VCardProperty::N)
-            .take(1)
-            .flat_map(texts)
-            .take(2)
-            .filter(|text| !text.is_empty()),
-    );
-    let personal =
-        Some(Vec::from_iter(parts.into_iter().rev()).join(" ")).filter(|name| !name.is_empty());
-    let units = values(VCardProperty::Org);
-    let Some(name) = first(VCardProperty::Fn)
-        .or(personal.clone())
-        .or(units.first().cloned())
-    else {
+    let personal = personal_name(card);
+    let units = values(card, VCardProperty::Org);
+    let formatted = first_value(card, VCardProperty::Fn);
+    let Some(name) = formatted.or(personal.clone()).or(units.first().cloned()) else {
         warn("skipped, because it has no name".to_owned());
         return None;
     };
-    let party = match all(VCardProperty::Kind)
+
+    let kind = entries(card, VCardProperty::Kind)
         .flat_map(|entry| &entry.values)
-        .next()
-    {
+        .next();
+    let party = match kind {
         Some(VCardValue::Kind(VCardKind::Group)) => Party::Team,
         Some(VCardValue::Kind(VCardKind::Org)) => Party::Organisation,
         None if personal.is_none() && units.first() == Some(&name) => Party::Organisation,
@@ -138,67 +130,113 @@ fn contact_of(card: &VCard, warn: &mut impl FnMut(String)) -> Option<ContactDraf
         warn(format!("skipped, because its name {}", error.problem));
         return None;
     }
-    let mut add = |what: &str, change: &dyn Fn(&mut ContactDraft)| {
-        let mut changed = draft.clone();
-        change(&mut changed);
-        match changed.check() {
-            Ok(()) => draft = changed,
-            Err(error) => warn(format!(
-                "{what} of {} was skipped, because it {}",
-                draft.name, error.problem
-            )),
-        }
-    };
-    add("the organisation", &|draft| {
-        (draft.agency, draft.team) = (units.first().cloned(), units.get(1).cloned())
-    });
-    add("the time zone", &|draft| {
-        draft.tz = first(VCardProperty::Tz)
-    });
-    for phone in all(VCardProperty::Tel).filter_map(phone_of) {
-        add("a number", &|draft| {
-            push_new(&mut draft.phones, phone.clone())
-        });
-    }
-    for address in values(VCardProperty::Email) {
-        add("an e-mail address", &|draft| {
-            push_new(
-                &mut draft.emails,
-                Email {
-                    address: address.clone(),
-                    usage: None,
-                },
-            )
-        });
-    }
-    for language in std::collections::BTreeSet::from_iter(values(VCardProperty::Lang)) {
-        add("a language", &|draft| {
-            draft.languages.push(language.clone())
-        });
-    }
-    // A job title that is not one of our roles is kept in the note, where a search finds it.
-    let (titles, role_of) = (
-        [VCardProperty::Role, VCardProperty::Title]
-            .map(values)
-            .concat(),
-        |title: &String| ContactRole::find(&title.to_lowercase().replace(' ', "-")),
-    );
-    let note = titles
-        .iter()
-        .filter(|title| role_of(title).is_none())
-        .cloned()
-        .chain(values(VCardProperty::Note));
-    let note = Some(Vec::from_iter(note).join("\n")).filter(|note| !note.is_empty());
-    add("the note", &|draft| draft.note.clone_from(&note));
-    draft.role = titles.iter().find_map(role_of);
-    draft.tlp = label_of(card, &values(VCardProperty::Categories));
-    let identity = first(VCardProperty::Uid)
+
+    add_details(&mut draft, card, &units, warn);
+    draft.tlp = label_of(card, &values(card, VCardProperty::Categories));
+
+    let identity = first_value(card, VCardProperty::Uid)
         .unwrap_or_else(|| format!("{}\n{}", draft.name, units.join("\n")));
     draft.external_id = Some(format!(
         "vcard:{}",
         hex::encode(&Sha256::digest(identity)[..16])
     ));
     Some(draft)
+}
+
+/// Adds the optional fields of `card` to `draft`, skipping with a warning each one that would make it invalid.
+fn add_details(
+    draft: &mut ContactDraft,
+    card: &VCard,
+    units: &[String],
+    warn: &mut impl FnMut(String),
+) {
+    let mut add = |what: &str, change: &dyn Fn(&mut ContactDraft)| {
+        let mut changed = draft.clone();
+        change(&mut changed);
+        match changed.check() {
+            Ok(()) => *draft = changed,
+            Err(error) => warn(format!(
+                "{what} of {} was skipped, because it {}",
+                draft.name, error.problem
+            )),
+        }
+    };
+
+    add("the organisation", &|draft| {
+        draft.agency = units.first().cloned();
+        draft.team = units.get(1).cloned();
+    });
+    add("the time zone", &|draft| {
+        draft.tz = first_value(card, VCardProperty::Tz)
+    });
+    for phone in entries(card, VCardProperty::Tel).filter_map(phone_of) {
+        add("a number", &|draft| {
+            push_new(&mut draft.phones, phone.clone())
+        });
+    }
+    for address in values(card, VCardProperty::Email) {
+        let email = Email {
+            address,
+            usage: None,
+        };
+        add("an e-mail address", &|draft| {
+            push_new(&mut draft.emails, email.clone())
+        });
+    }
+    for language in std::collections::BTreeSet::from_iter(values(card, VCardProperty::Lang)) {
+        add("a language", &|draft| {
+            draft.languages.push(language.clone())
+        });
+    }
+
+    // A job title that is not one of our roles is kept in the note, where a search finds it.
+    let mut titles = values(card, VCardProperty::Role);
+    titles.extend(values(card, VCardProperty::Title));
+    let mut lines = titles.clone();
+    lines.retain(|title| role_of(title).is_none());
+    lines.extend(values(card, VCardProperty::Note));
+    let note = if lines.is_empty() {
+        None
+    } else {
+        Some(lines.join("\n"))
+    };
+    add("the note", &|draft| draft.note.clone_from(&note));
+    draft.role = titles.iter().find_map(|title| role_of(title));
+}
+
+fn entries(card: &VCard, name: VCardProperty) -> impl Iterator<Item = &VCardEntry> {
+    card.entries.iter().filter(move |entry| entry.name == name)
+}
+
+/// Returns the non-empty texts of all properties called `name`.
+fn values(card: &VCard, name: VCardProperty) -> Vec<String> {
+    entries(card, name)
+        .flat_map(texts)
+        .filter(|text| !text.is_empty())
+        .collect()
+}
+
+fn first_value(card: &VCard, name: VCardProperty) -> Option<String> {
+    values(card, name).into_iter().next()
+}
+
+/// Returns the given name followed by the family name. The `N` property lists them in the opposite order.
+fn personal_name(card: &VCard) -> Option<String> {
+    let entry = entries(card, VCardProperty::N).next()?;
+    let mut parts: Vec<String> = texts(entry)
+        .take(2)
+        .filter(|text| !text.is_empty())
+        .collect();
+    if parts.is_empty() {
+        return None;
+    }
+
+    parts.reverse();
+    Some(parts.join(" "))
+}
+
+fn role_of(title: &str) -> Option<ContactRole> {
+    ContactRole::find(&title.to_lowercase().replace(' ', "-"))
 }
 
 fn push_new<T: Keyed>(items: &mut Vec<T>, item: T) {
@@ -209,17 +247,33 @@ fn push_new<T: Keyed>(items: &mut Vec<T>, item: T) {
 
 fn phone_of(entry: &VCardEntry) -> Option<Phone> {
     let text = texts(entry).next().filter(|text| !text.is_empty())?;
-    // Address books copy direction marks, non-breaking spaces and typographic hyphens into numbers.
-    let plain = text.chars().filter_map(|character| match character {
+    let plain: String = text.chars().filter_map(plain_character).collect();
+    let dialled = plain.strip_prefix("tel:").unwrap_or(&plain);
+    let (number, extension) = match dialled.split_once(";ext=") {
+        Some((number, extension)) => (number, Some(extension)),
+        None => (dialled, None),
+    };
+
+    Some(Phone {
+        number: number.to_owned(),
+        usage: phone_usage(entry),
+        tz: None,
+        comment: extension.map(|extension| format!("ext. {extension}")),
+    })
+}
+
+/// Drops or replaces the direction marks, non-breaking spaces and typographic hyphens that address books copy into
+/// numbers.
+fn plain_character(character: char) -> Option<char> {
+    match character {
         '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' => None,
         '\u{2010}'..='\u{2015}' => Some('-'),
-        other => Some(if other.is_whitespace() { ' ' } else { other }),
-    });
-    let plain = String::from_iter(plain);
-    let plain = plain.strip_prefix("tel:").unwrap_or(&plain);
-    let (number, extension) = plain
-        .split_once(";ext=")
-        .map_or((plain, None), |(number, it)| (number, Some(it)));
+        _ if character.is_whitespace() => Some(' '),
+        _ => Some(character),
+    }
+}
+
+fn phone_usage(entry: &VCardEntry) -> Option<PhoneUsage> {
     // In vCard 2.1, a type is a parameter without a value.
     let has_type = |known: &Option<VCardType>, word: &str| {
         entry.params.iter().any(|parameter| match &parameter.name {
@@ -245,15 +299,10 @@ fn phone_of(entry: &VCardEntry) -> Option<Phone> {
         (None, "x-satellite", PhoneUsage::Satellite),
         (Some(VCardType::Cell), "cell", PhoneUsage::Mobile),
     ];
-    Some(Phone {
-        number: number.to_owned(),
-        usage: usages
-            .into_iter()
-            .find(|(known, word, _)| has_type(known, word))
-            .map(|(_, _, usage)| usage),
-        tz: None,
-        comment: extension.map(|extension| format!("ext. {extension}")),
-    })
+    usages
+        .into_iter()
+        .find(|(known, word, _)| has_type(known, word))
+        .map(|(_, _, usage)| usage)
 }
 
 /// Returns the strictest TLP label among the categories. A private or confidential card (RFC 2426, section 3.7.1) is amber.
@@ -270,12 +319,13 @@ fn label_of(card: &VCard, categories: &[String]) -> Option<Tlp> {
             .iter()
             .any(|category| category.eq_ignore_ascii_case(&tlp_label(*tlp)))
     };
-    Tlp::ALL
-        .iter()
-        .copied()
-        .filter(is_listed)
-        .chain(is_private.then_some(Tlp::Amber))
-        .max()
+
+    let listed = Tlp::ALL.iter().copied().filter(is_listed).max();
+    if is_private {
+        listed.max(Some(Tlp::Amber))
+    } else {
+        listed
+    }
 }
 
 #[cfg(test)]

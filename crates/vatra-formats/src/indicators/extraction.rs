@@ -87,12 +87,16 @@ impl<'a> Word<'a> {
                 .bytes()
                 .take(MARK_BYTES_MAX)
                 .position(|byte| b"])}".contains(&byte));
-            let mark = closing
-                .filter(|_| "[({".contains(c))
-                .map(|length| &written[at..=at + length]);
-            let piece = mark
-                .filter(|mark| !refang(mark).starts_with(c))
-                .unwrap_or(&written[at..at + c.len_utf8()]);
+            let mut piece = &written[at..at + c.len_utf8()];
+            if "[({".contains(c)
+                && let Some(length) = closing
+            {
+                let mark = &written[at..=at + length];
+                if !refang(mark).starts_with(c) {
+                    piece = mark;
+                }
+            }
+
             plain.push_str(&refang(piece));
             offsets.resize(plain.len(), at);
             at += piece.len();
@@ -172,7 +176,9 @@ impl Scanner {
     /// Handles a maximal run of name characters and any path that follows it. Returns the offset at which to continue.
     fn scan_run(&mut self, word: &Word<'_>, run: Range<usize>) -> usize {
         let (text, rest) = (&word.plain[run.clone()], &word.plain[run.end..]);
-        if let Some(before) = text.strip_suffix(':').filter(|_| rest.starts_with("//")) {
+        if let Some(before) = text.strip_suffix(':')
+            && rest.starts_with("//")
+        {
             let scheme = run.start
                 + before
                     .trim_end_matches(|c: char| c.is_ascii_alphanumeric())
@@ -181,17 +187,7 @@ impl Scanner {
         }
         let mut span = word.trim(run.clone(), &['.', '-', '_', '+', '@']);
         if word.value(&span).is_none() {
-            // Remove a label such as `IP:` or `mailto:`, and the colon that introduces a description.
-            if let Some((label, _)) = word.plain[span.clone()].split_once(':')
-                && !label.contains('.')
-                && !label.bytes().all(|byte| byte.is_ascii_hexdigit())
-            {
-                self.add_candidate(word, span.start..span.start + label.len());
-                span.start += label.len() + 1;
-            }
-            if !word.plain[span.clone()].ends_with("::") {
-                span.end = span.start + word.plain[span.clone()].trim_end_matches(':').len();
-            }
+            span = self.strip_label(word, span);
         }
         if rest.starts_with('/') && span.end == run.end {
             let name = &word.plain[span.clone()];
@@ -218,6 +214,22 @@ impl Scanner {
         run.end
     }
 
+    /// Removes a label such as `IP:` or `mailto:`, and the colon that introduces a description. Scans the label too.
+    fn strip_label(&mut self, word: &Word<'_>, mut span: Range<usize>) -> Range<usize> {
+        if let Some((label, _)) = word.plain[span.clone()].split_once(':')
+            && !label.contains('.')
+            && !label.bytes().all(|byte| byte.is_ascii_hexdigit())
+        {
+            self.add_candidate(word, span.start..span.start + label.len());
+            span.start += label.len() + 1;
+        }
+        if !word.plain[span.clone()].ends_with("::") {
+            span.end = span.start + word.plain[span.clone()].trim_end_matches(':').len();
+        }
+
+        span
+    }
+
     /// Reports a span that can only be a URL or network, and returns its end.
     fn add_whole(&mut self, word: &Word<'_>, span: Range<usize>, reason: &str) -> usize {
         match word.value(&span) {
@@ -234,58 +246,34 @@ impl Scanner {
         }
         let id = text.to_ascii_uppercase();
         if is_cve(&id) {
-            return self
-                .result
-                .vulnerabilities
-                .extend(self.others.insert(id.clone()).then_some(id));
+            if self.others.insert(id.clone()) {
+                self.result.vulnerabilities.push(id);
+            }
+            return;
         }
-        if let Some((before, after)) = text
-            .split_once(':')
-            .filter(|(_, after)| !after.contains(':'))
+
+        if let Some((before, after)) = text.split_once(':')
+            && !after.contains(':')
         {
-            let (first, second) = (
-                span.start..span.start + before.len(),
-                span.end - after.len()..span.end,
-            );
-            return match (word.value(&first), after.parse::<u16>()) {
-                (Some(host), Ok(port)) => self.accept(
-                    word,
-                    &span,
-                    host,
-                    Some(format!("reported only with port {port}")),
-                ),
-                _ => [first, second]
-                    .into_iter()
-                    .for_each(|part| self.add_candidate(word, part)),
-            };
-        }
-        let is_number = |part: &str| {
-            (1..=4).contains(&part.len()) && part.bytes().all(|byte| byte.is_ascii_digit())
-        };
-        let is_dotted_quad =
-            |text: &str| text.split('.').count() == 4 && text.split('.').all(is_number);
-        let is_hex = |other: &[u8]| {
-            text.bytes()
-                .all(|byte| byte.is_ascii_hexdigit() || other.contains(&byte))
-        };
-        let has_digit = text.contains(|c: char| c.is_ascii_digit());
-        let reason = match text.split_once('-') {
-            Some((first, _)) if is_dotted_quad(first) => {
-                "address ranges are not supported; write a network"
-            }
-            _ if is_dotted_quad(text) => "not a valid IPv4 address",
-            _ if has_digit && is_hex(b":.") && text.contains("::") => "not a valid IPv6 address",
-            _ if has_digit
-                && is_hex(b"")
-                && (30..=130).contains(&text.len())
-                && text.contains(char::is_alphabetic) =>
+            let first = span.start..span.start + before.len();
+            let second = span.end - after.len()..span.end;
+            if let Some(host) = word.value(&first)
+                && let Ok(port) = after.parse::<u16>()
             {
-                "no supported hash has this length"
+                let note = format!("reported only with port {port}");
+                self.accept(word, &span, host, Some(note));
+            } else {
+                self.add_candidate(word, first);
+                self.add_candidate(word, second);
             }
-            _ if word.is_defanged(&span) => "not a valid address or name",
-            _ => return,
-        };
-        self.reject(word, &span, reason);
+            return;
+        }
+
+        if let Some(reason) = malformed_reason(text) {
+            self.reject(word, &span, reason);
+        } else if word.is_defanged(&span) {
+            self.reject(word, &span, "not a valid address or name");
+        }
     }
 
     fn accept(
@@ -298,22 +286,16 @@ impl Scanner {
         if !self.values.insert(observable.clone()) {
             return;
         }
-        let doubt = || {
-            let Observable::Domain(name) = &observable else {
-                return None;
-            };
-            if psl::suffix(name.as_bytes()).and_then(|suffix| suffix.typ())
-                == Some(psl::Type::Private)
-            {
-                return Some("site on a shared hosting domain");
-            }
-            (FILE_LIKE_DOMAINS.contains(&top_level(name)) && !word.is_defanged(span))
-                .then_some("looks like a file name")
+
+        let warning = if let Some(hazard) = hazard(&observable) {
+            Some(hazard.to_owned())
+        } else if note.is_some() {
+            note
+        } else if let Observable::Domain(name) = &observable {
+            domain_doubt(name, word, span).map(str::to_owned)
+        } else {
+            None
         };
-        let warning = hazard(&observable)
-            .map(str::to_owned)
-            .or(note)
-            .or_else(|| doubt().map(str::to_owned));
         self.result.found.push(Found {
             observable,
             text: word.written(span).to_owned(),
@@ -335,6 +317,50 @@ impl Scanner {
                 reason: reason.to_owned(),
             });
         }
+    }
+}
+
+/// Returns why `text` is invalid if it resembles an IP address or a hash.
+fn malformed_reason(text: &str) -> Option<&'static str> {
+    let is_number = |part: &str| {
+        (1..=4).contains(&part.len()) && part.bytes().all(|byte| byte.is_ascii_digit())
+    };
+    let is_dotted_quad =
+        |text: &str| text.split('.').count() == 4 && text.split('.').all(is_number);
+    let is_hex = |other: &[u8]| {
+        text.bytes()
+            .all(|byte| byte.is_ascii_hexdigit() || other.contains(&byte))
+    };
+    let has_digit = text.contains(|c: char| c.is_ascii_digit());
+
+    if let Some((first, _)) = text.split_once('-')
+        && is_dotted_quad(first)
+    {
+        Some("address ranges are not supported; write a network")
+    } else if is_dotted_quad(text) {
+        Some("not a valid IPv4 address")
+    } else if has_digit && is_hex(b":.") && text.contains("::") {
+        Some("not a valid IPv6 address")
+    } else if has_digit
+        && is_hex(b"")
+        && (30..=130).contains(&text.len())
+        && text.contains(char::is_alphabetic)
+    {
+        Some("no supported hash has this length")
+    } else {
+        None
+    }
+}
+
+/// Returns why the domain `name`, found at `span` of `word`, may not be meant as an indicator.
+fn domain_doubt(name: &str, word: &Word<'_>, span: &Range<usize>) -> Option<&'static str> {
+    let suffix_type = psl::suffix(name.as_bytes()).and_then(|suffix| suffix.typ());
+    if suffix_type == Some(psl::Type::Private) {
+        Some("site on a shared hosting domain")
+    } else if FILE_LIKE_DOMAINS.contains(&top_level(name)) && !word.is_defanged(span) {
+        Some("looks like a file name")
+    } else {
+        None
     }
 }
 

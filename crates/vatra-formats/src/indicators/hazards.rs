@@ -77,13 +77,12 @@ pub(crate) fn hazard(value: &Observable) -> Option<&'static str> {
     match value {
         Observable::Address(_) | Observable::Network(_) => {
             let network = value.network()?;
-            if network.prefix_len()
-                < if network.addr().is_ipv4() {
-                    IPV4_PREFIX_MIN
-                } else {
-                    IPV6_PREFIX_MIN
-                }
-            {
+            let prefix_min = if network.addr().is_ipv4() {
+                IPV4_PREFIX_MIN
+            } else {
+                IPV6_PREFIX_MIN
+            };
+            if network.prefix_len() < prefix_min {
                 return Some("very wide prefix");
             }
             let overlaps = |range: &IpNet| range.contains(&network) || network.contains(range);
@@ -96,10 +95,10 @@ pub(crate) fn hazard(value: &Observable) -> Option<&'static str> {
         // A listed name also blocks its subdomains, which may all be public suffixes, as in `*.sch.uk`.
         Observable::Domain(name) => {
             let is_suffix = |name: &str| psl::domain(name.as_bytes()).is_none();
-            (is_suffix(name)
+            let covers_suffix = is_suffix(name)
                 || is_suffix(&format!("x.{name}"))
-                || PROVIDER_DOMAINS.contains(&&**name))
-            .then_some("public suffix")
+                || PROVIDER_DOMAINS.contains(&name.as_str());
+            covers_suffix.then_some("public suffix")
         }
         Observable::Url(url) => {
             // A page can be served directly from a public suffix, such as that of a storage service.

@@ -51,7 +51,7 @@ impl Allowlist {
                     list.domains.insert(name);
                 }
                 Some(value @ (Observable::Url(_) | Observable::Hash(..))) => {
-                    drop(list.exact.insert(value))
+                    list.exact.insert(value);
                 }
                 _ => return Err(AllowlistError(entry.to_owned())),
             }

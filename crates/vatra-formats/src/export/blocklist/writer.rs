@@ -65,33 +65,42 @@ fn write_content<'a>(
     out: &mut String,
     format: Format,
     header: &Header<'_>,
-    mut values: impl Iterator<Item = (Observable, &'a Source)>,
+    values: impl Iterator<Item = (Observable, &'a Source)>,
 ) -> fmt::Result {
     match format {
         Format::Ip | Format::Domain | Format::Url | Format::Sha256 => {
             writeln!(out, "# {header}")?;
-            values.try_for_each(|(value, _)| writeln!(out, "{value}"))
+            for (value, _) in values {
+                writeln!(out, "{value}")?;
+            }
         }
         Format::Rpz => {
             writeln!(out, "@ NS localhost.\n; {header}")?;
             // The alert is cited in a comment, because resolvers reject a TXT record beside a CNAME.
-            values.try_for_each(|(value, Source { id, .. })| match value.network() {
-                Some(network) => writeln!(out, "{}.rpz-ip CNAME . ; {id}", rpz_trigger(network)),
-                None => writeln!(out, "{value} CNAME . ; {id}\n*.{value} CNAME ."),
-            })
+            for (value, Source { id, .. }) in values {
+                match value.network() {
+                    Some(network) => {
+                        writeln!(out, "{}.rpz-ip CNAME . ; {id}", rpz_trigger(network))?
+                    }
+                    None => writeln!(out, "{value} CNAME . ; {id}\n*.{value} CNAME .")?,
+                }
+            }
         }
-        Format::Nftables => nftables(out, header, values.map(|(value, _)| value)),
-        Format::Intelmq => values
-            .try_for_each(|(value, source)| writeln!(out, "{}", intelmq(header, &value, source))),
+        Format::Nftables => nftables(out, header, values.map(|(value, _)| value))?,
+        Format::Intelmq => {
+            for (value, source) in values {
+                writeln!(out, "{}", intelmq(header, &value, source))?;
+            }
+        }
         Format::Excluded => {
             let items = Vec::from_iter(header.exclusions.iter().take(EXCLUSIONS_LISTED_MAX));
-            writeln!(
-                out,
-                "{:#}",
-                json!({"tlp": header.tlp, "total": header.exclusions.len(), "items": items})
-            )
+            let report =
+                json!({"tlp": header.tlp, "total": header.exclusions.len(), "items": items});
+            writeln!(out, "{report:#}")?;
         }
     }
+
+    Ok(())
 }
 
 /// Returns the prefix length followed by the reversed address, in which `zz` stands for `::`.

@@ -61,25 +61,25 @@ pub(super) fn add<'a>(
             let values = observables(item);
             let is_plain = ValueType::of(&item.kind).is_some()
                 && matches!(&values[..], [only] if fields(only).is_some());
-            others.extend((!is_plain).then_some(item));
-            for value in values
-                .iter()
-                .filter(|value| context.insert((*value).clone()))
-            {
-                refs.extend(observable(
-                    objects,
-                    publication,
-                    item,
-                    value,
-                    history.version(revision),
-                ));
+            if !is_plain {
+                others.push(item);
+            }
+
+            let version = history.version(revision);
+            for value in &values {
+                if context.insert(value.clone()) {
+                    refs.extend(observable(objects, publication, item, value, version));
+                }
             }
         }
-        let fields = match is_context || publication.is_cancelled() {
-            false => indicator(publication, item, uuid, revision),
+
+        let fields = if !is_context && !publication.is_cancelled() {
+            indicator(publication, item, uuid, revision)
+        } else if publication.is_cancelled() || revision > 0 {
             // An earlier revision may have served the value as a live indicator.
-            true if publication.is_cancelled() || revision > 0 => withdrawn(publication, uuid),
-            true => continue,
+            withdrawn(publication, uuid)
+        } else {
+            continue;
         };
         refs.push(objects.add_element("indicator", uuid, true, fields));
     }
@@ -128,28 +128,7 @@ fn observable(
 
 fn indicator(publication: Publication<'_>, item: &Indicator, uuid: Uuid, revision: usize) -> Value {
     let Publication { alert, history, .. } = publication;
-    let (kind, value) = (
-        item.kind.as_str(),
-        item.value.as_deref().unwrap_or_default(),
-    );
-    let (language, pattern) = match item
-        .pattern
-        .clone()
-        .or_else(|| from_observable(kind, value))
-    {
-        Some(pattern) => ("stix", pattern),
-        None if matches!(kind, "pcre" | "sigma" | "snort" | "suricata" | "yara") => {
-            (kind, value.to_owned())
-        }
-        None => (
-            "stix",
-            format!(
-                "[x-vatra-value:kind = {} AND x-vatra-value:value = {}]",
-                quote(kind),
-                quote(value)
-            ),
-        ),
-    };
+    let (language, pattern) = language_and_pattern(item);
     let from = item.valid_from.unwrap_or(history.created);
     let ends = [
         item.valid_until,
@@ -161,8 +140,11 @@ fn indicator(publication: Publication<'_>, item: &Indicator, uuid: Uuid, revisio
     // STIX carries the validity period, so an indicator whose period has yet to start keeps its flag.
     let is_actionable = publication.is_actionable(item, history.time_of(revision).max(from));
     // A rule or pattern is too long for a name.
-    let name = item.value.clone().filter(|_| language == "stix");
-    let name = name.unwrap_or_else(|| format!("{kind} {:012x}", uuid.as_u128() & 0xffff_ffff_ffff));
+    let name = match &item.value {
+        Some(value) if language == "stix" => value.clone(),
+        _ => format!("{} {:012x}", item.kind, uuid.as_u128() & 0xffff_ffff_ffff),
+    };
+
     json!({
         "name": name, "pattern": pattern,
         "pattern_type": language, "description": item.comment, "valid_from": from,
@@ -174,6 +156,29 @@ fn indicator(publication: Publication<'_>, item: &Indicator, uuid: Uuid, revisio
             "to_ids": is_actionable, "first_seen": item.first_seen, "last_seen": item.last_seen,
         })),
     })
+}
+
+/// Returns the `pattern_type` and the `pattern` of an indicator.
+fn language_and_pattern(item: &Indicator) -> (&str, String) {
+    if let Some(pattern) = &item.pattern {
+        return ("stix", pattern.clone());
+    }
+
+    let kind = item.kind.as_str();
+    let value = item.value.as_deref().unwrap_or_default();
+    if let Some(pattern) = from_observable(kind, value) {
+        return ("stix", pattern);
+    }
+    if matches!(kind, "pcre" | "sigma" | "snort" | "suricata" | "yara") {
+        return (kind, value.to_owned());
+    }
+
+    let pattern = format!(
+        "[x-vatra-value:kind = {} AND x-vatra-value:value = {}]",
+        quote(kind),
+        quote(value)
+    );
+    ("stix", pattern)
 }
 
 /// Returns a new version of an indicator whose pattern matches nothing.

@@ -26,27 +26,21 @@ pub(super) fn read(
     for info in infos {
         let mut current = None;
         for child in info.children() {
-            if child.tag_name().name() == "area" {
-                let description =
-                    single_line(&text(child, "areaDesc").unwrap_or_default(), LINE_CHARS_MAX).text;
-                let description = if description.is_empty() {
-                    "Unnamed area".to_owned()
-                } else {
-                    description
-                };
-                current = Some(description);
+            let is_area = child.tag_name().name() == "area";
+            if is_area {
+                current = Some(description(child));
             }
+
             // Some libraries write the geometry after the end of its `area`.
             let Some(description) = &current else {
                 continue;
             };
-            for part in child
-                .children()
-                .filter(|_| child.tag_name().name() == "area")
-                .chain([child])
-            {
-                collector.add(description, part, skipped);
+            if is_area {
+                for part in child.children() {
+                    collector.add(description, part, skipped);
+                }
             }
+            collector.add(description, child, skipped);
         }
     }
     // Vatra exports the affected countries as an area of this name.
@@ -70,6 +64,16 @@ pub(super) fn read(
     builder.areas = collector.areas.into_values().take(AREAS_MAX).collect();
 }
 
+fn description(area: Node<'_, '_>) -> String {
+    let written = text(area, "areaDesc").unwrap_or_default();
+    let line = single_line(&written, LINE_CHARS_MAX).text;
+    if line.is_empty() {
+        "Unnamed area".to_owned()
+    } else {
+        line
+    }
+}
+
 #[derive(Default)]
 struct Collector {
     areas: BTreeMap<String, Area>,
@@ -88,11 +92,10 @@ impl Collector {
     ) {
         let name = part.tag_name().name();
         if !matches!(name, "area" | "polygon" | "circle" | "geocode") {
-            return count(
-                skipped,
-                name,
-                usize::from(matches!(name, "altitude" | "ceiling")),
-            );
+            if matches!(name, "altitude" | "ceiling") {
+                count(skipped, name, 1);
+            }
+            return;
         }
         let new = || Area {
             description: description.to_owned(),
@@ -111,17 +114,11 @@ impl Collector {
                 (&mut area.circles, circle, is_valid)
             }
             ("geocode", _) => {
-                let scheme = text(part, "valueName")
-                    .unwrap_or_default()
-                    .to_ascii_lowercase();
-                let code = text(part, "value").unwrap_or_default().to_ascii_uppercase();
-                let is_country = check::country("", &code).is_ok();
-                let is_iso = scheme.contains("3166") || scheme.contains("iso.org");
-                if !is_iso || !(is_country || check_code(&code).is_ok()) {
+                let Some(code) = iso_code(part) else {
                     return count(skipped, "geocode", 1);
-                }
+                };
                 self.countries.insert(code[..2].to_owned());
-                if is_country {
+                if is_country(&code) {
                     return;
                 }
                 (&mut area.codes, code, true)
@@ -139,6 +136,24 @@ impl Collector {
             self.dropped += 1;
         }
     }
+}
+
+/// Returns the value of a `geocode` element if it is the ISO 3166 code of a country or of a subdivision.
+fn iso_code(geocode: Node<'_, '_>) -> Option<String> {
+    let scheme = text(geocode, "valueName")
+        .unwrap_or_default()
+        .to_ascii_lowercase();
+    let code = text(geocode, "value")
+        .unwrap_or_default()
+        .to_ascii_uppercase();
+
+    let is_iso = scheme.contains("3166") || scheme.contains("iso.org");
+    let is_valid = is_country(&code) || check_code(&code).is_ok();
+    if is_iso && is_valid { Some(code) } else { None }
+}
+
+fn is_country(code: &str) -> bool {
+    check::country("", code).is_ok()
 }
 
 /// Separates the points of a polygon by single spaces, and repeats the first point at the end if the source does not.

@@ -53,11 +53,9 @@ pub(super) fn links(document: &Document<'_>) -> Result<Vec<FeedLink>, ImportProb
 /// Returns the entry's link that has the media type of CAP, or else its main link.
 fn link(entry: Node<'_, '_>) -> Option<FeedLink> {
     let links = || children(entry, "link").chain(children(entry, "enclosure"));
-    let address = |link: Node<'_, '_>| {
-        let address = link.attribute("href").or_else(|| link.attribute("url"));
-        address
-            .map(|address| address.trim().to_owned())
-            .or_else(|| xml::content(link))
+    let address = |link: Node<'_, '_>| match link.attribute("href").or(link.attribute("url")) {
+        Some(address) => Some(address.trim().to_owned()),
+        None => xml::content(link),
     };
     let is_cap = |link: &Node<'_, '_>| {
         link.attribute("type").is_some_and(|media| {

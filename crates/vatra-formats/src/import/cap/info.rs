@@ -68,24 +68,8 @@ pub(super) fn build(
             ),
         ));
     }
-    let mut by_language = BTreeMap::<String, Vec<Node<'_, '_>>>::new();
-    for info in &all {
-        by_language.entry(language(*info)).or_default().push(*info);
-        let names = info
-            .children()
-            .filter(Node::is_element)
-            .map(|child| child.tag_name().name());
-        count(
-            skipped,
-            "unknown element",
-            names
-                .filter(|name| !KNOWN_ELEMENTS.split(' ').any(|it| it == *name))
-                .count(),
-        );
-    }
-    by_language
-        .values_mut()
-        .for_each(|infos| infos.sort_by_key(|info| Reverse(severity(*info))));
+
+    let mut by_language = group_by_language(&all, skipped);
     let lang = language(all[0]);
     let infos = by_language.remove(&lang).unwrap_or_default();
     let main = infos[0];
@@ -117,33 +101,14 @@ pub(super) fn build(
     if highest >= Severity::Severe {
         builder.class = Class::Priority;
     }
-    push_paragraph(&mut builder.body, &description(&infos));
-    for (name, heading) in [("audience", "Intended for"), ("contact", "Contact")] {
-        if let Some(value) = text(main, name) {
-            push_paragraph(&mut builder.body, &format!("{heading}: {value}"));
-        }
-    }
-    push_paragraph(
-        &mut builder.body,
-        &text(message.node, "note").unwrap_or_default(),
-    );
-    push_paragraph(
-        &mut builder.instruction,
-        &distinct(&infos, "instruction").join("\n\n"),
-    );
-    let mut responses = distinct(&infos, "responseType");
-    responses.retain(|response| !matches!(response.as_str(), "None" | "AllClear"));
-    if !responses.is_empty() {
-        push_paragraph(
-            &mut builder.instruction,
-            &format!("Recommended response: {}.", responses.join(", ")),
-        );
-    }
+    add_body(&mut builder, message, &infos);
+    add_instruction(&mut builder, &infos);
     for (lang, infos) in &by_language {
         let mut body = description(infos);
         push_paragraph(&mut body, &distinct(infos, "instruction").join("\n\n"));
         builder.add_translation(lang, &headline(infos[0]), Some(&body));
     }
+
     builder.lang = Some(lang);
     builder.urgency = word(main, "urgency").and_then(|word| Urgency::find(&word));
     // CAP 1.0 had the value "Very Likely", which later versions treat as "Likely".
@@ -159,6 +124,56 @@ pub(super) fn build(
         message.identifier
     ));
     Ok(builder)
+}
+
+/// Groups `infos` by language, most severe first, and counts their unknown elements in `skipped`.
+fn group_by_language<'a, 'i>(
+    infos: &[Node<'a, 'i>],
+    skipped: &mut BTreeMap<String, usize>,
+) -> BTreeMap<String, Vec<Node<'a, 'i>>> {
+    let mut by_language = BTreeMap::<String, Vec<Node<'_, '_>>>::new();
+    for info in infos {
+        by_language.entry(language(*info)).or_default().push(*info);
+
+        let names = info
+            .children()
+            .filter(Node::is_element)
+            .map(|child| child.tag_name().name());
+        let unknown = names.filter(|name| !KNOWN_ELEMENTS.split(' ').any(|known| known == *name));
+        count(skipped, "unknown element", unknown.count());
+    }
+
+    for group in by_language.values_mut() {
+        group.sort_by_key(|info| Reverse(severity(*info)));
+    }
+
+    by_language
+}
+
+fn add_body(builder: &mut DraftBuilder, message: &Message<'_>, infos: &[Node<'_, '_>]) {
+    push_paragraph(&mut builder.body, &description(infos));
+    for (name, heading) in [("audience", "Intended for"), ("contact", "Contact")] {
+        if let Some(value) = text(infos[0], name) {
+            push_paragraph(&mut builder.body, &format!("{heading}: {value}"));
+        }
+    }
+
+    let note = text(message.node, "note").unwrap_or_default();
+    push_paragraph(&mut builder.body, &note);
+}
+
+fn add_instruction(builder: &mut DraftBuilder, infos: &[Node<'_, '_>]) {
+    let instructions = distinct(infos, "instruction");
+    push_paragraph(&mut builder.instruction, &instructions.join("\n\n"));
+
+    let mut responses = distinct(infos, "responseType");
+    responses.retain(|response| !matches!(response.as_str(), "None" | "AllClear"));
+    if !responses.is_empty() {
+        push_paragraph(
+            &mut builder.instruction,
+            &format!("Recommended response: {}.", responses.join(", ")),
+        );
+    }
 }
 
 fn language(info: Node<'_, '_>) -> String {
@@ -233,7 +248,10 @@ fn add_times(builder: &mut DraftBuilder, message: &Message<'_>, infos: &[Node<'_
     let effective = times("effective")
         .map(|at| at.unwrap_or(message.sent))
         .min();
-    builder.effective = effective.map(|at| builder.expires.map_or(at, |expires| at.min(expires)));
+    builder.effective = match (effective, builder.expires) {
+        (Some(at), Some(expires)) => Some(at.min(expires)),
+        _ => effective,
+    };
     builder.modified = Some(message.sent);
 }
 
@@ -255,34 +273,49 @@ fn add_codes(
             children(info, name).filter_map(|pair| text(pair, "valueName").zip(text(pair, "value")))
         };
         for (name, value) in pairs("eventCode") {
-            builder.add_classification(&if name == "classification" {
-                value
+            if name == "classification" {
+                builder.add_classification(&value);
             } else {
-                format!("{name}:{value}")
-            });
+                builder.add_classification(&format!("{name}:{value}"));
+            }
         }
         for (name, value) in pairs("parameter") {
             match (name.as_str(), Sector::find(&value)) {
-                ("sector", Some(sector)) => drop(builder.sectors.insert(sector)),
+                ("sector", Some(sector)) => {
+                    builder.sectors.insert(sector);
+                }
                 ("vulnerability", _) => builder.add_vulnerability(&value),
                 _ => count(skipped, "parameter", 1),
             }
         }
-        let resources = children(info, "resource")
-            .map(|resource| (text(resource, "resourceDesc"), text(resource, "uri")));
-        for (source, url) in texts(info, "web")
-            .map(|url| (None, Some(url)))
-            .chain(resources)
-        {
-            match url {
-                Some(_) => builder.add_reference(Reference {
-                    source,
-                    url,
-                    ..Reference::default()
-                }),
-                None => count(skipped, "embedded resource", 1),
-            }
-        }
+
+        add_references(builder, info, skipped);
+    }
+}
+
+/// Adds the web pages and the resources of a block. Embedded resources are only counted in `skipped`.
+fn add_references(
+    builder: &mut DraftBuilder,
+    info: Node<'_, '_>,
+    skipped: &mut BTreeMap<String, usize>,
+) {
+    for url in texts(info, "web") {
+        builder.add_reference(Reference {
+            url: Some(url),
+            ..Reference::default()
+        });
+    }
+
+    for resource in children(info, "resource") {
+        let Some(url) = text(resource, "uri") else {
+            count(skipped, "embedded resource", 1);
+            continue;
+        };
+        builder.add_reference(Reference {
+            source: text(resource, "resourceDesc"),
+            url: Some(url),
+            ..Reference::default()
+        });
     }
 }
 
@@ -301,11 +334,9 @@ fn add_sectors(
             "Transport" => Sector::Transport,
             _ => Sector::CivilDefence,
         };
-        builder.sectors.extend(
-            categories
-                .iter()
-                .map(sector)
-                .chain(categories.is_empty().then_some(Sector::CivilDefence)),
-        );
+        builder.sectors.extend(categories.iter().map(sector));
+        if categories.is_empty() {
+            builder.sectors.insert(Sector::CivilDefence);
+        }
     }
 }

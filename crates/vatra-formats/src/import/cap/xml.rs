@@ -208,7 +208,10 @@ pub(super) fn content(element: Node<'_, '_>) -> Option<String> {
             .filter(Node::is_text)
             .filter_map(|part| part.text()),
     );
-    Some(text.trim().to_owned()).filter(|text| !text.is_empty())
+    match text.trim() {
+        "" => None,
+        trimmed => Some(trimmed.to_owned()),
+    }
 }
 
 /// Returns the content of each child element `name` that is not blank.

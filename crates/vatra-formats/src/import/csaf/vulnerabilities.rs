@@ -33,40 +33,13 @@ pub(super) fn read(
     vulnerabilities: &[Fields<'_>],
     products: &Products,
 ) {
-    let mut statuses = Statuses::default();
+    add_product_lists(builder, vulnerabilities, products);
+
+    let mut highest = None;
+    let mut remedies = BTreeSet::new();
     for vulnerability in vulnerabilities {
-        statuses.add(vulnerability);
-    }
-    add_product_list(builder, "Affected products", &statuses.affected, products);
-    add_product_list(builder, "Fixed in", &statuses.fixed, products);
-    add_product_list(
-        builder,
-        "Under investigation",
-        &statuses.under_investigation,
-        products,
-    );
-    // The lists cover all vulnerabilities, so a product is unaffected only if no other list has it.
-    let others = [
-        &statuses.affected,
-        &statuses.fixed,
-        &statuses.under_investigation,
-    ];
-    let not_affected = statuses
-        .not_affected
-        .iter()
-        .filter(|id| others.iter().all(|other| !other.contains(*id)));
-    add_product_list(
-        builder,
-        "Not affected",
-        &not_affected.cloned().collect(),
-        products,
-    );
-    let (mut highest, mut remedies) = (None, BTreeSet::new());
-    for vulnerability in vulnerabilities {
-        let (id, score) = (
-            vulnerability_id(vulnerability),
-            highest_score(vulnerability),
-        );
+        let id = vulnerability_id(vulnerability);
+        let score = highest_score(vulnerability);
         match &id {
             Some(id) => builder.add_vulnerability(id),
             None => builder.add_note("A vulnerability has no ID."),
@@ -78,21 +51,56 @@ pub(super) fn read(
         for weakness in weaknesses.filter_map(|weakness| weakness.text("id")) {
             builder.add_classification(&format!("cwe:{weakness}"));
         }
-        describe(
-            builder,
-            vulnerability,
-            id.as_deref().unwrap_or("A vulnerability"),
-            score,
-        );
+        let name = id.as_deref().unwrap_or("A vulnerability");
+        describe(builder, vulnerability, name, score);
         add_remediations(builder, vulnerability, &mut remedies);
         for reference in vulnerability.objects("references") {
             add_external_reference(builder, &reference);
         }
-        highest = highest.max(score.filter(|_| !affects_nothing(vulnerability)));
+
+        if !affects_nothing(vulnerability) {
+            highest = highest.max(score);
+        }
     }
-    builder.severity = highest.map_or(builder.severity, |score| {
-        builder.severity.max(severity(score))
-    });
+
+    if let Some(score) = highest {
+        builder.severity = builder.severity.max(severity(score));
+    }
+}
+
+/// Lists the products by their status across all `vulnerabilities`.
+fn add_product_lists(
+    builder: &mut DraftBuilder,
+    vulnerabilities: &[Fields<'_>],
+    products: &Products,
+) {
+    let mut statuses = Statuses::default();
+    for vulnerability in vulnerabilities {
+        statuses.add(vulnerability);
+    }
+
+    add_product_list(builder, "Affected products", &statuses.affected, products);
+    add_product_list(builder, "Fixed in", &statuses.fixed, products);
+    add_product_list(
+        builder,
+        "Under investigation",
+        &statuses.under_investigation,
+        products,
+    );
+
+    // The lists cover all vulnerabilities, so a product is unaffected only if no other list has it.
+    let others = [
+        &statuses.affected,
+        &statuses.fixed,
+        &statuses.under_investigation,
+    ];
+    let not_affected = statuses
+        .not_affected
+        .iter()
+        .filter(|id| others.iter().all(|other| !other.contains(*id)))
+        .cloned()
+        .collect();
+    add_product_list(builder, "Not affected", &not_affected, products);
 }
 
 /// Returns whether the only status that a vulnerability gives to any product is "not affected".
@@ -121,20 +129,26 @@ fn vulnerability_id(vulnerability: &Fields<'_>) -> Option<String> {
 /// Returns the highest CVSS base score, in tenths.
 fn highest_score(vulnerability: &Fields<'_>) -> Option<u32> {
     // CSAF 2.0 has `scores`; 2.1 has `metrics`, with the scores under `content`.
-    let metrics = vulnerability.objects("metrics");
-    let scores = vulnerability.objects("scores").into_iter();
-    let scores = scores.chain(metrics.iter().map(|metric| metric.object("content")));
-    let score = |fields: Fields<'_>| {
-        ["cvss_v4", "cvss_v3", "cvss_v2"]
-            .iter()
-            .find_map(|version| {
-                let score: f64 = fields.object(version).text("baseScore")?.parse().ok()?;
-                (0.0..=10.0)
-                    .contains(&score)
-                    .then_some((score * 10.0).round() as u32)
-            })
-    };
-    scores.filter_map(score).max()
+    let mut scores = vulnerability.objects("scores");
+    for metric in vulnerability.objects("metrics") {
+        scores.push(metric.object("content"));
+    }
+
+    scores.iter().filter_map(base_score).max()
+}
+
+/// Returns the base score, in tenths, of the newest CVSS version that has a valid one.
+fn base_score(scores: &Fields<'_>) -> Option<u32> {
+    for version in ["cvss_v4", "cvss_v3", "cvss_v2"] {
+        if let Some(text) = scores.object(version).text("baseScore")
+            && let Ok(score) = text.parse::<f64>()
+            && (0.0..=10.0).contains(&score)
+        {
+            return Some((score * 10.0).round() as u32);
+        }
+    }
+
+    None
 }
 
 /// Maps a CVSS score in tenths to a severity. The result is never `extreme`, because a score rates a weakness and does
@@ -150,47 +164,45 @@ fn severity(score: u32) -> Severity {
 
 fn describe(builder: &mut DraftBuilder, vulnerability: &Fields<'_>, id: &str, score: Option<u32>) {
     let mut parts: Vec<String> = Vec::new();
-    parts.extend(
-        affects_nothing(vulnerability).then(|| "The listed products are not affected.".to_owned()),
-    );
+    if affects_nothing(vulnerability) {
+        parts.push("The listed products are not affected.".to_owned());
+    }
+
     let flags = BTreeSet::from_iter(
         vulnerability
             .objects("flags")
             .iter()
             .filter_map(|flag| flag.text("label")),
     );
-    parts.extend(flags.iter().map(|flag| {
-        format!(
+    for flag in flags {
+        parts.push(format!(
             "Justification for unaffected products: {}.",
             flag.replace('_', " ")
-        )
-    }));
-    parts.extend(score.map(|score| format!("CVSS {}.{}.", score / 10, score % 10)));
-    parts.extend(
-        vulnerability
-            .text("title")
-            .filter(|title| title != id)
-            .map(|title| format!("{title}.")),
-    );
-    parts.extend(
-        vulnerability
-            .objects("notes")
-            .iter()
-            .filter_map(|note| Some(note.text("text")?.into_owned())),
-    );
+        ));
+    }
+
+    if let Some(score) = score {
+        parts.push(format!("CVSS {}.{}.", score / 10, score % 10));
+    }
+    if let Some(title) = vulnerability.text("title")
+        && title != id
+    {
+        parts.push(format!("{title}."));
+    }
+
+    for note in vulnerability.objects("notes") {
+        if let Some(text) = note.text("text") {
+            parts.push(text.into_owned());
+        }
+    }
     for threat in vulnerability.objects("threats") {
         if let (Some(category), Some(details)) = (threat.text("category"), threat.text("details")) {
             parts.push(format!("{}: {details}.", category.replace('_', " ")));
         }
     }
     if !parts.is_empty() {
-        push_paragraph(
-            &mut builder.body,
-            &format!(
-                "{id}: {}",
-                single_line(&parts.join(" "), NOTE_CHARS_MAX).text
-            ),
-        );
+        let text = single_line(&parts.join(" "), NOTE_CHARS_MAX).text;
+        push_paragraph(&mut builder.body, &format!("{id}: {text}"));
     }
 }
 

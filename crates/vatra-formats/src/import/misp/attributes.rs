@@ -102,15 +102,15 @@ pub(super) fn record_label(attributes: &[&RawValue]) -> Label {
                 && attribute
                     .text("comment")
                     .is_some_and(|comment| comment.eq_ignore_ascii_case("tlp")));
-        for value in attribute
-            .all("value")
-            .filter(|_| is_label || is_text)
-            .map(scalar)
-        {
-            label.merge(match is_label {
-                true => Label::from_tlp_field(value.as_deref()),
-                false => Label::from_tlp(value.and_then(|text| label::parse_tlp_text(&text))),
-            });
+
+        if is_label {
+            for value in attribute.all("value").map(scalar) {
+                label.merge(Label::from_tlp_field(value.as_deref()));
+            }
+        } else if is_text {
+            for text in attribute.all("value").filter_map(scalar) {
+                label.merge(Label::from_tlp(label::parse_tlp_text(&text)));
+            }
         }
     }
     label
@@ -253,12 +253,10 @@ impl AttributeMapper<'_> {
     }
 
     fn add_indicator(&mut self, attribute: &Fields<'_>, kind: &str, value: &str) {
-        let pap = attribute
+        let is_passive = attribute
             .objects("Tag")
             .into_iter()
-            .filter_map(|tag| label::parse_pap(&tag.text("name")?));
-        let is_passive = pap
-            .into_iter()
+            .filter_map(|tag| label::parse_pap(&tag.text("name")?))
             .any(|level| matches!(level, Handling::PapAmber | Handling::PapRed));
         let to_ids = if is_passive {
             Some(false)
@@ -267,10 +265,13 @@ impl AttributeMapper<'_> {
                 .text("to_ids")
                 .map(|_| attribute.is_true("to_ids"))
         };
+        let iid = match attribute.text("uuid") {
+            Some(uuid) => uuid.to_ascii_lowercase(),
+            None => content_id(kind, value),
+        };
+
         self.builder.add_indicator(Indicator {
-            iid: attribute
-                .text("uuid")
-                .map_or_else(|| content_id(kind, value), |uuid| uuid.to_ascii_lowercase()),
+            iid,
             kind: kind.replace(' ', "-"),
             value: Some(value.to_owned()),
             pattern: patterns::from_misp(kind, value),

@@ -224,14 +224,15 @@ impl Event<'_> {
     /// Returns the event's modification time. For search results, falls back to the latest timestamp of an attribute or
     /// object.
     pub(super) fn modified(&self) -> Option<WallMs> {
-        let parts = || {
-            self.attributes
-                .iter()
-                .chain(&self.objects)
-                .filter_map(|part| parse_object(part)?.time("timestamp"))
-        };
-        self.fields
-            .time("timestamp")
-            .or_else(|| parts().max().filter(|_| self.is_selection))
+        let own = self.fields.time("timestamp");
+        if own.is_some() || !self.is_selection {
+            return own;
+        }
+
+        self.attributes
+            .iter()
+            .chain(&self.objects)
+            .filter_map(|part| parse_object(part)?.time("timestamp"))
+            .max()
     }
 }

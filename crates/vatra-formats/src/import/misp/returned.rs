@@ -78,7 +78,10 @@ pub(super) fn without_status(title: &str) -> &str {
 ///
 /// Random (version 4) UUIDs do not otherwise share their first six bytes.
 fn is_exported_selection(event: &Event<'_>) -> bool {
-    let Some(prefix) = uuid_prefix(&event.fields).filter(|_| event.is_selection) else {
+    if !event.is_selection {
+        return false;
+    }
+    let Some(prefix) = uuid_prefix(&event.fields) else {
         return false;
     };
     let is_exported = |attribute: &&RawValue| prefix_of(attribute).as_ref() == Some(&prefix);

@@ -180,36 +180,46 @@ fn read_tags<'a>(part: &Fields<'a>) -> Vec<Tag<'a>> {
         } else {
             elements(Some(tag)).0
         };
-        for tag in list {
-            let fields = parse_object(tag).unwrap_or_default();
-            let wrapped = fields.object("Tag");
-            let name = fields
-                .text("name")
-                .or_else(|| wrapped.text("name"))
-                .or_else(|| scalar(tag));
-            // A feed repeats an earlier tag as deleted, so that MISP removes it. A TLP label applies regardless.
-            let name = name.filter(|name| !fields.is_true("deleted") || tlp(name).is_some());
-            let is_local = is_local(&fields) || is_local(&wrapped);
-            tags.extend(name.map(|name| Tag {
-                name,
-                is_local,
-                is_inherited: fields.is_true("inherited"),
-            }));
-        }
+        tags.extend(list.into_iter().filter_map(read_tag));
     }
     tags
 }
 
+/// Reads one tag. Returns `None` if it has no name or is deleted.
+fn read_tag(tag: &serde_json::value::RawValue) -> Option<Tag<'_>> {
+    let fields = parse_object(tag).unwrap_or_default();
+    let wrapped = fields.object("Tag");
+    let name = fields
+        .text("name")
+        .or_else(|| wrapped.text("name"))
+        .or_else(|| scalar(tag))?;
+
+    // A feed repeats an earlier tag as deleted, so that MISP removes it. A TLP label applies regardless.
+    if fields.is_true("deleted") && tlp(&name).is_none() {
+        return None;
+    }
+
+    Some(Tag {
+        name,
+        is_local: is_local(&fields) || is_local(&wrapped),
+        is_inherited: fields.is_true("inherited"),
+    })
+}
+
 /// Parses a TLP tag such as `tlp:red`, or its equivalent in another taxonomy, such as `iep2-policy:tlp="red"`.
 fn tlp(tag: &str) -> Option<Tlp> {
-    let of_other = || {
-        let lower = tag.to_ascii_lowercase();
-        let (predicate, value) = lower.split_once('=')?;
-        let predicate = predicate.trim_end();
-        let is_tlp = predicate.ends_with(":tlp") || predicate.ends_with("traffic-light-protocol");
-        is_tlp.then(|| label::parse_tlp_colour(value))
-    };
-    label::parse_tlp_tag(tag).or_else(of_other)
+    if let Some(tlp) = label::parse_tlp_tag(tag) {
+        return Some(tlp);
+    }
+
+    let lower = tag.to_ascii_lowercase();
+    let (predicate, value) = lower.split_once('=')?;
+    let predicate = predicate.trim_end();
+    if !predicate.ends_with(":tlp") && !predicate.ends_with("traffic-light-protocol") {
+        return None;
+    }
+
+    Some(label::parse_tlp_colour(value))
 }
 
 /// Parses a Chatham House Rule or PAP tag, ignoring whitespace.

@@ -154,7 +154,6 @@ impl<'a> Bundle<'a> {
         bundles: usize,
         unreadable: &mut Vec<(usize, ImportProblem)>,
     ) {
-        let is_large = raw.get().len() > OBJECT_BYTES_MAX;
         let fields = match Fields::read(raw) {
             Ok(fields) => fields,
             Err(problem) => return self.reject(problem, unreadable),
@@ -175,7 +174,7 @@ impl<'a> Bundle<'a> {
         let Some(id) = fields.text("id") else {
             return self.reject(ImportProblem::new("id", "is missing"), unreadable);
         };
-        if is_large {
+        if raw.get().len() > OBJECT_BYTES_MAX {
             let detail = format!(
                 "has {} bytes, the limit is {OBJECT_BYTES_MAX}",
                 raw.get().len()
@@ -185,26 +184,12 @@ impl<'a> Bundle<'a> {
         let kind =
             kind.unwrap_or_else(|| id.split("--").next().unwrap_or_default().to_owned().into());
         if kind == "marking-definition" {
-            // Keep every distinct definition of an ID, so that the most restrictive one applies regardless of which is
-            // newer.
-            let (meanings, meaning) = (
-                self.markings.entry(id.clone()).or_default(),
-                marking::parse_definition(&fields),
-            );
-            if !meanings.contains(&meaning) {
-                meanings.push(meaning);
-            }
+            self.add_marking(id.clone(), &fields);
         }
+
         let modified = fields
             .text("modified")
             .and_then(|text| Some((timestamps::parse(&text)?, text)));
-        let can_contain =
-            |kind: &str| !ANNOTATION_TYPES.contains(&kind) && !NON_CONTAINER_TYPES.contains(&kind);
-        let refers = fields
-            .get("object_refs")
-            .is_some_and(|refs| refs.get().starts_with('['));
-        let is_container =
-            matches!(&*kind, "report" | "grouping") || (refers && can_contain(&kind));
         let index = self.objects.len();
         let is_newer = self
             .newest
@@ -214,22 +199,12 @@ impl<'a> Bundle<'a> {
             self.newest.insert(id.clone(), index);
         }
         if observables::is_observable(&kind) || matches!(&*kind, "malware" | "malware-analysis") {
-            let is_embedded = |key: &str| {
-                REF_SUFFIXES.iter().any(|end| key.ends_with(end)) && !NOT_EMBEDDED.contains(&key)
-            };
-            let refs = fields
-                .iter()
-                .filter(|(key, _)| is_embedded(key))
-                .flat_map(|(_, value)| texts(value));
-            self.embedded.extend(refs.map(|id| (index, id)));
+            self.add_embedded_refs(index, &fields);
         }
+
+        let is_container = is_container(&kind, &fields);
         let is_revoked = fields.is_true("revoked");
-        let labels = fields.texts("labels");
-        let has_origin = labels
-            .iter()
-            .any(|label| Origin::from_mark(label).is_some());
-        let is_exported = origin::is_own(&labels, self.defaults.federation.as_deref())
-            || (!has_origin && fields.object("extensions").get(VATRA_EXTENSION).is_some());
+        let is_exported = is_exported(&fields, self.defaults);
         let item_number = self.next_item_number(unreadable);
         self.objects.push(Object {
             raw,
@@ -241,6 +216,29 @@ impl<'a> Bundle<'a> {
             is_revoked,
             is_exported,
         });
+    }
+
+    /// Records a marking definition.
+    ///
+    /// Keeps every distinct definition of an ID, so that the most restrictive one applies regardless of which is newer.
+    fn add_marking(&mut self, id: Cow<'a, str>, definition: &Fields<'a>) {
+        let meaning = marking::parse_definition(definition);
+        let meanings = self.markings.entry(id).or_default();
+        if !meanings.contains(&meaning) {
+            meanings.push(meaning);
+        }
+    }
+
+    /// Records the IDs that the object at `index` refers to in its own properties.
+    fn add_embedded_refs(&mut self, index: usize, object: &Fields<'a>) {
+        for (key, value) in object.iter() {
+            let is_ref = REF_SUFFIXES.iter().any(|suffix| key.ends_with(suffix));
+            if is_ref && !NOT_EMBEDDED.contains(&key) {
+                for id in texts(value) {
+                    self.embedded.push((index, id));
+                }
+            }
+        }
     }
 
     /// Returns the item number of the object that is being added.
@@ -297,11 +295,10 @@ impl<'a> Bundle<'a> {
             for at in about {
                 self.annotations.entry(at).or_default().push(index);
             }
-            for (at, observed) in sighted
-                .iter()
-                .flat_map(|at| observed.iter().map(move |observed| (*at, *observed)))
-            {
-                self.join(at, observed, false);
+            for &at in &sighted {
+                for &data in &observed {
+                    self.join(at, data, false);
+                }
             }
         } else if let ([source], [target]) = (&ends("source_ref")[..], &ends("target_ref")[..]) {
             let targets = fields
@@ -476,4 +473,27 @@ impl<'a> Bundle<'a> {
             (None, None) => vec![Meaning::Unknown],
         }
     }
+}
+
+/// Returns whether an object of type `kind` groups other objects, as a report does.
+fn is_container(kind: &str, fields: &Fields<'_>) -> bool {
+    if matches!(kind, "report" | "grouping") {
+        return true;
+    }
+
+    let refers = fields
+        .get("object_refs")
+        .is_some_and(|refs| refs.get().starts_with('['));
+    refers && !ANNOTATION_TYPES.contains(&kind) && !NON_CONTAINER_TYPES.contains(&kind)
+}
+
+/// Returns whether an object was exported by this federation, or by a Vatra node that does not name its federation.
+fn is_exported(fields: &Fields<'_>, defaults: &ImportDefaults) -> bool {
+    let labels = fields.texts("labels");
+    let has_origin = labels
+        .iter()
+        .any(|label| Origin::from_mark(label).is_some());
+
+    origin::is_own(&labels, defaults.federation.as_deref())
+        || (!has_origin && fields.object("extensions").get(VATRA_EXTENSION).is_some())
 }

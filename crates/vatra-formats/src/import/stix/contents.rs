@@ -243,9 +243,11 @@ impl<'c, 'a> PartCollector<'c, 'a> {
         let is_union = location
             .text("name")
             .is_some_and(|name| name == "EU" || name == "European Union");
-        let country = location
-            .text("country")
-            .or_else(|| is_union.then(|| "EU".into()));
+        let mut country = location.text("country");
+        if country.is_none() && is_union {
+            country = Some("EU".into());
+        }
+
         match country {
             Some(country) if self.is_target(index) || self.bundle.related(index).is_empty() => {
                 self.builder.add_country(&country);
@@ -304,60 +306,38 @@ impl<'c, 'a> PartCollector<'c, 'a> {
 
     /// Adds an annotation to the timeline, or to the body if it is long or has no timestamp.
     fn annotation(&mut self, kind: &str, remark: &Fields<'a>) {
-        let text = |key: &str| remark.text(key).unwrap_or_default();
-        let content = match kind {
-            "sighting" => {
-                let is_negative = super::property(remark, &["x_opencti_negative", "negative"])
-                    .is_some_and(|word| matches!(&*word, "true" | "1"));
-                let word = match (is_negative, remark.number("count")) {
-                    (true, _) if text("description") != "not-seen" => "False positive",
-                    (true, _) | (_, Some(0)) => "Not seen",
-                    _ => "Sighted",
-                };
-                let count = remark
-                    .text("count")
-                    .map(|count| format!(", {count} times"))
-                    .unwrap_or_default();
-                format!("{word}{count}. {}", text("description"))
-            }
-            "opinion" => format!("Opinion: {}. {}", text("opinion"), text("explanation")),
-            "note" => format!("{}\n{}", text("abstract"), text("content")),
-            _ => [text("name"), text("content"), text("description")]
-                .into_iter()
-                .filter(|text| !text.is_empty())
-                .collect::<Vec<_>>()
-                .join("\n"),
-        };
+        let content = annotation_text(kind, remark);
         let seen = if kind == "sighting" {
             remark.time("first_seen")
         } else {
             None
         };
+
         let sighted_by = remark.texts("where_sighted_refs");
-        self.consumed.extend(
-            sighted_by
-                .iter()
-                .chain(&remark.text("created_by_ref"))
-                .filter_map(|id| self.bundle.find(id)),
-        );
-        let author = sighted_by
-            .into_iter()
-            .next()
-            .or_else(|| remark.text("created_by_ref"));
-        let author = remark
-            .texts("authors")
-            .into_iter()
-            .next()
-            .or_else(|| self.name_of(&author?));
-        match seen.or_else(|| remark.time("created")) {
-            Some(at) if content.len() <= SHORT_NOTE_BYTES_MAX => {
-                self.builder
-                    .add_timeline_entry(at, author.as_deref(), &content)
+        let created_by = remark.text("created_by_ref");
+        for id in sighted_by.iter().chain(&created_by) {
+            if let Some(index) = self.bundle.find(id) {
+                self.consumed.insert(index);
             }
-            _ => push_paragraph(
-                &mut self.builder.body,
-                &author.map_or_else(|| content.clone(), |author| format!("{author}: {content}")),
-            ),
+        }
+
+        let author = match remark.texts("authors").into_iter().next() {
+            Some(name) => Some(name),
+            None => sighted_by
+                .first()
+                .or(created_by.as_ref())
+                .and_then(|id| self.name_of(id)),
+        };
+
+        if let Some(at) = seen.or_else(|| remark.time("created"))
+            && content.len() <= SHORT_NOTE_BYTES_MAX
+        {
+            self.builder
+                .add_timeline_entry(at, author.as_deref(), &content);
+        } else if let Some(author) = author {
+            push_paragraph(&mut self.builder.body, &format!("{author}: {content}"));
+        } else {
+            push_paragraph(&mut self.builder.body, &content);
         }
     }
 
@@ -410,12 +390,16 @@ impl<'c, 'a> PartCollector<'c, 'a> {
         if !text.is_empty() {
             push_paragraph(&mut self.builder.body, &format!("Related objects:\n{text}"));
         }
+
+        let mut kept = Vec::new();
         let mut bytes = 0;
-        let kept = self.described.iter().take_while(|part| {
-            bytes += part.len();
-            bytes <= DESCRIPTIONS_BYTES_MAX
-        });
-        let kept: Vec<&str> = kept.map(String::as_str).collect();
+        for description in &self.described {
+            bytes += description.len();
+            if bytes > DESCRIPTIONS_BYTES_MAX {
+                break;
+            }
+            kept.push(description.as_str());
+        }
         if !kept.is_empty() {
             push_paragraph(
                 &mut self.builder.body,
@@ -451,6 +435,34 @@ impl<'c, 'a> PartCollector<'c, 'a> {
     }
 }
 
+/// Returns the text of a sighting, an opinion, a note or another annotation.
+fn annotation_text(kind: &str, remark: &Fields<'_>) -> String {
+    let text = |key: &str| remark.text(key).unwrap_or_default();
+    match kind {
+        "sighting" => {
+            let is_negative = super::property(remark, &["x_opencti_negative", "negative"])
+                .is_some_and(|word| matches!(&*word, "true" | "1"));
+            let word = match (is_negative, remark.number("count")) {
+                (true, _) if text("description") != "not-seen" => "False positive",
+                (true, _) | (_, Some(0)) => "Not seen",
+                _ => "Sighted",
+            };
+            let count = match remark.text("count") {
+                Some(count) => format!(", {count} times"),
+                None => String::new(),
+            };
+            format!("{word}{count}. {}", text("description"))
+        }
+        "opinion" => format!("Opinion: {}. {}", text("opinion"), text("explanation")),
+        "note" => format!("{}\n{}", text("abstract"), text("content")),
+        _ => [text("name"), text("content"), text("description")]
+            .into_iter()
+            .filter(|text| !text.is_empty())
+            .collect::<Vec<_>>()
+            .join("\n"),
+    }
+}
+
 /// Adds an indicator object to the draft, with its name and description as a remark.
 pub(super) fn add_indicator(builder: &mut DraftBuilder, object: &Fields<'_>, id: &str) {
     let pattern = object.text("pattern").unwrap_or_default().into_owned();
@@ -477,11 +489,19 @@ pub(super) fn add_indicator(builder: &mut DraftBuilder, object: &Fields<'_>, id:
         .text("name")
         .filter(|name| !display_value.contains(&**name));
     let remark_parts: Vec<_> = name.into_iter().chain(object.text("description")).collect();
-    builder.add_remark(&kind, &display_value, &remark_parts.join(": "));
+    let remark = remark_parts.join(": ");
+    builder.add_remark(&kind, &display_value, &remark);
+
     let flag = super::property(object, &["x_opencti_detection", "to_ids"]);
     let is_benign = ["indicator_types", "labels"]
         .iter()
         .any(|key| object.texts(key).iter().any(|it| it == "benign"));
+    let to_ids = if is_benign || object.is_true("revoked") {
+        Some(false)
+    } else {
+        flag.map(|word| matches!(&*word, "true" | "1"))
+    };
+
     let seen = |key: &str| timestamps::parse(&super::property(object, &[key])?);
     builder.add_indicator(Indicator {
         iid: id.to_owned(),
@@ -492,12 +512,8 @@ pub(super) fn add_indicator(builder: &mut DraftBuilder, object: &Fields<'_>, id:
         valid_until: object.time("valid_until"),
         first_seen: seen("first_seen"),
         last_seen: seen("last_seen"),
-        comment: comment(&remark_parts.join(": ")),
-        to_ids: if is_benign || object.is_true("revoked") {
-            Some(false)
-        } else {
-            flag.map(|word| matches!(&*word, "true" | "1"))
-        },
+        comment: comment(&remark),
+        to_ids,
     });
 }
 

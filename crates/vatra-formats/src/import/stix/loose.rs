@@ -20,42 +20,22 @@ pub(super) enum Root {
 /// The ID of a group derives from its markings and from `bundle_id`. A TAXII envelope has no ID and holds only recent
 /// changes, so there it derives from the IDs of the indicators, and a later page does not replace an earlier one.
 pub(super) fn roots(bundle: &Bundle<'_>, alerts: &[usize], bundle_id: Option<&str>) -> Vec<Root> {
-    let (mut singles, mut groups) = (Vec::new(), BTreeMap::<String, Vec<usize>>::new());
+    let mut singles = Vec::new();
+    let mut groups = BTreeMap::<String, Vec<usize>>::new();
     for (position, &index) in alerts.iter().enumerate() {
-        let object = &bundle.objects[index];
-        let fields = (object.kind == "indicator" && is_stix_id(&object.id))
-            .then(|| bundle.read(index).ok())
-            .flatten();
-        match fields.filter(|fields| {
-            !fields
-                .texts("labels")
-                .iter()
-                .any(|label| is_exercise(label))
-        }) {
-            Some(fields) => {
-                let label = bundle.label(&fields);
-                let markings = serde_json::json!([
-                    label.tlp,
-                    label.is_restricted,
-                    label.unknown,
-                    bundle.handling(&fields)
-                ]);
-                groups
-                    .entry(markings.to_string())
-                    .or_default()
-                    .push(position);
-            }
+        match group_markings(bundle, index) {
+            Some(markings) => groups.entry(markings).or_default().push(position),
             None => singles.push(position),
         }
     }
     let mut grouped = Vec::new();
     for (markings, mut positions) in groups {
         // A revoked indicator may also have been imported on its own, so its withdrawal is reported too.
-        singles.extend(
-            positions
-                .iter()
-                .filter(|at| positions.len() == 1 || bundle.objects[alerts[**at]].is_revoked),
-        );
+        for &at in &positions {
+            if positions.len() == 1 || bundle.objects[alerts[at]].is_revoked {
+                singles.push(at);
+            }
+        }
         if positions.len() == 1 {
             continue;
         }
@@ -65,14 +45,15 @@ pub(super) fn roots(bundle: &Bundle<'_>, alerts: &[usize], bundle_id: Option<&st
             let mut hash = Sha256::new_with_prefix(format!("{markings}{number}"));
             match bundle_id {
                 Some(id) => hash.update(id),
-                None => members
-                    .iter()
-                    .for_each(|index| hash.update(&*bundle.objects[*index].id)),
+                None => {
+                    for &index in &members {
+                        hash.update(&*bundle.objects[index].id);
+                    }
+                }
             }
-            grouped.push(Root::Group(
-                members,
-                format!("indicators:{}", hex::encode(&hash.finalize()[..16])),
-            ));
+
+            let id = format!("indicators:{}", hex::encode(&hash.finalize()[..16]));
+            grouped.push(Root::Group(members, id));
         }
     }
     singles.sort_unstable();
@@ -81,4 +62,30 @@ pub(super) fn roots(bundle: &Bundle<'_>, alerts: &[usize], bundle_id: Option<&st
         .map(|at| Root::Object(alerts[at]))
         .chain(grouped)
         .collect()
+}
+
+/// Returns the markings by which an indicator is grouped, or `None` if the object at `index` is imported on its own.
+fn group_markings(bundle: &Bundle<'_>, index: usize) -> Option<String> {
+    let object = &bundle.objects[index];
+    if object.kind != "indicator" || !is_stix_id(&object.id) {
+        return None;
+    }
+
+    let fields = bundle.read(index).ok()?;
+    if fields
+        .texts("labels")
+        .iter()
+        .any(|label| is_exercise(label))
+    {
+        return None;
+    }
+
+    let label = bundle.label(&fields);
+    let markings = serde_json::json!([
+        label.tlp,
+        label.is_restricted,
+        label.unknown,
+        bundle.handling(&fields)
+    ]);
+    Some(markings.to_string())
 }

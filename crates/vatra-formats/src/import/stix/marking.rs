@@ -99,24 +99,17 @@ pub(super) fn parse_definition(marking: &Fields<'_>) -> Meaning {
     {
         return Meaning::Tlp(tlp(&word));
     }
+
     let kind = marking
         .text("x_opencti_definition_type")
-        .or_else(|| marking.text("definition_type"));
-    let kind = kind.unwrap_or_default().to_ascii_lowercase();
-    let definition = marking.object("definition");
-    let inside = definition
-        .iter()
-        .find(|(key, _)| key.eq_ignore_ascii_case(&kind))
-        .and_then(|(_, text)| scalar(text));
-    let text = marking
-        .text("x_opencti_definition")
-        .or(inside)
-        .or_else(|| marking.text("definition"));
-    let text = text.or_else(|| marking.text("name")).unwrap_or_default();
-    let is_technical = |(id, _): &(&str, _)| TECHNICAL_EXTENSIONS.contains(id);
+        .or_else(|| marking.text("definition_type"))
+        .unwrap_or_default()
+        .to_ascii_lowercase();
+    let text = definition_text(marking, &kind);
     if kind == "tlp" {
         return Meaning::Tlp(tlp(&text));
     }
+    let is_technical = |(id, _): &(&str, _)| TECHNICAL_EXTENSIONS.contains(id);
     if !extensions.iter().all(|extension| is_technical(&extension)) {
         let is_public = |(id, acs)| {
             id == ACS_EXTENSION && parse_object(acs).is_some_and(|acs| is_public_release(&acs))
@@ -133,17 +126,35 @@ pub(super) fn parse_definition(marking: &Fields<'_>) -> Meaning {
             Meaning::Unknown
         };
     }
-    match (
-        kind.as_str(),
-        label::parse_tlp_tag(&text).or_else(|| label::find_tlp_in_text(&text)),
-        label::parse_pap(&text),
-    ) {
-        (_, Some(tlp), _) => Meaning::Tlp(tlp),
-        (_, None, Some(handling)) => Meaning::Handling(handling),
-        ("pap", None, None) => Meaning::Handling(Handling::PapRed),
-        ("statement", None, None) => Meaning::Statement,
+
+    if let Some(tlp) = label::parse_tlp_tag(&text).or_else(|| label::find_tlp_in_text(&text)) {
+        return Meaning::Tlp(tlp);
+    }
+    if let Some(handling) = label::parse_pap(&text) {
+        return Meaning::Handling(handling);
+    }
+
+    match kind.as_str() {
+        "pap" => Meaning::Handling(Handling::PapRed),
+        "statement" => Meaning::Statement,
         _ => Meaning::Unknown,
     }
+}
+
+/// Returns the value of a marking whose definition type is `kind`, from the first property that has one.
+fn definition_text<'a>(marking: &Fields<'a>, kind: &str) -> std::borrow::Cow<'a, str> {
+    let definition = marking.object("definition");
+    let inside = definition
+        .iter()
+        .find(|(key, _)| key.eq_ignore_ascii_case(kind))
+        .and_then(|(_, text)| scalar(text));
+
+    marking
+        .text("x_opencti_definition")
+        .or(inside)
+        .or_else(|| marking.text("definition"))
+        .or_else(|| marking.text("name"))
+        .unwrap_or_default()
 }
 
 /// Returns whether an ACS marking is unclassified, approves public release, and has no other control or denial.
@@ -180,15 +191,18 @@ fn is_public_release(acs: &Fields<'_>) -> bool {
 pub(super) fn ids(object: &Fields<'_>) -> Vec<String> {
     let mut ids = Vec::new();
     let mut add = |value: &serde_json::value::RawValue| {
-        ids.push(scalar(value).map_or_else(
-            || value.get().chars().take(80).collect(),
-            |id| id.into_owned(),
-        ));
+        ids.push(match scalar(value) {
+            Some(id) => id.into_owned(),
+            None => value.get().chars().take(80).collect(),
+        });
     };
     for refs in object.all("object_marking_refs") {
-        match refs.get().starts_with('[') {
-            true => elements(Some(refs)).0.into_iter().for_each(&mut add),
-            false => add(refs),
+        if refs.get().starts_with('[') {
+            for element in elements(Some(refs)).0 {
+                add(element);
+            }
+        } else {
+            add(refs);
         }
     }
     for granular in object
@@ -197,7 +211,11 @@ pub(super) fn ids(object: &Fields<'_>) -> Vec<String> {
     {
         match parse_object(granular) {
             // A granular marking may specify only a language and have no `marking_ref`.
-            Some(marking) => marking.all("marking_ref").for_each(&mut add),
+            Some(marking) => {
+                for reference in marking.all("marking_ref") {
+                    add(reference);
+                }
+            }
             None => add(granular),
         }
     }
