@@ -140,27 +140,43 @@ impl Commit {
         check_limit("changes", self.stream.len(), COMMIT_CHANGES_MAX)?;
         const SMALL_ROW_BYTES: usize = 128;
         let entry_bytes: usize = self.entries.iter().map(|entry| entry.bytes.len()).sum();
-        let mut rows = ChecksummedBatch(Batch::with_capacity(
-            self.row_count(),
-            entry_bytes + self.row_count() * SMALL_ROW_BYTES,
-        ));
-        for entry in &self.entries {
+        let capacity_bytes = entry_bytes + self.row_count() * SMALL_ROW_BYTES;
+        let mut rows = ChecksummedBatch(Batch::with_capacity(self.row_count(), capacity_bytes));
+        self.put_log_rows(&mut rows);
+        self.put_derived_rows(&mut rows);
+        self.delete_rows(&mut rows.0);
+
+        // Record the current end of the stream, so that deleted positions are neither reused nor reported as gaps.
+        if !self.deleted.stream.is_empty() {
+            let end = Position(expected.0 - 1 + self.stream.len() as u64);
             rows.put(
-                Space::Entries,
-                &entry_key(entry.log, entry.seq),
-                &entry.bytes,
+                Space::Meta,
+                MetaKey::GAPS_UP_TO.as_bytes(),
+                &position_key(end),
             );
+        }
+
+        check_limit("bytes", rows.0.byte_len(), COMMIT_BYTES_MAX)?;
+        Ok(rows.0)
+    }
+
+    /// Adds the entries, the logs and the strays.
+    fn put_log_rows(&self, rows: &mut ChecksummedBatch) {
+        for entry in &self.entries {
+            let key = entry_key(entry.log, entry.seq);
+            rows.put(Space::Entries, &key, &entry.bytes);
         }
         for (log, bytes) in &self.logs {
             rows.put(Space::Logs, &log.0, bytes);
         }
         for stray in &self.strays {
-            rows.put(
-                Space::Strays,
-                &stray_key(stray.log, stray.seq, stray.hash),
-                &stray.bytes,
-            );
+            let key = stray_key(stray.log, stray.seq, stray.hash);
+            rows.put(Space::Strays, &key, &stray.bytes);
         }
+    }
+
+    /// Adds the rows of the stream, history, document, meta, index and site spaces.
+    fn put_derived_rows(&self, rows: &mut ChecksummedBatch) {
         for row in &self.stream {
             rows.put(Space::Stream, &position_key(row.position), &row.encode());
         }
@@ -170,9 +186,11 @@ impl Commit {
             .map(|(record, id)| (*record, id.created))
             .collect();
         // A record's first change is recorded in its ID row, so it needs no history row.
-        let changes = self.stream.iter().filter(|row| !row.is_notice());
-        for row in changes.filter(|row| created.get(&row.record) != Some(&row.position)) {
-            rows.put(Space::History, &history_key(row.record, row.position), &[]);
+        for row in &self.stream {
+            let is_first = created.get(&row.record) == Some(&row.position);
+            if !row.is_notice() && !is_first {
+                rows.put(Space::History, &history_key(row.record, row.position), &[]);
+            }
         }
         for (record, bytes) in &self.documents {
             rows.put(Space::Documents, &record.0, bytes);
@@ -188,39 +206,35 @@ impl Commit {
                 }
             }
         }
+    }
+
+    /// Deletes the rows in `deleted`, and the documents of deleted records.
+    fn delete_rows(&self, batch: &mut Batch) {
         let Deleted {
             entries,
             logs,
             stream,
             history,
         } = &self.deleted;
-        entries
-            .iter()
-            .for_each(|(log, seq)| rows.0.delete(Space::Entries, &entry_key(*log, *seq)));
-        logs.iter()
-            .for_each(|log| rows.0.delete(Space::Logs, &log.0));
-        stream
-            .iter()
-            .for_each(|position| rows.0.delete(Space::Stream, &position_key(*position)));
-        history.iter().for_each(|(record, position)| {
-            rows.0
-                .delete(Space::History, &history_key(*record, *position))
-        });
-        self.ids
-            .iter()
-            .filter(|(_, id)| *id == IdRow::DELETED)
-            .for_each(|(record, _)| rows.0.delete(Space::Documents, &record.0));
-        // Record the current end of the stream, so that deleted positions are neither reused nor reported as gaps.
-        if !stream.is_empty() {
-            let end = Position(expected.0 - 1 + self.stream.len() as u64);
-            rows.put(
-                Space::Meta,
-                MetaKey::GAPS_UP_TO.as_bytes(),
-                &position_key(end),
-            );
+
+        for (log, seq) in entries {
+            batch.delete(Space::Entries, &entry_key(*log, *seq));
         }
-        check_limit("bytes", rows.0.byte_len(), COMMIT_BYTES_MAX)?;
-        Ok(rows.0)
+        for log in logs {
+            batch.delete(Space::Logs, &log.0);
+        }
+        for position in stream {
+            batch.delete(Space::Stream, &position_key(*position));
+        }
+        for (record, position) in history {
+            batch.delete(Space::History, &history_key(*record, *position));
+        }
+
+        for (record, id) in &self.ids {
+            if *id == IdRow::DELETED {
+                batch.delete(Space::Documents, &record.0);
+            }
+        }
     }
 
     fn check_positions(&self, mut expected: Position) -> Result<(), CommitError> {

@@ -37,17 +37,19 @@ impl<E> CompressingEngine<E> {
         let mut packer = self.packer.lock();
         let mut compressed = Batch::with_capacity(batch.len(), batch.byte_len());
         for OpRef { space, key, value } in batch.sorted() {
+            let Some(stored) = value else {
+                compressed.delete(space, key);
+                continue;
+            };
+
             // Verify the checksum first, so that a corrupt row is never given a valid one.
-            let entry = value
-                .filter(|_| space == Space::Entries)
-                .and_then(|stored| verify_checksum(space, key, stored).ok());
-            match (
-                entry.and_then(|entry| (self.compress)(&mut packer, entry)),
-                value,
-            ) {
-                (Some(shorter), _) => put_checksummed(&mut compressed, space, key, &shorter),
-                (None, Some(stored)) => compressed.put(space, key, stored),
-                (None, None) => compressed.delete(space, key),
+            if space == Space::Entries
+                && let Ok(entry) = verify_checksum(space, key, stored)
+                && let Some(shorter) = (self.compress)(&mut packer, entry)
+            {
+                put_checksummed(&mut compressed, space, key, &shorter);
+            } else {
+                compressed.put(space, key, stored);
             }
         }
         compressed

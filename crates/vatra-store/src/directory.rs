@@ -133,36 +133,15 @@ impl StoreDirectory {
     pub(crate) fn acquire(dir: &Path, wanted: EngineKind) -> Result<StoreDirectory, OpenError> {
         create_directory(dir)?;
         let lock = lock(dir)?;
-        let path = dir.join("FORMAT");
-        let found = match read_format(&path)? {
+
+        let found = match read_format(&dir.join("FORMAT"))? {
             Some(format) => format,
-            None => {
-                if let Some(stray) = [EngineKind::Redb, EngineKind::Sled]
-                    .into_iter()
-                    .find(|kind| data_path(dir, *kind).exists())
-                {
-                    return Err(OpenError::Format {
-                        path,
-                        reason: match stray {
-                            EngineKind::Sled => "file is missing although sled data exists",
-                            _ => "file is missing although redb data exists",
-                        },
-                    });
-                }
-                let format = Format {
-                    version: FORMAT_VERSION,
-                    engine: wanted,
-                    is_complete: false,
-                };
-                write_format(dir, &format)?;
-                format
-            }
+            None => create_format(dir, wanted)?,
         };
         if found.version != FORMAT_VERSION {
-            let (dir, found) = (dir.to_path_buf(), found.version);
             return Err(OpenError::UnsupportedFormat {
-                dir,
-                found,
+                dir: dir.to_path_buf(),
+                found: found.version,
                 supported: FORMAT_VERSION,
             });
         }
@@ -173,12 +152,12 @@ impl StoreDirectory {
                 wanted,
             });
         }
-        let (dir_path, lock) = (dir.to_path_buf(), Arc::new(lock));
+
         let directory = StoreDirectory {
-            dir: dir_path,
+            dir: dir.to_path_buf(),
             engine: wanted,
             is_complete: found.is_complete,
-            lock,
+            lock: Arc::new(lock),
         };
         let data = directory.data_path();
         match (found.is_complete, data.exists()) {
@@ -252,6 +231,34 @@ impl StoreDirectory {
     fn ballast_path(&self) -> PathBuf {
         self.dir.join("ballast")
     }
+}
+
+/// Writes the `FORMAT` file of a new store. Fails if `dir` already has data, whose format is then unknown.
+fn create_format(dir: &Path, engine: EngineKind) -> Result<Format, OpenError> {
+    let engines = [
+        (
+            EngineKind::Redb,
+            "file is missing although redb data exists",
+        ),
+        (
+            EngineKind::Sled,
+            "file is missing although sled data exists",
+        ),
+    ];
+    for (kind, reason) in engines {
+        if data_path(dir, kind).exists() {
+            let path = dir.join("FORMAT");
+            return Err(OpenError::Format { path, reason });
+        }
+    }
+
+    let format = Format {
+        version: FORMAT_VERSION,
+        engine,
+        is_complete: false,
+    };
+    write_format(dir, &format)?;
+    Ok(format)
 }
 
 /// The contents of the `FORMAT` file.

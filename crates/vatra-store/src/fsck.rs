@@ -343,6 +343,8 @@ impl<'a> Checker<'a> {
 
     fn check_row(&mut self, space: Space, key: &[u8], value: &[u8]) -> Result<(), FindingKind> {
         let bad_key = FindingKind::Corrupt(CorruptionKind::Key);
+        let bad_value = FindingKind::Corrupt(CorruptionKind::Value);
+
         match space {
             Space::Entries => {
                 let (log, seq) = parse_entry_key(key).ok_or(bad_key)?;
@@ -370,17 +372,15 @@ impl<'a> Checker<'a> {
             }
             Space::Ids => {
                 let record = RecordId::from_slice(key).ok_or(bad_key)?;
-                self.check_id(
-                    record,
-                    IdRow::decode(value).ok_or(FindingKind::Corrupt(CorruptionKind::Value))?,
-                )
+                let id = IdRow::decode(value).ok_or(bad_value)?;
+                self.check_id(record, id)
             }
             Space::Recent => {
                 parse_position_key(key).ok_or(bad_key)?;
-                let ids =
-                    recent::ids_of(value).ok_or(FindingKind::Corrupt(CorruptionKind::Value))?;
-                ids.into_iter()
-                    .try_for_each(|(record, id)| self.check_id(record, id))
+                for (record, id) in recent::ids_of(value).ok_or(bad_value)? {
+                    self.check_id(record, id)?;
+                }
+                Ok(())
             }
             Space::History => {
                 let (record, position) = parse_history_key(key).ok_or(bad_key)?;
@@ -395,8 +395,7 @@ impl<'a> Checker<'a> {
             }
             Space::Stream => {
                 let position = parse_position_key(key).ok_or(bad_key)?;
-                let row = StreamRow::decode(position, value)
-                    .ok_or(FindingKind::Corrupt(CorruptionKind::Value))?;
+                let row = StreamRow::decode(position, value).ok_or(bad_value)?;
                 self.check_stream_row(&row)
             }
             Space::Index | Space::Meta | Space::Site => Ok(()),

@@ -60,17 +60,21 @@ impl IdFilter {
             KeyRange::ALL,
             Direction::Forward,
             &mut |key, stored| {
-                match RecordId::from_slice(key)
-                    .filter(|_| verify_checksum(Space::Ids, key, stored).is_ok())
-                {
-                    Some(record) => filter.insert(record),
-                    None => is_intact = false,
+                match RecordId::from_slice(key) {
+                    Some(record) if verify_checksum(Space::Ids, key, stored).is_ok() => {
+                        filter.insert(record)
+                    }
+                    _ => is_intact = false,
                 }
                 unread = unread.wrapping_sub(1);
                 ControlFlow::Continue(())
             },
         );
-        (scanned.is_ok() && is_intact && unread == 0).then_some(filter)
+        if scanned.is_err() || !is_intact || unread != 0 {
+            return None;
+        }
+
+        Some(filter)
     }
 
     /// Returns `false` if `record` certainly has no ID row.

@@ -69,16 +69,20 @@ pub(crate) fn merge_recent(
         .into_iter()
         .map(|(record, id)| (record, Some(id)))
         .collect();
-    keys.extend(
-        stored
-            .corrupt
-            .iter()
-            .filter_map(|corruption| Some((RecordId::from_slice(&corruption.key)?, None))),
-    );
-    let recent = recent
+    for corruption in &stored.corrupt {
+        if let Some(record) = RecordId::from_slice(&corruption.key) {
+            keys.insert(record, None);
+        }
+    }
+
+    let buffered = recent
         .take_while(|(record, _)| end.is_none_or(|end| *record <= end))
         .take(limit + 1);
-    keys.extend(recent.map(|(record, id)| (record, Some(id).filter(|id| *id != IdRow::DELETED))));
+    for (record, id) in buffered {
+        let live_id = if id == IdRow::DELETED { None } else { Some(id) };
+        keys.insert(record, live_id);
+    }
+
     let has_more = stored.has_more || keys.len() > limit;
     let mut page = Page {
         rows: Vec::new(),
@@ -88,7 +92,9 @@ pub(crate) fn merge_recent(
     };
     for (record, id) in keys.into_iter().take(limit) {
         page.last = Some(record);
-        page.rows.extend(id.map(|id| (record, id)));
+        if let Some(id) = id {
+            page.rows.push((record, id));
+        }
     }
     let last = page.last;
     page.corrupt.retain(|corruption| {

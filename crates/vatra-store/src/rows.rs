@@ -185,13 +185,16 @@ impl StreamRow {
             &self.summary,
             &self.received.0.to_be_bytes(),
         ]);
-        let before = self.before.as_ref().map_or(&[][..], |before| &before[..]);
-        [
-            &fixed[..],
-            before,
-            self.key.as_ref().map_or(&[], |key| &key.0[..]),
-        ]
-        .concat()
+        let before: &[u8] = match &self.before {
+            Some(before) => before,
+            None => &[],
+        };
+        let key: &[u8] = match &self.key {
+            Some(key) => &key.0,
+            None => &[],
+        };
+
+        [&fixed[..], before, key].concat()
     }
 
     pub(crate) fn decode(position: Position, value: &[u8]) -> Option<StreamRow> {

@@ -39,8 +39,10 @@ impl CorruptionTracker {
         let mut state = self.lock();
         state.needs_rebuild |= corruption.space != Space::Entries;
         // Report the entry every time, because the consumer of an earlier report may have discarded it.
-        let entry = parse_entry_key(&corruption.key).filter(|_| corruption.space == Space::Entries);
-        if let Some(entry) = entry.filter(|_| state.unreported.len() < CORRUPT_ROWS_MAX) {
+        if corruption.space == Space::Entries
+            && state.unreported.len() < CORRUPT_ROWS_MAX
+            && let Some(entry) = parse_entry_key(&corruption.key)
+        {
             state.unreported.insert(entry);
         }
         state.rows.len() < CORRUPT_ROWS_MAX
@@ -184,7 +186,12 @@ impl Snapshot {
                 }
                 progress.rows += 1;
                 progress.bytes += stored.len() as u64;
-                let entry = parse_entry_key(key).filter(|_| space == Space::Entries);
+
+                let entry = if space == Space::Entries {
+                    parse_entry_key(key)
+                } else {
+                    None
+                };
                 if let (Some((log, seq)), Some((before, last))) = (entry, previous)
                     && log == before
                     && seq.0 > last.0 + 1
@@ -206,22 +213,25 @@ impl Snapshot {
         if progress.inconsistent > 0 {
             self.corruption.record_inconsistency();
         }
-        let corrupt = report
-            .findings
-            .into_iter()
-            .filter_map(|finding| match finding.kind {
-                FindingKind::Corrupt(why) => Some(Corruption {
+
+        let mut corrupt = Vec::new();
+        for finding in report.findings {
+            if let FindingKind::Corrupt(kind) = finding.kind {
+                corrupt.push(Corruption {
                     space,
                     key: finding.key,
-                    kind: why,
-                }),
-                _ => None,
-            });
-        let corrupt: Vec<Corruption> = corrupt.collect();
+                    kind,
+                });
+            }
+        }
         progress.corrupt = corrupt.len() as u64;
         self.record_corruption(&corrupt);
         // A step that did not hit a limit reached the end of the key space.
-        let last = progress.last.as_deref().filter(|_| progress.has_more);
+        let last = if progress.has_more {
+            progress.last.as_deref()
+        } else {
+            None
+        };
         self.corruption.mark_scanned(space, after, last, &corrupt);
         Ok(progress)
     }

@@ -175,16 +175,17 @@ impl Snapshot {
     /// # Errors
     /// See [`ReadError`].
     pub fn id(&self, record: RecordId) -> Result<Option<IdRow>, ReadError> {
-        if self
-            .id_filter
-            .as_ref()
-            .is_some_and(|filter| !filter.may_contain(record))
+        if let Some(filter) = &self.id_filter
+            && !filter.may_contain(record)
         {
             return Ok(None);
         }
-        if let Some(id) = self.recent.id(record) {
-            return Ok(Some(id).filter(|id| *id != IdRow::DELETED));
+        match self.recent.id(record) {
+            Some(id) if id == IdRow::DELETED => return Ok(None),
+            Some(id) => return Ok(Some(id)),
+            None => {}
         }
+
         let Some(value) = self.value(Space::Ids, &record.0)? else {
             return Ok(None);
         };
@@ -285,17 +286,15 @@ impl Snapshot {
         after: Option<&[u8]>,
         limit: usize,
     ) -> Result<SmallRows, ReadError> {
-        let from = after.map_or_else(|| prefix.to_vec(), successor);
-        self.small_rows(
-            Space::Index,
-            prefix,
-            KeyRange {
-                from: Some(&from),
-                to: None,
-            },
-            Direction::Forward,
-            limit,
-        )
+        let from = match after {
+            Some(key) => successor(key),
+            None => prefix.to_vec(),
+        };
+        let range = KeyRange {
+            from: Some(&from),
+            to: None,
+        };
+        self.small_rows(Space::Index, prefix, range, Direction::Forward, limit)
     }
 
     /// Returns up to `limit` index rows whose keys start with `prefix`, in descending order, starting at `last`.

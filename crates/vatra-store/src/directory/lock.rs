@@ -27,24 +27,32 @@ pub(super) fn lock(dir: &Path) -> Result<Locks, OpenError> {
         None => is_taken(&directory).map_err(io_error(dir, "lock"))?,
     };
     if is_taken {
-        let mut text = String::new();
-        let read = file.and_then(|file| file.take(32).read_to_string(&mut text).ok());
-        let pid = read
-            .and_then(|_| text.trim().parse().ok())
-            .filter(|pid| is_running(*pid));
         return Err(OpenError::Locked {
             dir: dir.to_path_buf(),
-            pid,
+            pid: file.and_then(running_holder),
         });
     }
     if let Some(file) = &mut file {
         // The process ID is informational. On a read-only disk, the ID of an earlier process remains.
-        let _ = file
-            .set_len(0)
-            .and_then(|()| file.rewind())
-            .and_then(|()| writeln!(file, "{}", std::process::id()));
+        let _ = record_holder(file);
     }
     Ok((directory, file))
+}
+
+/// Returns the process ID in the `LOCK` file if that process is running.
+fn running_holder(file: File) -> Option<u32> {
+    let mut text = String::new();
+    file.take(32).read_to_string(&mut text).ok()?;
+
+    let pid = text.trim().parse().ok()?;
+    if is_running(pid) { Some(pid) } else { None }
+}
+
+/// Replaces the contents of the `LOCK` file with the ID of this process.
+fn record_holder(file: &mut File) -> std::io::Result<()> {
+    file.set_len(0)?;
+    file.rewind()?;
+    writeln!(file, "{}", std::process::id())
 }
 
 fn is_running(pid: u32) -> bool {

@@ -40,7 +40,10 @@ impl CircuitBreaker {
     pub(crate) fn trip(&self, reason: ReadOnlyReason) -> bool {
         let mut tripped = self.lock();
         let was_healthy = tripped.is_none();
-        let since = tripped.map_or_else(wall_now, |tripped| tripped.since);
+        let since = match *tripped {
+            Some(trip) => trip.since,
+            None => wall_now(),
+        };
         *tripped = Some(Trip {
             reason,
             since,

@@ -57,11 +57,14 @@ pub(crate) fn from_panic(
     location: &'static str,
     panic: &(dyn std::any::Any + Send),
 ) -> EngineError {
-    let text = panic.downcast_ref::<&str>().map(|text| (*text).to_string());
-    let text = text.or_else(|| panic.downcast_ref::<String>().cloned());
-    let detail = format!(
-        "internal engine failure: {}",
-        text.unwrap_or_else(|| "no details".to_string())
-    );
+    let text = if let Some(text) = panic.downcast_ref::<&str>() {
+        text
+    } else if let Some(text) = panic.downcast_ref::<String>() {
+        text.as_str()
+    } else {
+        "no details"
+    };
+
+    let detail = format!("internal engine failure: {text}");
     EngineError::Corrupt { location, detail }
 }

@@ -99,10 +99,9 @@ impl JournaledEngine {
         engine: Box<dyn Engine>,
         dir: &Path,
     ) -> Result<JournaledEngine, EngineError> {
-        let [(file, first), (standby, second)] = [
-            open_file(dir, FILE_NAMES[0])?,
-            open_file(dir, FILE_NAMES[1])?,
-        ];
+        let (file, first) = open_file(dir, FILE_NAMES[0])?;
+        let (standby, second) = open_file(dir, FILE_NAMES[1])?;
+
         let mut rows = Memtable::default();
         let mut last = 0;
         let mut records: Vec<_> = first.iter().chain(&second).collect();

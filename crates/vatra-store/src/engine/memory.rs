@@ -309,10 +309,10 @@ impl EngineSnapshot for MemorySnapshot {
             return Ok(());
         }
         let bounds = (bound(range.from), bound(range.to));
-        let rows = self.spaces[space.slot()].range::<[u8], _>(bounds);
+        let mut rows = self.spaces[space.slot()].range::<[u8], _>(bounds);
         let mut step = |(key, value): (&Vec<u8>, &Vec<u8>)| visit(key, value);
         let _: ControlFlow<()> = match direction {
-            Direction::Forward => { rows }.try_for_each(&mut step),
+            Direction::Forward => rows.try_for_each(&mut step),
             Direction::Reverse => rows.rev().try_for_each(&mut step),
         };
         Ok(())

@@ -186,9 +186,11 @@ impl Engine for RedbEngine {
 
     fn disk_bytes(&self) -> u64 {
         const BLOCK_BYTES: u64 = 512;
-        let path = self.path.as_deref();
-        path.and_then(|path| path.metadata().ok())
-            .map_or(0, |metadata| metadata.blocks() * BLOCK_BYTES)
+        let Some(path) = &self.path else { return 0 };
+        match path.metadata() {
+            Ok(metadata) => metadata.blocks() * BLOCK_BYTES,
+            Err(_) => 0,
+        }
     }
 }
 

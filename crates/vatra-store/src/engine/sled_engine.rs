@@ -284,10 +284,10 @@ impl EngineSnapshot for SledSnapshot {
         }
         let from = Bound::Included(tagged(space, range.from.unwrap_or_default()));
         // The tag of the next key space is greater than every key of this one.
-        let to = range.to.map_or_else(
-            || Bound::Excluded(vec![space as u8 + 1]),
-            |to| Bound::Included(tagged(space, to)),
-        );
+        let to = match range.to {
+            Some(to) => Bound::Included(tagged(space, to)),
+            None => Bound::Excluded(vec![space as u8 + 1]),
+        };
         let mut remaining = (from, to);
         loop {
             let (rows, end) = self.chunk(space, &remaining, direction)?;

@@ -209,7 +209,11 @@ fn read_record(fields: &mut FieldReader<'_>, salt: u64) -> Option<Record> {
     );
     let (rows, rest) = fields.0.split_at_checked(len as usize)?;
     fields.0 = rest;
-    (checksum(salt, number, rows) == sum).then(|| Record {
+    if checksum(salt, number, rows) != sum {
+        return None;
+    }
+
+    Some(Record {
         number,
         rows: rows.to_vec(),
     })
@@ -234,19 +238,27 @@ fn prepare(path: &Path, len: u64) -> io::Result<File> {
         .mode(0o600)
         .open(path)?;
     if len < JOURNAL_BYTES {
-        // Write page by page. One large write makes the kernel allocate large folios, and each fsync would have to
-        // process a whole one.
-        let zeros = [0; 4096];
-        let fill =
-            |at| file.write_all_at(&zeros[..zeros.len().min((JOURNAL_BYTES - at) as usize)], at);
-        let filled = (len..JOURNAL_BYTES).step_by(zeros.len()).try_for_each(fill);
-        // On failure, release the partial allocation.
-        filled
-            .and_then(|()| file.sync_all())
-            .inspect_err(|_| drop(file.set_len(len)))?;
+        if let Err(error) = zero_fill(&file, len) {
+            // Release the partial allocation.
+            let _ = file.set_len(len);
+            return Err(error);
+        }
         sync_parent(path)?;
     }
     Ok(file)
+}
+
+/// Writes zeros from offset `from` to the journal's full size, and syncs the file.
+fn zero_fill(file: &File, from: u64) -> io::Result<()> {
+    // Write page by page. One large write makes the kernel allocate large folios, and each fsync would have to
+    // process a whole one.
+    let zeros = [0; 4096];
+    for at in (from..JOURNAL_BYTES).step_by(zeros.len()) {
+        let len = zeros.len().min((JOURNAL_BYTES - at) as usize);
+        file.write_all_at(&zeros[..len], at)?;
+    }
+
+    file.sync_all()
 }
 
 #[cfg(test)]

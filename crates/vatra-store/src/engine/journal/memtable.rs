@@ -109,11 +109,9 @@ impl EngineSnapshot for MemtableSnapshot {
         // Merge the two sorted sequences. On equal keys, the memtable row replaces the engine's.
         self.base.scan(space, range, direction, &mut |key, value| {
             while let Some((recent_key, row)) = head {
-                let order = recent_key.as_slice().cmp(key);
-                let order = if direction == Direction::Forward {
-                    order
-                } else {
-                    order.reverse()
+                let order = match direction {
+                    Direction::Forward => recent_key.as_slice().cmp(key),
+                    Direction::Reverse => key.cmp(recent_key.as_slice()),
                 };
                 if order == Ordering::Greater {
                     break;
@@ -133,12 +131,12 @@ impl EngineSnapshot for MemtableSnapshot {
             is_stopped = flow.is_break();
             flow
         })?;
-        while let Some((key, row)) = head.filter(|_| !is_stopped) {
+
+        while !is_stopped && let Some((key, row)) = head {
             head = next();
-            is_stopped = row
-                .value
-                .as_ref()
-                .is_some_and(|value| visit(key, value).is_break());
+            if let Some(value) = &row.value {
+                is_stopped = visit(key, value).is_break();
+            }
         }
         Ok(())
     }

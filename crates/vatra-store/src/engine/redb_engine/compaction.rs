@@ -16,7 +16,9 @@ use super::handle::{Handle, create_missing_tables};
 use super::{RedbEngine, classify, write};
 use crate::durable_file::sync_parent;
 use crate::engine::fault::{from_io, guarded};
-use crate::engine::{Batch, Direction, Engine, EngineError, KeyRange, ReadOnlyReason};
+use crate::engine::{
+    Batch, Direction, Engine, EngineError, EngineSnapshot, KeyRange, ReadOnlyReason,
+};
 use crate::{MetaKey, Space};
 
 const EXTENSION: &str = "compacting";
@@ -33,10 +35,14 @@ pub(super) fn remove_copy(path: &Path) {
 }
 
 pub(super) fn queue_commit(queue: &mut Option<Vec<Batch>>, batch: &Batch) {
-    queue.take_if(|batches| batches.iter().map(Batch::byte_len).sum::<usize>() > QUEUED_BYTES_MAX);
-    queue
-        .iter_mut()
-        .for_each(|batches| batches.push(batch.clone()));
+    let Some(batches) = queue else { return };
+
+    let queued_bytes: usize = batches.iter().map(Batch::byte_len).sum();
+    if queued_bytes > QUEUED_BYTES_MAX {
+        *queue = None;
+    } else {
+        batches.push(batch.clone());
+    }
 }
 
 impl RedbEngine {
@@ -52,43 +58,14 @@ impl RedbEngine {
     }
 
     fn copy_and_replace(&self, path: &Path) -> Result<Handle, EngineError> {
-        let (new, writer) = (path.with_extension(EXTENSION), || self.writer.lock());
-        let file = fs::File::create_new(&new).map_err(from_io)?;
-        fs::metadata(path)
-            .and_then(|old| file.set_permissions(old.permissions()))
-            .map_err(from_io)?;
-        let copy = Database::builder()
-            .set_cache_size(self.cache_bytes)
-            .create_with_backend(FileBackend::new(file).map_err(classify)?)
-            .map_err(classify)?;
-        create_missing_tables(&copy)?;
+        let new = path.with_extension(EXTENSION);
+        let copy = self.create_empty_copy(path, &new)?;
         let add = |batch: &Batch| write(&copy, batch).map_err(|failed| failed.error);
 
         // A commit between these two statements is applied to the copy twice, which is idempotent.
-        *writer() = Some(Vec::new());
+        *self.writer.lock() = Some(Vec::new());
         let snapshot = self.snapshot()?;
-        let (mut batch, mut added) = (Batch::new(), Ok(()));
-        for space in Space::ALL {
-            snapshot.scan(
-                space,
-                KeyRange::ALL,
-                Direction::Forward,
-                &mut |key, value| {
-                    if (space, key) != (Space::Meta, MetaKey::GARBAGE.as_bytes()) {
-                        batch.put(space, key, value);
-                    }
-                    if batch.byte_len() >= COPY_BATCH_BYTES && added.is_ok() {
-                        added = add(&std::mem::take(&mut batch));
-                    }
-                    if added.is_ok() {
-                        ControlFlow::Continue(())
-                    } else {
-                        ControlFlow::Break(())
-                    }
-                },
-            )?;
-        }
-        added.and_then(|()| add(&batch))?;
+        copy_rows(&*snapshot, add)?;
 
         // Apply most queued commits while writers continue, and block writers only for the remainder.
         let too_busy = || {
@@ -96,14 +73,21 @@ impl RedbEngine {
                 "compaction aborted: too much data was written during the copy",
             ))
         };
-        let most = writer().as_mut().map(std::mem::take).ok_or_else(too_busy)?;
-        most.iter().try_for_each(add)?;
-        let mut writer = writer();
-        writer
-            .take()
-            .ok_or_else(too_busy)?
-            .iter()
-            .try_for_each(add)?;
+        let most = self
+            .writer
+            .lock()
+            .as_mut()
+            .map(std::mem::take)
+            .ok_or_else(too_busy)?;
+        for batch in &most {
+            add(batch)?;
+        }
+
+        let mut writer = self.writer.lock();
+        for batch in writer.take().ok_or_else(too_busy)? {
+            add(&batch)?;
+        }
+
         let old = self
             .shared
             .replace(copy, || fs::rename(&new, path).map_err(from_io))?;
@@ -114,4 +98,50 @@ impl RedbEngine {
         }
         Ok(old)
     }
+
+    /// Creates an empty database at `new`, with the permissions of the one at `path`.
+    fn create_empty_copy(&self, path: &Path, new: &Path) -> Result<Database, EngineError> {
+        let file = fs::File::create_new(new).map_err(from_io)?;
+        let permissions = fs::metadata(path).map_err(from_io)?.permissions();
+        file.set_permissions(permissions).map_err(from_io)?;
+
+        let copy = Database::builder()
+            .set_cache_size(self.cache_bytes)
+            .create_with_backend(FileBackend::new(file).map_err(classify)?)
+            .map_err(classify)?;
+        create_missing_tables(&copy)?;
+        Ok(copy)
+    }
+}
+
+/// Passes every row of `snapshot`, except the mark that compaction is due, to `add` in batches.
+fn copy_rows(
+    snapshot: &dyn EngineSnapshot,
+    add: impl Fn(&Batch) -> Result<(), EngineError>,
+) -> Result<(), EngineError> {
+    let mut batch = Batch::new();
+    let mut added = Ok(());
+    for space in Space::ALL {
+        snapshot.scan(
+            space,
+            KeyRange::ALL,
+            Direction::Forward,
+            &mut |key, value| {
+                if (space, key) != (Space::Meta, MetaKey::GARBAGE.as_bytes()) {
+                    batch.put(space, key, value);
+                }
+                if batch.byte_len() >= COPY_BATCH_BYTES && added.is_ok() {
+                    added = add(&std::mem::take(&mut batch));
+                }
+                if added.is_ok() {
+                    ControlFlow::Continue(())
+                } else {
+                    ControlFlow::Break(())
+                }
+            },
+        )?;
+    }
+
+    added?;
+    add(&batch)
 }
