@@ -206,10 +206,13 @@ fn parse_cursor(text: &str) -> Option<Cursor> {
     // Accept only the canonical form of the position: no sign and no leading zeros.
     let is_canonical = position.bytes().all(|b| b.is_ascii_digit())
         && (position == "0" || !position.starts_with('0'));
-    let position = position.parse().ok().filter(|_| is_canonical)?;
+    if !is_canonical {
+        return None;
+    }
+
     Some(Cursor {
         store: StoreId(id),
-        position: Position(position),
+        position: Position(position.parse().ok()?),
     })
 }
 
@@ -223,8 +226,11 @@ fn parse_part(text: &str) -> Option<CursorPart> {
     };
     let bytes = BASE64_URL_SAFE_NO_PAD.decode(keys).ok()?;
     let (tags, rest) = bytes.as_chunks();
-    let keys = (rest.is_empty() && tags.is_sorted_by(|a, b| a < b))
-        .then(|| tags.iter().copied().map(KeyTag).collect())?;
+    if !rest.is_empty() || !tags.is_sorted_by(|a, b| a < b) {
+        return None;
+    }
+
+    let keys = tags.iter().copied().map(KeyTag).collect();
     Some(CursorPart {
         heights: parse_portable(heights)?,
         keys: Some(keys),

@@ -35,17 +35,13 @@ impl ItemDeduplicator {
         summary: Option<&Summary>,
         has_left: bool,
     ) -> bool {
-        let (
-            Some(record),
-            Some(
-                summary @ &Summary {
-                    item: Some(item), ..
-                },
-            ),
-        ) = (record, summary)
-        else {
+        let (Some(record), Some(summary)) = (record, summary) else {
             return true;
         };
+        let Some(item) = summary.item else {
+            return true;
+        };
+
         let is_active = summary.status == AlertStatus::Active && !summary.is_expired && !has_left;
         // Record an ended alert with the lowest severity, so that another active alert is delivered next.
         let severity = if is_active {

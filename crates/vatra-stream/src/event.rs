@@ -16,6 +16,9 @@ use vatra_model::{ChangeId, MemberCode, NodeKey, Position, RecordId, WallMs};
 pub use self::local::{LocalEvent, NodeChange, NodeChangeCounts};
 use crate::cursor::{Cursor, StoreId};
 
+/// The prefix of the type of every event about a contact.
+const CONTACT_TYPE_PREFIX: &str = "vatra.contact.";
+
 /// The node that authored a change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Origin {
@@ -127,56 +130,12 @@ impl EncodedEvent {
         let (mut frame, json_from) = open_frame(&cursor, event.view.len());
         let StoredEvent {
             record,
-            change,
             origin,
             made_at,
             received_at,
             ..
         } = event;
-        write_infallible(
-            &mut frame,
-            format_args!("{{\"specversion\":\"1.0\",\"id\":\"{change}"),
-        );
-        if event.is_notice {
-            write_infallible(&mut frame, format_args!(".{}", event.position));
-        }
-        if event.event_type.is_retraction() {
-            frame.extend_from_slice(b".retracted");
-        }
-        let cause = event.event_type.as_str();
-        let (kind, left) = match cause.strip_prefix("vatra.contact.") {
-            Some(_) => ("contact", EventType::LEFT[1]),
-            None => ("alert", EventType::LEFT[0]),
-        };
-        // Exercises get distinct types, so that a consumer dispatching on the type cannot mistake one for a real alert.
-        let is_exercise = event
-            .earlier
-            .iter()
-            .chain([&event.summary])
-            .flatten()
-            .any(|summary| summary.is_exercise);
-        let [cause, left] = [cause, left].map(|name| {
-            if is_exercise {
-                Cow::Owned(EventType::in_exercise(name))
-            } else {
-                name.into()
-            }
-        });
-        match presentation {
-            Presentation::Plain => {
-                write_infallible(&mut frame, format_args!("\",\"type\":\"{cause}\""))
-            }
-            Presentation::Left => {
-                write_infallible(
-                    &mut frame,
-                    format_args!(".left\",\"type\":\"{left}\",\"cause\":\"{cause}\""),
-                );
-            }
-            // Omit `cause`: the subscriber is no longer cleared to know what happened to the record.
-            Presentation::Hidden => {
-                write_infallible(&mut frame, format_args!(".left\",\"type\":\"{left}\""))
-            }
-        }
+        write_id_and_type(&mut frame, presentation, event);
         write_infallible(
             &mut frame,
             format_args!(
@@ -187,6 +146,8 @@ impl EncodedEvent {
         );
         let view_from = frame.len();
         if presentation == Presentation::Hidden {
+            let is_contact = event.event_type.as_str().starts_with(CONTACT_TYPE_PREFIX);
+            let kind = if is_contact { "contact" } else { "alert" };
             write_infallible(
                 &mut frame,
                 format_args!("{{\"id\":\"{record}\",\"kind\":\"{kind}\"}}"),
@@ -299,6 +260,54 @@ impl EncodedEvent {
             2 * self.frame.len()
         } else {
             self.frame.len()
+        }
+    }
+}
+
+/// Starts the JSON object of an event with its `specversion`, `id`, `type` and, if it has one, `cause`.
+fn write_id_and_type(frame: &mut Vec<u8>, presentation: Presentation, event: &StoredEvent) {
+    let change = &event.change;
+    write_infallible(
+        frame,
+        format_args!("{{\"specversion\":\"1.0\",\"id\":\"{change}"),
+    );
+    if event.is_notice {
+        write_infallible(frame, format_args!(".{}", event.position));
+    }
+    if event.event_type.is_retraction() {
+        frame.extend_from_slice(b".retracted");
+    }
+
+    // Exercises get distinct types, so that a consumer dispatching on the type cannot mistake one for a real alert.
+    let is_exercise = event
+        .earlier
+        .iter()
+        .chain([&event.summary])
+        .flatten()
+        .any(|summary| summary.is_exercise);
+    let type_name = |name: &'static str| {
+        if is_exercise {
+            Cow::Owned(EventType::in_exercise(name))
+        } else {
+            Cow::Borrowed(name)
+        }
+    };
+    let [alert_left, contact_left] = EventType::LEFT;
+    let is_contact = event.event_type.as_str().starts_with(CONTACT_TYPE_PREFIX);
+    let left = type_name(if is_contact { contact_left } else { alert_left });
+    let cause = type_name(event.event_type.as_str());
+
+    match presentation {
+        Presentation::Plain => write_infallible(frame, format_args!("\",\"type\":\"{cause}\"")),
+        Presentation::Left => {
+            write_infallible(
+                frame,
+                format_args!(".left\",\"type\":\"{left}\",\"cause\":\"{cause}\""),
+            );
+        }
+        // Omit `cause`: the subscriber is no longer cleared to know what happened to the record.
+        Presentation::Hidden => {
+            write_infallible(frame, format_args!(".left\",\"type\":\"{left}\""))
         }
     }
 }

@@ -22,10 +22,10 @@ impl Interest {
         let Some(now) = event.summary() else {
             // The record is no longer visible. Notify only subscribers that may have received it.
             let matched_earlier = event.earlier().any(|earlier| self.matches_summary(earlier));
-            return matched_earlier.then_some(event);
+            return if matched_earlier { Some(event) } else { None };
         };
         if self.is_readable(now) && self.filter.matches(now, event.view()) {
-            return (!event.is_void()).then_some(event);
+            return if event.is_void() { None } else { Some(event) };
         }
         let matched_earlier = |earlier: &Summary| {
             self.is_readable(earlier) && self.filter.may_have_matched(earlier, now, event.view())

@@ -92,10 +92,12 @@ fn next_node_change(
         delivered.reach = now.reach;
         return Some(NodeChange::Reach);
     }
-    (delivered.claims != now.claims).then(|| {
+    if delivered.claims != now.claims {
         delivered.claims = now.claims;
-        NodeChange::Claims
-    })
+        return Some(NodeChange::Claims);
+    }
+
+    None
 }
 
 /// Waits for a node state change. Never completes if there is no receiver or the sender was dropped.
@@ -330,12 +332,11 @@ impl Subscription {
     /// change, in that order.
     fn next_ready(&mut self) -> Result<Option<Item>, StreamError> {
         if let Some(reason) = self.incomplete.take() {
-            return Ok(Some(Item::Incomplete(self.encode(
-                LocalEvent::Incomplete {
-                    at: self.at,
-                    reason,
-                },
-            ))));
+            let event = LocalEvent::Incomplete {
+                at: self.at,
+                reason,
+            };
+            return Ok(Some(Item::Incomplete(self.encode(event))));
         }
         let now = Instant::now();
         while self
@@ -352,31 +353,19 @@ impl Subscription {
             self.at = self.at.max(self.scanned_to);
             let pruned_to = self.shared.source.pruned_to();
             if self.at < pruned_to || self.cursor_error.is_some() {
-                let reason = match self.cursor_error.take() {
-                    Some(error) => error.to_string(),
-                    None => format!("events after position {} are no longer retained", self.at),
-                };
-                self.at = self.at.max(pruned_to);
-                self.scanned_to = self.at;
-                Item::Reset(self.encode(LocalEvent::Reset {
-                    to: self.at,
-                    reason,
-                }))
+                self.reset(pruned_to)
             } else if now >= self.checkpoint_at {
                 Item::Checkpoint(self.encode(LocalEvent::Checkpoint { at: self.at }))
-            } else if let Some(changed) = self
-                .node_changes
-                .as_mut()
-                .and_then(|(receiver, delivered)| next_node_change(receiver, delivered))
+            } else if let Some((receiver, delivered)) = &mut self.node_changes
+                && let Some(change) = next_node_change(receiver, delivered)
             {
                 // Return early: this item does not report stream progress, so it must not postpone the next checkpoint.
                 self.yielded_at = Some(now);
-                return Ok(Some(Item::NodeChanged(self.encode(
-                    LocalEvent::NodeChanged {
-                        at: self.at,
-                        change: changed,
-                    },
-                ))));
+                let event = LocalEvent::NodeChanged {
+                    at: self.at,
+                    change,
+                };
+                return Ok(Some(Item::NodeChanged(self.encode(event))));
             } else {
                 return Ok(None);
             }
@@ -387,6 +376,21 @@ impl Subscription {
         }
         self.yielded_at = Some(now);
         Ok(Some(item))
+    }
+
+    /// Moves past the events that are no longer retained, and returns the item that tells the subscriber why.
+    fn reset(&mut self, pruned_to: Position) -> Item {
+        let reason = match self.cursor_error.take() {
+            Some(error) => error.to_string(),
+            None => format!("events after position {} are no longer retained", self.at),
+        };
+
+        self.at = self.at.max(pruned_to);
+        self.scanned_to = self.at;
+        Item::Reset(self.encode(LocalEvent::Reset {
+            to: self.at,
+            reason,
+        }))
     }
 
     /// Refills the buffer from the ring or the store. At the end of the stream, waits for a matching event, a
@@ -455,7 +459,7 @@ impl Subscription {
         let shared = Arc::clone(&self.shared);
         // The semaphore is never closed. If it were, reading without a permit would only reduce fairness.
         let permit = self.shared.catch_up.acquire().await.ok();
-        let read = tokio::task::spawn_blocking(move || {
+        let task = tokio::task::spawn_blocking(move || {
             let batch = shared.source.events_after(at, READ_POSITIONS)?;
             let follows = batch.follows(at);
             let store = shared.store;
@@ -466,7 +470,7 @@ impl Subscription {
                 .collect();
             Ok(follows.then_some((events, batch.end)))
         });
-        let read = read.await;
+        let read = task.await;
         self.ring_from = self.shared.source.views_ahead_to();
         drop(permit);
         match read {
@@ -525,15 +529,12 @@ impl Subscription {
     async fn insert_replacements(&mut self) {
         let mut index = 0;
         while let (Some(event), Some(dedup)) = (self.buffer.get(index), &mut self.dedup) {
-            let item = event
-                .summary()
-                .and_then(|summary| summary.item)
-                .filter(|item| dedup.has_ended(item));
-            if let Some(item) = item {
-                let (shared, at) = (
-                    Arc::clone(&self.shared),
-                    Position(event.position().0.saturating_sub(1)),
-                );
+            if let Some(summary) = event.summary()
+                && let Some(item) = summary.item
+                && dedup.has_ended(&item)
+            {
+                let shared = Arc::clone(&self.shared);
+                let at = Position(event.position().0.saturating_sub(1));
                 let read = tokio::task::spawn_blocking(move || {
                     let events = shared.source.active_alerts(item, at)?;
                     Ok::<_, ReadError>(
@@ -543,15 +544,18 @@ impl Subscription {
                             .collect(),
                     )
                 });
+
                 // If the read fails, the replacement is delivered with its next change.
-                let others: Vec<Arc<EncodedEvent>> =
-                    read.await.ok().and_then(Result::ok).unwrap_or_default();
+                let others: Vec<Arc<EncodedEvent>> = match read.await {
+                    Ok(Ok(events)) => events,
+                    Ok(Err(_)) | Err(_) => Vec::new(),
+                };
                 let next = others
                     .into_iter()
                     .find_map(|event| self.interest.select(event));
-                if let Some(next) = next.filter(|next| {
-                    dedup.should_deliver(next.visible_record(), next.summary(), false)
-                }) {
+                if let Some(next) = next
+                    && dedup.should_deliver(next.visible_record(), next.summary(), false)
+                {
                     self.buffer.insert(index, next);
                     index += 1;
                 }

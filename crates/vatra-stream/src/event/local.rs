@@ -98,17 +98,13 @@ impl LocalEvent {
             }
             LocalEvent::Reset { to, reason } => {
                 let reason = serde_json::Value::from(reason);
-                (
-                    "reset",
-                    to,
-                    format!("{{\"to\":\"{}\",\"reason\":{reason}}}", cursor_at(to)),
-                )
+                let data = format!("{{\"to\":\"{}\",\"reason\":{reason}}}", cursor_at(to));
+                ("reset", to, data)
             }
-            LocalEvent::Incomplete { at, reason } => (
-                "incomplete",
-                at,
-                serde_json::json!({"reason": reason}).to_string(),
-            ),
+            LocalEvent::Incomplete { at, reason } => {
+                let data = serde_json::json!({"reason": reason}).to_string();
+                ("incomplete", at, data)
+            }
         };
         let cursor = cursor_at(at);
         let (mut frame, json_from) = open_frame(&cursor, 0);

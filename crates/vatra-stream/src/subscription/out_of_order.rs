@@ -70,17 +70,22 @@ impl Subscription {
         let is_wanted = move |position, summary: &Summary| {
             position <= last && interest.matches_summary(summary) && undelivered.contains(position)
         };
-        let flash_events = tokio::task::spawn_blocking(move || {
+        let read = tokio::task::spawn_blocking(move || {
             shared
                 .source
                 .new_flash_alerts(after, FLASH_BATCH_SIZE, &is_wanted)
         })
         .await;
         // If the read fails, the alerts are delivered in stream order.
-        let flash_events = flash_events.ok().and_then(Result::ok).unwrap_or_default();
-        priority.scanned_to = flash_events
-            .get(FLASH_BATCH_SIZE - 1)
-            .map_or(last, |event| event.position);
+        let flash_events = match read {
+            Ok(Ok(events)) => events,
+            Ok(Err(_)) | Err(_) => Vec::new(),
+        };
+        priority.scanned_to = match flash_events.get(FLASH_BATCH_SIZE - 1) {
+            Some(end_of_full_batch) => end_of_full_batch.position,
+            None => last,
+        };
+
         for event in flash_events.into_iter().rev() {
             let position = event.position;
             let early = EncodedEvent::new(
