@@ -175,17 +175,15 @@ impl FromStr for DialAddress {
 }
 
 fn parse_url(text: &str) -> Result<DialAddress, ParseAddressError> {
-    let url = Url::parse(text).ok().filter(|url| {
-        let has_credentials = !url.username().is_empty() || url.password().is_some();
-        matches!(url.scheme(), "ws" | "wss")
-            && !has_credentials
-            && url.query().or(url.fragment()).is_none()
-    });
-    let url = url.ok_or(ParseAddressError::Url)?;
-    let (host, port) = url
-        .host_str()
-        .zip(url.port_or_known_default())
-        .ok_or(ParseAddressError::Url)?;
+    let url = Url::parse(text).map_err(|_| ParseAddressError::Url)?;
+    let is_websocket = matches!(url.scheme(), "ws" | "wss");
+    let has_credentials = !url.username().is_empty() || url.password().is_some();
+    if !is_websocket || has_credentials || url.query().is_some() || url.fragment().is_some() {
+        return Err(ParseAddressError::Url);
+    }
+
+    let host = url.host_str().ok_or(ParseAddressError::Url)?;
+    let port = url.port_or_known_default().ok_or(ParseAddressError::Url)?;
     let scheme = Scheme::WebSocket {
         has_tls: url.scheme() == "wss",
         path: url.path().to_owned(),
@@ -242,11 +240,12 @@ fn parse_authority(text: &str) -> Result<DialAddress, ParseAddressError> {
         return Err(ParseAddressError::Brackets);
     }
     // Integer parsing accepts a leading `+`, which is not valid in a port.
-    let port = Some(port).filter(|port| port.bytes().all(|byte| byte.is_ascii_digit()));
-    let port = port
-        .and_then(|port| port.parse().ok())
-        .filter(|port| *port != 0)
-        .ok_or(ParseAddressError::Port)?;
+    let is_digits = port.bytes().all(|byte| byte.is_ascii_digit());
+    let port = match port.parse() {
+        Ok(number) if is_digits && number != 0 => number,
+        _ => return Err(ParseAddressError::Port),
+    };
+
     match host_name_error(host) {
         None => Ok(DialAddress {
             host: Host::Name(host.to_owned()),
@@ -275,11 +274,11 @@ fn host_name_error(host: &str) -> Option<&'static str> {
     };
     // Resolvers treat a name whose last label is numeric as an IP address in a legacy notation.
     let last = name.rsplit('.').next().unwrap_or_default();
-    let digits = last.strip_prefix("0x").or_else(|| last.strip_prefix("0X"));
-    let is_number = digits.map_or(
-        !last.is_empty() && last.bytes().all(|byte| byte.is_ascii_digit()),
-        |digits| digits.bytes().all(|byte| byte.is_ascii_hexdigit()),
-    );
+    let is_number = match last.strip_prefix("0x").or_else(|| last.strip_prefix("0X")) {
+        Some(digits) => digits.bytes().all(|byte| byte.is_ascii_hexdigit()),
+        None => !last.is_empty() && last.bytes().all(|byte| byte.is_ascii_digit()),
+    };
+
     if !name.is_ascii() {
         Some("use its ASCII (Punycode) form, which begins with xn--")
     } else if name.len() > NAME_CHARS_MAX {

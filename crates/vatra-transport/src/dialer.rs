@@ -155,12 +155,10 @@ impl Dialer {
             .cloned()
             .collect();
         for to in gone {
-            let in_flight = self
-                .targets
-                .remove(&to)
-                .map_or(0, |target| target.in_flight);
-            if in_flight > 0 {
-                *self.orphans.entry(to).or_default() += in_flight;
+            if let Some(target) = self.targets.remove(&to)
+                && target.in_flight > 0
+            {
+                *self.orphans.entry(to).or_default() += target.in_flight;
             }
         }
         for (to, addresses) in plan {
@@ -170,34 +168,41 @@ impl Dialer {
                     target.addresses = addresses;
                     target.backoff = Backoff::start(now, target.lag, &mut self.rng);
                 }
-                None => {
-                    let (lag, connections) = match &to {
-                        Destination::Node(node) => {
-                            let lag = if self.own < *node {
-                                Duration::ZERO
-                            } else {
-                                QUICK_INTERVAL / 2
-                            };
-                            (lag, connected.get(node).copied().unwrap_or(0))
-                        }
-                        Destination::Address(_) => (Duration::ZERO, 0),
-                    };
-                    let backoff = Backoff::start(now, lag, &mut self.rng);
-                    let in_flight = self.orphans.remove(&to).unwrap_or(0);
-                    self.targets.insert(
-                        to,
-                        Target {
-                            addresses,
-                            connections,
-                            in_flight,
-                            lag,
-                            backoff,
-                            timeouts: 0,
-                        },
-                    );
-                }
+                None => self.add_target(now, to, addresses, connected),
             }
         }
+    }
+
+    fn add_target(
+        &mut self,
+        now: Instant,
+        to: Destination,
+        addresses: Vec<DialAddress>,
+        connected: &BTreeMap<NodeKey, usize>,
+    ) {
+        let (lag, connections) = match &to {
+            Destination::Node(node) => {
+                let lag = if self.own < *node {
+                    Duration::ZERO
+                } else {
+                    QUICK_INTERVAL / 2
+                };
+                (lag, connected.get(node).copied().unwrap_or(0))
+            }
+            Destination::Address(_) => (Duration::ZERO, 0),
+        };
+
+        let backoff = Backoff::start(now, lag, &mut self.rng);
+        let in_flight = self.orphans.remove(&to).unwrap_or(0);
+        let target = Target {
+            addresses,
+            connections,
+            in_flight,
+            lag,
+            backoff,
+            timeouts: 0,
+        };
+        self.targets.insert(to, target);
     }
 
     /// Records a new connection to the peer.
@@ -304,13 +309,13 @@ impl Dialer {
                 break;
             }
             let spent_until = self.spent_until;
-            let Some(target) = self
-                .targets
-                .get_mut(&to)
-                .filter(|target| target.ready_at(spent_until) <= now)
-            else {
+            let Some(target) = self.targets.get_mut(&to) else {
                 continue;
             };
+            if target.ready_at(spent_until) > now {
+                continue;
+            }
+
             let is_exempt = target.backoff.is_exempt();
             let mut effort = Effort::new(
                 target.backoff.attempts,
@@ -325,11 +330,9 @@ impl Dialer {
                 effort.skips_probe = self
                     .unprobed_at
                     .is_none_or(|at| now >= at + UNPROBED_INTERVAL);
-                self.unprobed_at = if effort.skips_probe {
-                    Some(now)
-                } else {
-                    self.unprobed_at
-                };
+                if effort.skips_probe {
+                    self.unprobed_at = Some(now);
+                }
             }
             target.in_flight += 1;
             target.backoff.attempted(now, &mut self.rng);
@@ -378,10 +381,14 @@ impl Target {
 
     /// Returns the time at which both the schedule and the budget allow the next attempt.
     fn ready_at(&self, spent_until: Option<Instant>) -> Instant {
-        let affordable = spent_until
-            .filter(|_| !self.backoff.is_exempt())
-            .and_then(|until| until.checked_sub(BUDGET_BURST));
-        affordable.map_or(self.backoff.next, |at| at.max(self.backoff.next))
+        if !self.backoff.is_exempt()
+            && let Some(until) = spent_until
+            && let Some(affordable) = until.checked_sub(BUDGET_BURST)
+        {
+            return affordable.max(self.backoff.next);
+        }
+
+        self.backoff.next
     }
 }
 

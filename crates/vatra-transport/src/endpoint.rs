@@ -5,12 +5,14 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use thiserror::Error;
+use tokio::net::TcpListener;
 
 use crate::config::{MeshConfig, TlsListener};
 use crate::connection::ProcessId;
 use crate::counters::Counters;
 use crate::events::{MeshEvents, channels};
 use crate::handle::{Mesh, MeshState};
+use crate::identity::Identity;
 use crate::quic::QuicEndpoint;
 use crate::race::Network;
 use crate::tcp::{self, Upgrader};
@@ -50,49 +52,41 @@ pub async fn start(config: MeshConfig) -> Result<(Mesh, MeshEvents), StartError>
         limits,
         fallback,
     } = config;
-    let (totals, failed) = (Arc::<Counters>::default(), |source| StartError::Bind {
-        address,
-        source,
-    });
-    let mut attempts = if address.port() == 0 {
-        PORT_ATTEMPTS
-    } else {
-        1
-    };
-    let (listener, listen, plain) = loop {
-        let listener = QuicEndpoint::listen(address, &identity, totals.clone()).map_err(failed)?;
-        let listen = listener.endpoint.local_addr().map_err(failed)?;
-        let plain = fallback.is_some().then(|| tcp::listen(listen)).transpose();
-        attempts -= 1;
-        if plain.is_ok() || attempts == 0 {
-            break (listener, listen, plain);
-        }
-    };
+    let totals = Arc::<Counters>::default();
+    let (listener, listen, plain) = bind_port(address, &identity, &totals, fallback.is_some())?;
+
     let mut errors = Vec::new();
     let mut report =
         |address, error| errors.push(format!("failed to bind TCP address {address}: {error}"));
-    let plain = plain.map_err(|error| report(listen, error)).ok().flatten();
-    let tls = fallback
-        .as_ref()
-        .and_then(|fallback| fallback.tls_listener.clone());
-    let tls = tls.and_then(|TlsListener { address, config }| {
-        Some((
-            tcp::listen(address)
-                .map_err(|error| report(address, error))
-                .ok()?,
-            config,
-        ))
-    });
-    let (listeners, tcp_listen_error) = (
-        TcpListeners { plain, tls },
-        (!errors.is_empty()).then(|| errors.join("; ")),
-    );
-    let upgrader = fallback
-        .as_ref()
-        .map(|fallback| Arc::new(Upgrader::new(&identity, fallback.roots.clone())));
-    let (proxy, reverse_proxies) = fallback
-        .map(|fallback| (fallback.proxy, fallback.reverse_proxies))
-        .unwrap_or_default();
+    let mut listeners = TcpListeners {
+        plain: None,
+        tls: None,
+    };
+    match plain {
+        Ok(plain) => listeners.plain = plain,
+        Err(error) => report(listen, error),
+    }
+
+    let mut upgrader = None;
+    let mut proxy = None;
+    let mut reverse_proxies = Vec::new();
+    if let Some(fallback) = fallback {
+        if let Some(TlsListener { address, config }) = fallback.tls_listener {
+            match tcp::listen(address) {
+                Ok(socket) => listeners.tls = Some((socket, config)),
+                Err(error) => report(address, error),
+            }
+        }
+        upgrader = Some(Arc::new(Upgrader::new(&identity, fallback.roots)));
+        proxy = fallback.proxy;
+        reverse_proxies = fallback.reverse_proxies;
+    }
+    let tcp_listen_error = if errors.is_empty() {
+        None
+    } else {
+        Some(errors.join("; "))
+    };
+
     let process = ProcessId(rand::random());
     let network = Arc::new(Network {
         listener,
@@ -120,4 +114,36 @@ pub async fn start(config: MeshConfig) -> Result<(Mesh, MeshEvents), StartError>
     );
     let task = tokio::spawn(driver.run()).abort_handle();
     Ok((Mesh::new(shared, task), receivers))
+}
+
+/// Binds the UDP socket and, if `with_tcp` is set, a TCP socket with the same port.
+///
+/// If the operating system chooses the port, tries several until one is also free for TCP.
+fn bind_port(
+    address: SocketAddr,
+    identity: &Identity,
+    totals: &Arc<Counters>,
+    with_tcp: bool,
+) -> Result<(QuicEndpoint, SocketAddr, io::Result<Option<TcpListener>>), StartError> {
+    let failed = |source| StartError::Bind { address, source };
+    let mut attempts = if address.port() == 0 {
+        PORT_ATTEMPTS
+    } else {
+        1
+    };
+
+    loop {
+        let listener = QuicEndpoint::listen(address, identity, totals.clone()).map_err(failed)?;
+        let listen = listener.endpoint.local_addr().map_err(failed)?;
+        let plain = if with_tcp {
+            tcp::listen(listen).map(Some)
+        } else {
+            Ok(None)
+        };
+
+        attempts -= 1;
+        if plain.is_ok() || attempts == 0 {
+            return Ok((listener, listen, plain));
+        }
+    }
 }

@@ -239,10 +239,10 @@ pub(crate) fn check_accept(bytes: &[u8], lane: Lane) -> Result<Option<HelloRespo
     let Some(seen_at) = addresses.next() else {
         return Ok(None);
     };
-    let holders = addresses
-        .next()
-        .zip(addresses.next())
-        .map(|(one, other)| [one, other]);
+    let holders = match (addresses.next(), addresses.next()) {
+        (Some(one), Some(other)) => Some([one, other]),
+        _ => None,
+    };
     Ok(Some(HelloResponse { seen_at, holders }))
 }
 

@@ -305,9 +305,10 @@ impl MeshState {
             .iter()
             .position(|key| key.node == node)
             .map(|index| keys.swap_remove(index));
-        let since = previous
-            .as_ref()
-            .map_or_else(SystemTime::now, |previous| previous.since);
+        let since = match &previous {
+            Some(previous) => previous.since,
+            None => SystemTime::now(),
+        };
         keys.push(SharedKey {
             node,
             holders,

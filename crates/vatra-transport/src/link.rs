@@ -130,15 +130,16 @@ pub(crate) type LaneReceivers = [Option<mpsc::Receiver<Bytes>>; Lane::COUNT];
 impl Link {
     pub(crate) fn new(
         id: LinkId,
-        LinkRoute {
+        route: LinkRoute,
+        limits: &MeshLimits,
+        totals: Arc<Counters>,
+    ) -> (Link, LaneReceivers) {
+        let LinkRoute {
             node,
             remote,
             transport,
             source,
-        }: LinkRoute,
-        limits: &MeshLimits,
-        totals: Arc<Counters>,
-    ) -> (Link, LaneReceivers) {
+        } = route;
         let mut receivers = LaneReceivers::default();
         let queues = std::array::from_fn(|index| {
             let (frames, receiver) = mpsc::channel(limits.lane_queue_frames.max(1));

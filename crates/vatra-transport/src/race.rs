@@ -194,14 +194,11 @@ impl Race {
         let routes = FuturesUnordered::new();
         routes.push(self.dial_directly(index, address, &preferred).boxed());
         let is_loopback = matches!(address.host, Host::Ip(ip) if ip.is_loopback());
-        let proxy = self
-            .network
-            .proxy
-            .as_ref()
-            .filter(|_| self.current.is_none() && !is_loopback);
-        if let Some(proxy) = proxy
-            .filter(|_| self.tries_tcp(index, address))
-            .and_then(|proxy| proxy.server_for(address))
+        let may_use_proxy =
+            self.current.is_none() && !is_loopback && self.tries_tcp(index, address);
+        if may_use_proxy
+            && let Some(settings) = &self.network.proxy
+            && let Some(proxy) = settings.server_for(address)
         {
             let route = format!("{address} through the proxy {}", proxy.address);
             let failed = |cause| {
@@ -213,13 +210,11 @@ impl Race {
                 }]
             };
             let won = |peer| {
-                (
-                    peer,
-                    Route {
-                        address: address.clone(),
-                        source: RouteSource::Proxy,
-                    },
-                )
+                let route = Route {
+                    address: address.clone(),
+                    source: RouteSource::Proxy,
+                };
+                (peer, route)
             };
             routes.push(
                 self.dial_proxy(proxy, address, &preferred)
@@ -266,54 +261,29 @@ impl Race {
         preferred: &Preferred,
     ) -> RaceResult {
         let label = |transport: Transport, source: RouteSource| {
-            move |result: Result<Authenticated, DialError>| match result {
-                Ok(peer) => Ok((
-                    peer,
-                    Route {
-                        address: address.clone(),
-                        source,
-                    },
-                )),
-                // Most other local addresses lead nowhere, so their failures would only obscure the cause.
-                Err(_) if source != RouteSource::Listener && transport == Transport::Quic => {
-                    Err(Vec::new())
-                }
-                Err(_) if source.is_indirect() => Err(Vec::new()),
-                Err(cause) => {
-                    let ip = if address.host == Host::Ip(remote.ip()) {
-                        String::new()
-                    } else {
-                        format!(" ({})", remote.ip())
-                    };
-                    let route = format!("{address}{ip} over {transport}");
-                    Err(vec![DialFailure {
-                        route,
-                        address: address.clone(),
-                        remote: Some(remote),
-                        cause,
-                    }])
-                }
-            }
+            let route = Route {
+                address: address.clone(),
+                source,
+            };
+            move |result| race_result(result, route, remote, transport)
         };
         let routes = FuturesUnordered::new();
         if self.tries_quic(index, address) {
+            let dial = self.dial_listener(remote, preferred);
             routes.push(
-                self.dial_listener(remote, preferred)
-                    .map(label(Transport::Quic, RouteSource::Listener))
+                dial.map(label(Transport::Quic, RouteSource::Listener))
                     .boxed(),
             );
-            if let Some(source) = self.effort.udp_source.map(|nth| self.source(remote, nth)) {
-                routes.push(
-                    self.dial_new_port(remote, source, preferred)
-                        .map(label(Transport::Quic, source))
-                        .boxed(),
-                );
+
+            if let Some(nth) = self.effort.udp_source {
+                let source = self.source(remote, nth);
+                let dial = self.dial_new_port(remote, source, preferred);
+                routes.push(dial.map(label(Transport::Quic, source)).boxed());
             }
         }
-        if let Some(nth) = self
-            .effort
-            .tcp_source
-            .filter(|_| self.tries_tcp(index, address))
+
+        if let Some(nth) = self.effort.tcp_source
+            && self.tries_tcp(index, address)
         {
             let source = self.source(remote, nth);
             let transport = if matches!(address.scheme, Scheme::WebSocket { .. }) {
@@ -321,11 +291,8 @@ impl Race {
             } else {
                 Transport::Tcp
             };
-            routes.push(
-                self.dial_tcp(address, remote, source, preferred)
-                    .map(label(transport, source))
-                    .boxed(),
-            );
+            let dial = self.dial_tcp(address, remote, source, preferred);
+            routes.push(dial.map(label(transport, source)).boxed());
         }
         // All routes lead to the same process.
         first_success(routes, |failure| {
@@ -559,23 +526,22 @@ impl Race {
         let default = routed.ok().map(|local| local.ip());
         let mut others = interface_addresses();
         others.retain(|ip| ip.is_ipv4() == remote.is_ipv4() && Some(*ip) != default);
-        (nth % (others.len() + 1))
-            .checked_sub(1)
-            .map_or(RouteSource::NewPort, |index| {
-                RouteSource::Uplink(others[index])
-            })
+        match nth % (others.len() + 1) {
+            0 => RouteSource::NewPort,
+            position => RouteSource::Uplink(others[position - 1]),
+        }
     }
 
     /// Returns the local address to bind, or `None` to let the routing table choose.
     fn source_address(&self, remote: SocketAddr, source: RouteSource) -> Option<IpAddr> {
         let listen = self.network.listen.ip();
+        let fits_remote = !listen.is_unspecified()
+            && listen.is_ipv4() == remote.is_ipv4()
+            && listen.is_loopback() == remote.ip().is_loopback();
         match source {
             RouteSource::Uplink(ip) => Some(ip),
-            _ => Some(listen).filter(|ip| {
-                !ip.is_unspecified()
-                    && ip.is_ipv4() == remote.is_ipv4()
-                    && ip.is_loopback() == remote.ip().is_loopback()
-            }),
+            _ if fits_remote => Some(listen),
+            _ => None,
         }
     }
 
@@ -585,6 +551,37 @@ impl Race {
             .map_or(wildcard(remote), |ip| SocketAddr::new(ip, 0));
         self.network.listener.rebind(local)
     }
+}
+
+/// Attaches `route` to the result of dialling it.
+fn race_result(
+    result: Result<Authenticated, DialError>,
+    route: Route,
+    remote: SocketAddr,
+    transport: Transport,
+) -> RaceResult {
+    let cause = match result {
+        Ok(peer) => return Ok((peer, route)),
+        Err(cause) => cause,
+    };
+
+    // Most other local addresses lead nowhere, so their failures would only obscure the cause.
+    let Route { address, source } = route;
+    if source.is_indirect() || (source != RouteSource::Listener && transport == Transport::Quic) {
+        return Err(Vec::new());
+    }
+
+    let ip = if address.host == Host::Ip(remote.ip()) {
+        String::new()
+    } else {
+        format!(" ({})", remote.ip())
+    };
+    Err(vec![DialFailure {
+        route: format!("{address}{ip} over {transport}"),
+        address,
+        remote: Some(remote),
+        cause,
+    }])
 }
 
 /// Waits for the first route that succeeds. Gives up when all have failed, or one has failed in a way that `is_final`.

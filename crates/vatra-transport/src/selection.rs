@@ -130,12 +130,15 @@ impl ConnectionSelector {
     ///
     /// If both nodes migrate at once, the second connection finds a new link and is closed.
     pub(crate) fn migrated(&mut self, now: Instant, link: LinkId, node: NodeKey) -> Vec<Action> {
-        let current = self
-            .selected(&node)
-            .filter(|current| self.has_outlived_dial_race(now, *current));
-        let Some(current) = current.filter(|_| self.is_selector(node)) else {
-            return self.established(now, link, node, true, false);
+        let current = match self.selected(&node) {
+            Some(current)
+                if self.has_outlived_dial_race(now, current) && self.is_selector(node) =>
+            {
+                current
+            }
+            _ => return self.established(now, link, node, true, false),
         };
+
         self.insert(now, link, node);
         let mut actions = self.close(current, CloseReason::Down(DownReason::Migrated));
         actions.extend(self.select(node, link));

@@ -177,9 +177,11 @@ impl Upgrader {
         let session = Session::new();
         let mut stream = count_received(Box::new(stream), &session);
         if let Some(tls) = tls {
-            let config = tokio::task::spawn_blocking(move || tls()).await?;
-            let config = config
-                .ok_or_else(|| io::Error::other("the TLS listener has no usable certificate"))?;
+            let Some(config) = tokio::task::spawn_blocking(move || tls()).await? else {
+                return Err(io::Error::other(
+                    "the TLS listener has no usable certificate",
+                ));
+            };
             stream = Box::new(TlsAcceptor::from(config).accept(stream).await?);
         }
         let mut multiaddr = DialAddress::from(remote).tcp_multiaddr();
@@ -261,11 +263,14 @@ fn count_received(stream: Box<dyn Io>, session: &Arc<Session>) -> Box<dyn Io> {
 
 /// Extracts the node key from a peer id, which contains an Ed25519 key verbatim.
 fn node_key(peer: PeerId) -> io::Result<NodeKey> {
-    let key = PublicKey::try_decode_protobuf(peer.as_ref().digest())
-        .ok()
-        .and_then(|key| key.try_into_ed25519().ok());
-    key.and_then(|key| valid_node_key(key.to_bytes()))
-        .ok_or_else(|| io::Error::other("the peer has no valid node key"))
+    if let Ok(public) = PublicKey::try_decode_protobuf(peer.as_ref().digest())
+        && let Ok(ed25519) = public.try_into_ed25519()
+        && let Some(node) = valid_node_key(ed25519.to_bytes())
+    {
+        return Ok(node);
+    }
+
+    Err(io::Error::other("the peer has no valid node key"))
 }
 
 /// Replaces libp2p's nested error with its innermost cause, which is the only informative one.

@@ -58,7 +58,11 @@ impl Effort {
         };
         let needs_tcp =
             round.is_none() || timeouts > 0 || !addresses.iter().any(DialAddress::has_quic);
-        let tcp_round = every(if needs_tcp { 1 } else { TCP_EVERY }).or(needs_tcp.then_some(0));
+        let tcp_round = if needs_tcp {
+            Some(round.unwrap_or(0))
+        } else {
+            every(TCP_EVERY)
+        };
         let is_long = round.is_some_and(|round| (round + 1).is_multiple_of(LONG_TIMEOUT_EVERY));
         Effort {
             udp_source: every(UDP_SOURCE_EVERY),

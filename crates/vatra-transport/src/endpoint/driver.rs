@@ -309,19 +309,21 @@ impl Driver {
         self.last_link += 1;
         let id = LinkId(self.last_link);
         let totals = self.shared.totals.clone();
-        let (dialled, source) = route.map(|route| (route.address, route.source)).unzip();
-        let (mut link, outlets) = Link::new(
-            id,
-            LinkRoute {
-                node,
-                remote,
-                transport,
-                source,
-            },
-            &self.limits,
-            totals,
-        );
-        let (now, rtt, dialed_by_us) = (Instant::now(), connection.stats().rtt, source.is_some());
+        let (dialled, source) = match route {
+            Some(route) => (Some(route.address), Some(route.source)),
+            None => (None, None),
+        };
+        let link_route = LinkRoute {
+            node,
+            remote,
+            transport,
+            source,
+        };
+        let (mut link, outlets) = Link::new(id, link_route, &self.limits, totals);
+
+        let now = Instant::now();
+        let rtt = connection.stats().rtt;
+        let dialed_by_us = source.is_some();
         let extension = (4 * rtt).min(LINK_SETUP_EXTENSION_MAX);
         link.set_rtt(rtt);
         if let Some(introduction) = introduction {
@@ -368,13 +370,11 @@ impl Driver {
         self.perform(actions);
     }
 
-    fn on_report(
-        &mut self,
-        Report {
+    fn on_report(&mut self, report: Report) {
+        let Report {
             link: id,
             event: what,
-        }: Report,
-    ) {
+        } = report;
         let Some(state) = self.state.get_mut(&id) else {
             return;
         };
@@ -417,7 +417,11 @@ impl Driver {
             .stream_arrived(id, self.protects_link(now, id));
         self.record_takeover(now, id, &steps);
         self.perform(steps);
-        let Some(state) = self.state.get_mut(&id).filter(|_| accepted) else {
+        if !accepted {
+            return;
+        }
+
+        let Some(state) = self.state.get_mut(&id) else {
             return;
         };
         let inlets = Lane::ALL.map(|lane| self.senders.inlet(lane));

@@ -54,15 +54,14 @@ pub(super) struct Handshakes {
 
 impl Handshakes {
     pub(super) fn new(reverse_proxies: Vec<IpAddr>, totals: Arc<Counters>) -> Handshakes {
-        let (tasks, pending, starts, dialled, authenticated) = Default::default();
         Handshakes {
-            tasks,
-            pending,
-            starts,
+            tasks: Default::default(),
+            pending: Default::default(),
+            starts: Default::default(),
             second_started: Instant::now(),
             reverse_proxies,
-            dialled,
-            authenticated,
+            dialled: HashSet::new(),
+            authenticated: VecDeque::new(),
             totals,
         }
     }

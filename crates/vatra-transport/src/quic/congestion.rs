@@ -285,9 +285,11 @@ impl BdpController {
 
     /// Returns the congestion window in bytes.
     fn window(&self) -> u64 {
-        let Some(min_rtt) = self.min_rtt.filter(|_| self.rate() > 0.0) else {
-            return INITIAL_WINDOW_PACKETS * self.mtu;
+        let min_rtt = match self.min_rtt {
+            Some(min_rtt) if self.rate() > 0.0 => min_rtt,
+            _ => return INITIAL_WINDOW_PACKETS * self.mtu,
         };
+
         let bdp = self.rate() * min_rtt.time.as_secs_f64();
         let headroom =
             self.headroom_scale * (HEADROOM * bdp + self.rate() * HEADROOM_TIME.as_secs_f64());

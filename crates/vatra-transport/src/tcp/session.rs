@@ -131,12 +131,16 @@ impl State {
         for (total, bytes) in totals.iter_mut().zip(payload.as_chunks().0) {
             *total = u32::from_le_bytes(*bytes);
         }
-        let now = *self.acknowledged_at.insert(Instant::now());
+
+        let now = Instant::now();
+        self.acknowledged_at = Some(now);
         self.pacer.acknowledge(now, totals, self.rtt().1);
-        self.blocked
-            .iter_mut()
-            .filter_map(Option::take)
-            .for_each(Waker::wake);
+
+        for slot in &mut self.blocked {
+            if let Some(waker) = slot.take() {
+                waker.wake();
+            }
+        }
     }
 
     fn on_pong(&mut self) {
@@ -200,8 +204,8 @@ impl Session {
         introduction: Option<oneshot::Sender<Option<Introduction>>>,
     ) -> Arc<dyn Connection> {
         self.state().handshake = self.started.elapsed();
-        let ((open_requests, requests), (inbound, accepted)) =
-            (mpsc::channel(Lane::COUNT), mpsc::channel(STREAMS_MAX));
+        let (open_requests, requests) = mpsc::channel(Lane::COUNT);
+        let (inbound, accepted) = mpsc::channel(STREAMS_MAX);
         let mut multiplexer = Multiplexer {
             muxer,
             requests,
@@ -433,9 +437,11 @@ impl PacedStream {
     }
 
     fn report_read(&self) {
-        let Some(lane) = self.lane.filter(|_| !self.is_outbound) else {
-            return;
+        let lane = match self.lane {
+            Some(lane) if !self.is_outbound => lane,
+            _ => return,
         };
+
         let mut state = self.session.state();
         state.read[lane.index()] = self.read;
         if state.is_ack_due() {
@@ -473,9 +479,11 @@ impl AsyncWrite for PacedStream {
         cx: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        let Some(lane) = self.lane.filter(|_| self.is_outbound) else {
-            return self.inner().poll_write(cx, bytes);
+        let lane = match self.lane {
+            Some(lane) if self.is_outbound => lane,
+            _ => return self.inner().poll_write(cx, bytes),
         };
+
         // The write does not block, and an acknowledgement must not be processed before its bytes are counted.
         let session = self.session.clone();
         let mut state = session.state();

@@ -91,16 +91,20 @@ impl Driver {
             .values()
             .filter(|state| state.link.node == node)
             .count();
-        let is_full = of_peer >= CONNECTIONS_PER_PEER_MAX
-            || self.state.len()
-                >= self
-                    .limits
-                    .links_max
-                    .saturating_mul(2)
-                    .saturating_add(CONNECTIONS_SPARE)
-            || (!self.admitted.contains(&node)
-                && self.provisional_links().count() >= PROVISIONAL_LINKS_MAX);
-        is_full.then_some(RejectReason::Limit)
+        let connections_max = self
+            .limits
+            .links_max
+            .saturating_mul(2)
+            .saturating_add(CONNECTIONS_SPARE);
+        let is_provisional = !self.admitted.contains(&node);
+        if of_peer >= CONNECTIONS_PER_PEER_MAX
+            || self.state.len() >= connections_max
+            || (is_provisional && self.provisional_links().count() >= PROVISIONAL_LINKS_MAX)
+        {
+            return Some(RejectReason::Limit);
+        }
+
+        None
     }
 
     /// Updates the dialer's targets. An address configured without a key uses the key that was last learned there.
@@ -108,10 +112,10 @@ impl Driver {
         let mut plan: BTreeMap<Destination, Vec<DialAddress>> = BTreeMap::new();
         let mut configured = BTreeSet::new();
         for peer in &self.desired.peers {
-            let to = match peer
+            let known_key = peer
                 .node
-                .or_else(|| self.learned.get(&peer.address).copied())
-            {
+                .or_else(|| self.learned.get(&peer.address).copied());
+            let to = match known_key {
                 Some(node) if node == self.shared.node() || !self.may_link(node) => continue,
                 Some(node) => {
                     configured.insert(node);
@@ -128,27 +132,25 @@ impl Driver {
             }
         }
         self.selector.reserve_for(configured);
-        let resolved = self
-            .network
-            .resolver
-            .export(|_| true)
-            .into_values()
-            .flatten();
-        let dialled = Vec::from_iter(
-            self.desired
-                .peers
-                .iter()
-                .filter_map(|peer| peer.address.ip())
-                .chain(resolved),
-        );
-        self.quic_handshakes.set_dialled(&dialled);
-        self.tcp_handshakes.set_dialled(&dialled);
+        self.update_dialled_addresses();
         self.shared
             .failed_dials()
             .retain(|to, _| plan.contains_key(to));
         self.dials.cancel(|to| !plan.contains_key(to));
         self.dialer
             .set_targets(Instant::now(), plan, &self.selector.connected());
+    }
+
+    /// Tells the handshake limiters the IP addresses of the configured peers.
+    fn update_dialled_addresses(&mut self) {
+        let peers = &self.desired.peers;
+        let mut dialled: Vec<_> = peers.iter().filter_map(|peer| peer.address.ip()).collect();
+        for resolved in self.network.resolver.export(|_| true).into_values() {
+            dialled.extend(resolved);
+        }
+
+        self.quic_handshakes.set_dialled(&dialled);
+        self.tcp_handshakes.set_dialled(&dialled);
     }
 
     /// Records the key of the node at an address that was configured without a key.

@@ -167,7 +167,8 @@ impl Driver {
         }
     }
 
-    fn on_dial_failed(&mut self, Attempt { to, effort, .. }: Attempt, failures: &[DialFailure]) {
+    fn on_dial_failed(&mut self, attempt: Attempt, failures: &[DialFailure]) {
+        let Attempt { to, effort, .. } = attempt;
         tracing::debug!(?to, ?failures, "dial failed");
         let is_slow = |failure: &DialFailure| {
             matches!(
@@ -175,14 +176,12 @@ impl Driver {
                 DialError::HandshakeTimeout | DialError::PacketSize
             )
         };
-        self.dialer.attempt_ended(
-            &to,
-            if failures.iter().any(is_slow) {
-                Outcome::TimedOut
-            } else {
-                Outcome::Failed
-            },
-        );
+        let outcome = if failures.iter().any(is_slow) {
+            Outcome::TimedOut
+        } else {
+            Outcome::Failed
+        };
+        self.dialer.attempt_ended(&to, outcome);
         increment(&self.shared.totals.dials_failed);
         let other = failures.iter().find_map(|failure| match failure.cause {
             DialError::WrongKey(node) => Some((node, failure.remote)),
@@ -199,13 +198,10 @@ impl Driver {
                     // A learned address now belongs to a different node.
                     self.plan_dials();
                 } else if let Some(remote) = remote {
-                    self.reject(
-                        node,
-                        remote,
-                        RejectReason::WrongKey {
-                            expected: *expected,
-                        },
-                    );
+                    let reason = RejectReason::WrongKey {
+                        expected: *expected,
+                    };
+                    self.reject(node, remote, reason);
                 }
             }
             (_, None) => {}

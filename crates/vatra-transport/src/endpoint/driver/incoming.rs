@@ -101,19 +101,17 @@ impl Driver {
     }
 
     /// Handles an incoming TCP connection. At the total limit, it displaces another handshake.
-    pub(super) fn on_incoming_tcp(
-        &mut self,
-        IncomingTcp {
+    pub(super) fn on_incoming_tcp(&mut self, incoming: IncomingTcp) {
+        let IncomingTcp {
             stream,
             remote,
             tls,
-        }: IncomingTcp,
-    ) {
-        let (handshakes, Some(upgrader)) =
-            (&mut self.tcp_handshakes, self.network.upgrader.clone())
-        else {
+        } = incoming;
+        let Some(upgrader) = self.network.upgrader.clone() else {
             return;
         };
+
+        let handshakes = &mut self.tcp_handshakes;
         let source = handshakes.source(remote, true);
         if !handshakes.allows(Instant::now(), source) {
             return increment(&self.shared.totals.handshakes_rejected);
