@@ -94,24 +94,20 @@ impl Election {
 
     pub(crate) fn set_ranks(&self, ranks: BTreeMap<String, (Version, u8)>) {
         let mut polls = self.polls();
-        let offers = ranks.into_iter().map(|(name, (version, rank))| {
-            let known = polls
-                .own
-                .get(&name)
-                .filter(|(offer, _)| offer.version == version);
-            let since = known.map_or_else(Instant::now, |(_, since)| *since);
-            (
-                name,
-                (
-                    Offer {
-                        version,
-                        rank: Some(rank),
-                    },
-                    since,
-                ),
-            )
-        });
-        polls.own = offers.collect();
+        let mut own = BTreeMap::new();
+        for (name, (version, rank)) in ranks {
+            let since = match polls.own.get(&name) {
+                Some((known, since)) if known.version == version => *since,
+                _ => Instant::now(),
+            };
+            let offer = Offer {
+                version,
+                rank: Some(rank),
+            };
+            own.insert(name, (offer, since));
+        }
+
+        polls.own = own;
     }
 
     /// Returns this node's offers for the sinks that a sibling asked about.
@@ -143,29 +139,35 @@ impl Election {
 
     pub(crate) fn deliverer(&self, me: NodeKey, name: &str) -> Deliverer {
         let polls = self.polls();
-        if !polls.is_ready && polls.is_overdue {
-            return Deliverer::Unconfirmed;
+        if !polls.is_ready {
+            return if polls.is_overdue {
+                Deliverer::Unconfirmed
+            } else {
+                Deliverer::Undecided
+            };
         }
-        let Some((own, since)) = polls.own.get(name).filter(|_| polls.is_ready) else {
+        let Some((own, since)) = polls.own.get(name) else {
             return Deliverer::Undecided;
         };
         let own_bid = (own.rank.unwrap_or(0), polls.last_leader_term, Reverse(me));
         let (mut best, mut is_pending) = (own_bid, false);
-        for (key, (offers, _)) in polls
-            .siblings
-            .iter()
-            .filter(|(_, (_, at))| at.elapsed() < OFFER_LIFETIME)
-        {
+        for (key, (offers, received_at)) in &polls.siblings {
+            if received_at.elapsed() >= OFFER_LIFETIME {
+                continue;
+            }
+
             let offer = offers.sinks.get(name).copied().unwrap_or_default();
             if offer.version > own.version {
                 return Deliverer::Outdated;
             }
-            match offer.rank.filter(|_| offer.version == own.version) {
-                Some(rank) => best = best.max((rank, offers.last_leader_term, Reverse(*key))),
-                None => {
-                    is_pending |= own_bid.0 == 0
-                        || (own_bid.0, offers.last_leader_term, Reverse(*key)) > own_bid
-                }
+
+            let bid = |rank| (rank, offers.last_leader_term, Reverse(*key));
+            if let Some(rank) = offer.rank
+                && offer.version == own.version
+            {
+                best = best.max(bid(rank));
+            } else if own_bid.0 == 0 || bid(own_bid.0) > own_bid {
+                is_pending = true;
             }
         }
         match best {
@@ -196,27 +198,16 @@ pub(crate) async fn poll_siblings(shared: Arc<Shared>, is_restored: bool) {
             let _ = changes.changed().await;
             continue;
         }
-        let (siblings, mut calls) = (shared.host.siblings(), JoinSet::new());
-        for key in siblings
+
+        let siblings = shared.host.siblings();
+        let linked: Vec<NodeKey> = siblings
             .iter()
             .filter(|sibling| sibling.is_linked)
             .map(|sibling| sibling.key)
-        {
-            let (rpc, request) = (shared.rpc.clone(), Request::Offers(names.clone()));
-            calls.spawn(async move { (key, rpc.call(key, request, POLL_INTERVAL).await) });
-        }
-        let asked = calls.len();
-        let mut responders = vec![shared.me];
-        while let Some(response) = calls.join_next().await {
-            if let Ok((key, Some(Response::Offers(offers)))) = response {
-                responders.push(key);
-                shared
-                    .election
-                    .polls()
-                    .siblings
-                    .insert(key, (offers, Instant::now()));
-            }
-        }
+            .collect();
+        let responders = request_offers(&shared, &linked, &names).await;
+        let all_responded = responders.len() > linked.len();
+
         // Every committed removal is known to a majority of the voters.
         let voters: Vec<NodeKey> = shared
             .members()
@@ -224,26 +215,44 @@ pub(crate) async fn poll_siblings(shared: Arc<Shared>, is_restored: bool) {
             .filter(|(_, votes)| *votes)
             .map(|(key, _)| key)
             .collect();
-        let has_majority = voters
-            .iter()
-            .filter(|voter| responders.contains(voter))
-            .count()
-            * 2
-            > voters.len();
+        let responding_voters = voters.iter().filter(|voter| responders.contains(voter));
+        let has_majority = responding_voters.count() * 2 > voters.len();
         let may_proceed_alone =
             started.elapsed() >= STARTUP_TIMEOUT && !(is_restored && voters.is_empty());
         {
             let mut polls = shared.election.polls();
-            polls.siblings.retain(|key, _| {
-                siblings
-                    .iter()
-                    .any(|sibling| sibling.key == *key && sibling.is_linked)
-            });
-            polls.is_ready |= (has_majority && responders.len() > asked) || may_proceed_alone;
+            polls.siblings.retain(|key, _| linked.contains(key));
+            polls.is_ready |= (has_majority && all_responded) || may_proceed_alone;
             polls.is_overdue = started.elapsed() >= STARTUP_TIMEOUT;
         }
         shared.election.polled.send_replace(());
         // Poll again after either a change or the interval.
         let _ = timeout(POLL_INTERVAL, changes.changed()).await;
     }
+}
+
+/// Requests and records the offers of `siblings` for the sinks in `names`.
+///
+/// Returns this node and the siblings that responded.
+async fn request_offers(shared: &Shared, siblings: &[NodeKey], names: &[String]) -> Vec<NodeKey> {
+    let mut calls = JoinSet::new();
+    for &key in siblings {
+        let rpc = shared.rpc.clone();
+        let request = Request::Offers(names.to_vec());
+        calls.spawn(async move { (key, rpc.call(key, request, POLL_INTERVAL).await) });
+    }
+
+    let mut responders = vec![shared.me];
+    while let Some(response) = calls.join_next().await {
+        if let Ok((key, Some(Response::Offers(offers)))) = response {
+            responders.push(key);
+            shared
+                .election
+                .polls()
+                .siblings
+                .insert(key, (offers, Instant::now()));
+        }
+    }
+
+    responders
 }

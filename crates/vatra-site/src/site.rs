@@ -140,6 +140,10 @@ impl Member {
             key_of(metrics.membership_config.membership().get_node(&leader)?)?,
         ))
     }
+
+    fn is_leader(&self) -> bool {
+        self.leader().is_some_and(|(leader, _)| leader == self.id)
+    }
 }
 
 /// The state shared by the `Site` handle, the supervisor and the request handlers.
@@ -216,12 +220,15 @@ impl Shared {
 
     /// Commits `command` if this node is the leader of a fully bootstrapped group.
     async fn commit_as_leader(&self, member: &Member, command: Command) -> Option<Outcome> {
-        self.applied
-            .read(|state| state.founded)
-            .filter(|_| !self.awaits_voters(member))?;
-        member.leader().filter(|(leader, _)| *leader == member.id)?;
-        let written = member.raft.client_write(command);
-        Some(timeout(COMMIT_TIMEOUT, written).await.ok()?.ok()?.data)
+        let is_founded = self.applied.read(|state| state.founded.is_some());
+        if !is_founded || self.awaits_voters(member) || !member.is_leader() {
+            return None;
+        }
+
+        match timeout(COMMIT_TIMEOUT, member.raft.client_write(command)).await {
+            Ok(Ok(response)) => Some(response.data),
+            Ok(Err(_)) | Err(_) => None,
+        }
     }
 
     async fn try_write(&self, command: &Command) -> Option<Outcome> {
@@ -250,21 +257,23 @@ impl Shared {
         Some(match incoming {
             Request::Status => Response::Status(self.member_status(&member)),
             Request::Join { id } => {
-                member.leader().filter(|(leader, _)| *leader == member.id)?;
+                if !member.is_leader() {
+                    return None;
+                }
+
                 let added = raft.add_learner(id, Node::new(from), false);
                 timeout(COMMIT_TIMEOUT, added).await.ok()?.ok()?;
                 Response::Joined
             }
             Request::Propose(command) => {
                 // The proposer of a merge has the merged state already.
-                let scope = Some(command.scope())
-                    .filter(|scope| *scope != Scope::All)
-                    .unwrap_or(Scope::Counters);
+                let scope = match command.scope() {
+                    Scope::All => Scope::Counters,
+                    scope => scope,
+                };
                 let outcome = self.commit_as_leader(&member, command).await?;
-                Response::Done(
-                    outcome,
-                    Box::new(self.applied.read(|state| state.excerpt(&scope))),
-                )
+                let excerpt = self.applied.read(|state| state.excerpt(&scope));
+                Response::Done(outcome, Box::new(excerpt))
             }
             Request::Offers(names) => Response::Offers(self.election.offers(self, names)),
             // Raft messages for an earlier ID of this node are ignored, because that member's votes and log are gone.

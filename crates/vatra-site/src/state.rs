@@ -293,19 +293,18 @@ impl SiteState {
                 return self.apply_claim(alert, by, node, at, takes_over);
             }
             Command::EraseClaim { alert } => match self.claims.get_mut(&alert) {
-                Some(claim) => (claim.is_released, claim.by) = (true, String::new()),
+                Some(claim) => {
+                    claim.is_released = true;
+                    claim.by = String::new();
+                }
                 None => return Outcome::Stale,
             },
-            Command::Release { alert, token } => {
-                match self
-                    .claims
-                    .get_mut(&alert)
-                    .filter(|claim| claim.token == token && !claim.is_released)
-                {
-                    Some(claim) => claim.is_released = true,
-                    None => return Outcome::Stale,
+            Command::Release { alert, token } => match self.claims.get_mut(&alert) {
+                Some(claim) if claim.token == token && !claim.is_released => {
+                    claim.is_released = true
                 }
-            }
+                _ => return Outcome::Stale,
+            },
             Command::Put {
                 name,
                 based_on,
@@ -315,43 +314,50 @@ impl SiteState {
                 name,
                 based_on,
                 generation,
-            } => {
-                if self.version(&name).generation > based_on
-                    && self.removed.get(&name) != Some(&generation)
-                {
-                    return Outcome::Stale;
-                }
-                self.merge_tombstone(&name, generation);
-            }
+            } => return self.apply_remove(&name, based_on, generation),
             Command::Acknowledge {
                 name,
                 generation,
-                place: position,
+                place,
                 report,
-            } => {
-                let known = self
-                    .subscriptions
-                    .get_mut(&name)
-                    .filter(|known| known.version.generation == generation);
-                let Some(known) = known else {
-                    return Outcome::Stale;
-                };
-                // Keep the previous portable cursor if there is no new one: an earlier position is better than none.
-                let portable = position.portable.or_else(|| known.place.portable.take());
-                (known.place, known.report) = (
-                    StreamPosition {
-                        portable,
-                        ..position
-                    },
-                    report,
-                );
-                known.acknowledgements = known.acknowledgements.saturating_add(1);
-            }
+            } => return self.apply_acknowledge(&name, generation, place, report),
             Command::Read { .. } => {}
             Command::Merge(other) => {
                 self.merge(&other);
             }
         }
+        Outcome::Done
+    }
+
+    fn apply_remove(&mut self, name: &str, based_on: u64, generation: u64) -> Outcome {
+        let is_repeated = self.removed.get(name) == Some(&generation);
+        if self.version(name).generation > based_on && !is_repeated {
+            return Outcome::Stale;
+        }
+
+        self.merge_tombstone(name, generation);
+        Outcome::Done
+    }
+
+    fn apply_acknowledge(
+        &mut self,
+        name: &str,
+        generation: u64,
+        mut place: StreamPosition,
+        report: String,
+    ) -> Outcome {
+        let known = match self.subscriptions.get_mut(name) {
+            Some(known) if known.version.generation == generation => known,
+            _ => return Outcome::Stale,
+        };
+
+        // Keep the previous portable cursor if there is no new one: an earlier position is better than none.
+        if place.portable.is_none() {
+            place.portable = known.place.portable.take();
+        }
+        known.place = place;
+        known.report = report;
+        known.acknowledgements = known.acknowledgements.saturating_add(1);
         Outcome::Done
     }
 

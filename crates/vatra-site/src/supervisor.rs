@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use openraft::error::{InitializeError, RaftError};
 use openraft::{ChangeMembers, Config, Raft, RaftMetrics, SnapshotPolicy};
-use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
+use tokio::time::{Instant, Interval, MissedTickBehavior, interval, sleep, timeout};
 use vatra_model::{Incarnation, NodeKey};
 
 use crate::log_store::{self, LogStore, PersistentState, RaftIdentity};
@@ -141,18 +141,16 @@ impl Supervisor {
     /// Starts Raft from the stored state, or under a new ID if the store has none for its current incarnation.
     async fn open(&mut self) -> Result<Member, String> {
         let host = &self.shared.host;
-        let stored =
+        let decoded =
             PersistentState::read(host.rows()?).and_then(|stored| stored.state().map(|_| stored));
-        let stored = stored.unwrap_or_else(|error| {
+        let stored = decoded.unwrap_or_else(|error| {
             tracing::error!(%error, "failed to decode the stored Raft state of the site");
             PersistentState::default()
         });
-        let membership = match stored
-            .identity
-            .filter(|known| known.incarnation == self.incarnation)
-        {
-            Some(membership) => membership,
-            None => {
+
+        let membership = match stored.identity {
+            Some(identity) if identity.incarnation == self.incarnation => identity,
+            _ => {
                 self.leave().await?;
                 return Box::pin(self.open()).await;
             }
@@ -198,12 +196,11 @@ impl Supervisor {
         let mut ticks = interval(CHECK_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let now = Instant::now();
-        let (ids, links) = (BTreeMap::new(), BTreeMap::new());
         let mut monitor = GroupMonitor {
             member,
             started: now,
-            ids,
-            links,
+            ids: BTreeMap::new(),
+            links: BTreeMap::new(),
             last_new_sibling: now,
             surveyed: None,
             reconciled: None,
@@ -218,19 +215,9 @@ impl Supervisor {
             }
             let siblings = self.shared.host.siblings();
             monitor.update_links(&siblings);
-            let leads_alone = siblings.is_empty()
-                && metrics.current_leader == Some(monitor.member.id)
-                && metrics.membership_config.nodes().count() == 1
-                && self.shared.applied.read(|state| state.founded.is_some());
-            // A single node needs neither heartbeat nor election timers.
-            monitor.member.raft.runtime_config().tick(!leads_alone);
             let awaits_voters = self.shared.awaits_voters(&monitor.member);
-            if leads_alone && monitor.compact_to.is_none() {
-                ticks.reset_after(CHECK_INTERVAL_ALONE);
-            } else if awaits_voters || (siblings.is_empty() && now.elapsed() < CHECK_INTERVAL) {
-                // Poll faster during bootstrap, which delays commands and the startup of a single-node site.
-                ticks.reset_after(CHECK_INTERVAL / 20);
-            }
+            self.adjust_timers(&monitor, &metrics, &siblings, awaits_voters, &mut ticks);
+
             if let Some((id, key)) = monitor.member.leader()
                 && leader.replace(id) != Some(id)
                 && !siblings.is_empty()
@@ -239,15 +226,13 @@ impl Supervisor {
                 tracing::info!(leader = %name, term = metrics.current_term, "the site's Raft group has a new leader");
             }
             let is_member = metrics.membership_config.nodes().next().is_some();
-            let statuses = match monitor.surveyed {
-                Some(at)
-                    if is_member
-                        && at.elapsed() < SURVEY_INTERVAL
-                        && monitor.is_survey_current(&metrics) =>
-                {
-                    Vec::new()
-                }
-                _ => self.survey(&mut monitor, &siblings).await,
+            let is_survey_recent = monitor
+                .surveyed
+                .is_some_and(|at| at.elapsed() < SURVEY_INTERVAL);
+            let statuses = if is_member && is_survey_recent && monitor.is_survey_current(&metrics) {
+                Vec::new()
+            } else {
+                self.survey(&mut monitor, &siblings).await
             };
             if !is_member {
                 self.find_group(&monitor, &siblings, &statuses).await;
@@ -269,6 +254,32 @@ impl Supervisor {
                 self.reconcile(&mut monitor, &metrics).await;
             }
             self.compact_log(&mut monitor, &metrics).await;
+        }
+    }
+
+    /// Slows the checks and stops Raft's timers while this node leads alone, and speeds up the checks during bootstrap.
+    fn adjust_timers(
+        &self,
+        monitor: &GroupMonitor,
+        metrics: &RaftMetrics<u64, Node>,
+        siblings: &[Sibling],
+        awaits_voters: bool,
+        ticks: &mut Interval,
+    ) {
+        let leads_alone = siblings.is_empty()
+            && metrics.current_leader == Some(monitor.member.id)
+            && metrics.membership_config.nodes().count() == 1
+            && self.shared.applied.read(|state| state.founded.is_some());
+        // A single node needs neither heartbeat nor election timers.
+        monitor.member.raft.runtime_config().tick(!leads_alone);
+
+        if leads_alone && monitor.compact_to.is_none() {
+            ticks.reset_after(CHECK_INTERVAL_ALONE);
+        } else if awaits_voters
+            || (siblings.is_empty() && monitor.started.elapsed() < CHECK_INTERVAL)
+        {
+            // Poll faster during bootstrap, which delays commands and the startup of a single-node site.
+            ticks.reset_after(CHECK_INTERVAL / 20);
         }
     }
 
@@ -355,9 +366,11 @@ impl Supervisor {
         }
         let ours = self.shared.applied.read(|state| state.founded)?;
         let mut others = statuses.iter().filter_map(|status| status.group.as_ref());
-        others
-            .any(|group| group.founded < ours)
-            .then_some("an older group exists at this site")
+        if others.any(|group| group.founded < ours) {
+            return Some("an older group exists at this site");
+        }
+
+        None
     }
 
     /// Returns whether a member is permanently gone, because its key is revoked or its node now uses a different Raft
@@ -377,20 +390,7 @@ impl Supervisor {
     async fn maintain_group(&self, monitor: &GroupMonitor, metrics: &RaftMetrics<u64, Node>) {
         let raft = &monitor.member.raft;
         if self.shared.applied.read(|state| state.founded.is_none()) {
-            // `Found` goes last, so that no client is served before this node's ledger is committed.
-            let found = Command::Found {
-                at: self.shared.host.now(),
-                by: monitor.member.id,
-            };
-            for command in self.differences().into_iter().chain([found]) {
-                if !matches!(
-                    timeout(CHANGE_TIMEOUT, raft.client_write(command)).await,
-                    Ok(Ok(_))
-                ) {
-                    break;
-                }
-            }
-            return;
+            return self.complete_bootstrap(monitor).await;
         }
         let members = metrics.membership_config.membership();
         if let [_, wanted] = &members.get_joint_config()[..] {
@@ -401,28 +401,12 @@ impl Supervisor {
             .nodes()
             .partition(|(id, node)| self.is_gone(monitor, **id, Some(node)));
         let voters: BTreeSet<u64> = members.voter_ids().collect();
-        let last = metrics.last_log_index.unwrap_or(0);
-        let candidate = |(id, node): (&u64, &Node)| {
-            let (is_leader, is_voter) = (*id == monitor.member.id, voters.contains(id));
-            let matched = metrics
-                .replication
-                .as_ref()
-                .and_then(|all| all.get(id).copied().flatten());
-            let keeps_up = matched.is_some_and(|matched| matched.index + BEHIND_MAX >= last);
-            let link = key_of(node).and_then(|key| monitor.links.get(&key));
-            let is_healthy = is_leader
-                || link.is_some_and(|(is_linked, since)| match is_voter {
-                    true => *is_linked || since.elapsed() < VOTER_TIMEOUT,
-                    false => *is_linked && keeps_up,
-                });
-            Candidate {
-                id: *id,
-                is_leader,
-                is_voter,
-                is_healthy,
-            }
-        };
-        let wanted = select_voters(&left.into_iter().map(candidate).collect::<Vec<_>>());
+        let candidates: Vec<Candidate> = left
+            .into_iter()
+            .map(|(id, node)| monitor.candidate(*id, node, voters.contains(id), metrics))
+            .collect();
+        let wanted = select_voters(&candidates);
+
         let changes = if wanted != voters {
             ChangeMembers::ReplaceAllVoters(wanted)
         } else if !gone.is_empty() {
@@ -431,6 +415,21 @@ impl Supervisor {
             return;
         };
         change_members(raft, changes).await;
+    }
+
+    /// Commits this node's ledger to a new group, then marks the group as founded.
+    async fn complete_bootstrap(&self, monitor: &GroupMonitor) {
+        // `Found` goes last, so that no client is served before this node's ledger is committed.
+        let found = Command::Found {
+            at: self.shared.host.now(),
+            by: monitor.member.id,
+        };
+        for command in self.differences().into_iter().chain([found]) {
+            let result = timeout(CHANGE_TIMEOUT, monitor.member.raft.client_write(command)).await;
+            if !matches!(result, Ok(Ok(_))) {
+                break;
+            }
+        }
     }
 
     /// Returns the commands that bring the group's state up to date with this node's ledger.
@@ -506,6 +505,37 @@ async fn change_members(raft: &Raft<Types>, changes: ChangeMembers<u64, Node>) {
 }
 
 impl GroupMonitor {
+    /// Describes the member `id` for the selection of voters.
+    fn candidate(
+        &self,
+        id: u64,
+        node: &Node,
+        is_voter: bool,
+        metrics: &RaftMetrics<u64, Node>,
+    ) -> Candidate {
+        let last = metrics.last_log_index.unwrap_or(0);
+        let matched = metrics
+            .replication
+            .as_ref()
+            .and_then(|all| all.get(&id).copied().flatten());
+        let keeps_up = matched.is_some_and(|matched| matched.index + BEHIND_MAX >= last);
+
+        let is_leader = id == self.member.id;
+        let is_healthy = match key_of(node).and_then(|key| self.links.get(&key)) {
+            _ if is_leader => true,
+            Some((is_linked, since)) if is_voter => *is_linked || since.elapsed() < VOTER_TIMEOUT,
+            Some((is_linked, _)) => *is_linked && keeps_up,
+            None => false,
+        };
+
+        Candidate {
+            id,
+            is_leader,
+            is_voter,
+            is_healthy,
+        }
+    }
+
     /// Returns whether the surveyed IDs match the membership. A stale survey would make a member that has just rejoined
     /// appear to be gone.
     fn is_survey_current(&self, metrics: &RaftMetrics<u64, Node>) -> bool {

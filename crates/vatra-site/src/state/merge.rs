@@ -291,57 +291,66 @@ impl SiteState {
     ///
     /// Claims that have expired by `now` are omitted.
     pub(crate) fn missing_from(&self, other: &SiteState, now: WallMs) -> Vec<SiteState> {
-        let claims = self.claims.iter().filter(|(alert, claim)| {
-            claim.until > now
-                && other
-                    .claims
-                    .get(alert)
-                    .is_none_or(|known| known.precedence() < claim.precedence())
-        });
-        let removed = self
-            .removed
-            .keys()
-            .filter(|name| self.version(name) > other.version(name));
-        let changed = self
-            .subscriptions
-            .iter()
-            .filter(|(name, known)| other.subscriptions.get(*name) != Some(known));
-        let names = removed.chain(changed.map(|(name, _)| name)).cloned();
-        let scopes = names
-            .map(Scope::Subscription)
-            .chain(claims.map(|(alert, _)| Scope::Claim(*alert)));
-        let mut missing: Vec<SiteState> = scopes
-            .map(|scope| (self.excerpt(&scope), other.fragment(&scope)))
-            .filter_map(|(ours, mut theirs)| {
-                (theirs.merge(&ours) != Changes::default()).then_some(ours)
-            })
-            .collect();
+        let mut missing = Vec::new();
+        for scope in self.differing_scopes(other, now) {
+            let ours = self.excerpt(&scope);
+            let mut theirs = other.fragment(&scope);
+            if theirs.merge(&ours) != Changes::default() {
+                missing.push(ours);
+            }
+        }
+
         for (origin, rule) in &self.quarantine {
-            let fragment = SiteState {
-                quarantine: [(*origin, rule.clone())].into(),
-                ..SiteState::default()
-            };
-            missing.extend((other.quarantine.get(origin) < Some(rule)).then_some(fragment));
+            if other.quarantine.get(origin) < Some(rule) {
+                missing.push(SiteState {
+                    quarantine: [(*origin, rule.clone())].into(),
+                    ..SiteState::default()
+                });
+            }
         }
-        for (name, at) in self
-            .revoked_tokens
-            .iter()
-            .filter(|(name, at)| other.revoked_tokens.get(*name) < Some(at))
-        {
-            missing.push(SiteState {
-                revoked_tokens: [(name.clone(), *at)].into(),
-                ..SiteState::default()
-            });
+
+        for (name, at) in &self.revoked_tokens {
+            if other.revoked_tokens.get(name) < Some(at) {
+                missing.push(SiteState {
+                    revoked_tokens: [(name.clone(), *at)].into(),
+                    ..SiteState::default()
+                });
+            }
         }
+
         let counters = self.fragment(&Scope::Counters);
-        missing.extend(
-            other
-                .fragment(&Scope::Counters)
-                .merge(&counters)
-                .counters
-                .then_some(counters),
-        );
+        let changes = other.fragment(&Scope::Counters).merge(&counters);
+        if changes.counters {
+            missing.push(counters);
+        }
+
         missing
+    }
+
+    /// Returns the subscriptions and the unexpired claims of which this state may have a newer version than `other`.
+    fn differing_scopes(&self, other: &SiteState, now: WallMs) -> Vec<Scope> {
+        let mut scopes = Vec::new();
+        for name in self.removed.keys() {
+            if self.version(name) > other.version(name) {
+                scopes.push(Scope::Subscription(name.clone()));
+            }
+        }
+        for (name, known) in &self.subscriptions {
+            if other.subscriptions.get(name) != Some(known) {
+                scopes.push(Scope::Subscription(name.clone()));
+            }
+        }
+
+        for (alert, claim) in &self.claims {
+            let theirs = other.claims.get(alert);
+            if claim.until > now
+                && theirs.is_none_or(|known| known.precedence() < claim.precedence())
+            {
+                scopes.push(Scope::Claim(*alert));
+            }
+        }
+
+        scopes
     }
 
     /// Returns the state of a site whose member has never published an alert.
