@@ -91,55 +91,87 @@ pub fn sighted_indicators(alert: &AlertView) -> Vec<(MemberCode, &Sighting, &Ind
 
 /// Builds the document of `alert`, and returns it with its approximate size in bytes.
 pub(crate) fn build(key: u64, version: u32, alert: &AlertView) -> (TantivyDocument, usize) {
-    let (mut document, mut bytes) = (TantivyDocument::new(), 0);
+    let mut document = TantivyDocument::new();
     document.add_u64(KEY, key);
     document.add_u64(VERSION, version.into());
 
-    let mut texts = vec![&alert.title, &alert.code];
-    texts.extend(
-        [
-            &alert.body,
-            &alert.instruction,
-            &alert.serial,
-            &alert.external_id,
-        ]
-        .into_iter()
-        .flatten(),
-    );
-    texts.extend(
-        alert
-            .translations
-            .values()
-            .flat_map(|text| text.body.iter().chain([&text.title])),
-    );
-    texts.extend(
-        alert
-            .vulnerabilities
-            .iter()
-            .chain(alert.timeline.iter().map(|entry| &entry.text)),
-    );
-    texts.extend(
-        alert
-            .comments()
-            .into_iter()
-            .map(|(_, comment)| &comment.text),
-    );
-    texts.extend(alert.attachments.iter().map(|file| &file.name));
-    texts.extend(
-        alert
-            .areas
-            .iter()
-            .flat_map(|area| area.codes.iter().chain([&area.description])),
-    );
+    let mut texts = searchable_texts(alert);
+    let mut markers = BTreeSet::new();
+    let terms = indicator_terms(alert, &mut texts, &mut markers);
+    for id in alert.related.iter().chain(&alert.supersedes) {
+        markers.insert(encode_link(*id));
+    }
+    for marker in &markers {
+        document.add_bytes(VALUES, marker);
+    }
 
+    let mut bytes = 0;
+    for ((field, term), usage) in terms {
+        bytes += 2 * term.len();
+        document.add_bytes(field, &term);
+        if !usage.is_for_detection {
+            document.add_bytes(CONTEXT, &qualified(field, &term));
+        }
+        if usage.is_sighted {
+            document.add_bytes(SIGHTED, &qualified(field, &term));
+        }
+    }
+    for text in texts {
+        bytes += text.len();
+        document.add_text(TEXT, normalize(text));
+    }
+
+    (document, bytes)
+}
+
+/// What the indicators that share a term have in common.
+#[derive(Default)]
+struct TermUsage {
+    /// Whether any of them is for detection.
+    is_for_detection: bool,
+    /// Whether any of them has a sighting.
+    is_sighted: bool,
+}
+
+/// Returns the texts of `alert` that are found by their words, except those of its indicators.
+fn searchable_texts(alert: &AlertView) -> Vec<&String> {
+    let mut texts = vec![&alert.title, &alert.code];
+    texts.extend(&alert.body);
+    texts.extend(&alert.instruction);
+    texts.extend(&alert.serial);
+    texts.extend(&alert.external_id);
+    for translation in alert.translations.values() {
+        texts.extend(&translation.body);
+        texts.push(&translation.title);
+    }
+
+    texts.extend(&alert.vulnerabilities);
+    texts.extend(alert.timeline.iter().map(|entry| &entry.text));
+    for (_, comment) in alert.comments() {
+        texts.push(&comment.text);
+    }
+    texts.extend(alert.attachments.iter().map(|file| &file.name));
+    for area in &alert.areas {
+        texts.extend(&area.codes);
+        texts.push(&area.description);
+    }
+
+    texts
+}
+
+/// Returns the terms of the alert's indicators. Adds their words to `texts`, and their prefix lengths to `markers`.
+fn indicator_terms<'a>(
+    alert: &'a AlertView,
+    texts: &mut Vec<&'a String>,
+    markers: &mut BTreeSet<Vec<u8>>,
+) -> BTreeMap<(Field, Vec<u8>), TermUsage> {
     let sighted = BTreeSet::from_iter(
         sighted_indicators(alert)
             .into_iter()
             .map(|(.., indicator)| &indicator.iid),
     );
-    // Each term maps to whether any of its indicators is for detection, and whether any has a sighting.
-    let mut terms = BTreeMap::<(Field, Vec<u8>), (bool, bool)>::new();
-    let mut markers = BTreeSet::new();
+
+    let mut terms = BTreeMap::<_, TermUsage>::new();
     for indicator in &alert.indicators {
         let values = observables(indicator);
         // Values of other types, such as mutexes and registry keys, and file names are found by their words.
@@ -150,44 +182,24 @@ pub(crate) fn build(key: u64, version: u32, alert: &AlertView) -> (TantivyDocume
             texts.extend(&indicator.value);
         }
         texts.extend(&indicator.comment);
+
         let mut add = |field, value: &Observable| {
             let term = encode(value);
-            markers.extend(network_of(value).map(|_| term[..LENGTH_MARKER_BYTES].to_vec()));
-            let (is_for_detection, is_sighted) = terms.entry((field, term)).or_default();
-            *is_for_detection |= !alert.is_context(indicator);
-            *is_sighted |= sighted.contains(&indicator.iid);
+            if network_of(value).is_some() {
+                markers.insert(term[..LENGTH_MARKER_BYTES].to_vec());
+            }
+
+            let usage = terms.entry((field, term)).or_default();
+            usage.is_for_detection |= !alert.is_context(indicator);
+            usage.is_sighted |= sighted.contains(&indicator.iid);
         };
         for value in &values {
             add(VALUES, value);
-            containers(value)
-                .iter()
-                .for_each(|container| add(CONTAINERS, container));
+            for container in &containers(value) {
+                add(CONTAINERS, container);
+            }
         }
     }
-    markers.extend(
-        alert
-            .related
-            .iter()
-            .chain(&alert.supersedes)
-            .copied()
-            .map(encode_link),
-    );
-    markers
-        .iter()
-        .for_each(|marker| document.add_bytes(VALUES, marker));
-    for ((field, term), (is_for_detection, is_sighted)) in terms {
-        bytes += 2 * term.len();
-        document.add_bytes(field, &term);
-        if !is_for_detection {
-            document.add_bytes(CONTEXT, &qualified(field, &term));
-        }
-        if is_sighted {
-            document.add_bytes(SIGHTED, &qualified(field, &term));
-        }
-    }
-    for text in texts {
-        bytes += text.len();
-        document.add_text(TEXT, normalize(text));
-    }
-    (document, bytes)
+
+    terms
 }

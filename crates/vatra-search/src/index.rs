@@ -282,12 +282,12 @@ fn segment_files(engine: &tantivy::Index) -> Result<Vec<PathBuf>, IndexError> {
     };
     let mut files = Vec::new();
     for segment in engine.searchable_segment_metas()? {
-        let components = [Postings, Positions, Terms, Store, FastFields, FieldNorms].into_iter();
-        files.extend(
-            components
-                .chain(segment.has_deletes().then_some(Delete))
-                .map(|it| segment.relative_path(it)),
-        );
+        for component in [Postings, Positions, Terms, Store, FastFields, FieldNorms] {
+            files.push(segment.relative_path(component));
+        }
+        if segment.has_deletes() {
+            files.push(segment.relative_path(Delete));
+        }
     }
     Ok(files)
 }

@@ -146,10 +146,8 @@ impl Searcher {
                     reader.fast_fields().u64(VERSION_NAME)?,
                 );
                 for document in reader.doc_ids_alive() {
-                    let (key, version) = keys
-                        .first(document)
-                        .zip(versions.first(document))
-                        .ok_or(IndexError::Corrupt)?;
+                    let key = keys.first(document).ok_or(IndexError::Corrupt)?;
+                    let version = versions.first(document).ok_or(IndexError::Corrupt)?;
                     visit(key, version as u32);
                 }
             }
@@ -183,23 +181,22 @@ impl Searcher {
         clause: &Clause,
         lookup: &mut Lookup<'_>,
     ) -> Result<Box<dyn EngineQuery>, IndexError> {
-        let link = clause
-            .link
-            .map(|alert| Term::from_field_bytes(VALUES, &encode_link(alert)));
-        let mut alternatives = Vec::from_iter(link.map(|term| phrase(vec![term])));
-        for probe in clause
-            .value
-            .as_ref()
-            .map(|value| lookup.probes(value))
-            .transpose()?
-            .unwrap_or_default()
-        {
-            let term = |bytes: &[u8]| Term::from_field_bytes(probe.field, bytes);
-            alternatives.push(match &probe.last {
-                Some(last) => between(term(&probe.first), term(last)),
-                None => phrase(vec![term(&probe.first)]),
-            });
+        let mut alternatives = Vec::new();
+        if let Some(alert) = clause.link {
+            let term = Term::from_field_bytes(VALUES, &encode_link(alert));
+            alternatives.push(phrase(vec![term]));
         }
+
+        if let Some(value) = &clause.value {
+            for probe in lookup.probes(value)? {
+                let term = |bytes: &[u8]| Term::from_field_bytes(probe.field, bytes);
+                alternatives.push(match &probe.last {
+                    Some(last) => between(term(&probe.first), term(last)),
+                    None => phrase(vec![term(&probe.first)]),
+                });
+            }
+        }
+
         let mut words = Vec::from_iter(
             clause
                 .words
@@ -216,8 +213,13 @@ impl Searcher {
             }
             Some(prefix) => {
                 let last = Term::from_field_text(TEXT, &last_with_prefix(prefix));
-                let mut required = Vec::from_iter(words.pop().map(|first| between(first, last)));
-                required.extend((!words.is_empty()).then(|| phrase(words)));
+                let mut required = Vec::new();
+                if let Some(first) = words.pop() {
+                    required.push(between(first, last));
+                }
+                if !words.is_empty() {
+                    required.push(phrase(words));
+                }
                 alternatives.push(Box::new(BooleanQuery::intersection(required)));
             }
         }
@@ -388,9 +390,11 @@ impl Segment<'_> {
 
     /// Returns the key of `document`, unless it has been removed.
     fn key_of(&self, document: DocId) -> Option<u64> {
-        self.keys
-            .first(document)
-            .filter(|_| !self.reader.is_deleted(document))
+        if self.reader.is_deleted(document) {
+            return None;
+        }
+
+        self.keys.first(document)
     }
 
     fn collect(

@@ -42,7 +42,10 @@ impl Value {
     /// Returns the normalised value, or `None` if its type was not recognised.
     #[must_use]
     pub fn recognised(&self) -> Option<&Observable> {
-        Some(&self.0).filter(|value| !matches!(value, Observable::FileName(_)))
+        match &self.0 {
+            Observable::FileName(_) => None,
+            value => Some(value),
+        }
     }
 
     /// Returns how `indicator` relates to this value, if at all.
@@ -63,8 +66,10 @@ impl Value {
             Some(Relation::Exact)
         } else if covers(indicator, &self.0) {
             Some(Relation::Covers)
+        } else if covers(&self.0, indicator) {
+            Some(Relation::Within)
         } else {
-            covers(&self.0, indicator).then_some(Relation::Within)
+            None
         }
     }
 }
