@@ -190,17 +190,15 @@ impl SourceName {
     pub fn checked(self) -> Result<String, Problem> {
         let is_valid = self.0.len() <= SOURCE_NAME_BYTES_MAX
             && self.0.starts_with(|c: char| c.is_ascii_alphanumeric());
-        SubscriptionName(self.0)
-            .checked()
-            .ok()
-            .filter(|_| is_valid)
-            .ok_or_else(|| {
-                let rule = "letters, digits, '-', '_' or '.', and start with a letter or digit";
-                Problem::parameter(
-                    "name",
-                    format!("source name must be 1 to {SOURCE_NAME_BYTES_MAX} {rule}"),
-                )
-            })
+        if is_valid && let Ok(name) = SubscriptionName(self.0).checked() {
+            return Ok(name);
+        }
+
+        let rule = "letters, digits, '-', '_' or '.', and start with a letter or digit";
+        Err(Problem::parameter(
+            "name",
+            format!("source name must be 1 to {SOURCE_NAME_BYTES_MAX} {rule}"),
+        ))
     }
 }
 
@@ -468,11 +466,9 @@ fn filter_schema(name: &str) -> Value {
 fn add_header(request: &mut RawRequest, name: &str, value: &str) -> Result<(), Problem> {
     let invalid =
         || Problem::parameter(name, format!("{name} must not contain control characters"));
-    let header = HeaderName::try_from(name)
-        .ok()
-        .zip(HeaderValue::from_str(value).ok())
-        .ok_or_else(invalid)?;
-    request.headers.append(header.0, header.1);
+    let header_name = HeaderName::try_from(name).map_err(|_| invalid())?;
+    let header_value = HeaderValue::from_str(value).map_err(|_| invalid())?;
+    request.headers.append(header_name, header_value);
     Ok(())
 }
 
@@ -553,15 +549,26 @@ impl Part for IfMatch {
                     return Ok(IfMatch(None));
                 }
                 let tag = tag.strip_prefix("W/").unwrap_or(tag);
-                let version = tag.strip_prefix('"').and_then(|tag| tag.strip_suffix('"'));
-                let version = version.filter(|_| versions.len() < VERSIONS_MAX).ok_or_else(|| {
-                    let detail = format!("If-Match must be * or a list of up to {VERSIONS_MAX} quoted ETag values");
-                    Problem::parameter("If-Match", detail)
-                })?;
-                versions.push(version.to_owned());
+                let unquoted = tag.strip_prefix('"').and_then(|tag| tag.strip_suffix('"'));
+                match unquoted {
+                    Some(version) if versions.len() < VERSIONS_MAX => {
+                        versions.push(version.to_owned())
+                    }
+                    _ => {
+                        let detail = format!(
+                            "If-Match must be * or a list of up to {VERSIONS_MAX} quoted ETag values"
+                        );
+                        return Err(Problem::parameter("If-Match", detail));
+                    }
+                }
             }
         }
-        Ok(IfMatch((!versions.is_empty()).then_some(versions)))
+
+        if versions.is_empty() {
+            return Ok(IfMatch(None));
+        }
+
+        Ok(IfMatch(Some(versions)))
     }
 }
 

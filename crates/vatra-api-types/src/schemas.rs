@@ -91,13 +91,12 @@ fn collapse_enum(schema: &mut Schema) {
             .unwrap_or_default()
             .to_owned()
     };
-    let lines = variants
-        .iter()
-        .zip(&values)
-        .map(|(variant, value)| format!("\n- `{}`: {}", value, text(variant)));
-    let description = lines.fold(text(schema.as_value()), |all, line| {
-        all + &line.replace('"', "")
-    });
+    let mut description = text(schema.as_value());
+    for (variant, value) in variants.iter().zip(&values) {
+        let line = format!("\n- `{value}`: {}", text(variant));
+        description.push_str(&line.replace('"', ""));
+    }
+
     schema.remove("oneOf");
     schema.insert("type".to_owned(), "string".into());
     schema.insert("enum".to_owned(), values.into());
@@ -110,7 +109,10 @@ fn rewrite_pattern_properties(schema: &mut Schema) {
     let Some(Value::Object(patterns)) = schema.get("patternProperties") else {
         return;
     };
-    let Some((pattern, values)) = patterns.iter().next().filter(|_| patterns.len() == 1) else {
+    if patterns.len() != 1 {
+        return;
+    }
+    let Some((pattern, values)) = patterns.iter().next() else {
         return;
     };
     let (names, values) = (json!({"pattern": pattern}), values.clone());

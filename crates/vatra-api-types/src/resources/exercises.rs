@@ -113,6 +113,11 @@ impl ExerciseStatus {
     /// Returns the exercise that `alert` announces, or `None` if the alert is not an announcement.
     #[must_use]
     pub fn announced_by(alert: &AlertView, now: WallMs) -> Option<ExerciseStatus> {
+        let exercise = alert.exercise.as_ref()?;
+        if alert.external_id.as_deref() != Some(ANNOUNCEMENT) {
+            return None;
+        }
+
         let mut orders = Vec::from_iter(
             alert
                 .timeline
@@ -128,12 +133,7 @@ impl ExerciseStatus {
             orders.push((alert.modified_at.to_ms(), ControlCommand::Stop {}));
         }
         Some(ExerciseStatus {
-            name: alert
-                .exercise
-                .as_ref()
-                .filter(|_| alert.external_id.as_deref() == Some(ANNOUNCEMENT))?
-                .name
-                .clone(),
+            name: exercise.name.clone(),
             announcement: alert.id,
             controller: alert.owner,
             members: alert.audience.clone()?,
