@@ -14,11 +14,12 @@ fn main() {
         Ok(build) => Some(build),
         Err(_) => commit(&root),
     };
-    let build = build
-        .filter(|build| !build.is_empty())
-        .map_or_else(String::new, |build| format!("+{build}"));
+    let suffix = match build {
+        Some(build) if !build.is_empty() => format!("+{build}"),
+        _ => String::new(),
+    };
     println!(
-        "cargo::rustc-env=VATRA_VERSION={}{build}",
+        "cargo::rustc-env=VATRA_VERSION={}{suffix}",
         env!("CARGO_PKG_VERSION")
     );
 }
@@ -70,8 +71,10 @@ fn git(root: &Path, arguments: &[&str]) -> Option<String> {
         .args(arguments)
         .output()
         .ok()?;
-    let text = String::from_utf8(output.stdout)
-        .ok()
-        .filter(|_| output.status.success())?;
+    if !output.status.success() {
+        return None;
+    }
+
+    let text = String::from_utf8(output.stdout).ok()?;
     Some(text.trim().to_owned())
 }

@@ -168,10 +168,12 @@ pub(crate) fn main() -> ExitCode {
         Ok(matches) => matches,
         Err(error) => return exit::report(&error).into(),
     };
-    let code = run(Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit()))
-        .unwrap_or_else(|error| {
-            exit::report(&hints::name_options(error, &command, &matches)).into()
-        });
+
+    let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
+    let code = match run(cli) {
+        Ok(code) => code,
+        Err(error) => exit::report(&hints::name_options(error, &command, &matches)).into(),
+    };
     audit::record_command(&matches, code);
     code
 }

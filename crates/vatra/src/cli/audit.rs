@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::Context;
+use clap::parser::RawValues;
 use clap::{ArgMatches, Subcommand};
 use serde_json::json;
 use vatra_node::audit::AuditEvent;
@@ -116,42 +117,12 @@ pub(super) fn record_command(mut matches: &ArgMatches, code: ExitCode) {
         words.push(word);
         matches = inner;
     }
-    let is_audited = match words[..] {
-        [.., "run" | "show" | "check" | "list" | "reload"] => false,
-        [
-            "charter" | "join" | "member" | "node" | "peer" | "token",
-            ..,
-        ] => true,
-        ["fsck"] => matches.get_flag("repair"),
-        _ => false,
-    };
-    // A verification exports nothing.
-    let is_audited = is_audited && !(words == ["node", "backup"] && matches.contains_id("from"));
-    if !is_audited || code == Exit::Usage.into() {
+
+    if !is_audited(&words, matches) || code == Exit::Usage.into() {
         return;
     }
-    let values = |id| matches.try_get_raw(id).ok().flatten().into_iter().flatten();
-    let token = values("token")
-        .next()
-        .map(|token| token.to_string_lossy().into_owned())
-        .filter(|token| !token.is_empty());
-    let arguments = std::env::args_os()
-        .skip(1)
-        .map(|argument| argument.to_string_lossy().into_owned());
-    // Omit the argument that contains the API token, so that the secret never reaches the log.
-    let subjects = arguments
-        .filter(|argument| {
-            !words.contains(&&**argument)
-                && token
-                    .as_ref()
-                    .is_none_or(|token| !argument.ends_with(token))
-        })
-        .collect();
-    let name = ["SUDO_USER", "USER"]
-        .iter()
-        .find_map(|name| std::env::var(name).ok())
-        .map(|name| name + ", ")
-        .unwrap_or_default();
+
+    let subjects = subjects(&words, matches);
     let outcome = if code == ExitCode::SUCCESS {
         "done"
     } else if code == Exit::Partial.into() {
@@ -159,24 +130,20 @@ pub(super) fn record_command(mut matches: &ArgMatches, code: ExitCode) {
     } else {
         "failed"
     };
-    let act = [AuditEvent {
-        actor: format!("user {name}uid {}", privileges::operator_uid()),
+    let events = [AuditEvent {
+        actor: operator(),
         action: words.join(" "),
         outcome,
         subjects,
     }];
-    let cloned = ["from", "to"]
-        .into_iter()
-        .filter(|_| words == ["node", "clone"]);
-    let dirs = ["dir", "member", "out"]
-        .into_iter()
-        .chain(cloned)
-        .flat_map(values)
-        .map(Path::new);
-    for dir in BTreeSet::from_iter(dirs.map(privileges::alias)) {
-        let append = || match dir.join("node.toml").exists() || dir.join("root.key").exists() {
-            true => audit::append(&dir, input::now(), &act, true),
-            false => Ok(()),
+
+    for dir in directories(&words, matches) {
+        let append = || {
+            if dir.join("node.toml").exists() || dir.join("root.key").exists() {
+                audit::append(&dir, input::now(), &events, true)
+            } else {
+                Ok(())
+            }
         };
         if let Err(error) = privileges::as_node_user(&dir, append) {
             print::warning(&format!(
@@ -184,5 +151,72 @@ pub(super) fn record_command(mut matches: &ArgMatches, code: ExitCode) {
                 dir.display()
             ));
         }
+    }
+}
+
+/// Returns whether the subcommand `words` is recorded in the audit log.
+fn is_audited(words: &[&str], matches: &ArgMatches) -> bool {
+    match words {
+        [.., "run" | "show" | "check" | "list" | "reload"] => false,
+        // A verification exports nothing.
+        ["node", "backup"] => !matches.contains_id("from"),
+        [
+            "charter" | "join" | "member" | "node" | "peer" | "token",
+            ..,
+        ] => true,
+        ["fsck"] => matches.get_flag("repair"),
+        _ => false,
+    }
+}
+
+/// Returns the command line without the subcommand `words` and without the API token, which must never reach the log.
+fn subjects(words: &[&str], matches: &ArgMatches) -> Vec<String> {
+    let token = raw_values(matches, "token")
+        .next()
+        .unwrap_or_default()
+        .to_string_lossy();
+
+    let mut subjects = Vec::new();
+    for argument in std::env::args_os().skip(1) {
+        let argument = argument.to_string_lossy().into_owned();
+        let contains_token = !token.is_empty() && argument.ends_with(&*token);
+        if !contains_token && !words.contains(&argument.as_str()) {
+            subjects.push(argument);
+        }
+    }
+
+    subjects
+}
+
+/// Describes the operating system user who runs the command.
+fn operator() -> String {
+    let uid = privileges::operator_uid();
+    for variable in ["SUDO_USER", "USER"] {
+        if let Ok(name) = std::env::var(variable) {
+            return format!("user {name}, uid {uid}");
+        }
+    }
+
+    format!("user uid {uid}")
+}
+
+/// Returns the paths among the arguments that may be node or member directories.
+fn directories(words: &[&str], matches: &ArgMatches) -> BTreeSet<PathBuf> {
+    let mut ids = vec!["dir", "member", "out"];
+    if words == ["node", "clone"] {
+        ids.extend(["from", "to"]);
+    }
+
+    ids.into_iter()
+        .flat_map(|id| raw_values(matches, id))
+        .map(|value| privileges::alias(Path::new(value)))
+        .collect()
+}
+
+/// Returns the values of the argument `id`, or nothing if the subcommand has no such argument.
+fn raw_values<'a>(matches: &'a ArgMatches, id: &str) -> RawValues<'a> {
+    match matches.try_get_raw(id) {
+        Ok(Some(values)) => values,
+        Ok(None) | Err(_) => RawValues::default(),
     }
 }

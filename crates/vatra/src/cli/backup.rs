@@ -15,7 +15,7 @@ use vatra_model::certificate::SignedCertificate;
 use vatra_node::config::directory::{NodePlan, PeerAddition, add_peers};
 use vatra_node::config::layout::STORE_DIR;
 use vatra_node::config::{NodeConfig, TOKENS_FILE, sealing};
-use vatra_node::maintenance::{self, BackupSource, Manifest};
+use vatra_node::maintenance::{self, BackupSource, Manifest, Restoration};
 use vatra_node::privileges::as_owner;
 use vatra_store::{OpenError, StoreLock};
 
@@ -104,24 +104,29 @@ pub(crate) fn backup(
     let (file, created) = match (&args.from, &args.to) {
         (Some(from), _) => (from.clone(), None),
         (None, to) => {
-            let (file, manifest) = create(args, to.as_ref().context("--to is required")?, target)?;
+            let to = to.as_ref().context("--to is required")?;
+            let (file, manifest) = create(args, to, target)?;
             (file, Some(manifest))
         }
     };
-    let source = BackupSource {
-        file: &file,
-        identity: args.identity.as_deref(),
-    };
-    let verify = || {
-        with_progress("rows", |progress| {
+
+    let mut verified = None;
+    let mut entries = None;
+    if args.verify {
+        let source = BackupSource {
+            file: &file,
+            identity: args.identity.as_deref(),
+        };
+        let (manifest, count) = with_progress("rows", |progress| {
             maintenance::verify_backup(&args.dir, source, progress)
-        })
-    };
-    let (verified, entries) = args.verify.then(verify).transpose()?.unzip();
+        })?;
+        verified = Some(manifest);
+        entries = Some(count);
+    }
+
     // The backup is good even if the node's disk is full or read-only.
-    if let Some(Err(error)) = created
-        .as_ref()
-        .map(|manifest| maintenance::record_backup(&args.dir, manifest))
+    if let Some(manifest) = &created
+        && let Err(error) = maintenance::record_backup(&args.dir, manifest)
     {
         print::warning(&format!(
             "failed to record the time of the backup: {error:#}"
@@ -136,12 +141,11 @@ pub(crate) fn backup(
         ..
     } = created.or(verified).context("--from requires --verify")?;
     // Delete old backups only now that the new one is known to be good.
-    let deleted = args
-        .to
-        .as_ref()
-        .zip(args.keep)
-        .map(|(dir, keep)| as_owner(dir, || prune(dir, &name, &file, keep)));
-    let deleted = deleted.transpose()?.unwrap_or(0);
+    let deleted = match (&args.to, args.keep) {
+        (Some(dir), Some(keep)) => as_owner(dir, || prune(dir, &name, &file, keep))?,
+        _ => 0,
+    };
+
     if out.is_json() {
         out.json(&json!({
             "file": file, "node": node, "name": name, "member": member, "federation": federation, "made_at": made_at,
@@ -215,49 +219,72 @@ const TIME_DIGITS: usize = 17;
 /// Deletes the oldest backups of the node `name` in `dir` until `keep` remain, and returns their number. Never deletes
 /// `newest`, even if the clock has been set back.
 fn prune(dir: &Path, name: &str, newest: &Path, keep: NonZeroUsize) -> anyhow::Result<usize> {
-    let is_backup = |path: &PathBuf| {
-        let time = path.file_name().and_then(|it| {
-            it.to_str()?
-                .strip_prefix(name)?
-                .strip_prefix('-')?
-                .strip_suffix(".age")
-        });
-        time.is_some_and(|time| {
-            time.len() == TIME_DIGITS && time.bytes().all(|byte| byte.is_ascii_digit())
-        })
-    };
-    let mut older = Vec::from_iter(
-        fs::read_dir(dir)?
-            .flatten()
-            .map(|item| item.path())
-            .filter(is_backup),
-    );
-    older.retain(|path| path != newest);
+    let mut older = Vec::new();
+    for item in fs::read_dir(dir)?.flatten() {
+        let path = item.path();
+        if path != newest && backup_time(&path, name).is_some() {
+            older.push(path);
+        }
+    }
     older.sort();
     older.truncate(older.len().saturating_sub(keep.get() - 1));
-    older
-        .iter()
-        .try_for_each(|path| fs::remove_file(path).with_context(|| path.display().to_string()))?;
+
+    for path in &older {
+        fs::remove_file(path).with_context(|| path.display().to_string())?;
+    }
+
     Ok(older.len())
 }
 
+/// Returns the time in the file name of a backup of the node `name`, or `None` if `path` is not such a backup.
+fn backup_time<'a>(path: &'a Path, name: &str) -> Option<&'a str> {
+    let file_name = path.file_name()?.to_str()?;
+    let time = file_name
+        .strip_prefix(name)?
+        .strip_prefix('-')?
+        .strip_suffix(".age")?;
+    if time.len() != TIME_DIGITS || !time.bytes().all(|byte| byte.is_ascii_digit()) {
+        return None;
+    }
+
+    Some(time)
+}
+
 pub(crate) fn restore(args: &RestoreArgs, out: &mut Printer) -> anyhow::Result<Exit> {
-    let (from, now) = (&args.from, input::now());
-    let restored = if as_owner(from, || fs::metadata(from))
-        .with_context(|| from.display().to_string())?
-        .is_dir()
-    {
+    let from = &args.from;
+    let now = input::now();
+    let metadata =
+        as_owner(from, || fs::metadata(from)).with_context(|| from.display().to_string())?;
+    let restored = if metadata.is_dir() {
         maintenance::restore_copy(&NodeConfig::load(&args.dir)?, from, now)?
     } else {
-        maintenance::restore_archive(
-            &args.dir,
-            BackupSource {
-                file: from,
-                identity: args.identity.as_deref(),
-            },
-            now,
-        )?
+        let source = BackupSource {
+            file: from,
+            identity: args.identity.as_deref(),
+        };
+        maintenance::restore_archive(&args.dir, source, now)?
     };
+    warn_about_restore(&restored);
+
+    if out.is_json() {
+        out.json(&json!({
+            "store": restored.store, "entries": restored.entries, "kept": restored.kept, "installed": restored.installed,
+            "omitted_tokens": restored.omitted_tokens, "made_at": restored.manifest.map(|manifest| manifest.made_at),
+        }))?;
+        return Ok(Exit::Success);
+    }
+
+    print_restored(&restored, out)?;
+    let dir = args.dir.display();
+    print::hint(&format!(
+        "start the node: it opens a new incarnation and recovers its later entries from its peers; check \
+             progress with `vatra doctor --dir {dir}`"
+    ));
+    Ok(Exit::Success)
+}
+
+/// Tells the operator how the tokens and the audit log may differ from what they expect.
+fn warn_about_restore(restored: &Restoration) {
     if !restored.omitted_tokens.is_empty() {
         let names = print::sanitize(&restored.omitted_tokens.join(", "));
         print::note(&format!(
@@ -274,13 +301,9 @@ pub(crate) fn restore(args: &RestoreArgs, out: &mut Printer) -> anyhow::Result<E
             "the audit log ends at the time of the backup; later lines exist only where they were forwarded",
         );
     }
-    if out.is_json() {
-        out.json(&json!({
-            "store": restored.store, "entries": restored.entries, "kept": restored.kept, "installed": restored.installed,
-            "omitted_tokens": restored.omitted_tokens, "made_at": restored.manifest.map(|manifest| manifest.made_at),
-        }))?;
-        return Ok(Exit::Success);
-    }
+}
+
+fn print_restored(restored: &Restoration, out: &mut Printer) -> anyhow::Result<()> {
     if let Some(Manifest {
         node,
         name,
@@ -311,12 +334,8 @@ pub(crate) fn restore(args: &RestoreArgs, out: &mut Printer) -> anyhow::Result<E
             kept.display()
         ))?;
     }
-    let dir = args.dir.display();
-    print::hint(&format!(
-        "start the node: it opens a new incarnation and recovers its later entries from its peers; check \
-             progress with `vatra doctor --dir {dir}`"
-    ));
-    Ok(Exit::Success)
+
+    Ok(())
 }
 
 pub(crate) fn clone(args: &CloneArgs, out: &mut Printer) -> anyhow::Result<Exit> {
@@ -340,25 +359,15 @@ pub(crate) fn clone(args: &CloneArgs, out: &mut Printer) -> anyhow::Result<Exit>
         engine: source.store.engine,
         relay_only: source.is_relay_only,
     };
-    anyhow::ensure!(
-        args.node != source.name,
-        "--node {}: the source node has this name; choose another",
-        args.node
-    );
-    // A wildcard address does not conflict if the new node runs on another host.
-    let is_taken = args.mesh == source.mesh.listen && !args.mesh.ip().is_unspecified();
-    anyhow::ensure!(
-        !is_taken,
-        "--mesh {}: the source node listens on this address; choose another",
-        args.mesh
-    );
+    check_distinct(args, &source)?;
     as_owner(&args.to, || plan.check(&args.to))?;
     let (charter, entries) = maintenance::clone_store(&source, &args.to.join(STORE_DIR))?;
     plan.charter = Some(charter.encode());
     let sealing_keys = sealing::node_keys(&source.dir)?;
     let certificate = as_owner(&args.to, || {
         let certificate = plan.create(&args.to, member.public.code, &member.root, input::now())?;
-        sealing::add(&args.to, &sealing_keys).map(|()| certificate)
+        sealing::add(&args.to, &sealing_keys)?;
+        anyhow::Ok(certificate)
     })?;
     let peered = configure_peers(args, &source, &certificate)?;
     let key = certificate.certificate().key;
@@ -384,6 +393,24 @@ pub(crate) fn clone(args: &CloneArgs, out: &mut Printer) -> anyhow::Result<Exit>
         source.name
     ));
     Ok(Exit::Success)
+}
+
+/// Checks that the clone has its own name and mesh address.
+fn check_distinct(args: &CloneArgs, source: &NodeConfig) -> anyhow::Result<()> {
+    anyhow::ensure!(
+        args.node != source.name,
+        "--node {}: the source node has this name; choose another",
+        args.node
+    );
+    // A wildcard address does not conflict if the new node runs on another host.
+    let is_taken = args.mesh == source.mesh.listen && !args.mesh.ip().is_unspecified();
+    anyhow::ensure!(
+        !is_taken,
+        "--mesh {}: the source node listens on this address; choose another",
+        args.mesh
+    );
+
+    Ok(())
 }
 
 /// Copies the source node's peers to the new node.

@@ -16,7 +16,7 @@ use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 use vatra_model::certificate::NodeCertificate;
 use vatra_model::charter::{
-    CharterMember, Cut, MemberCut, MemberRole, Retention, Revocation, SignedEpoch,
+    Charter, CharterMember, Cut, MemberCut, MemberRole, Retention, Revocation, SignedEpoch,
 };
 use vatra_model::{Audience, MemberCode};
 
@@ -184,9 +184,11 @@ pub(crate) fn run(
             members,
         } => {
             let mut draft = CharterDraft::read(&path)?;
-            let members = (!members.is_empty())
-                .then(|| Audience::try_from(members))
-                .transpose()?;
+            let members = if members.is_empty() {
+                None
+            } else {
+                Some(Audience::try_from(members)?)
+            };
             draft.set_group(name.trim_start_matches('@'), members)?;
             draft.replace(&path)?;
             print_draft(&draft, target, out)
@@ -351,24 +353,24 @@ fn show(args: &ShowArgs, target: &Target, out: &mut Printer) -> anyhow::Result<E
             current_charter(dir)?
         }
     };
-    let (current, revocations) = (charter.current(), charter.revocations());
-    let known = if revocations.is_empty() {
-        Vec::new()
-    } else {
-        Witness::query(target).certificates
-    };
-    let verified = known
-        .iter()
-        .filter(|signed| charter.admit_log(signed).is_ok());
-    let certificates: Vec<NodeCertificate> = verified
-        .map(|signed| signed.certificate().clone())
-        .collect();
-    let cuts: Vec<MemberCut> = charter
-        .epochs()
-        .iter()
-        .flat_map(|signed| signed.epoch().cuts.clone())
-        .collect();
+
+    let current = charter.current();
+    let revocations = charter.revocations();
+    let mut certificates = Vec::new();
+    if !revocations.is_empty() {
+        for signed in Witness::query(target).certificates {
+            if charter.admit_log(&signed).is_ok() {
+                certificates.push(signed.certificate().clone());
+            }
+        }
+    }
+
     if out.is_json() {
+        let cuts: Vec<MemberCut> = charter
+            .epochs()
+            .iter()
+            .flat_map(|signed| signed.epoch().cuts.clone())
+            .collect();
         out.json(&json!({
             "federation": current.federation, "epoch": current.epoch, "draft": false,
             "hash": hex::encode(charter.hash()), "founding_hash": hex::encode(charter.founding_hash()),
@@ -379,6 +381,18 @@ fn show(args: &ShowArgs, target: &Target, out: &mut Printer) -> anyhow::Result<E
         }))?;
         return Ok(Exit::Success);
     }
+
+    print_charter(&charter, &certificates, out)?;
+    Ok(Exit::Success)
+}
+
+/// Prints the current epoch, then the cuts of each epoch and the revocations. `certificates` must have been verified.
+fn print_charter(
+    charter: &Charter,
+    certificates: &[NodeCertificate],
+    out: &mut Printer,
+) -> anyhow::Result<()> {
+    let current = charter.current();
     let name = escape(&current.federation);
     out.line(&format!(
         "charter of {name}, epoch {}, hash {}",
@@ -394,21 +408,24 @@ fn show(args: &ShowArgs, target: &Target, out: &mut Printer) -> anyhow::Result<E
     print_members(&current.members, out)?;
     let epochs = charter.epochs().iter().map(SignedEpoch::epoch);
     for (before, epoch) in epochs.clone().zip(epochs.skip(1)) {
-        let mut lines = describe_cuts(before, epoch).into_iter();
-        lines.try_for_each(|line| out.line(&format!("epoch {}: {line}", epoch.epoch)))?;
+        for line in describe_cuts(before, epoch) {
+            out.line(&format!("epoch {}: {line}", epoch.epoch))?;
+        }
     }
     let own = charter.own_revocations_for_epoch();
-    for revocation in &revocations {
-        out.line(&describe_revocation(revocation, &certificates))?;
+    for revocation in &charter.revocations() {
+        out.line(&describe_revocation(revocation, certificates))?;
         // Like a certificate, this name is a statement about the member's own node, signed with its root key.
-        if let Some(member) = revocation.only_of.filter(|_| own.contains(revocation)) {
+        if let Some(member) = revocation.only_of
+            && own.contains(revocation)
+        {
             out.line(&format!(
                 "  {member} itself signed this revocation, and calls the node {:?}",
                 revocation.name
             ))?;
         }
     }
-    Ok(Exit::Success)
+    Ok(())
 }
 
 /// Prints a join request. The fingerprint is computed from the keys in the file.
@@ -439,7 +456,11 @@ fn print_draft(draft: &CharterDraft, target: &Target, out: &mut Printer) -> anyh
     let review = Review::of(draft, target);
     if out.is_json() {
         let signed = signable(draft)?;
-        let votes = signed.as_ref().map(|_| draft.votes()).transpose()?;
+        let votes = if signed.is_some() {
+            Some(draft.votes()?)
+        } else {
+            None
+        };
         out.json(&json!({
             "federation": draft.federation(), "epoch": draft.epoch_number(), "draft": true,
             "hash": signed.map(|signed| hex::encode(signed.hash())),
@@ -462,12 +483,15 @@ fn print_draft(draft: &CharterDraft, target: &Target, out: &mut Printer) -> anyh
 
 /// Returns the epoch in the form that is signed, or `None` if the draft has no full member yet.
 fn signable(draft: &CharterDraft) -> anyhow::Result<Option<SignedEpoch>> {
-    draft
-        .members()
+    let members = draft.members();
+    if !members
         .iter()
         .any(|member| member.role == MemberRole::Member)
-        .then(|| draft.to_sign())
-        .transpose()
+    {
+        return Ok(None);
+    }
+
+    Ok(Some(draft.to_sign()?))
 }
 
 /// Returns the text that a signer approves.
@@ -499,18 +523,20 @@ fn describe_draft(draft: &CharterDraft, review: &Review) -> anyhow::Result<Strin
         }
         None => "founds a new federation:".to_owned(),
     });
-    lines.extend(review.changes.iter().map(|change| format!("  - {change}")));
-    lines.extend(review.changes.is_empty().then(|| "  no changes".to_owned()));
+    for change in &review.changes {
+        lines.push(format!("  - {change}"));
+    }
+    if review.changes.is_empty() {
+        lines.push("  no changes".to_owned());
+    }
+
     lines.extend(review.statements.iter().cloned());
-    lines.extend(
-        review
-            .voided
-            .map(|voided| format!("on the selected node, this draft voids {voided}")),
-    );
-    lines.extend([
-        "proposed members:".to_owned(),
-        members_table(draft.members()),
-    ]);
+    if let Some(voided) = review.voided {
+        lines.push(format!("on the selected node, this draft voids {voided}"));
+    }
+
+    lines.push("proposed members:".to_owned());
+    lines.push(members_table(draft.members()));
     Ok(lines.join("\n"))
 }
 
@@ -534,8 +560,8 @@ fn escape(text: &str) -> String {
 
 fn revoked_json(revocations: &[Revocation], certificates: &[NodeCertificate]) -> Vec<Value> {
     let revoked = |revocation: &Revocation| {
-        let node = Some(revoked_nodes(revocation, certificates).join(" and "))
-            .filter(|names| !names.is_empty());
+        let names = revoked_nodes(revocation, certificates).join(" and ");
+        let node = if names.is_empty() { None } else { Some(names) };
         json!({
             "key": revocation.key, "node": node, "only_of": revocation.only_of,
             "last_valid": last_valid_json(&revocation.cut), "statements": revocation.cut.statements,

@@ -163,8 +163,8 @@ fn add(args: &AddArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exi
 }
 
 fn import(args: &ImportArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
-    let text = String::from_utf8(input::read_bounded(&args.file, BODY_BYTES_MAX as u64)?);
-    let text = text.map_err(|_| {
+    let bytes = input::read_bounded(&args.file, BODY_BYTES_MAX as u64)?;
+    let text = String::from_utf8(bytes).map_err(|_| {
         usage(format!(
             "{} is not in UTF-8; convert it, for example with iconv",
             args.file.display()
@@ -174,58 +174,56 @@ fn import(args: &ImportArgs, target: &Target, out: &mut Printer) -> anyhow::Resu
     let found = api.call(ExtractContacts {
         body: VcardBody { text },
     })?;
-    found
-        .warnings
-        .iter()
-        .for_each(|warning| print::warning(&print::sanitize(warning)));
-    // Validate every card before adding any.
-    let prepare = |draft: ContactDraft| {
-        let (name, tlp) = (print::sanitize(&draft.name), draft.tlp.max(Some(args.tlp)));
-        let mut fields = json!(ContactDraft { tlp, ..draft })
-            .as_object()
-            .cloned()
-            .unwrap_or_default();
-        args.to.add_to(&mut fields);
-        input::parse_draft(fields, ContactDraft::from_json)
-            .with_context(|| format!("cannot import {name}"))
-    };
-    let mut results = Vec::new();
-    for body in found
-        .contacts
-        .into_iter()
-        .map(prepare)
-        .collect::<anyhow::Result<Vec<_>>>()?
-    {
-        let (name, phones) = (
-            body.name.clone(),
-            Vec::from_iter(body.phones.iter().map(|phone| phone.number.clone())),
-        );
-        let receipt = (!args.dry_run)
-            .then(|| api.call(CreateContact { key: None, body }))
-            .transpose()?;
-        let result = receipt.as_ref().map_or("not added", |receipt| {
-            if receipt.created { "added" } else { "exists" }
-        });
-        results
-            .push(json!({"result": result, "name": name, "phones": phones, "id": receipt.map(|receipt| receipt.id)}));
+    for warning in &found.warnings {
+        print::warning(&print::sanitize(warning));
     }
+
+    // Validate every card before adding any.
+    let mut drafts = Vec::new();
+    for draft in found.contacts {
+        drafts.push(prepare_card(draft, args)?);
+    }
+
+    let mut results = Vec::new();
+    for body in drafts {
+        let name = body.name.clone();
+        let phones = Vec::from_iter(body.phones.iter().map(|phone| phone.number.clone()));
+        let (result, id) = if args.dry_run {
+            ("not added", None)
+        } else {
+            let receipt = api.call(CreateContact { key: None, body })?;
+            let result = if receipt.created { "added" } else { "exists" };
+            (result, Some(receipt.id))
+        };
+        results.push(json!({"result": result, "name": name, "phones": phones, "id": id}));
+    }
+
     if out.is_json() {
         out.json(&json!({"items": results, "warnings": found.warnings}))?;
     } else {
         let columns = ["result", "name", "phones"];
-        out.table(
-            &columns,
-            results
-                .iter()
-                .map(|it| columns.map(|name| print::flat(&it[name])).to_vec())
-                .collect(),
-        )?;
+        let row = |result: &Value| columns.map(|name| print::flat(&result[name])).to_vec();
+        out.table(&columns, results.iter().map(row).collect())?;
     }
     Ok(if found.warnings.is_empty() {
         Exit::Success
     } else {
         Exit::Partial
     })
+}
+
+/// Applies the minimum TLP label and the audience in `args` to a draft from a vCard, and validates the result.
+fn prepare_card(draft: ContactDraft, args: &ImportArgs) -> anyhow::Result<ContactDraft> {
+    let name = print::sanitize(&draft.name);
+    let tlp = draft.tlp.max(Some(args.tlp));
+    let mut fields = json!(ContactDraft { tlp, ..draft })
+        .as_object()
+        .cloned()
+        .unwrap_or_default();
+    args.to.add_to(&mut fields);
+
+    input::parse_draft(fields, ContactDraft::from_json)
+        .with_context(|| format!("cannot import {name}"))
 }
 
 fn list(args: &ListArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
@@ -259,14 +257,18 @@ fn list(args: &ListArgs, target: &Target, out: &mut Printer) -> anyhow::Result<E
         page.items.iter().map(row).collect(),
     )?;
     // A search omits contacts whose shifts may close a gap.
-    for member in BTreeSet::from_iter(
-        page.items
-            .iter()
-            .filter(|_| args.text.is_none())
-            .map(|contact| contact.owner),
-    ) {
-        let roster = page
-            .items
+    if args.text.is_none() {
+        print_gaps(&page.items, out)?;
+    }
+    print::note(&format!("{} contacts", page.items.len()));
+    Ok(Exit::Success)
+}
+
+/// Prints the first period that no shift covers, for each member among the owners of `contacts`.
+fn print_gaps(contacts: &[Stored<ContactView>], out: &mut Printer) -> anyhow::Result<()> {
+    let members: BTreeSet<MemberCode> = contacts.iter().map(|contact| contact.owner).collect();
+    for member in members {
+        let roster = contacts
             .iter()
             .map(|contact| &contact.view)
             .filter(|contact| contact.owner == member);
@@ -279,8 +281,8 @@ fn list(args: &ListArgs, target: &Target, out: &mut Printer) -> anyhow::Result<E
             short_minutes(gap.end)
         ))?;
     }
-    print::note(&format!("{} contacts", page.items.len()));
-    Ok(Exit::Success)
+
+    Ok(())
 }
 
 /// Returns whether a contact's public key has expired according to the local clock.
@@ -326,7 +328,9 @@ fn show(id: RecordPrefix, target: &Target, out: &mut Printer) -> anyhow::Result<
         |key: ContactKey| print::flat(&key) + if has_expired(&key) { " (expired)" } else { "" };
     let keys = Vec::from_iter(contact.view.keys.drain(..).map(format_key));
     let mut fields = print::fields(&contact, "; ");
-    fields.extend((!keys.is_empty()).then(|| ("keys".to_owned(), keys.join("; "))));
+    if !keys.is_empty() {
+        fields.insert("keys".to_owned(), keys.join("; "));
+    }
     for (name, value) in fields {
         out.line(&format!("  {name:<16}{}", print::sanitize(&value)))?;
     }

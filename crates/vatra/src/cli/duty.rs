@@ -158,7 +158,8 @@ fn clear(
     Ok(Exit::Success)
 }
 
-fn inbox_line(WaitingDrafts { by, drafts, since }: &WaitingDrafts) -> String {
+fn inbox_line(waiting: &WaitingDrafts) -> String {
+    let WaitingDrafts { by, drafts, since } = waiting;
     let (noun, since) = (
         if *drafts == 1 { "draft" } else { "drafts" },
         format_time(*since),
@@ -169,13 +170,12 @@ fn inbox_line(WaitingDrafts { by, drafts, since }: &WaitingDrafts) -> String {
     )
 }
 
-fn attention_heading(
-    Attention {
+fn attention_heading(attention: &Attention) -> String {
+    let Attention {
         items,
         truncated,
         inbox,
-    }: &Attention,
-) -> String {
+    } = attention;
     match items.len() + inbox.len() {
         0 if !truncated => "Needs attention: none".to_owned(),
         count => format!(
@@ -215,77 +215,103 @@ fn show_item(item: &AttentionItem, out: &mut Printer) -> std::io::Result<()> {
 fn show(duty: &DutyReport, out: &mut Printer) -> anyhow::Result<()> {
     out.line(&tlp::heading(duty.tlp))?;
     out.line(&format!("since {}", format_time(duty.since)))?;
-    out.line(&format!(
-        "\n{}",
-        print::bold(&attention_heading(&duty.attention))
-    ))?;
-    duty.attention
-        .items
-        .iter()
-        .take(HANDOVER_LINES_MAX)
-        .try_for_each(|item| show_item(item, out))?;
-    if let more @ 1.. = duty
-        .attention
-        .items
-        .len()
-        .saturating_sub(HANDOVER_LINES_MAX)
-    {
+    show_attention(&duty.attention, out)?;
+
+    let sections = sections(duty);
+    for section in &sections {
+        show_section(section, out)?;
+    }
+    if sections.iter().all(|section| section.count.is_none()) {
+        out.line("no new alerts, none awaiting a response, and all active alerts delivered")?;
+    }
+
+    show_on_call(&duty.on_call, out)
+}
+
+fn show_attention(attention: &Attention, out: &mut Printer) -> anyhow::Result<()> {
+    out.line(&format!("\n{}", print::bold(&attention_heading(attention))))?;
+
+    for item in attention.items.iter().take(HANDOVER_LINES_MAX) {
+        show_item(item, out)?;
+    }
+    let more = attention.items.len().saturating_sub(HANDOVER_LINES_MAX);
+    if more > 0 {
         out.line(&format!("and {more} more; use --json to list all"))?;
     }
-    for waiting in &duty.attention.inbox {
+
+    for waiting in &attention.inbox {
         out.line(&format!("{}; run `vatra inbox list`", inbox_line(waiting)))?;
     }
-    for Section {
+
+    Ok(())
+}
+
+/// Prints the heading and the table of a section, or nothing if it has no count.
+fn show_section(section: &Section<'_>, out: &mut Printer) -> anyhow::Result<()> {
+    let Section {
         heading,
         alerts,
         count,
         shows_missing,
-    } in sections(duty)
-    {
-        let Some(count) = count else { continue };
-        out.line("")?;
-        out.line(&print::bold(&format!("{heading}: {count}")))?;
-        if alerts.is_empty() {
-            continue;
-        }
-        let title_chars = if shows_missing {
-            TITLE_CHARS_NARROW
-        } else {
-            TITLE_CHARS
-        };
-        let row = |alert: &&DutyAlert| {
-            let mut row = vec![
-                state(alert).to_owned(),
-                alert.owner.to_string(),
-                short_minutes(alert.received_at),
-                alert.code.clone(),
-                truncate(&labelled(alert.tlp, &alert.title), title_chars),
-            ];
-            row.extend(shows_missing.then(|| print::flat(&alert.missing)));
-            row.push(
-                alert
-                    .claim
-                    .as_ref()
-                    .map_or_else(String::new, |claim| truncate(&claim.by, CLAIMANT_CHARS)),
-            );
-            row
-        };
-        let mut headings = vec!["severity", "owner", "received", "code", "title"];
-        headings.extend(shows_missing.then_some("not delivered to"));
-        headings.push("assigned to");
-        out.table(&headings, alerts.iter().take(LINES_MAX).map(row).collect())?;
-        if alerts.len() > LINES_MAX {
-            out.line(&format!(
-                "and {} more; use --json to list all",
-                alerts.len() - LINES_MAX
-            ))?;
-        }
+    } = section;
+    let Some(count) = count else { return Ok(()) };
+
+    out.line("")?;
+    out.line(&print::bold(&format!("{heading}: {count}")))?;
+    if alerts.is_empty() {
+        return Ok(());
     }
-    if sections(duty).iter().all(|section| section.count.is_none()) {
-        out.line("no new alerts, none awaiting a response, and all active alerts delivered")?;
+
+    let mut headings = vec!["severity", "owner", "received", "code", "title"];
+    if *shows_missing {
+        headings.push("not delivered to");
     }
+    headings.push("assigned to");
+    let rows = alerts
+        .iter()
+        .take(LINES_MAX)
+        .map(|alert| alert_row(alert, *shows_missing));
+    out.table(&headings, rows.collect())?;
+
+    if alerts.len() > LINES_MAX {
+        out.line(&format!(
+            "and {} more; use --json to list all",
+            alerts.len() - LINES_MAX
+        ))?;
+    }
+
+    Ok(())
+}
+
+fn alert_row(alert: &DutyAlert, shows_missing: bool) -> Vec<String> {
+    let title_chars = if shows_missing {
+        TITLE_CHARS_NARROW
+    } else {
+        TITLE_CHARS
+    };
+    let claimant = match &alert.claim {
+        Some(claim) => truncate(&claim.by, CLAIMANT_CHARS),
+        None => String::new(),
+    };
+
+    let mut row = vec![
+        state(alert).to_owned(),
+        alert.owner.to_string(),
+        short_minutes(alert.received_at),
+        alert.code.clone(),
+        truncate(&labelled(alert.tlp, &alert.title), title_chars),
+    ];
+    if shows_missing {
+        row.push(print::flat(&alert.missing));
+    }
+    row.push(claimant);
+    row
+}
+
+fn show_on_call(on_call: &[OnCall], out: &mut Printer) -> anyhow::Result<()> {
     out.line("")?;
     out.line(&print::bold("On call now"))?;
+
     let row = |call: &OnCall| {
         vec![
             call.member.to_string(),
@@ -298,7 +324,7 @@ fn show(duty: &DutyReport, out: &mut Printer) -> anyhow::Result<()> {
     };
     out.table(
         &["member", "phone", "local time", "contact", "as of", ""],
-        duty.on_call.iter().map(row).collect(),
+        on_call.iter().map(row).collect(),
     )?;
     Ok(())
 }
@@ -320,29 +346,40 @@ fn phone_number(call: &OnCall) -> &str {
 
 fn contact_name(call: &OnCall) -> String {
     let name = call.name.as_deref().unwrap_or("-");
-    call.person
-        .as_ref()
-        .map_or_else(|| name.to_owned(), |person| format!("{person} ({name})"))
+    match &call.person {
+        Some(person) => format!("{person} ({name})"),
+        None => name.to_owned(),
+    }
 }
 
 fn labelled_contact(call: &OnCall, name: &str) -> String {
-    call.tlp
-        .map_or_else(|| name.to_owned(), |tlp| labelled(tlp, name))
+    match call.tlp {
+        Some(tlp) => labelled(tlp, name),
+        None => name.to_owned(),
+    }
 }
 
 /// Renders the shift handover as Markdown that is also readable as plain text.
 fn handover(duty: &DutyReport) -> String {
-    let (label, at, since) = (
-        tlp_label(duty.tlp),
-        format_time(duty.at),
-        format_time(duty.since),
-    );
+    let label = tlp_label(duty.tlp);
+    let at = format_time(duty.at);
+    let since = format_time(duty.since);
     let mut page = format!("# {label} Shift handover, {at} UTC\n\nSince {since} UTC.\n");
-    let omitted = |total: usize| {
-        (total > HANDOVER_LINES_MAX).then(|| format!("- and {} more\n", total - HANDOVER_LINES_MAX))
-    };
-    let _ = write!(page, "\n## {}\n\n", attention_heading(&duty.attention));
-    for item in duty.attention.items.iter().take(HANDOVER_LINES_MAX) {
+
+    write_attention(&mut page, &duty.attention);
+    for section in sections(duty) {
+        write_section(&mut page, &section);
+    }
+    write_on_call(&mut page, &duty.on_call);
+
+    let _ = write!(page, "\n## Notes\n\n\n\n{label}\n");
+    page
+}
+
+fn write_attention(page: &mut String, attention: &Attention) {
+    let _ = write!(page, "\n## {}\n\n", attention_heading(attention));
+
+    for item in attention.items.iter().take(HANDOVER_LINES_MAX) {
         let _ = writeln!(
             page,
             "- {} {}: {}",
@@ -350,66 +387,58 @@ fn handover(duty: &DutyReport) -> String {
             item.headline(),
             labelled(item.tlp, &escape_markdown(&item.title))
         );
-        page.extend(
-            Some(detail_line(item))
-                .filter(|it| !it.is_empty())
-                .map(|it| format!("  > {}\n", escape_markdown(&it))),
-        );
+        let detail = detail_line(item);
+        if !detail.is_empty() {
+            let _ = writeln!(page, "  > {}", escape_markdown(&detail));
+        }
     }
-    page.extend(omitted(duty.attention.items.len()));
-    page.extend(
-        duty.attention
-            .inbox
-            .iter()
-            .map(|waiting| format!("- {}\n", escape_markdown(&inbox_line(waiting)))),
-    );
-    for Section {
-        heading,
-        alerts,
-        count,
-        ..
-    } in sections(duty)
-    {
+    write_omitted(page, attention.items.len());
+
+    for waiting in &attention.inbox {
+        let _ = writeln!(page, "- {}", escape_markdown(&inbox_line(waiting)));
+    }
+}
+
+fn write_section(page: &mut String, section: &Section<'_>) {
+    let count = section.count.as_deref().unwrap_or("none");
+    let _ = write!(page, "\n## {}: {count}\n\n", section.heading);
+
+    for alert in section.alerts.iter().take(HANDOVER_LINES_MAX) {
+        let title = labelled(alert.tlp, &escape_markdown(&alert.title));
         let _ = write!(
             page,
-            "\n## {heading}: {}\n\n",
-            count.as_deref().unwrap_or("none")
+            "- {} {} of {}: {title}",
+            alert.code,
+            state(alert),
+            alert.owner
         );
-        for alert @ DutyAlert {
-            code,
-            owner,
-            tlp,
-            title,
-            missing,
-            claim,
-            ..
-        } in alerts.iter().take(HANDOVER_LINES_MAX)
-        {
-            let _ = write!(
-                page,
-                "- {code} {} of {owner}: {}",
-                state(alert),
-                labelled(*tlp, &escape_markdown(title))
-            );
-            if !missing.is_empty() {
-                let _ = write!(page, "; not delivered to {}", print::flat(missing));
-            }
-            page.extend(
-                claim
-                    .as_ref()
-                    .map(|claim| format!("; assigned to {}", escape_markdown(&claim.by))),
-            );
-            page.push('\n');
+        if !alert.missing.is_empty() {
+            let _ = write!(page, "; not delivered to {}", print::flat(&alert.missing));
         }
-        page.extend(omitted(alerts.len()));
+        if let Some(claim) = &alert.claim {
+            let _ = write!(page, "; assigned to {}", escape_markdown(&claim.by));
+        }
+        page.push('\n');
     }
+    write_omitted(page, section.alerts.len());
+}
+
+/// Ends a list of `total` items with the number of those that it omits, if any.
+fn write_omitted(page: &mut String, total: usize) {
+    if total > HANDOVER_LINES_MAX {
+        let _ = writeln!(page, "- and {} more", total - HANDOVER_LINES_MAX);
+    }
+}
+
+fn write_on_call(page: &mut String, on_call: &[OnCall]) {
     page.push_str("\n## On call now\n\n");
-    for call in &duty.on_call {
+
+    for call in on_call {
         let name = labelled_contact(call, &escape_markdown(&contact_name(call)));
-        let local_time = call
-            .local_time
-            .as_ref()
-            .map_or_else(String::new, |time| format!(", local time {time}"));
+        let local_time = match &call.local_time {
+            Some(time) => format!(", local time {time}"),
+            None => String::new(),
+        };
         let reach = if call.unreachable {
             "; UNREACHABLE"
         } else {
@@ -422,8 +451,6 @@ fn handover(duty: &DutyReport) -> String {
             phone_number(call)
         );
     }
-    let _ = write!(page, "\n## Notes\n\n\n\n{label}\n");
-    page
 }
 
 /// Escapes Markdown syntax in untrusted text, so that it cannot produce links or markup.

@@ -113,11 +113,9 @@ fn erase_now(
     keys: &MemberKeys,
 ) -> anyhow::Result<Erasure> {
     // Check the key first, so that a wrong one erases nothing.
-    let (charter, own, code) = (
-        api.call(ReadCharter {})?,
-        api.call(ReadStatus {})?.status.member,
-        keys.public.code,
-    );
+    let charter = api.call(ReadCharter {})?;
+    let own = api.call(ReadStatus {})?.status.member;
+    let code = keys.public.code;
     anyhow::ensure!(
         own == code,
         "--member contains the keys of {code}, but the node belongs to {own}"
@@ -133,12 +131,11 @@ fn erase_now(
         hex::FromHex::from_hex(&charter.founding_hash).context("invalid founding hash")?;
 
     let erasure = match api.call(Erase { id, body }) {
-        Err(error) => api
-            .call(ReadErasure { id })
-            .ok()
-            .filter(|erasure| erasure.by == Some(code))
-            .ok_or(error)?,
         Ok(erasure) => erasure,
+        Err(error) => match api.call(ReadErasure { id }) {
+            Ok(erasure) if erasure.by == Some(code) => erasure,
+            _ => return Err(error.into()),
+        },
     };
     if erasure.deletion.statements.is_empty() {
         anyhow::ensure!(
@@ -149,20 +146,13 @@ fn erase_now(
         return Ok(erasure);
     }
     let statements = erasure.deletion.statements;
-    let signature = hex::encode(authorise_deletion(
-        founding,
-        code,
-        &statements,
-        &keys.root.secret(),
-    ));
-    api.call(DeleteNow {
-        id,
-        body: DeleteNowBody {
-            statements,
-            signature,
-        },
-    })
-    .context("the record is erased, but its grace period still applies; run the command again")
+    let signature = authorise_deletion(founding, code, &statements, &keys.root.secret());
+    let body = DeleteNowBody {
+        statements,
+        signature: hex::encode(signature),
+    };
+    api.call(DeleteNow { id, body })
+        .context("the record is erased, but its grace period still applies; run the command again")
 }
 
 fn describe_deletion(deletion: &Deletion) -> String {

@@ -222,13 +222,14 @@ pub(crate) fn run(
             name,
             members,
             until,
-        } => api.call(StartExercise {
-            body: StartBody {
+        } => {
+            let body = StartBody {
                 name,
                 members,
                 until,
-            },
-        })?,
+            };
+            api.call(StartExercise { body })?
+        }
         ExerciseCommand::Stop(which) => control(api, &which.name, ControlCommand::Stop {})?,
         ExerciseCommand::Pause(which) => control(api, &which.name, ControlCommand::Pause {})?,
         ExerciseCommand::Skip { which, step } => {
@@ -237,13 +238,11 @@ pub(crate) fn run(
             );
             control(api, &which.name, ControlCommand::Skip { step })?
         }
-        ExerciseCommand::Resume { which, speed } => control(
-            api,
-            &which.name,
-            ControlCommand::Run {
-                speed: speed.or(last_speed(&find(api, &which.name)?)).unwrap_or(1),
-            },
-        )?,
+        ExerciseCommand::Resume { which, speed } => {
+            let previous_speed = last_speed(&find(api, &which.name)?);
+            let speed = speed.or(previous_speed).unwrap_or(1);
+            control(api, &which.name, ControlCommand::Run { speed })?
+        }
         ExerciseCommand::Status { name: None, .. } => {
             let all = api.call(ListExercises {})?.items;
             return show(&all, &json!(all), out);

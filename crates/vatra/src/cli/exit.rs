@@ -60,7 +60,9 @@ pub(crate) fn report(error: &anyhow::Error) -> Exit {
     if let Some(remedy) = error.downcast_ref().and_then(hints::for_error) {
         print::hint(&remedy);
     }
-    if let Some(user) = privileges::node_user().filter(|_| privileges::is_denied(error)) {
+    if let Some(user) = privileges::node_user()
+        && privileges::is_denied(error)
+    {
         print::hint(&format!(
             "root works on this node as {user}; give the node directory to that user with `chown -R`, and check the \
              paths in node.toml and any symbolic links, which that user may have changed"

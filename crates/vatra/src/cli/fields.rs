@@ -4,6 +4,7 @@ use std::str::FromStr;
 
 use clap::Args;
 use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
+use serde::Serialize;
 use serde_json::{Map, Value, json};
 use vatra_model::schema::enums::{
     Action, AlertKind, Certainty, Handling, Sector, Severity, Tlp, Urgency,
@@ -125,41 +126,28 @@ impl AlertFields {
     /// Returns the specified fields as a JSON object.
     pub(crate) fn to_json(&self) -> anyhow::Result<Map<String, Value>> {
         let mut fields = Map::new();
-        let texts = [
-            ("title", &self.title),
-            ("body", &self.body),
-            ("instruction", &self.instruction),
-            ("lang", &self.lang),
+        let scalars = [
+            ("title", json!(self.title)),
+            ("body", json!(self.body)),
+            ("instruction", json!(self.instruction)),
+            ("lang", json!(self.lang)),
+            ("kind", json!(self.kind)),
+            ("severity", json!(self.severity)),
+            ("tlp", json!(self.tlp)),
+            ("urgency", json!(self.urgency)),
+            ("certainty", json!(self.certainty)),
+            ("class", json!(self.class)),
+            ("confidence", json!(self.confidence)),
+            ("effective", json!(self.effective)),
+            ("onset", json!(self.onset)),
+            ("expires", json!(self.expires)),
         ];
-        for (name, text) in texts {
-            insert(&mut fields, name, text.as_ref().map(|text| json!(text)));
+        for (name, value) in scalars {
+            if !value.is_null() {
+                fields.insert(name.to_owned(), value);
+            }
         }
-        insert(&mut fields, "kind", self.kind.map(|word| json!(word)));
-        insert(
-            &mut fields,
-            "severity",
-            self.severity.map(|word| json!(word)),
-        );
-        insert(&mut fields, "tlp", self.tlp.map(|word| json!(word)));
-        insert(&mut fields, "urgency", self.urgency.map(|word| json!(word)));
-        insert(
-            &mut fields,
-            "certainty",
-            self.certainty.map(|word| json!(word)),
-        );
-        insert(&mut fields, "class", self.class.map(|class| json!(class)));
-        insert(
-            &mut fields,
-            "confidence",
-            self.confidence.map(|percent| json!(percent)),
-        );
-        for (name, at) in [
-            ("effective", self.effective),
-            ("onset", self.onset),
-            ("expires", self.expires),
-        ] {
-            insert(&mut fields, name, at.map(|at| json!(at)));
-        }
+
         let lists = [
             ("sectors", json!(self.sectors)),
             ("countries", json!(self.countries)),
@@ -176,8 +164,9 @@ impl AlertFields {
             ("actions", json!(self.actions)),
         ];
         for (name, list) in lists {
-            let is_set = list.as_array().is_some_and(|items| !items.is_empty());
-            insert(&mut fields, name, is_set.then_some(list));
+            if list.as_array().is_some_and(|items| !items.is_empty()) {
+                fields.insert(name.to_owned(), list);
+            }
         }
         if !self.translations.is_empty() {
             fields.insert("translations".to_owned(), translations(&self.translations)?);
@@ -189,21 +178,11 @@ impl AlertFields {
 impl CreationFields {
     /// Adds the specified fields to the alert's JSON object.
     pub(crate) fn add_to(&self, fields: &mut Map<String, Value>) {
-        insert(
-            fields,
-            "exercise",
-            self.exercise.as_ref().map(|name| json!(name)),
-        );
-        insert(
-            fields,
-            "writers",
-            (!self.writers.is_empty()).then(|| json!(self.writers)),
-        );
-        insert(
-            fields,
-            "external_id",
-            self.external_id.as_ref().map(|id| json!(id)),
-        );
+        insert(fields, "exercise", self.exercise.as_ref());
+        if !self.writers.is_empty() {
+            fields.insert("writers".to_owned(), json!(self.writers));
+        }
+        insert(fields, "external_id", self.external_id.as_ref());
     }
 }
 
@@ -221,9 +200,9 @@ where
 }
 
 /// Inserts the field `name` if `value` is `Some`.
-pub(crate) fn insert(fields: &mut Map<String, Value>, name: &str, value: Option<Value>) {
+pub(crate) fn insert(fields: &mut Map<String, Value>, name: &str, value: Option<impl Serialize>) {
     if let Some(value) = value {
-        fields.insert(name.to_owned(), value);
+        fields.insert(name.to_owned(), json!(value));
     }
 }
 

@@ -73,41 +73,56 @@ fn print_report(
             })),
         }))?;
     } else {
-        if let Some(RepairOutcome {
-            kept,
-            entries,
-            lost,
-        }) = repaired
-        {
-            out.line(&format!(
-                "rebuilt the store from {entries} entries; the old store is kept at {}",
-                kept.display()
-            ))?;
-            if *lost > 0 {
-                out.line(&format!(
-                    "{lost} entries were unreadable; once started, the node fetches them from peers that have them"
-                ))?;
-            }
-        }
-        let rows: u64 = Space::ALL.iter().map(|space| report.rows_of(*space)).sum();
-        let verdict = if is_clean { "clean" } else { "corrupt" };
-        out.line(&format!(
-            "{verdict}: checked {rows} rows and the signatures of {} entries",
-            result.entries
-        ))?;
-        if result.is_repairable() {
-            out.line("only entries are corrupt; start the node to restore them from its peers")?;
-        } else if !is_clean {
-            out.line(
-                "data other than entries is corrupt; run `vatra fsck --repair` to rebuild the store from its entries",
-            )?;
-        }
+        print_verdict(result, repaired, out)?;
     }
     Ok(if is_clean {
         Exit::Success
     } else {
         Exit::Failure
     })
+}
+
+/// Prints what was repaired, whether the store is clean, and what to do if it is not.
+fn print_verdict(
+    result: &FsckOutcome,
+    repaired: Option<&RepairOutcome>,
+    out: &mut Printer,
+) -> anyhow::Result<()> {
+    if let Some(RepairOutcome {
+        kept,
+        entries,
+        lost,
+    }) = repaired
+    {
+        out.line(&format!(
+            "rebuilt the store from {entries} entries; the old store is kept at {}",
+            kept.display()
+        ))?;
+        if *lost > 0 {
+            out.line(&format!(
+                    "{lost} entries were unreadable; once started, the node fetches them from peers that have them"
+                ))?;
+        }
+    }
+
+    let report = &result.report;
+    let is_clean = result.is_clean();
+    let rows: u64 = Space::ALL.iter().map(|space| report.rows_of(*space)).sum();
+    let verdict = if is_clean { "clean" } else { "corrupt" };
+    out.line(&format!(
+        "{verdict}: checked {rows} rows and the signatures of {} entries",
+        result.entries
+    ))?;
+
+    if result.is_repairable() {
+        out.line("only entries are corrupt; start the node to restore them from its peers")?;
+    } else if !is_clean {
+        out.line(
+                "data other than entries is corrupt; run `vatra fsck --repair` to rebuild the store from its entries",
+            )?;
+    }
+
+    Ok(())
 }
 
 /// Runs `work` with a progress bar that counts `unit`.

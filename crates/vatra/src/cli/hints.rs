@@ -104,10 +104,11 @@ fn option_for(field: &str, command: &Command, matches: &ArgMatches) -> Option<St
         .find(|argument| argument.get_id() == &id || argument.get_long() == Some(&long))?;
     let is_given = |id: &str| matches.try_contains_id(id).unwrap_or(false);
     let is_from_file = is_given("file") && !is_given(argument.get_id().as_str());
-    argument
-        .get_long()
-        .filter(|_| !is_from_file)
-        .map(|long| format!("--{long}"))
+    if is_from_file {
+        return None;
+    }
+
+    Some(format!("--{}", argument.get_long()?))
 }
 
 #[cfg(test)]

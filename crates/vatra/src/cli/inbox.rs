@@ -69,12 +69,10 @@ pub(crate) fn run(command: InboxCommand, api: &Api, out: &mut Printer) -> anyhow
                 items.iter().map(row).collect(),
             )?;
         }
-        InboxCommand::Show(which) => show(
-            &api.call(ReadSubmission {
-                submission: find(&which.id, &items)?,
-            })?,
-            out,
-        )?,
+        InboxCommand::Show(which) => {
+            let submission = find(&which.id, &items)?;
+            show(&api.call(ReadSubmission { submission })?, out)?;
+        }
         InboxCommand::Release {
             which,
             to,
@@ -85,25 +83,21 @@ pub(crate) fn run(command: InboxCommand, api: &Api, out: &mut Printer) -> anyhow
                 unlabelled_tlp,
             };
             for submission in which.find(&items)? {
-                print_decision(
-                    &api.call(ReleaseSubmission {
-                        submission,
-                        body: body.clone(),
-                    })?,
-                    out,
-                )?;
+                let request = ReleaseSubmission {
+                    submission,
+                    body: body.clone(),
+                };
+                print_decision(&api.call(request)?, out)?;
             }
         }
         InboxCommand::Reject { which, reason } => {
             let body = RejectBody { reason };
             for submission in which.find(&items)? {
-                print_decision(
-                    &api.call(RejectSubmission {
-                        submission,
-                        body: body.clone(),
-                    })?,
-                    out,
-                )?;
+                let request = RejectSubmission {
+                    submission,
+                    body: body.clone(),
+                };
+                print_decision(&api.call(request)?, out)?;
             }
         }
     }
@@ -191,10 +185,10 @@ fn describe_target(target: &SubmissionTarget) -> Vec<String> {
         title,
         ..
     } = target;
-    let audience = target
-        .audience
-        .as_ref()
-        .map_or_else(|| "all members".to_owned(), ToString::to_string);
+    let audience = match &target.audience {
+        Some(audience) => audience.to_string(),
+        None => "all members".to_owned(),
+    };
     let mut lines = vec![format!(
         "would {action} existing alert {id} ({status}, tlp {tlp}, for {audience}): {title}"
     )];
@@ -207,11 +201,8 @@ fn describe_target(target: &SubmissionTarget) -> Vec<String> {
         }
         _ => {}
     }
-    lines.extend(
-        target
-            .refusal
-            .as_ref()
-            .map(|reason| format!("  cannot be released: {reason}")),
-    );
+    if let Some(reason) = &target.refusal {
+        lines.push(format!("  cannot be released: {reason}"));
+    }
     lines
 }

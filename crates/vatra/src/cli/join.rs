@@ -96,49 +96,27 @@ pub(crate) fn run(
 
 fn request(args: &RequestArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
     let lower = args.code.as_str().to_lowercase();
-    let keys_dir = args
-        .member
-        .clone()
-        .unwrap_or_else(|| PathBuf::from(format!("{lower}-keys")));
-    let file = args
-        .out
-        .clone()
-        .unwrap_or_else(|| PathBuf::from(format!("{lower}.join")));
+    let keys_dir = match &args.member {
+        Some(dir) => dir.clone(),
+        None => PathBuf::from(format!("{lower}-keys")),
+    };
+    let file = match &args.out {
+        Some(file) => file.clone(),
+        None => PathBuf::from(format!("{lower}.join")),
+    };
+
     // Validate the node plan and the output path before writing any file.
-    let node = target
-        .dir
-        .as_ref()
-        .map(|dir| Ok::<_, anyhow::Error>((dir, plan_node(args, dir)?)))
-        .transpose()?;
-    let exists = |path: &Path| as_owner(path, || anyhow::Ok(path.exists()));
+    let node = match &target.dir {
+        Some(dir) => Some((dir, plan_node(args, dir)?)),
+        None => None,
+    };
     anyhow::ensure!(
         !exists(&file)?,
         "{} already exists; nothing was written",
         file.display()
     );
     let is_new_member = !exists(&keys_dir)?;
-    let keys = match &args.name {
-        _ if exists(&keys_dir)? => MemberKeys::load(&keys_dir)?,
-        Some(name) => {
-            MemberKeys::create(&keys_dir, args.code, name, &args.addresses, Purpose::Real)?
-        }
-        None => {
-            return Err(usage(format!(
-                "no keys found in {}; specify the member's --name to generate them",
-                keys_dir.display()
-            )));
-        }
-    };
-    keys.passphrase_warning()
-        .iter()
-        .for_each(|warning| print::warning(warning));
-    let code = keys.public.code;
-    anyhow::ensure!(
-        code == args.code,
-        "{} contains the keys of {code}, not of {}",
-        keys_dir.display(),
-        args.code
-    );
+    let keys = load_or_create_keys(args, &keys_dir)?;
     if let Some((dir, plan)) = &node {
         let certificate = plan.create(dir, keys.public.code, &keys.root, input::now())?;
         super::node::register(&keys_dir, certificate, plan.mesh, args.addresses.first());
@@ -158,14 +136,58 @@ fn request(args: &RequestArgs, target: &Target, out: &mut Printer) -> anyhow::Re
         ..keys.public
     };
     write_public(&file, public.to_text()?.as_bytes())?;
-    let fingerprint = public.fingerprint();
+
     if out.is_json() {
         out.json(&json!({
-            "code": code, "request": file, "keys": keys_dir, "dir": target.dir, "fingerprint": fingerprint,
+            "code": public.code, "request": file, "keys": keys_dir, "dir": target.dir, "fingerprint": public.fingerprint(),
             "addresses": public.addresses,
         }))?;
-        return Ok(Exit::Success);
+    } else {
+        print_request(&public, &file, &keys_dir, target.dir.as_deref(), out)?;
     }
+
+    Ok(Exit::Success)
+}
+
+fn exists(path: &Path) -> anyhow::Result<bool> {
+    as_owner(path, || anyhow::Ok(path.exists()))
+}
+
+/// Loads the member's keys from `keys_dir`, or generates them if the directory does not exist.
+fn load_or_create_keys(args: &RequestArgs, keys_dir: &Path) -> anyhow::Result<MemberKeys> {
+    let keys = if exists(keys_dir)? {
+        MemberKeys::load(keys_dir)?
+    } else if let Some(name) = &args.name {
+        MemberKeys::create(keys_dir, args.code, name, &args.addresses, Purpose::Real)?
+    } else {
+        return Err(usage(format!(
+            "no keys found in {}; specify the member's --name to generate them",
+            keys_dir.display()
+        )));
+    };
+    if let Some(warning) = keys.passphrase_warning() {
+        print::warning(&warning);
+    }
+
+    let code = keys.public.code;
+    anyhow::ensure!(
+        code == args.code,
+        "{} contains the keys of {code}, not of {}",
+        keys_dir.display(),
+        args.code
+    );
+
+    Ok(keys)
+}
+
+/// Lists the files that `vatra join request` wrote, and says what to do next.
+fn print_request(
+    public: &PublicMember,
+    file: &Path,
+    keys_dir: &Path,
+    node_dir: Option<&Path>,
+    out: &mut Printer,
+) -> anyhow::Result<()> {
     out.line(&format!(
         "{}  public: send this request to the federation",
         file.display()
@@ -174,35 +196,36 @@ fn request(args: &RequestArgs, target: &Target, out: &mut Printer) -> anyhow::Re
         "{}  secret: the member's keys; keep them offline",
         keys_dir.display()
     ))?;
-    if let Some((dir, _)) = &node {
+    if let Some(dir) = node_dir {
         out.line(&format!(
             "{}  node directory (needs the charter before it can start)",
             dir.display()
         ))?;
     }
-    out.line(&format!("fingerprint of {code}: {fingerprint}"))?;
-    let dir = node
-        .as_ref()
-        .map_or_else(|| "DIR".to_owned(), |(dir, _)| dir.display().to_string());
+    out.line(&format!(
+        "fingerprint of {}: {}",
+        public.code,
+        public.fingerprint()
+    ))?;
+
+    let dir = node_dir.unwrap_or(Path::new("DIR")).display();
     print::hint(&format!(
         "confirm the fingerprint with the federation by telephone; when you receive the charter, run: vatra \
              join accept FILE --dir {dir}"
     ));
-    Ok(Exit::Success)
+    Ok(())
 }
 
 /// Builds and validates the plan for the member's first node.
 fn plan_node(args: &RequestArgs, dir: &Path) -> anyhow::Result<NodePlan> {
     let named = PathBuf::from(without_aliases(&dir.to_string_lossy()));
-    let name = named
-        .file_name()
-        .and_then(|name| name.to_str())
-        .map(str::to_owned);
-    let node = args
-        .node
-        .clone()
-        .or(name)
-        .ok_or_else(|| usage("cannot derive a node name from --dir; specify it with --node"))?;
+    let dir_name = named.file_name().and_then(|name| name.to_str());
+    let Some(node) = args.node.as_deref().or(dir_name) else {
+        return Err(usage(
+            "cannot derive a node name from --dir; specify it with --node",
+        ));
+    };
+
     let first = args
         .addresses
         .iter()
@@ -214,7 +237,7 @@ fn plan_node(args: &RequestArgs, dir: &Path) -> anyhow::Result<NodePlan> {
     };
     let plan = NodePlan {
         site: args.site.clone(),
-        node,
+        node: node.to_owned(),
         mesh: args.mesh.unwrap_or_else(|| SocketAddr::new(wildcard, port)),
         api: args.api.parse().context("invalid --api address")?,
         peers: PeerSource::Charter,

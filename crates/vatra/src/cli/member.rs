@@ -66,7 +66,13 @@ pub(crate) fn run(
         MemberCommand::Sign(args) => signing::sign(args, out),
         MemberCommand::Passphrase { member, remove } => {
             let keys = MemberKeys::load(member)?;
-            keys.set_passphrase((!remove).then(passphrase::read_new).transpose()?.as_deref())?;
+            let new_passphrase = if *remove {
+                None
+            } else {
+                Some(passphrase::read_new()?)
+            };
+            keys.set_passphrase(new_passphrase.as_deref())?;
+
             match (out.is_json(), remove) {
                 (true, _) => out.json(&json!({"passphrase": !remove}))?,
                 (false, true) => out.line("removed the passphrase from the root key")?,

@@ -12,6 +12,7 @@ use clap::{Args, Subcommand};
 use serde_json::json;
 use vatra_model::MemberCode;
 use vatra_model::certificate::SignedCertificate;
+use vatra_model::charter::Charter;
 use vatra_node::config::directory::{NodePlan, PeerAddition, add_peers, certificate_text};
 use vatra_node::config::keys::Purpose;
 use vatra_node::config::{ConfigFile, EngineKind, NodeConfig, PeerSource};
@@ -153,12 +154,11 @@ pub(crate) fn run(
 }
 
 fn init(args: &InitArgs, out: &mut Printer) -> anyhow::Result<Exit> {
-    let charter = args
-        .charter
-        .as_deref()
-        .map(input::read_charter)
-        .transpose()?;
-    let mut plan = NodePlan {
+    let charter = match &args.charter {
+        Some(path) => Some(input::read_charter(path)?),
+        None => None,
+    };
+    let plan = NodePlan {
         site: args.site.clone().unwrap_or_else(|| DEFAULT_SITE.to_owned()),
         node: args.node.clone(),
         mesh: args.mesh,
@@ -169,50 +169,64 @@ fn init(args: &InitArgs, out: &mut Printer) -> anyhow::Result<Exit> {
         engine: EngineKind::Redb,
         relay_only: args.relay_only,
     };
-    let keys_dir = match args.root.get() {
-        RootKey::Local(keys_dir) => keys_dir,
-        RootKey::Offline(file) => {
-            plan.check(&args.dir)?;
-            let (code, charter) = args
-                .code
-                .zip(charter)
-                .context("--request requires --code and --charter")?;
-            anyhow::ensure!(
-                charter.current().member(code).is_some(),
-                "--code {code}: no such member in the charter"
-            );
-            let new = Some(NewNode {
-                mesh: plan.mesh,
-                api: plan.api,
-                relay_only: plan.relay_only,
-            });
-            let node = |key| NodeToCertify {
-                node: args.node.clone(),
-                site: args.site.clone(),
-                key,
-                new,
-            };
-            return signing::request_certificate(
-                &args.dir,
-                SigningRequest::new(code, charter),
-                plan.purpose,
-                node,
-                file,
-                out,
-            );
-        }
+
+    match args.root.get() {
+        RootKey::Local(keys_dir) => init_with_local_key(args, plan, charter, keys_dir, out),
+        RootKey::Offline(file) => init_with_offline_key(args, &plan, charter, file, out),
+    }
+}
+
+/// Writes a signing request to `file`. The node is created later, by `vatra node accept`.
+fn init_with_offline_key(
+    args: &InitArgs,
+    plan: &NodePlan,
+    charter: Option<Charter>,
+    file: &Path,
+    out: &mut Printer,
+) -> anyhow::Result<Exit> {
+    plan.check(&args.dir)?;
+    let (Some(code), Some(charter)) = (args.code, charter) else {
+        anyhow::bail!("--request requires --code and --charter");
     };
-    let (member, register) = (MemberKeys::load(keys_dir)?, NodeRegister::read(keys_dir)?);
-    plan.site = args
-        .site
-        .clone()
-        .map_or_else(|| register.default_site(), Ok)?;
-    let mut siblings = register.siblings(&plan.site, &args.node, &args.mesh.into());
-    siblings.retain(|sibling| {
-        charter
-            .as_ref()
-            .is_none_or(|charter| charter.admit(&sibling.certificate).is_ok())
+    anyhow::ensure!(
+        charter.current().member(code).is_some(),
+        "--code {code}: no such member in the charter"
+    );
+
+    let new = Some(NewNode {
+        mesh: plan.mesh,
+        api: plan.api,
+        relay_only: plan.relay_only,
     });
+    let node = |key| NodeToCertify {
+        node: args.node.clone(),
+        site: args.site.clone(),
+        key,
+        new,
+    };
+    let request = SigningRequest::new(code, charter);
+    signing::request_certificate(&args.dir, request, plan.purpose, node, file, out)
+}
+
+/// Creates the node, certified with the root key in `keys_dir` and with the other nodes of its site as peers.
+fn init_with_local_key(
+    args: &InitArgs,
+    mut plan: NodePlan,
+    charter: Option<Charter>,
+    keys_dir: &Path,
+    out: &mut Printer,
+) -> anyhow::Result<Exit> {
+    let member = MemberKeys::load(keys_dir)?;
+    let register = NodeRegister::read(keys_dir)?;
+    if args.site.is_none() {
+        plan.site = register.default_site()?;
+    }
+
+    let mut siblings = register.siblings(&plan.site, &args.node, &args.mesh.into());
+    if let Some(charter) = &charter {
+        siblings.retain(|sibling| charter.admit(&sibling.certificate).is_ok());
+    }
+
     let certificate = plan.create(&args.dir, member.public.code, &member.root, input::now())?;
     if !args.relay_only {
         member.install_sealing_keys(&args.dir)?;
@@ -231,26 +245,7 @@ fn init(args: &InitArgs, out: &mut Printer) -> anyhow::Result<Exit> {
         "created node {} of {} in site {}, key {key}",
         args.node, member.public.code, plan.site
     ))?;
-    for PeerAddition {
-        certificate,
-        address,
-        ..
-    } in &siblings
-    {
-        let at = address
-            .as_ref()
-            .map(|address| format!(" at {address}"))
-            .unwrap_or_default();
-        out.line(&format!(
-            "added {} of the same site as a peer{at}",
-            certificate.certificate().node
-        ))?;
-    }
-    if !siblings.is_empty() {
-        print::note(
-            "claims wait until the node has reached these peers; if one does not exist, use `vatra peer remove`",
-        );
-    }
+    print_siblings(&siblings, out)?;
     out.line(&format!(
         "{dir}/admin.token  secret: API token (node.toml contains only its hash)"
     ))?;
@@ -260,6 +255,27 @@ fn init(args: &InitArgs, out: &mut Printer) -> anyhow::Result<Exit> {
         ));
     }
     Ok(Exit::Success)
+}
+
+fn print_siblings(siblings: &[PeerAddition], out: &mut Printer) -> anyhow::Result<()> {
+    for sibling in siblings {
+        let at = match &sibling.address {
+            Some(address) => format!(" at {address}"),
+            None => String::new(),
+        };
+        out.line(&format!(
+            "added {} of the same site as a peer{at}",
+            sibling.certificate.certificate().node
+        ))?;
+    }
+
+    if !siblings.is_empty() {
+        print::note(
+            "claims wait until the node has reached these peers; if one does not exist, use `vatra peer remove`",
+        );
+    }
+
+    Ok(())
 }
 
 /// Records a new node in the key directory `keys`, with its listen address, or with `public` if that is a wildcard.
@@ -303,6 +319,30 @@ fn show(args: &DirArgs, out: &mut Printer) -> anyhow::Result<Exit> {
 
 fn check(args: &DirArgs, out: &mut Printer) -> anyhow::Result<Exit> {
     let config = NodeConfig::load(&args.dir)?;
+    check_listeners(&config)?;
+    check_admitted(&config)?;
+
+    for warning in &config.warnings {
+        print::warning(warning);
+    }
+    for finding in vatra_node::health::exposed_root_keys(&config) {
+        print::warning(&format!("{}; {}", finding.message, finding.remedy));
+    }
+    if config.key.purpose() == Purpose::Lab {
+        print::warning("this node uses lab keys; never use them in production");
+    }
+
+    if out.is_json() {
+        out.json(&config_json(&config))?;
+    } else {
+        print_config(&config, out)?;
+    }
+
+    Ok(Exit::Success)
+}
+
+/// Checks the address and the TLS certificate of each listener.
+fn check_listeners(config: &NodeConfig) -> anyhow::Result<()> {
     check_address(
         "mesh.listen",
         config.mesh.listen,
@@ -327,18 +367,21 @@ fn check(args: &DirArgs, out: &mut Printer) -> anyhow::Result<Exit> {
     }
     if let Some(fallback) = &config.mesh.fallback {
         fallback.load()?;
-        if let Some(error) = fallback
-            .tls
-            .as_ref()
-            .and_then(|tls| tls.certificate.error())
+        if let Some(tls) = &fallback.tls
+            && let Some(error) = tls.certificate.error()
         {
             return Err(anyhow!(
                 "mesh.tls: {error}; the node can still run, but cannot accept wss:// links"
             ));
         }
     }
-    let epoch = config.charter.current();
-    match vatra_node::maintenance::not_admitted(&config) {
+
+    Ok(())
+}
+
+/// Fails if the charter in the store no longer admits the node. Only warns if the store cannot be opened.
+fn check_admitted(config: &NodeConfig) -> anyhow::Result<()> {
+    match vatra_node::maintenance::not_admitted(config) {
         Ok(None) => {}
         Ok(Some(error)) => {
             return Err(anyhow!(
@@ -352,32 +395,34 @@ fn check(args: &DirArgs, out: &mut Printer) -> anyhow::Result<Exit> {
             config.dir.display()
         )),
     }
-    for warning in &config.warnings {
-        print::warning(warning);
-    }
-    for finding in vatra_node::health::exposed_root_keys(&config) {
-        print::warning(&format!("{}; {}", finding.message, finding.remedy));
-    }
-    if config.key.purpose() == Purpose::Lab {
-        print::warning("this node uses lab keys; never use them in production");
-    }
-    if out.is_json() {
-        out.json(&json!({
-            "node": config.name, "member": config.member, "site": config.site, "mesh": config.mesh.listen,
-            "api": config.api.listen, "api_tls": config.api.tls.as_ref().map(|tls| tls.listen),
-            "peers": config.peers.len(), "charter_epoch": epoch.epoch,
-            "members": epoch.members.len(), "warnings": config.warnings, "dir": config.dir,
-            "key": config.certificate.certificate().key, "engine": config.store.engine.as_str(),
-            "store": config.store.path, "cache_mib": config.store.cache_mib, "limits": {
-                "links": config.limits.links, "subscribers": config.limits.subscribers,
-                "origin_entries_per_second": config.limits.origin_entries_per_second,
-            },
-            "tokens": config.api.tokens.iter()
-                .map(|token| json!({"name": token.name, "role": token.role.as_str(), "tlp": token.tlp}))
-                .collect::<Vec<_>>(),
-        }))?;
-        return Ok(Exit::Success);
-    }
+
+    Ok(())
+}
+
+fn config_json(config: &NodeConfig) -> serde_json::Value {
+    let epoch = config.charter.current();
+    let tokens: Vec<_> = config
+        .api
+        .tokens
+        .iter()
+        .map(|token| json!({"name": token.name, "role": token.role.as_str(), "tlp": token.tlp}))
+        .collect();
+
+    json!({
+        "node": config.name, "member": config.member, "site": config.site, "mesh": config.mesh.listen,
+        "api": config.api.listen, "api_tls": config.api.tls.as_ref().map(|tls| tls.listen),
+        "peers": config.peers.len(), "charter_epoch": epoch.epoch,
+        "members": epoch.members.len(), "warnings": config.warnings, "dir": config.dir,
+        "key": config.certificate.certificate().key, "engine": config.store.engine.as_str(),
+        "store": config.store.path, "cache_mib": config.store.cache_mib, "limits": {
+            "links": config.limits.links, "subscribers": config.limits.subscribers,
+            "origin_entries_per_second": config.limits.origin_entries_per_second,
+        },
+        "tokens": tokens,
+    })
+}
+
+fn print_config(config: &NodeConfig, out: &mut Printer) -> anyhow::Result<()> {
     for token in &config.api.tokens {
         let name = print::sanitize(&token.name);
         out.line(&format!(
@@ -386,17 +431,17 @@ fn check(args: &DirArgs, out: &mut Printer) -> anyhow::Result<Exit> {
             token.tlp
         ))?;
     }
-    if let Some((tls, (_, until))) = config
-        .api
-        .tls
-        .as_ref()
-        .and_then(|tls| Some((tls, tls.certificate.validity()?)))
+
+    if let Some(tls) = &config.api.tls
+        && let Some((_, until)) = tls.certificate.validity()
     {
         out.line(&format!(
             "TLS API on {}, certificate expires {until}",
             tls.listen
         ))?;
     }
+
+    let epoch = config.charter.current();
     out.line(&format!(
         "ok: node {} of {}, charter epoch {} of {} with {} members, {} peers, mesh {}, API {}",
         config.name,
@@ -408,7 +453,7 @@ fn check(args: &DirArgs, out: &mut Printer) -> anyhow::Result<Exit> {
         config.mesh.listen,
         config.api.listen,
     ))?;
-    Ok(Exit::Success)
+    Ok(())
 }
 
 /// Fails if the IP address of `listen` is not assigned to this host, which would prevent the node from starting.

@@ -65,55 +65,20 @@ pub(crate) struct RevokeArgs {
 pub(super) fn rotate(args: &RotateArgs, out: &mut Printer) -> anyhow::Result<Exit> {
     // Skip the admission check: the certificate may be signed by a root key that the federation has since replaced.
     let config = NodeConfig::load_unadmitted(&args.dir)?;
-    let old = config.certificate.certificate();
-    let name = format!("{} of {}, before key rotation", old.node, old.member);
-    let is_revoked = config.charter.is_revoked(config.member, &old.key);
-    let retire = || {
-        let cut = maintenance::retire_key(&config, args.force || is_revoked)?;
-        anyhow::Ok((!is_revoked).then_some(Revocation {
-            key: old.key,
-            name,
-            only_of: None,
-            cut,
-        }))
-    };
     let keys = match args.root.get() {
         RootKey::Local(keys_dir) => load_member_keys(keys_dir, config.member)?,
-        RootKey::Offline(file) => {
-            let revoke = retire()?
-                .map(|it| DraftRevocation::new(&it, std::slice::from_ref(&config.certificate)));
-            let request = SigningRequest {
-                revoke,
-                ..SigningRequest::new(config.member, config.charter.clone())
-            };
-            let node = |key| NodeToCertify {
-                node: old.node.clone(),
-                site: Some(old.site.clone()),
-                key,
-                new: None,
-            };
-            let exit = signing::request_certificate(
-                &args.dir,
-                request,
-                config.key.purpose(),
-                node,
-                file,
-                out,
-            )?;
-            print::hint("keep the node stopped until you have run `vatra node accept`");
-            return Ok(exit);
-        }
+        RootKey::Offline(file) => return request_rotation(args, &config, file, out),
     };
     check_root(&config.charter, &keys)?;
     // Revoke the old key before installing the new one. If the command is interrupted in between, the old key is
     // already unusable and the command can be run again.
-    if let Some(revocation) = retire()? {
-        write_charter(
-            &args.dir,
-            &with_revocation(current_charter(&args.dir)?, &keys, revocation)?,
-        )?;
+    if let Some(revocation) = retire_key(&config, args.force)? {
+        let charter = with_revocation(current_charter(&args.dir)?, &keys, revocation)?;
+        write_charter(&args.dir, &charter)?;
     }
     let certificate = replace_key(&args.dir, &config, &keys.root, input::now())?;
+
+    let old = config.certificate.certificate();
     let key = certificate.certificate().key;
     if out.is_json() {
         out.json(
@@ -139,6 +104,50 @@ pub(super) fn rotate(args: &RotateArgs, out: &mut Printer) -> anyhow::Result<Exi
     Ok(Exit::Success)
 }
 
+/// Retires the node's key and writes a signing request for its replacement to `file`.
+fn request_rotation(
+    args: &RotateArgs,
+    config: &NodeConfig,
+    file: &Path,
+    out: &mut Printer,
+) -> anyhow::Result<Exit> {
+    let mut request = SigningRequest::new(config.member, config.charter.clone());
+    if let Some(revocation) = retire_key(config, args.force)? {
+        let certificates = std::slice::from_ref(&config.certificate);
+        request.revoke = Some(DraftRevocation::new(&revocation, certificates));
+    }
+
+    let old = config.certificate.certificate();
+    let node = |key| NodeToCertify {
+        node: old.node.clone(),
+        site: Some(old.site.clone()),
+        key,
+        new: None,
+    };
+    let exit =
+        signing::request_certificate(&args.dir, request, config.key.purpose(), node, file, out)?;
+
+    print::hint("keep the node stopped until you have run `vatra node accept`");
+    Ok(exit)
+}
+
+/// Retires the node's current key, and returns its revocation unless the charter already revokes it.
+fn retire_key(config: &NodeConfig, force: bool) -> anyhow::Result<Option<Revocation>> {
+    let old = config.certificate.certificate();
+    let is_revoked = config.charter.is_revoked(config.member, &old.key);
+    let cut = maintenance::retire_key(config, force || is_revoked)?;
+    if is_revoked {
+        return Ok(None);
+    }
+
+    Ok(Some(Revocation {
+        key: old.key,
+        name: format!("{} of {}, before key rotation", old.node, old.member),
+        only_of: None,
+        cut,
+    }))
+}
+
 pub(super) fn revoke(
     args: &RevokeArgs,
     target: &Target,
@@ -156,14 +165,17 @@ pub(super) fn revoke(
     );
     let (code, keys) = match args.root.get() {
         RootKey::Local(keys_dir) => {
-            MemberKeys::load(keys_dir).map(|keys| (keys.public.code, Some(keys)))?
+            let keys = MemberKeys::load(keys_dir)?;
+            (keys.public.code, Some(keys))
         }
         RootKey::Offline(_) => (queried.certificate().member, None),
     };
     if !args.force {
         check_caught_up(&plan, code, target)?;
     }
-    if let Some(member) = plan.member.filter(|member| *member != code) {
+    if let Some(member) = plan.member
+        && member != code
+    {
         anyhow::bail!(
             "the node belongs to {member}, and {code} can revoke only its own nodes; revoking another member's \
                  node requires a new epoch (see `vatra charter revoke`)"
@@ -175,20 +187,15 @@ pub(super) fn revoke(
         }
         print::note("the key remains valid until you have run `vatra node accept`");
         let revoke = Some(DraftRevocation::new(&plan.revocation, &plan.certificates));
-        return signing::write_request(
-            &SigningRequest {
-                revoke,
-                ..SigningRequest::new(code, current_charter(dir)?)
-            },
-            file,
-            out,
-        );
+        let request = SigningRequest {
+            revoke,
+            ..SigningRequest::new(code, current_charter(dir)?)
+        };
+        return signing::write_request(&request, file, out);
     }
     let keys = keys.context("the member's keys are required")?;
-    install_charter(
-        dir,
-        &with_revocation(current_charter(dir)?, &keys, plan.revocation.clone())?,
-    )?;
+    let charter = with_revocation(current_charter(dir)?, &keys, plan.revocation.clone())?;
+    install_charter(dir, &charter)?;
     let exit = reload::apply(target)?;
     if out.is_json() {
         out.json(&json!({"key": key, "node": plan.revocation.name, "member": code, "statements": plan.revocation.cut.statements}))?;
@@ -248,9 +255,10 @@ pub(super) fn with_revocation(
 /// Fails if the member's root key is not the one in the current charter.
 pub(super) fn check_root(charter: &Charter, keys: &MemberKeys) -> anyhow::Result<()> {
     let code = keys.public.code;
-    let listed = charter.current().member(code);
-    let listed =
-        listed.with_context(|| format!("{code} is not a member in the current charter"))?;
+    let Some(listed) = charter.current().member(code) else {
+        anyhow::bail!("{code} is not a member in the current charter");
+    };
+
     anyhow::ensure!(
         listed.root == keys.public.root,
         "root key mismatch for {code}: the current charter has fingerprint {}, but these keys have {}",

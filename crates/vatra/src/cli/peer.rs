@@ -1,6 +1,6 @@
 //! `vatra peer`: manages the peers listed in a node's `node.toml`.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
@@ -98,57 +98,11 @@ pub(crate) fn run(
     let dir = target.directory()?;
     let (peer, summary) = match command {
         PeerCommand::List => return list(target, out),
-        PeerCommand::Add(AddArgs {
-            certificate,
-            address,
-            no_dial,
-        }) => {
-            let certificate = as_owner(&certificate, || read_certificate(&certificate))?;
-            let peer = certificate.certificate().clone();
-            let summary = format!("is a peer at {address}");
-            add_peer(
-                dir,
-                PeerAddition {
-                    certificate,
-                    address: Some(address),
-                    dial: !no_dial,
-                },
-            )?;
-            (peer, summary)
-        }
-        PeerCommand::Set(SetArgs {
-            peer,
-            address,
-            dial,
-        }) => {
-            if address.is_none() && dial.is_none() {
-                return Err(usage("nothing to change; specify --address or --dial"));
-            }
-            let peer = peer.find(configured_peers(target)?)?;
-            let (address, dial) = (address.or(peer.address), dial.unwrap_or(peer.dial));
-            let peer = peer.certificate.certificate().clone();
-            set_peer(dir, peer.key, address.as_ref(), dial)?;
-            let at = address
-                .map(|address| format!(" at {address}"))
-                .unwrap_or_default();
-            (
-                peer,
-                format!(
-                    "is now {}{at}",
-                    if dial {
-                        "dialled"
-                    } else {
-                        "an inbound-only peer"
-                    }
-                ),
-            )
-        }
-        PeerCommand::Remove(peer) => {
-            let peer = peer
-                .find(configured_peers(target)?)?
-                .certificate
-                .certificate()
-                .clone();
+        PeerCommand::Add(args) => add(args, dir)?,
+        PeerCommand::Set(args) => set(args, dir, target)?,
+        PeerCommand::Remove(name) => {
+            let configured = name.find(configured_peers(target)?)?;
+            let peer = configured.certificate.certificate().clone();
             remove_peer(dir, &peer)?;
             (peer, "was removed from the peer list".to_owned())
         }
@@ -162,6 +116,45 @@ pub(crate) fn run(
     Ok(exit)
 }
 
+/// Adds a peer, and returns it with a description of the change.
+fn add(args: AddArgs, dir: &Path) -> anyhow::Result<(NodeCertificate, String)> {
+    let certificate = as_owner(&args.certificate, || read_certificate(&args.certificate))?;
+    let peer = certificate.certificate().clone();
+    let summary = format!("is a peer at {}", args.address);
+
+    let addition = PeerAddition {
+        certificate,
+        address: Some(args.address),
+        dial: !args.no_dial,
+    };
+    add_peer(dir, addition)?;
+    Ok((peer, summary))
+}
+
+/// Changes the address of a peer or whether it is dialled, and returns it with a description of the change.
+fn set(args: SetArgs, dir: &Path, target: &Target) -> anyhow::Result<(NodeCertificate, String)> {
+    if args.address.is_none() && args.dial.is_none() {
+        return Err(usage("nothing to change; specify --address or --dial"));
+    }
+
+    let configured = args.peer.find(configured_peers(target)?)?;
+    let address = args.address.or(configured.address);
+    let dial = args.dial.unwrap_or(configured.dial);
+    let peer = configured.certificate.certificate().clone();
+    set_peer(dir, peer.key, address.as_ref(), dial)?;
+
+    let mode = if dial {
+        "dialled"
+    } else {
+        "an inbound-only peer"
+    };
+    let summary = match address {
+        Some(address) => format!("is now {mode} at {address}"),
+        None => format!("is now {mode}"),
+    };
+    Ok((peer, summary))
+}
+
 fn configured_peers(target: &Target) -> anyhow::Result<Vec<PeerConfig>> {
     let file = ConfigFile::read(target.directory()?)?;
     Ok(file.peers(file.identity()?.certificate.certificate().key)?)
@@ -169,10 +162,10 @@ fn configured_peers(target: &Target) -> anyhow::Result<Vec<PeerConfig>> {
 
 fn list(target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
     let peers = configured_peers(target)?;
-    let links = match target
+    let status = target
         .connect()
-        .and_then(|api| Ok(api.call(ReadStatus {})?))
-    {
+        .and_then(|api| Ok(api.call(ReadStatus {})?));
+    let links = match status {
         Ok(response) => Some(response.status.links),
         Err(error) => {
             print::note(&format!("link state is unavailable: {error:#}"));
@@ -180,9 +173,9 @@ fn list(target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
         }
     };
     let is_linked = |key: &NodeKey| {
+        let links = links.as_ref()?;
         Some(
             links
-                .as_ref()?
                 .iter()
                 .any(|link| link.node == *key && link.state == LinkState::Up),
         )
@@ -204,20 +197,22 @@ fn list(target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
         return Ok(Exit::Success);
     }
     let yes_or_no = |flag: bool| if flag { "yes" } else { "no" }.to_owned();
-    let row = |PeerConfig {
-                   certificate,
-                   address,
-                   dial,
-               }: &PeerConfig| {
-        let peer = certificate.certificate();
-        let linked = is_linked(&peer.key).map_or_else(|| "-".to_owned(), yes_or_no);
-        let (name, member) = (peer.node.clone(), peer.member.to_string());
+    let row = |config: &PeerConfig| {
+        let peer = config.certificate.certificate();
+        let address = match &config.address {
+            Some(address) => address.to_string(),
+            None => "-".to_owned(),
+        };
+        let linked = match is_linked(&peer.key) {
+            Some(is_linked) => yes_or_no(is_linked),
+            None => "-".to_owned(),
+        };
         vec![
-            name,
-            member,
+            peer.node.clone(),
+            peer.member.to_string(),
             peer.key.short(),
-            address.as_ref().map_or("-".to_owned(), ToString::to_string),
-            yes_or_no(*dial),
+            address,
+            yes_or_no(config.dial),
             linked,
         ]
     };

@@ -24,12 +24,12 @@ pub(super) fn switch_user(matches: ArgMatches) -> anyhow::Result<ArgMatches> {
             .flatten()
             .map(PathBuf::as_path)
     };
-    let dir = paths(if words == ["node", "clone"] {
+    let dir_argument = if words == ["node", "clone"] {
         "from"
     } else {
         "dir"
-    })
-    .next();
+    };
+    let dir = paths(dir_argument).next();
     if let Some(dir) = dir {
         privileges::become_node_user(dir)?;
     }

@@ -55,19 +55,13 @@ pub(crate) fn run(
             args.origin
         ))?;
     }
-    let row = |QuarantinedOrigin {
-                   origin,
-                   since,
-                   by,
-                   withheld,
-                   reason,
-               }| {
+    let row = |item: QuarantinedOrigin| {
         vec![
-            origin,
-            format!("{:.16}", format_time(since)),
-            by,
-            withheld.to_string(),
-            reason,
+            item.origin,
+            format!("{:.16}", format_time(item.since)),
+            item.by,
+            item.withheld.to_string(),
+            item.reason,
         ]
     };
     let rows = Vec::from_iter(origins.items.into_iter().map(row));

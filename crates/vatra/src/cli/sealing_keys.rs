@@ -53,22 +53,16 @@ pub(super) fn rekey(args: &RekeyArgs, target: &Target, out: &mut Printer) -> any
     let keys_dir = match args.root.get() {
         RootKey::Local(keys_dir) => keys_dir,
         RootKey::Offline(file) => {
-            return signing::write_request(
-                &SigningRequest {
-                    rekey: true,
-                    ..SigningRequest::new(member, charter)
-                },
-                file,
-                out,
-            );
+            let request = SigningRequest {
+                rekey: true,
+                ..SigningRequest::new(member, charter)
+            };
+            return signing::write_request(&request, file, out);
         }
     };
-    let (key, file) = rotate(
-        &mut charter,
-        &node_keys::load_member_keys(keys_dir, member)?.root,
-        member,
-        keys_dir,
-    )?;
+    let keys = node_keys::load_member_keys(keys_dir, member)?;
+    let (key, file) = rotate(&mut charter, &keys.root, member, keys_dir)?;
+
     // Install the key only if the directory already has sealing keys. A relay-only node must remain one, and keys
     // supplied by the service manager must not be written to disk.
     let is_installed = !sealing::node_keys(dir)?.is_empty();
@@ -126,12 +120,11 @@ pub(super) fn run(
         let load = |file: &PathBuf| as_owner(file, || Key::load(file, KeyKind::Sealing));
         let keys: Vec<Key> = files.iter().map(load).collect::<Result<_, _>>()?;
         for (file, key) in files.iter().zip(&keys) {
-            let mut others = charter
-                .current()
-                .members
-                .iter()
-                .map(|other| other.code)
-                .filter(|_| !charter.knows_sealing_key(member, &key.public()));
+            if charter.knows_sealing_key(member, &key.public()) {
+                continue;
+            }
+
+            let mut others = charter.current().members.iter().map(|other| other.code);
             if let Some(other) =
                 others.find(|other| charter.knows_sealing_key(*other, &key.public()))
             {

@@ -59,16 +59,16 @@ fn write_pages(command: &Command, dir: &Path) -> anyhow::Result<usize> {
 
 /// Renders the manual page of one command. Every page includes the exit codes.
 fn render_page(command: &Command) -> anyhow::Result<Vec<u8>> {
-    let notes = command
+    let mut notes = command
         .get_after_long_help()
         .or(command.get_after_help())
         .map(ToString::to_string)
         .unwrap_or_default();
-    let notes = if notes.contains(exit::HELP) {
-        notes
-    } else {
-        format!("{notes}\n\n{}", exit::HELP)
-    };
+    if !notes.contains(exit::HELP) {
+        notes.push_str("\n\n");
+        notes.push_str(exit::HELP);
+    }
+
     let command = command
         .clone()
         .after_long_help(notes.trim_start().to_owned());

@@ -8,9 +8,9 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use clap::Args;
 use serde_json::json;
-use vatra_model::NodeKey;
 use vatra_model::certificate::{NodeCertificate, SignedCertificate};
 use vatra_model::charter::Charter;
+use vatra_model::{MemberCode, NodeKey};
 use vatra_node::config::directory::{
     NodePlan, PeerAddition, add_peers, create_private_dir, ensure_absent, install_key,
 };
@@ -132,75 +132,46 @@ pub(super) fn request_certificate(
 pub(super) fn sign(args: &SignArgs, out: &mut Printer) -> anyhow::Result<Exit> {
     let request = SigningRequest::read(&args.request)?;
     as_owner(&args.out, || ensure_absent(std::slice::from_ref(&args.out)))?;
-    let (keys, register) = (
-        node_keys::load_member_keys(&args.member, request.member)?,
-        NodeRegister::read(&args.member)?,
-    );
+    let keys = node_keys::load_member_keys(&args.member, request.member)?;
+    let register = NodeRegister::read(&args.member)?;
     let mut charter = request.charter.0.clone();
     node_keys::check_root(&charter, &keys)?;
-    let certify = |node: &NodeToCertify| {
-        let site = node
-            .site
-            .clone()
-            .map_or_else(|| register.default_site(), Ok)?;
-        let (member, now) = (request.member, input::now());
-        let claim = NodeCertificate {
-            member,
-            site,
-            node: node.node.clone(),
-            key: node.key,
-            not_before: now,
-            serial: now.0,
-        };
-        anyhow::Ok(claim.sign(&keys.root.secret())?)
+
+    let certificate = match &request.certify {
+        Some(node) => Some(certify(node, request.member, &keys, &register)?),
+        None => None,
     };
-    let certificate = request.certify.as_ref().map(certify).transpose()?;
     let effects = describe(&request, certificate.as_ref(), &keys)?;
     let fingerprint = request.fingerprint()?;
-    // The operator must see this before confirming, even if the output is JSON.
-    print::note(&format!(
-        "request {fingerprint} of {} in {}",
-        request.member,
-        print::sanitize(&charter.current().federation)
-    ));
-    effects
-        .iter()
-        .for_each(|effect| print::note(&print::sanitize(effect)));
-    let is_attended =
-        print::stderr_is_terminal() && std::io::IsTerminal::is_terminal(&std::io::stdin());
-    ensure!(
-        !is_attended || input::confirm("Sign this request?", std::io::stdin())?,
-        "nothing was signed"
-    );
+    confirm_request(&request, &fingerprint, &effects)?;
 
     if let Some(revocation) = &request.revoke {
         charter = node_keys::with_revocation(charter, &keys, revocation.to_charter())?;
     }
-    let sealing_key = request
-        .rekey
-        .then(|| sealing_keys::rotate(&mut charter, &keys.root, request.member, &args.member));
-    let sealing_key = sealing_key.transpose()?.map(|(_, file)| file);
+    let mut sealing_key = None;
+    if request.rekey {
+        let (_, file) =
+            sealing_keys::rotate(&mut charter, &keys.root, request.member, &args.member)?;
+        sealing_key = Some(file);
+    }
+
     let mut sibling = Vec::new();
-    if let Some((certificate, NewNode { mesh, .. })) = certificate
-        .as_ref()
-        .zip(request.certify.and_then(|node| node.new))
+    if let Some(certificate) = &certificate
+        && let Some(node) = &request.certify
+        && let Some(NewNode { mesh, .. }) = node.new
     {
         let NodeCertificate { site, node, .. } = certificate.certificate();
-        let encode = |peer: PeerAddition| Sibling {
-            certificate: BASE64_STANDARD.encode(peer.certificate.encode()),
-            address: peer.address.map(|address| address.to_string()),
-        };
-        sibling.extend(
-            register
-                .siblings(site, node, &mesh.into())
-                .into_iter()
-                .map(encode),
-        );
+        for peer in register.siblings(site, node, &mesh.into()) {
+            sibling.push(Sibling {
+                certificate: BASE64_STANDARD.encode(peer.certificate.encode()),
+                address: peer.address.map(|address| address.to_string()),
+            });
+        }
         super::node::register(&args.member, certificate.clone(), mesh, None);
     }
-    let certificate = certificate.map(|signed| BASE64_STANDARD.encode(signed.encode()));
+
     let response = SigningResponse {
-        certificate,
+        certificate: certificate.map(|signed| BASE64_STANDARD.encode(signed.encode())),
         signed_charter: EncodedCharter(charter),
         sibling,
     };
@@ -218,6 +189,55 @@ pub(super) fn sign(args: &SignArgs, out: &mut Printer) -> anyhow::Result<Exit> {
         args.out.display()
     ));
     Ok(Exit::Success)
+}
+
+/// Signs the certificate that `node` requests with the member's root key.
+fn certify(
+    node: &NodeToCertify,
+    member: MemberCode,
+    keys: &MemberKeys,
+    register: &NodeRegister,
+) -> anyhow::Result<SignedCertificate> {
+    let site = match &node.site {
+        Some(site) => site.clone(),
+        None => register.default_site()?,
+    };
+
+    let now = input::now();
+    let claim = NodeCertificate {
+        member,
+        site,
+        node: node.node.clone(),
+        key: node.key,
+        not_before: now,
+        serial: now.0,
+    };
+    Ok(claim.sign(&keys.root.secret())?)
+}
+
+/// Shows the effects of a request and, on a terminal, fails unless the operator confirms them.
+fn confirm_request(
+    request: &SigningRequest,
+    fingerprint: &str,
+    effects: &[String],
+) -> anyhow::Result<()> {
+    // The operator must see this before confirming, even if the output is JSON.
+    print::note(&format!(
+        "request {fingerprint} of {} in {}",
+        request.member,
+        print::sanitize(&request.charter.0.current().federation)
+    ));
+    for effect in effects {
+        print::note(&print::sanitize(effect));
+    }
+
+    let is_attended =
+        print::stderr_is_terminal() && std::io::IsTerminal::is_terminal(&std::io::stdin());
+    ensure!(
+        !is_attended || input::confirm("Sign this request?", std::io::stdin())?,
+        "nothing was signed"
+    );
+    Ok(())
 }
 
 /// Lists what signing `request` does. Names a revoked node only from a certificate that the root key has signed.
@@ -268,71 +288,97 @@ pub(super) fn accept(
     target: &Target,
     out: &mut Printer,
 ) -> anyhow::Result<Exit> {
-    let (dir, response) = (target.directory()?, SigningResponse::read(&args.signed)?);
-    let EncodedCharter(charter) = &response.signed_charter;
-    let Some(certificate) = &response.certificate else {
-        // Report what has changed, because the file may be an older one that the operator has brought by mistake.
-        let before = current_charter(dir)?;
-        install_charter(dir, charter)?;
-        let after = current_charter(dir)?;
-        let revoked = after
-            .own_revocations()
-            .iter()
-            .filter(|own| !before.own_revocations().contains(own));
-        let revoked = revoked.map(|own| {
-            format!(
-                "revoked key {} ({})",
-                own.revocation.key,
-                print::sanitize(&own.revocation.name)
-            )
-        });
-        let rekeyed = after.current().members.iter().filter_map(|member| {
-            let key = after
-                .sealing_key(member.code)
-                .filter(|key| !before.knows_sealing_key(member.code, key))?;
-            Some(format!(
+    let dir = target.directory()?;
+    let response = SigningResponse::read(&args.signed)?;
+
+    match &response.certificate {
+        Some(certificate) => accept_certificate(args, dir, certificate, &response, out),
+        None => {
+            accept_charter(args, dir, &response.signed_charter.0, out)?;
+            reload::apply(target)
+        }
+    }
+}
+
+/// Installs the charter of a response that has no certificate.
+fn accept_charter(
+    args: &AcceptArgs,
+    dir: &Path,
+    charter: &Charter,
+    out: &mut Printer,
+) -> anyhow::Result<()> {
+    let before = current_charter(dir)?;
+    install_charter(dir, charter)?;
+    let after = current_charter(dir)?;
+
+    // Report what has changed, because the file may be an older one that the operator has brought by mistake.
+    let changes = own_changes(&before, &after);
+    ensure!(
+        !changes.is_empty(),
+        "{} contains no revocation or sealing key that is new to this node; check that it is the right file, and \
+             what is in effect with `vatra charter show`",
+        args.signed.display()
+    );
+    out.json_or_line(&json!({"changes": changes}), &changes.join("\n"))?;
+    Ok(())
+}
+
+/// Describes the unilateral revocations and the sealing keys that are in `after` but not in `before`.
+fn own_changes(before: &Charter, after: &Charter) -> Vec<String> {
+    let mut changes = Vec::new();
+    for own in after.own_revocations() {
+        if !before.own_revocations().contains(own) {
+            let name = print::sanitize(&own.revocation.name);
+            changes.push(format!("revoked key {} ({name})", own.revocation.key));
+        }
+    }
+
+    for member in &after.current().members {
+        if let Some(key) = after.sealing_key(member.code)
+            && !before.knows_sealing_key(member.code, &key)
+        {
+            changes.push(format!(
                 "new sealing key of {}: {}",
                 member.code,
                 hex::encode(key)
-            ))
-        });
-        let changes = Vec::from_iter(revoked.chain(rekeyed));
-        ensure!(
-            !changes.is_empty(),
-            "{} contains no revocation or sealing key that is new to this node; check that it is the right file, and \
-             what is in effect with `vatra charter show`",
-            args.signed.display()
-        );
-        out.json_or_line(&json!({"changes": changes}), &changes.join("\n"))?;
-        return reload::apply(target);
-    };
-    let certificate = decode_certificate(certificate)
+            ));
+        }
+    }
+
+    changes
+}
+
+/// Completes the pending request of the node in `dir` by creating the node or rotating its key.
+fn accept_certificate(
+    args: &AcceptArgs,
+    dir: &Path,
+    encoded: &str,
+    response: &SigningResponse,
+    out: &mut Printer,
+) -> anyhow::Result<Exit> {
+    let EncodedCharter(charter) = &response.signed_charter;
+    let certificate = decode_certificate(encoded)
         .map_err(anyhow::Error::msg)
         .context("certificate")?;
-    let pending = || {
-        anyhow::Ok((
-            SigningRequest::read(&dir.join(PENDING_REQUEST_FILE))?,
-            Key::load(&dir.join(PENDING_KEY_FILE), KeyKind::Node)?,
-        ))
-    };
-    let (request, key) = pending().with_context(|| {
+    let (request, key) = read_pending(dir).with_context(|| {
         format!(
             "no request is waiting for a certificate in {}",
             dir.display()
         )
     })?;
-    let (certified, wanted) = (
-        certificate.certificate().clone(),
-        request.certify.as_ref().context("invalid request")?,
-    );
+
+    let certified = certificate.certificate().clone();
+    let wanted = request.certify.as_ref().context("invalid request")?;
+    let is_requested_node = certified.member == request.member
+        && certified.node == wanted.node
+        && certified.key.0 == key.public();
+    let is_requested_site = wanted
+        .site
+        .as_ref()
+        .is_none_or(|site| *site == certified.site);
+    let is_same_federation = charter.founding_hash() == request.charter.0.founding_hash();
     ensure!(
-        (certified.member, &certified.node, certified.key.0)
-            == (request.member, &wanted.node, key.public())
-            && wanted
-                .site
-                .as_ref()
-                .is_none_or(|site| *site == certified.site)
-            && charter.founding_hash() == request.charter.0.founding_hash(),
+        is_requested_node && is_requested_site && is_same_federation,
         "{} is not the response to the latest request of this node",
         args.signed.display()
     );
@@ -352,9 +398,10 @@ pub(super) fn accept(
         )?,
         None => rotate_key(dir, &request, &key, &certificate, charter)?,
     }
-    [PENDING_KEY_FILE, PENDING_REQUEST_FILE]
-        .iter()
-        .try_for_each(|name| fs::remove_file(dir.join(name)))?;
+    for name in [PENDING_KEY_FILE, PENDING_REQUEST_FILE] {
+        fs::remove_file(dir.join(name))?;
+    }
+
     let NodeCertificate {
         member,
         site,
@@ -376,13 +423,16 @@ pub(super) fn accept(
     Ok(Exit::Success)
 }
 
+/// Reads the request that is waiting for a certificate in `dir`, and the key that it names.
+fn read_pending(dir: &Path) -> anyhow::Result<(SigningRequest, Key)> {
+    let request = SigningRequest::read(&dir.join(PENDING_REQUEST_FILE))?;
+    let key = Key::load(&dir.join(PENDING_KEY_FILE), KeyKind::Node)?;
+    Ok((request, key))
+}
+
 fn create_node(
     dir: &Path,
-    NewNode {
-        mesh,
-        api,
-        relay_only,
-    }: NewNode,
+    new: NewNode,
     key: &Key,
     certificate: &SignedCertificate,
     charter: &Charter,
@@ -403,17 +453,17 @@ fn create_node(
         .collect::<anyhow::Result<_>>()
         .context("sibling")?;
     peers.retain(|peer| charter.admit(&peer.certificate).is_ok());
-    let (charter, purpose) = (Some(charter.encode()), key.purpose());
+
     let plan = NodePlan {
         site,
         node,
-        mesh,
-        api,
+        mesh: new.mesh,
+        api: new.api,
         peers: PeerSource::Charter,
-        charter,
-        purpose,
+        charter: Some(charter.encode()),
+        purpose: key.purpose(),
         engine: EngineKind::Redb,
-        relay_only,
+        relay_only: new.relay_only,
     };
     plan.install(dir, key, certificate, input::now())?;
     add_peers(dir, &peers)

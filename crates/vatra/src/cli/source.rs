@@ -189,14 +189,13 @@ fn poll(name: String, approve: bool, api: &Api, out: &mut Printer) -> anyhow::Re
     })
 }
 
-fn failure(
-    SourceStatus {
+fn failure(source: &SourceStatus) -> Option<String> {
+    let SourceStatus {
         name,
         paused,
         failing,
         ..
-    }: &SourceStatus,
-) -> Option<String> {
+    } = source;
     let failing = failing
         .as_ref()
         .map(|it| format!("{name}: failing since {}: {}", it.since, it.reason));
@@ -216,20 +215,19 @@ fn problems(source: &SourceStatus) -> impl Iterator<Item = String> {
 
 fn table(items: &[SourceStatus], out: &mut Printer) -> anyhow::Result<()> {
     let row = |item: &SourceStatus| {
-        let state = match item {
-            SourceStatus {
-                paused: Some(_), ..
-            } => "paused",
-            SourceStatus {
-                failing: Some(_), ..
-            } => "failing",
-            SourceStatus { pending: true, .. } => "polling",
-            _ => "ok",
+        let state = if item.paused.is_some() {
+            "paused"
+        } else if item.failing.is_some() {
+            "failing"
+        } else if item.pending {
+            "polling"
+        } else {
+            "ok"
         };
-        let audience = item
-            .audience
-            .iter()
-            .map(|members| format!(" to {}", members.join(",")));
+        let audience = match &item.audience {
+            Some(members) => format!(" to {}", members.join(",")),
+            None => String::new(),
+        };
         let review = if item.review == Some(true) {
             ", review"
         } else {
@@ -238,7 +236,7 @@ fn table(items: &[SourceStatus], out: &mut Printer) -> anyhow::Result<()> {
         vec![
             item.name.clone(),
             format!("{} {}", item.kind.as_str(), item.origin),
-            format!("{}{}{review}", item.tlp, String::from_iter(audience)),
+            format!("{}{audience}{review}", item.tlp),
             state.to_owned(),
             or_dash(item.polled_by.as_ref()),
             or_dash(item.last_success),
@@ -257,8 +255,12 @@ fn table(items: &[SourceStatus], out: &mut Printer) -> anyhow::Result<()> {
         ],
         items.iter().map(row).collect(),
     )?;
-    let mut issues = items
-        .iter()
-        .flat_map(|item| failure(item).into_iter().chain(problems(item)));
-    Ok(issues.try_for_each(|issue| out.line(&print::sanitize(&issue)))?)
+
+    for item in items {
+        for issue in failure(item).into_iter().chain(problems(item)) {
+            out.line(&print::sanitize(&issue))?;
+        }
+    }
+
+    Ok(())
 }

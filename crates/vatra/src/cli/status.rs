@@ -54,25 +54,32 @@ pub(crate) fn status(target: &Target, out: &mut Printer) -> anyhow::Result<Exit>
             print::sanitize(&value)
         ))?;
     }
-    let links = &status.links;
+
     out.line("")?;
+    print_links(status, out)?;
+    Ok(Exit::Success)
+}
+
+fn print_links(status: &Status, out: &mut Printer) -> anyhow::Result<()> {
+    let links = &status.links;
     if links.is_empty() {
         out.line("no links")?;
-    } else {
-        let up = links
-            .iter()
-            .filter(|link| link.state == LinkState::Up)
-            .count();
-        out.line(&health(
-            up == links.len(),
-            &format!("{up} of {} links up", links.len()),
-        ))?;
-        out.table(
-            &["node", "member", "state", "transport", "since", "rtt"],
-            links.iter().map(link_row).collect(),
-        )?;
+        return Ok(());
     }
-    Ok(Exit::Success)
+
+    let up = links
+        .iter()
+        .filter(|link| link.state == LinkState::Up)
+        .count();
+    out.line(&health(
+        up == links.len(),
+        &format!("{up} of {} links up", links.len()),
+    ))?;
+    out.table(
+        &["node", "member", "state", "transport", "since", "rtt"],
+        links.iter().map(link_row).collect(),
+    )?;
+    Ok(())
 }
 
 fn heading(status: &Status) -> String {
@@ -113,10 +120,10 @@ fn issue_lines(issue: &Issue) -> Vec<String> {
 
 /// Returns `message`, followed by the time at which the problem began if that is known.
 pub(super) fn with_since(message: &str, since: Option<WallMs>) -> String {
-    since.map_or_else(
-        || message.to_owned(),
-        |since| format!("{message} (since {})", format_time(since)),
-    )
+    match since {
+        Some(since) => format!("{message} (since {})", format_time(since)),
+        None => message.to_owned(),
+    }
 }
 
 fn member_row(member: &MemberStatus) -> Vec<String> {
@@ -142,14 +149,24 @@ fn member_row(member: &MemberStatus) -> Vec<String> {
         }
         _ => reachability.as_str().to_owned(),
     };
-    let noun = if entries == 1 { "entry" } else { "entries" };
+
+    let mut behind = None;
+    if entries > 0 {
+        let noun = if entries == 1 { "entry" } else { "entries" };
+        behind = Some(format!("{entries} {noun}, {}", duration(seconds)));
+    }
+    let mut forked = None;
+    if forks > 0 {
+        forked = Some(format!("{forks} ({})", pluralize(strays, "stray")));
+    }
+
     vec![
         member.member.to_string(),
         state,
         or_dash(member.since.map(format_time)),
-        or_dash((entries > 0).then(|| format!("{entries} {noun}, {}", duration(seconds)))),
+        or_dash(behind),
         or_dash(eta_seconds.map(|eta| format!("in {}", duration(eta)))),
-        or_dash((forks > 0).then(|| format!("{forks} ({})", pluralize(strays, "stray")))),
+        or_dash(forked),
         or_dash((quarantined > 0).then_some(quarantined)),
     ]
 }
@@ -164,7 +181,10 @@ fn pluralize(count: u64, noun: &str) -> String {
 
 /// Formats an optional table cell.
 pub(crate) fn or_dash(value: Option<impl ToString>) -> String {
-    value.map_or_else(|| "-".to_owned(), |value| value.to_string())
+    match value {
+        Some(value) => value.to_string(),
+        None => "-".to_owned(),
+    }
 }
 
 /// Formats a time in UTC to the second, such as `2026-11-24 02:30:05`.
@@ -241,7 +261,9 @@ fn details(status: &Status) -> Vec<(&'static str, String)> {
             ),
         ),
     ];
-    if let nodes @ [_, _, ..] = &status.site_group.members[..] {
+
+    let nodes = &status.site_group.members;
+    if nodes.len() > 1 {
         let describe = |node: &SiteMember| match (node.leads, node.votes) {
             (true, _) => format!("{} leader", node.name),
             (false, true) => format!("{} voter", node.name),
@@ -256,15 +278,14 @@ fn details(status: &Status) -> Vec<(&'static str, String)> {
 }
 
 /// Describes an active link cut. An empty member list means all members.
-fn describe_drill(
-    CutStatus {
+fn describe_drill(drill: &CutStatus) -> String {
+    let CutStatus {
         members,
         until,
         reason,
         by,
         ..
-    }: &CutStatus,
-) -> String {
+    } = drill;
     let members = match &members[..] {
         [] => "all members".to_owned(),
         members => Vec::from_iter(members.iter().map(MemberCode::as_str)).join(", "),

@@ -106,17 +106,18 @@ pub(crate) fn run(
 
 /// Creates a subscription that is read with the API token named `token`, or is delivered to `sink`.
 pub(super) fn add(
-    NewSubscription {
-        name,
-        filters,
-        from_start,
-        replace,
-    }: NewSubscription,
+    new: NewSubscription,
     token: Option<String>,
     sink: Option<SinkConfig>,
     api: &Api,
     out: &mut Printer,
 ) -> anyhow::Result<Exit> {
+    let NewSubscription {
+        name,
+        filters,
+        from_start,
+        replace,
+    } = new;
     let body = SubscriptionRequest {
         filter: filters,
         token,
@@ -147,25 +148,21 @@ pub(super) fn manage(command: ManageCommand, api: &Api, out: &mut Printer) -> an
             }
             return Ok(Exit::Success);
         }
-        ManageCommand::Pause(which) => (
-            api.call(PauseSubscription {
-                name: which.into_parameter(),
-            })?,
-            "is paused",
-        ),
-        ManageCommand::Resume(which) => (
-            api.call(ResumeSubscription {
-                name: which.into_parameter(),
-            })?,
-            "is resumed",
-        ),
-        ManageCommand::Replay { which, since, .. } => (
-            api.call(ReplaySubscription {
+        ManageCommand::Pause(which) => {
+            let name = which.into_parameter();
+            (api.call(PauseSubscription { name })?, "is paused")
+        }
+        ManageCommand::Resume(which) => {
+            let name = which.into_parameter();
+            (api.call(ResumeSubscription { name })?, "is resumed")
+        }
+        ManageCommand::Replay { which, since, .. } => {
+            let request = ReplaySubscription {
                 name: which.into_parameter(),
                 body: ReplayBody { since },
-            })?,
-            "is rewound",
-        ),
+            };
+            (api.call(request)?, "is rewound")
+        }
         ManageCommand::Discard { which, withdrawals } => {
             let request = DiscardDeadLetters {
                 name: which.into_parameter(),
@@ -173,12 +170,10 @@ pub(super) fn manage(command: ManageCommand, api: &Api, out: &mut Printer) -> an
             };
             (api.call(request)?, "has discarded its dead letters")
         }
-        ManageCommand::Remove(which) => (
-            api.call(RemoveSubscription {
-                name: which.into_parameter(),
-            })?,
-            "is removed",
-        ),
+        ManageCommand::Remove(which) => {
+            let name = which.into_parameter();
+            (api.call(RemoveSubscription { name })?, "is removed")
+        }
     };
     if out.is_json() {
         out.json(&subscription)?;
@@ -198,57 +193,77 @@ pub(super) fn manage(command: ManageCommand, api: &Api, out: &mut Printer) -> an
 }
 
 fn table(items: &[NamedSubscription], out: &mut Printer) -> anyhow::Result<()> {
+    let headings = [
+        "name", "receiver", "tlp", "state", "behind", "node", "creator", "filter",
+    ];
+    out.table(&headings, items.iter().map(row).collect())?;
+
+    for item in items {
+        for issue in issues(item) {
+            out.line(&print::sanitize(&issue))?;
+        }
+    }
+
+    Ok(())
+}
+
+fn row(item: &NamedSubscription) -> Vec<String> {
+    let sink = item.sink.as_ref();
+    let receiver = match sink {
+        Some(sink) => format!("{} {}", sink.kind.as_str(), sink.receiver),
+        None => format!("token {}", or_dash(item.token.as_ref())),
+    };
+    let state = match sink {
+        _ if item.paused.is_some() => "paused",
+        Some(sink) if sink.failing.is_some() => "failing",
+        Some(sink) if !sink.dead_letters.is_empty() => "dead letters",
+        _ => "ok",
+    };
+    let filter = match sink {
+        Some(sink) if sink.audit => "(audit log)".to_owned(),
+        _ => item.filter.join(" "),
+    };
+
+    vec![
+        item.name.clone(),
+        receiver,
+        or_dash(sink.map(|sink| sink.tlp)),
+        state.to_owned(),
+        or_dash(item.behind),
+        or_dash(sink.and_then(|sink| sink.delivered_by.as_ref())),
+        or_dash(sink.map(|sink| format!("{}@{}", sink.created_by.token, sink.created_by.node))),
+        filter,
+    ]
+}
+
+/// Describes each reason why a subscription does not deliver all of its events.
+fn issues(item: &NamedSubscription) -> Vec<String> {
+    let name = &item.name;
+    let sink = item.sink.as_ref();
+    let failure = |failure: &Failure| format!("since {}: {}", failure.since, failure.reason);
+
     let mut issues = Vec::new();
-    let rows = items.iter().map(|item| {
-        let (name, sink) = (&item.name, item.sink.as_ref());
-        let failure = |failure: &Failure| format!("since {}: {}", failure.since, failure.reason);
-        let mut state = "ok";
-        for (record, cause) in sink.iter().flat_map(|sink| &sink.dead_letters) {
-            issues.push(format!(
-                "{name}: dead letter {:.8} {}",
-                record.to_string(),
-                failure(cause)
-            ));
-            state = "dead letters";
-        }
-        if let Some(cause) = &item.paused {
-            issues.push(format!("{name}: paused: {cause}"));
-            state = "paused";
-        } else if let Some(cause) = sink.and_then(|sink| sink.failing.as_ref()) {
-            issues.push(format!("{name}: failing {}", failure(cause)));
-            state = "failing";
-        }
-        if sink.is_some_and(|sink| !sink.sealed && !sink.audit) {
-            issues.push(format!(
-                "{name}: created on a relay-only node, so it receives no sealed records"
-            ));
-        }
-        let receiver = match sink {
-            Some(sink) => format!("{} {}", sink.kind.as_str(), sink.receiver),
-            None => format!("token {}", or_dash(item.token.as_ref())),
-        };
-        vec![
-            name.clone(),
-            receiver,
-            or_dash(sink.map(|sink| sink.tlp)),
-            state.to_owned(),
-            or_dash(item.behind),
-            or_dash(sink.and_then(|sink| sink.delivered_by.as_ref())),
-            or_dash(sink.map(|sink| format!("{}@{}", sink.created_by.token, sink.created_by.node))),
-            if sink.is_some_and(|sink| sink.audit) {
-                "(audit log)".to_owned()
-            } else {
-                item.filter.join(" ")
-            },
-        ]
-    });
-    out.table(
-        &[
-            "name", "receiver", "tlp", "state", "behind", "node", "creator", "filter",
-        ],
-        rows.collect(),
-    )?;
-    Ok(issues
-        .iter()
-        .try_for_each(|issue| out.line(&print::sanitize(issue)))?)
+    for (record, cause) in sink.iter().flat_map(|sink| &sink.dead_letters) {
+        issues.push(format!(
+            "{name}: dead letter {:.8} {}",
+            record.to_string(),
+            failure(cause)
+        ));
+    }
+
+    if let Some(cause) = &item.paused {
+        issues.push(format!("{name}: paused: {cause}"));
+    } else if let Some(sink) = sink
+        && let Some(cause) = &sink.failing
+    {
+        issues.push(format!("{name}: failing {}", failure(cause)));
+    }
+
+    if sink.is_some_and(|sink| !sink.sealed && !sink.audit) {
+        issues.push(format!(
+            "{name}: created on a relay-only node, so it receives no sealed records"
+        ));
+    }
+
+    issues
 }

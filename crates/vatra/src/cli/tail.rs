@@ -91,12 +91,10 @@ pub(crate) fn run(args: &TailArgs, target: &Target, out: &mut Printer) -> anyhow
         if tail.events > seen {
             retries = 0;
         }
-        let resume_from = tail
-            .cursor
-            .as_ref()
-            .map_or("now; events during the interruption may be missed", |at| {
-                &at.0
-            });
+        let resume_from = match &tail.cursor {
+            Some(cursor) => &cursor.0,
+            None => "now; events during the interruption may be missed",
+        };
         print::note(&format!(
             "stream from {} ended ({reason}); resuming from {resume_from}",
             api.url()
@@ -226,11 +224,13 @@ impl Tail<'_> {
 
 fn format_event(event: &Event) -> String {
     // Show why the record no longer matches the filter, such as a cancellation.
-    let cause = event
-        .cause
-        .as_deref()
-        .and_then(|cause| cause.rsplit('.').next());
-    let cause = cause.map_or_else(String::new, |cause| format!("({cause}) "));
+    let cause = match &event.cause {
+        Some(event_type) => {
+            let verb = event_type.rsplit('.').next().unwrap_or(event_type);
+            format!("({verb}) ")
+        }
+        None => String::new(),
+    };
     let (severity, owner, title) = match &event.data {
         EventData::Record(View::Alert(alert)) => {
             let title =
@@ -253,17 +253,23 @@ fn format_event(event: &Event) -> String {
         // An event for a record that the reader can no longer see contains only the ID.
         _ => (None, "-", cause + "no longer visible"),
     };
+    let subject = match event.subject {
+        Some(id) => id.to_string(),
+        None => "-".to_owned(),
+    };
+
     let line = print::sanitize(&format!(
         "{} {:<16} {:<8} {owner:<5} {:.8} {}",
         event.time.to_string().get(11..19).unwrap_or("-"),
         event.r#type.strip_prefix("vatra.").unwrap_or(&event.r#type),
         severity.map_or("-", |severity| severity.as_str()),
-        event
-            .subject
-            .map_or_else(|| "-".to_owned(), |id| id.to_string()),
+        subject,
         print::truncate(&title, TITLE_CHARS_MAX),
     ));
-    severity.map_or_else(|| line.clone(), |severity| print::severity(severity, &line))
+    match severity {
+        Some(severity) => print::severity(severity, &line),
+        None => line,
+    }
 }
 
 #[cfg(test)]

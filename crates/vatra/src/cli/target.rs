@@ -61,8 +61,11 @@ impl Target {
                     let is_deleted = error
                         .downcast_ref()
                         .is_some_and(|io: &io::Error| io.kind() == ErrorKind::NotFound);
-                    let helper = || self.helper_token().filter(|_| is_deleted);
-                    Some(env_var("VATRA_TOKEN")?.or_else(helper).ok_or(error)?)
+                    let mut token = env_var("VATRA_TOKEN")?;
+                    if token.is_none() && is_deleted {
+                        token = self.helper_token();
+                    }
+                    Some(token.ok_or(error)?)
                 }
             },
             (None, None) => env_var("VATRA_TOKEN")?,
@@ -79,25 +82,24 @@ impl Target {
     ) -> Result<T, Error> {
         let result = send(api);
         let is_denied = matches!(&result, Err(Error::Rejected(problem)) if matches!(problem.status.as_u16(), 401 | 403));
-        match self
-            .helper_token()
-            .filter(|_| is_denied && self.token.is_none())
+        if is_denied
+            && self.token.is_none()
+            && let Some(token) = self.helper_token()
         {
-            Some(token) => send(&api.with_other_token(&token)?),
-            None => result,
+            return send(&api.with_other_token(&token)?);
         }
+
+        result
     }
 
     /// Returns the token that the running node has written for health checks and maintenance.
     fn helper_token(&self) -> Option<String> {
-        read_token(
-            &self
-                .dir
-                .as_ref()
-                .filter(|_| self.api.is_none())?
-                .join(HELPER_TOKEN_FILE),
-        )
-        .ok()
+        if self.api.is_some() {
+            return None;
+        }
+
+        let dir = self.dir.as_ref()?;
+        read_token(&dir.join(HELPER_TOKEN_FILE)).ok()
     }
 
     /// Returns an unauthenticated client for the selected node.
@@ -150,13 +152,13 @@ fn connect_address(listen: SocketAddr) -> SocketAddr {
 }
 
 fn read_token(path: &Path) -> anyhow::Result<String> {
-    let size = fs::metadata(path).with_context(|| {
+    let metadata = fs::metadata(path).with_context(|| {
         format!(
             "no API token for this node: {} is missing or inaccessible; set VATRA_TOKEN",
             path.display()
         )
     })?;
-    let size = size.len();
+    let size = metadata.len();
     anyhow::ensure!(
         size <= TOKEN_BYTES_MAX,
         "token file {} is {size} bytes, which exceeds the limit of {TOKEN_BYTES_MAX}",

@@ -151,41 +151,12 @@ fn add(args: AddArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit
 }
 
 fn list(target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
-    let (mut tokens, file) = read_tokens(target)?;
-    let configured = tokens.len();
-    file.add_to(&mut tokens)?;
-    let files = std::iter::repeat_n(CONFIG_FILE, configured).chain(std::iter::repeat(TOKENS_FILE));
-    let (access, now) = (access_state(target)?, input::now());
-    let last_used = |hash: &String| access.last_used.get(hash);
-    let token_row = |(token, file): (&TokenConfig, &str)| {
-        let state = match token.expires {
-            _ if token.is_revoked(&access.revoked) => "revoked",
-            Some(expires) if expires <= now => "expired",
-            _ => "valid",
-        };
-        json!({
-            "name": token.name, "role": token.role.as_str(), "tlp": token.tlp, "may_address": token.may_address,
-            "exercises": token.exercises, "file": file, "state": state, "created": token.created,
-            "expires": token.expires, "last_used": last_used(&hex::encode(token.sha256)),
-        })
-    };
-    let people = access
-        .sessions
-        .iter()
-        .filter(|(_, it)| it.name.starts_with(SSO_PREFIX) && it.expires > now);
-    let people = people.map(|(hash, it)| {
-        json!({"name": it.name, "state": "session", "created": it.created, "expires": it.expires, "last_used": last_used(hash)})
-    });
-    let rows: Vec<Value> = tokens
-        .iter()
-        .zip(files)
-        .map(token_row)
-        .chain(people)
-        .collect();
+    let rows = token_rows(target)?;
     if out.is_json() {
         out.json(&rows)?;
         return Ok(Exit::Success);
     }
+
     let columns = [
         "name",
         "role",
@@ -210,6 +181,46 @@ fn list(target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
             .collect(),
     )?;
     Ok(Exit::Success)
+}
+
+/// Returns a JSON object for each token and for each unexpired single sign-on session.
+fn token_rows(target: &Target) -> anyhow::Result<Vec<Value>> {
+    let (mut tokens, file) = read_tokens(target)?;
+    let configured = tokens.len();
+    file.add_to(&mut tokens)?;
+    let access = access_state(target)?;
+    let now = input::now();
+
+    let mut rows = Vec::new();
+    for (index, token) in tokens.iter().enumerate() {
+        let file = if index < configured {
+            CONFIG_FILE
+        } else {
+            TOKENS_FILE
+        };
+        let state = match token.expires {
+            _ if token.is_revoked(&access.revoked) => "revoked",
+            Some(expires) if expires <= now => "expired",
+            _ => "valid",
+        };
+        let last_used = access.last_used.get(&hex::encode(token.sha256));
+        rows.push(json!({
+            "name": token.name, "role": token.role.as_str(), "tlp": token.tlp, "may_address": token.may_address,
+            "exercises": token.exercises, "file": file, "state": state, "created": token.created,
+            "expires": token.expires, "last_used": last_used,
+        }));
+    }
+
+    for (hash, session) in &access.sessions {
+        if session.name.starts_with(SSO_PREFIX) && session.expires > now {
+            rows.push(json!({
+                "name": session.name, "state": "session", "created": session.created,
+                "expires": session.expires, "last_used": access.last_used.get(hash),
+            }));
+        }
+    }
+
+    Ok(rows)
 }
 
 /// Returns the sessions, last uses and revocations as the node has last saved them.

@@ -26,52 +26,102 @@ pub(crate) fn changes(
         epoch: _,
         previous: _,
         federation,
-        members,
+        members: _,
         revocations,
         cuts: _,
-        groups,
+        groups: _,
         retention,
         grace_seconds,
         quota,
     } = after;
     let mut changes = Vec::new();
-    if let Some(before) = before.filter(|before| before.federation != *federation) {
+    if let Some(before) = before
+        && before.federation != *federation
+    {
         changes.push(format!(
             "the federation is renamed from {:?} to {federation:?}",
             before.federation
         ));
     }
-    for member in members {
+    changes.extend(membership_changes(before, after));
+    changes.extend(group_changes(before, after));
+
+    let old_retention = before.and_then(|before| before.retention.as_ref());
+    if old_retention != retention.as_ref() {
+        let new = describe_retention(retention.as_ref());
+        let old = describe_retention(old_retention);
+        changes.push(format!("{new} (until now, {old})"));
+    }
+
+    let old_grace = before.and_then(|before| before.grace_seconds);
+    if old_grace != *grace_seconds {
+        let new = describe_grace(*grace_seconds);
+        let old = describe_grace(old_grace);
+        changes.push(format!("{new} (until now, {old})"));
+    }
+
+    let old_quota = before.map_or(Quota::DEFAULT, |before| before.quota);
+    if old_quota != *quota {
+        let new = describe_quota(quota);
+        let old = describe_quota(&old_quota);
+        changes.push(format!("{new} (until now, {old})"));
+    }
+
+    for revocation in revocations {
+        changes.push(describe_revocation(revocation, certificates));
+    }
+    if let Some(before) = before {
+        changes.extend(describe_cuts(before, after));
+    }
+
+    changes
+}
+
+/// Describes the members that join, change or leave, and the resulting change of the signature threshold.
+fn membership_changes(before: Option<&CharterEpoch>, after: &CharterEpoch) -> Vec<String> {
+    let mut changes = Vec::new();
+    for member in &after.members {
         match before.and_then(|before| before.member(member.code)) {
             None => changes.push(describe_new_member(member)),
             Some(previous) => changes.extend(member_changes(previous, member)),
         }
     }
-    if let Some(before) = before {
-        for member in before
-            .members
-            .iter()
-            .filter(|member| after.member(member.code).is_none())
-        {
+
+    let Some(before) = before else {
+        return changes;
+    };
+    for member in &before.members {
+        if after.member(member.code).is_none() {
             changes.push(format!(
                 "{} leaves: {:?}; its active alerts and contacts end, unless they have another writer",
                 member.code, member.name
             ));
         }
-        if threshold(before) != threshold(after) {
-            changes.push(format!(
-                "later epochs need {} instead of {}",
-                threshold(after),
-                threshold(before)
-            ));
-        }
-        let removed = before
-            .groups
-            .keys()
-            .filter(|name| !groups.contains_key(*name));
-        changes.extend(removed.map(|name| format!("group @{} is removed", name.escape_debug())));
     }
-    for (name, members) in groups {
+
+    if threshold(before) != threshold(after) {
+        changes.push(format!(
+            "later epochs need {} instead of {}",
+            threshold(after),
+            threshold(before)
+        ));
+    }
+
+    changes
+}
+
+/// Describes the groups that are removed, added or changed.
+fn group_changes(before: Option<&CharterEpoch>, after: &CharterEpoch) -> Vec<String> {
+    let mut changes = Vec::new();
+    if let Some(before) = before {
+        for name in before.groups.keys() {
+            if !after.groups.contains_key(name) {
+                changes.push(format!("group @{} is removed", name.escape_debug()));
+            }
+        }
+    }
+
+    for (name, members) in &after.groups {
         let shown = name.escape_debug();
         match before.and_then(|before| before.groups.get(name)) {
             None => changes.push(format!("group @{shown} is set to {members}")),
@@ -81,40 +131,7 @@ pub(crate) fn changes(
             )),
         }
     }
-    let previous = before.and_then(|before| before.retention.as_ref());
-    if previous != retention.as_ref() {
-        let (new, old) = (
-            describe_retention(retention.as_ref()),
-            describe_retention(previous),
-        );
-        changes.push(format!("{new} (until now, {old})"));
-    }
-    let previous = before.and_then(|before| before.grace_seconds);
-    if previous != *grace_seconds {
-        changes.push(format!(
-            "{} (until now, {})",
-            describe_grace(*grace_seconds),
-            describe_grace(previous)
-        ));
-    }
-    let previous = before.map_or(Quota::DEFAULT, |before| before.quota);
-    if previous != *quota {
-        changes.push(format!(
-            "{} (until now, {})",
-            describe_quota(quota),
-            describe_quota(&previous)
-        ));
-    }
-    changes.extend(
-        revocations
-            .iter()
-            .map(|revocation| describe_revocation(revocation, certificates)),
-    );
-    changes.extend(
-        before
-            .iter()
-            .flat_map(|before| describe_cuts(before, after)),
-    );
+
     changes
 }
 
@@ -257,13 +274,12 @@ pub(crate) fn describe_cuts(before: &CharterEpoch, after: &CharterEpoch) -> Vec<
 /// Describes which nodes of a member remain trusted, and what remains valid of its other nodes.
 ///
 /// The certificates of the trusted nodes must have been verified.
-fn describe_member_cut(
-    MemberCut {
+fn describe_member_cut(member_cut: &MemberCut) -> Vec<String> {
+    let MemberCut {
         member,
         trusted,
         cut,
-    }: &MemberCut,
-) -> Vec<String> {
+    } = member_cut;
     let nodes = trusted.iter().map(|signed| signed.certificate());
     let mut lines: Vec<String> = nodes
         .map(|node| {
@@ -285,7 +301,8 @@ fn describe_member_cut(
     lines
 }
 
-fn describe_cut(entries: &str, Cut { logs, statements }: &Cut) -> String {
+fn describe_cut(entries: &str, cut: &Cut) -> String {
+    let Cut { logs, statements } = cut;
     let mut text = format!("all of {entries} are retracted");
     if !logs.is_empty() {
         let kept = abbreviate(

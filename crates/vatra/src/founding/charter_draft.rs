@@ -525,27 +525,18 @@ impl CharterDraft {
     }
 
     fn from_file(file: DraftFile) -> anyhow::Result<CharterDraft> {
-        let decode = |field: &'static str, text: &String| {
-            BASE64_STANDARD.decode(text).with_context(|| field)
-        };
-        let previous = file
-            .previous
-            .as_ref()
-            .map(|text| decode("previous", text))
-            .transpose()?;
-        let previous = previous
-            .map(|bytes| Charter::decode(&bytes))
-            .transpose()
-            .context("previous")?;
-        let signed = file
-            .signed
-            .as_ref()
-            .map(|text| decode("signed", text))
-            .transpose()?;
-        let signed = signed
-            .map(|bytes| SignedEpoch::decode(&bytes))
-            .transpose()
-            .context("signed")?;
+        let mut previous = None;
+        if let Some(text) = &file.previous {
+            let bytes = BASE64_STANDARD.decode(text).context("previous")?;
+            previous = Some(Charter::decode(&bytes).context("previous")?);
+        }
+
+        let mut signed = None;
+        if let Some(text) = &file.signed {
+            let bytes = BASE64_STANDARD.decode(text).context("signed")?;
+            signed = Some(SignedEpoch::decode(&bytes).context("signed")?);
+        }
+
         let members = file
             .members
             .into_iter()
@@ -583,31 +574,42 @@ impl CharterDraft {
             key, certificates, ..
         } in &file.revocations
         {
-            certificates.iter().try_for_each(|text| draft.add_certificate(*key, text)).with_context(|| {
+            for text in certificates {
+                draft.add_certificate(*key, text).with_context(|| {
                 format!("do not sign this draft, and ask for a new one: invalid certificate for revoked key {key}")
-            })?;
+})?;
+            }
         }
+
+        draft.check_consistency(file.epoch)?;
+        Ok(draft)
+    }
+
+    /// Checks the certificates, the epoch number and the signatures of a draft that was read from a file.
+    fn check_consistency(&self, stated_epoch: u64) -> anyhow::Result<()> {
         anyhow::ensure!(
-            draft
-                .nodes
+            self.nodes
                 .iter()
-                .all(|node| draft.is_certified(&node.certificate)),
+                .all(|node| self.is_certified(&node.certificate)),
             "node: do not sign this draft, and ask for a new one: a certificate is not signed by the member that it names"
         );
-        let number = draft.epoch_number();
+
+        let number = self.epoch_number();
         anyhow::ensure!(
-            file.epoch == number,
+            stated_epoch == number,
             "invalid epoch = {}: expected {number}, the epoch after the previous charter",
-            file.epoch
+            stated_epoch
         );
-        if let Some(signed) = &draft.signed {
+
+        if let Some(signed) = &self.signed {
             anyhow::ensure!(
-                *signed.epoch() == draft.epoch(),
+                *signed.epoch() == self.epoch(),
                 "signed: the signatures do not match the file's contents; it was modified after signing"
             );
-            draft.votes().context("signed")?;
+            self.votes().context("signed")?;
         }
-        Ok(draft)
+
+        Ok(())
     }
 
     fn to_text(&self) -> anyhow::Result<String> {

@@ -9,7 +9,7 @@ use base64::prelude::BASE64_STANDARD;
 use serde::{Deserialize, Serialize};
 use vatra_model::certificate::SignedCertificate;
 use vatra_model::charter::{Charter, CharterEpoch, Cut, MemberCut, Revocation, Writer};
-use vatra_model::{ChangeId, EntryHash, LogId, Seq};
+use vatra_model::{ChangeId, EntryHash, LogId, MemberCode, Seq};
 use vatra_node::config::decode_certificate;
 use vatra_node::maintenance::StoredHead;
 
@@ -139,52 +139,63 @@ pub(super) fn member_cuts(
         .iter()
         .flat_map(|signed| &signed.epoch().revocations);
     let revocations: Vec<&Revocation> = earlier.chain(&next.revocations).collect();
-    let cut_of = |member| {
-        let nodes = nodes
-            .iter()
-            .filter(|node| node.certificate.certificate().member == member);
-        let cuts_of = |signed: &SignedCertificate| {
-            let scopes = [None, Some(member)].map(|only_of| (signed.certificate().key, only_of));
-            revocations
-                .iter()
-                .filter(|revoked| scopes.contains(&revoked.scope()))
-                .map(|revoked| &revoked.cut)
-                .collect::<Vec<_>>()
-        };
-        let is_trusted = |signed: &&SignedCertificate| {
-            next.may_trust_nodes(previous.current(), member)
-                && previous
-                    .admit_in_term(signed, previous.term(member))
-                    .is_ok()
-                && cuts_of(signed).is_empty()
-        };
-        let trusted: Vec<_> = nodes
-            .clone()
-            .map(|node| &node.certificate)
-            .filter(is_trusted)
-            .cloned()
-            .collect();
-        let mut cut = Cut::default();
-        for node in nodes {
-            if trusted
-                .iter()
-                .all(|signed| signed.certificate().key != node.certificate.certificate().key)
-            {
-                let mut kept = node.cut.clone();
-                cuts_of(&node.certificate)
-                    .into_iter()
-                    .for_each(|revoked| kept.intersect(revoked));
-                cut.append(&kept);
-            }
-        }
-        MemberCut {
-            member,
-            trusted,
-            cut,
-        }
-    };
+
     next.members_to_cut(previous.current())
         .into_iter()
-        .map(cut_of)
+        .map(|member| member_cut(member, previous, next, nodes, &revocations))
         .collect()
+}
+
+/// Returns the cut of one member: its nodes that remain trusted, and what `revocations` keep of the other nodes' logs.
+fn member_cut(
+    member: MemberCode,
+    previous: &Charter,
+    next: &CharterEpoch,
+    nodes: &[NodeHeads],
+    revocations: &[&Revocation],
+) -> MemberCut {
+    let nodes = nodes
+        .iter()
+        .filter(|node| node.certificate.certificate().member == member);
+    let cuts_of = |signed: &SignedCertificate| {
+        let scopes = [None, Some(member)].map(|only_of| (signed.certificate().key, only_of));
+        revocations
+            .iter()
+            .filter(|revoked| scopes.contains(&revoked.scope()))
+            .map(|revoked| &revoked.cut)
+            .collect::<Vec<_>>()
+    };
+
+    let mut trusted = Vec::new();
+    for node in nodes.clone() {
+        let signed = &node.certificate;
+        let is_trusted = next.may_trust_nodes(previous.current(), member)
+            && previous
+                .admit_in_term(signed, previous.term(member))
+                .is_ok()
+            && cuts_of(signed).is_empty();
+        if is_trusted {
+            trusted.push(signed.clone());
+        }
+    }
+
+    let mut cut = Cut::default();
+    for node in nodes {
+        let key = node.certificate.certificate().key;
+        if trusted.iter().any(|signed| signed.certificate().key == key) {
+            continue;
+        }
+
+        let mut kept = node.cut.clone();
+        for revoked in cuts_of(&node.certificate) {
+            kept.intersect(revoked);
+        }
+        cut.append(&kept);
+    }
+
+    MemberCut {
+        member,
+        trusted,
+        cut,
+    }
 }

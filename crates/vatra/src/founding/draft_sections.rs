@@ -59,7 +59,8 @@ enum DraftRole {
 }
 
 impl DraftExtension {
-    pub(super) fn new(MemberCut { member, cut, .. }: &MemberCut) -> DraftExtension {
+    pub(super) fn new(member_cut: &MemberCut) -> DraftExtension {
+        let MemberCut { member, cut, .. } = member_cut;
         DraftExtension {
             member: *member,
             statements: cut.statements.clone(),

@@ -90,18 +90,60 @@ impl LabPlan {
     pub(crate) fn create(&self, dir: &Path, now: WallMs) -> anyhow::Result<Lab> {
         let nodes = self.nodes(dir)?;
         create_private_dir(dir)?;
-        let is_empty = fs::read_dir(dir)
-            .with_context(|| dir.display().to_string())?
-            .next()
-            .is_none();
+        let mut files = fs::read_dir(dir).with_context(|| dir.display().to_string())?;
         anyhow::ensure!(
-            is_empty,
+            files.next().is_none(),
             "{} is not empty; nothing was written",
             dir.display()
         );
 
-        let mut members = Vec::new();
+        let members = self.create_members(dir, &nodes)?;
         let mut draft = CharterDraft::first("lab");
+        for keys in &members {
+            draft.add(&keys.public, MemberRole::Member)?;
+        }
+        for keys in &members {
+            draft.sign(keys)?;
+        }
+        let charter = draft.finish()?.encode();
+        write_new(&dir.join(CHARTER_FILE), &charter, 0o644)?;
+
+        let peers = if self.topology == Topology::Full {
+            PeerSource::Charter
+        } else {
+            PeerSource::Listed
+        };
+        let mut certificates = Vec::new();
+        for node in &nodes {
+            let keys = members
+                .iter()
+                .find(|keys| keys.public.code == node.member)
+                .context("node has no member")?;
+            let plan = NodePlan {
+                relay_only: false,
+                site: node.member.as_str().to_lowercase(),
+                node: node.name.clone(),
+                mesh: node.mesh,
+                api: node.api,
+                peers,
+                charter: Some(charter.clone()),
+                purpose: Purpose::Lab,
+                engine: EngineKind::Redb,
+            };
+            certificates.push(plan.create(&node.dir, keys.public.code, &keys.root, now)?);
+            keys.install_sealing_keys(&node.dir)?;
+            vatra_node::config::directory::mark_new_member(&node.dir)?;
+        }
+        // In a full mesh, nodes discover each other from the addresses in the charter.
+        if self.topology != Topology::Full {
+            self.configure_peers(&nodes, &certificates)?;
+        }
+        Ok(Lab { nodes })
+    }
+
+    /// Generates the keys of each member, with the addresses of its `nodes`.
+    fn create_members(&self, dir: &Path, nodes: &[LabNode]) -> anyhow::Result<Vec<MemberKeys>> {
+        let mut members = Vec::new();
         for &code in &self.members {
             let home = dir.join("members").join(code.as_str().to_lowercase());
             let own = nodes
@@ -116,45 +158,10 @@ impl LabPlan {
                 &addresses,
                 Purpose::Lab,
             )?;
-            draft.add(&keys.public, MemberRole::Member)?;
             members.push(keys);
         }
-        for keys in &members {
-            draft.sign(keys)?;
-        }
-        let charter = draft.finish()?.encode();
-        write_new(&dir.join(CHARTER_FILE), &charter, 0o644)?;
 
-        let mut certificates = Vec::new();
-        for node in &nodes {
-            let keys = members
-                .iter()
-                .find(|keys| keys.public.code == node.member)
-                .context("node has no member")?;
-            let plan = NodePlan {
-                relay_only: false,
-                site: node.member.as_str().to_lowercase(),
-                node: node.name.clone(),
-                mesh: node.mesh,
-                api: node.api,
-                peers: if self.topology == Topology::Full {
-                    PeerSource::Charter
-                } else {
-                    PeerSource::Listed
-                },
-                charter: Some(charter.clone()),
-                purpose: Purpose::Lab,
-                engine: EngineKind::Redb,
-            };
-            certificates.push(plan.create(&node.dir, keys.public.code, &keys.root, now)?);
-            keys.install_sealing_keys(&node.dir)?;
-            vatra_node::config::directory::mark_new_member(&node.dir)?;
-        }
-        // In a full mesh, nodes discover each other from the addresses in the charter.
-        if self.topology != Topology::Full {
-            self.configure_peers(&nodes, &certificates)?;
-        }
-        Ok(Lab { nodes })
+        Ok(members)
     }
 
     /// Adds each node's neighbours to its peer list. Both ends of a link dial.

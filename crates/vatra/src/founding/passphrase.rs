@@ -34,10 +34,11 @@ pub(crate) fn read_optional() -> anyhow::Result<Option<String>> {
         NEW_VARIABLE,
         "Passphrase for the new root key (leave empty for none)",
     )?;
-    Some(passphrase)
-        .filter(|passphrase| !passphrase.is_empty())
-        .map(check_new)
-        .transpose()
+    if passphrase.is_empty() {
+        return Ok(None);
+    }
+
+    check_new(passphrase).map(Some)
 }
 
 /// Reads a new passphrase of at least `CHARS_MIN` characters. At a terminal, it must be typed twice.

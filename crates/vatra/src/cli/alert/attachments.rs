@@ -88,16 +88,20 @@ pub(super) fn list(args: &IdArgs, target: &Target, out: &mut Printer) -> anyhow:
             .delivered
             .iter()
             .filter(|(_, bytes)| **bytes < file.size);
+        let progress: Vec<String> = incomplete
+            .map(|(member, bytes)| format!("{member} {}", percent(*bytes)))
+            .collect();
+        let received = match file.uploaded_by {
+            Some(_) => percent(file.received),
+            None => "not uploaded".to_owned(),
+        };
+
         vec![
             file.sha256.chars().take(12).collect(),
             print::truncate(&file.name, 40),
             HumanBytes(file.size).to_string(),
-            file.uploaded_by
-                .map_or_else(|| "not uploaded".to_owned(), |_| percent(file.received)),
-            Vec::from_iter(
-                incomplete.map(|(member, bytes)| format!("{member} {}", percent(*bytes))),
-            )
-            .join(", "),
+            received,
+            progress.join(", "),
         ]
     };
     out.line(&tlp::heading(attachments.tlp))?;

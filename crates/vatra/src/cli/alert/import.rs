@@ -108,12 +108,16 @@ fn import_file(
         format,
         Format::Misp | Format::Stix | Format::Csaf | Format::Cap
     );
-    let charter = api
-        .filter(|_| may_be_export)
-        .map(|api| api.call(ReadCharter {}))
-        .transpose()?;
+    let mut federation = None;
+    if let Some(api) = api
+        && may_be_export
+    {
+        let charter = api.call(ReadCharter {})?;
+        federation = Some(federation_id(&charter.founding_hash));
+    }
+
     let defaults = ImportDefaults {
-        federation: charter.map(|charter| federation_id(&charter.founding_hash)),
+        federation,
         accepted_markings: args.policy.accepted_markings.clone(),
         unlabelled_tlp: args.policy.unlabelled_tlp,
         relabel_tlp: args.policy.relabel_tlp,
@@ -151,8 +155,10 @@ fn send_all(
     tally: &mut Tally,
 ) -> anyhow::Result<()> {
     let mut batch = Batch::default();
-    let (mut withdrawn, mut restricted) = (Vec::new(), Vec::new());
+    let mut withdrawn = Vec::new();
+    let mut restricted = Vec::new();
     let mut seen_ids = BTreeSet::new();
+
     for item in importer.by_ref() {
         tally.bar.inc(1);
         let item_ref = ItemRef {
@@ -166,11 +172,15 @@ fn send_all(
                 "correct the invalid indicators at the source, then import the file again",
             );
         }
+
         match item.result {
             Ok(ImportedItem::Alert(mut draft)) => {
                 seen_ids.insert(item_ref.external_id.clone());
-                draft.external_id = content_id.map(str::to_owned).or(draft.external_id);
+                if let Some(content_id) = content_id {
+                    draft.external_id = Some(content_id.to_owned());
+                }
                 draft.source_modified = item.source_modified.or(draft.source_modified);
+
                 let line =
                     serde_json::to_vec(&draft).context("failed to serialise alert as JSON")?;
                 if !batch.has_capacity_for(&line) {
@@ -209,7 +219,9 @@ fn send_all(
     for item_ref in restricted {
         source.warn_if_still_active(&item_ref, tally)?;
     }
-    if let Some(catalogue) = importer.catalogue().filter(|_| !seen_ids.is_empty()) {
+    if let Some(catalogue) = importer.catalogue()
+        && !seen_ids.is_empty()
+    {
         tally.delisted = source.delisted(&catalogue, &seen_ids)?;
     }
     Ok(())

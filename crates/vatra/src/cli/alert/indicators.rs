@@ -46,57 +46,12 @@ pub(crate) fn run(
     if out.is_json() {
         out.json(&json!({"tlp": tlp, "items": items, "total": total, "missing": missing}))?;
     } else if args.csv {
-        let mut text =
-            "iid,type,value,pattern,valid_from,valid_until,to_ids,tlp,first_seen,last_seen,comment\n".to_owned();
-        for Indicator {
-            iid,
-            kind,
-            value,
-            pattern,
-            valid_from,
-            valid_until,
-            to_ids,
-            first_seen,
-            last_seen,
-            comment,
-        } in &items
-        {
-            let cells = [
-                flat(iid),
-                flat(kind),
-                flat(value),
-                flat(pattern),
-                flat(valid_from),
-                flat(valid_until),
-                flat(to_ids),
-            ];
-            let details = [flat(first_seen), flat(last_seen), flat(comment)]
-                .map(csv_cell)
-                .join(",");
-            text += &format!(
-                "{},{},{details}\n",
-                cells.map(csv_cell).join(","),
-                tlp_label(tlp)
-            );
-        }
-        out.raw(text.as_bytes())?;
+        out.raw(to_csv(&items, &tlp_label(tlp)).as_bytes())?;
     } else {
-        let to_row = |item: &Indicator| {
-            let (value, to_ids) = (
-                item.value.as_ref().or(item.pattern.as_ref()),
-                item.to_ids != Some(false),
-            );
-            vec![
-                item.iid.clone(),
-                item.kind.clone(),
-                flat(&value),
-                flat(&to_ids),
-            ]
-        };
         out.line(&tlp::heading(tlp))?;
         out.table(
             &["iid", "type", "value", "to_ids"],
-            items.iter().map(to_row).collect(),
+            items.iter().map(table_row).collect(),
         )?;
         print::note(&format!("{} indicators", items.len()));
     }
@@ -107,6 +62,53 @@ pub(crate) fn run(
         return Ok(Exit::Partial);
     }
     Ok(Exit::Success)
+}
+
+/// Renders `items` as CSV with a header row. Every row carries the alert's TLP `label`.
+fn to_csv(items: &[Indicator], label: &str) -> String {
+    let mut text =
+        "iid,type,value,pattern,valid_from,valid_until,to_ids,tlp,first_seen,last_seen,comment\n"
+            .to_owned();
+    for item in items {
+        let Indicator {
+            iid,
+            kind,
+            value,
+            pattern,
+            valid_from,
+            valid_until,
+            to_ids,
+            first_seen,
+            last_seen,
+            comment,
+        } = item;
+        let cells = [
+            flat(iid),
+            flat(kind),
+            flat(value),
+            flat(pattern),
+            flat(valid_from),
+            flat(valid_until),
+            flat(to_ids),
+        ];
+        let cells = cells.map(csv_cell).join(",");
+        let details = [flat(first_seen), flat(last_seen), flat(comment)];
+        let details = details.map(csv_cell).join(",");
+        text += &format!("{cells},{label},{details}\n");
+    }
+
+    text
+}
+
+fn table_row(item: &Indicator) -> Vec<String> {
+    let value = item.value.as_ref().or(item.pattern.as_ref());
+    let to_ids = item.to_ids != Some(false);
+    vec![
+        item.iid.clone(),
+        item.kind.clone(),
+        flat(&value),
+        flat(&to_ids),
+    ]
 }
 
 /// Joins all pages. The result has the strictest label that the alert had while they were read.

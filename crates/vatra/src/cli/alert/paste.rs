@@ -120,12 +120,25 @@ impl Paste {
 
     /// Prints what was extracted. It goes to standard error if the user must see it or if the output is JSON.
     pub(super) fn print_preview(&self, out: &mut Printer) -> anyhow::Result<()> {
-        let row = |Found {
-                       observable,
-                       line,
-                       warning,
-                       ..
-                   }: &Found| {
+        let preview = print::sanitize(&self.preview_lines().join("\n"));
+        if out.is_json() || print::stderr_is_terminal() {
+            print::note(&preview);
+            return Ok(());
+        }
+        // A closed pipe must not be reported as success, because nothing has been sent yet.
+        out.line(&preview)
+            .map_err(|error| anyhow!("failed to display the preview: {error}"))
+    }
+
+    /// Returns the table of values, followed by the rejected text, the vulnerabilities and the totals.
+    fn preview_lines(&self) -> Vec<String> {
+        let row = |found: &Found| {
+            let Found {
+                observable,
+                line,
+                warning,
+                ..
+            } = found;
             let note = match warning {
                 _ if self.listed.contains(observable) => {
                     "already in the alert, unchanged".to_owned()
@@ -161,14 +174,8 @@ impl Paste {
         lines.push(format!(
             "{detection} for detection, {context} as context only (to_ids false, never blocked)"
         ));
-        let preview = print::sanitize(&lines.join("\n"));
-        if out.is_json() || print::stderr_is_terminal() {
-            print::note(&preview);
-            return Ok(());
-        }
-        // A closed pipe must not be reported as success, because nothing has been sent yet.
-        out.line(&preview)
-            .map_err(|error| anyhow!("failed to display the preview: {error}"))
+
+        lines
     }
 
     /// Prints the preview and, without `--yes`, asks `question` at the terminal.

@@ -112,20 +112,21 @@ pub(crate) fn publish(
     let api = target.connect()?;
     let body = input::parse_draft(alert, AlertDraft::from_json)?;
     if args.dry_run {
-        paste.map_or(Ok(()), |paste| paste.print_preview(out))?;
+        if let Some(paste) = paste {
+            paste.print_preview(out)?;
+        }
         print_preview(&wait(api.preview(body))?, out)?;
         return Ok(Exit::Success);
     }
     if let Some(paste) = paste {
-        paste.confirm(
-            &format!("Publish the alert as {}?", tlp_label(body.tlp)),
-            out,
-        )?;
+        let question = format!("Publish the alert as {}?", tlp_label(body.tlp));
+        paste.confirm(&question, out)?;
     }
-    let key = args
-        .idempotency_key
-        .clone()
-        .unwrap_or_else(|| uuid::Uuid::new_v4().to_string());
+
+    let key = match &args.idempotency_key {
+        Some(key) => key.clone(),
+        None => uuid::Uuid::new_v4().to_string(),
+    };
     let request = CreateAlert {
         key: Some(IdempotencyKey(key.clone())),
         preview: false,

@@ -92,12 +92,10 @@ fn reachability(node: &NodeReach) -> String {
         Reachability::Own => "this node".to_owned(),
         Reachability::Linked => "linked".to_owned(),
         Reachability::Relayed => "relayed".to_owned(),
-        Reachability::Unreachable => {
-            format!(
-                "unreachable since {}",
-                node.since.map_or_else(|| "startup".to_owned(), format_time)
-            )
-        }
+        Reachability::Unreachable => match node.since {
+            Some(since) => format!("unreachable since {}", format_time(since)),
+            None => "unreachable since startup".to_owned(),
+        },
     }
 }
 

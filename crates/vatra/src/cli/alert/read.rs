@@ -302,12 +302,14 @@ fn history_row(item: &HistoryItem) -> Vec<String> {
 /// Formats the token behind a change, followed by the unverified names that its request supplied: `desk as "Olena"`.
 fn attribution(item: &HistoryItem) -> String {
     let token = item.token.as_deref().unwrap_or("-");
-    let names = item
-        .ops
-        .iter()
-        .filter_map(supplied_name)
-        .filter(|name| name != token);
-    let names: BTreeSet<String> = names.map(|name| format!("\"{name}\"")).collect();
+    let mut names = BTreeSet::new();
+    for op in &item.ops {
+        if let Some(name) = supplied_name(op)
+            && name != token
+        {
+            names.insert(format!("\"{name}\""));
+        }
+    }
     if names.is_empty() {
         return token.to_owned();
     }

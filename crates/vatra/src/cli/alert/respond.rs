@@ -85,8 +85,9 @@ pub(crate) fn run(args: &RespondArgs, target: &Target, out: &mut Printer) -> any
         body,
     })?;
     // The alert may have changed since the operator read it, so show what has been acknowledged.
-    if let Some(Ok(AlertDetail { alert, .. })) =
-        (acknowledges && !out.is_json()).then(|| api.call(ReadAlert { id }))
+    if acknowledges
+        && !out.is_json()
+        && let Ok(AlertDetail { alert, .. }) = api.call(ReadAlert { id })
     {
         let instruction = alert
             .instruction
@@ -105,50 +106,27 @@ pub(crate) fn run(args: &RespondArgs, target: &Target, out: &mut Printer) -> any
 fn build_patch(args: &RespondArgs) -> anyhow::Result<Map<String, Value>> {
     let mut fields = input::read_object(args.file.as_deref())?;
     let now = input::now();
-    insert(&mut fields, "seen_at", args.seen.then(|| json!(now)));
-    insert(
-        &mut fields,
-        "acknowledged",
-        args.acknowledge
-            .as_ref()
-            .map(|by| json!({"by": by, "at": now})),
-    );
-    insert(
-        &mut fields,
-        "assessment",
-        args.assessment.map(|word| json!(word)),
-    );
-    insert(
-        &mut fields,
-        "assistance",
-        args.assistance.map(|word| json!(word)),
-    );
+    if args.seen {
+        fields.insert("seen_at".to_owned(), json!(now));
+    }
+    if let Some(by) = &args.acknowledge {
+        fields.insert("acknowledged".to_owned(), json!({"by": by, "at": now}));
+    }
+    insert(&mut fields, "assessment", args.assessment);
+    insert(&mut fields, "assistance", args.assistance);
     insert(
         &mut fields,
         "assistance_text",
-        args.assistance_text.as_ref().map(|text| json!(text)),
+        args.assistance_text.as_ref(),
     );
-    insert(
-        &mut fields,
-        "agreement",
-        args.agreement.map(|word| json!(word)),
-    );
-    insert(
-        &mut fields,
-        "note",
-        args.note.as_ref().map(|text| json!(text)),
-    );
-    insert(
-        &mut fields,
-        "contact",
-        args.contact.as_ref().map(|text| json!(text)),
-    );
+    insert(&mut fields, "agreement", args.agreement);
+    insert(&mut fields, "note", args.note.as_ref());
+    insert(&mut fields, "contact", args.contact.as_ref());
     insert(&mut fields, "impact", impact(args));
-    insert(
-        &mut fields,
-        "sightings",
-        (!args.sightings.is_empty()).then(|| json!(args.sightings)),
-    );
+    if !args.sightings.is_empty() {
+        fields.insert("sightings".to_owned(), json!(args.sightings));
+    }
+
     let advisories: Vec<(String, Value)> = args
         .advisories
         .iter()
@@ -159,18 +137,17 @@ fn build_patch(args: &RespondArgs) -> anyhow::Result<Map<String, Value>> {
 
 fn impact(args: &RespondArgs) -> Option<Value> {
     let mut impact = Map::new();
-    insert(
-        &mut impact,
-        "sectors",
-        (!args.impact_sectors.is_empty()).then(|| json!(args.impact_sectors)),
-    );
-    insert(&mut impact, "outlook", args.outlook.map(|word| json!(word)));
-    insert(
-        &mut impact,
-        "text",
-        args.impact.as_ref().map(|text| json!(text)),
-    );
-    (!impact.is_empty()).then_some(Value::Object(impact))
+    if !args.impact_sectors.is_empty() {
+        impact.insert("sectors".to_owned(), json!(args.impact_sectors));
+    }
+    insert(&mut impact, "outlook", args.outlook);
+    insert(&mut impact, "text", args.impact.as_ref());
+
+    if impact.is_empty() {
+        None
+    } else {
+        Some(Value::Object(impact))
+    }
 }
 
 #[cfg(test)]

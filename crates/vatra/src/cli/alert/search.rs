@@ -67,17 +67,28 @@ pub(crate) fn search(
         print_page(&page, out)?;
         return Ok(check_index(page.index_behind));
     }
-    let mut result = look_up(vec![query.clone()], &args.options.filters(), &api)?;
+    look_up_value(args, &query, &api, out)
+}
+
+/// Prints the alerts that have the value `query` as an indicator, then all those that mention it.
+fn look_up_value(
+    args: &SearchArgs,
+    query: &str,
+    api: &Api,
+    out: &mut Printer,
+) -> anyhow::Result<Exit> {
+    let mut result = look_up(vec![query.to_owned()], &args.options.filters(), api)?;
+
     // The list adds the titles, and the alerts that mention the value only in their text.
-    let page = (query.len() <= FILTER_VALUE_BYTES_MAX)
-        .then(|| args.options.fetch(Some(&query), &api))
-        .transpose()?;
+    let page = if query.len() <= FILTER_VALUE_BYTES_MAX {
+        Some(args.options.fetch(Some(query), api)?)
+    } else {
+        None
+    };
     if let Some(page) = &page {
-        result.tlp = page
-            .items
-            .iter()
-            .map(|item| item.alert.tlp)
-            .fold(result.tlp, Tlp::max);
+        for item in &page.items {
+            result.tlp = result.tlp.max(item.alert.tlp);
+        }
         result.index_behind |= page.index_behind;
     }
     if out.is_json() {
@@ -89,7 +100,9 @@ pub(crate) fn search(
         if result.items.is_empty() {
             print::note(&format!("no matching alert has {query} as an indicator"));
         }
-        if let Some(page) = page.filter(|page| !page.items.is_empty()) {
+        if let Some(page) = page
+            && !page.items.is_empty()
+        {
             out.line("")?;
             print_page(&page, out)?;
         }
@@ -232,18 +245,27 @@ fn rows(item: &LookupItem) -> Vec<Vec<String>> {
 }
 
 fn row(value: &str, alert: &IndicatorMatch) -> Vec<String> {
-    let (positive, negative): (Vec<_>, Vec<_>) = alert
-        .sightings
-        .iter()
-        .partition(|sighting| sighting.positive);
-    let negative = negative.iter().map(|sighting| {
-        format!(
-            "negative sighting by {} ({})",
-            sighting.member, sighting.kind
-        )
-    });
-    let mut context = BTreeSet::from_iter(negative);
-    context.extend(alert.context_only.then(|| "context only".to_owned()));
+    let mut sighted_by = BTreeSet::new();
+    let mut context = BTreeSet::new();
+    for sighting in &alert.sightings {
+        if sighting.positive {
+            sighted_by.insert(sighting.member);
+        } else {
+            context.insert(format!(
+                "negative sighting by {} ({})",
+                sighting.member, sighting.kind
+            ));
+        }
+    }
+    if alert.context_only {
+        context.insert("context only".to_owned());
+    }
+
+    let status = if alert.expired {
+        "expired"
+    } else {
+        alert.status.as_str()
+    };
     let covered_by = alert
         .covered_by
         .as_ref()
@@ -253,16 +275,9 @@ fn row(value: &str, alert: &IndicatorMatch) -> Vec<String> {
         value.to_owned(),
         flat(&alert.relation) + &covered_by,
         alert.id.to_string().chars().take(ID_DIGITS).collect(),
-        if alert.expired {
-            "expired"
-        } else {
-            alert.status.as_str()
-        }
-        .to_owned(),
+        status.to_owned(),
         alert.owner.to_string(),
-        flat(&BTreeSet::from_iter(
-            positive.iter().map(|sighting| sighting.member),
-        )),
+        flat(&sighted_by),
         flat(&context),
     ]
 }

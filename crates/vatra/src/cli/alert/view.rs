@@ -21,33 +21,18 @@ macro_rules! named {
 
 /// Prints an alert: header, text fields, lists, responses and conflicts.
 pub(super) fn print(alert: &Stored<AlertView>, out: &mut Printer) -> io::Result<()> {
-    out.line(&print::severity(
-        alert.severity,
-        &print::sanitize(&tlp::alert_title(alert)),
-    ))?;
-    warnings(alert).try_for_each(|warning| out.line(&print::health(false, warning)))?;
-    let identity = named!(alert: id, code, owner);
-    let details = named!(
-        alert: kind, severity, tlp, audience, serial, class, sectors, countries, urgency, certainty, confidence,
-        effective, onset, expires, issued_at, modified_at, classification, handling, vulnerabilities, actions
-    );
-    let header = identity
-        .into_iter()
-        .chain([("status", effective_status(alert).to_owned())])
-        .chain(details);
-    for (name, value) in header.filter(|(_, value)| !value.is_empty()) {
-        out.line(&format!("  {name:<16}{}", print::sanitize(&value)))?;
+    print_header(alert, out)?;
+
+    for (name, text) in named!(alert: body, instruction) {
+        if !text.is_empty() {
+            out.line(&format!(
+                "\n{}\n{}",
+                print::bold(name),
+                print::sanitize(&text)
+            ))?;
+        }
     }
-    for (name, text) in named!(alert: body, instruction)
-        .into_iter()
-        .filter(|(_, text)| !text.is_empty())
-    {
-        out.line(&format!(
-            "\n{}\n{}",
-            print::bold(name),
-            print::sanitize(&text)
-        ))?;
-    }
+
     print_list("areas", alert.areas.iter().map(format_area), out)?;
     print_list("references", &alert.references, out)?;
     print_indicators(alert, out)?;
@@ -55,24 +40,16 @@ pub(super) fn print(alert: &Stored<AlertView>, out: &mut Printer) -> io::Result<
     print_list("timeline", &alert.timeline, out)?;
     print_list("supersedes", &alert.supersedes, out)?;
     print_list("related", &alert.related, out)?;
-    let translations = alert.translations.iter().map(|(lang, text)| {
-        let mark = if text.outdated {
-            " (OUTDATED: the original has changed)"
-        } else {
-            ""
-        };
-        format!(
-            "{lang}{mark}: {}",
-            flat(&Vec::from_iter([&text.title].into_iter().chain(&text.body)))
-        )
-    });
-    print_list("translations", translations, out)?;
+    print_translations(alert, out)?;
+
     let responses = alert
         .responses
         .iter()
         .map(|(member, response)| format!("{member:<16}{}", format_response(response)));
     print_list("responses", responses, out)?;
-    if let count @ 1.. = alert.comments().len() {
+
+    let count = alert.comments().len();
+    if count > 0 {
         out.line(&format!(
             "\n{}\n  to read all {count}: vatra alert comments {}",
             print::bold("comments"),
@@ -84,6 +61,46 @@ pub(super) fn print(alert: &Stored<AlertView>, out: &mut Printer) -> io::Result<
         .iter()
         .map(|(field, values)| format!("{field:<16}{}", format_conflict(values)));
     print_list("unresolved conflicts", conflicts, out)
+}
+
+/// Prints the title, the warnings and the single-line fields that are set.
+fn print_header(alert: &Stored<AlertView>, out: &mut Printer) -> io::Result<()> {
+    let title = tlp::alert_title(alert);
+    out.line(&print::severity(alert.severity, &print::sanitize(&title)))?;
+    for warning in warnings(alert) {
+        out.line(&print::health(false, warning))?;
+    }
+
+    let identity = named!(alert: id, code, owner);
+    let details = named!(
+        alert: kind, severity, tlp, audience, serial, class, sectors, countries, urgency, certainty, confidence,
+        effective, onset, expires, issued_at, modified_at, classification, handling, vulnerabilities, actions
+    );
+    let header = identity
+        .into_iter()
+        .chain([("status", effective_status(alert).to_owned())])
+        .chain(details);
+    for (name, value) in header {
+        if !value.is_empty() {
+            out.line(&format!("  {name:<16}{}", print::sanitize(&value)))?;
+        }
+    }
+
+    Ok(())
+}
+
+fn print_translations(alert: &AlertView, out: &mut Printer) -> io::Result<()> {
+    let translations = alert.translations.iter().map(|(lang, text)| {
+        let mark = if text.outdated {
+            " (OUTDATED: the original has changed)"
+        } else {
+            ""
+        };
+        let mut parts = vec![&text.title];
+        parts.extend(&text.body);
+        format!("{lang}{mark}: {}", flat(&parts))
+    });
+    print_list("translations", translations, out)
 }
 
 /// Returns `expired` if the alert has expired, and its stored status otherwise.
@@ -101,7 +118,7 @@ pub(super) fn has_many_indicators(alert: &AlertView) -> bool {
 }
 
 /// Returns the notices that are printed below the title.
-fn warnings(alert: &AlertView) -> impl Iterator<Item = &'static str> {
+fn warnings(alert: &AlertView) -> Vec<&'static str> {
     let standing = match (alert.end_reason, alert.owner_status) {
         (Some(EndReason::Tombstone), _) => {
             Some("imported again after its owner had ended or erased it")
@@ -117,16 +134,19 @@ fn warnings(alert: &AlertView) -> impl Iterator<Item = &'static str> {
         }
         (None, None) => None,
     };
-    let disputed = "cancellation disputed: the alert was updated and cancelled concurrently";
-    let incomplete =
-        "incomplete view: this alert uses features that this node's version does not support";
-    [
-        alert.cancel_disputed.then_some(disputed),
-        standing,
-        alert.newer_than_node.then_some(incomplete),
-    ]
-    .into_iter()
-    .flatten()
+
+    let mut warnings = Vec::new();
+    if alert.cancel_disputed {
+        warnings.push("cancellation disputed: the alert was updated and cancelled concurrently");
+    }
+    warnings.extend(standing);
+    if alert.newer_than_node {
+        warnings.push(
+            "incomplete view: this alert uses features that this node's version does not support",
+        );
+    }
+
+    warnings
 }
 
 /// Prints a heading and one line per item. Prints nothing for an empty list.

@@ -69,25 +69,28 @@ pub(super) fn run(args: &ListArgs, target: &Target, out: &mut Printer) -> anyhow
             "this command needs no API token; to list the events of a token, use --actor NAME",
         ));
     }
-    let limit = args.limit.unwrap_or(if args.record.is_some() {
-        usize::MAX
-    } else {
-        DEFAULT_LIMIT
-    });
+
+    let limit = match (args.limit, args.record) {
+        (Some(limit), _) => limit,
+        (None, Some(_)) => usize::MAX,
+        (None, None) => DEFAULT_LIMIT,
+    };
     let (mut lines, mut matches, mut involved) = (VecDeque::new(), 0, BTreeSet::new());
     for_each_line(target, None, |bytes| {
         let Ok(line) = serde_json::from_slice::<AuditLine>(bytes) else {
             print::warning("skipped a corrupt line; run `vatra audit verify`");
             return Ok(());
         };
-        if args
+
+        let concerns_record = args
             .record
-            .is_none_or(|record| concerns(&line, record, &mut involved))
-            && args.matches(&line)
-        {
+            .is_none_or(|record| concerns(&line, record, &mut involved));
+        if concerns_record && args.matches(&line) {
             matches += 1;
             lines.push_back(line);
-            lines.drain(..lines.len().saturating_sub(limit));
+            if lines.len() > limit {
+                lines.pop_front();
+            }
         }
         Ok(())
     })?;
@@ -139,22 +142,30 @@ fn row(line: AuditLine, record: Option<RecordPrefix>) -> Vec<String> {
         .subjects
         .iter()
         .all(|subject| subject.parse::<RecordId>().is_ok());
-    let shown = line
-        .subjects
-        .iter()
-        .filter(|subject| !is_list || record.is_none_or(|record| names(subject, record)));
-    let shown = shown.take(if is_list {
-        ROW_SUBJECTS_MAX
-    } else {
-        usize::MAX
-    });
-    let mut subjects = Vec::from_iter(shown.map(|text| {
-        text.parse::<RecordId>()
-            .map_or(text.clone(), |id| id.short())
-    }));
-    if let more @ 1.. = line.subjects.len() - subjects.len() {
+
+    let mut subjects = Vec::new();
+    for subject in &line.subjects {
+        if is_list && subjects.len() == ROW_SUBJECTS_MAX {
+            break;
+        }
+        if is_list
+            && let Some(record) = record
+            && !names(subject, record)
+        {
+            continue;
+        }
+
+        subjects.push(match subject.parse::<RecordId>() {
+            Ok(id) => id.short(),
+            Err(_) => subject.clone(),
+        });
+    }
+
+    let more = line.subjects.len() - subjects.len();
+    if more > 0 {
         subjects.push(format!("(+{more})"));
     }
+
     vec![
         format!("{:.19}", line.at.to_string()),
         line.by,

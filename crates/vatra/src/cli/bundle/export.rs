@@ -1,6 +1,7 @@
 //! `vatra bundle export`: downloads a bundle from the node and verifies it before renaming it into place.
 
 use std::io::{self, BufReader, Read, Write};
+use std::path::Path;
 
 use anyhow::Context;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
@@ -34,33 +35,25 @@ pub(super) fn run(args: &ExportArgs, target: &Target, out: &mut Printer) -> anyh
             "{file_name} already exists; use --force to overwrite it"
         )));
     }
-    let since = args
-        .since
-        .as_deref()
-        .map(|path| read_bounded(path, RECEIPT_BYTES_MAX as u64))
-        .transpose()?;
-    // The node treats an empty body as "no receipt" and would export everything.
-    if let (Some(path), Some([])) = (&args.since, since.as_deref()) {
-        anyhow::bail!(
-            "--since {}: {} (the file is empty)",
-            path.display(),
-            ReceiptError::NotAReceipt
-        );
-    }
+
+    let since = match &args.since {
+        Some(path) => Some(read_receipt(path)?),
+        None => None,
+    };
     let api = target.connect()?;
     let request = ExportBundle {
         r#for: args.receiver,
-        since: since.map(|bytes| ReceiptFile(bytes.into())),
+        since,
     };
     let mut response = Reader::from(wait(api.download(request))?);
     let mut file = AtomicFile::create(&args.file)?;
-    let sealed = args
-        .to
-        .map(|member| seal(&api, member, &mut response, &mut file))
-        .transpose()?;
-    if sealed.is_none() {
-        copy(&mut response, &mut file)?;
-    }
+    let sealed = match args.to {
+        Some(member) => Some(seal(&api, member, &mut response, &mut file)?),
+        None => {
+            copy(&mut response, &mut file)?;
+            None
+        }
+    };
     file.flush()?;
     let part = || open(&with_suffix(&args.file, ".part")).with_context(|| file_name.to_string());
     let sha256 = copy(&mut part()?, &mut io::sink())?;
@@ -77,25 +70,55 @@ pub(super) fn run(args: &ExportArgs, target: &Target, out: &mut Printer) -> anyh
         )));
     }
     file.commit()?;
+
+    print_summary(&args.file, &summary, sha256, out)?;
+    Ok(Exit::Success)
+}
+
+/// Reads the receipt or frontier file given with `--since`.
+fn read_receipt(path: &Path) -> anyhow::Result<ReceiptFile> {
+    let bytes = read_bounded(path, RECEIPT_BYTES_MAX as u64)?;
+
+    // The node treats an empty body as "no receipt" and would export everything.
+    if bytes.is_empty() {
+        anyhow::bail!(
+            "--since {}: {} (the file is empty)",
+            path.display(),
+            ReceiptError::NotAReceipt
+        );
+    }
+
+    Ok(ReceiptFile(bytes.into()))
+}
+
+fn print_summary(
+    file: &Path,
+    summary: &Summary,
+    sha256: [u8; 32],
+    out: &mut Printer,
+) -> anyhow::Result<()> {
     let json = summary.json();
     if out.is_json() {
         out.json(&json!({
-            "file": args.file, "bundle": json["bundle"], "entries": summary.entries, "bytes": summary.bytes,
+            "file": file, "bundle": json["bundle"], "entries": summary.entries, "bytes": summary.bytes,
             "classes": json["classes"], "sha256": hex::encode(sha256), "charter_epoch": json["charter_epoch"],
         }))?;
-    } else {
-        let (entries, bytes) = (summary.entries, summary.bytes);
-        out.line(&format!(
-            "{file_name}: {entries} entries ({}), {bytes} bytes",
-            summary.by_class()
-        ))?;
-        out.line(&format!(
-            "bundle  {}",
-            json["bundle"].as_str().unwrap_or_default()
-        ))?;
-        out.line(&format!("sha256  {}", hex::encode(sha256)))?;
+        return Ok(());
     }
-    Ok(Exit::Success)
+
+    out.line(&format!(
+        "{}: {} entries ({}), {} bytes",
+        file.display(),
+        summary.entries,
+        summary.by_class(),
+        summary.bytes
+    ))?;
+    out.line(&format!(
+        "bundle  {}",
+        json["bundle"].as_str().unwrap_or_default()
+    ))?;
+    out.line(&format!("sha256  {}", hex::encode(sha256)))?;
+    Ok(())
 }
 
 /// Verifies the bundle in `response` while encrypting it into `file`, so that no plaintext reaches the storage medium.
@@ -109,13 +132,14 @@ fn seal(
     let recipient = charter
         .members
         .iter()
-        .find(|recipient| recipient.code == member);
-    let recipient =
-        recipient.with_context(|| format!("--to {member}: no such member in the charter"))?;
-    let [mut founding, mut random] = [[0; 32]; 2];
+        .find(|recipient| recipient.code == member)
+        .with_context(|| format!("--to {member}: no such member in the charter"))?;
     let key = recipient.sealing_public_key.parse()?;
+    let mut founding = [0; 32];
     hex::decode_to_slice(&charter.founding_hash, &mut founding)?;
+    let mut random = [0; 32];
     getrandom::fill(&mut random).context("failed to generate random bytes")?;
+
     let mut sealed = SealedWriter::new(file, &key, &founding, &random)?;
     let summary = Summary::read(BufReader::new(Tee(response, &mut sealed)), None)?;
     sealed.finish()?;
@@ -140,13 +164,16 @@ fn copy(response: &mut impl Read, file: &mut impl Write) -> anyhow::Result<[u8; 
     loop {
         // Unwrap the client's error, which determines the exit code.
         let count = response.read(&mut buffer).map_err(|error| {
-            error
-                .downcast::<vatra_client::Error>()
-                .map_or_else(anyhow::Error::new, anyhow::Error::new)
+            match error.downcast::<vatra_client::Error>() {
+                Ok(client_error) => anyhow::Error::new(client_error),
+                Err(io_error) => anyhow::Error::new(io_error),
+            }
         })?;
-        let Some(bytes) = buffer.get(..count).filter(|bytes| !bytes.is_empty()) else {
+        if count == 0 {
             break;
-        };
+        }
+
+        let bytes = &buffer[..count];
         file.write_all(bytes)?;
         sha256.update(bytes);
         bar.inc(count as u64);

@@ -16,10 +16,11 @@ use crate::cli::print::{self, Printer};
 /// Detects the type of the file from its magic bytes, then verifies and prints it.
 pub(super) fn run(args: &InspectArgs, out: &mut Printer) -> anyhow::Result<Exit> {
     let charter = args.charter.as_deref().map(read_charter).transpose()?;
-    let against = args
-        .charter
-        .as_ref()
-        .map_or_else(|| "its own".to_owned(), |path| path.display().to_string());
+    let against = match &args.charter {
+        Some(path) => path.display().to_string(),
+        None => "its own".to_owned(),
+    };
+
     let file_name = args.file.display();
     let mut head = Vec::new();
     let mut file = open(&args.file)?;
@@ -64,48 +65,7 @@ fn print_bundle(summary: &Summary, against: &str, out: &mut Printer) -> anyhow::
     if out.is_json() {
         out.json(&json)?;
     } else {
-        let text = |pointer: &str| {
-            json.pointer(pointer)
-                .and_then(Value::as_str)
-                .unwrap_or("-")
-                .to_owned()
-        };
-        let verdict = if summary.is_complete() {
-            "complete and signed"
-        } else {
-            "INCOMPLETE OR INVALID"
-        };
-        out.line(&format!("bundle    {}", text("/bundle")))?;
-        out.line(&format!(
-            "state     {}",
-            print::health(summary.is_complete(), verdict)
-        ))?;
-        out.line(&print::sanitize(&format!(
-            "creator   {} of {} at {}, with {}",
-            text("/maker/name"),
-            text("/maker/member"),
-            text("/created"),
-            text("/software")
-        )))?;
-        if json["receiver"].is_string() {
-            out.line(&format!("for       {}", text("/receiver")))?;
-        }
-        out.line(&print::sanitize(&format!(
-            "charter   epoch {}, verified against {against}",
-            json["charter_epoch"]
-        )))?;
-        let (entries, bytes, logs) = (summary.entries, summary.bytes, &json["known_logs"]);
-        out.line(&format!(
-            "entries   {entries} ({}), {bytes} bytes; logs known to the creator: {logs}",
-            summary.by_class()
-        ))?;
-        if summary.forks > 0 {
-            out.line(&format!("forks     {} proven", summary.forks))?;
-        }
-        let rows = summary.rows();
-        if !rows.is_empty() {
-            out.table(&["log", "member", "node", "sequence", "entries"], rows)?;
-        }
+        print_bundle_text(summary, &json, against, out)?;
     }
     match &summary.problem {
         None => Ok(Exit::Success),
@@ -114,6 +74,59 @@ fn print_bundle(summary: &Summary, against: &str, out: &mut Printer) -> anyhow::
             Ok(Exit::Failure)
         }
     }
+}
+
+fn print_bundle_text(
+    summary: &Summary,
+    json: &Value,
+    against: &str,
+    out: &mut Printer,
+) -> anyhow::Result<()> {
+    let text = |pointer: &str| {
+        json.pointer(pointer)
+            .and_then(Value::as_str)
+            .unwrap_or("-")
+            .to_owned()
+    };
+    let verdict = if summary.is_complete() {
+        "complete and signed"
+    } else {
+        "INCOMPLETE OR INVALID"
+    };
+
+    out.line(&format!("bundle    {}", text("/bundle")))?;
+    out.line(&format!(
+        "state     {}",
+        print::health(summary.is_complete(), verdict)
+    ))?;
+    out.line(&print::sanitize(&format!(
+        "creator   {} of {} at {}, with {}",
+        text("/maker/name"),
+        text("/maker/member"),
+        text("/created"),
+        text("/software")
+    )))?;
+    if json["receiver"].is_string() {
+        out.line(&format!("for       {}", text("/receiver")))?;
+    }
+    out.line(&print::sanitize(&format!(
+        "charter   epoch {}, verified against {against}",
+        json["charter_epoch"]
+    )))?;
+    let (entries, bytes, logs) = (summary.entries, summary.bytes, &json["known_logs"]);
+    out.line(&format!(
+        "entries   {entries} ({}), {bytes} bytes; logs known to the creator: {logs}",
+        summary.by_class()
+    ))?;
+    if summary.forks > 0 {
+        out.line(&format!("forks     {} proven", summary.forks))?;
+    }
+    let rows = summary.rows();
+    if !rows.is_empty() {
+        out.table(&["log", "member", "node", "sequence", "entries"], rows)?;
+    }
+
+    Ok(())
 }
 
 /// Prints a receipt or frontier file.
@@ -148,13 +161,16 @@ pub(super) fn show_receipt(
                 "bundle": intake.bundle.to_string(), "new": intake.new, "held": intake.duplicate, "refused": intake.rejected,
             })
         });
-        let logs = receipt.frontier.0.iter();
-        let logs =
-            logs.map(|(log, head)| json!({"log": log, "height": head.height, "head": head.head}));
+        let logs: Vec<Value> = receipt
+            .frontier
+            .0
+            .iter()
+            .map(|(log, head)| json!({"log": log, "height": head.height, "head": head.head}))
+            .collect();
         out.json(&json!({
             "kind": kind, "given": receipt.issued, "founding": hex::encode(receipt.founding), "intake": intake,
             "giver": {"member": certificate.member, "name": certificate.node, "node": certificate.key},
-            "charter": charter.map(|(_, against)| against), "frontier": logs.collect::<Vec<_>>(),
+            "charter": charter.map(|(_, against)| against), "frontier": logs,
         }))?;
         return Ok(Exit::Success);
     }
@@ -162,9 +178,10 @@ pub(super) fn show_receipt(
         "{kind:<9} signed by {} of {} at {}",
         certificate.node, certificate.member, receipt.issued
     ))?;
-    let checked = charter.map_or("not verified".to_owned(), |(_, against)| {
-        format!("verified against {against}")
-    });
+    let checked = match charter {
+        Some((_, against)) => format!("verified against {against}"),
+        None => "not verified".to_owned(),
+    };
     out.line(&print::sanitize(&format!("charter   {checked}")))?;
     if let Some(intake) = receipt.import {
         out.line(&format!("bundle    {}", intake.bundle))?;

@@ -42,42 +42,25 @@ pub(crate) struct FoundArgs {
 
 pub(super) fn run(args: &FoundArgs, out: &mut Printer) -> anyhow::Result<Exit> {
     let founder = MemberKeys::load(&args.member)?;
-    let read = |paths: &[PathBuf]| {
-        paths
-            .iter()
-            .map(|path| PublicMember::read(path))
-            .collect::<anyhow::Result<Vec<_>>>()
-    };
-    let (mut members, observers) = (read(&args.requests)?, read(&args.observers)?);
-    let own = members
-        .iter()
-        .position(|member| member.root == founder.public.root);
+    let mut members = read_requests(&args.requests)?;
+    let observers = read_requests(&args.observers)?;
+
     // Prefer the founder's join request to its key directory, because the request has the most recent addresses.
-    let own = own.map_or_else(|| founder.public.clone(), |index| members.remove(index));
+    let own = match members
+        .iter()
+        .position(|member| member.root == founder.public.root)
+    {
+        Some(index) => members.remove(index),
+        None => founder.public.clone(),
+    };
+
     let mut first = CharterDraft::first(&args.federation);
     first.add(&own, MemberRole::Member)?;
     let mut charter = sign(args, &mut first, &founder)?;
     if !members.is_empty() || !observers.is_empty() {
         let mut second = CharterDraft::after(charter);
-        let roles = [
-            (&members, MemberRole::Member),
-            (&observers, MemberRole::Observer),
-        ];
-        for (member, role) in roles
-            .iter()
-            .flat_map(|(members, role)| members.iter().map(move |member| (member, *role)))
-        {
-            let is_new = second
-                .members()
-                .iter()
-                .all(|existing| existing.code != member.code);
-            anyhow::ensure!(
-                is_new,
-                "duplicate join requests for {}; pass only the one whose fingerprint you confirmed",
-                member.code
-            );
-            second.add(member, role)?;
-        }
+        add_members(&mut second, &members, MemberRole::Member)?;
+        add_members(&mut second, &observers, MemberRole::Observer)?;
         charter = sign(args, &mut second, &founder)?;
     }
     write_public(&args.out, &charter.encode())?;
@@ -100,6 +83,32 @@ pub(super) fn run(args: &FoundArgs, out: &mut Printer) -> anyhow::Result<Exit> {
              runs: vatra join accept {file} --dir DIR"
     ));
     Ok(Exit::Success)
+}
+
+fn read_requests(paths: &[PathBuf]) -> anyhow::Result<Vec<PublicMember>> {
+    paths.iter().map(|path| PublicMember::read(path)).collect()
+}
+
+/// Adds `members` to the draft. Fails if a member code is already in it.
+fn add_members(
+    draft: &mut CharterDraft,
+    members: &[PublicMember],
+    role: MemberRole,
+) -> anyhow::Result<()> {
+    for member in members {
+        let is_new = draft
+            .members()
+            .iter()
+            .all(|existing| existing.code != member.code);
+        anyhow::ensure!(
+            is_new,
+            "duplicate join requests for {}; pass only the one whose fingerprint you confirmed",
+            member.code
+        );
+        draft.add(member, role)?;
+    }
+
+    Ok(())
 }
 
 fn sign(

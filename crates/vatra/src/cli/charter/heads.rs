@@ -122,23 +122,23 @@ pub(super) fn extended_cut(
     let mut extended = earlier.clone();
     for log in ListedLog::list(&target.connect()?)? {
         let end = earlier.cut.logs.get(&log.head.log).map(|(seq, _)| *seq);
-        let is_cut = charter.member_cut(log.writer()) == Some(earlier);
-        let Some(last) = log.highest().filter(|last| is_cut && Some(last.seq) > end) else {
+        if charter.member_cut(log.writer()) != Some(earlier) {
             continue;
+        }
+        let last = match log.highest() {
+            Some(last) if Some(last.seq) > end => last,
+            _ => continue,
         };
+
         extended
             .cut
             .logs
             .insert(log.head.log, (last.seq, last.hash));
-        let later = log
-            .head
-            .void_statements
-            .iter()
-            .filter(|void| Some(void.seq) > end && void.seq <= last.seq);
-        extended
-            .cut
-            .statements
-            .extend(later.map(|statement| statement.id));
+        for statement in &log.head.void_statements {
+            if Some(statement.seq) > end && statement.seq <= last.seq {
+                extended.cut.statements.insert(statement.id);
+            }
+        }
     }
     anyhow::ensure!(
         extended != *earlier,

@@ -162,7 +162,9 @@ impl Witness {
             return Ok(());
         };
         let next = previous.preview(draft.to_sign()?)?;
-        let (epoch, mut voided) = (next.current(), Voided::default());
+
+        let epoch = next.current();
+        let mut voided = Voided::default();
         let mut retracted: BTreeMap<NodeKey, u64> = BTreeMap::new();
         for log in &self.logs {
             let (id, writer) = (log.head.log, log.writer());
@@ -172,78 +174,49 @@ impl Witness {
                 .any(|revocation| revocation.key == writer.key);
             let is_affected =
                 is_revoked || epoch.cuts.iter().any(|cut| cut.member == writer.member);
-            let Some(end) = next.log_end(writer, &id).filter(|_| is_affected) else {
+            if !is_affected {
+                continue;
+            }
+            let Some(end) = next.log_end(writer, &id) else {
                 continue;
             };
-            let stored = log.highest().map_or(0, |last| last.seq.0.saturating_add(1));
-            let stored = stored.min(log.head.ended.unwrap_or(u64::MAX));
+
+            let height = log.highest().map_or(0, |last| last.seq.0.saturating_add(1));
+            let stored = height.min(log.head.ended.unwrap_or(u64::MAX));
             if stored > end.height() {
                 *retracted.entry(writer.key).or_default() += stored - end.height();
                 voided.add(contents_from(api, id, end.height())?);
             }
-            let node = log.certificate.certificate();
-            let describe = |statement: &LogStatement| {
-                format!(
-                    "{} {} by {} of {}",
-                    statement.kind.as_str(),
-                    statement.id,
-                    node.node,
-                    node.member
-                )
-            };
-            let is_valid = |statement: &LogStatement| {
-                let location = ChangeRef {
-                    log: id,
-                    seq: statement.seq,
-                    index: 0,
-                    id: statement.id,
-                    key: None,
-                };
-                next.is_statement_valid(writer, &location)
-            };
-            let validated = log
-                .head
-                .void_statements
-                .iter()
-                .filter(|statement| is_valid(statement));
-            review.statements.extend(
-                validated.map(|statement| format!("{} BECOMES VALID", describe(statement))),
-            );
-            for statement in &log.head.statements {
-                let subject = describe(statement);
-                if is_valid(statement) {
-                    review.statements.push(format!("{subject} remains valid"));
-                } else if statement.deleted {
-                    review.warnings.push(format!(
-                        "this draft voids {subject}, whose records are already deleted, which leaves a gap in the \
-                         member's log; if the statement is genuine, create a new draft"
-                    ));
-                } else {
-                    review.warnings.push(format!(
-                        "this draft voids {subject}, which restores what it removed"
-                    ));
-                }
-            }
+
+            review_statements(log, &next, review);
         }
         review.voided = Some(voided);
-        review.warnings.extend(retracted.iter().map(|(key, count)| {
-            format!(
+        for (key, count) in retracted {
+            review.warnings.push(format!(
                 "this draft retracts {count} of the selected node's stored entries of key {key}"
-            )
-        }));
+            ));
+        }
+
+        self.review_cut_ends(api, epoch, review)
+    }
+
+    /// Warns about each cut in `epoch` whose last valid entries the selected node cannot confirm.
+    fn review_cut_ends(
+        &self,
+        api: &Api,
+        epoch: &CharterEpoch,
+        review: &mut Review,
+    ) -> anyhow::Result<()> {
         for Revocation { key, cut, .. } in &epoch.revocations {
-            review
-                .warnings
-                .extend(self.check_ends(api, cut, &format!("key {key}"))?);
+            let warning = self.check_ends(api, cut, &format!("key {key}"))?;
+            review.warnings.extend(warning);
         }
         for cut in &epoch.cuts {
-            review
-                .warnings
-                .extend(self.check_ends(api, &cut.cut, cut.member.as_str())?);
-            if self
-                .behind
-                .get(&cut.member)
-                .is_some_and(|lag| lag.entries > 0)
+            let warning = self.check_ends(api, &cut.cut, cut.member.as_str())?;
+            review.warnings.extend(warning);
+
+            if let Some(lag) = self.behind.get(&cut.member)
+                && lag.entries > 0
             {
                 review.warnings.push(format!(
                     "the selected node is missing entries of {}, which the draft may retract; wait until it has caught up",
@@ -275,33 +248,89 @@ impl Witness {
                     entry => entry? == named,
                 },
             };
-            unknown
-                .extend((!is_stored).then(|| format!("log {log} of {subject} up to entry {seq}")));
+            if !is_stored {
+                unknown.push(format!("log {log} of {subject} up to entry {seq}"));
+            }
         }
-        Ok((!unknown.is_empty()).then(|| {
-            format!(
-                "the draft keeps {}, but the selected node stores no such entry",
-                abbreviate(unknown.into_iter())
-            )
-        }))
+
+        if unknown.is_empty() {
+            return Ok(None);
+        }
+
+        Ok(Some(format!(
+            "the draft keeps {}, but the selected node stores no such entry",
+            abbreviate(unknown.into_iter())
+        )))
+    }
+}
+
+/// Adds to `review` which statements in `log` become valid, remain valid or become void under the charter `next`.
+fn review_statements(log: &ListedLog, next: &Charter, review: &mut Review) {
+    let node = log.certificate.certificate();
+    let describe = |statement: &LogStatement| {
+        format!(
+            "{} {} by {} of {}",
+            statement.kind.as_str(),
+            statement.id,
+            node.node,
+            node.member
+        )
+    };
+    let is_valid = |statement: &LogStatement| {
+        let location = ChangeRef {
+            log: log.head.log,
+            seq: statement.seq,
+            index: 0,
+            id: statement.id,
+            key: None,
+        };
+        next.is_statement_valid(log.writer(), &location)
+    };
+
+    for statement in &log.head.void_statements {
+        if is_valid(statement) {
+            review
+                .statements
+                .push(format!("{} BECOMES VALID", describe(statement)));
+        }
+    }
+
+    for statement in &log.head.statements {
+        let subject = describe(statement);
+        if is_valid(statement) {
+            review.statements.push(format!("{subject} remains valid"));
+        } else if statement.deleted {
+            review.warnings.push(format!(
+                        "this draft voids {subject}, whose records are already deleted, which leaves a gap in the \
+                         member's log; if the statement is genuine, create a new draft"
+                    ));
+        } else {
+            review.warnings.push(format!(
+                "this draft voids {subject}, which restores what it removed"
+            ));
+        }
     }
 }
 
 /// Returns warnings about member cuts that keep nothing for lack of log heads, or that make a revocation lapse.
 fn check_member_cuts(draft: &CharterDraft, epoch: &CharterEpoch, target: &Target) -> Vec<String> {
-    let (Some(previous), false) = (draft.previous(), epoch.cuts.is_empty()) else {
+    let Some(previous) = draft.previous() else {
         return Vec::new();
     };
-    let without_heads = epoch
-        .members_to_cut(previous.current())
-        .into_iter()
-        .filter(|_| !draft.has_heads());
-    let mut warnings = Vec::from_iter(without_heads.map(|member| {
-        format!(
-            "ALL RECORDS OF {member} ARE RETRACTED, because the draft records no log heads; to keep them, do not sign it, \
-             and create a new draft with `vatra charter new --dir DIR`"
-        )
-    }));
+    if epoch.cuts.is_empty() {
+        return Vec::new();
+    }
+
+    let mut warnings = Vec::new();
+    if !draft.has_heads() {
+        for member in epoch.members_to_cut(previous.current()) {
+            warnings.push(format!(
+                "ALL RECORDS OF {member} ARE RETRACTED, because the draft records no log heads; to keep them, do not sign it, \
+                 and create a new draft with `vatra charter new --dir DIR`"
+));
+        }
+    }
+
     let installed = target
         .dir
         .as_deref()

@@ -8,7 +8,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 use vatra_api_types::routes::ReadStatus;
-use vatra_api_types::{LogEntry, LogStatement};
+use vatra_api_types::{LogEntry, LogStatement, Status};
 use vatra_model::certificate::SignedCertificate;
 use vatra_model::charter::{Cut, Revocation};
 use vatra_model::{ChangeId, LogId, MemberCode, NodeKey, Seq};
@@ -150,59 +150,63 @@ pub(in crate::cli) fn plan_revocation(
             None => None,
         };
     }
-    let kept = args
-        .keep_statement
-        .iter()
-        .filter_map(|selector| match selector {
-            StatementSelector::One(id) => Some(("--keep-statement", id)),
-            StatementSelector::All => None,
-        });
-    for (option, id) in kept.chain(
-        args.void_statement
-            .iter()
-            .map(|id| ("--void-statement", id)),
-    ) {
-        if !plan
-            .logs
-            .iter()
-            .flat_map(|cutoff| &cutoff.statements)
-            .any(|statement| statement.id == *id)
-        {
-            return Err(usage(format!(
-                "{option} {id}: the queried node has no such valid statement by {}; GET /api/v1/logs lists them",
-                args.node
-            )));
+
+    for selector in &args.keep_statement {
+        if let StatementSelector::One(id) = selector {
+            check_statement_exists(&plan, "--keep-statement", id, &args.node)?;
         }
     }
-    for LogCutoff {
-        log,
-        last,
-        statements,
-        is_ended,
-    } in &plan.logs
-    {
-        let Some(LogEntry { seq, hash }) = *last else {
+    for id in &args.void_statement {
+        check_statement_exists(&plan, "--void-statement", id, &args.node)?;
+    }
+
+    for cutoff in &plan.logs {
+        let Some(LogEntry { seq, hash }) = cutoff.last else {
             continue;
         };
-        // A thief may have signed a statement that is still in its grace period, so keeping it must be a decision.
-        let is_kept = |statement: &&LogStatement| {
-            let is_selected = |selector| args.keep_statement.contains(&selector);
-            statement.seq <= seq
-                && !args.void_statement.contains(&statement.id)
-                && (statement.deleted
-                    || *is_ended
-                    || is_selected(StatementSelector::All)
-                    || is_selected(StatementSelector::One(statement.id)))
-        };
-        plan.revocation.cut.logs.insert(*log, (seq, hash));
-        plan.revocation.cut.statements.extend(
-            statements
-                .iter()
-                .filter(is_kept)
-                .map(|statement| statement.id),
-        );
+
+        let cut = &mut plan.revocation.cut;
+        cut.logs.insert(cutoff.log, (seq, hash));
+        for statement in &cutoff.statements {
+            if statement.seq <= seq && is_statement_kept(args, statement, cutoff.is_ended) {
+                cut.statements.insert(statement.id);
+            }
+        }
     }
+
     Ok(plan)
+}
+
+/// Fails with a usage error if none of the logs in `plan` has the statement that `option` names.
+fn check_statement_exists(
+    plan: &RevocationPlan,
+    option: &str,
+    id: &ChangeId,
+    node: &str,
+) -> anyhow::Result<()> {
+    let mut statements = plan.logs.iter().flat_map(|cutoff| &cutoff.statements);
+    if statements.any(|statement| statement.id == *id) {
+        return Ok(());
+    }
+
+    Err(usage(format!(
+        "{option} {id}: the queried node has no such valid statement by {node}; GET /api/v1/logs lists them"
+    )))
+}
+
+/// Returns whether a statement among the valid entries of a log remains valid after the revocation.
+fn is_statement_kept(args: &RevokedNode, statement: &LogStatement, is_log_ended: bool) -> bool {
+    if args.void_statement.contains(&statement.id) {
+        return false;
+    }
+
+    // A thief may have signed a statement that is still in its grace period, so keeping it must be a decision.
+    statement.deleted
+        || is_log_ended
+        || args.keep_statement.contains(&StatementSelector::All)
+        || args
+            .keep_statement
+            .contains(&StatementSelector::One(statement.id))
 }
 
 impl RevocationPlan {
@@ -216,11 +220,10 @@ impl RevocationPlan {
             "if the node had a sealing key, its member must also rotate that key with `vatra member rekey`",
         );
         let rows = self.logs.iter().map(|cutoff| {
-            let kept = written
-                .cut
-                .logs
-                .get(&cutoff.log)
-                .map_or_else(|| "none".to_owned(), |(seq, _)| format!("0 to {seq}"));
+            let kept = match written.cut.logs.get(&cutoff.log) {
+                Some((seq, _)) => format!("0 to {seq}"),
+                None => "none".to_owned(),
+            };
             vec![cutoff.log.to_string(), kept]
         });
         out.line(&format!(
@@ -259,27 +262,10 @@ impl RevocationPlan {
 /// Resolves a node name or key, and returns the logs of that key which the queried node stores.
 fn resolve_node(api: &Api, node: &str) -> anyhow::Result<RevocationPlan> {
     let explicit_key: Option<NodeKey> = node.parse().ok();
-    let (logs, status) = (ListedLog::list(api)?, api.call(ReadStatus {})?.status);
-    let heads = || logs.iter().map(|log| &log.head);
-    let mut candidates: BTreeMap<NodeKey, (&str, MemberCode)> = BTreeMap::new();
-    // A node keeps its name after key rotation. Match a revoked key only if no current key has that name.
-    let has_present = heads().any(|head| head.ended.is_none() && head.name == node);
-    for head in
-        heads().filter(|head| explicit_key.is_some() || !has_present || head.ended.is_none())
-    {
-        candidates.insert(head.node, (&head.name, head.member));
-    }
-    // Nodes that have not written any entries appear only in the status.
-    for member in &status.members {
-        for node in &member.nodes {
-            candidates
-                .entry(node.node)
-                .or_insert((&node.name, member.member));
-        }
-    }
-    candidates.retain(|key, (name, _)| {
-        explicit_key.map_or(*name == node, |explicit_key| *key == explicit_key)
-    });
+    let logs = ListedLog::list(api)?;
+    let status = api.call(ReadStatus {})?.status;
+
+    let candidates = matching_nodes(&logs, &status, node, explicit_key);
     let (key, owner) = match (&Vec::from_iter(candidates)[..], explicit_key) {
         ([], Some(key)) => (key, None),
         ([], None) => {
@@ -299,18 +285,24 @@ fn resolve_node(api: &Api, node: &str) -> anyhow::Result<RevocationPlan> {
     };
     let mut certificates = certificates_in(&logs, &status);
     certificates.retain(|signed| signed.certificate().key == key);
-    let name = owner
-        .map(|(name, member)| format!("{name} of {member}"))
-        .unwrap_or_default();
-    let of_key =
-        logs.iter()
-            .filter(|log| log.writer().key == key)
-            .map(|ListedLog { head, .. }| LogCutoff {
+    let name = match owner {
+        Some((name, member)) => format!("{name} of {member}"),
+        None => String::new(),
+    };
+
+    let mut cutoffs = Vec::new();
+    for log in &logs {
+        if log.writer().key == key {
+            let head = &log.head;
+            cutoffs.push(LogCutoff {
                 log: head.log,
                 last: head.last,
                 is_ended: head.ended.is_some(),
                 statements: head.statements.clone(),
             });
+        }
+    }
+
     let revocation = Revocation {
         key,
         name,
@@ -321,8 +313,43 @@ fn resolve_node(api: &Api, node: &str) -> anyhow::Result<RevocationPlan> {
         revocation,
         member: owner.map(|(_, member)| member),
         certificates,
-        logs: of_key.collect(),
+        logs: cutoffs,
     })
+}
+
+/// Returns the name and member of each known node that has `explicit_key` or, without one, the name `wanted`.
+fn matching_nodes<'a>(
+    logs: &'a [ListedLog],
+    status: &'a Status,
+    wanted: &str,
+    explicit_key: Option<NodeKey>,
+) -> BTreeMap<NodeKey, (&'a str, MemberCode)> {
+    let mut candidates: BTreeMap<NodeKey, (&str, MemberCode)> = BTreeMap::new();
+
+    // A node keeps its name after key rotation. Match a revoked key only if no current key has that name.
+    let has_current = logs
+        .iter()
+        .any(|log| log.head.ended.is_none() && log.head.name == wanted);
+    for ListedLog { head, .. } in logs {
+        if explicit_key.is_some() || !has_current || head.ended.is_none() {
+            candidates.insert(head.node, (&head.name, head.member));
+        }
+    }
+
+    // Nodes that have not written any entries appear only in the status.
+    for member in &status.members {
+        for node in &member.nodes {
+            candidates
+                .entry(node.node)
+                .or_insert((&node.name, member.member));
+        }
+    }
+
+    candidates.retain(|key, (name, _)| match explicit_key {
+        Some(explicit_key) => *key == explicit_key,
+        None => *name == wanted,
+    });
+    candidates
 }
 
 #[cfg(test)]

@@ -110,7 +110,7 @@ impl ContactFields {
             ("note", &self.note),
         ];
         for (name, text) in texts {
-            insert(&mut fields, name, text.as_ref().map(|text| json!(text)));
+            insert(&mut fields, name, text.as_ref());
         }
         let lists = [
             ("phones", json!(self.phones)),
@@ -122,33 +122,22 @@ impl ContactFields {
             ("groups", json!(self.groups)),
         ];
         for (name, list) in lists {
-            let is_given = list.as_array().is_some_and(|items| !items.is_empty());
-            insert(&mut fields, name, is_given.then_some(list));
+            if list.as_array().is_some_and(|items| !items.is_empty()) {
+                fields.insert(name.to_owned(), list);
+            }
         }
-        insert(&mut fields, "party", self.party.map(|word| json!(word)));
-        insert(&mut fields, "role", self.role.map(|word| json!(word)));
-        insert(&mut fields, "tlp", self.tlp.map(|word| json!(word)));
-        insert(
-            &mut fields,
-            "tlp_clearance",
-            self.tlp_clearance.map(|word| json!(word)),
-        );
-        insert(&mut fields, "hours", self.hours.clone());
-        insert(
-            &mut fields,
-            "valid_from",
-            self.valid_from.map(|at| json!(at)),
-        );
-        insert(
-            &mut fields,
-            "valid_until",
-            self.valid_until.map(|at| json!(at)),
-        );
-        insert(
-            &mut fields,
-            "last_verified",
-            self.verified.then(|| json!(input::now())),
-        );
+
+        insert(&mut fields, "party", self.party);
+        insert(&mut fields, "role", self.role);
+        insert(&mut fields, "tlp", self.tlp);
+        insert(&mut fields, "tlp_clearance", self.tlp_clearance);
+        insert(&mut fields, "hours", self.hours.as_ref());
+        insert(&mut fields, "valid_from", self.valid_from);
+        insert(&mut fields, "valid_until", self.valid_until);
+        if self.verified {
+            fields.insert("last_verified".to_owned(), json!(input::now()));
+        }
+
         fields
     }
 }

@@ -93,82 +93,107 @@ impl Inject {
 ///
 /// The result is not escaped, so it must contain only numbers, times and member codes.
 fn timeline(report: &Report) -> String {
-    let event_times = report.injects.iter().flat_map(|inject| {
-        inject
-            .members
-            .values()
-            .flat_map(|reaction| reaction.stages.values())
-            .chain([&inject.sent])
-    });
-    let last = event_times
-        .chain(
-            report
-                .cuts
-                .iter()
-                .map(|cut| cut.to.as_ref().unwrap_or(&cut.from)),
-        )
-        .map(|moment| moment.time.0)
-        .max()
-        .unwrap_or(0);
-    // Choose the smallest round interval that needs at most nine ticks.
-    let tick = [1, 10, 60, 300, 900, 3_600, 10_800, 21_600, 86_400]
-        .map(|seconds| seconds * 1_000)
-        .into_iter()
-        .find(|tick| last / tick < 9)
-        .unwrap_or(last / 8);
-    let (ticks, members) = (last / tick + 1, report.exercise.members.members());
-    let x = |time: ExerciseTime| {
-        60 + 860 * u128::from(time.0.min(ticks.saturating_mul(tick)))
-            / (u128::from(ticks) * u128::from(tick))
-    };
+    let axis = Axis::covering(last_event(report));
+    let members = report.exercise.members.members();
     let bottom = 36 * members.len() + 4;
+
     let mut svg = String::new();
-    for time in (0..=ticks).map(|nth| ExerciseTime(nth.saturating_mul(tick))) {
+    for nth in 0..=axis.ticks {
+        let time = ExerciseTime(nth.saturating_mul(axis.tick_ms));
         svg += &format!(
             "<path d='M{0} 0V{bottom}'/><text x='{0}' y='{1}'>{time}</text>\n",
-            x(time),
+            axis.x(time),
             bottom + 12
         );
     }
     for (member, y) in members.iter().zip((20..).step_by(36)) {
-        let bar = |class: &str, from: EventTime, to: EventTime| {
-            format!(
-                "<path class='{class}' d='M{} {y}H{}'/>\n",
-                x(from.time),
-                x(to.time).max(x(from.time) + 2)
-            )
-        };
-        svg += &format!("<text x='22' y='{y}'>{member}</text>");
-        svg.extend(
-            report
-                .cuts
-                .iter()
-                .filter(|cut| cut.member == *member)
-                .map(|cut| bar("cut", cut.from, cut.to.unwrap_or(report.made))),
-        );
-        svg.extend(report.injects.iter().filter_map(|inject| {
-            Some(bar(
-                "wait",
-                inject.sent,
-                *inject
-                    .members
-                    .get(member)?
-                    .stages
-                    .get(&Stage::Acknowledged)?,
-            ))
-        }));
-        for (number, inject) in (1..)
-            .zip(&report.injects)
-            .filter(|(_, inject)| inject.member == *member)
-        {
-            svg += &format!(
-                "<circle cx='{0}' cy='{y}' r='10'/><text class='number' x='{0}' y='{y}'>{number}</text>\n",
-                x(inject.sent.time)
-            );
-        }
+        svg += &lane(report, &axis, member, y);
     }
+
     format!(
         "<svg role='img' aria-label='Timeline' viewBox='0 0 950 {}'>{svg}</svg>",
         bottom + 26
     )
+}
+
+/// Renders the lane of `member` at height `y`.
+fn lane(report: &Report, axis: &Axis, member: &MemberCode, y: usize) -> String {
+    let bar = |class: &str, from: EventTime, to: EventTime| {
+        let start = axis.x(from.time);
+        let end = axis.x(to.time).max(start + 2);
+        format!("<path class='{class}' d='M{start} {y}H{end}'/>\n")
+    };
+
+    let mut svg = format!("<text x='22' y='{y}'>{member}</text>");
+    for cut in &report.cuts {
+        if cut.member == *member {
+            svg += &bar("cut", cut.from, cut.to.unwrap_or(report.made));
+        }
+    }
+
+    for inject in &report.injects {
+        if let Some(reaction) = inject.members.get(member)
+            && let Some(acknowledged) = reaction.stages.get(&Stage::Acknowledged)
+        {
+            svg += &bar("wait", inject.sent, *acknowledged);
+        }
+    }
+
+    for (number, inject) in (1..).zip(&report.injects) {
+        if inject.member == *member {
+            svg += &format!(
+                "<circle cx='{0}' cy='{y}' r='10'/><text class='number' x='{0}' y='{y}'>{number}</text>\n",
+                axis.x(inject.sent.time)
+            );
+        }
+    }
+
+    svg
+}
+
+/// Returns the time of the last inject, reaction or link cut.
+fn last_event(report: &Report) -> ExerciseTime {
+    let mut last = 0;
+    for inject in &report.injects {
+        last = last.max(inject.sent.time.0);
+        for reaction in inject.members.values() {
+            for moment in reaction.stages.values() {
+                last = last.max(moment.time.0);
+            }
+        }
+    }
+    for cut in &report.cuts {
+        last = last.max(cut.to.unwrap_or(cut.from).time.0);
+    }
+
+    ExerciseTime(last)
+}
+
+/// The time axis of the timeline.
+struct Axis {
+    tick_ms: u64,
+    ticks: u64,
+}
+
+impl Axis {
+    /// Chooses the smallest round interval that needs at most nine ticks to reach `last`.
+    fn covering(last: ExerciseTime) -> Axis {
+        let tick_ms = [1, 10, 60, 300, 900, 3_600, 10_800, 21_600, 86_400]
+            .map(|seconds| seconds * 1_000)
+            .into_iter()
+            .find(|tick| last.0 / tick < 9)
+            .unwrap_or(last.0 / 8);
+
+        Axis {
+            tick_ms,
+            ticks: last.0 / tick_ms + 1,
+        }
+    }
+
+    /// Returns the horizontal position of `time`.
+    fn x(&self, time: ExerciseTime) -> u128 {
+        let shown_ms = time.0.min(self.ticks.saturating_mul(self.tick_ms));
+        let length_ms = u128::from(self.ticks) * u128::from(self.tick_ms);
+        60 + 860 * u128::from(shown_ms) / length_ms
+    }
 }

@@ -28,8 +28,11 @@ use crate::cli::exit::Exit;
 use crate::cli::input;
 use crate::cli::print::{self, Printer};
 
-/// Polling interval in milliseconds: the interval at speed 1, and the minimum.
-const POLL_INTERVAL_MS: (u64, u64) = (500, 25);
+/// Polling interval at speed 1. It shrinks in proportion to the speed.
+const POLL_INTERVAL_MS: u64 = 500;
+
+/// Minimum polling interval, whatever the speed.
+const POLL_INTERVAL_MS_MIN: u64 = 25;
 
 #[derive(Debug, Args)]
 pub(crate) struct RunArgs {
@@ -56,70 +59,43 @@ struct Player<'a> {
 
 pub(super) fn run(args: &RunArgs, api: &Api, out: &mut Printer) -> anyhow::Result<Exit> {
     let mut state = ExerciseState::read(api, &args.which.name)?;
-    let (name, script) = (
-        state.exercise.name.clone(),
-        Script::read(&args.script, &state.exercise)?,
-    );
+    let name = state.exercise.name.clone();
+    let script = Script::read(&args.script, &state.exercise)?;
     let me = api.call(ReadMe {})?.identity.member;
     ensure!(state.exercise.running, "exercise {name} has ended");
-    for step in script
-        .steps
-        .iter()
-        .filter(|step| step.member == me && step.cut().is_some() && state.is_pending(step))
-    {
-        ensure!(
-            args.allow_cuts.is_some(),
-            "step {} cuts this node's links, which also delays real alerts; pass --allow-cuts DURATION, or ask \
+    for step in &script.steps {
+        if step.member == me && step.cut().is_some() && state.is_pending(step) {
+            ensure!(
+                args.allow_cuts.is_some(),
+                "step {} cuts this node's links, which also delays real alerts; pass --allow-cuts DURATION, or ask \
                  the controller to skip the step",
-            step.id
-        );
+                step.id
+            );
+        }
     }
+
     if state.exercise.controller == me && last_speed(&state.exercise).is_none() {
         control(api, &name, ControlCommand::Run { speed: args.speed })?;
     }
-    let bar = ProgressBar::new(script.steps.len() as u64).with_style(ProgressStyle::with_template(
-        "{bar:20} {pos}/{len} {wide_msg}",
-    )?);
-    let (mut player, mut is_retrying) = (
-        Player {
-            api,
-            me,
-            cut_max: args.allow_cuts.unwrap_or_default(),
-            bar,
-            out,
-        },
-        false,
-    );
-    loop {
-        let result = ExerciseState::read(api, &name).and_then(|latest| {
-            state = latest;
-            player.play(&state, &script)
-        });
-        match result {
-            Ok(true) => break,
-            Ok(false) => is_retrying = false,
-            Err(error) if is_transient(&error) && input::now() < state.exercise.until => {
-                if !std::mem::replace(&mut is_retrying, true) {
-                    player
-                        .bar
-                        .suspend(|| print::warning(&format!("{error:#}; retrying")));
-                }
-            }
-            Err(error) => return Err(error),
-        }
-        std::thread::sleep(Duration::from_millis(
-            (POLL_INTERVAL_MS.0 / u64::from(last_speed(&state.exercise).unwrap_or(1)))
-                .max(POLL_INTERVAL_MS.1),
-        ));
-    }
+
+    let style = ProgressStyle::with_template("{bar:20} {pos}/{len} {wide_msg}")?;
+    let bar = ProgressBar::new(script.steps.len() as u64).with_style(style);
+    let mut player = Player {
+        api,
+        me,
+        cut_max: args.allow_cuts.unwrap_or_default(),
+        bar,
+        out,
+    };
+    player.play_to_end(&mut state, &script)?;
+
     let state = ExerciseState::read(api, &name)?;
-    let unplayed = Vec::from_iter(
-        script
-            .steps
-            .iter()
-            .filter(|step| step.member == me && state.is_pending(step))
-            .map(|step| step.id.as_str()),
-    );
+    let unplayed: Vec<&str> = script
+        .steps
+        .iter()
+        .filter(|step| step.member == me && state.is_pending(step))
+        .map(|step| step.id.as_str())
+        .collect();
     if unplayed.is_empty() {
         return Ok(Exit::Success);
     }
@@ -142,7 +118,9 @@ fn is_transient(error: &anyhow::Error) -> bool {
 impl Player<'_> {
     /// Performs the actions that are due. Returns whether this member has nothing left to do.
     fn play(&mut self, progress: &ExerciseState, script: &Script) -> anyhow::Result<bool> {
-        let (exercise, (now, speed)) = (&progress.exercise, progress.exercise.clock(input::now()));
+        let exercise = &progress.exercise;
+        let (now, speed) = exercise.clock(input::now());
+
         let mut is_done = true;
         for step in &script.steps {
             let (is_own, response) = (step.member == self.me, step.answers.get(&self.me));
@@ -157,32 +135,38 @@ impl Player<'_> {
                 }
                 _ if !is_own => response.is_none(),
                 (_, Some(cut), _) => self.cut(progress, step, cut, ExerciseTime(now), speed)?,
-                _ => self.publish(progress, step).map(|()| true)?,
+                _ => {
+                    self.publish(progress, step)?;
+                    true
+                }
             };
         }
-        let next = script.steps.iter().find(|step| {
-            (step.at.0 > now || step.answers.contains_key(&self.me)) && progress.is_pending(step)
-        });
-        let next = next
-            .map(|step| {
-                format!(
-                    "; {} {}: {}",
-                    step.id,
-                    progress.state(step),
-                    step.labelled_title()
-                )
-            })
-            .unwrap_or_default();
-        self.bar.set_position(
-            script
-                .steps
-                .iter()
-                .filter(|step| !progress.is_pending(step))
-                .count() as u64,
-        );
-        self.bar
-            .set_message(print::sanitize(&(describe_clock(exercise) + &next)));
+
+        self.show_progress(progress, script, now);
         Ok(is_done)
+    }
+
+    /// Updates the progress bar with the exercise clock and the next step after the exercise time `now_ms`.
+    fn show_progress(&self, progress: &ExerciseState, script: &Script, now_ms: u64) {
+        let mut message = describe_clock(&progress.exercise);
+        let next = script.steps.iter().find(|step| {
+            (step.at.0 > now_ms || step.answers.contains_key(&self.me)) && progress.is_pending(step)
+        });
+        if let Some(step) = next {
+            message += &format!(
+                "; {} {}: {}",
+                step.id,
+                progress.state(step),
+                step.labelled_title()
+            );
+        }
+
+        let played = script
+            .steps
+            .iter()
+            .filter(|step| !progress.is_pending(step));
+        self.bar.set_position(played.count() as u64);
+        self.bar.set_message(print::sanitize(&message));
     }
 
     fn publish(&mut self, state: &ExerciseState, step: &Step) -> anyhow::Result<()> {
@@ -227,21 +211,21 @@ impl Player<'_> {
         now: ExerciseTime,
         speed: u32,
     ) -> anyhow::Result<bool> {
-        let seconds = cut
-            .length
-            .since(now.since(step.at))
+        let remaining = cut.length.since(now.since(step.at));
+        let exercise_seconds_left = state.exercise.until.0.saturating_sub(input::now().0) / 1_000;
+        let seconds = remaining
             .0
             .div_ceil(1_000 * u64::from(speed))
-            .min(CUT_SECONDS_MAX);
-        let seconds = seconds
+            .min(CUT_SECONDS_MAX)
             .min(self.cut_max.as_secs())
-            .min(state.exercise.until.0.saturating_sub(input::now().0) / 1_000);
+            .min(exercise_seconds_left);
+        if seconds == 0 {
+            return Ok(true);
+        }
+
         // A node runs one drill at a time, so do not replace a drill that an operator started.
-        if seconds > 0
-            && self
-                .drill()?
-                .is_none_or(|drill| drill == drill_reason(state, step))
-        {
+        let reason = drill_reason(state, step);
+        if self.drill()?.is_none_or(|drill| drill == reason) {
             let members = if cut.from.is_empty() {
                 CutTarget::All
             } else {
@@ -251,7 +235,7 @@ impl Player<'_> {
                 body: CutRequest {
                     members,
                     seconds,
-                    reason: drill_reason(state, step),
+                    reason,
                 },
             })?;
             if let Err(error) = self.publish(state, step) {
@@ -259,7 +243,7 @@ impl Player<'_> {
                 return Err(error);
             }
         }
-        Ok(seconds == 0)
+        Ok(false)
     }
 
     /// Resolves a cut's alert once the drill has expired or an operator has healed it. Returns `true` when the alert is
@@ -290,6 +274,34 @@ impl Player<'_> {
         self.report(state, step, "cut ended").map(|()| true)
     }
 
+    /// Polls the exercise and plays the steps that are due until the script is done. Retries after transient errors.
+    fn play_to_end(&mut self, state: &mut ExerciseState, script: &Script) -> anyhow::Result<()> {
+        let name = state.exercise.name.clone();
+        let mut is_retrying = false;
+        loop {
+            let result = ExerciseState::read(self.api, &name).and_then(|latest| {
+                *state = latest;
+                self.play(state, script)
+            });
+            match result {
+                Ok(true) => return Ok(()),
+                Ok(false) => is_retrying = false,
+                Err(error) if is_transient(&error) && input::now() < state.exercise.until => {
+                    if !is_retrying {
+                        self.bar
+                            .suspend(|| print::warning(&format!("{error:#}; retrying")));
+                    }
+                    is_retrying = true;
+                }
+                Err(error) => return Err(error),
+            }
+
+            let speed = last_speed(&state.exercise).unwrap_or(1);
+            let interval_ms = (POLL_INTERVAL_MS / u64::from(speed)).max(POLL_INTERVAL_MS_MIN);
+            std::thread::sleep(Duration::from_millis(interval_ms));
+        }
+    }
+
     /// Sends the parts of a scripted response that are due, skipping fields that an operator has already set.
     ///
     /// Returns `true` when all parts have been sent.
@@ -305,7 +317,8 @@ impl Player<'_> {
             Some(at) => at,
             None => self.api.call(ReadAlert { id: alert.id })?.alert.received_at,
         };
-        let (elapsed, mut is_done) = (state.time(input::now()).since(state.time(received)), true);
+        let elapsed = state.time(input::now()).since(state.time(received));
+
         let seen = ResponseDraft {
             seen_at: Patched::To(input::now()),
             ..ResponseDraft::default()
@@ -322,37 +335,41 @@ impl Player<'_> {
             note: answer.note.clone().map_or(Patched::Clear, Patched::To),
             ..ResponseDraft::default()
         };
-        for (stage, after, body) in [
-            (
-                Stage::Seen,
-                answer.seen.filter(|_| existing.seen_at.is_none()),
-                seen,
-            ),
+        let parts = [
+            (Stage::Seen, answer.seen, existing.seen_at.is_some(), seen),
             (
                 Stage::Acknowledged,
-                answer
-                    .acknowledged
-                    .filter(|_| existing.acknowledged.is_none()),
+                answer.acknowledged,
+                existing.acknowledged.is_some(),
                 acknowledged,
             ),
             (
                 Stage::Assessed,
-                answer.assessed.filter(|_| existing.assessment.is_none()),
+                answer.assessed,
+                existing.assessment.is_some(),
                 assessed,
             ),
-        ] {
-            match after {
-                Some(after) if after <= elapsed => {
-                    self.api.call(RespondToAlert {
-                        id: alert.id,
-                        if_match: Default::default(),
-                        body,
-                    })?;
-                    self.report(state, step, &format!("{stage:?}").to_lowercase())?;
-                }
-                later => is_done &= later.is_none(),
+        ];
+
+        let mut is_done = true;
+        for (stage, after, is_set, body) in parts {
+            let Some(after) = after else { continue };
+            if is_set {
+                continue;
+            }
+
+            if after <= elapsed {
+                self.api.call(RespondToAlert {
+                    id: alert.id,
+                    if_match: Default::default(),
+                    body,
+                })?;
+                self.report(state, step, &format!("{stage:?}").to_lowercase())?;
+            } else {
+                is_done = false;
             }
         }
+
         Ok(is_done)
     }
 

@@ -147,26 +147,25 @@ impl ExerciseState {
                     let first = reaction.stages.entry(stage).or_insert(moment);
                     *first = std::cmp::min_by_key(*first, moment, |moment| moment.at);
                 } else if field == "note" || field == "assistance_text" {
-                    reaction.said.push(
-                        value
-                            .as_str()
-                            .map_or_else(|| value.to_string(), str::to_owned),
-                    );
+                    reaction.said.push(match value.as_str() {
+                        Some(text) => text.to_owned(),
+                        None => value.to_string(),
+                    });
                 }
             }
         }
-        reaction.stages.extend(
-            response
-                .received_at
-                .filter(|at| *at <= self.exercise.end())
-                .map(|at| (Stage::Received, self.event_time(at))),
-        );
-        reaction.said.extend(
-            response
-                .impact
-                .as_ref()
-                .and_then(|impact| impact.text.clone()),
-        );
+
+        if let Some(at) = response.received_at
+            && at <= self.exercise.end()
+        {
+            reaction.stages.insert(Stage::Received, self.event_time(at));
+        }
+        if let Some(impact) = &response.impact
+            && let Some(text) = &impact.text
+        {
+            reaction.said.push(text.clone());
+        }
+
         reaction
     }
 
@@ -185,50 +184,20 @@ impl ExerciseState {
             })
         })?;
         let sent = self.event_time(alert.issued_at);
-        let others = responders.iter().filter(|member| **member != alert.owner);
-        let members = BTreeMap::from_iter(
-            others.map(|member| (*member, self.reaction(alert, &history, *member))),
-        );
-        let check_target = |target: &Target| {
-            let is_in_time = |moment: &EventTime| moment.time.since(sent.time) <= target.within;
-            // Any later stage implies that the alert was received and seen.
-            let satisfies = |stage: Stage| {
-                stage == target.stage || (target.stage <= Stage::Seen && stage > target.stage)
-            };
-            let has_met = |member: &MemberCode| {
-                members.get(member).is_some_and(|reaction| {
-                    reaction
-                        .stages
-                        .iter()
-                        .any(|(stage, moment)| satisfies(*stage) && is_in_time(moment))
-                })
-            };
-            let mut lacking = if target.by.is_empty() {
-                members.keys().copied().collect()
-            } else {
-                target.by.clone()
-            };
-            lacking.retain(|member| !has_met(member));
-            let result = if lacking.is_empty() {
-                "met"
-            } else if !is_in_time(&self.event_time(input::now())) {
-                "missed"
-            } else if self.exercise.running {
-                "open"
-            } else {
-                "void"
-            };
-            Verdict {
-                target: target.clone(),
-                result,
-                lacking,
+        let mut members = BTreeMap::new();
+        for &member in responders {
+            if member != alert.owner {
+                members.insert(member, self.reaction(alert, &history, member));
             }
-        };
-        let targets = step
-            .iter()
-            .flat_map(|step| &step.targets)
-            .map(check_target)
-            .collect();
+        }
+
+        let mut targets = Vec::new();
+        if let Some(step) = step {
+            for target in &step.targets {
+                targets.push(self.verdict(target, sent, &members));
+            }
+        }
+
         Ok(Inject {
             step: step.map(|step| step.id.clone()),
             alert: alert.id,
@@ -241,6 +210,50 @@ impl ExerciseState {
             members,
             targets,
         })
+    }
+
+    /// Decides whether the reactions of `members` to an inject that was `sent` meet `target`.
+    fn verdict(
+        &self,
+        target: &Target,
+        sent: EventTime,
+        members: &BTreeMap<MemberCode, Reaction>,
+    ) -> Verdict {
+        let is_in_time = |moment: &EventTime| moment.time.since(sent.time) <= target.within;
+        // Any later stage implies that the alert was received and seen.
+        let satisfies = |stage: Stage| {
+            stage == target.stage || (target.stage <= Stage::Seen && stage > target.stage)
+        };
+        let has_met = |member: &MemberCode| {
+            members.get(member).is_some_and(|reaction| {
+                reaction
+                    .stages
+                    .iter()
+                    .any(|(stage, moment)| satisfies(*stage) && is_in_time(moment))
+            })
+        };
+
+        let mut lacking = if target.by.is_empty() {
+            members.keys().copied().collect()
+        } else {
+            target.by.clone()
+        };
+        lacking.retain(|member| !has_met(member));
+
+        let result = if lacking.is_empty() {
+            "met"
+        } else if !is_in_time(&self.event_time(input::now())) {
+            "missed"
+        } else if self.exercise.running {
+            "open"
+        } else {
+            "void"
+        };
+        Verdict {
+            target: target.clone(),
+            result,
+            lacking,
+        }
     }
 }
 
@@ -261,7 +274,8 @@ fn build_report(api: &Api, progress: &ExerciseState, script: &Script) -> anyhow:
                 && entry.behind.entries == 0
         })
     };
-    let (cuts, injects): (Vec<_>, Vec<_>) = progress.alerts.iter().partition(|alert| {
+
+    let (cut_alerts, inject_alerts): (Vec<_>, Vec<_>) = progress.alerts.iter().partition(|alert| {
         alert
             .external_id
             .as_ref()
@@ -273,40 +287,37 @@ fn build_report(api: &Api, progress: &ExerciseState, script: &Script) -> anyhow:
         from: progress.event_time(alert.issued_at),
         to: alert.timeline.last().map(|end| progress.event_time(end.at)),
     };
-    let inject = |alert| {
-        progress.inject(
-            api,
-            alert,
-            script.steps.iter().find(|step| step.matches(alert)),
-            &responders,
-        )
-    };
+    let made = progress.event_time(input::now());
+
+    let mut injects = Vec::new();
+    for alert in inject_alerts {
+        let step = script.steps.iter().find(|step| step.matches(alert));
+        injects.push(progress.inject(api, alert, step, &responders)?);
+    }
+
+    let mut tlp = progress.tlp;
+    let mut not_played = BTreeMap::new();
+    for step in &script.steps {
+        tlp = tlp.max(step.alert.tlp);
+        if progress.alert(step).is_none() {
+            not_played.insert(step.id.clone(), progress.state(step));
+        }
+    }
+
     Ok(Report {
         exercise: progress.exercise.clone(),
         title: script.title.clone(),
-        tlp: script
-            .steps
-            .iter()
-            .map(|step| step.alert.tlp)
-            .fold(progress.tlp, Tlp::max),
-        made: progress.event_time(input::now()),
+        tlp,
+        made,
         node: status.name.clone(),
         incomplete: responders
             .iter()
             .copied()
             .filter(|member| !is_caught_up(member))
             .collect(),
-        injects: injects
-            .into_iter()
-            .map(inject)
-            .collect::<anyhow::Result<_>>()?,
-        cuts: cuts.into_iter().map(cut).collect(),
-        not_played: script
-            .steps
-            .iter()
-            .filter(|step| progress.alert(step).is_none())
-            .map(|step| (step.id.clone(), progress.state(step)))
-            .collect(),
+        injects,
+        cuts: cut_alerts.into_iter().map(cut).collect(),
+        not_played,
     })
 }
 
@@ -318,14 +329,12 @@ pub(super) fn run(
     out: &mut Printer,
 ) -> anyhow::Result<Exit> {
     let state = ExerciseState::read(api, name)?;
-    let report = build_report(
-        api,
-        &state,
-        &script
-            .map(|path| Script::read(path, &state.exercise))
-            .transpose()?
-            .unwrap_or_default(),
-    )?;
+    let script = match script {
+        Some(path) => Script::read(path, &state.exercise)?,
+        None => Script::default(),
+    };
+    let report = build_report(api, &state, &script)?;
+
     if let Some(file) = file {
         as_owner(file, || std::fs::write(file, html::page(&report)))
             .with_context(|| file.display().to_string())?;

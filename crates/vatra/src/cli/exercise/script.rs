@@ -106,12 +106,14 @@ impl TryFrom<String> for Target {
     fn try_from(text: String) -> Result<Target, &'static str> {
         let read = || {
             let (stage, rest) = text.split_once(" by ")?;
-            let (by, within) = rest.split_once(" within ")?;
-            let by = by
-                .split(',')
-                .filter(|_| by != "all")
-                .map(|code| code.trim().parse().ok())
-                .collect::<Option<_>>()?;
+            let (members, within) = rest.split_once(" within ")?;
+            let mut by = Vec::new();
+            if members != "all" {
+                for code in members.split(',') {
+                    by.push(code.trim().parse().ok()?);
+                }
+            }
+
             Some(Target {
                 text: text.clone(),
                 stage: serde_json::from_value(stage.into()).ok()?,
@@ -193,17 +195,15 @@ impl Step {
         crate::cli::tlp::labelled(self.alert.tlp, &self.alert.title)
     }
 
-    fn from_inject(
-        Inject {
+    fn from_inject(inject: Inject, exercise: &str) -> anyhow::Result<Step> {
+        let Inject {
             id,
             at,
             member,
             targets,
             answers,
             mut alert,
-        }: Inject,
-        exercise: &str,
-    ) -> anyhow::Result<Step> {
+        } = inject;
         alert.entry("kind").or_insert("incident".into());
         alert.entry("tlp").or_insert("green".into());
         for (field, value) in [

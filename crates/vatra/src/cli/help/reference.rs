@@ -82,16 +82,14 @@ fn write_arguments(out: &mut String, command: &Command) {
 
 fn row(argument: &Arg) -> String {
     let takes_value = argument.get_action().takes_values();
-    let value = argument
-        .get_value_names()
-        .filter(|_| takes_value)
-        .map(|names| format!("<{}>", names[0]));
-    let syntax: Vec<String> = argument
-        .get_long()
-        .map(|long| format!("--{long}"))
-        .into_iter()
-        .chain(value)
-        .collect();
+    let mut syntax = Vec::new();
+    if let Some(long) = argument.get_long() {
+        syntax.push(format!("--{long}"));
+    }
+    if takes_value && let Some(names) = argument.get_value_names() {
+        syntax.push(format!("<{}>", names[0]));
+    }
+
     let help = argument
         .get_long_help()
         .or(argument.get_help())

@@ -69,19 +69,15 @@ impl Batch {
         api: &Api,
         on_outcome: impl FnMut(&ItemRef, LineOutcome),
     ) -> anyhow::Result<()> {
-        let mut results = wait(api.publish_bulk(
-            CreateAlerts {
-                key: None,
-                update: true,
-            },
-            self.lines.into(),
-        ))?;
-        Ok(match_results(
-            std::iter::from_fn(|| wait(results.next()).transpose()),
-            &self.items,
-            on_outcome,
-            api,
-        )?)
+        let request = CreateAlerts {
+            key: None,
+            update: true,
+        };
+        let mut response = wait(api.publish_bulk(request, self.lines.into()))?;
+
+        let results = std::iter::from_fn(|| wait(response.next()).transpose());
+        match_results(results, &self.items, on_outcome, api)?;
+        Ok(())
     }
 }
 
@@ -95,13 +91,12 @@ fn match_results(
     let mut unanswered: BTreeMap<u64, &ItemRef> = (1..).zip(items).collect();
     for result in results {
         let result = result?;
-        let item = unanswered.remove(&result.line);
-        let item = item.ok_or_else(|| {
-            api.unexpected(format!(
+        let Some(item) = unanswered.remove(&result.line) else {
+            return Err(api.unexpected(format!(
                 "duplicate or out-of-range result for line {}",
                 result.line
-            ))
-        })?;
+            )));
+        };
         on_outcome(item, outcome(result));
     }
     match unanswered.len() {

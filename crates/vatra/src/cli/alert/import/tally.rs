@@ -79,20 +79,7 @@ impl Tally {
             LineOutcome::Updated { kept } => {
                 self.updated += 1;
                 if !kept.is_empty() {
-                    self.kept += 1;
-                    let (label, edits): (Vec<String>, Vec<String>) =
-                        kept.into_iter().partition(|field| field == "tlp");
-                    if !label.is_empty() {
-                        let remedy = "to lower a label, an operator runs `vatra alert readdress`";
-                        self.warn(
-                            item,
-                            "kept the stricter tlp, because an import cannot lower a label",
-                            remedy,
-                        );
-                    }
-                    if !edits.is_empty() {
-                        self.report(item, &format!("kept local changes to {}", edits.join(", ")));
-                    }
+                    self.record_kept(item, kept);
                 }
             }
             // The alert is closed or belongs to another member, so the local state takes precedence.
@@ -107,6 +94,25 @@ impl Tally {
             LineOutcome::Rejected(error) => {
                 self.reject(item, &error.to_string(), hints::for_error(&error))
             }
+        }
+    }
+
+    /// Reports the `fields` of an updated alert that kept their local value.
+    fn record_kept(&mut self, item: &ItemRef, fields: Vec<String>) {
+        self.kept += 1;
+
+        let (label, edits): (Vec<String>, Vec<String>) =
+            fields.into_iter().partition(|field| field == "tlp");
+        if !label.is_empty() {
+            let remedy = "to lower a label, an operator runs `vatra alert readdress`";
+            self.warn(
+                item,
+                "kept the stricter tlp, because an import cannot lower a label",
+                remedy,
+            );
+        }
+        if !edits.is_empty() {
+            self.report(item, &format!("kept local changes to {}", edits.join(", ")));
         }
     }
 
@@ -193,9 +199,9 @@ impl Tally {
                 .map(String::as_str)
                 .collect::<Vec<_>>()
                 .join(", ");
-            let more = self.delisted.len().saturating_sub(DELISTED_SHOWN_MAX);
-            let more = if more > 0 {
-                format!(" and {more} more")
+            let omitted = self.delisted.len().saturating_sub(DELISTED_SHOWN_MAX);
+            let more = if omitted > 0 {
+                format!(" and {omitted} more")
             } else {
                 String::new()
             };
