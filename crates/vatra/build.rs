@@ -35,10 +35,12 @@ fn commit(root: &Path) -> Option<String> {
     {
         watch(&source.path().join("src"));
     }
+
     // Ignore enclosing repositories: a tarball may have been unpacked inside another project.
     if !root.join(".git").exists() {
         return None;
     }
+
     // Watch the commit only in release builds. Otherwise every commit would force developers to rebuild.
     if env::var("PROFILE").is_ok_and(|profile| profile == "release") {
         let path = git(
@@ -52,6 +54,7 @@ fn commit(root: &Path) -> Option<String> {
         )?;
         watch(&PathBuf::from(path));
     }
+
     git(root, &["describe", "--always", "--dirty", "--exclude=*"])
 }
 

@@ -80,9 +80,9 @@ fn describe<T: JsonSchema>(is_required: bool, examples: &[Value], spec: &mut Ope
         JSON,
         schema,
     );
-    examples
-        .iter()
-        .for_each(|example| content["example"] = example.clone());
+    for example in examples {
+        content["example"] = example.clone();
+    }
 }
 
 fn encode(body: &impl Serialize, request: &mut RawRequest) -> Result<(), Problem> {
@@ -191,6 +191,7 @@ pub fn check_content_type(headers: &HeaderMap, allowed: &[&str]) -> Result<(), P
     {
         return Ok(());
     }
+
     let actual: String = actual.chars().take(80).collect();
     let detail = format!(
         "Content-Type must be {}, not {actual:?}",
@@ -217,7 +218,10 @@ pub fn exceeds_depth(json: &[u8], depth_max: usize) -> bool {
     {
         return false;
     }
-    let (mut depth, mut in_string, mut is_escaped) = (0_usize, false, false);
+
+    let mut depth = 0_usize;
+    let mut in_string = false;
+    let mut is_escaped = false;
     for byte in json {
         match byte {
             _ if is_escaped => is_escaped = false,
@@ -234,6 +238,7 @@ pub fn exceeds_depth(json: &[u8], depth_max: usize) -> bool {
             _ => {}
         }
     }
+
     false
 }
 

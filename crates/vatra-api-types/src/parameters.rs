@@ -209,6 +209,7 @@ impl SubscriptionName {
     /// Fails unless it has 1 to [`SUBSCRIPTION_NAME_BYTES_MAX`] letters, digits, hyphens, underscores or dots.
     pub fn checked(self) -> Result<String, Problem> {
         let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
+
         // HTTP clients remove these segments from a path.
         if matches!(self.0.as_str(), "." | "..") {
             return Err(Problem::parameter(
@@ -216,10 +217,12 @@ impl SubscriptionName {
                 "subscription name must not be . or ..",
             ));
         }
+
         if (1..=SUBSCRIPTION_NAME_BYTES_MAX).contains(&self.0.len()) && self.0.bytes().all(is_plain)
         {
             return Ok(self.0);
         }
+
         let detail = format!(
             "subscription name must be 1 to {SUBSCRIPTION_NAME_BYTES_MAX} letters, digits, '-', '_' or '.'"
         );
@@ -290,7 +293,8 @@ impl Scalar for PageLimit {
     }
 
     fn parse(name: &str, text: &str) -> Result<PageLimit, Problem> {
-        let (limit, max) = (u64::parse(name, text)?, PAGE_ITEMS_MAX as u64);
+        let limit = u64::parse(name, text)?;
+        let max = PAGE_ITEMS_MAX as u64;
         if !(1..=max).contains(&limit) {
             return Err(Problem::parameter(
                 name,
@@ -298,6 +302,7 @@ impl Scalar for PageLimit {
             )
             .with_limit(max));
         }
+
         Ok(PageLimit(limit as usize))
     }
 }
@@ -416,6 +421,7 @@ impl Part for Filters {
                     "Comma-separated values, any of which may match. Repeat the parameter to require several conditions"
                 }
             };
+
             let schema = if name == "min_severity" {
                 spec.schemas.request::<Severity>()
             } else {
@@ -440,6 +446,7 @@ fn filter_schema(name: &str) -> Value {
     fn to_strings<T: ToString>(values: &[T]) -> Vec<String> {
         values.iter().map(ToString::to_string).collect()
     }
+
     let values = match name {
         "severity" => to_strings(Severity::ALL),
         "sector" => to_strings(Sector::ALL),
@@ -490,16 +497,20 @@ impl Part for Option<IdempotencyKey> {
     }
 
     fn encode(&self, _: &str, request: &mut RawRequest) -> Result<(), Problem> {
-        self.iter()
-            .try_for_each(|key| add_header(request, IdempotencyKey::HEADER, &key.0))
+        for key in self.iter() {
+            add_header(request, IdempotencyKey::HEADER, &key.0)?;
+        }
+        Ok(())
     }
 
     fn decode(_: &'static str, request: &mut RawRequest) -> Result<Self, Problem> {
-        let (name, max) = (IdempotencyKey::HEADER, IDEMPOTENCY_KEY_BYTES_MAX);
+        let name = IdempotencyKey::HEADER;
+        let max = IDEMPOTENCY_KEY_BYTES_MAX;
         let mut values = request.headers.get_all(name).iter();
         let Some(value) = values.next() else {
             return Ok(None);
         };
+
         match (
             value
                 .to_str()
@@ -532,13 +543,14 @@ impl Part for IfMatch {
     }
 
     fn encode(&self, _: &str, request: &mut RawRequest) -> Result<(), Problem> {
-        self.0.iter().try_for_each(|versions| {
+        for versions in self.0.iter() {
             add_header(
                 request,
                 "If-Match",
                 &format!("\"{}\"", versions.join("\", \"")),
-            )
-        })
+            )?;
+        }
+        Ok(())
     }
 
     fn decode(_: &'static str, request: &mut RawRequest) -> Result<IfMatch, Problem> {
@@ -548,6 +560,7 @@ impl Part for IfMatch {
                 if tag == "*" {
                     return Ok(IfMatch(None));
                 }
+
                 let tag = tag.strip_prefix("W/").unwrap_or(tag);
                 let unquoted = tag.strip_prefix('"').and_then(|tag| tag.strip_suffix('"'));
                 match unquoted {
@@ -589,8 +602,10 @@ impl Part for Option<LastEventId> {
     }
 
     fn encode(&self, _: &str, request: &mut RawRequest) -> Result<(), Problem> {
-        self.iter()
-            .try_for_each(|cursor| add_header(request, LastEventId::HEADER, &cursor.0))
+        for cursor in self.iter() {
+            add_header(request, LastEventId::HEADER, &cursor.0)?;
+        }
+        Ok(())
     }
 
     fn decode(_: &'static str, request: &mut RawRequest) -> Result<Self, Problem> {

@@ -404,6 +404,7 @@ impl From<ServiceError> for Problem {
                 (StatusCode::INTERNAL_SERVER_ERROR, "fault", "Internal error")
             }
         };
+
         let mut problem = Problem::new(status, slug, title, error.detail);
         problem.0.field = error.field;
         problem.0.limit = error.limit;
@@ -411,6 +412,7 @@ impl From<ServiceError> for Problem {
         if status == StatusCode::SERVICE_UNAVAILABLE {
             problem = problem.with_retry_after(1);
         }
+
         problem
     }
 }

@@ -51,6 +51,7 @@ impl RawRequest {
             path.replace(&format!("{{{name}}}"), &encode(value))
         };
         let path = self.path.iter().fold(self.route.path.to_owned(), fill);
+
         let query = form_urlencoded::Serializer::new(String::new())
             .extend_pairs(&self.query.pairs)
             .finish();
@@ -100,6 +101,7 @@ impl Query {
             let detail = format!("query string has more than {PARAMETERS_MAX} parameters");
             return Err(Problem::bad_request(detail).with_limit(PARAMETERS_MAX as u64));
         }
+
         Ok(Query {
             pairs,
             known: Vec::new(),
@@ -137,6 +139,7 @@ impl Query {
         let Some((name, _)) = self.pairs.first() else {
             return Ok(());
         };
+
         let remedy = if self.known.is_empty() {
             "this route takes no parameters".to_owned()
         } else {
@@ -205,14 +208,13 @@ fn describe_scalar<T: Scalar>(
     } else {
         "query"
     };
-    let (description, schema) = (
-        if description.is_empty() {
-            T::DESCRIPTION
-        } else {
-            description
-        },
-        T::schema(spec.schemas),
-    );
+
+    let description = if description.is_empty() {
+        T::DESCRIPTION
+    } else {
+        description
+    };
+    let schema = T::schema(spec.schemas);
     spec.parameter(location, name, description, schema)["required"] = is_required.into();
 }
 
@@ -254,8 +256,10 @@ impl<T: Scalar> Part for Option<T> {
     }
 
     fn encode(&self, name: &str, request: &mut RawRequest) -> Result<(), Problem> {
-        self.iter()
-            .try_for_each(|value| value.encode(name, request))
+        for value in self.iter() {
+            value.encode(name, request)?;
+        }
+        Ok(())
     }
 
     fn decode(name: &'static str, request: &mut RawRequest) -> Result<Option<T>, Problem> {
@@ -321,12 +325,10 @@ mod tests {
             "since=99999999999999999999",
         ]) {
             let problem = decode(query).unwrap_err();
-            assert_eq!(
-                (problem.status.as_u16(), problem.field.as_deref()),
-                (400, query.split('=').next()),
-                "{query}"
-            );
+            assert_eq!(problem.status.as_u16(), 400, "{query}");
+            assert_eq!(problem.field.as_deref(), query.split('=').next(), "{query}");
         }
+
         assert!(
             decode("colour=red")
                 .unwrap_err()
@@ -335,6 +337,7 @@ mod tests {
                 .unwrap()
                 .contains("limit, cursor, since")
         );
+
         let mut request = RawRequest {
             path: vec![("id".into(), "0".repeat(32))],
             ..RawRequest::new(ReleaseAlert::ROUTE)
@@ -374,8 +377,18 @@ mod tests {
         #[test]
         fn query_round_trips(text in "\\PC{1,20}", limit in 1_usize..1000, grouped: bool) {
             let filters = Filters::default().with("text", &text).with("text", "b");
-            let query = ListParameters { limit: Some(PageLimit(limit)), grouped, filters, ..ListParameters::default() };
-            let target = ListAlerts { query: query.clone() }.encode().unwrap().target();
+            let query = ListParameters {
+                limit: Some(PageLimit(limit)),
+                grouped,
+                filters,
+                ..ListParameters::default()
+            };
+            let target = ListAlerts {
+                query: query.clone(),
+            }
+            .encode()
+            .unwrap()
+            .target();
             prop_assert_eq!(decode(target.split_once('?').unwrap().1).unwrap(), query);
         }
 

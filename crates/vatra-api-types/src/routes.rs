@@ -446,9 +446,11 @@ mod tests {
                 seen.insert((path, method.as_str())),
                 "duplicate route {method} {path}"
             );
+
             let is_open = matches!(operation, Operation::Live | Operation::Ready)
                 || path.starts_with("/login");
             assert_eq!(*access == Access::Open, is_open, "{path}");
+
             let is_allowed_for_subscribers = matches!(
                 operation,
                 Operation::OfferLogin

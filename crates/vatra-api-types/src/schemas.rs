@@ -115,7 +115,9 @@ fn rewrite_pattern_properties(schema: &mut Schema) {
     let Some((pattern, values)) = patterns.iter().next() else {
         return;
     };
-    let (names, values) = (json!({"pattern": pattern}), values.clone());
+
+    let names = json!({"pattern": pattern});
+    let values = values.clone();
     schema.remove("patternProperties");
     schema.insert("propertyNames".to_owned(), names);
     schema.insert("additionalProperties".to_owned(), values);

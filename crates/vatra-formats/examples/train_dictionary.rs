@@ -60,14 +60,17 @@ fn main() -> Result<()> {
             &mut held_out,
         )?;
     }
+
     let mut inputs = inputs.split(|input| input == "--");
     let mut alerts = BTreeMap::new();
     for input in inputs.next().unwrap_or_default() {
         collect_changes(&read(Path::new(input))?, input, &mut alerts)?;
     }
+
     alerts.retain(|external_id, _| !held_out.contains_key(external_id));
     let mut samples = synthetic_changes();
     samples.extend(alerts.into_values());
+
     let trained_on: Vec<&[u8]> = samples
         .iter()
         .map(|sample| &sample[..sample.len().min(SAMPLE_BYTES_MAX)])
@@ -78,14 +81,17 @@ fn main() -> Result<()> {
         dictionary.len(),
         trained_on.len()
     );
+
     if output != "-" {
         std::fs::write(Path::new(&output), &dictionary)
             .with_context(|| format!("failed to write {output}"))?;
     }
+
     let (catalogue, events): (Vec<_>, Vec<_>) =
         held_out.iter().partition(|(id, _)| id.starts_with("kev:"));
     measure("held-out catalogue entries", &catalogue, &dictionary)?;
     measure("held-out events and reports", &events, &dictionary)?;
+
     for input in inputs.next().unwrap_or_default() {
         let mut changes = BTreeMap::new();
         collect_changes(&read(Path::new(input))?, input, &mut changes)?;
@@ -111,16 +117,20 @@ fn collect_changes(
         let Ok(ImportedItem::Alert(mut draft)) = imported.result else {
             continue;
         };
+
         // Make every third sample resemble an alert published directly, which has no external ID or explicit class.
         if changes.len().is_multiple_of(3) {
-            (draft.external_id, draft.class) = (None, None);
+            draft.external_id = None;
+            draft.class = None;
         }
+
         let nonce = [changes.len() as u8; 16];
         let create = draft
             .into_create(member(changes.len()), nonce)
             .with_context(|| imported.external_id.clone())?;
         changes.insert(imported.external_id, Change::Create(create).encode());
     }
+
     Ok(())
 }
 
@@ -143,6 +153,7 @@ fn synthetic_changes() -> Vec<Vec<u8>> {
         "advisory",
         "request",
     ];
+
     let severities = ["extreme", "severe", "moderate", "minor", "unknown"];
     let sectors = [
         "energy",
@@ -176,6 +187,7 @@ fn synthetic_changes() -> Vec<Vec<u8>> {
             pick(&["domain", "ip-dst", "sha256", "url", "ipv4-addr"]),
             pick(&["patch", "isolate", "monitor", "report-sightings"]),
         );
+
         // The values do not match their types, so the draft is not normalised.
         let draft: vatra_model::draft::AlertDraft =
             serde_json::from_str(&line).expect("the synthetic draft is valid");
@@ -184,6 +196,7 @@ fn synthetic_changes() -> Vec<Vec<u8>> {
             .expect("the synthetic draft fits in one change");
         changes.push(Change::Create(create).encode());
     }
+
     changes
 }
 
@@ -193,15 +206,20 @@ fn measure(name: &str, changes: &[(&String, &Vec<u8>)], dictionary: &[u8]) -> Re
     if changes.is_empty() {
         return Ok(());
     }
+
     let mut plain = zstd::bulk::Compressor::new(3)?;
     let mut trained = zstd::bulk::Compressor::with_dictionary(3, dictionary)?;
-    let (mut raw, mut alone, mut with) = (0, 0, 0);
+    let mut raw = 0;
+    let mut alone = 0;
+    let mut with = 0;
     for (_, change) in changes {
         raw += change.len();
         alone += plain.compress(change)?.len();
         with += trained.compress(change)?.len();
     }
-    let (mut batched, mut batched_with) = (0, 0);
+
+    let mut batched = 0;
+    let mut batched_with = 0;
     for batch in changes.chunks(100) {
         let batch: Vec<u8> = batch
             .iter()
@@ -210,6 +228,7 @@ fn measure(name: &str, changes: &[(&String, &Vec<u8>)], dictionary: &[u8]) -> Re
         batched += plain.compress(&batch)?.len();
         batched_with += trained.compress(&batch)?.len();
     }
+
     let average = |bytes: usize| bytes / changes.len();
     println!(
         "{name}: {} changes, mean size {} bytes; compressed {}, with dictionary {}, in batches of 100 {}, in \

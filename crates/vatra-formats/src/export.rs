@@ -253,6 +253,7 @@ fn strip_empty(mut value: Value) -> Value {
             Value::Bool(_) | Value::Number(_) => true,
         }
     }
+
     strip_in_place(&mut value);
     value
 }

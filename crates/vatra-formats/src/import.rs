@@ -312,6 +312,7 @@ pub fn import<'a>(bytes: &'a [u8], format: Format, defaults: &'a ImportDefaults)
             }),
         }
     };
+
     Importer {
         source,
         skipped: BTreeMap::new(),
@@ -375,6 +376,7 @@ impl Iterator for Importer<'_> {
                 imported.result = Err(problem);
             }
         }
+
         Some(imported)
     }
 }

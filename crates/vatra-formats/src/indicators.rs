@@ -21,6 +21,7 @@ pub fn observables(indicator: &Indicator) -> Vec<Observable> {
         let value = indicator.value.as_deref().and_then(Observable::detect);
         all.extend(value.filter(|value| value.value_type() != ValueType::Domain));
     }
+
     if let Some(text) = &indicator.pattern {
         all.extend(
             pattern::parse(text)
@@ -29,6 +30,7 @@ pub fn observables(indicator: &Indicator) -> Vec<Observable> {
                 .filter_map(pattern::Equality::observable),
         );
     }
+
     all.sort_unstable();
     all.dedup();
     all

@@ -82,5 +82,6 @@ pub(crate) fn is_own<T: AsRef<str>>(tags: &[T], importing: Option<&str>) -> bool
             .iter()
             .any(|tag| tag.as_ref().starts_with("vatra:kind="));
     }
+
     origins.any(|origin| origin.is_in(importing))
 }

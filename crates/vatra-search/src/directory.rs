@@ -46,6 +46,7 @@ impl FileDirectory {
         let file = File::open(self.root.join(path))?;
         let len = usize::try_from(file.metadata()?.len()).map_err(io::Error::other)?;
         let file = OpenFile { file, len };
+
         // tantivy reads term dictionaries and fast fields as a whole.
         if len <= SMALL_FILE_BYTES
             || path
@@ -54,6 +55,7 @@ impl FileDirectory {
         {
             return Ok(Arc::new(file.read_bytes(0..len)?));
         }
+
         Ok(Arc::new(file))
     }
 
@@ -69,6 +71,7 @@ impl Directory for FileDirectory {
         if let Some(file) = self.open.lock().get(path) {
             return Ok(file.clone());
         }
+
         let file = self.load(path).map_err(|error| read_error(error, path))?;
         Ok(self
             .open

@@ -40,6 +40,7 @@ pub(crate) fn schema() -> Schema {
     let mut schema = Schema::builder();
     schema.add_u64_field(KEY_NAME, NumericOptions::default().set_indexed().set_fast());
     schema.add_u64_field(VERSION_NAME, NumericOptions::default().set_fast());
+
     let words = TextFieldIndexing::default()
         .set_tokenizer(ANALYZER)
         .set_fieldnorms(false)
@@ -48,6 +49,7 @@ pub(crate) fn schema() -> Schema {
     for name in ["values", "containers", "context", "sighted"] {
         schema.add_bytes_field(name, BytesOptions::default().set_indexed());
     }
+
     schema.build()
 }
 
@@ -71,12 +73,12 @@ pub fn sighted_indicators(alert: &AlertView) -> Vec<(MemberCode, &Sighting, &Ind
             .iter()
             .filter(|sighting| !replaced.contains(&sighting.id))
         {
-            sighting
-                .of
-                .iter()
-                .for_each(|id| by_id.entry(id).or_default().push((*member, sighting)));
+            for id in sighting.of.iter() {
+                by_id.entry(id).or_default().push((*member, sighting));
+            }
         }
     }
+
     let mut all = Vec::new();
     for indicator in &alert.indicators {
         let sightings = by_id.remove(indicator.iid.as_str()).unwrap_or_default();
@@ -86,6 +88,7 @@ pub fn sighted_indicators(alert: &AlertView) -> Vec<(MemberCode, &Sighting, &Ind
                 .map(|(member, sighting)| (member, sighting, indicator)),
         );
     }
+
     all
 }
 

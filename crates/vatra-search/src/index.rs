@@ -106,6 +106,7 @@ impl Index {
         engine
             .tokenizers()
             .register(document::ANALYZER, words::analyzer());
+
         let reader = engine
             .reader_builder()
             .reload_policy(ReloadPolicy::Manual)
@@ -198,12 +199,15 @@ impl Index {
                 writer.set_merge_policy(Box::new(NoMergePolicy));
                 writer.merge(&[segment]).wait()?;
             }
+
             if let Some(writer) = &self.writer {
                 writer.garbage_collect_files().wait()?;
             }
+
             self.close_writer()?;
             self.reader.reload()?;
             self.delete_unused_files()?;
+
             match &self.storage {
                 Storage::Disk(path) => Ok(File::open(path)?.sync_all()?),
                 Storage::Memory(_) => Ok(()),
@@ -237,8 +241,10 @@ impl Index {
                 let writer = self.engine.writer_with_options(options.build())?;
                 let mut policy = LogMergePolicy::default();
                 policy.set_max_docs_before_merge(SEGMENT_DOCUMENTS_MAX);
+
                 // By default, every few single alerts would be merged with a segment of up to 10,000.
                 policy.set_min_layer_size(100);
+
                 // A lookup tries every value in every segment, so merge earlier than by default.
                 policy.set_min_num_segments(3);
                 policy.set_del_docs_ratio_before_merge(0.3);
@@ -261,6 +267,7 @@ impl Index {
         let Storage::Disk(path) = &self.storage else {
             return Ok(());
         };
+
         let used = segment_files(&self.engine)?;
         for file in fs::read_dir(path)? {
             let name = PathBuf::from(file?.file_name());
@@ -271,6 +278,7 @@ impl Index {
                     .map_err(io::Error::other)?;
             }
         }
+
         Ok(())
     }
 }
@@ -280,6 +288,7 @@ fn segment_files(engine: &tantivy::Index) -> Result<Vec<PathBuf>, IndexError> {
     use tantivy::index::SegmentComponent::{
         Delete, FastFields, FieldNorms, Positions, Postings, Store, Terms,
     };
+
     let mut files = Vec::new();
     for segment in engine.searchable_segment_metas()? {
         for component in [Postings, Positions, Terms, Store, FastFields, FieldNorms] {
@@ -289,6 +298,7 @@ fn segment_files(engine: &tantivy::Index) -> Result<Vec<PathBuf>, IndexError> {
             files.push(segment.relative_path(Delete));
         }
     }
+
     Ok(files)
 }
 
@@ -298,6 +308,7 @@ fn verify(path: &Path) -> Result<(), IndexError> {
     if !path.join("meta.json").try_exists()? {
         return Ok(());
     }
+
     for file in segment_files(&open()?)? {
         // A new directory for each file reads it from disk, and releases it afterwards.
         if !open()?
@@ -308,5 +319,6 @@ fn verify(path: &Path) -> Result<(), IndexError> {
             return Err(IndexError::Corrupt);
         }
     }
+
     Ok(())
 }

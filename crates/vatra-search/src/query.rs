@@ -31,9 +31,9 @@ impl Query {
         let pieces = Vec::from_iter(text.split(['"', '«', '»', '“', '”', '„']));
         for (index, piece) in pieces.iter().enumerate() {
             if index % 2 == 0 {
-                piece
-                    .split_whitespace()
-                    .for_each(|term| self.and_term(term, false));
+                for term in piece.split_whitespace() {
+                    self.and_term(term, false);
+                }
             } else {
                 self.and_term(
                     piece.trim(),
@@ -69,7 +69,8 @@ impl Query {
         let (term, is_prefix) = term
             .strip_suffix('*')
             .map_or((term, is_prefix), |term| (term, true));
-        let (words, value) = (words::split(term), Value::detect(term));
+        let words = words::split(term);
+        let value = Value::detect(term);
         if !words.is_empty() || value.is_some() {
             self.0.push(Clause {
                 words,

@@ -92,10 +92,8 @@ impl Searcher {
                 .iter()
                 .map(|clause| self.translate(clause, &mut lookup));
             let query = BooleanQuery::intersection(clauses.collect::<Result<_, _>>()?);
-            let (weight, mut keys) = (
-                query.weight(EnableScoring::disabled_from_searcher(&self.0))?,
-                Vec::new(),
-            );
+            let weight = query.weight(EnableScoring::disabled_from_searcher(&self.0))?;
+            let mut keys = Vec::new();
             for segment in &lookup.segments {
                 weight.for_each_no_score(segment.reader, &mut |documents| {
                     keys.extend(
@@ -105,6 +103,7 @@ impl Searcher {
                     );
                 })?;
             }
+
             Ok(keys)
         })
     }
@@ -126,6 +125,7 @@ impl Searcher {
                     sighted: reader.inverted_index(SIGHTED)?,
                 });
             }
+
             Ok(Lookup {
                 segments,
                 lengths: HashMap::new(),
@@ -141,10 +141,8 @@ impl Searcher {
     pub fn for_each_document(&self, mut visit: impl FnMut(u64, u32)) -> Result<(), IndexError> {
         guarded(|| {
             for reader in self.0.segment_readers() {
-                let (keys, versions) = (
-                    reader.fast_fields().u64(KEY_NAME)?,
-                    reader.fast_fields().u64(VERSION_NAME)?,
-                );
+                let keys = reader.fast_fields().u64(KEY_NAME)?;
+                let versions = reader.fast_fields().u64(VERSION_NAME)?;
                 for document in reader.doc_ids_alive() {
                     let key = keys.first(document).ok_or(IndexError::Corrupt)?;
                     let version = versions.first(document).ok_or(IndexError::Corrupt)?;
@@ -173,6 +171,7 @@ impl Searcher {
                 return Ok(true);
             }
         }
+
         Ok(false)
     }
 
@@ -281,10 +280,12 @@ impl Lookup<'_> {
     ) -> Result<bool, IndexError> {
         guarded(|| {
             for probe in self.probes(value)? {
-                let (is_shared, before) = (probe.relation == Relation::Covers, hits.len());
+                let is_shared = probe.relation == Relation::Covers;
+                let before = hits.len();
                 if is_shared && self.absent.contains(&probe.first) {
                     continue;
                 }
+
                 for segment in &self.segments {
                     let dictionary = segment.field(probe.field).terms();
                     if let Some(last) = &probe.last {
@@ -302,14 +303,17 @@ impl Lookup<'_> {
                     } else if let Some(postings) = dictionary.get(&probe.first)? {
                         segment.collect(&probe, &probe.first, &postings, is_visible, hits)?;
                     }
+
                     if hits.len() > hits_max {
                         return Ok(false);
                     }
                 }
+
                 if is_shared && hits.len() == before && self.absent.len() < ABSENT_TERMS_MAX {
                     self.absent.insert(probe.first);
                 }
             }
+
             Ok(true)
         })
     }
@@ -329,15 +333,18 @@ impl Lookup<'_> {
         if matches!(value, Observable::Domain(_) | Observable::Address(_)) {
             probes.push(term(CONTAINERS, value, Relation::Within));
         }
+
         let containers = containers(value);
         probes.extend(
             containers
                 .iter()
                 .map(|container| term(VALUES, container, Relation::Covers)),
         );
+
         let Some(network) = containers.iter().chain([value]).find_map(network_of) else {
             return Ok(probes);
         };
+
         for &length in self.lengths_of(network.addr())? {
             if length < network.prefix_len() {
                 let covering = IpNet::new_assert(network.addr(), length).trunc();
@@ -356,6 +363,7 @@ impl Lookup<'_> {
                 }));
             }
         }
+
         Ok(probes)
     }
 
@@ -373,8 +381,10 @@ impl Lookup<'_> {
                     }
                 }
             }
+
             self.lengths.insert(length_max, lengths);
         }
+
         Ok(&self.lengths[&length_max])
     }
 }
@@ -410,7 +420,8 @@ impl Segment<'_> {
                 Some(postings) => documents(field, &postings),
                 None => Ok(Vec::new()),
             };
-        let (context, sighted) = (marked(&self.context)?, marked(&self.sighted)?);
+        let context = marked(&self.context)?;
+        let sighted = marked(&self.sighted)?;
         for document in documents(self.field(probe.field), postings)? {
             hits.extend(
                 self.key_of(document)
@@ -424,6 +435,7 @@ impl Segment<'_> {
                     }),
             );
         }
+
         Ok(())
     }
 }

@@ -62,6 +62,7 @@ impl Value {
                 .iter()
                 .any(|container| encode(container) == encode(outer)),
         };
+
         if encode(indicator) == encode(&self.0) {
             Some(Relation::Exact)
         } else if covers(indicator, &self.0) {
@@ -121,6 +122,7 @@ pub(crate) fn containers(value: &Observable) -> Vec<Observable> {
             .map(|(_, domain)| Observable::Domain(domain.to_owned())),
         _ => value.host(),
     };
+
     let mut all = Vec::new();
     if let Observable::Domain(name) = host.as_ref().unwrap_or(value) {
         let parents = name
@@ -129,6 +131,7 @@ pub(crate) fn containers(value: &Observable) -> Vec<Observable> {
             .filter(|parent| parent.contains('.'));
         all.extend(parents.map(|parent| Observable::Domain(parent.to_owned())));
     }
+
     all.splice(..0, host);
     all
 }

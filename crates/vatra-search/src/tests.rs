@@ -33,9 +33,9 @@ fn listing(values: &[&str]) -> AlertView {
 
 /// Adds the alerts with their positions in the slice as keys.
 fn fill(mut index: Index, alerts: &[AlertView]) -> Index {
-    (0..)
-        .zip(alerts)
-        .for_each(|(key, alert)| index.add(key, 7, alert).unwrap());
+    for (key, alert) in (0..).zip(alerts) {
+        index.add(key, 7, alert).unwrap();
+    }
     index.commit().unwrap();
     index
 }
@@ -56,6 +56,7 @@ fn hits(index: &Index, value: &str) -> Vec<Hit> {
             .find(&Value::parse(value), &|_| true, &mut hits, 1_000)
             .unwrap()
     );
+
     hits
 }
 
@@ -78,6 +79,7 @@ fn text_is_found_by_words_phrases_and_prefixes() {
         listing(&["203.0.113.0/24", "Invoice 7.pdf"]),
     ];
     let index = fill(Index::in_memory().unwrap(), &alerts);
+
     let cases: [(&str, &[u64]); 24] = [
         ("GRID", &[0, 2]),
         ("grid wiper", &[0]),
@@ -135,6 +137,7 @@ fn hits_report_context_and_current_sightings() {
         {"iid": "b", "type": "url", "value": "https://victim.example/shell"},
         {"iid": "c", "type": "domain", "value": "c2.example"},
     ]);
+
     let sightings = json!([{"id": "1", "of": "a"}, {"id": "2", "of": "c", "replaces": "1"}]);
     let response =
         json!({"sightings": sightings, "modified_at": "2026-01-15T06:30:00Z", "version": []});
@@ -149,6 +152,7 @@ fn hits_report_context_and_current_sightings() {
                 .map(|it| (it.relation, it.is_context, it.has_sighting)),
         )
     };
+
     assert_eq!(
         flags("victim[.]example"),
         [
@@ -161,6 +165,7 @@ fn hits_report_context_and_current_sightings() {
         hits(&index, "a.c2.example")[0].covered_by,
         Observable::detect("c2.example")
     );
+
     let searcher = index.searcher();
     let is_complete = |is_visible: bool| {
         searcher
@@ -174,6 +179,7 @@ fn hits_report_context_and_current_sightings() {
             )
             .unwrap()
     };
+
     assert_eq!(
         [true, false].map(is_complete),
         [false, true],
@@ -191,12 +197,14 @@ fn hits_report_context_and_current_sightings() {
 #[test]
 fn purge_removes_terms_from_files() {
     let dir = tempfile::tempdir().unwrap();
+
     // With this many other alerts, removing two does not start an automatic merge.
     let mut alerts = vec![
         alert(json!({"title": "Dispatcher"})),
         listing(&["secret.example"]),
     ];
     alerts.resize(20, alert(json!({"title": "Stays"})));
+
     let mut index = fill(Index::open(dir.path()).unwrap(), &alerts);
     let has_terms = |index: &Index| {
         ["dispatcher", "secret.example"].map(|it| index.searcher().has_term(it).unwrap())
@@ -208,20 +216,21 @@ fn purge_removes_terms_from_files() {
                 .map(|file| file.unwrap().path()),
         )
     };
-    [0, 1]
-        .into_iter()
-        .for_each(|key| index.remove(key).unwrap());
+
+    for key in [0, 1] {
+        index.remove(key).unwrap();
+    }
+
     index.commit().unwrap();
     assert_eq!(
         (has_terms(&index), find(&index, "dispatcher")),
         ([true; 2], vec![])
     );
+
     let before = names();
     index.purge().unwrap();
-    assert_eq!(
-        (has_terms(&index), find(&index, "stays").len()),
-        ([false; 2], 18)
-    );
+    assert_eq!(has_terms(&index), [false; 2]);
+    assert_eq!(find(&index, "stays").len(), 18);
     assert!(
         before
             .intersection(&names())
@@ -236,16 +245,19 @@ fn damaged_or_missing_file_is_detected() {
         Index::open(dir.path()).unwrap(),
         &[listing(&["bad.example"])],
     ));
+
     let files = Vec::from_iter(
         fs::read_dir(dir.path())
             .unwrap()
             .map(|file| file.unwrap().path()),
     );
     assert!(files.len() > 6);
+
     for file in files {
         let bytes = fs::read(&file).unwrap();
         fs::write(&file, [&[!bytes[0]], &bytes[1..]].concat()).unwrap();
         assert!(Index::open(dir.path()).is_err(), "{}", file.display());
+
         fs::remove_file(&file).unwrap();
         assert!(
             file.extension().unwrap() == "json" || Index::open(dir.path()).is_err(),
@@ -254,6 +266,7 @@ fn damaged_or_missing_file_is_detected() {
         );
         fs::write(&file, bytes).unwrap();
     }
+
     fs::write(dir.path().join("left-by-a-crash.term"), "words").unwrap();
     assert_eq!(find(&Index::open(dir.path()).unwrap(), "bad.example"), [0]);
     assert!(!dir.path().join("left-by-a-crash.term").exists());
@@ -281,19 +294,37 @@ proptest! {
         listed in prop::collection::vec(value(), 1..24),
         wanted in prop::collection::vec(value(), 24),
     ) {
-        let index = fill(Index::in_memory().unwrap(), &Vec::from_iter(listed.iter().map(|it| listing(&[it]))));
+        let index = fill(
+            Index::in_memory().unwrap(),
+            &Vec::from_iter(listed.iter().map(|it| listing(&[it]))),
+        );
         for text in wanted {
-            let relation = |(key, it): (u64, &String)| Some((key, Value::parse(&text).relation_of(&Value::parse(it).0)?));
+            let relation = |(key, it): (u64, &String)| {
+                Some((key, Value::parse(&text).relation_of(&Value::parse(it).0)?))
+            };
             let expected = BTreeSet::from_iter((0..).zip(&listed).filter_map(relation));
-            let found = BTreeSet::from_iter(hits(&index, &text).iter().map(|hit| (hit.key, hit.relation)));
+            let found = BTreeSet::from_iter(
+                hits(&index, &text)
+                    .iter()
+                    .map(|hit| (hit.key, hit.relation)),
+            );
             prop_assert_eq!(&found, &expected, "{}", text);
-            prop_assert_eq!(find(&index, &text), Vec::from_iter(expected.iter().map(|(key, _)| *key)));
+            prop_assert_eq!(
+                find(&index, &text),
+                Vec::from_iter(expected.iter().map(|(key, _)| *key))
+            );
         }
     }
 
     #[test]
-    fn any_title_is_found_by_itself(title in "[a-zа-я][ a-zA-Zа-яі0-9.'’:/-]{0,40}", noise in "\\PC{0,40}") {
-        let index = fill(Index::in_memory().unwrap(), &[alert(json!({"title": title}))]);
+    fn any_title_is_found_by_itself(
+        title in "[a-zа-я][ a-zA-Zа-яі0-9.'’:/-]{0,40}",
+        noise in "\\PC{0,40}",
+    ) {
+        let index = fill(
+            Index::in_memory().unwrap(),
+            &[alert(json!({"title": title}))],
+        );
         prop_assert_eq!(find(&index, &format!("\"{title}\"")), [0]);
         find(&index, &noise);
     }

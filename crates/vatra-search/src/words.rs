@@ -27,7 +27,9 @@ pub(crate) fn normalize(text: &str) -> String {
     } else {
         text.nfkc().collect()
     };
-    let (mut words, mut word_start, mut previous) = (String::with_capacity(text.len()), 0, ' ');
+    let mut words = String::with_capacity(text.len());
+    let mut word_start = 0;
+    let mut previous = ' ';
     let mut chars = text.chars().filter(|c| !is_ignored(*c)).peekable();
     while let Some(c) = chars.next() {
         let is_between = |test: fn(char) -> bool, next: Option<&char>| {
@@ -43,14 +45,17 @@ pub(crate) fn normalize(text: &str) -> String {
             '.' => is_between(|c| c.is_ascii_digit(), chars.peek()),
             _ => c.is_alphanumeric(),
         };
+
         if !is_part_of_word && words.len() > word_start {
             words.push(' ');
             word_start = words.len();
         } else if is_part_of_word && words.len() - word_start < WORD_BYTES_MAX {
             words.extend(c.to_lowercase().filter(|c| !is_ignored(*c)));
         }
+
         previous = c;
     }
+
     words
 }
 

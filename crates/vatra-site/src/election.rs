@@ -131,6 +131,7 @@ impl Election {
                 ),
             )
         };
+
         Offers {
             sinks: names.into_iter().map(offer).collect(),
             last_leader_term: polls.last_leader_term,
@@ -146,11 +147,14 @@ impl Election {
                 Deliverer::Undecided
             };
         }
+
         let Some((own, since)) = polls.own.get(name) else {
             return Deliverer::Undecided;
         };
+
         let own_bid = (own.rank.unwrap_or(0), polls.last_leader_term, Reverse(me));
-        let (mut best, mut is_pending) = (own_bid, false);
+        let mut best = own_bid;
+        let mut is_pending = false;
         for (key, (offers, received_at)) in &polls.siblings {
             if received_at.elapsed() >= OFFER_LIFETIME {
                 continue;
@@ -170,6 +174,7 @@ impl Election {
                 is_pending = true;
             }
         }
+
         match best {
             (1.., _, Reverse(key)) if key != me => Deliverer::Sibling(key),
             _ if is_pending && since.elapsed() < EVALUATION_TIMEOUT => Deliverer::Undecided,
@@ -183,7 +188,8 @@ impl Election {
 ///
 /// A node that `is_restored` from a backup delivers nothing until it has joined a group, however long that takes.
 pub(crate) async fn poll_siblings(shared: Arc<Shared>, is_restored: bool) {
-    let (started, mut changes) = (Instant::now(), shared.ledger.subscriptions.subscribe());
+    let started = Instant::now();
+    let mut changes = shared.ledger.subscriptions.subscribe();
     loop {
         let names: Vec<String> = shared.ledger.read(|state| {
             state

@@ -69,6 +69,7 @@ impl Ledger {
         let changes = self.state.write().merge(other);
         self.has_progress
             .fetch_or(changes.progress, Ordering::Relaxed);
+
         if changes.counters
             || changes.claims
             || changes.definitions
@@ -77,6 +78,7 @@ impl Ledger {
         {
             self.changed.send_modify(|count| *count += 1);
         }
+
         if changes.definitions {
             self.subscriptions.send_replace(());
         }
@@ -89,6 +91,7 @@ impl Ledger {
         if changes.claims {
             self.claims.send_modify(|count| *count += 1);
         }
+
         changes
     }
 
@@ -104,10 +107,12 @@ impl Ledger {
 
     /// Saves the ledger whenever it changes. Never returns.
     pub(crate) async fn keep_saved(self: Arc<Self>, host: Arc<dyn Host>) {
-        let (mut changed, mut is_failing) = (self.changed.subscribe(), false);
+        let mut changed = self.changed.subscribe();
+        let mut is_failing = false;
         loop {
             let count = *changed.borrow_and_update();
             let result = self.save(&host).await;
+
             // After a failure, release all waiters. Committed changes are durable in the Raft log.
             self.saved
                 .send_replace(if result.is_ok() { count } else { u64::MAX });
@@ -119,11 +124,13 @@ impl Ledger {
                     "failed to save the site's state outside the store; retrying"
                 );
             }
+
             is_failing = result.is_err();
             if is_failing {
                 sleep(RETRY_DELAY).await;
                 continue;
             }
+
             while timeout(PROGRESS_INTERVAL, changed.changed()).await.is_err()
                 && !self.has_progress.load(Ordering::Relaxed)
             {}
@@ -132,7 +139,8 @@ impl Ledger {
 
     async fn save(&self, host: &Arc<dyn Host>) -> Result<(), String> {
         self.has_progress.store(false, Ordering::Relaxed);
-        let (host, bytes) = (host.clone(), self.read(codec::encode_serde));
+        let host = host.clone();
+        let bytes = self.read(codec::encode_serde);
         tokio::task::spawn_blocking(move || host.save_ledger(&bytes))
             .await
             .map_err(|error| error.to_string())?
@@ -169,6 +177,7 @@ pub(crate) fn initial_state(
         SavedLedger::Lost => None,
     };
     let is_lost = known.is_none() && !is_store_current;
+
     let mut state = known.unwrap_or_default();
     if is_store_current {
         state.merge(&stored);
@@ -177,5 +186,6 @@ pub(crate) fn initial_state(
         stored.complete_since = is_lost.then_some(now);
         state.merge(&stored);
     }
+
     state
 }

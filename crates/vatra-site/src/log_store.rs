@@ -81,6 +81,7 @@ impl PersistentState {
                 }
             }
         }
+
         Ok(stored)
     }
 
@@ -91,6 +92,7 @@ impl PersistentState {
             Some(stored) => codec::decode_serde(&stored.state, "the site state")?,
             None => SiteState::default(),
         };
+
         let last = self
             .snapshot
             .as_ref()
@@ -101,6 +103,7 @@ impl PersistentState {
                 state.apply(command.clone());
             }
         }
+
         Ok(state)
     }
 }
@@ -219,6 +222,7 @@ impl RaftLogStorage<Types> for LogStore {
                 )
             })
             .collect();
+
         self.log()
             .entries
             .extend(entries.into_iter().map(|entry| (entry.log_id.index, entry)));

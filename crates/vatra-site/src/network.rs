@@ -65,6 +65,7 @@ impl RpcClient {
         let number = self.next.fetch_add(1, Ordering::Relaxed);
         let (reply, response) = oneshot::channel();
         self.waiting().insert(number, (node, reply));
+
         let _pending = PendingRequest { rpc: self, number };
         if !self.host.send(
             node,
@@ -72,6 +73,7 @@ impl RpcClient {
         ) {
             return None;
         }
+
         tokio::time::timeout(within, response).await.ok()?.ok()
     }
 

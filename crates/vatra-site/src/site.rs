@@ -174,6 +174,7 @@ impl Shared {
         let Some(member) = self.member() else {
             return Vec::new();
         };
+
         let metrics = member.raft.metrics();
         let metrics = metrics.borrow();
         let members = metrics.membership_config.membership();
@@ -207,8 +208,10 @@ impl Shared {
         {
             return false;
         }
+
         let metrics = member.raft.metrics();
         let metrics = metrics.borrow();
+
         // During joint consensus, the first configuration is the old one, which still needs its own majority.
         metrics
             .membership_config
@@ -237,6 +240,7 @@ impl Shared {
         if leader == member.id {
             return self.commit_as_leader(&member, command.clone()).await;
         }
+
         match self
             .rpc
             .call(node, Request::Propose(command.clone()), ATTEMPT_TIMEOUT)
@@ -313,6 +317,7 @@ impl Site {
             is_restored,
             ledger: saved,
         } = history;
+
         // The supervisor reads the rows again and reports any failure.
         let stored = host
             .rows()
@@ -329,6 +334,7 @@ impl Site {
             is_current,
             host.now(),
         ));
+
         let shared = Arc::new(Shared {
             rpc: Arc::new(RpcClient::new(host.clone())),
             host: host.clone(),
@@ -340,6 +346,7 @@ impl Site {
             member: Mutex::default(),
             request_slots: Arc::new(Semaphore::new(REQUESTS_MAX)),
         });
+
         let mut tasks = JoinSet::new();
         tasks.spawn(ledger.keep_saved(host));
         tasks.spawn(Supervisor::new(shared.clone(), incarnation).run());
@@ -364,6 +371,7 @@ impl Site {
                 let Ok(permit) = self.shared.request_slots.clone().try_acquire_owned() else {
                     return Ok(());
                 };
+
                 let shared = self.shared.clone();
                 tokio::spawn(async move {
                     if let Some(response) = shared.handle_request(from, request).await {
@@ -377,6 +385,7 @@ impl Site {
                 });
             }
         }
+
         Ok(())
     }
 
@@ -449,6 +458,7 @@ impl Site {
             place,
             report,
         });
+
         if self.shared.ledger.merge(&fragment).progress {
             self.shared.ledger.mark_changed();
             let _ = timeout(SAVE_TIMEOUT, self.shared.ledger.flushed()).await;
@@ -459,7 +469,8 @@ impl Site {
     /// is complete. Needs no quorum.
     pub fn confirm_serials(&self, next_serials: BTreeMap<u16, u64>, complete_since: WallMs) {
         let mut fragment = SiteState::of_new_member();
-        (fragment.next_serials, fragment.complete_since) = (next_serials, Some(complete_since));
+        fragment.next_serials = next_serials;
+        fragment.complete_since = Some(complete_since);
         self.shared.ledger.merge(&fragment);
     }
 
@@ -527,6 +538,7 @@ impl Site {
         let Some(member) = self.shared.member() else {
             return GroupStatus::default();
         };
+
         let members = self.shared.members();
         let siblings = self.shared.host.siblings();
         let is_linked = |key: NodeKey| {
@@ -536,6 +548,7 @@ impl Site {
                     is_linked: true,
                 })
         };
+
         let voters = members.iter().filter(|(_, votes)| *votes);
         let has_quorum =
             voters.clone().filter(|(key, _)| is_linked(*key)).count() * 2 > voters.count();
@@ -579,6 +592,7 @@ impl Site {
         let _ = timeout(SAVE_TIMEOUT, self.shared.ledger.flushed()).await;
         let mut tasks = std::mem::take(&mut *self.tasks.lock());
         tasks.shutdown().await;
+
         if let Some(member) = self.shared.member() {
             self.shared.set_member(None);
             // A task that panicked has already logged the panic.

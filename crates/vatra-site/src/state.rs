@@ -326,6 +326,7 @@ impl SiteState {
                 self.merge(&other);
             }
         }
+
         Outcome::Done
     }
 
@@ -369,11 +370,13 @@ impl SiteState {
         if self.version(&name).generation > based_on {
             return Outcome::Stale;
         }
+
         let clients = || {
             self.subscriptions
                 .values()
                 .filter_map(|known| known.client.as_ref())
         };
+
         let mut quotas = vec![(self.subscriptions.len(), SUBSCRIPTIONS_MAX)];
         if let Some(client) = &new.client {
             quotas.push((
@@ -382,12 +385,14 @@ impl SiteState {
             ));
             quotas.push((clients().count(), CLIENT_SUBSCRIPTIONS_MAX));
         }
+
         if let Some((_, limit)) = quotas
             .into_iter()
             .find(|(used, limit)| known.is_none() && used >= limit)
         {
             return Outcome::Full { limit };
         }
+
         self.removed.remove(&name);
         self.subscriptions.insert(name, new);
         Outcome::Done
@@ -422,6 +427,7 @@ impl SiteState {
                 return Outcome::Full { limit: CLAIMS_MAX };
             }
         }
+
         // Use the time as a lower bound, so that fencing tokens keep increasing even if the site loses all its state.
         let token = self.last_token.saturating_add(1).max(at.earliest.0);
         let claim = Claim {

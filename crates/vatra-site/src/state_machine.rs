@@ -72,6 +72,7 @@ impl AppliedState {
         if matches!(scope, Scope::Subscription(_) | Scope::All) && before.merge(&after).secrets {
             self.has_obsolete_secret.store(true, Ordering::Relaxed);
         }
+
         self.ledger.merge(&after);
         outcome
     }
@@ -105,6 +106,7 @@ impl StateMachine {
             .map(|stored| codec::decode_serde(&stored.state, "the site state"))
             .transpose()?;
         applied_state.replace(state.unwrap_or_default());
+
         let meta = stored
             .as_ref()
             .map(|stored| stored.meta.clone())
@@ -166,6 +168,7 @@ impl RaftStateMachine<Types> for StateMachine {
                 }
             });
         }
+
         Ok(outcomes)
     }
 
@@ -176,6 +179,7 @@ impl RaftStateMachine<Types> for StateMachine {
             last_membership: self.members.clone(),
             snapshot_id: last.to_string(),
         };
+
         let state = self.state.read(codec::encode_serde);
         PendingSnapshot {
             host: self.host.clone(),
@@ -203,8 +207,10 @@ impl RaftStateMachine<Types> for StateMachine {
             let error = std::io::Error::new(std::io::ErrorKind::InvalidData, error);
             StorageError::from_io_error(ErrorSubject::Snapshot(None), ErrorVerb::Read, error)
         })?;
+
         save(&*self.host, &self.saved, stored).await?;
-        (self.applied, self.members) = (meta.last_log_id, meta.last_membership.clone());
+        self.applied = meta.last_log_id;
+        self.members = meta.last_membership.clone();
         self.state.replace(state);
         Ok(())
     }

@@ -111,6 +111,7 @@ impl Supervisor {
                     self.shared.set_member(Some(member.clone()));
                     let stop_reason = self.supervise(member.clone()).await;
                     self.shared.set_member(None);
+
                     // A task that panicked has already logged the panic.
                     let _ = member.raft.shutdown().await;
                     if let StopReason::Dissolved(reason) = stop_reason {
@@ -118,14 +119,17 @@ impl Supervisor {
                             reason,
                             "leaving the site's Raft group to join or found another"
                         );
+
                         if let Err(error) = self.leave().await {
                             tracing::error!(
                                 error,
                                 "failed to leave the site's Raft group; retrying"
                             );
                         }
+
                         continue;
                     }
+
                     tracing::error!(
                         "the site's Raft group failed to write to the store; reopening it"
                     );
@@ -134,6 +138,7 @@ impl Supervisor {
                     tracing::error!(error, "failed to open the site's Raft group; retrying")
                 }
             }
+
             sleep(REOPEN_DELAY).await;
         }
     }
@@ -176,10 +181,12 @@ impl Supervisor {
             .await
             .map_err(|error| error.to_string())?;
         let rows = host.rows()?;
+
         // The rows may be the only durable copy of the state until the ledger has been saved.
         self.shared.ledger.flushed().await;
         let mut id = [0; 8];
         getrandom::fill(&mut id).map_err(|error| error.to_string())?;
+
         let membership = RaftIdentity {
             id: u64::from_le_bytes(id),
             incarnation: self.incarnation,
@@ -206,6 +213,7 @@ impl Supervisor {
             reconciled: None,
             compact_to: None,
         };
+
         let mut leader = None;
         loop {
             ticks.tick().await;
@@ -225,6 +233,7 @@ impl Supervisor {
                 let name = self.shared.host.display_name(&key);
                 tracing::info!(leader = %name, term = metrics.current_term, "the site's Raft group has a new leader");
             }
+
             let is_member = metrics.membership_config.nodes().next().is_some();
             let is_survey_recent = monitor
                 .surveyed
@@ -241,6 +250,7 @@ impl Supervisor {
             if let Some(reason) = self.dissolution_reason(&monitor, &metrics, &statuses) {
                 return StopReason::Dissolved(reason);
             }
+
             monitor.allow_elections(&metrics).await;
             if metrics.current_leader == Some(monitor.member.id) {
                 self.shared
@@ -248,6 +258,7 @@ impl Supervisor {
                     .set_last_leader_term(metrics.current_term);
                 self.maintain_group(&monitor, &metrics).await;
             }
+
             let is_founded = self.shared.applied.read(|state| state.founded.is_some());
             // A commit would block this task, which must promote the learners first.
             if metrics.current_leader.is_some() && is_founded && !awaits_voters {
@@ -291,12 +302,14 @@ impl Supervisor {
             .iter()
             .filter(|sibling| sibling.is_linked)
             .map(|sibling| {
-                let (rpc, key) = (self.shared.rpc.clone(), sibling.key);
+                let rpc = self.shared.rpc.clone();
+                let key = sibling.key;
                 tokio::spawn(
                     async move { (key, rpc.call(key, Request::Status, STATUS_TIMEOUT).await) },
                 )
             })
             .collect();
+
         let mut statuses = Vec::new();
         for response in pending {
             if let Ok((key, Some(Response::Status(status)))) = response.await {
@@ -307,6 +320,7 @@ impl Supervisor {
                 statuses.push(status);
             }
         }
+
         statuses
     }
 
@@ -328,6 +342,7 @@ impl Supervisor {
             }
             return;
         }
+
         let may_found = if siblings.is_empty() {
             !self.shared.host.may_have_more_siblings() || monitor.started.elapsed() >= ALONE_AFTER
         } else {
@@ -335,6 +350,7 @@ impl Supervisor {
                 && monitor.last_new_sibling.elapsed() >= SETTLED_AFTER
                 && siblings.iter().all(|sibling| self.shared.me < sibling.key)
         };
+
         if may_found {
             // A single sibling would remain a learner.
             *self.shared.voters_deadline.lock() =
@@ -434,10 +450,8 @@ impl Supervisor {
 
     /// Returns the commands that bring the group's state up to date with this node's ledger.
     fn differences(&self) -> Vec<Command> {
-        let (applied, now) = (
-            self.shared.applied.read(SiteState::clone),
-            self.shared.host.now(),
-        );
+        let applied = self.shared.applied.read(SiteState::clone);
+        let now = self.shared.host.now();
         let missing = self
             .shared
             .ledger
@@ -451,17 +465,20 @@ impl Supervisor {
     /// Proposes the items in which the ledger is ahead of the group. After a failure, the next check continues.
     async fn reconcile(&self, monitor: &mut GroupMonitor, metrics: &RaftMetrics<u64, Node>) {
         let count = Some(self.shared.ledger.change_count());
+
         // Entries that are about to be applied would only look like differences.
         let is_applying =
             metrics.last_applied.map(|applied| applied.index) < metrics.last_log_index;
         if monitor.reconciled == count || (is_applying && monitor.reconciled.is_none()) {
             return;
         }
+
         for command in self.differences() {
             if Site::commit(&self.shared, &command).await.is_err() {
                 return;
             }
         }
+
         monitor.reconciled = count;
     }
 
@@ -476,9 +493,11 @@ impl Supervisor {
             // `metrics` may predate the entry that set the flag.
             monitor.compact_to = monitor.member.raft.metrics().borrow().last_log_index;
         }
+
         let Some(index) = monitor.compact_to else {
             return;
         };
+
         let trigger = monitor.member.raft.trigger();
         // A trigger fails only if Raft has stopped, which the next check notices.
         if metrics.purged.is_some_and(|purged| purged.index >= index) {
@@ -550,6 +569,7 @@ impl GroupMonitor {
         let now = Instant::now();
         self.links
             .retain(|key, _| siblings.iter().any(|sibling| sibling.key == *key));
+
         for sibling in siblings {
             let known = self.links.entry(sibling.key).or_insert_with(|| {
                 self.last_new_sibling = now;
@@ -578,6 +598,7 @@ impl GroupMonitor {
         let may_elect = voters.contains(&self.member.id)
             && voters.iter().filter(is_reached).count() * 2 > voters.len();
         self.member.raft.runtime_config().elect(may_elect);
+
         if may_elect && voters.len() == 1 && metrics.current_leader.is_none() {
             // The only voter need not wait for an election timeout. If Raft has just stopped, the next check notices.
             let _ = self.member.raft.trigger().elect().await;

@@ -58,6 +58,7 @@ impl World {
             world: self.clone(),
             me,
         });
+
         let saved = match self.ledgers.lock().get(&me) {
             Some(bytes) => SavedLedger::Current(bytes.clone()),
             None if incarnation == 1 => SavedLedger::NewMember,
@@ -127,7 +128,9 @@ impl Host for TestHost {
         if !self.world.is_linked(&self.me, &node) {
             return false;
         }
-        let (world, me) = (self.world.clone(), self.me);
+
+        let world = self.world.clone();
+        let me = self.me;
         tokio::spawn(async move {
             sleep(Duration::from_millis(1)).await;
             let site = world.sites.lock().get(&node).and_then(Weak::upgrade);
@@ -159,6 +162,7 @@ impl Host for TestHost {
                 None => disk.remove(&key),
             };
         }
+
         let _ = done.send(Ok(()));
     }
 
@@ -173,14 +177,12 @@ impl Host for TestHost {
 }
 
 fn claim(alert: u8, by: &str) -> Command {
-    let (by, node, at) = (
-        by.to_owned(),
-        "node".to_owned(),
-        TimeBounds {
-            earliest: NOW,
-            latest: NOW,
-        },
-    );
+    let by = by.to_owned();
+    let node = "node".to_owned();
+    let at = TimeBounds {
+        earliest: NOW,
+        latest: NOW,
+    };
     Command::Claim {
         alert: RecordId([alert; 16]),
         by,
@@ -194,7 +196,8 @@ fn claim(alert: u8, by: &str) -> Command {
 async fn set_sink(site: &Site, name: &str, secret: Option<&str>) -> Version {
     commit(site, &Command::Read { name: name.into() }).await;
     let based_on = site.read(|state| state.generation(name));
-    let (name, version) = (name.to_owned(), Version::after(based_on, NOW));
+    let name = name.to_owned();
+    let version = Version::after(based_on, NOW);
     let command = match secret {
         Some(secret) => {
             let new = Box::new(Subscription {
@@ -215,6 +218,7 @@ async fn set_sink(site: &Site, name: &str, secret: Option<&str>) -> Version {
         },
     };
     assert_eq!(commit(site, &command).await.0, Outcome::Done);
+
     version
 }
 
@@ -288,6 +292,7 @@ async fn single_node_commits_quickly_and_keeps_state_across_restart() {
     let (outcome, took) = commit(&site, &lease(16)).await;
     assert_eq!(outcome, Outcome::Serials { first: 1 });
     assert!(took < Duration::from_millis(500), "{took:?}");
+
     site.stop().await;
     drop(site);
     let site = world.start(1, 1);
@@ -340,6 +345,7 @@ async fn new_group_survives_leader_failure_after_first_commit() {
         one.write(claim(1, "olena")).await,
         Ok(Outcome::Claimed(_))
     ));
+
     world.partitioned.lock().insert(key(1));
     assert!(
         matches!(commit(&two, &claim(1, "taras")).await.0, Outcome::Held(current) if current.by == "olena")
@@ -369,6 +375,7 @@ async fn reconnected_follower_does_not_depose_leader() {
     world.partitioned.lock().insert(away);
     sleep(Duration::from_secs(30)).await;
     world.partitioned.lock().clear();
+
     for _ in 0..100 {
         sleep(Duration::from_millis(50)).await;
         assert!(
@@ -385,10 +392,12 @@ async fn node_with_lost_disk_rejoins_as_new_member() {
     let world = Arc::<World>::default();
     let [one, two, three] = start_three(&world).await;
     commit(&one, &claim(1, "olena")).await;
+
     let before = two.status().members;
     one.stop().await;
     drop(one);
     world.lose_disk(1);
+
     let one = world.start(1, 2);
     wait_until("the node is a voter again", || {
         voters(&one) == 3 && one.status().members.len() == 3
@@ -403,6 +412,7 @@ async fn node_with_lost_disk_rejoins_as_new_member() {
         one.read(|state| state.claims.len() == 1),
         "the new member received the committed state"
     );
+
     drop((two, three));
 }
 
@@ -449,6 +459,7 @@ async fn separately_founded_groups_merge() {
     let world = Arc::<World>::default();
     let one = world.start(1, 1);
     commit(&one, &claim(1, "olena")).await;
+
     let two = {
         // The second node starts without knowing any sibling.
         world.known.lock().clear();
@@ -474,6 +485,7 @@ async fn loss_of_only_disk_is_recorded_and_serials_are_unknown() {
     let site = world.start(1, 1);
     commit(&site, &lease(142)).await;
     set_sink(&site, "siem", Some("secret")).await;
+
     let site = world.restore(1, site, world.back_up(1), true).await;
     assert_eq!(
         site.read(|state| (state.knows_serials, state.complete_since)),
@@ -500,15 +512,18 @@ async fn restoring_any_node_undoes_nothing() {
         for name in ["changed", "kept", "removed"] {
             set_sink(&sites[&1], name, Some(name)).await;
         }
+
         let Outcome::Claimed(claimed) = commit(&sites[&1], &claim(1, "olena")).await.0 else {
             panic!("not claimed")
         };
+
         wait_until("all nodes have the claim", || {
             sites
                 .values()
                 .all(|site| site.read(|state| state.claims.len() == 1))
         })
         .await;
+
         let backup = world.back_up(restored);
         set_sink(&sites[&1], "changed", Some("new")).await;
         set_sink(&sites[&1], "removed", None).await;
@@ -541,12 +556,14 @@ async fn restoring_any_node_undoes_nothing() {
             Outcome::Serials { first: 143 },
             "{nodes} {restored}"
         );
+
         sites.insert(restored, site);
         wait_until("all nodes have the newest sinks", || {
             sites.values().all(|site| sinks(site) == ["new", "kept"])
         })
         .await;
         sleep(Duration::from_secs(20)).await;
+
         for site in sites.values() {
             assert_eq!(
                 site.read(|state| (
@@ -577,6 +594,7 @@ async fn removed_secret_is_deleted_from_every_disk() {
             .filter(|bytes| bytes.windows(6).any(|window| window == b"MARKER"))
             .count()
     };
+
     for replacement in [Some("other"), None] {
         set_sink(&sites[0], "siem", Some("MARKER")).await;
         wait_until("each store and ledger has the secret", || copies() >= 6).await;
@@ -590,17 +608,21 @@ async fn best_offer_delivers_whichever_node_leads() {
     let world = Arc::<World>::default();
     let sites = start_three(&world).await;
     assert_eq!(sites[0].status().leader, Some(key(1)));
+
     let version = set_sink(&sites[0], "siem", Some("secret")).await;
     for (site, rank) in sites.iter().zip([0, 1, 2]) {
         site.offer(BTreeMap::from([("siem".to_owned(), (version, rank))]));
     }
+
     let deliverers = || sites.each_ref().map(|site| site.deliverer("siem"));
-    let (second, third) = (Deliverer::Sibling(key(2)), Deliverer::Sibling(key(3)));
+    let second = Deliverer::Sibling(key(2));
+    let third = Deliverer::Sibling(key(3));
     wait_until("the best node delivers", || {
         deliverers() == [third, third, Deliverer::Me]
     })
     .await;
     world.partitioned.lock().insert(key(3));
+
     wait_until("each partition delivers", || {
         deliverers() == [second, Deliverer::Me, Deliverer::Me]
     })
@@ -620,6 +642,7 @@ async fn node_that_missed_a_removal_never_delivers_after_restart() {
     three.stop().await;
     drop(three);
     set_sink(&one, "siem", None).await;
+
     let three = world.start(3, 1);
     three.offer(BTreeMap::from([("siem".to_owned(), (version, 2))]));
     assert_eq!(
@@ -631,6 +654,7 @@ async fn node_that_missed_a_removal_never_delivers_after_restart() {
         assert_ne!(three.deliverer("siem"), Deliverer::Me);
         sleep(Duration::from_millis(1)).await;
     }
+
     drop(two);
 }
 
@@ -641,6 +665,7 @@ async fn restored_node_delivers_nothing_until_it_reaches_its_site() {
     let version = set_sink(&three, "siem", Some("secret")).await;
     world.partitioned.lock().insert(key(3));
     set_sink(&one, "siem", None).await;
+
     let three = world.restore(3, three, world.back_up(3), false).await;
     three.offer(BTreeMap::from([("siem".to_owned(), (version, 2))]));
     sleep(Duration::from_secs(60)).await;
@@ -655,9 +680,11 @@ async fn fencing_tokens_increase_after_store_loss() {
     let Outcome::Claimed(before) = commit(&site, &claim(1, "olena")).await.0 else {
         panic!("an unclaimed alert can be claimed")
     };
+
     site.stop().await;
     drop(site);
     world.lose_disk(1);
+
     let at = WallMs(before.since.0 + 1_000);
     let at = TimeBounds {
         earliest: at,

@@ -33,6 +33,7 @@ pub(crate) fn select_voters(members: &[Candidate]) -> BTreeSet<u64> {
             member.id,
         )
     });
+
     candidates
         .iter()
         .take(count)

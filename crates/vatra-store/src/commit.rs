@@ -166,9 +166,11 @@ impl Commit {
             let key = entry_key(entry.log, entry.seq);
             rows.put(Space::Entries, &key, &entry.bytes);
         }
+
         for (log, bytes) in &self.logs {
             rows.put(Space::Logs, &log.0, bytes);
         }
+
         for stray in &self.strays {
             let key = stray_key(stray.log, stray.seq, stray.hash);
             rows.put(Space::Strays, &key, &stray.bytes);
@@ -180,11 +182,13 @@ impl Commit {
         for row in &self.stream {
             rows.put(Space::Stream, &position_key(row.position), &row.encode());
         }
+
         let created: BTreeMap<RecordId, Position> = self
             .ids
             .iter()
             .map(|(record, id)| (*record, id.created))
             .collect();
+
         // A record's first change is recorded in its ID row, so it needs no history row.
         for row in &self.stream {
             let is_first = created.get(&row.record) == Some(&row.position);
@@ -192,12 +196,15 @@ impl Commit {
                 rows.put(Space::History, &history_key(row.record, row.position), &[]);
             }
         }
+
         for (record, bytes) in &self.documents {
             rows.put(Space::Documents, &record.0, bytes);
         }
+
         for (key, bytes) in &self.meta {
             rows.put(Space::Meta, key.as_bytes(), bytes);
         }
+
         for (space, small) in [(Space::Index, &self.index), (Space::Site, &self.site)] {
             for (key, value) in small {
                 match value {

@@ -52,6 +52,7 @@ impl<E> CompressingEngine<E> {
                 compressed.put(space, key, stored);
             }
         }
+
         compressed
     }
 }

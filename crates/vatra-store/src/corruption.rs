@@ -90,6 +90,7 @@ mod tests {
             Ok(&b"some value"[..])
         );
         assert!(verify_checksum(Space::Documents, &key, &stored).is_err());
+
         for bit in 0..stored.len() * 8 {
             let mut flipped = stored.clone();
             flipped[bit / 8] ^= 1 << (bit % 8);
@@ -98,6 +99,7 @@ mod tests {
                 "bit {bit} of the value"
             );
         }
+
         for bit in 0..key.len() * 8 {
             let mut flipped = key;
             flipped[bit / 8] ^= 1 << (bit % 8);
@@ -106,6 +108,7 @@ mod tests {
                 "bit {bit} of the key"
             );
         }
+
         assert!(verify_checksum(Space::Ids, &key, b"short").is_err());
     }
 

@@ -189,6 +189,7 @@ impl StoreDirectory {
         if self.is_complete {
             return Ok(());
         }
+
         durable_file::sync_directory(&self.dir).map_err(io_error(&self.dir, "fsync"))?;
         write_format(
             &self.dir,
@@ -216,6 +217,7 @@ impl StoreDirectory {
         {
             return true;
         }
+
         let reserve = || -> io::Result<()> {
             let file = File::create(&path)?;
             rustix::fs::fallocate(&file, rustix::fs::FallocateFlags::empty(), 0, BALLAST_BYTES)?;
@@ -225,6 +227,7 @@ impl StoreDirectory {
         if !reserved {
             let _ = fs::remove_file(&path);
         }
+
         reserved
     }
 
@@ -293,10 +296,12 @@ fn read_format(path: &Path) -> Result<Option<Format>, OpenError> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(source) => return Err(io_error(path, "open")(source)),
     };
+
     let mut bytes = Vec::new();
     file.take(FORMAT_BYTES_MAX)
         .read_to_end(&mut bytes)
         .map_err(io_error(path, "read"))?;
+
     parse_format(&bytes)
         .map(Some)
         .map_err(|reason| OpenError::Format {
@@ -319,6 +324,7 @@ fn parse_format(bytes: &[u8]) -> Result<Format, &'static str> {
     if version == 0 {
         return Err("format version 0 is invalid");
     }
+
     let engine = lines
         .next()
         .and_then(|line| line.strip_prefix("engine "))
@@ -329,12 +335,14 @@ fn parse_format(bytes: &[u8]) -> Result<Format, &'static str> {
         Err(_) if version > FORMAT_VERSION => EngineKind::default(),
         Err(_) => return Err("unknown engine"),
     };
+
     let is_complete = match lines.next() {
         Some("state complete") => true,
         Some("state creating") => false,
         _ if version > FORMAT_VERSION => true,
         _ => return Err("state line is missing or invalid"),
     };
+
     Ok(Format {
         version,
         engine,

@@ -14,11 +14,13 @@ use std::path::{Path, PathBuf};
 pub fn replace(path: &Path, content: &[u8]) -> io::Result<()> {
     let temporary = temporary(path);
     let mode = fs::metadata(path).map_or(0o600, |before| before.mode() & 0o777);
+
     // Remove any leftover temporary file rather than write to it: it could be a symbolic link.
     match fs::remove_file(&temporary) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         _ => {}
     }
+
     let mut file = OpenOptions::new()
         .write(true)
         .create_new(true)

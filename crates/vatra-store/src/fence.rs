@@ -148,6 +148,7 @@ impl Fence {
         if self.covers(incarnation, seq) {
             return Ok(());
         }
+
         let starts = match &self.state {
             FenceState::Valid(mark) if mark.incarnation == incarnation => mark.starts,
             _ => 0,
@@ -213,6 +214,7 @@ impl Fence {
             }
             FenceStorage::Memory(fence) => *fence.1.lock() = bytes,
         }
+
         Ok(())
     }
 
@@ -229,6 +231,7 @@ impl Fence {
             }
             FenceStorage::Memory(fence) => *fence.0.lock() = Some(mark),
         }
+
         self.state = FenceState::Valid(mark);
         Ok(())
     }
@@ -261,10 +264,12 @@ fn parse(bytes: &[u8]) -> FenceState {
     let Ok(text) = std::str::from_utf8(bytes) else {
         return corrupt("file is not valid UTF-8");
     };
+
     let lines: Vec<&str> = text.lines().collect();
     let [FENCE_HEADER, incarnation, reserved, starts, _checksum] = lines[..] else {
         return corrupt("file does not have the expected header and five lines");
     };
+
     let incarnation = incarnation
         .strip_prefix("incarnation ")
         .and_then(|hex| u64::from_str_radix(hex, 16).ok());
@@ -277,6 +282,7 @@ fn parse(bytes: &[u8]) -> FenceState {
     let (Some(incarnation), Some(reserved), Some(starts)) = (incarnation, reserved, starts) else {
         return corrupt("file contains an invalid number");
     };
+
     let mark = FenceMark {
         incarnation: Incarnation(incarnation),
         reserved: Seq(reserved),
@@ -305,6 +311,7 @@ mod tests {
         let path = dir.path().join("fence");
         let mut fence = Fence::load(&path).unwrap();
         assert_eq!(*fence.state(), FenceState::Absent);
+
         fence.raise(Incarnation(0xab), Seq(0)).unwrap();
         let first = std::fs::read(&path).unwrap();
         fence.raise(Incarnation(0xab), Seq(FENCE_STEP)).unwrap();
@@ -317,12 +324,14 @@ mod tests {
             *Fence::load(&path).unwrap().state(),
             FenceState::Valid(MARK)
         );
+
         fence.raise(Incarnation(0xab), Seq(FENCE_STEP + 1)).unwrap();
         assert!(
             Fence::load(&path)
                 .unwrap()
                 .covers(Incarnation(0xab), Seq(2 * FENCE_STEP + 1))
         );
+
         fence.raise(Incarnation(0xcd), Seq(0)).unwrap();
         assert!(
             !Fence::load(&path)
@@ -339,6 +348,7 @@ mod tests {
         fence.record_start(Incarnation(0xab), 1).unwrap();
         fence.raise(Incarnation(0xab), Seq(7)).unwrap();
         fence.record_start(Incarnation(0xab), 2).unwrap();
+
         let mark = FenceMark {
             reserved: Seq(7 + FENCE_STEP),
             starts: 2,
@@ -348,6 +358,7 @@ mod tests {
             *Fence::load(&path).unwrap().state(),
             FenceState::Valid(mark)
         );
+
         fence.record_start(Incarnation(0xcd), 1).unwrap();
         assert!(
             !Fence::load(&path)
@@ -360,12 +371,14 @@ mod tests {
     fn torn_or_corrupt_fence_is_detected_and_replaceable() {
         let intact = render(MARK).into_bytes();
         assert_eq!(parse(&intact), FenceState::Valid(MARK));
+
         for cut in 0..intact.len() {
             assert!(
                 matches!(parse(&intact[..cut]), FenceState::Corrupt { .. }),
                 "cut at {cut}"
             );
         }
+
         for bit in 0..intact.len() * 8 {
             let mut flipped = intact.clone();
             flipped[bit / 8] ^= 1 << (bit % 8);
@@ -374,11 +387,13 @@ mod tests {
                 "bit {bit}"
             );
         }
+
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("fence");
         std::fs::write(&path, &intact[..20]).unwrap();
         let mut fence = Fence::load(&path).unwrap();
         assert!(!fence.covers(MARK.incarnation, Seq(0)));
+
         fence.raise(Incarnation(7), Seq(0)).unwrap();
         assert!(Fence::load(&path).unwrap().covers(Incarnation(7), Seq(0)));
     }

@@ -202,7 +202,10 @@ struct Hex<'a>(&'a [u8]);
 
 impl fmt::Display for Hex<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
+        for byte in self.0.iter() {
+            write!(f, "{byte:02x}")?;
+        }
+        Ok(())
     }
 }
 
@@ -216,15 +219,18 @@ pub fn verify(reader: &Reader, inspector: &mut dyn Inspector) -> Result<FsckRepo
     for space in Space::ALL {
         total += snapshot.raw().len(space)?;
     }
+
     let mut checker = Checker {
         total,
         ..Checker::new(&snapshot, inspector)
     };
+
     // Check log rows first: an inspector needs a log's origin to verify its entries.
     checker.check_space(Space::Logs);
     for space in Space::ALL.into_iter().filter(|space| *space != Space::Logs) {
         checker.check_space(space);
     }
+
     checker.inspector.progress(checker.done, total);
     Ok(checker.report)
 }
@@ -275,9 +281,11 @@ impl<'a> Checker<'a> {
         {
             self.report.add(space, key, FindingKind::OutOfOrder);
         }
+
         if space == Space::Stream {
             self.check_contiguous(key);
         }
+
         self.previous = Some(key.to_vec());
         let result = match verify_checksum(space, key, stored) {
             Ok(value) => self.check_row(space, key, value),
@@ -292,6 +300,7 @@ impl<'a> Checker<'a> {
         let snapshot = self.snapshot;
         let mut found = 0;
         self.previous = None;
+
         let scanned = snapshot.raw().scan(
             space,
             KeyRange::ALL,
@@ -304,6 +313,7 @@ impl<'a> Checker<'a> {
             },
         );
         self.report.rows[space.slot()] = found;
+
         if let Err(error) = scanned {
             self.report
                 .add(space, &[], FindingKind::Unreadable(error.to_string()));
@@ -326,6 +336,7 @@ impl<'a> Checker<'a> {
         let Some(position) = parse_position_key(key) else {
             return;
         };
+
         let last = self
             .previous
             .as_deref()
@@ -407,6 +418,7 @@ impl<'a> Checker<'a> {
         if id.latest == Position(0) && id.created == Position(0) {
             return Ok(());
         }
+
         if id.created <= self.gaps_up_to
             && self
                 .snapshot
@@ -416,12 +428,15 @@ impl<'a> Checker<'a> {
             // A later ID row supersedes this one.
             return Ok(());
         }
+
         if id.created > id.latest {
             return Err(FindingKind::Inconsistent(
                 "has a latest position before its creation position",
             ));
         }
+
         self.check_record_at(record, id.created)?;
+
         if id.latest == id.created {
             Ok(())
         } else {
@@ -435,12 +450,14 @@ impl<'a> Checker<'a> {
             // A notice may outlive its record.
             return Ok(());
         }
+
         let id = self.require_id(row.record)?;
         if row.position < id.created || (row.position > id.latest && !row.is_notice()) {
             return Err(FindingKind::Inconsistent(
                 "is outside the position range of its record's ID row",
             ));
         }
+
         if row.position != id.created && !row.is_notice() {
             let key = history_key(row.record, row.position);
             let present = matches!(self.snapshot.raw().get(Space::History, &key), Ok(Some(_)));
@@ -451,11 +468,13 @@ impl<'a> Checker<'a> {
                 });
             }
         }
+
         let entry_id = (row.log, row.seq);
         if self.entry.as_ref().is_none_or(|(at, _)| *at != entry_id) {
             let bytes = self.snapshot.entry(row.log, row.seq).ok().flatten();
             self.entry = bytes.map(|bytes| (entry_id, bytes));
         }
+
         let Some((_, bytes)) = &self.entry else {
             let key = crate::rows::entry_key(row.log, row.seq).to_vec();
             return Err(FindingKind::Dangling {
@@ -463,6 +482,7 @@ impl<'a> Checker<'a> {
                 key,
             });
         };
+
         self.inspector
             .change(row, bytes)
             .map_err(FindingKind::Content)

@@ -50,10 +50,14 @@ impl IdFilter {
             layers: Default::default(),
         };
         let buffered = || recent.iter_from(RecordId([0; 16]));
+
         // A corrupt row count must not cause a huge allocation.
         let expected = usize::try_from(unread.min(1 << 26)).ok()? + buffered().count();
         filter.layers[0].get_or_init(|| Layer::new(CAPACITY_MIN.max(2 * expected)));
-        buffered().for_each(|(record, _)| filter.insert(record));
+        for (record, _) in buffered() {
+            filter.insert(record);
+        }
+
         let mut is_intact = true;
         let scanned = snapshot.scan(
             Space::Ids,
@@ -140,17 +144,25 @@ mod tests {
     #[test]
     fn filter_grows_without_false_negatives() {
         let mut batch = Batch::new();
-        (0..10)
-            .for_each(|number| put_checksummed(&mut batch, Space::Ids, &record(number).0, b"row"));
+        for number in 0..10 {
+            put_checksummed(&mut batch, Space::Ids, &record(number).0, b"row");
+        }
+
         let filter = load(&batch).unwrap();
-        (10..5_000).for_each(|number| filter.insert(record(number)));
+        for number in 10..5_000 {
+            filter.insert(record(number));
+        }
+
         let false_positives = (1 << 32..)
             .take(10_000)
             .filter(|number| filter.may_contain(record(*number)))
             .count();
         assert!(false_positives < 800, "{false_positives} of 10,000");
+
         // Overfill the last layer.
-        (5_000..200_000).for_each(|number| filter.insert(record(number)));
+        for number in 5_000..200_000 {
+            filter.insert(record(number));
+        }
         assert!((0..200_000).all(|number| filter.may_contain(record(number))));
     }
 

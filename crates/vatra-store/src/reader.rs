@@ -216,12 +216,14 @@ impl Reader {
         if reported.is_empty() {
             return Ok(reported);
         }
+
         let corrupt = self
             .snapshot()
             .and_then(|snapshot| snapshot.filter_corrupt(reported.clone()));
         if corrupt.is_err() {
             self.shared.corruption.requeue(reported);
         }
+
         corrupt
     }
 

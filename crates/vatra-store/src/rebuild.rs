@@ -38,6 +38,7 @@ pub(crate) fn missing_ids(snapshot: &Snapshot) -> Result<MissingRows, ReadError>
             continue_if_below_limit(&missing)
         },
     )?;
+
     snapshot.raw().scan(
         Space::Documents,
         KeyRange::ALL,
@@ -67,6 +68,7 @@ impl MissingRows {
             self.history.push((row.record, row.position));
             return;
         }
+
         match snapshot.id(row.record) {
             Ok(Some(id)) if id.created <= row.position && row.position <= id.latest => {}
             Ok(Some(id)) if id.created <= row.position && id.created.0 > 0 => {

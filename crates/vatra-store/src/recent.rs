@@ -119,6 +119,7 @@ impl RecentIds {
         if ids.is_empty() {
             return next;
         }
+
         next.stage += 1;
         let from = next.next_bucket;
         let to = next.spill(ids, batch);
@@ -126,6 +127,7 @@ impl RecentIds {
         next.insert(ids);
         next.record_count += ids.iter().filter(|(_, id)| id.created >= first).count() as u64;
         next.delete_obsolete(batch);
+
         let row = StageRow {
             record_count: next.record_count,
             spilled: (from, to),
@@ -156,12 +158,14 @@ impl RecentIds {
             self.obsolete_stage = stage - 1;
             self.sweep_stage = stage - 1;
         }
+
         self.stage = stage;
         self.record_count = row.record_count;
         let (from, to) = row.spilled;
         for bucket in from..to {
             self.clear_bucket(bucket);
         }
+
         self.next_bucket = from;
         self.advance_sweep(from, to);
         self.insert(&row.ids);
@@ -171,6 +175,7 @@ impl RecentIds {
     /// Spills buckets into `ids` if necessary, starting at `next_bucket`. Returns the first bucket not spilled.
     fn spill(&mut self, incoming: &[(RecordId, IdRow)], batch: &mut Batch) -> u16 {
         let from = self.next_bucket;
+
         // A tombstone occupies the buffer until it is swept, so deletions also advance the sweep.
         let deleted = incoming
             .iter()
@@ -181,6 +186,7 @@ impl RecentIds {
         } else {
             4 * deleted
         };
+
         let mut moved = 0;
         let mut to = from;
         while to < BUCKETS && moved < wanted {
@@ -194,6 +200,7 @@ impl RecentIds {
             moved += self.clear_bucket(to);
             to += 1;
         }
+
         to
     }
 
@@ -202,10 +209,12 @@ impl RecentIds {
         if from == to {
             return;
         }
+
         if from == 0 {
             self.sweep_stage = self.stage - 1;
         }
         self.next_bucket = to;
+
         if to == BUCKETS {
             self.next_bucket = 0;
             // Every row written before this sweep began has now been spilled.
@@ -266,6 +275,7 @@ impl RecentIds {
 impl StageRow {
     fn encode(&self) -> Vec<u8> {
         const HEAD_BYTES: usize = 8 + 2 + 2;
+
         let mut value =
             Vec::with_capacity(HEAD_BYTES + self.ids.len() * (RecordId::LEN + ID_VALUE_BYTES));
         value.extend(self.record_count.to_be_bytes());
@@ -275,6 +285,7 @@ impl StageRow {
             value.extend(record.0);
             value.extend(id.encode());
         }
+
         value
     }
 
@@ -288,11 +299,13 @@ impl StageRow {
         if spilled.0 > spilled.1 || spilled.1 > BUCKETS {
             return None;
         }
+
         let mut ids = Vec::new();
         while !fields.0.is_empty() {
             let record = RecordId(fields.take()?);
             ids.push((record, IdRow::decode(&fields.take::<ID_VALUE_BYTES>()?)?));
         }
+
         Some(StageRow {
             record_count,
             spilled,

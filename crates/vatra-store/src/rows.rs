@@ -246,6 +246,7 @@ fn joined<const N: usize>(parts: &[&[u8]]) -> [u8; N] {
         rest = tail;
     }
     assert!(rest.is_empty(), "the parts must fill the row exactly");
+
     bytes
 }
 
@@ -300,6 +301,7 @@ mod tests {
                 assert_eq!(StreamRow::decode(row.position, &row.encode()[1..]), None);
             }
         }
+
         let id = IdRow {
             created: Position(1),
             latest: Position(2),
@@ -311,11 +313,13 @@ mod tests {
             parse_entry_key(&entry_key(LogId([1; 16]), Seq(2))),
             Some((LogId([1; 16]), Seq(2)))
         );
+
         let hash = EntryHash([3; 32]);
         assert_eq!(
             parse_stray_key(&stray_key(LogId([1; 16]), Seq(2), hash)),
             Some((LogId([1; 16]), Seq(2), hash))
         );
+
         let key = history_key(RecordId([1; 16]), Position(2));
         assert_eq!(
             parse_history_key(&key),

@@ -38,6 +38,7 @@ impl CorruptionTracker {
     pub(crate) fn record(&self, corruption: &Corruption) -> bool {
         let mut state = self.lock();
         state.needs_rebuild |= corruption.space != Space::Entries;
+
         // Report the entry every time, because the consumer of an earlier report may have discarded it.
         if corruption.space == Space::Entries
             && state.unreported.len() < CORRUPT_ROWS_MAX
@@ -45,6 +46,7 @@ impl CorruptionTracker {
         {
             state.unreported.insert(entry);
         }
+
         state.rows.len() < CORRUPT_ROWS_MAX
             && state
                 .rows
@@ -118,6 +120,7 @@ impl CorruptionTracker {
         if state.rows.is_empty() {
             return;
         }
+
         let corrupt: BTreeSet<&[u8]> = corrupt
             .iter()
             .map(|corruption| &corruption.key[..])
@@ -203,6 +206,7 @@ impl Snapshot {
                 checker.check_stored(space, key, stored);
                 ControlFlow::Continue(())
             })?;
+
         let report = checker.report;
         let entry_findings = report
             .findings
@@ -250,6 +254,7 @@ impl Snapshot {
                 intact.insert((*log, *seq));
             }
         }
+
         entries.retain(|entry| !intact.contains(entry));
         Ok(entries)
     }

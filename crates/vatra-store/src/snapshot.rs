@@ -113,13 +113,12 @@ impl Snapshot {
         let mut all: Page<(LogId, Vec<u8>), LogId> = Page::empty();
         loop {
             let from = all.last.map(|log| successor(&log.0));
-            let (range, limits) = (
-                KeyRange {
-                    from: from.as_deref(),
-                    to: None,
-                },
-                PageLimits::rows(PAGE_ROWS_MAX),
-            );
+            let range = KeyRange {
+                from: from.as_deref(),
+                to: None,
+            };
+
+            let limits = PageLimits::rows(PAGE_ROWS_MAX);
             let row = |log, value: &[u8]| Some((log, value.to_vec()));
             let page = self.page(
                 Space::Logs,
@@ -132,6 +131,7 @@ impl Snapshot {
             all.rows.extend(page.rows);
             all.corrupt.extend(page.corrupt);
             all.last = page.last.or(all.last);
+
             if !page.has_more || page.last.is_none() {
                 return Ok(all);
             }
@@ -209,6 +209,7 @@ impl Snapshot {
                 Some(next) => RecordId(next.to_be_bytes()),
             },
         };
+
         let range = KeyRange {
             from: Some(&start.0),
             to: None,
@@ -391,11 +392,13 @@ impl Snapshot {
         limits: PageLimits,
         direction: Direction,
     ) -> Result<Page<EntryRow, Seq>, ReadError> {
-        let (from, to) = (entry_key(log, from), entry_key(log, to));
+        let from = entry_key(log, from);
+        let to = entry_key(log, to);
         let range = KeyRange {
             from: Some(&from),
             to: Some(&to),
         };
+
         let seq_of = |key: &[u8]| parse_entry_key(key).map(|(_, seq)| seq);
         self.page(
             Space::Entries,
@@ -430,6 +433,7 @@ impl Snapshot {
                 if builder.is_full() {
                     return ControlFlow::Break(());
                 }
+
                 let corruption = |kind| Corruption {
                     space,
                     key: key.to_vec(),
@@ -444,6 +448,7 @@ impl Snapshot {
                         builder.add(parsed, stored.len(), row);
                     }
                 }
+
                 ControlFlow::Continue(())
             })?;
         self.record_corruption(&page.corrupt);

@@ -74,6 +74,7 @@ impl Store {
                 engine: options.engine,
             });
         }
+
         let mut directory = StoreDirectory::acquire(dir, options.engine)?;
         let mut engine = open_engine(&directory, options);
         let is_full = match &engine {
@@ -92,11 +93,13 @@ impl Store {
                 }
             ),
         };
+
         // Recovery may need to write. On a full disk, release the reserved space and try once more.
         if is_full && directory.release_ballast() {
             drop(engine);
             engine = open_engine(&directory, options);
         }
+
         let engine = engine?;
         directory.mark_complete()?;
         let ballast_is_missing = !directory.ensure_ballast();
@@ -175,12 +178,16 @@ impl Store {
         batch: &mut Batch,
     ) -> Result<(), CommitError> {
         if let Some(filter) = &self.shared.id_filter {
-            ids.iter().for_each(|(record, _)| filter.insert(*record));
+            for (record, _) in ids {
+                filter.insert(*record);
+            }
         }
+
         let recent = &self.shared.recent;
         if !ids.is_empty() {
             recent.add(recent.latest().staged(ids, self.next_position, batch));
         }
+
         if let Err(error) = self.shared.engine.commit(batch) {
             if !ids.is_empty() {
                 recent.roll_back();
@@ -190,6 +197,7 @@ impl Store {
             self.ballast_is_missing = true;
             return Err(error.into());
         }
+
         self.shared.corruption.mark_written(batch);
         if self.ballast_is_missing {
             self.ballast_is_missing = !self
@@ -212,7 +220,9 @@ impl Store {
     /// Fails on an I/O error on either disk, or if the destination is full.
     pub fn fill_from(self, source: &Snapshot) -> Result<(), EngineError> {
         const BATCH_BYTES: usize = 4 << 20;
-        let (mut batch, mut written) = (Batch::new(), Ok(()));
+
+        let mut batch = Batch::new();
+        let mut written = Ok(());
         for space in Space::ALL {
             source.raw().scan(
                 space,
@@ -231,6 +241,7 @@ impl Store {
                 },
             )?;
         }
+
         written.and_then(|()| self.engine().commit(&batch))
     }
 
@@ -266,21 +277,26 @@ fn load_recent(engine: &dyn Engine) -> Result<RecentIds, EngineError> {
             ControlFlow::Continue(())
         },
     )?;
+
     if corrupt.is_empty() {
         return Ok(recent);
     }
+
     tracing::error!(
         rows = corrupt.len(),
         "corrupt ID rows; rebuilding them from the stream"
     );
+
     let snapshot = Snapshot::while_loading(snapshot, recent.clone());
     let missing = missing_ids(&snapshot).map_err(as_engine_error)?;
     let last = snapshot.last_position().map_err(as_engine_error)?;
     drop(snapshot);
+
     let mut batch = Batch::new();
     for key in &corrupt {
         batch.delete(Space::Recent, key);
     }
+
     put_history(&mut batch, &missing.history);
     let ids: Vec<_> = missing.ids.into_iter().collect();
     let staged = recent.staged(&ids, Position(last.0 + 1), &mut batch);

@@ -32,6 +32,7 @@ pub(crate) fn create_commit(seq: u64, first: Position, changes: u64) -> Commit {
         meta: vec![(MetaKey::DIGEST, seq.to_be_bytes().to_vec())],
         ..Commit::default()
     };
+
     for index in 0..changes {
         let position = Position(first.0 + index);
         commit
@@ -46,6 +47,7 @@ pub(crate) fn create_commit(seq: u64, first: Position, changes: u64) -> Commit {
             },
         ));
     }
+
     commit
 }
 

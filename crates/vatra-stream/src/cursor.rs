@@ -90,14 +90,17 @@ impl fmt::Display for CursorPart {
             bytes.extend_from_slice(&log.0);
             write_height(&mut bytes, *height);
         }
+
         write!(
             f,
             "{PORTABLE_PREFIX}{}",
             BASE64_URL_SAFE_NO_PAD.encode(bytes)
         )?;
+
         let Some(keys) = &self.keys else {
             return Ok(());
         };
+
         write!(
             f,
             ".{}",
@@ -177,6 +180,7 @@ impl FromStr for ResumePoint {
         if text.len() > CURSOR_BYTES_MAX {
             return Err(malformed());
         }
+
         let parsed = if text.starts_with(PORTABLE_PREFIX) {
             let parts: Option<Vec<_>> = text.split('~').map(parse_part).collect();
             parts
@@ -248,15 +252,18 @@ fn write_height(bytes: &mut Vec<u8>, mut height: u64) {
 
 fn parse_portable(text: &str) -> Option<BTreeMap<LogId, u64>> {
     let bytes = BASE64_URL_SAFE_NO_PAD.decode(text).ok()?;
-    let (mut heights, mut rest) = (BTreeMap::new(), &bytes[..]);
+    let mut heights = BTreeMap::new();
+    let mut rest = &bytes[..];
     while !rest.is_empty() {
         let (log, tail) = rest.split_first_chunk()?;
         let digits;
         (digits, rest) = tail.split_at(tail.iter().position(|byte| *byte < 0x80)? + 1);
+
         let height = digits
             .iter()
             .rev()
             .fold(0, |height: u64, byte| height << 7 | u64::from(byte & 0x7f));
+
         // Require the shortest form and strictly ascending log IDs, so that each frontier has exactly one encoding.
         let mut shortest = Vec::new();
         write_height(&mut shortest, height);
@@ -267,8 +274,10 @@ fn parse_portable(text: &str) -> Option<BTreeMap<LogId, u64>> {
         {
             return None;
         }
+
         heights.insert(LogId(*log), height);
     }
+
     Some(heights)
 }
 
@@ -292,6 +301,7 @@ mod tests {
         let text = "07070707070707070707070707070707.42";
         assert_eq!(text.parse(), Ok(resume_point(42, OURS)));
         assert_eq!(resume_point(42, OURS).to_string(), text);
+
         for bad in [
             "",
             "42",
@@ -312,6 +322,7 @@ mod tests {
                 "{bad:?} was accepted"
             );
         }
+
         for position in ["+1", "-1", "01", "1 ", "18446744073709551616"] {
             let text = format!("{OURS}.{position}");
             assert!(
@@ -336,6 +347,7 @@ mod tests {
                 last: Position(5)
             })
         );
+
         let other = StoreId([8; 16]);
         assert_eq!(
             cursor(1, other).resolve(OURS, Position(5)),
@@ -359,6 +371,7 @@ mod tests {
                 .collect(),
             keys,
         });
+
         prop_oneof![
             (any::<[u8; 16]>(), any::<u64>())
                 .prop_map(|(store, position)| resume_point(position, StoreId(store))),

@@ -183,10 +183,8 @@ mod tests {
         for number in 0..=ITEMS_MAX as u64 {
             assert!(delivers(items, 1, about(number), false));
         }
-        assert_eq!(
-            (items.delivered.len(), items.order.len()),
-            (ITEMS_MAX, ITEMS_MAX)
-        );
+        assert_eq!(items.delivered.len(), ITEMS_MAX);
+        assert_eq!(items.order.len(), ITEMS_MAX);
         assert!(delivers(items, 2, about(0), false));
     }
 }

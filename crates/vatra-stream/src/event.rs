@@ -110,7 +110,8 @@ impl EncodedEvent {
     pub fn new(event: &StoredEvent, store: StoreId) -> EncodedEvent {
         let mut encoded = EncodedEvent::encode_as(Presentation::Plain, event, store);
         if event.earlier.iter().any(Option::is_some) {
-            let (left, hidden) = (OnceLock::new(), OnceLock::new());
+            let left = OnceLock::new();
+            let hidden = OnceLock::new();
             encoded.left_variants = Some(Box::new(LeftVariants {
                 event: event.clone(),
                 store,
@@ -118,11 +119,13 @@ impl EncodedEvent {
                 hidden,
             }));
         }
+
         encoded
     }
 
     fn encode_as(presentation: Presentation, event: &StoredEvent, store: StoreId) -> EncodedEvent {
         debug_assert!(!event.view.contains(&b'\n'), "a view is compact JSON");
+
         let cursor = Cursor {
             store,
             position: event.position,
@@ -135,6 +138,7 @@ impl EncodedEvent {
             received_at,
             ..
         } = event;
+
         write_id_and_type(&mut frame, presentation, event);
         write_infallible(
             &mut frame,
@@ -144,6 +148,7 @@ impl EncodedEvent {
                  \"cursor\":\"{cursor}\",\"data\":",
             ),
         );
+
         let view_from = frame.len();
         if presentation == Presentation::Hidden {
             let is_contact = event.event_type.as_str().starts_with(CONTACT_TYPE_PREFIX);
@@ -155,6 +160,7 @@ impl EncodedEvent {
         } else {
             frame.extend_from_slice(&event.view);
         }
+
         let view = view_from..frame.len();
         close_frame(&mut frame);
         EncodedEvent {
@@ -392,6 +398,7 @@ mod tests {
         let line = encoded.line();
         assert_eq!(line.last(), Some(&b'\n'));
         assert_eq!(line.iter().filter(|b| **b == b'\n').count(), 1);
+
         let value: Value = serde_json::from_slice(&line).unwrap();
         let expected = json!({
             "specversion": "1.0",
@@ -406,6 +413,7 @@ mod tests {
             "data": {"title": "Grid \n down"},
         });
         assert_eq!(value, expected);
+
         let text = std::str::from_utf8(&line).unwrap();
         assert_eq!(
             encoded.sse(),
@@ -444,18 +452,16 @@ mod tests {
         let decode = |is_readable| -> Value {
             serde_json::from_slice(&encoded.left(is_readable).unwrap().line()).unwrap()
         };
-        let (seen, hidden) = (decode(true), decode(false));
+        let seen = decode(true);
+        let hidden = decode(false);
         for left in [&seen, &hidden] {
             assert_eq!(left["id"], json!(format!("{}.left", "04".repeat(16))));
-            assert_eq!(
-                (&left["type"], &left["subject"]),
-                (&json!("vatra.alert.left"), &json!("03".repeat(16)))
-            );
+            assert_eq!(&left["type"], &json!("vatra.alert.left"));
+            assert_eq!(&left["subject"], &json!("03".repeat(16)));
         }
-        assert_eq!(
-            (&seen["cause"], &seen["data"]["title"]),
-            (&json!("vatra.alert.cancelled"), &json!("Grid \n down"))
-        );
+
+        assert_eq!(&seen["cause"], &json!("vatra.alert.cancelled"));
+        assert_eq!(&seen["data"]["title"], &json!("Grid \n down"));
         assert_eq!(
             hidden["data"],
             json!({"id": "03".repeat(16), "kind": "alert"})
@@ -473,13 +479,8 @@ mod tests {
         };
         let value: Value =
             serde_json::from_slice(&EncodedEvent::new(&expired, STORE).line()).unwrap();
-        assert_eq!(
-            (&value["id"], &value["type"]),
-            (
-                &json!(format!("{}.42", "04".repeat(16))),
-                &json!("vatra.alert.expired")
-            )
-        );
+        assert_eq!(&value["id"], &json!(format!("{}.42", "04".repeat(16))));
+        assert_eq!(&value["type"], &json!("vatra.alert.expired"));
     }
 
     #[test]
@@ -494,6 +495,7 @@ mod tests {
                 "{name}"
             );
         }
+
         for event_type in EventType::ALL {
             assert!(event_type.as_str().starts_with("vatra."));
         }
@@ -511,28 +513,25 @@ mod tests {
             }
             .to_string()
         };
+
         let checkpoint = encode(LocalEvent::Checkpoint { at: Position(9) });
-        assert_eq!(
-            (&checkpoint["type"], &checkpoint["cursor"]),
-            (&json!("vatra.checkpoint"), &json!(cursor(9)))
-        );
+        assert_eq!(&checkpoint["type"], &json!("vatra.checkpoint"));
+        assert_eq!(&checkpoint["cursor"], &json!(cursor(9)));
+
         let lagged = encode(LocalEvent::Lagged {
             from: Position(3),
             to: Position(8),
         });
-        assert_eq!(
-            (&lagged["type"], &lagged["cursor"]),
-            (&json!("vatra.lagged"), &json!(cursor(3)))
-        );
+        assert_eq!(&lagged["type"], &json!("vatra.lagged"));
+        assert_eq!(&lagged["cursor"], &json!(cursor(3)));
         assert_eq!(lagged["data"], json!({"from": cursor(3), "to": cursor(8)}));
+
         let reset = encode(LocalEvent::Reset {
             to: Position(8),
             reason: "of \"another\"\n store".into(),
         });
-        assert_eq!(
-            (&reset["type"], &reset["cursor"]),
-            (&json!("vatra.reset"), &json!(cursor(8)))
-        );
+        assert_eq!(&reset["type"], &json!("vatra.reset"));
+        assert_eq!(&reset["cursor"], &json!(cursor(8)));
         assert_eq!(
             reset["data"],
             json!({"to": cursor(8), "reason": "of \"another\"\n store"})

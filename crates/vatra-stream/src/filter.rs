@@ -187,6 +187,7 @@ impl Filter {
         if self.conditions.len() == FILTER_CONDITIONS_MAX {
             return Err(FilterError::TooMany);
         }
+
         self.conditions.push(parse_condition(field, value)?);
         Ok(())
     }
@@ -280,6 +281,7 @@ impl Filter {
         if summary.is_sealed && self.excludes_sealed {
             return false;
         }
+
         let is_alert = summary.record_kind == RecordKind::Alert;
         self.conditions.iter().all(|condition| match condition {
             Condition::Severity(accepted) => {
@@ -335,6 +337,7 @@ impl Filter {
         let Ok(fields) = serde_json::from_slice::<ViewFields<'_>>(view) else {
             return false;
         };
+
         selected.all(|condition| match condition {
             Condition::Exercise(wanted) => fields.exercise.as_ref() == Some(wanted),
             Condition::Text(wanted) => fields.contains_text(wanted),
@@ -426,6 +429,7 @@ impl ViewFields<'_> {
             &self.team,
             &self.external_id,
         ];
+
         let texts = single
             .into_iter()
             .flatten()

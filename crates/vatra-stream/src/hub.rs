@@ -158,6 +158,7 @@ impl Hub {
             read_failed_count: AtomicU64::new(0),
         });
         tokio::spawn(feed(Arc::clone(&shared), durable));
+
         Hub {
             _close_guard: Arc::new(CloseGuard {
                 shared: Arc::clone(&shared),
@@ -194,6 +195,7 @@ impl Hub {
             self.shared.rejected_count.fetch_add(1, Ordering::Relaxed);
             return Err(SubscribeError::Full { max });
         }
+
         Ok(self.open(start, filter, clearance))
     }
 
@@ -220,6 +222,7 @@ impl Hub {
             }
             Start::InvalidCursor(error) => (oldest, Some(error.clone())),
         };
+
         // The feeder does not read while there are no subscribers, so wake it.
         self.shared.wake_feeder.notify_one();
         let id = self
@@ -233,6 +236,7 @@ impl Hub {
             cursor_error,
             Interest { filter, clearance },
         );
+
         match start {
             Start::After(ResumePoint::Portable(parts)) => {
                 subscription.with_frontier(parts.clone(), last)
@@ -303,6 +307,7 @@ impl HubState {
             if at >= last {
                 return;
             }
+
             let missing = last.0 - at.0;
             let window = self.config.ring_events_max.max(FEED_POSITIONS) as u64;
             if missing > window {
@@ -311,6 +316,7 @@ impl HubState {
                 self.restart_ring_at(Position(last.0 - window));
                 continue;
             }
+
             match self.read(at, missing).await {
                 Some(batch) => {
                     let encoded: Vec<_> = batch
@@ -357,7 +363,9 @@ impl HubState {
             woken
         };
         for batch in woken.chunks(WAKE_BATCH_SIZE) {
-            batch.iter().for_each(|wake| wake.notify_one());
+            for wake in batch.iter() {
+                wake.notify_one();
+            }
             tokio::task::yield_now().await;
         }
     }

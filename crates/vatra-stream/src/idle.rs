@@ -33,7 +33,8 @@ impl IdleSubscribers {
         at: Position,
         wake: &Arc<Notify>,
     ) {
-        let (interest, wake) = (Arc::clone(interest), Arc::clone(wake));
+        let interest = Arc::clone(interest);
+        let wake = Arc::clone(wake);
         self.0.insert(id, IdleSubscriber { interest, at, wake });
     }
 
@@ -67,13 +68,14 @@ impl IdleSubscribers {
                 subscriber.at = to;
             }
         }
+
         woken
     }
 
     /// Wakes every idle subscriber. Called when the hub closes or the ring skips positions.
     pub(crate) fn wake_all(&self) {
-        self.0
-            .values()
-            .for_each(|subscriber| subscriber.wake.notify_one());
+        for subscriber in self.0.values() {
+            subscriber.wake.notify_one();
+        }
     }
 }

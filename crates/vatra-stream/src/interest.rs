@@ -27,6 +27,7 @@ impl Interest {
         if self.is_readable(now) && self.filter.matches(now, event.view()) {
             return if event.is_void() { None } else { Some(event) };
         }
+
         let matched_earlier = |earlier: &Summary| {
             self.is_readable(earlier) && self.filter.may_have_matched(earlier, now, event.view())
         };

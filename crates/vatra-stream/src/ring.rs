@@ -50,7 +50,8 @@ impl Ring {
     pub(crate) fn restart(&mut self, at: Position) {
         self.events.clear();
         self.bytes = 0;
-        (self.start, self.end) = (at, at);
+        self.start = at;
+        self.end = at;
     }
 
     /// Evicts the events up to and including `at`, advancing the window if it ends earlier.
@@ -79,6 +80,7 @@ impl Ring {
             self.bytes += event.bytes();
             self.events.push_back(Arc::new(event));
         }
+
         self.end = self.end.max(end);
         while self.events.len() > self.events_max || self.bytes > self.bytes_max {
             let Some(oldest) = self.events.pop_front() else {
@@ -97,8 +99,10 @@ impl Ring {
         if at >= self.end {
             return RingRead::UpToDate;
         }
+
         let from = self.events.partition_point(|event| event.position() <= at);
         let events: Vec<_> = self.events.range(from..).take(limit).cloned().collect();
+
         // If `limit` cut the result short, it covers only the positions up to its last event.
         let end = match events.last() {
             Some(last) if from + events.len() < self.events.len() => last.position(),
@@ -152,6 +156,7 @@ mod tests {
         assert_eq!(read_all(&ring, Position(0), 10), None);
         assert_eq!(read_all(&ring, Position(1), 10), Some(vec![2, 3, 4]));
         assert_eq!(read_all(&ring, Position(6), 10), Some(vec![]));
+
         let bytes_max = event(1).bytes() * 2;
         let mut ring = Ring::new(Position(0), 100, bytes_max);
         ring.append((1..=4).map(event), Position(4));
@@ -164,22 +169,14 @@ mod tests {
         let mut ring = Ring::new(Position(0), 10, usize::MAX);
         ring.append((1..=4).map(event), Position(4));
         ring.evict_to(Position(2));
-        assert_eq!(
-            (
-                read_all(&ring, Position(1), 10),
-                read_all(&ring, Position(2), 10)
-            ),
-            (None, Some(vec![3, 4]))
-        );
+        assert_eq!(read_all(&ring, Position(1), 10), None);
+        assert_eq!(read_all(&ring, Position(2), 10), Some(vec![3, 4]));
+
         ring.evict_to(Position(7));
-        assert_eq!((ring.end(), ring.bytes), (Position(7), 0));
-        assert_eq!(
-            (
-                read_all(&ring, Position(6), 10),
-                read_all(&ring, Position(7), 10)
-            ),
-            (None, Some(vec![]))
-        );
+        assert_eq!(ring.end(), Position(7));
+        assert_eq!(ring.bytes, 0);
+        assert_eq!(read_all(&ring, Position(6), 10), None);
+        assert_eq!(read_all(&ring, Position(7), 10), Some(vec![]));
     }
 
     proptest! {
@@ -191,7 +188,8 @@ mod tests {
             events_max in 1..30_usize,
         ) {
             let mut ring = Ring::new(Position(0), events_max, usize::MAX);
-            let (mut position, mut all) = (0, Vec::new());
+            let mut position = 0;
+            let mut all = Vec::new();
             for (gap, is_event) in gaps {
                 position += gap;
                 if is_event {
@@ -199,10 +197,14 @@ mod tests {
                 }
                 ring.append(is_event.then(|| event(position)), Position(position));
             }
+
             let expected: Vec<u64> = all.into_iter().filter(|p| *p > at).collect();
             match read_all(&ring, Position(at), limit) {
                 Some(seen) => prop_assert_eq!(seen, expected),
-                None => prop_assert!(expected.len() >= events_max, "reported TooOld although the events fit in the ring"),
+                None => prop_assert!(
+                    expected.len() >= events_max,
+                    "reported TooOld although the events fit in the ring"
+                ),
             }
         }
     }

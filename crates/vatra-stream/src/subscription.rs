@@ -257,9 +257,11 @@ impl Subscription {
         if self.check_lagged() {
             return Ok(Some(self.finish_lagged()));
         }
+
         self.resolve_frontier()
             .await
             .inspect_err(|_| self.is_finished = true)?;
+
         while !self.is_finished {
             self.prioritize_flash().await;
             if self.needs_replacement_check {
@@ -268,10 +270,12 @@ impl Subscription {
             if let Some(item) = self.next_ready()? {
                 return Ok(Some(item));
             }
+
             self.advance()
                 .await
                 .inspect_err(|_| self.is_finished = true)?;
         }
+
         Ok(None)
     }
 
@@ -338,6 +342,7 @@ impl Subscription {
             };
             return Ok(Some(Item::Incomplete(self.encode(event))));
         }
+
         let now = Instant::now();
         while self
             .buffer
@@ -346,6 +351,7 @@ impl Subscription {
         {
             self.buffer.pop_front();
         }
+
         let item = if let Some(event) = self.buffer.pop_front() {
             self.at = event.position();
             Item::Event(event)
@@ -374,6 +380,7 @@ impl Subscription {
             self.checkpoint_at = now + self.shared.config.checkpoint_every;
             self.checkpoint_timer = None;
         }
+
         self.yielded_at = Some(now);
         Ok(Some(item))
     }
@@ -402,6 +409,7 @@ impl Subscription {
                 self.is_finished = true;
                 return Ok(());
             }
+
             let ring_read = window.ring.after(self.at, TAKE_EVENTS);
             // Register under the lock that was used to read the ring, so that no append can occur in between.
             if matches!(ring_read, RingRead::UpToDate) {
@@ -409,8 +417,10 @@ impl Subscription {
                     .idle
                     .add(self.id, &self.interest, self.at, &self.wake);
             }
+
             ring_read
         };
+
         match ring_read {
             RingRead::Events(events, end) if self.at >= self.ring_from => {
                 self.buffer_events(events, end);
@@ -427,6 +437,7 @@ impl Subscription {
                     () = checkpoint => {}
                     () = wait_for_node_change(self.node_changes.as_mut()) => {}
                 }
+
                 let skipped_to = self.shared.window().idle.remove(self.id);
                 self.scanned_to = self.scanned_to.max(skipped_to.unwrap_or(self.at));
                 Ok(())
@@ -439,7 +450,9 @@ impl Subscription {
         let Some((parts, to)) = self.pending_frontier.take() else {
             return Ok(());
         };
-        let (at, shared) = (self.at, Arc::clone(&self.shared));
+
+        let at = self.at;
+        let shared = Arc::clone(&self.shared);
         match tokio::task::spawn_blocking(move || shared.source.undelivered_ranges(&parts, to))
             .await
         {
@@ -457,6 +470,7 @@ impl Subscription {
     async fn read_store(&mut self) -> Result<(), StreamError> {
         let at = self.at;
         let shared = Arc::clone(&self.shared);
+
         // The semaphore is never closed. If it were, reading without a permit would only reduce fairness.
         let permit = self.shared.catch_up.acquire().await.ok();
         let task = tokio::task::spawn_blocking(move || {
@@ -473,6 +487,7 @@ impl Subscription {
         let read = task.await;
         self.ring_from = self.shared.source.views_ahead_to();
         drop(permit);
+
         match read {
             Ok(Ok(Some((events, end)))) => {
                 self.buffer_events(events, end);
@@ -494,6 +509,7 @@ impl Subscription {
             self.buffer.is_empty(),
             "the buffer must be drained before it is refilled"
         );
+
         self.scanned_to = self.undelivered.skip_from(end);
         self.needs_replacement_check = self.dedup.is_some();
         let mut bytes = 0;
@@ -511,12 +527,14 @@ impl Subscription {
             }) {
                 continue;
             }
+
             bytes += event.bytes();
             if bytes > BUFFER_BYTES_MAX && !self.buffer.is_empty() {
                 // The buffer is full. The rest of the batch is read again once it has been drained.
                 self.scanned_to = self.buffer.back().map_or(self.at, |last| last.position());
                 return;
             }
+
             self.buffer.push_back(event);
         }
     }
@@ -560,8 +578,10 @@ impl Subscription {
                     index += 1;
                 }
             }
+
             index += 1;
         }
+
         self.needs_replacement_check = false;
     }
 

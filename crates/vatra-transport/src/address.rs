@@ -196,6 +196,7 @@ fn parse_url(text: &str) -> Result<DialAddress, ParseAddressError> {
 
 fn parse_multiaddr(text: &str) -> Result<DialAddress, ParseAddressError> {
     use Protocol::{Dns, Dns4, Dns6, Ip4, Ip6, QuicV1, Tcp, Tls, Udp, Ws, Wss};
+
     let multiaddr: Multiaddr = text.parse().map_err(|_| ParseAddressError::Multiaddr)?;
     let protocols = Vec::from_iter(&multiaddr);
     let at_port = |port: &u16| match protocols.first() {
@@ -204,6 +205,7 @@ fn parse_multiaddr(text: &str) -> Result<DialAddress, ParseAddressError> {
         Some(Dns(name) | Dns4(name) | Dns6(name)) => parse_authority(&format!("{name}:{port}")),
         _ => Err(ParseAddressError::Multiaddr),
     };
+
     // Parsing the equivalent URL encodes the path, which is later sent in an HTTP request.
     let websocket = |scheme: &str, port, path: &str| {
         parse_url(&format!(
@@ -212,6 +214,7 @@ fn parse_multiaddr(text: &str) -> Result<DialAddress, ParseAddressError> {
             path.trim_start_matches('/')
         ))
     };
+
     match protocols.get(1..).unwrap_or_default() {
         [Udp(port), QuicV1] => Ok(DialAddress {
             scheme: Scheme::Quic,
@@ -307,6 +310,7 @@ mod tests {
             assert!(address.ip().is_some(), "{text}");
             assert_eq!(address.to_string(), text);
         }
+
         for text in [
             "node.example.org:4100",
             "localhost:4100",

@@ -162,6 +162,7 @@ impl CloseCode {
         use CloseCode::{
             Cut, Done, Duplicate, Full, Migrated, NotAllowed, Protocol, Silent, Stalled,
         };
+
         let known = [
             NotAllowed, Cut, Full, Protocol, Silent, Duplicate, Stalled, Migrated,
         ];

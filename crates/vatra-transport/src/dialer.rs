@@ -161,6 +161,7 @@ impl Dialer {
                 *self.orphans.entry(to).or_default() += target.in_flight;
             }
         }
+
         for (to, addresses) in plan {
             match self.targets.get_mut(&to) {
                 Some(target) if target.addresses == addresses => {}
@@ -208,7 +209,8 @@ impl Dialer {
     /// Records a new connection to the peer.
     pub(crate) fn connected(&mut self, node: NodeKey) {
         if let Some(target) = self.targets.get_mut(&Destination::Node(node)) {
-            (target.connections, target.timeouts) = (target.connections + 1, 0);
+            target.connections += 1;
+            target.timeouts = 0;
         }
     }
 
@@ -253,6 +255,7 @@ impl Dialer {
             }
             Outcome::Failed => self.in_flight_allowed,
         };
+
         if let Some(target) = self.targets.get_mut(to) {
             target.in_flight = target.in_flight.saturating_sub(1);
             target.timeouts = if outcome == Outcome::TimedOut {
@@ -303,6 +306,7 @@ impl Dialer {
             .map(|(to, target)| (target.in_flight > 0, target.backoff.next, to.clone()))
             .collect();
         due.sort_unstable();
+
         let mut attempts = Vec::new();
         for (overlaps, _, to) in due {
             if !self.has_capacity(overlaps) {
@@ -334,6 +338,7 @@ impl Dialer {
                     self.unprobed_at = Some(now);
                 }
             }
+
             target.in_flight += 1;
             target.backoff.attempted(now, &mut self.rng);
             self.in_flight += 1;
@@ -343,6 +348,7 @@ impl Dialer {
                 effort,
             });
         }
+
         attempts
     }
 

@@ -96,6 +96,7 @@ pub async fn start(config: MeshConfig) -> Result<(Mesh, MeshEvents), StartError>
         resolver: Arc::default(),
         process,
     });
+
     let (senders, receivers) = channels(&limits);
     let shared = Arc::new(MeshState::new(
         identity.node(),
@@ -104,6 +105,7 @@ pub async fn start(config: MeshConfig) -> Result<(Mesh, MeshEvents), StartError>
         totals,
     ));
     tracing::info!(node = %identity.node(), local_address = %listen, tcp = listeners.plain.is_some(), "listening for peers");
+
     let driver = Driver::new(
         network,
         listeners,

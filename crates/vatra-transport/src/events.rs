@@ -233,6 +233,7 @@ impl MeshEvents {
                 return Some(MeshEvent::Frame(frame));
             }
         }
+
         tokio::select! {
             biased;
             Some(event) = self.links.recv() => Some(MeshEvent::Link(event)),
@@ -371,6 +372,7 @@ pub(crate) fn channels(limits: &MeshLimits) -> (EventSenders, MeshEvents) {
             Frames { receiver },
         )
     };
+
     let (links, receiver) = mpsc::channel(LINK_EVENTS_MAX);
     let [(control_in, control), (urgent_in, urgent), (bulk_in, bulk)] = [inlet(), inlet(), inlet()];
     let senders = EventSenders {

@@ -65,12 +65,14 @@ impl<S: AsyncRead + Unpin> FrameReader<S> {
         let Some(length_bytes) = self.length().await? else {
             return Ok(None);
         };
+
         if length_bytes > self.bytes_max {
             return Err(FrameError::TooLarge {
                 length_bytes,
                 bytes_max: self.bytes_max,
             });
         }
+
         // Allocate as data arrives, because the announced length is untrusted.
         let mut payload = Vec::with_capacity(length_bytes.min(READ_BYTES));
         while payload.len() < length_bytes {
@@ -81,6 +83,7 @@ impl<S: AsyncRead + Unpin> FrameReader<S> {
             payload.extend_from_slice(&self.buffer[self.filled.start..self.filled.start + take]);
             self.filled.start += take;
         }
+
         Ok(Some(Bytes::from(payload)))
     }
 
@@ -99,12 +102,14 @@ impl<S: AsyncRead + Unpin> FrameReader<S> {
                     Err(FrameError::Truncated)
                 };
             }
+
             let take = self.filled.len().min(FRAME_HEADER_BYTES - have);
             header[have..have + take]
                 .copy_from_slice(&self.buffer[self.filled.start..self.filled.start + take]);
             self.filled.start += take;
             have += take;
         }
+
         Ok(Some(
             usize::try_from(u32::from_le_bytes(header)).unwrap_or(usize::MAX),
         ))
@@ -143,18 +148,21 @@ pub(crate) async fn write_frames<S: AsyncWrite + Unpin>(
             bytes_max: usize::try_from(u32::MAX).unwrap_or(usize::MAX),
         })?;
         scratch.extend_from_slice(&length.to_le_bytes());
+
         if payload.len() >= COALESCE_BYTES {
             stream.write_all(scratch).await?;
             scratch.clear();
             stream.write_all(payload).await?;
             continue;
         }
+
         scratch.extend_from_slice(payload);
         if scratch.len() >= COALESCE_BYTES {
             stream.write_all(scratch).await?;
             scratch.clear();
         }
     }
+
     stream.write_all(scratch).await?;
     stream.flush().await?;
     Ok(())
@@ -224,6 +232,7 @@ pub(crate) fn encode_accept(lane: Lane, response: Option<HelloResponse>) -> Vec<
             encode_address(*address, &mut bytes);
         }
     }
+
     bytes
 }
 
@@ -233,12 +242,14 @@ pub(crate) fn check_accept(bytes: &[u8], lane: Lane) -> Result<Option<HelloRespo
     if accepted_lane != lane || bytes[3] != 1 {
         return Err(HelloError::Rejected(lane));
     }
+
     let mut addresses = bytes[4..]
         .chunks_exact(ADDRESS_BYTES)
         .map_while(decode_address);
     let Some(seen_at) = addresses.next() else {
         return Ok(None);
     };
+
     let holders = match (addresses.next(), addresses.next()) {
         (Some(one), Some(other)) => Some([one, other]),
         _ => None,
@@ -305,9 +316,15 @@ mod tests {
         fn frames_round_trip(
             lengths in proptest::collection::vec(prop_oneof![0_usize..50, 0_usize..70_000], 0..12),
         ) {
-            let payloads: Vec<Bytes> =
-                lengths.iter().enumerate().map(|(i, &n)| Bytes::from(vec![i as u8; n])).collect();
-            prop_assert_eq!(read_all(&written(&payloads), 1 << 20).expect("frames should be complete"), payloads);
+            let payloads: Vec<Bytes> = lengths
+                .iter()
+                .enumerate()
+                .map(|(i, &n)| Bytes::from(vec![i as u8; n]))
+                .collect();
+            prop_assert_eq!(
+                read_all(&written(&payloads), 1 << 20).expect("frames should be complete"),
+                payloads
+            );
         }
     }
 
@@ -317,15 +334,12 @@ mod tests {
             written(&[Bytes::from_static(b"ab"), Bytes::new()]),
             b"\x02\0\0\0ab\0\0\0\0"
         );
+
         let hello = encode_hello_from(ProcessId(7), Lane::Bulk);
-        assert_eq!(
-            (&hello[..], decode_process(&hello)),
-            (
-                &[1, 0, 4, 0, 7, 0, 0, 0, 0, 0, 0, 0][..],
-                Some(ProcessId(7))
-            )
-        );
+        assert_eq!(&hello[..], &[1, 0, 4, 0, 7, 0, 0, 0, 0, 0, 0, 0][..]);
+        assert_eq!(decode_process(&hello), Some(ProcessId(7)));
         assert_eq!(encode_accept(Lane::Control, None), [1, 0, 0, 1]);
+
         let [seen_at, one, other] = ["10.0.0.3:258", "[2001:db8::7]:4100", "10.0.0.4:1"]
             .map(|text| text.parse().expect("valid address"));
         let response = HelloResponse {
@@ -339,10 +353,9 @@ mod tests {
                 1, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0xff, 0xff, 10, 0, 0, 3, 2, 1
             ]
         );
-        assert_eq!(
-            (bytes.len(), check_accept(&bytes, Lane::Control)),
-            (58, Ok(Some(response)))
-        );
+        assert_eq!(bytes.len(), 58);
+        assert_eq!(check_accept(&bytes, Lane::Control), Ok(Some(response)));
+
         let without = Some(HelloResponse {
             holders: None,
             ..response
@@ -387,6 +400,7 @@ mod tests {
                 Err(HelloError::Rejected(lane))
             );
         }
+
         assert_eq!(decode_hello(&[1, 0, 0]), Err(HelloError::Length(3)));
         assert_eq!(decode_hello(&[1; 65]), Err(HelloError::Length(65)));
         assert_eq!(decode_hello(&[2, 0, 0, 0]), Err(HelloError::Version(2)));

@@ -192,9 +192,10 @@ impl Mesh {
         let seen_over_tcp = links
             .iter_mut()
             .filter(|link| link.transport != Transport::Quic);
-        seen_over_tcp
-            .flat_map(|link| &mut link.seen_at)
-            .for_each(|seen| seen.set_port(self.local_address().port()));
+        for seen in seen_over_tcp.flat_map(|link| &mut link.seen_at) {
+            seen.set_port(self.local_address().port());
+        }
+
         links
     }
 
@@ -467,14 +468,19 @@ mod tests {
                 .filter(|&n| cut.contains(key(n)))
                 .collect::<Vec<u8>>()
         };
+
         cut.cut(nodes(&[1, 2]));
         assert_eq!(cut_keys(&cut), [1, 2]);
+
         cut.heal(nodes(&[2, 3]));
         assert_eq!(cut_keys(&cut), [1]);
+
         cut.cut(PeerSet::All);
         assert_eq!(cut_keys(&cut), [1, 2, 3, 4]);
+
         cut.heal(nodes(&[1, 4]));
         assert_eq!(cut_keys(&cut), [2, 3]);
+
         cut.cut(nodes(&[4]));
         assert_eq!(cut_keys(&cut), [2, 3, 4]);
         assert_eq!(
@@ -482,7 +488,9 @@ mod tests {
             [3],
             "a new cut must not inherit earlier state"
         );
+
         cut.heal(PeerSet::All);
-        assert_eq!((&cut, &Cut::new(None)), (&Cut::default(), &Cut::default()));
+        assert_eq!(&cut, &Cut::default());
+        assert_eq!(&Cut::new(None), &Cut::default());
     }
 }

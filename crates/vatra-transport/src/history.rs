@@ -81,6 +81,7 @@ mod tests {
             [0, 1, 2, 3, 99].map(|attempts| history.migration_delay(attempts, true).as_secs()),
             [5, 10, 20, 30, 30]
         );
+
         let delays = [(); 7].map(|()| {
             history.record(Transport::Quic, 5 * SECOND, true);
             (
@@ -100,6 +101,7 @@ mod tests {
                 (true, 480)
             ]
         );
+
         history.record(Transport::Quic, STABLE_AFTER, true);
         assert!(!history.prefers_tcp());
     }

@@ -39,6 +39,7 @@ impl Identity {
             Keypair::ed25519_from_bytes(&mut *seed).expect("any 32 bytes are a valid Ed25519 seed"),
         );
         seed.zeroize();
+
         let signer = any_eddsa_type(&PrivatePkcs8KeyDer::from(&pkcs8[..]))
             .expect("any 32 bytes are a valid Ed25519 seed");
         Identity {
@@ -98,9 +99,11 @@ mod tests {
         ];
         let identity = Identity::from_seed(&mut seed);
         assert_eq!(seed, [0; 32]);
+
         let expected = "d75a980182b10ab7d54bfed3c964073a0ee172f3daa62325af021a68f707511a";
         assert_eq!(identity.node().to_string(), expected);
         assert_eq!(format!("{identity:?}"), format!("Identity({expected})"));
+
         let key = identity.key();
         assert_eq!(
             key.key.public_key().as_deref(),
@@ -120,6 +123,7 @@ mod tests {
             None,
             "small-order keys must be rejected"
         );
+
         let mut other = presented.to_vec();
         other[8] += 1;
         assert_eq!(

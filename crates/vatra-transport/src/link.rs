@@ -144,7 +144,8 @@ impl Link {
         let queues = std::array::from_fn(|index| {
             let (frames, receiver) = mpsc::channel(limits.lane_queue_frames.max(1));
             receivers[index] = Some(receiver);
-            let (bytes, count) = (AtomicUsize::new(0), AtomicUsize::new(0));
+            let bytes = AtomicUsize::new(0);
+            let count = AtomicUsize::new(0);
             LaneQueue {
                 frames,
                 bytes,
@@ -152,6 +153,7 @@ impl Link {
                 count,
             }
         });
+
         let link = Link {
             id,
             node,
@@ -183,8 +185,10 @@ impl Link {
                 bytes_max: self.frame_bytes_max,
             });
         }
+
         let queue = &self.queues[lane.index()];
         let cost = length_bytes + FRAME_HEADER_BYTES;
+
         // Reserve the bytes first and roll back on failure. An empty queue always accepts one frame, however large.
         let fits =
             queue.bytes.fetch_add(cost, Ordering::Relaxed) + cost <= queue.bytes_max.max(cost);
@@ -200,13 +204,16 @@ impl Link {
         } else {
             None
         };
+
         queue.bytes.fetch_sub(cost, Ordering::Relaxed);
         if let Some(mpsc::error::TrySendError::Closed(_)) = send_error {
             return Err(SendError::NoLink);
         }
+
         for counters in [&self.counters, &*self.totals] {
             counters.shed(lane);
         }
+
         Err(SendError::QueueFull { lane })
     }
 
@@ -348,6 +355,7 @@ mod tests {
         for _ in 0..3 {
             assert_eq!(link.send(Lane::Bulk, Bytes::from_static(b"x")), Ok(()));
         }
+
         assert_eq!(
             link.send(Lane::Bulk, Bytes::from_static(b"x")),
             full,
@@ -367,14 +375,10 @@ mod tests {
             Ok(()),
             "a smaller frame must still fit"
         );
+
         let info = link.info();
-        assert_eq!(
-            (
-                info.lanes[Lane::Bulk.index()].shed,
-                info.lanes[Lane::Flash.index()].shed
-            ),
-            (1, 1)
-        );
+        assert_eq!(info.lanes[Lane::Bulk.index()].shed, 1);
+        assert_eq!(info.lanes[Lane::Flash.index()].shed, 1);
         assert_eq!(info.queued.map(|queued| queued.frames), [0, 2, 0, 0, 3]);
         assert_eq!(info.queued.map(|queued| queued.bytes), [0, 98, 0, 0, 15]);
         assert!(!link.is_drained());
@@ -386,7 +390,8 @@ mod tests {
         link.written(Lane::Bulk, &[frame]);
         assert_eq!(link.send(Lane::Bulk, Bytes::from_static(b"x")), Ok(()));
         let sent = link.info().lanes[Lane::Bulk.index()];
-        assert_eq!((sent.sent_frames, sent.sent_bytes), (1, 5));
+        assert_eq!(sent.sent_frames, 1);
+        assert_eq!(sent.sent_bytes, 5);
     }
 
     #[test]
@@ -404,6 +409,7 @@ mod tests {
                 bytes_max: 10
             })
         );
+
         drop(outlets);
         assert_eq!(
             link.send(Lane::Control, Bytes::new()),

@@ -109,9 +109,11 @@ impl LivenessMonitor {
             min_rtt,
             retransmitting_since,
         } = stats;
+
         // Cap the elapsed time, so that suspension or CPU starvation of this process is not mistaken for a failure.
         let elapsed = elapsed.min(CHECK_INTERVAL * 2);
         self.is_low_bandwidth = min_rtt >= LOW_BANDWIDTH_RTT;
+
         let probe_after = if self.is_low_bandwidth {
             PROBE_AFTER_LOW_BANDWIDTH
         } else {
@@ -122,20 +124,26 @@ impl LivenessMonitor {
             Some((known, observed)) if known == since => (since, observed + elapsed),
             _ => (since, Duration::ZERO),
         });
+
         if self
             .stall
             .is_some_and(|(_, observed)| observed >= self.timeout + STALL_MARGIN)
         {
             return LivenessAction::Stalled;
         }
+
         if packets != self.packets {
-            (self.packets, self.silence, self.has_probed) = (packets, Duration::ZERO, false);
+            self.packets = packets;
+            self.silence = Duration::ZERO;
+            self.has_probed = false;
             return LivenessAction::Wait;
         }
+
         self.silence += elapsed;
         if self.silence >= self.timeout {
             return LivenessAction::TimedOut(self.silence);
         }
+
         let probe_delay = if self.dialed_by_us {
             probe_after
         } else {
@@ -144,6 +152,7 @@ impl LivenessMonitor {
         if self.has_probed || self.silence < probe_delay {
             return LivenessAction::Wait;
         }
+
         self.has_probed = true;
         LivenessAction::Probe
     }
@@ -167,11 +176,13 @@ mod tests {
     /// Simulates a dead link. Returns the probe times and the timeout, in milliseconds since the last packet.
     fn simulate_dead_link(dialed_by_us: bool, rtt_ms: u32) -> (Vec<u128>, u128) {
         let mut silence = LivenessMonitor::new(dialed_by_us, Transport::Quic);
-        let (mut at, mut probes) = (Duration::ZERO, Vec::new());
+        let mut at = Duration::ZERO;
+        let mut probes = Vec::new();
         assert_eq!(
             silence.check(CHECK_INTERVAL, stats(7, rtt_ms * MS)),
             LivenessAction::Wait
         );
+
         loop {
             at += CHECK_INTERVAL;
             match silence.check(CHECK_INTERVAL, stats(7, rtt_ms * MS)) {
@@ -208,6 +219,7 @@ mod tests {
             }
             assert!(silence.is_recently_seen());
         }
+
         for _ in 0..4 {
             silence.check(2 * CHECK_INTERVAL, stats(99, MS));
         }
@@ -218,12 +230,12 @@ mod tests {
     fn early_probe_is_sent_once_by_dialler_except_on_low_bandwidth_link() {
         let probes_early = |dialed_by_us, rtt_ms: u32, checks| {
             let mut silence = LivenessMonitor::new(dialed_by_us, Transport::Quic);
-            (0..=checks).for_each(|_| {
+            for _ in 0..=checks {
                 assert_eq!(
                     silence.check(CHECK_INTERVAL, stats(7, rtt_ms * MS)),
                     LivenessAction::Wait
-                )
-            });
+                );
+            }
             [silence.probe_early(), silence.probe_early()]
         };
         assert_eq!(probes_early(true, 1, 3), [true, false]);
@@ -245,6 +257,7 @@ mod tests {
                 monitor.check(CHECK_INTERVAL, stats) == LivenessAction::Stalled
             })
         };
+
         assert_eq!(
             stalls_after(&|_| start).map(|checks| checks * CHECK_INTERVAL),
             Some(3_200 * MS)

@@ -79,7 +79,8 @@ impl QuicEndpoint {
             TokioRuntime.wrap_udp_socket(UdpSocket::bind(address)?)?,
             totals,
         ));
-        let (config, runtime) = (EndpointConfig::default(), Arc::new(TokioRuntime));
+        let config = EndpointConfig::default();
+        let runtime = Arc::new(TokioRuntime);
         let endpoint =
             quinn::Endpoint::new_with_abstract_socket(config, server, socket.clone(), runtime)?;
         Ok(QuicEndpoint {
@@ -99,6 +100,7 @@ impl QuicEndpoint {
         let expectation = tls::KeyExpectation::new(self.identity.node(), expected);
         let mut config = ClientConfig::new(tls::client_config(&self.identity, expectation.clone()));
         config.transport_config(transport_config());
+
         let sender = self.socket.expect(remote);
         let connecting = self
             .endpoint

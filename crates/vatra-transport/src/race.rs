@@ -166,6 +166,7 @@ impl Race {
                 );
             }
         }
+
         first_success(routes, |_| false).await
     }
 
@@ -193,6 +194,7 @@ impl Race {
         let preferred = Preferred::default();
         let routes = FuturesUnordered::new();
         routes.push(self.dial_directly(index, address, &preferred).boxed());
+
         let is_loopback = matches!(address.host, Host::Ip(ip) if ip.is_loopback());
         let may_use_proxy =
             self.current.is_none() && !is_loopback && self.tries_tcp(index, address);
@@ -209,6 +211,7 @@ impl Race {
                     cause,
                 }]
             };
+
             let won = |peer| {
                 let route = Route {
                     address: address.clone(),
@@ -223,6 +226,7 @@ impl Race {
                     .boxed(),
             );
         }
+
         first_success(routes, |_| false).await
     }
 
@@ -244,11 +248,13 @@ impl Race {
             };
             hosts.push(std::future::ready(Err(vec![failure])).boxed());
         }
+
         for (nth, ip) in (0..).zip(resolved.addresses) {
             let remote = SocketAddr::new(ip, address.port);
             let dial = move |()| self.dial_host(index, address, remote, preferred);
             hosts.push(sleep(ATTEMPT_DELAY * nth).then(dial).boxed());
         }
+
         first_success(hosts, |_| false).await
     }
 
@@ -310,6 +316,7 @@ impl Race {
         if self.prefers_tcp {
             sleep(TCP_HEAD_START).await;
         }
+
         let Network {
             listener, listen, ..
         } = &*self.network;
@@ -326,6 +333,7 @@ impl Race {
                 .await
                 .unwrap_or(Err(DialError::Timeout));
         }
+
         let probe = || endpoint.socket.probe(remote, ProbeSize::Small);
         let response = async {
             tokio::select! {
@@ -339,6 +347,7 @@ impl Race {
         if !self.prefers_tcp {
             preferred.rtt.send_replace(Some(rtt));
         }
+
         self.quic_handshake(&endpoint, remote, rtt).await
     }
 
@@ -357,6 +366,7 @@ impl Race {
             } + ATTEMPT_DELAY,
         )
         .await;
+
         let endpoint = self.bind(remote, source)?;
         let probe = timeout(
             self.effort.response_timeout,
@@ -385,10 +395,12 @@ impl Race {
                 (Ok(_), Err(_))
             )
         };
+
         // Attempts to leave a fallback are repeated indefinitely, and one large probe costs less than a handshake.
         if self.current.is_some() && drops_large_packets().await {
             return Err(DialError::PacketSize);
         }
+
         match timeout(
             self.handshake_timeout(rtt),
             endpoint.connect(remote, self.expected, self.introduction()),
@@ -412,6 +424,7 @@ impl Race {
         if has_quic {
             sleep(ATTEMPT_DELAY).await;
         }
+
         let started = Instant::now();
         let connecting = tcp::connect(
             remote,
@@ -421,10 +434,12 @@ impl Race {
         let stream = timeout(self.effort.response_timeout, connecting)
             .await
             .map_err(|_| DialError::Timeout)??;
+
         let rtt = started.elapsed();
         if has_quic {
             preferred.yield_to(rtt).await;
         }
+
         self.tcp_handshake(Box::new(stream), remote, address, rtt)
             .await
     }
@@ -446,6 +461,7 @@ impl Race {
         if address.has_quic() && !self.prefers_tcp {
             preferred.yield_to(rtt).await;
         }
+
         self.tcp_handshake(stream, remote, address, rtt).await
     }
 
@@ -462,6 +478,7 @@ impl Race {
                 resolved.error.unwrap_or_default()
             )));
         }
+
         let connect = |(nth, ip)| {
             let remote = SocketAddr::new(ip, proxy.address.port);
             let connecting = sleep(ATTEMPT_DELAY * nth)
@@ -477,6 +494,7 @@ impl Race {
                 .start_tls(stream, &proxy.address.host)
                 .await?;
         }
+
         proxy.tunnel(&mut stream, target).await?;
         Ok((stream, remote))
     }
@@ -520,12 +538,14 @@ impl Race {
         if nth == 0 || !self.network.listen.ip().is_unspecified() || remote.ip().is_loopback() {
             return RouteSource::NewPort;
         }
+
         // Connecting a UDP socket selects a route without sending anything.
         let routed = UdpSocket::bind(wildcard(remote))
             .and_then(|socket| socket.connect(remote).and(socket.local_addr()));
         let default = routed.ok().map(|local| local.ip());
         let mut others = interface_addresses();
         others.retain(|ip| ip.is_ipv4() == remote.is_ipv4() && Some(*ip) != default);
+
         match nth % (others.len() + 1) {
             0 => RouteSource::NewPort,
             position => RouteSource::Uplink(others[position - 1]),
@@ -599,6 +619,7 @@ async fn first_success(
             break;
         }
     }
+
     Err(failures)
 }
 
@@ -619,6 +640,7 @@ fn wildcard(remote: SocketAddr) -> SocketAddr {
 /// Callers use only the first few, so the source of the default route comes first and container bridges come last.
 pub(crate) fn interface_addresses() -> Vec<IpAddr> {
     const BRIDGES: [&str; 6] = ["docker", "br-", "virbr", "podman", "cni", "lxcbr"];
+
     // Connecting a UDP socket selects a route, and sends nothing.
     let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))
         .ok()
@@ -629,6 +651,7 @@ pub(crate) fn interface_addresses() -> Vec<IpAddr> {
     let interfaces = if_addrs::get_if_addrs().unwrap_or_default().into_iter();
     let usable =
         interfaces.filter(|interface| !interface.is_loopback() && !interface.is_link_local());
+
     let is_bridge = |name: &str| BRIDGES.iter().any(|prefix| name.starts_with(prefix));
     let ranked = usable.map(|interface| {
         (

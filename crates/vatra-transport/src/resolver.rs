@@ -54,6 +54,7 @@ impl Resolver {
             }
             Host::Name(name) => name,
         };
+
         let entry = self.names().entry(name.clone()).or_default().clone();
         let is_started = entry.send_if_modified(|known| {
             let is_due = !known.is_pending
@@ -61,13 +62,15 @@ impl Resolver {
                     .started
                     .is_none_or(|at| at.elapsed() >= REFRESH_INTERVAL);
             if is_due {
-                (known.is_pending, known.started) = (true, Some(Instant::now()));
+                known.is_pending = true;
+                known.started = Some(Instant::now());
             }
             is_due
         });
         if is_started {
             tokio::spawn(look_up(name.clone(), entry.clone()));
         }
+
         let wait = if entry.borrow().addresses.is_empty() {
             FIRST_LOOKUP_TIMEOUT
         } else {
@@ -80,6 +83,7 @@ impl Resolver {
                 .error
                 .get_or_insert_with(|| "the name servers did not respond".to_owned());
         }
+
         known
     }
 
@@ -118,7 +122,8 @@ async fn look_up(name: String, entry: Arc<watch::Sender<Resolution>>) {
         known.is_pending = false;
         match result {
             Ok(found) => {
-                (known.addresses, known.error) = (select(found.map(|address| address.ip())), None)
+                known.addresses = select(found.map(|address| address.ip()));
+                known.error = None;
             }
             Err(error) => known.error = Some(error.to_string()),
         }
@@ -138,6 +143,7 @@ fn select(found: impl Iterator<Item = IpAddr>) -> Vec<IpAddr> {
     };
     let mut ranked = Vec::from_iter(family(false).chain(family(true)));
     ranked.sort_by_key(|(rank, _)| *rank);
+
     ranked
         .into_iter()
         .map(|(_, ip)| *ip)

@@ -112,6 +112,7 @@ impl ConnectionSelector {
         if !self.is_selector(node) {
             return Vec::new();
         }
+
         match self.selected.get(&node) {
             None if self.is_full(node) => self.close(link, CloseReason::TooManyLinks),
             None => self.select(node, link),
@@ -174,6 +175,7 @@ impl ConnectionSelector {
         let Some(connection) = self.connections.get(&link) else {
             return (false, Vec::new());
         };
+
         let node = connection.node;
         let current = self.selected.get(&node).copied();
         if current == Some(link) {
@@ -185,6 +187,7 @@ impl ConnectionSelector {
         if current.is_none() && self.is_full(node) {
             return (false, self.close(link, CloseReason::TooManyLinks));
         }
+
         let mut actions = match current {
             Some(_) if is_protected => return (false, self.close(link, CloseReason::Duplicate)),
             Some(current) => self.close(current, CloseReason::Down(DownReason::Replaced)),
@@ -202,6 +205,7 @@ impl ConnectionSelector {
         if connection.up_since.is_some() || self.selected.get(&connection.node) != Some(&link) {
             return Vec::new();
         }
+
         connection.up_since = Some(now);
         vec![Action::Up(link)]
     }
@@ -294,9 +298,11 @@ impl ConnectionSelector {
         let Some(connection) = self.connections.remove(&link) else {
             return Vec::new();
         };
+
         if self.selected.get(&connection.node) == Some(&link) {
             self.selected.remove(&connection.node);
         }
+
         let down = match &reason {
             CloseReason::Down(reason) if connection.up_since.is_some() => {
                 Some(Action::Down(link, reason.clone()))

@@ -64,6 +64,7 @@ impl Takeovers {
     ) {
         self.keys
             .retain(|_, takeover| now < takeover.last + TAKEOVER_TTL);
+
         let before = self.keys.get(&node);
         let count = before.map_or(0, |before| before.count).saturating_add(1);
         let has_returned =
@@ -124,15 +125,12 @@ mod tests {
                 changes.push(tenth / 10);
             }
         }
+
         assert_eq!(changes, [0, 1, 3, 6, 14, 17, 47, 50, 80, 83, 113, 116]);
         let later = start + Duration::from_secs(116) + TAKEOVER_TTL;
-        assert_eq!(
-            (
-                takeovers.protects(later, &NODE),
-                takeovers.holders(later, &NODE)
-            ),
-            (false, None)
-        );
+        assert!(!takeovers.protects(later, &NODE));
+        assert_eq!(takeovers.holders(later, &NODE), None);
+
         takeovers.record(later, NODE, holders, true);
         assert_eq!(
             takeovers.holders(later, &NODE),
@@ -151,9 +149,11 @@ mod tests {
             None,
             "a single address change is not a shared key"
         );
+
         takeovers.record(now, NODE, [at(2), at(1)], true);
         assert_eq!(takeovers.holders(now, &NODE), Some([at(2), at(1)]));
         assert_eq!(takeovers.holders(now, &NodeKey([2; 32])), None);
+
         let mut mapped = Takeovers::default();
         for port in 1..=3 {
             assert_eq!(mapped.holders(now, &NODE), None);

@@ -128,7 +128,8 @@ impl Upgrader {
     ) -> Result<Authenticated, DialError> {
         let session = Session::new();
         let mut stream = count_received(stream, &session);
-        let (mut multiaddr, mut transport) = (address.tcp_multiaddr(), Transport::Tcp);
+        let mut multiaddr = address.tcp_multiaddr();
+        let mut transport = Transport::Tcp;
         if let Scheme::WebSocket { has_tls, path } = &address.scheme {
             if *has_tls {
                 stream = self.start_tls(stream, &address.host).await?;
@@ -136,6 +137,7 @@ impl Upgrader {
             multiaddr.push(Protocol::Ws(path.into()));
             transport = Transport::WebSocket;
         }
+
         let options = DialOpts {
             role: Endpoint::Dialer,
             port_use: PortUse::New,
@@ -149,6 +151,7 @@ impl Upgrader {
         if node == self.own || expected.is_some_and(|expected| expected != node) {
             return Err(DialError::WrongKey(node));
         }
+
         let connection = session.dial(muxer, introduction).await?;
         Ok(Authenticated {
             connection,
@@ -167,13 +170,16 @@ impl Upgrader {
         stream: TcpStream,
         tls: Option<ServerConfigSource>,
     ) -> io::Result<Authenticated> {
-        let (remote, mut first) = (canonical(stream.peer_addr()?), [0]);
+        let remote = canonical(stream.peer_addr()?);
+        let mut first = [0];
         stream.peek(&mut first).await?;
+
         let transport = if tls.is_some() || first == *b"G" {
             Transport::WebSocket
         } else {
             Transport::Tcp
         };
+
         let session = Session::new();
         let mut stream = count_received(Box::new(stream), &session);
         if let Some(tls) = tls {
@@ -184,14 +190,17 @@ impl Upgrader {
             };
             stream = Box::new(TlsAcceptor::from(config).accept(stream).await?);
         }
+
         let mut multiaddr = DialAddress::from(remote).tcp_multiaddr();
         if transport == Transport::WebSocket {
             multiaddr.push(Protocol::Ws("/".into()));
         }
+
         let mut stack = self.stack(stream, transport);
         stack
             .listen_on(ListenerId::next(), multiaddr)
             .map_err(io::Error::other)?;
+
         let incoming = poll_fn(|cx| Pin::new(&mut stack).poll(cx))
             .await
             .into_incoming();
@@ -233,6 +242,7 @@ impl Upgrader {
             stream: Some(stream.compat()),
             listener: None,
         };
+
         // Lazy negotiation saves two round trips.
         if transport == Transport::WebSocket {
             let mut websocket = libp2p_websocket::Config::new(established);
@@ -331,7 +341,9 @@ impl libp2p_core::Transport for Established {
         let Some((listener_id, address)) = self.listener.take() else {
             return Poll::Pending;
         };
-        let (local_addr, send_back_addr) = (address.clone(), address);
+
+        let local_addr = address.clone();
+        let send_back_addr = address;
         Poll::Ready(TransportEvent::Incoming {
             listener_id,
             upgrade: self.take(),

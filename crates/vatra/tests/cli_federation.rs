@@ -55,6 +55,7 @@ fn federation(home: &Path) {
             &format!("member new --code {code} --name Centre-{code} --out {code}"),
         );
     }
+
     succeed(home, "charter new --federation test --out draft");
     succeed(
         home,
@@ -89,7 +90,8 @@ fn manual_setup_produces_valid_nodes() {
     assert_eq!(codes, ["LT", "PL", "UA"]);
 
     for (index, code) in ["UA", "LT"].iter().enumerate() {
-        let (mesh, api) = (4200 + 2 * index, 4201 + 2 * index);
+        let mesh = 4200 + 2 * index;
+        let api = 4201 + 2 * index;
         succeed(
             home,
             &format!(
@@ -97,6 +99,7 @@ fn manual_setup_produces_valid_nodes() {
              --api 127.0.0.1:{api} --charter charter.vatra"
             ),
         );
+
         for secret in ["node.key", "admin.token", "node.toml"] {
             assert_eq!(
                 mode(home.join(format!("{code}-node/{secret}"))),
@@ -105,6 +108,7 @@ fn manual_setup_produces_valid_nodes() {
             );
         }
     }
+
     fs::write(
         home.join("lt.cert"),
         succeed(home, "node show --dir LT-node"),
@@ -114,6 +118,7 @@ fn manual_setup_produces_valid_nodes() {
         home,
         "peer add --dir UA-node --certificate lt.cert --address 127.0.0.1:4202 --no-dial",
     );
+
     for other in ["charter.vatra", "UA/root.key", "draft"] {
         let line = format!("peer add --dir UA-node --certificate {other} --address 127.0.0.1:4202");
         let error = fail(home, &line);
@@ -125,6 +130,7 @@ fn manual_setup_produces_valid_nodes() {
             "{error}"
         );
     }
+
     let summary = succeed(home, "node check --dir UA-node");
     assert!(
         summary.contains("ok: node main-1 of UA, charter epoch 1 of test with 3 members, 1 peers"),
@@ -142,6 +148,7 @@ fn charter_requires_majority_and_detects_tampering() {
             &format!("member new --code {code} --name {code} --out {code}"),
         );
     }
+
     succeed(
         home,
         "charter new --federation test --member UA --member LT --member PL --out draft",
@@ -150,6 +157,7 @@ fn charter_requires_majority_and_detects_tampering() {
         fail(home, "charter verify draft")
             .contains("0 of 2 required signatures; signed by no members")
     );
+
     succeed(home, "charter sign draft --member LT");
     let error = fail(home, "charter verify draft --out charter.vatra");
     assert!(
@@ -157,6 +165,7 @@ fn charter_requires_majority_and_detects_tampering() {
         "{error}"
     );
     assert!(!home.join("charter.vatra").exists());
+
     let error = fail(home, "charter new --from draft --out third");
     assert!(
         error.contains("draft is a draft of epoch 1 of a charter")
@@ -243,6 +252,7 @@ fn plaintext_api_on_non_loopback_address_is_rejected() {
     let home = tempfile::tempdir().unwrap();
     let home = home.path();
     succeed(home, "member new --code UA --name UA --out UA");
+
     let init = "node init --member UA --site main --node main-1 --dir node --mesh 0.0.0.0:4200 --api 192.0.2.1:4201";
     assert!(fail(home, init).contains(
         "--api 192.0.2.1:4201: expected a loopback address, because this port has no TLS"
@@ -255,6 +265,7 @@ fn config_error_names_file_line_key_and_expected_values() {
     let home = tempfile::tempdir().unwrap();
     let home = home.path();
     succeed(home, "lab new --members UA --dir lab --base-port 4300");
+
     let path = home.join("lab/ua-1/node.toml");
     let good = fs::read_to_string(&path).unwrap();
     fs::write(
@@ -262,10 +273,12 @@ fn config_error_names_file_line_key_and_expected_values() {
         good.replace("engine = \"redb\"", "engine = \"paper\""),
     )
     .unwrap();
+
     let line = 1 + good
         .lines()
         .position(|line| line.starts_with("engine"))
         .unwrap();
+
     let error = fail(home, "node check --dir lab/ua-1");
     let expected = format!(
         "lab/ua-1/node.toml:{line}: store.engine = \"paper\": expected one of redb, sled, memory"
@@ -278,6 +291,7 @@ fn config_error_names_file_line_key_and_expected_values() {
         "a node with an invalid configuration must not start"
     );
     assert!(fail(home, "fsck --dir lab/ua-1").contains(&expected));
+
     for broken in ["[node", "\u{0}", "[node]\nname = 5\n"] {
         fs::write(&path, broken).unwrap();
         assert!(
@@ -303,5 +317,6 @@ fn lab_has_expected_names_ports_and_peers() {
         assert_eq!(check["peers"], if *name == "lt-1" { 2 } else { 1 });
         assert!(home.join(format!("lab/{name}/admin.token")).exists());
     }
+
     assert!(fail(home, line).contains("is not empty"));
 }

@@ -35,6 +35,7 @@ fn invalid_arguments_exit_with_2_and_explain_why() {
         "--mesh",
         "127.0.0.1:1",
     ];
+
     let init = [&init[..], &["--api", "localhost:1"]].concat();
     let cases: [(&[&str], &str); 15] = [
         (&[], "Usage"),
@@ -100,6 +101,7 @@ fn invalid_arguments_exit_with_2_and_explain_why() {
             "a member code must be 2 to 8",
         ),
     ];
+
     for (arguments, expected) in cases {
         let output = vatra(arguments);
         assert_eq!(
@@ -162,6 +164,7 @@ fn help_and_man_pages_document_exit_codes() {
             .code(),
         Some(0)
     );
+
     let pages: Vec<_> = fs::read_dir(&out)
         .unwrap()
         .map(|entry| entry.unwrap().path())
@@ -177,6 +180,7 @@ fn help_and_man_pages_document_exit_codes() {
             "{name} is not in {pages:?}"
         );
     }
+
     for page in &pages {
         let text = fs::read_to_string(page).unwrap();
         assert!(

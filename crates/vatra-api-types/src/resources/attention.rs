@@ -124,7 +124,8 @@ impl AttentionItem {
     /// Describes the item in a few English words, which contain no text of the alert.
     #[must_use]
     pub fn headline(&self) -> String {
-        let (member, severity) = (self.member.unwrap_or(self.owner), self.severity);
+        let member = self.member.unwrap_or(self.owner);
+        let severity = self.severity;
         match self.kind {
             AttentionKind::New if self.status.is_terminal() => {
                 format!("New {severity} alert, since {}", self.status)

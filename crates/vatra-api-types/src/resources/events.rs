@@ -85,6 +85,7 @@ fn event_types() -> Vec<String> {
         "vatra.reach.changed",
         "vatra.claims.changed",
     ];
+
     let types = types.chain(EventType::LEFT);
     types
         .clone()

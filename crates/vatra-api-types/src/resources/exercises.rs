@@ -124,6 +124,7 @@ impl ExerciseStatus {
                 .iter()
                 .filter_map(|entry| Some((entry.at, ControlCommand::parse(&entry.text)?))),
         );
+
         // The announcement was closed like an ordinary alert, which implies a stop command.
         if alert.status != AlertStatus::Active
             && orders
@@ -132,6 +133,7 @@ impl ExerciseStatus {
         {
             orders.push((alert.modified_at.to_ms(), ControlCommand::Stop {}));
         }
+
         Some(ExerciseStatus {
             name: exercise.name.clone(),
             announcement: alert.id,
@@ -184,18 +186,23 @@ impl ExerciseStatus {
     /// Returns the script clock at time `at` in milliseconds, and its speed at that time (0 while paused).
     #[must_use]
     pub fn clock(&self, at: WallMs) -> (u64, u32) {
-        let (at, mut clock_ms, mut speed, mut since) = (at.min(self.end()), 0_u64, 0, WallMs(0));
+        let at = at.min(self.end());
+        let mut clock_ms = 0_u64;
+        let mut speed = 0;
+        let mut since = WallMs(0);
         let elapsed = |from: WallMs, to: WallMs, speed: u32| {
             to.0.saturating_sub(from.0).saturating_mul(speed.into())
         };
         for (time, command) in self.orders.iter().take_while(|(time, _)| *time <= at) {
-            (clock_ms, since) = (clock_ms.saturating_add(elapsed(since, *time, speed)), *time);
+            clock_ms = clock_ms.saturating_add(elapsed(since, *time, speed));
+            since = *time;
             speed = match command {
                 ControlCommand::Run { speed } => *speed,
                 ControlCommand::Skip { .. } => speed,
                 ControlCommand::Pause {} | ControlCommand::Stop {} => 0,
             };
         }
+
         (clock_ms.saturating_add(elapsed(since, at, speed)), speed)
     }
 }

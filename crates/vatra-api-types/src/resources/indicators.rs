@@ -95,10 +95,12 @@ impl FromStr for IndicatorCursor {
                 )
             }
         };
+
         // A character takes up to four bytes in UTF-8, and each byte takes two hex digits.
         if iid.len() > 8 * ID_CHARS_MAX {
             return Err(ParseIndicatorCursorError);
         }
+
         let iid = hex::decode(iid)
             .ok()
             .and_then(|bytes| String::from_utf8(bytes).ok())
@@ -115,10 +117,17 @@ mod tests {
 
     proptest! {
         #[test]
-        fn cursor_round_trips_through_text(iid in "\\PC{1,30}", owner in "[A-Z][A-Z0-9]{1,7}", number in 0_u16..999) {
+        fn cursor_round_trips_through_text(
+            iid in "\\PC{1,30}",
+            owner in "[A-Z][A-Z0-9]{1,7}",
+            number in 0_u16..999,
+        ) {
             let owner = owner.parse().unwrap();
             for part in [None, Some((owner, number))] {
-                let cursor = IndicatorCursor { part, iid: iid.clone() };
+                let cursor = IndicatorCursor {
+                    part,
+                    iid: iid.clone(),
+                };
                 prop_assert_eq!(cursor.to_string().parse(), Ok(cursor));
             }
         }

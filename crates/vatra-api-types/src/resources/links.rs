@@ -130,6 +130,7 @@ mod tests {
         );
         let all = CutRequest::from_json(br#"{"members":"all","seconds":1,"reason":"x"}"#).unwrap();
         assert_eq!(all.members, CutTarget::All);
+
         for (bad, field) in [
             (r#"{"members":[],"seconds":1,"reason":"x"}"#, "members"),
             (r#"{"members":["lt"],"seconds":1,"reason":"x"}"#, "members"),
@@ -151,12 +152,10 @@ mod tests {
             ),
         ] {
             let problem = CutRequest::from_json(bad.as_bytes()).unwrap_err();
-            assert_eq!(
-                (problem.status.as_u16(), problem.field.as_deref()),
-                (422, Some(field)),
-                "{bad}"
-            );
+            assert_eq!(problem.status.as_u16(), 422, "{bad}");
+            assert_eq!(problem.field.as_deref(), Some(field), "{bad}");
         }
+
         assert_eq!(
             CutRequest::from_json(b"{").unwrap_err().status.as_u16(),
             400

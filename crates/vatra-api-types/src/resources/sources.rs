@@ -167,16 +167,17 @@ impl fmt::Display for PollCounts {
             rejected,
         } = *self;
         write!(f, "{new} new, {updated} updated, {unchanged} unchanged")?;
+
         let others = [
             (withdrawn, "withdrawn"),
             (submitted, "for review"),
             (skipped, "skipped"),
             (rejected, "rejected"),
         ];
-        others
-            .iter()
-            .filter(|(count, _)| *count > 0)
-            .try_for_each(|(count, outcome)| write!(f, ", {count} {outcome}"))
+        for (count, outcome) in others.iter().filter(|(count, _)| *count > 0) {
+            write!(f, ", {count} {outcome}")?;
+        }
+        Ok(())
     }
 }
 

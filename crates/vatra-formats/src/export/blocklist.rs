@@ -187,6 +187,7 @@ impl Builder {
         let Ok(source) = u32::try_from(self.sources.len()) else {
             return false;
         };
+
         let before = (self.entries.len(), self.exclusions.len());
         let mut candidates = Vec::new();
         for indicator in &alert.indicators {
@@ -213,6 +214,7 @@ impl Builder {
                 self.add_candidate(candidate, alert, source);
             }
         }
+
         let has_contributed = (self.entries.len(), self.exclusions.len()) != before;
         if has_contributed {
             let title = if self.format == Format::Intelmq {
@@ -228,6 +230,7 @@ impl Builder {
                 title,
             });
         }
+
         has_contributed
     }
 
@@ -283,6 +286,7 @@ impl Builder {
             .sort_unstable_by(|a, b| key(a).cmp(key(b)).then_with(|| source(a).cmp(source(b))));
         self.entries
             .dedup_by(|later, kept| key::covers(key(kept), key(later)));
+
         let header = writer::Header {
             tlp: self
                 .sources
@@ -295,6 +299,7 @@ impl Builder {
             now: self.now,
             for_exercise: self.for_exercise,
         };
+
         let values = self
             .entries
             .iter()
@@ -305,6 +310,7 @@ impl Builder {
         } else {
             None
         };
+
         Blocklist {
             body,
             etag_hash,
@@ -343,6 +349,7 @@ fn collect_candidates(format: Format, indicator: &Indicator, candidates: &mut Ve
         }
         return;
     }
+
     match (indicator.pattern.as_deref().map(pattern::parse), plain) {
         (Some(pattern), _) if !pattern.is_disjunction => {
             for value in observables(indicator).into_iter().filter(is_listed) {

@@ -79,17 +79,20 @@ pub fn message(publication: Publication<'_>) -> String {
         _ if earlier.is_empty() => "Alert",
         _ => "Update",
     };
+
     let status = if alert.exercise.is_some() {
         "Exercise"
     } else {
         "Actual"
     };
+
     let restriction = restriction(alert);
     let scope = if restriction.is_some() {
         "Restricted"
     } else {
         "Public"
     };
+
     let references = if earlier.is_empty() {
         None
     } else {
@@ -118,6 +121,7 @@ pub fn message(publication: Publication<'_>) -> String {
             alert.body.as_deref(),
         ),
     ];
+
     for (lang, text) in &alert.translations {
         // A warning system would broadcast an outdated translation beside the corrected original.
         if !text.outdated {
@@ -186,11 +190,13 @@ fn info(
     if categories.is_empty() {
         categories.insert("Other");
     }
+
     let urgency = if publication.has_ended() {
         Some("past")
     } else {
         alert.urgency.map(|word| word.as_str())
     };
+
     let certainty = alert.certainty.map(|word| word.as_str());
     let effective = alert.effective.unwrap_or(history.created);
     let web = alert
@@ -296,8 +302,11 @@ fn area_block(area: &Area) -> String {
 ///
 /// Each revision has its own entry ID, because feed readers skip IDs that they have already seen.
 pub fn entry(publication: Publication<'_>, directory: &str) -> String {
-    let (name, publisher) = (identifier(publication), publication.publisher);
-    let (tlp, title) = (publication.alert.tlp, publication.title());
+    let name = identifier(publication);
+    let publisher = publication.publisher;
+    let tlp = publication.alert.tlp;
+    let title = publication.title();
+
     // Feed readers display the title, but not `<rights>`.
     let title = if tlp > Tlp::Green {
         format!("{} {title}", tlp_label(tlp))

@@ -97,6 +97,7 @@ pub fn document(publication: Publication<'_>) -> Value {
     } else {
         publication.title()
     };
+
     let instruction = alert
         .instruction
         .as_ref()

@@ -35,6 +35,7 @@ impl Fixture {
             .elements
             .extend([removed(ElementKind::Indicator)]);
         history.inventory.tags.insert("tlp:green".to_owned());
+
         let members = [("UA", "CERT-UA"), ("PL", "CERT Polska")];
         let members = members
             .map(|(code, name)| (code.parse().unwrap(), name.to_owned()))

@@ -117,8 +117,10 @@ mod tests {
             shifts: Vec::new(),
             ..contact()
         };
+
         let mut desk = contact();
-        let (from, to) = (WallMs(1_800_000_000_000), WallMs(1_800_043_200_000));
+        let from = WallMs(1_800_000_000_000);
+        let to = WallMs(1_800_043_200_000);
         desk.shifts = vec![Shift {
             id: "night".into(),
             person: person.id.to_string(),
@@ -127,6 +129,7 @@ mod tests {
             duty: None,
             note: None,
         }];
+
         let text = calendar(&[(desk, WallMs(1_000)), (person, WallMs(2_000))]);
         insta::assert_snapshot!("calendar", text);
     }

@@ -184,14 +184,15 @@ impl Replay {
         if (before.status, before.is_expired) != (summary.status, summary.is_expired) {
             self.reset();
         }
+
         if before.tlp != summary.tlp {
             self.inventory.restyled = self.revision;
             // Revoking a key can undo the raising of a label.
-            self.inventory
-                .elements
-                .values_mut()
-                .for_each(|element| element.label = element.label.min(summary.tlp));
+            for element in self.inventory.elements.values_mut() {
+                element.label = element.label.min(summary.tlp);
+            }
         }
+
         self.add_summary_tags();
     }
 
@@ -218,6 +219,7 @@ impl Replay {
                 Op::Remove { set, key } => (set.as_str(), key.as_str(), None),
                 _ => continue,
             };
+
             let text = value.map(|value| {
                 if let Value::Text(text) = value {
                     text.as_str()
@@ -232,6 +234,7 @@ impl Replay {
                 (None, "parts") => self.activate_parts(key, text.unwrap_or_default()),
                 _ => {}
             }
+
             match (field, text) {
                 ("urgency" | "certainty", Some(word)) => self.add_tag(field, word),
                 ("sectors" | "handling" | "countries" | "classification", Some(_)) => {
@@ -248,6 +251,7 @@ impl Replay {
         self.inventory
             .elements
             .retain(|_, element| element.label <= clearance);
+
         let tags = self
             .tags
             .into_iter()
@@ -276,19 +280,23 @@ impl Replay {
             ElementKind::Translations => Some((uuid(""), hash(text))),
             _ => Some((uuid(key), hash(text))),
         });
+
         let slot = self.slots.entry((kind, key.to_owned())).or_default();
         let old = slot.held.remove(&part);
         slot.held.extend(new.map(|new| (part, new)));
         slot.ever.extend(new.map(|(uuid, _)| uuid));
+
         for (change, is_added) in [(old, false), (new, true)] {
             let Some((uuid, hash)) = change else { continue };
-            let (label, revision) = (self.summary.tlp, self.revision);
+            let label = self.summary.tlp;
+            let revision = self.revision;
             self.inventory.elements.entry(uuid).or_insert(Element {
                 kind,
                 label,
                 revision,
                 is_held: false,
             });
+
             let content = self.contents.entry(uuid).or_default();
             self.before.entry(uuid).or_insert(*content);
             *content = match is_added {
@@ -344,7 +352,8 @@ impl Replay {
             if now != before
                 && let Some(element) = self.inventory.elements.get_mut(&uuid)
             {
-                (element.revision, element.is_held) = (self.revision, now.0 > 0);
+                element.revision = self.revision;
+                element.is_held = now.0 > 0;
             }
         }
     }
@@ -368,6 +377,7 @@ impl Replay {
                 status.as_str()
             },
         );
+
         if let Some(kind) = alert_kind {
             self.add_tag("kind", kind.as_str());
         }
@@ -452,6 +462,7 @@ mod tests {
         );
         replay.next_revision(summary(Tlp::Red));
         replay.apply(None, &[add("d", "secret.example")]);
+
         let inventory = replay.finish(Tlp::Green);
         let names = [
             "kept.example",

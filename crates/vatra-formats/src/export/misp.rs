@@ -42,6 +42,7 @@ pub fn manifest_entry(publication: Publication<'_>) -> Value {
         Severity::Minor => 3,
         Severity::Unknown => 4,
     };
+
     let owner = named_uuid(&[b"identity", alert.owner.as_str().as_bytes()]).to_string();
     let mut entry = json!({
         "Orgc": {"name": publisher.name_of(alert.owner), "uuid": owner},
@@ -113,6 +114,7 @@ fn tags(publication: Publication<'_>) -> Vec<String> {
             .iter()
             .map(|sector| ("sectors", sector.as_str())),
     );
+
     words.extend(
         alert
             .handling
@@ -127,6 +129,7 @@ fn tags(publication: Publication<'_>) -> Vec<String> {
     );
     words.extend(alert.urgency.map(|word| ("urgency", word.as_str())));
     words.extend(alert.certainty.map(|word| ("certainty", word.as_str())));
+
     let tags = words
         .into_iter()
         .filter_map(|(field, word)| tag(field, word));
@@ -156,6 +159,7 @@ pub fn event(publication: Publication<'_>, uuid_of: impl Fn(RecordId) -> Uuid) -
         .into();
     event["Tag"] = current_and_former_tags(publication).into();
     event["Attribute"] = attributes(publication).into();
+
     // The source can update an event with its own UUID, which would give the merged parts the source's distribution.
     if event["distribution"] == 0 && uuid_of(alert.id) != super::record_uuid(alert.id) {
         for list in ["Attribute", "EventReport"] {
@@ -226,6 +230,7 @@ fn links(alert: &AlertView) -> impl Iterator<Item = (ElementKind, &'static str, 
             id.clone(),
         )
     };
+
     let references = alert.references.iter().map(|reference| {
         (
             ElementKind::Reference,
@@ -264,6 +269,7 @@ fn attributes(publication: Publication<'_>) -> Vec<Value> {
         let revision = history.revision_of(uuid, true);
         all.push(attribute(uuid, revision, misp_type, &value));
     }
+
     for (uuid, group) in publication.indicators() {
         let Some(item) = publication.representative(&group, now) else {
             continue;
@@ -288,6 +294,7 @@ fn attributes(publication: Publication<'_>) -> Vec<Value> {
         present.insert(uuid);
         all.push(entry);
     }
+
     // MISP keeps an attribute that is merely absent from the event, so removed elements need explicit tombstones.
     for kind in [
         ElementKind::Indicator,
@@ -329,6 +336,7 @@ pub(super) fn attribute_type_and_value(item: &Indicator) -> (String, String) {
     let Some((kind, value)) = plain.or_else(|| parse_simple_pattern(&pattern)) else {
         return ("stix2-pattern".to_owned(), pattern);
     };
+
     let kind = match kind {
         "ipv4-addr" | "ipv6-addr" => "ip-dst",
         "named-pipe" => "named pipe",
@@ -364,10 +372,12 @@ fn category(kind: &str) -> &'static str {
 
 /// Returns the MD5 hashes of the event's values for `hashes.csv`, which lets MISP correlate without fetching the event.
 pub fn hashes(publication: Publication<'_>) -> Vec<[u8; 16]> {
-    let (alert, mut hashes) = (publication.alert, Vec::new());
+    let alert = publication.alert;
+    let mut hashes = Vec::new();
     if publication.is_cancelled() {
         return hashes;
     }
+
     let links = links(alert).map(|(_, kind, value)| (kind.to_owned(), value));
     for (kind, value) in links.chain(alert.indicators.iter().map(attribute_type_and_value)) {
         let value = fit(&value);
@@ -377,6 +387,7 @@ pub fn hashes(publication: Publication<'_>) -> Vec<[u8; 16]> {
                 .map(|part| <[u8; 16]>::from(Md5::digest(part))),
         );
     }
+
     hashes
 }
 
@@ -435,12 +446,14 @@ mod tests {
             revision: 0,
             is_held: true,
         };
+
         let uuids = Vec::from_iter(fixture.publication().indicators().into_keys());
         fixture
             .history
             .inventory
             .elements
             .extend(uuids.into_iter().map(|uuid| (uuid, element)));
+
         let [first, second] = [0, 1].map(|revision| fixture.history.revisions[revision].0 / 1000);
         assert_eq!(of_indicators(&fixture, "timestamp"), [second, first, first]);
     }
@@ -448,21 +461,24 @@ mod tests {
     #[test]
     fn event_has_nothing_that_misp_drops() {
         let mut fixture = Fixture::active();
-        (fixture.alert.title, fixture.alert.body) =
-            ("\u{1f525} Пожежа".into(), Some("\u{1f525}".into()));
+        fixture.alert.title = "\u{1f525} Пожежа".into();
+        fixture.alert.body = Some("\u{1f525}".into());
         fixture.alert.vulnerabilities = vec!["GHSA-2222-3333-4444".into()];
+
         let pattern = Some("[ipv4-addr:value = '192.0.2.7']".to_owned());
         fixture.alert.indicators.push(Indicator {
             kind: "stix".into(),
             pattern,
             ..Indicator::default()
         });
+
         let event = event(fixture.publication(), record_uuid)["Event"].take();
         assert!(
             event["info"] == "\u{fffd} Пожежа" && !event.to_string().contains('\u{1f525}'),
             "{event}"
         );
         assert_eq!(event["Attribute"][0]["type"], "text");
+
         let same = event["Attribute"]
             .as_array()
             .unwrap()
@@ -483,7 +499,8 @@ mod tests {
             (Tlp::Green, false, 1),
             (Tlp::Clear, true, 0),
         ] {
-            (fixture.alert.tlp, fixture.history.is_sealed) = (tlp, is_sealed);
+            fixture.alert.tlp = tlp;
+            fixture.history.is_sealed = is_sealed;
             let event = event(fixture.publication(), record_uuid)["Event"].take();
             assert!(
                 event["distribution"] == expected && event["EventReport"][0]["distribution"] == 5,
@@ -510,6 +527,7 @@ mod tests {
             "manifest_entry",
             pretty(manifest_entry(Fixture::active().publication()))
         );
+
         let hashes = Vec::from_iter(
             hashes(Fixture::active().publication())
                 .into_iter()

@@ -111,6 +111,7 @@ impl<'a> ObjectListBuilder<'a> {
                 .map(shared::handling)
                 .map(Cow::Owned),
         );
+
         let markings = list.iter().map(|marking| marking["id"].clone()).collect();
         list.extend(shared::EXTENSION_OBJECTS.iter().map(Cow::Borrowed));
         ObjectListBuilder {
@@ -179,6 +180,7 @@ impl<'a> ObjectListBuilder<'a> {
         if fields.get("extensions").is_none() {
             fields["extensions"] = extension(json!({"record": self.record}));
         }
+
         if fields["x_opencti_detection"].is_boolean() || fields["x_opencti_negative"].is_boolean() {
             fields["extensions"][shared::OPENCTI_EXTENSION] =
                 json!({"extension_type": "toplevel-property-extension"});
@@ -187,6 +189,7 @@ impl<'a> ObjectListBuilder<'a> {
                 self.list.push(Cow::Borrowed(&shared::OPENCTI_DEFINITION));
             }
         }
+
         fields["type"] = kind.into();
         fields["spec_version"] = "2.1".into();
         fields["id"] = format!("{kind}--{uuid}").into();
@@ -194,6 +197,7 @@ impl<'a> ObjectListBuilder<'a> {
         if fields.get("created").is_none() {
             fields["created"] = json!(self.history.created);
         }
+
         fields["modified"] = json!(modified);
         fields["object_marking_refs"] = self.markings.clone().into();
         fields["revoked"] = self.is_revoked.then_some(true).into();
@@ -357,6 +361,7 @@ fn report(publication: Publication<'_>, refs: Vec<Value>, context: &[&Indicator]
         AlertKind::Vulnerability | AlertKind::Campaign => alert.kind.as_str(),
         AlertKind::Threat | AlertKind::Advisory | AlertKind::Request => "threat-report",
     };
+
     // Repeat the TLP as a label, for consumers that support only TLP 1 markings.
     let mut labels = vec![
         format!("tlp:{}", alert.tlp),
@@ -371,6 +376,7 @@ fn report(publication: Publication<'_>, refs: Vec<Value>, context: &[&Indicator]
             .map(|sector| format!("sector:{sector}"))
             .chain(classification(alert)),
     );
+
     let mut references = vec![
         json!({"source_name": "vatra", "external_id": alert.serial.as_ref().unwrap_or(&alert.code)}),
     ];
@@ -380,6 +386,7 @@ fn report(publication: Publication<'_>, refs: Vec<Value>, context: &[&Indicator]
             "external_id": reference.id, "hashes": {"SHA-256": reference.hash},
         })
     }));
+
     let extension_fields = json!({
         "alert": alert.id, "status": publication.status(), "cancel_disputed": alert.cancel_disputed, "class": alert.class,
         "severity": alert.severity, "urgency": alert.urgency, "certainty": alert.certainty, "audience": alert.audience,
@@ -388,6 +395,7 @@ fn report(publication: Publication<'_>, refs: Vec<Value>, context: &[&Indicator]
         "supersedes": alert.supersedes, "related": alert.related, "indicators_total": alert.indicators_total,
         "conflict": !alert.conflicts.is_empty(), "context": context,
     });
+
     json!({
         "name": publication.title(), "description": alert.body, "report_types": [kind], "lang": alert.lang,
         "published": alert.effective.unwrap_or(publication.history.created), "confidence": alert.confidence,
@@ -403,10 +411,9 @@ pub fn responses(publication: Publication<'_>) -> Vec<Object> {
     if alert.responses.is_empty() {
         return Vec::new();
     }
-    let (mut objects, about) = (
-        ObjectListBuilder::for_alert(publication),
-        [report_id(alert.id)],
-    );
+
+    let mut objects = ObjectListBuilder::for_alert(publication);
+    let about = [report_id(alert.id)];
     for (member, response) in &alert.responses {
         objects.set_author(publisher, *member);
         let step = match (&response.acknowledged, response.outdated) {
@@ -430,11 +437,13 @@ pub fn responses(publication: Publication<'_>) -> Vec<Object> {
         ] {
             extension_fields[field] = Value::Null;
         }
+
         let fields = json!({
             "abstract": summary, "content": response.note.as_ref().unwrap_or(&summary), "object_refs": about,
             "authors": [response.acknowledged.as_ref().map(|act| &act.by)], "extensions": extension(extension_fields),
         });
         objects.add("note", "responses", member.as_str(), fields);
+
         if let Some(opinion) = response.agreement {
             objects.add(
                 "opinion",
@@ -444,6 +453,7 @@ pub fn responses(publication: Publication<'_>) -> Vec<Object> {
             );
         }
     }
+
     objects.list
 }
 
@@ -482,6 +492,7 @@ pub fn sightings(publication: Publication<'_>) -> Vec<Object> {
             } else {
                 report_id(alert.id)
             };
+
             let is_negative = !sighting.is_positive();
             let count = if is_negative { Some(0) } else { sighting.count };
             let fields = json!({
@@ -493,6 +504,7 @@ pub fn sightings(publication: Publication<'_>) -> Vec<Object> {
                     "count": sighting.count.filter(|_| is_negative),
                 })),
             });
+
             objects.is_revoked = publication.is_cancelled()
                 || response
                     .sightings
@@ -514,16 +526,19 @@ pub fn contact(contact: &ContactView, history: &History, publisher: &Publisher) 
     let has_left = contact.status == ContactStatus::Left;
     let mut objects = ObjectListBuilder::new(contact.id, history, contact.tlp, &[], has_left);
     objects.set_author(publisher, contact.owner);
+
     let class = match contact.party {
         Some(Party::Person) => "individual",
         Some(Party::Organisation) => "organization",
         Some(Party::Team) | None => "group",
     };
+
     let addresses = contact
         .phones
         .iter()
         .map(|phone| &*phone.number)
         .chain(contact.emails.iter().map(|email| &*email.address));
+
     let extension_fields = json!({
         "contact": contact.id, "agency": contact.agency, "team": contact.team, "languages": contact.languages,
         "chat": contact.chat, "keys": contact.keys, "valid_until": contact.valid_until, "audience": contact.audience,
@@ -572,6 +587,7 @@ mod tests {
         let mut fixture = Fixture::active();
         fixture.alert.handling.push(Handling::NoAutomatedAction);
         fixture.history.inventory.elements.clear();
+
         let of_type = |fixture: &Fixture, kind: &str| {
             Vec::from_iter(
                 alert(fixture.publication())
@@ -583,6 +599,7 @@ mod tests {
         assert!(
             withdrawn.len() == 3 && withdrawn.iter().all(|object| object["name"] == "Withdrawn")
         );
+
         fixture.history.revisions.truncate(1);
         assert!(of_type(&fixture, "indicator").is_empty());
         assert_eq!(
@@ -597,34 +614,76 @@ mod tests {
             keep: [bool; 9],
             value in "192\\.0\\.2\\.1|2001:db8::/32|a\\.example|http://a\\.example/|a@a\\.example|[a-f]{32}|[a-f]{56}|a\\.example:1",
         ) {
-            let mut fixture = if keep[0] { Fixture::active() } else { Fixture::cancelled() };
-            let (view, history) = (&mut fixture.alert, &mut fixture.history);
-            view.indicators[1] = Indicator { iid: "i-2".into(), value: Some(value), to_ids: Some(false), ..Indicator::default() };
+            let mut fixture = if keep[0] {
+                Fixture::active()
+            } else {
+                Fixture::cancelled()
+            };
+            let view = &mut fixture.alert;
+            let history = &mut fixture.history;
+
+            view.indicators[1] = Indicator {
+                iid: "i-2".into(),
+                value: Some(value),
+                to_ids: Some(false),
+                ..Indicator::default()
+            };
             view.indicators[1].normalize().unwrap();
             view.indicators.retain(|_| keep[1]);
             view.indicators_total = view.indicators.len() as u64;
             view.vulnerabilities.retain(|_| keep[2]);
             view.instruction.take_if(|_| !keep[3]);
+
             view.timeline.retain(|_| keep[4]);
             view.translations.retain(|_, _| keep[5]);
             view.countries.retain(|_| keep[6]);
             history.revisions.truncate(1 + usize::from(keep[7]));
-            history.inventory.elements.extend(ElementKind::ALL.map(fixtures::removed));
+            history
+                .inventory
+                .elements
+                .extend(ElementKind::ALL.map(fixtures::removed));
             history.inventory.elements.retain(|_, _| keep[8]);
-            let (contents, publication) = ((!keep[8]).then(|| fixture.alert.contents()), fixture.publication());
+
+            let contents = (!keep[8]).then(|| fixture.alert.contents());
+            let publication = fixture.publication();
             let objects = alert(publication);
             let kind = |object: &Object| object["type"].as_str().unwrap().to_owned();
-            assert!(objects.iter().all(|object| may_contain_type(&kind(object), contents) && !version(object).is_empty()));
-            let mut own = objects.iter().filter(|object| object.get("object_marking_refs").is_some());
+            assert!(
+                objects
+                    .iter()
+                    .all(|object| may_contain_type(&kind(object), contents)
+                        && !version(object).is_empty())
+            );
+
+            let mut own = objects
+                .iter()
+                .filter(|object| object.get("object_marking_refs").is_some());
             assert!(own.all(|object| object["extensions"][shared::EXTENSION].is_object()));
-            for target in sightings(publication).iter().filter_map(|object| object.get("sighting_of_ref")) {
+
+            for target in sightings(publication)
+                .iter()
+                .filter_map(|object| object.get("sighting_of_ref"))
+            {
                 assert!(objects.iter().any(|object| object["id"] == *target));
             }
-            let roster = contact(&fixtures::contact(), publication.history, publication.publisher);
-            for (list, types) in [(responses(publication), RESPONSE_TYPES), (sightings(publication), SIGHTING_TYPES), (roster, CONTACT_TYPES)] {
+
+            let roster = contact(
+                &fixtures::contact(),
+                publication.history,
+                publication.publisher,
+            );
+            for (list, types) in [
+                (responses(publication), RESPONSE_TYPES),
+                (sightings(publication), SIGHTING_TYPES),
+                (roster, CONTACT_TYPES),
+            ] {
                 assert!(list.iter().all(|object| types.contains(&&*kind(object))));
             }
-            assert!(!may_contain_type("indicator", Some(Contents::default())) && !may_contain_type("malware", None));
+
+            assert!(
+                !may_contain_type("indicator", Some(Contents::default()))
+                    && !may_contain_type("malware", None)
+            );
         }
     }
 

@@ -51,9 +51,11 @@ pub fn card(contact: &ContactView, history: &History, publisher: &Publisher) -> 
     if let Some(role) = contact.role {
         lines.push(format!("ROLE:{role}"));
     }
+
     for lang in &contact.languages {
         lines.push(format!("LANG:{lang}"));
     }
+
     if let Some(zone) = &contact.tz {
         lines.push(format!("TZ:{}", escape_text(zone)));
     }
@@ -112,6 +114,7 @@ fn note(contact: &ContactView) -> String {
             hours.to
         ));
     }
+
     lines.extend(
         contact
             .phones
@@ -131,7 +134,8 @@ fn note(contact: &ContactView) -> String {
 
 /// Folds `line` at character boundaries and terminates it with CRLF.
 pub(super) fn fold_line(line: &str) -> String {
-    let (mut folded, mut bytes) = (String::new(), 0);
+    let mut folded = String::new();
+    let mut bytes = 0;
     for character in line.chars() {
         if bytes + character.len_utf8() > LINE_BYTES_MAX {
             folded.push_str("\r\n ");
@@ -140,6 +144,7 @@ pub(super) fn fold_line(line: &str) -> String {
         folded.push(character);
         bytes += character.len_utf8();
     }
+
     folded + "\r\n"
 }
 
@@ -156,6 +161,7 @@ mod tests {
             history, publisher, ..
         } = Fixture::active();
         let card = card(&contact(), &history, &publisher);
+
         // The snapshot comparison ignores the kind of line ending.
         assert!(
             card.split_inclusive('\n')

@@ -190,6 +190,7 @@ impl DraftBuilder {
         reference.source = line(reference.source);
         reference.id = line(reference.id);
         reference.url = reference.url.map(|url| url.trim().to_owned());
+
         if reference.check().is_err() {
             let target = reference
                 .url
@@ -201,6 +202,7 @@ impl DraftBuilder {
                 text::excerpt(&target)
             ));
         }
+
         self.references.entry(reference.key()).or_insert(reference);
     }
 
@@ -260,7 +262,8 @@ impl DraftBuilder {
             indicator.valid_from = None;
         }
 
-        let (written, is_known) = (indicator.value.clone(), indicator.has_known_type());
+        let written = indicator.value.clone();
+        let is_known = indicator.has_known_type();
         let pattern_of =
             |item: &Indicator| patterns::from_observable(&item.kind, item.value.as_deref()?);
         // A pattern that only repeats the value must follow its normalisation.
@@ -305,10 +308,8 @@ impl DraftBuilder {
 
     /// Adds the source's comment on an indicator, unless it is empty or repeats the value.
     pub(crate) fn add_remark(&mut self, kind: &str, value: &str, remark: &str) {
-        let (value, remark) = (
-            text::single_line(value, 80).text,
-            text::single_line(remark, REMARK_CHARS_MAX).text,
-        );
+        let value = text::single_line(value, 80).text;
+        let remark = text::single_line(remark, REMARK_CHARS_MAX).text;
         if !remark.is_empty() && remark != value {
             self.remarks
                 .insert(format!("\n- {kind} `{value}`: {remark}"));
@@ -341,6 +342,7 @@ impl DraftBuilder {
                 text::excerpt(lang)
             ));
         }
+
         let body = body.map(|body| {
             text::truncate(
                 text::sanitize(body.trim()).into_owned(),
@@ -369,16 +371,19 @@ impl DraftBuilder {
             let detail = format!("must be 1 to {EXTERNAL_ID_BYTES_MAX} bytes without spaces");
             return Err(ImportProblem::new("id", detail));
         }
+
         if let (Some(from), Some(until)) = (self.effective, self.expires)
             && until < from
         {
             self.expires = None;
             self.add_note("The source's expiry time precedes its start time and was omitted.");
         }
+
         // These steps add closing notes, so they must run before `shrink_to_fit` assembles the body.
         self.append_remarks_to_body();
         let indicators = self.take_distinct_indicators();
         self.truncate_lists();
+
         let mut draft = self.shrink_to_fit(defaults)?;
         draft.indicators = indicators;
         draft.source_partial = self.is_partial;
@@ -396,9 +401,11 @@ impl DraftBuilder {
             }
             listed.push_str(&remark);
         }
+
         if !listed.is_empty() {
             push_paragraph(&mut self.body, &format!("Remarks on indicators:\n{listed}"));
         }
+
         self.add_count_note(
             total - listed.matches("\n- ").count(),
             "more remarks on indicators were not imported.",
@@ -415,7 +422,9 @@ impl DraftBuilder {
                 .cmp(&order(b))
                 .then_with(|| a.indicator.iid.cmp(&b.indicator.iid))
         });
-        let (mut ids, mut values) = (BTreeSet::new(), BTreeSet::new());
+
+        let mut ids = BTreeSet::new();
+        let mut values = BTreeSet::new();
         let mut distinct: Vec<Indicator> = ranked
             .into_iter()
             .map(|ranked| ranked.indicator)
@@ -427,12 +436,14 @@ impl DraftBuilder {
             .collect();
         let total = distinct.len() + self.invalid_indicators;
         distinct.truncate(INDICATORS_TOTAL_MAX);
+
         if distinct.len() < total {
             self.add_note(&format!(
                 "{} of {total} indicators are here; the source has the others.",
                 distinct.len()
             ));
         }
+
         distinct
     }
 
@@ -475,12 +486,14 @@ impl DraftBuilder {
         if names.is_empty() {
             return;
         }
+
         let count = names.len();
         let mut bytes = 0;
         names.retain(|name| {
             bytes += name.len() + 2;
             bytes < NOTES_BYTES_MAX / 4 - 80
         });
+
         let more = if names.len() < count {
             format!(" and {} more", count - names.len())
         } else {
@@ -508,6 +521,7 @@ impl DraftBuilder {
                 audience,
                 ..draft.clone()
             };
+
             match trial.into_create(placeholder_member(), [0; 16]) {
                 Ok(_) => return Ok(draft),
                 Err(_) if body_bytes_max > NOTES_BYTES_MAX => body_bytes_max /= 2,
@@ -530,6 +544,7 @@ impl DraftBuilder {
             (true, false) => defaults.sectors.iter().copied().collect(),
             (true, true) => BTreeSet::from([Sector::DigitalInfrastructure]),
         };
+
         let instruction = text::truncate(self.instruction.clone(), INSTRUCTION_BYTES_MAX);
         AlertDraft {
             class: Some(defaults.class.unwrap_or(self.class)),

@@ -132,7 +132,9 @@ fn read_document(
 ) -> Result<Vec<Imported>, ImportProblem> {
     let source = xml::decode(bytes)?;
     let document = xml::parse(&source)?;
-    let (mut items, mut messages, mut position) = (Vec::new(), Vec::new(), Position::START);
+    let mut items = Vec::new();
+    let mut messages = Vec::new();
+    let mut position = Position::START;
     match feed::links(&document) {
         Ok(links) => count(skipped, "link to a CAP message", links.len()),
         Err(problem) if !document.descendants().any(|node| is_message(&node)) => {
@@ -140,6 +142,7 @@ fn read_document(
         }
         Err(_) => {}
     }
+
     for node in document.descendants().filter(is_message) {
         position.advance(&source, node.range().start);
         match Message::parse(node, position, defaults, skipped) {
@@ -150,6 +153,7 @@ fn read_document(
             )),
         }
     }
+
     messages.sort_by_key(|message| (message.sent, message.is_cancel, message.references.len()));
     items.extend(
         chains(&messages)
@@ -300,6 +304,7 @@ fn references(message: Node<'_, '_>, sent: WallMs) -> Vec<(WallMs, String)> {
             identifier,
         ))
     };
+
     let mut all = Vec::from_iter(
         text(message, "references")
             .unwrap_or_default()
@@ -310,6 +315,7 @@ fn references(message: Node<'_, '_>, sent: WallMs) -> Vec<(WallMs, String)> {
     if all.len() > REFERENCES_MAX {
         all.drain(1..=all.len() - REFERENCES_MAX);
     }
+
     all
 }
 
@@ -323,10 +329,8 @@ struct Chain<'m, 'a> {
 
 /// Groups `messages`, which are sorted by time, into chains.
 fn chains<'m, 'a>(messages: &'m [Message<'a>]) -> Vec<Chain<'m, 'a>> {
-    let (mut chains, mut by_id) = (
-        Vec::<Chain<'m, 'a>>::new(),
-        BTreeMap::<String, usize>::new(),
-    );
+    let mut chains = Vec::<Chain<'m, 'a>>::new();
+    let mut by_id = BTreeMap::<String, usize>::new();
     for message in messages {
         let mut linked = Vec::from_iter(
             message
@@ -356,6 +360,7 @@ fn chains<'m, 'a>(messages: &'m [Message<'a>]) -> Vec<Chain<'m, 'a>> {
                     latest: message,
                 });
             }
+
             chains[index].latest = message;
             for (id, &(at, identifier)) in ids.into_iter().zip(group) {
                 by_id.entry(id).or_insert(index);
@@ -363,6 +368,7 @@ fn chains<'m, 'a>(messages: &'m [Message<'a>]) -> Vec<Chain<'m, 'a>> {
             }
         }
     }
+
     chains
 }
 

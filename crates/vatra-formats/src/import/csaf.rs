@@ -66,6 +66,7 @@ impl FormatReader for Reader<'_> {
             let Some((index, item)) = self.documents.next() else {
                 return self.trailing_problem.take();
             };
+
             let location = ItemLocation::Item(index + 1);
             let advisory = match Fields::read(item).and_then(Advisory::new) {
                 Ok(advisory) => advisory,
@@ -77,9 +78,12 @@ impl FormatReader for Reader<'_> {
             ) {
                 break (location, advisory);
             }
+
             count(skipped, OWN_ALERT, 1);
         };
-        let (external_id, source_modified) = (advisory.external_id.clone(), advisory.released());
+
+        let external_id = advisory.external_id.clone();
+        let source_modified = advisory.released();
         if let Some(reason) = advisory.withdrawal_reason() {
             let result = Ok(ImportedItem::Withdrawn {
                 reason: Some(reason),
@@ -92,6 +96,7 @@ impl FormatReader for Reader<'_> {
                 invalid_indicators: Vec::new(),
             });
         }
+
         let builder = advisory.build(self.defaults, skipped);
         let result = builder.and_then(|builder| builder.finish(self.defaults));
         Some(Imported::new(
@@ -116,18 +121,21 @@ struct Advisory<'a> {
 impl<'a> Advisory<'a> {
     fn new(file: Fields<'a>) -> Result<Advisory<'a>, ImportProblem> {
         let document = file.object("document");
-        let (tracking, publisher) = (document.object("tracking"), document.object("publisher"));
+        let tracking = document.object("tracking");
+        let publisher = document.object("publisher");
         let Some(id) = tracking.text("id") else {
             return Err(ImportProblem::new(
                 "document.tracking.id",
                 "is missing: not a CSAF document",
             ));
         };
+
         let namespace = publisher
             .text("namespace")
             .or_else(|| publisher.text("name"))
             .unwrap_or_default();
         let external_id = format!("csaf:{}:{id}", namespace.trim_end_matches('/'));
+
         // A CSAF tracking ID may contain whitespace, but an external ID may not.
         let external_id = external_id.split_whitespace().collect::<Vec<_>>().join("_");
         Ok(Advisory {
@@ -163,6 +171,7 @@ impl<'a> Advisory<'a> {
             .text("category")
             .unwrap_or_default()
             .to_ascii_lowercase();
+
         let title = self.document.text("title").unwrap_or_default();
         let last = self
             .revisions()
@@ -193,6 +202,7 @@ impl<'a> Advisory<'a> {
         if let Some(text) = distribution.text("text") {
             label.merge(Label::from_tlp(label::find_tlp_in_text(&text)));
         }
+
         if distribution.get("sharing_group").is_some() {
             let id = distribution
                 .object("sharing_group")
@@ -200,6 +210,7 @@ impl<'a> Advisory<'a> {
                 .unwrap_or_default();
             label.is_restricted = !id.eq_ignore_ascii_case(PUBLIC_GROUP);
         }
+
         label
     }
 
@@ -233,21 +244,25 @@ impl<'a> Advisory<'a> {
                 builder.add_classification(alias);
             }
         }
+
         if let Some(note) = &decision.note {
             builder.add_note(note);
         }
+
         builder.lang = self.document.text("lang").map(|lang| lang.into_owned());
         builder.effective = self
             .tracking
             .time("initial_release_date")
             .or_else(|| self.released());
         self.add_summary(&mut builder);
+
         let products = products::Products::from_tree(&self.file.object("product_tree"));
         vulnerabilities::read(&mut builder, &vulnerabilities, &products);
         self.add_other_notes(&mut builder, skipped);
         for reference in self.document.objects("references") {
             add_external_reference(&mut builder, &reference);
         }
+
         for (at, summary) in self.revisions() {
             if let Some(at) = at {
                 builder.add_timeline_entry(at, None, &summary);
@@ -323,6 +338,7 @@ impl<'a> Advisory<'a> {
                     .sectors
                     .extend(text.split([',', ';']).filter_map(sectors::from_dhs_name));
             }
+
             match category.as_str() {
                 "legal_disclaimer" => *skipped.entry(category).or_default() += 1,
                 category if SUMMARIES.contains(&category) => {}
@@ -330,6 +346,7 @@ impl<'a> Advisory<'a> {
                 _ if title == last || title.is_empty() => push_paragraph(&mut builder.body, &text),
                 _ => push_paragraph(&mut builder.body, &format!("{title}: {text}")),
             }
+
             last = title;
         }
     }
@@ -354,10 +371,9 @@ impl<'a> Advisory<'a> {
         if !status.is_empty() && status != "final" {
             builder.add_note(&format!("At its source its status is {status}."));
         }
-        let (publisher, id) = (
-            text(&self.document.object("publisher"), "name"),
-            text(&self.tracking, "id"),
-        );
+
+        let publisher = text(&self.document.object("publisher"), "name");
+        let id = text(&self.tracking, "id");
         builder.add_note(&format!("Imported from CSAF advisory {id} of {publisher}."));
     }
 }
@@ -382,6 +398,7 @@ fn announces_withdrawal(text: &str) -> bool {
     {
         names_itself |= ADVISORY_NOUNS.contains(&word);
     }
+
     let Some(end) = words
         .next()
         .filter(|word| matches!(*word, "withdrawn" | "retracted" | "rescinded"))
@@ -389,6 +406,7 @@ fn announces_withdrawal(text: &str) -> bool {
         return false;
     };
     let rest = text.split_once(end).map_or("", |(_, rest)| rest);
+
     // Matches a title prefix such as "[Withdrawn] ...", or an explanation after a colon.
     let stands_alone =
         !rest.starts_with(|c: char| c.is_alphanumeric() || c == ' ') || rest.starts_with(" -");

@@ -47,6 +47,7 @@ fn detect_json(outline: &Outline) -> Option<Format> {
             .find(|(candidate, _)| candidate == key)
             .and_then(|(_, value)| value.as_deref())
     };
+
     let has_misp_key = [
         "Event",
         "Attribute",
@@ -59,6 +60,7 @@ fn detect_json(outline: &Outline) -> Option<Format> {
     ]
     .iter()
     .any(|key| has(key));
+
     let is_stix_id = value("id").is_some_and(|id| id.contains("--"));
     if has("objects") || value("type") == Some("bundle") || (is_stix_id && has("type")) {
         Some(Format::Stix)
@@ -104,7 +106,9 @@ impl Outline {
             keys: Vec::new(),
             nested_strings: Vec::new(),
         };
-        let (mut depth, mut at) = (0_usize, 0);
+
+        let mut depth = 0_usize;
+        let mut at = 0;
         while let Some(&byte) = head.get(at) {
             match byte {
                 b'{' | b'[' => depth += 1,
@@ -127,12 +131,15 @@ impl Outline {
                             .nested_strings
                             .push(String::from_utf8_lossy(string).into_owned());
                     }
+
                     at = end;
                 }
                 _ => {}
             }
+
             at += 1;
         }
+
         Some(outline)
     }
 

@@ -39,6 +39,7 @@ impl<'a> Fields<'a> {
                 format!("JSON is nested deeper than {NESTING_MAX} levels"),
             ));
         }
+
         serde_json::from_str(item.get()).map_err(|error| {
             // Strip the line and column, which are relative to the item and not to the file.
             let text = error.to_string();
@@ -120,6 +121,7 @@ impl<'a> Fields<'a> {
 impl<'de: 'a, 'a> Deserialize<'de> for Fields<'a> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         struct Object;
+
         impl<'de> Visitor<'de> for Object {
             type Value = Fields<'de>;
 
@@ -137,9 +139,11 @@ impl<'de: 'a, 'a> Deserialize<'de> for Fields<'a> {
                     }
                     fields.push((key.0, value));
                 }
+
                 Ok(Fields(fields))
             }
         }
+
         deserializer.deserialize_map(Object)
     }
 }
@@ -177,6 +181,7 @@ fn is_true(value: &RawValue) -> bool {
 /// Decodes a JSON string literal. Unpaired surrogates, which some producers emit, become U+FFFD.
 fn string(json: &str) -> Option<Cow<'_, str>> {
     struct Bytes;
+
     impl Visitor<'_> for Bytes {
         type Value = String;
 
@@ -188,10 +193,12 @@ fn string(json: &str) -> Option<Cow<'_, str>> {
             Ok(String::from_utf8_lossy(bytes).into_owned())
         }
     }
+
     let inner = json.strip_prefix('"')?.strip_suffix('"')?;
     if !inner.contains('\\') {
         return Some(Cow::Borrowed(inner));
     }
+
     serde_json::Deserializer::from_str(json)
         .deserialize_bytes(Bytes)
         .ok()
@@ -232,6 +239,7 @@ pub(crate) fn elements_up_to(list: Option<&RawValue>, count_max: usize) -> (Vec<
     let Some(list) = list else {
         return (Vec::new(), 0);
     };
+
     match list.get().as_bytes().first() {
         Some(b'[') => {
             let mut items = Items::default();
@@ -254,6 +262,7 @@ struct Key<'a>(Cow<'a, str>);
 impl<'de: 'a, 'a> Deserialize<'de> for Key<'a> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         struct Text;
+
         impl<'de> Visitor<'de> for Text {
             type Value = Key<'de>;
 
@@ -269,13 +278,16 @@ impl<'de: 'a, 'a> Deserialize<'de> for Key<'a> {
                 Ok(Key(Cow::Owned(text.to_owned())))
             }
         }
+
         deserializer.deserialize_str(Text)
     }
 }
 
 /// Returns whether arrays and objects are nested deeper than [`NESTING_MAX`]. Brackets inside strings are ignored.
 pub(crate) fn is_too_deep(json: &[u8]) -> bool {
-    let (mut depth, mut in_string, mut escaped) = (0_usize, false, false);
+    let mut depth = 0_usize;
+    let mut in_string = false;
+    let mut escaped = false;
     for &byte in json {
         match byte {
             _ if escaped => escaped = false,
@@ -292,6 +304,7 @@ pub(crate) fn is_too_deep(json: &[u8]) -> bool {
             _ => {}
         }
     }
+
     false
 }
 

@@ -47,6 +47,7 @@ pub(crate) fn read<'a>(bytes: &'a [u8], defaults: &'a ImportDefaults) -> Reader<
         .head("dateReleased")
         .and_then(timestamps::parse)
         .or(version);
+
     // An extract has fewer entries than `count`, or no catalogue metadata at all.
     let count = document
         .head("count")
@@ -69,6 +70,7 @@ impl FormatReader for Reader<'_> {
         let Some((index, item)) = self.entries.next() else {
             return self.trailing_problem.take();
         };
+
         let location = ItemLocation::Item(index + 1);
         Some(match parse_entry(item) {
             Ok((entry, cve)) => {
@@ -132,22 +134,26 @@ fn build(entry: &Fields<'_>, cve: &str, external_id: &str) -> DraftBuilder {
         &mut builder.body,
         &entry.text("shortDescription").unwrap_or_default(),
     );
+
     if is_ransomware {
         push_paragraph(
             &mut builder.body,
             "Known to be used in ransomware campaigns.",
         );
     }
+
     push_paragraph(
         &mut builder.instruction,
         &entry.text("requiredAction").unwrap_or_default(),
     );
+
     if let Some(due) = entry.text("dueDate") {
         push_paragraph(
             &mut builder.instruction,
             &format!("Due date set by CISA for US federal agencies: {due}."),
         );
     }
+
     builder.actions.insert(Action::Patch);
     builder.effective = entry.time("dateAdded");
     if let (None, Some(text)) = (builder.effective, entry.text("dateAdded")) {
@@ -156,10 +162,12 @@ fn build(entry: &Fields<'_>, cve: &str, external_id: &str) -> DraftBuilder {
             excerpt(&text)
         ));
     }
+
     builder.add_vulnerability(cve);
     for cwe in entry.texts("cwes") {
         builder.add_classification(&format!("cwe:{cwe}"));
     }
+
     add_notes(&mut builder, &entry.text("notes").unwrap_or_default(), cve);
     builder
 }
@@ -167,11 +175,10 @@ fn build(entry: &Fields<'_>, cve: &str, external_id: &str) -> DraftBuilder {
 /// Builds the title from the CVE ID, vendor, product and vulnerability name, without repeating the vendor or product.
 fn title(entry: &Fields<'_>, cve: &str) -> String {
     let text = |key| entry.text(key).unwrap_or_default();
-    let (vendor, product, name) = (
-        text("vendorProject"),
-        text("product"),
-        text("vulnerabilityName"),
-    );
+    let vendor = text("vendorProject");
+    let product = text("product");
+
+    let name = text("vulnerabilityName");
     let affected = if product.starts_with(&*vendor) {
         product.into_owned()
     } else {
@@ -204,5 +211,6 @@ fn add_notes(builder: &mut DraftBuilder, notes: &str, cve: &str) {
             prose.push(' ');
         }
     }
+
     push_paragraph(&mut builder.body, &prose);
 }

@@ -191,6 +191,7 @@ impl Label {
                 .caused_by(ProblemCause::TooStrict)
                 .with_remedy(REMEDY_TOO_STRICT);
         }
+
         let detail = format!(
             "the item {description}, which may be more restrictive, so it is treated as TLP:AMBER+STRICT"
         );
@@ -214,6 +215,7 @@ impl Label {
             (None, true) => "is restricted to named organisations at its source".to_owned(),
             (None, false) => "has no TLP label".to_owned(),
         };
+
         if !self.unknown.is_empty() {
             let names: Vec<String> = self
                 .unknown
@@ -225,11 +227,13 @@ impl Label {
                 " and carries an unknown marking ({}",
                 names.join(", ")
             ));
+
             match self.unknown.len() - names.len() {
                 0 => description.push(')'),
                 more => description.push_str(&format!(" and {more} more)")),
             }
         }
+
         description
     }
 }
@@ -384,6 +388,7 @@ mod tests {
         assert_eq!(tlp(label(Some(Tlp::Amber), false), &strict), None);
         assert_eq!(tlp(label(Some(Tlp::Clear), true), &strict), None);
         assert_eq!(tlp(label(None, false), &strict), None);
+
         let unlabelled = ImportDefaults {
             unlabelled_tlp: Some(Tlp::Clear),
             ..ImportDefaults::default()
@@ -395,6 +400,7 @@ mod tests {
             "a restricted item does not count as unlabelled"
         );
         assert_eq!(tlp(label(Some(Tlp::Red), false), &unlabelled), None);
+
         let relabel = ImportDefaults {
             relabel_tlp: Some(Tlp::Green),
             ..ImportDefaults::default()
@@ -430,6 +436,7 @@ mod tests {
                 .remedy
                 .is_some_and(|remedy| remedy.contains("--relabel-tlp"))
         );
+
         let unlabelled = ImportDefaults {
             unlabelled_tlp: Some(Tlp::Clear),
             ..ImportDefaults::default()
@@ -438,6 +445,7 @@ mod tests {
             marked(None).decide("m", &unlabelled).is_err(),
             "a marked item does not count as unlabelled"
         );
+
         let relabel = ImportDefaults {
             relabel_tlp: Some(Tlp::Clear),
             ..ImportDefaults::default()
@@ -450,6 +458,7 @@ mod tests {
             Tlp::Green,
             "relabelling overrides the unknown marking but not the TLP label"
         );
+
         let amber = marked(Some(Tlp::Amber))
             .decide("m", &ImportDefaults::default())
             .expect_err("too strict");
@@ -479,6 +488,7 @@ mod tests {
         for (text, tlp) in cases {
             assert_eq!(parse_tlp_tag(text), tlp, "{text}");
         }
+
         assert_eq!(
             find_tlp_in_text("Disclosure is not limited. (TLPv2: TLP:CLEAR)"),
             Some(Tlp::Clear)

@@ -167,6 +167,7 @@ pub(super) fn detect(head: &str) -> Option<Format> {
     {
         return Some(Format::Csv);
     }
+
     let listed = lines()
         .filter(|line| {
             list_row(line)
@@ -238,6 +239,7 @@ fn list_row(line: &str) -> Row {
         Some(("0.0.0.0" | "127.0.0.1", name)) => name,
         _ => value,
     };
+
     let mut row = Row::default();
     row.indicator.value = Some(value.trim().to_owned());
     row.set_comment(rest.trim_start_matches(['#', ';']));
@@ -337,6 +339,7 @@ fn table_rows(text: &str) -> Result<Vec<Row>, ImportProblem> {
         } else {
             add_rows(&guess_columns(&record), &record, &mut rows);
         }
+
         if rows.len() > INDICATORS_TOTAL_MAX {
             break;
         }
@@ -382,15 +385,18 @@ fn add_rows(columns: &[Column], record: &csv::StringRecord, rows: &mut Vec<Row>)
             .zip(columns)
             .filter(|(cell, _)| !cell.is_empty())
     };
+
     let mut row = Row::default();
     for (cell, column) in cells() {
         set_cell(&mut row, column, cell);
     }
+
     if !columns.contains(&Column::Value) {
         for (cell, column) in cells() {
             let Column::Typed(kind) = column else {
                 continue;
             };
+
             let indicator = Indicator {
                 kind: kind.clone(),
                 value: Some(cell.to_owned()),
@@ -400,6 +406,7 @@ fn add_rows(columns: &[Column], record: &csv::StringRecord, rows: &mut Vec<Row>)
                 indicator,
                 ..row.clone()
             });
+
             if rows.len() > INDICATORS_TOTAL_MAX {
                 return;
             }

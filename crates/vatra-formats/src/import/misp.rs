@@ -123,6 +123,7 @@ fn event_id(event: &Event<'_>) -> Result<String, ImportProblem> {
     let Some(uuid) = event.fields.text("uuid") else {
         return Err(ImportProblem::new("uuid", "is missing: not a MISP event"));
     };
+
     let uuid = uuid.to_ascii_lowercase();
     if !is_uuid(&uuid) {
         return Err(ImportProblem::new(
@@ -130,6 +131,7 @@ fn event_id(event: &Event<'_>) -> Result<String, ImportProblem> {
             format!("is not a UUID: {:?}", excerpt(&uuid)),
         ));
     }
+
     Ok(format!(
         "misp:{uuid}{}",
         if event.is_selection { "/selection" } else { "" }
@@ -165,6 +167,7 @@ fn build(
     let mut builder = DraftBuilder::new(external_id, kind, severity, decision.tlp);
     builder.raise_tlp(open_minimum.unwrap_or(decision.tlp));
     count(skipped, LOCAL_TAG, Tags::parse(&event.fields).local.len());
+
     let uuid = event
         .fields
         .text("uuid")
@@ -179,6 +182,7 @@ fn build(
     } else {
         &title
     });
+
     if let Some(note) = &decision.note {
         builder.add_note(note);
     }
@@ -264,7 +268,8 @@ fn add_reports(
     defaults: &ImportDefaults,
     skipped: &mut BTreeMap<String, usize>,
 ) {
-    let (mut restricted, mut unreadable) = (0, 0);
+    let mut restricted = 0;
+    let mut unreadable = 0;
     for report in elements(event.fields.get("EventReport")).0 {
         let Some(report) = parse_object(report) else {
             unreadable += 1;
@@ -279,6 +284,7 @@ fn add_reports(
             restricted += 1;
             continue;
         }
+
         if let Some(content) = report.text("content") {
             if let Some(name) = report.text("name") {
                 push_paragraph(&mut builder.body, &format!("# {name}"));
@@ -286,6 +292,7 @@ fn add_reports(
             push_paragraph(&mut builder.body, &content);
         }
     }
+
     builder.add_count_note(
         restricted,
         "event reports with a stricter distribution were left out.",
@@ -306,7 +313,8 @@ fn add_analyst_notes(
         .into_iter()
         .map(|note| (note.text("note").unwrap_or_default(), note));
     let opinions = event.fields.objects("Opinion").into_iter().map(|opinion| {
-        let (value, comment) = (opinion.text("opinion"), opinion.text("comment"));
+        let value = opinion.text("opinion");
+        let comment = opinion.text("comment");
         let text = format!(
             "Opinion, 0 to 100: {}. {}",
             value.unwrap_or_default(),
@@ -314,6 +322,7 @@ fn add_analyst_notes(
         );
         (text.into(), opinion)
     });
+
     let mut omitted = 0;
     for (text, remark) in notes.chain(opinions) {
         match remark.time("created").or_else(|| remark.time("modified")) {
@@ -323,6 +332,7 @@ fn add_analyst_notes(
             _ => omitted += 1,
         }
     }
+
     builder.add_count_note(
         omitted,
         "notes without a time or with a stricter distribution were left out.",
@@ -335,6 +345,7 @@ fn add_provenance(builder: &mut DraftBuilder, event: &Event<'_>, uuid: &str) {
         id: Some(uuid.to_owned()),
         ..Reference::default()
     });
+
     let org = event
         .fields
         .object("Orgc")
@@ -347,6 +358,7 @@ fn add_provenance(builder: &mut DraftBuilder, event: &Event<'_>, uuid: &str) {
         )),
         false => builder.add_note(&format!("Imported from MISP event {uuid}{org}.")),
     }
+
     if let Some(extended) = event.fields.text("extends_uuid") {
         builder.add_note(&format!("It extends MISP event {extended}."));
     }
@@ -371,6 +383,7 @@ fn part_label(
         ..
     } = Tags::parse(part);
     let mut label = label.without_accepted(defaults);
+
     count(skipped, LOCAL_TAG, local.len());
     label.merge(local_label);
     label.merge(Label::from_tlp_properties(part));
@@ -405,6 +418,7 @@ fn has_restricted_distribution(part: &Fields<'_>) -> bool {
             .is_some_and(|group| group.get() != "[]")
             || part.number("sharing_group_id").is_some_and(|id| id != 0);
     }
+
     distributions.any(|value| {
         !matches!(
             scalar(value).and_then(|text| crate::import::json::number(&text)),

@@ -46,6 +46,7 @@ fn parse_line(line: &[u8], defaults: &ImportDefaults) -> Result<AlertDraft, Impo
         );
         return Err(ImportProblem::new("", detail));
     }
+
     if let Err(error) = std::str::from_utf8(line) {
         return Err(ImportProblem::new(
             "",
@@ -55,6 +56,7 @@ fn parse_line(line: &[u8], defaults: &ImportDefaults) -> Result<AlertDraft, Impo
             ),
         ));
     }
+
     if json::is_too_deep(line) {
         return Err(ImportProblem::new(
             "",

@@ -32,15 +32,18 @@ pub fn merge_partial(ops: &mut Vec<Op>, alert: &AlertView) {
     let Some(new) = Body::parse(&body) else {
         return;
     };
+
     if let Some(old) = alert.body.as_deref().and_then(Body::parse) {
         replace_text(ops, "body", alert.body.as_deref(), &old.merged(&new));
     }
+
     if let (Some(mut merged), Some(old)) =
         (text_of(ops, "instruction"), alert.instruction.as_deref())
     {
         if old.contains(&merged) {
             merged.clear();
         }
+
         let kept = Vec::from_iter(
             old.split("\n\n")
                 .filter(|paragraph| !merged.contains(paragraph)),
@@ -53,6 +56,7 @@ pub fn merge_partial(ops: &mut Vec<Op>, alert: &AlertView) {
             &truncate(merged, INSTRUCTION_BYTES_MAX),
         );
     }
+
     // This is the fallback for an item that names no sector.
     let fallback = Sector::DigitalInfrastructure.as_str();
     ops.retain(|op| !matches!(op, Op::Add { set, key, .. } if set == "sectors" && key == fallback));
@@ -94,9 +98,11 @@ impl<'a> Body<'a> {
         let mut lists = [""; 3];
         for (list, heading) in lists.iter_mut().zip(HEADINGS).rev() {
             if let Some((before, lines)) = text.rsplit_once(&format!("{heading}\n\n")) {
-                (text, *list) = (before.trim_end(), lines);
+                text = before.trim_end();
+                *list = lines;
             }
         }
+
         let is_imported = notes
             .lines()
             .any(|line| line.starts_with("Imported from ") || line.starts_with(EXCERPT));
@@ -117,6 +123,7 @@ impl<'a> Body<'a> {
                 push_paragraph(&mut body, &format!("{heading}\n\n{}", lines.join("\n")));
             }
         }
+
         // The counts in the new notes describe the partial input, not the alert.
         let added = new
             .notes
@@ -149,7 +156,8 @@ mod tests {
         "Old text.\n\nRelated objects:\n\n- malware: A\n\nImported from STIX report--1.";
 
     fn merged(texts: &[(&str, &str)]) -> Vec<Op> {
-        let (body, instruction) = (Some(OLD.to_owned()), Some("Patch.\n\nIsolate.".to_owned()));
+        let body = Some(OLD.to_owned());
+        let instruction = Some("Patch.\n\nIsolate.".to_owned());
         let mut ops = sets(texts);
         merge_partial(
             &mut ops,
@@ -175,6 +183,7 @@ mod tests {
         let notes =
             "2 objects that it refers to are not in the bundle.\nImported from STIX report--1.";
         assert!(merged(&[("body", notes), ("instruction", "Isolate.")]).is_empty());
+
         let new = format!("New text.\n\nRelated objects:\n\n- tool: B\n\n{notes}");
         let expected = "New text.\n\nRelated objects:\n\n- malware: A\n- tool: B\n\nImported from STIX report--1.";
         assert_eq!(

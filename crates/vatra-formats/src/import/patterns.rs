@@ -210,7 +210,8 @@ pub(crate) fn hash_name(kind: &str) -> Option<&'static str> {
 
 fn traffic(side: &str, value: &str) -> Option<String> {
     let (ip, port) = split_composite(value)?;
-    let (kind, port): (_, u16) = (address_type(ip)?, port.parse().ok()?);
+    let kind = address_type(ip)?;
+    let port: u16 = port.parse().ok()?;
     Some(format!(
         "[network-traffic:{side}_ref.type = '{kind}' AND network-traffic:{side}_ref.value = {} AND \
          network-traffic:{side}_port = {port}]",
@@ -284,6 +285,7 @@ pub(crate) fn unquote(literal: &str) -> Option<String> {
             c => text.push(c),
         }
     }
+
     (!text.is_empty()).then_some(text)
 }
 
@@ -332,6 +334,7 @@ mod tests {
             );
             assert!(is_indicator(kind), "{kind}");
         }
+
         for (kind, value) in [
             ("ip-dst", "not an address"),
             ("ip-dst", "1.2.3.4/99"),
@@ -340,6 +343,7 @@ mod tests {
         ] {
             assert_eq!(from_misp(kind, value), None, "{kind} {value}");
         }
+
         assert!(!is_indicator("comment") && !is_indicator("filename|text"));
         assert!(INDICATOR_TYPES.is_sorted());
     }
@@ -358,6 +362,7 @@ mod tests {
                 Some((kind, value.to_owned()))
             );
         }
+
         for pattern in [
             "[a:b = 'c']",
             "[url:value = 'a' OR url:value = 'b']",

@@ -11,6 +11,7 @@ pub(crate) fn from_tag(tag: &str) -> Option<Sector> {
     if let Some(name) = lower.strip_prefix("sector:") {
         return Sector::find(name.trim_matches('"'));
     }
+
     let (machine, value) = lower.split_once('=')?;
     let value = value.trim_matches('"');
     match machine {

@@ -57,10 +57,12 @@ pub(crate) fn read<'a>(
             problem,
         )))
     };
+
     let document = Items::from_list_or_single(bytes, "objects");
     if let Some(problem) = document.problem("objects") {
         return reject(problem);
     }
+
     if let Some(version) = document.head("spec_version")
         && !version.starts_with("2.")
     {
@@ -70,6 +72,7 @@ pub(crate) fn read<'a>(
         );
         return reject(ImportProblem::new("spec_version", detail));
     }
+
     let (bundle, unreadable) = Bundle::new(&document.items, defaults);
     let (exported, alerts): (Vec<usize>, Vec<usize>) = bundle
         .alerts()
@@ -116,6 +119,7 @@ impl FormatReader for Reader<'_> {
         if let Some(unreadable) = self.unreadable.next() {
             return Some(unreadable);
         }
+
         let Some(root) = self.alerts.next() else {
             if !std::mem::replace(&mut self.is_counted, true) {
                 self.count_exported(skipped);
@@ -123,6 +127,7 @@ impl FormatReader for Reader<'_> {
             }
             return None;
         };
+
         let index = match root {
             Root::Object(index) => index,
             Root::Group(members, id) => return Some(self.import_group(&members, id, skipped)),
@@ -136,11 +141,13 @@ impl FormatReader for Reader<'_> {
                 ImportProblem::new("id", detail),
             ));
         }
+
         let modified = self.bundle.modified(index);
         if self.bundle.objects[index].is_revoked {
             self.consumed.insert(index);
             return Some(Imported::withdrawn(location, id, modified, None));
         }
+
         let builder = self.build_draft(index, &id);
         let imported = Imported::built(location, id, builder, self.defaults, skipped);
         Some(Imported {
@@ -170,6 +177,7 @@ impl Reader<'_> {
                 .max();
             return Imported::withdrawn(location, id, modified, None);
         }
+
         let builder = self.bundle.read(members[0]).and_then(|first| {
             let decision = self
                 .bundle
@@ -183,9 +191,11 @@ impl Reader<'_> {
                     .as_deref()
                     .unwrap_or("STIX indicators"),
             );
+
             if let Some(note) = &decision.note {
                 builder.add_note(note);
             }
+
             builder.handling = self.bundle.handling(&first);
             let mut contents = PartCollector::new(&self.bundle, self.defaults, &mut builder);
             contents.collect_group(members)?;
@@ -214,6 +224,7 @@ impl Reader<'_> {
             let problem = ImportProblem::new("labels", "the object belongs to an exercise");
             return Err(problem.caused_by(ProblemCause::Exercise));
         }
+
         let kind = &*self.bundle.objects[index].kind;
         let decision = self
             .bundle
@@ -229,6 +240,7 @@ impl Reader<'_> {
         if let Some(note) = &decision.note {
             builder.add_note(note);
         }
+
         builder.handling = self.bundle.handling(&object);
         add_common_properties(&mut builder, &object);
         match kind {
@@ -236,7 +248,9 @@ impl Reader<'_> {
             "vulnerability" => contents::add_vulnerability(&mut builder, &object),
             _ => {}
         }
+
         let mut contents = PartCollector::new(&self.bundle, self.defaults, &mut builder);
+
         // Only a container lists its parts. The relationships of any other object may be in another file.
         let is_open_ended = !self.bundle.objects[index].is_container && kind != "indicator";
         contents.is_partial =
@@ -264,6 +278,7 @@ impl Reader<'_> {
             let Ok(report) = self.bundle.read(index) else {
                 continue;
             };
+
             let refs = ["object_refs", "created_by_ref"]
                 .into_iter()
                 .flat_map(|key| report.texts(key));
@@ -297,12 +312,14 @@ impl Reader<'_> {
                 }),
                 _ => false,
             };
+
             if !is_included {
                 *skipped
                     .entry(single_line(kind, TITLE_CHARS_MAX).text)
                     .or_default() += 1;
             }
         }
+
         if self.has_more_pages {
             skipped.insert("further pages of the server".to_owned(), 1);
         }
@@ -333,6 +350,7 @@ fn alert_kind(kind: &str, object: &Fields<'_>) -> AlertKind {
     {
         return named;
     }
+
     let types = object.texts("report_types");
     let has_type = |word: &str| kind == word || types.iter().any(|report_type| report_type == word);
     match kind {
@@ -356,6 +374,7 @@ fn severity(object: &Fields<'_>) -> Severity {
     {
         return named;
     }
+
     let word = property(
         object,
         &[
@@ -409,6 +428,7 @@ fn add_common_properties(builder: &mut DraftBuilder, object: &Fields<'_>) {
         &mut builder.body,
         &object.text("content").unwrap_or_default(),
     );
+
     if let Some(priority) = property(object, &["priority", "x_opencti_priority"]) {
         push_paragraph(
             &mut builder.body,
@@ -418,10 +438,12 @@ fn add_common_properties(builder: &mut DraftBuilder, object: &Fields<'_>) {
             ),
         );
     }
+
     builder.lang = object.text("lang").map(|lang| lang.into_owned());
     builder.confidence = object
         .number("confidence")
         .filter(|confidence| (0..=100).contains(confidence));
+
     let times = ["published", "valid_from", "created"];
     builder.effective = times.iter().find_map(|key| object.time(key));
     builder.onset = object.time("first_seen");

@@ -22,6 +22,7 @@ pub(crate) fn single_line(text: &str, chars_max: usize) -> Line {
         if gap == 1 {
             out.push(' ');
         }
+
         chars += gap;
         for c in word.chars() {
             if chars >= chars_max {
@@ -34,6 +35,7 @@ pub(crate) fn single_line(text: &str, chars_max: usize) -> Line {
             chars += 1;
         }
     }
+
     Line {
         text: out,
         is_complete: true,
@@ -70,6 +72,7 @@ pub(crate) fn push_paragraph(body: &mut String, text: &str) {
     if text.is_empty() {
         return;
     }
+
     if !body.is_empty() {
         body.push_str("\n\n");
     }
@@ -82,11 +85,13 @@ pub(crate) fn truncate(mut text: String, bytes_max: usize) -> String {
     if text.len() <= bytes_max {
         return text;
     }
+
     let mark = format!("\n{TRUNCATION_MARKER}");
     let mut end = bytes_max.saturating_sub(mark.len());
     while !text.is_char_boundary(end) {
         end -= 1;
     }
+
     text.truncate(end);
     text.push_str(&mark);
     text

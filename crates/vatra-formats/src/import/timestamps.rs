@@ -104,6 +104,7 @@ mod tests {
                 "{text}"
             );
         }
+
         for none in [
             "",
             "0",

@@ -35,7 +35,8 @@ pub struct Cards {
 /// Fails if the text has no card, has more than [`CARDS_MAX`], or ends within a card.
 pub fn read(text: &str) -> Result<Cards, DraftError> {
     let mut parser = Parser::new(text.trim_start_matches('\u{feff}')).strict();
-    let (mut cards, mut count) = (Cards::default(), 0);
+    let mut cards = Cards::default();
+    let mut count = 0;
     loop {
         match parser.entry() {
             Entry::VCard(_) if count == CARDS_MAX => {
@@ -78,9 +79,11 @@ fn add_card(cards: &mut Cards, mut card: VCard, number: usize) {
             "only the first {PROPERTIES_MAX} properties were read"
         ));
     }
+
     let Some(contact) = contact_of(&card, &mut warn) else {
         return;
     };
+
     if cards
         .contacts
         .iter()
@@ -169,11 +172,13 @@ fn add_details(
     add("the time zone", &|draft| {
         draft.tz = first_value(card, VCardProperty::Tz)
     });
+
     for phone in entries(card, VCardProperty::Tel).filter_map(phone_of) {
         add("a number", &|draft| {
             push_new(&mut draft.phones, phone.clone())
         });
     }
+
     for address in values(card, VCardProperty::Email) {
         let email = Email {
             address,
@@ -183,6 +188,7 @@ fn add_details(
             push_new(&mut draft.emails, email.clone())
         });
     }
+
     for language in std::collections::BTreeSet::from_iter(values(card, VCardProperty::Lang)) {
         add("a language", &|draft| {
             draft.languages.push(language.clone())
@@ -289,6 +295,7 @@ fn phone_usage(entry: &VCardEntry) -> Option<PhoneUsage> {
             _ => false,
         })
     };
+
     let usages = [
         (Some(VCardType::Fax), "fax", PhoneUsage::Fax),
         (
@@ -358,6 +365,7 @@ mod tests {
                 .iter()
                 .map(|it| json!([it.name, it.role, it.tlp, it.phones])),
         );
+
         let expected = [
             json!(["Ян Кіт", null, null,
                 [{"number": "+380 50 555 0100", "usage": "mobile"}, {"number": "+380 44 555 0101", "usage": "fax"}]]),
@@ -374,12 +382,10 @@ mod tests {
 
     #[test]
     fn exported_card_keeps_its_numbers_and_label() {
-        let (
-            Fixture {
-                history, publisher, ..
-            },
-            original,
-        ) = (Fixture::active(), contact());
+        let Fixture {
+            history, publisher, ..
+        } = Fixture::active();
+        let original = contact();
         let original = vatra_model::view::ContactView {
             tlp: Tlp::AmberStrict,
             ..original
@@ -393,10 +399,9 @@ mod tests {
                     .map(|it| (it.key(), it.usage.filter(|it| *it != PhoneUsage::Voice))),
             )
         };
-        assert_eq!(
-            (&contacts[0].name, contacts[0].tlp),
-            (&original.name, Some(original.tlp))
-        );
+
+        assert_eq!(&contacts[0].name, &original.name);
+        assert_eq!(contacts[0].tlp, Some(original.tlp));
         assert_eq!(
             (numbers(&contacts[0].phones), warnings),
             (numbers(&original.phones), Vec::new())

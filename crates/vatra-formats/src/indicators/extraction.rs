@@ -81,7 +81,9 @@ struct Word<'a> {
 
 impl<'a> Word<'a> {
     fn new(written: &'a str, line: usize) -> Word<'a> {
-        let (mut plain, mut offsets, mut at) = (String::new(), Vec::new(), 0);
+        let mut plain = String::new();
+        let mut offsets = Vec::new();
+        let mut at = 0;
         while let Some(c) = written[at..].chars().next() {
             let closing = written[at..]
                 .bytes()
@@ -101,6 +103,7 @@ impl<'a> Word<'a> {
             offsets.resize(plain.len(), at);
             at += piece.len();
         }
+
         Word {
             written,
             line,
@@ -127,7 +130,9 @@ impl<'a> Word<'a> {
 
     /// Returns the end of the URL whose authority starts at `start`: before an unbalanced bracket and final punctuation.
     fn url_end(&self, start: usize) -> usize {
-        let (rest, mut depth, mut has_path) = (&self.plain[start..], 0, false);
+        let rest = &self.plain[start..];
+        let mut depth = 0;
+        let mut has_path = false;
         let length = rest.find(|c| {
             depth += i64::from("([{".contains(c)) - i64::from(")]}".contains(c));
             has_path |= "/?#".contains(c);
@@ -175,7 +180,8 @@ impl Scanner {
 
     /// Handles a maximal run of name characters and any path that follows it. Returns the offset at which to continue.
     fn scan_run(&mut self, word: &Word<'_>, run: Range<usize>) -> usize {
-        let (text, rest) = (&word.plain[run.clone()], &word.plain[run.end..]);
+        let text = &word.plain[run.clone()];
+        let rest = &word.plain[run.end..];
         if let Some(before) = text.strip_suffix(':')
             && rest.starts_with("//")
         {
@@ -185,10 +191,12 @@ impl Scanner {
                     .len();
             return self.add_whole(word, scheme..word.url_end(run.end + 2), "not a valid URL");
         }
+
         let mut span = word.trim(run.clone(), &['.', '-', '_', '+', '@']);
         if word.value(&span).is_none() {
             span = self.strip_label(word, span);
         }
+
         if rest.starts_with('/') && span.end == run.end {
             let name = &word.plain[span.clone()];
             let digits = rest[1..].bytes().take_while(u8::is_ascii_digit).count();
@@ -202,6 +210,7 @@ impl Scanner {
                     "not a valid network",
                 );
             }
+
             let host = span.start..span.start + name.find(':').unwrap_or(name.len());
             if matches!(
                 word.value(&host),
@@ -210,6 +219,7 @@ impl Scanner {
                 return self.add_whole(word, span.start..word.url_end(run.end), "not a valid URL");
             }
         }
+
         self.add_candidate(word, span);
         run.end
     }
@@ -266,6 +276,7 @@ impl Scanner {
                 self.add_candidate(word, first);
                 self.add_candidate(word, second);
             }
+
             return;
         }
 
@@ -469,6 +480,7 @@ mod tests {
             Vec::from_iter(result.found.iter().map(|found| (&*found.text, found.line))),
             [("Bad[.]example", 2)]
         );
+
         let rejected = Vec::from_iter(
             result
                 .rejected
@@ -487,10 +499,17 @@ mod tests {
 
     proptest! {
         #[test]
-        fn reported_text_is_in_the_input(text in r"([\[\]().:/@, -]|\[\.\]|\[://\]|://|hxxp|a\.com|1\.2\.3\.4|ї|\PC){0,24}") {
+        fn reported_text_is_in_the_input(
+            text in r"([\[\]().:/@, -]|\[\.\]|\[://\]|://|hxxp|a\.com|1\.2\.3\.4|ї|\PC){0,24}",
+        ) {
             let result = extract(&text);
             prop_assert!(result.found.iter().all(|found| text.contains(&found.text)));
-            prop_assert!(result.rejected.iter().all(|rejected| text.contains(&rejected.text)));
+            prop_assert!(
+                result
+                    .rejected
+                    .iter()
+                    .all(|rejected| text.contains(&rejected.text))
+            );
         }
     }
 }

@@ -85,6 +85,7 @@ pub(crate) fn hazard(value: &Observable) -> Option<&'static str> {
             if network.prefix_len() < prefix_min {
                 return Some("very wide prefix");
             }
+
             let overlaps = |range: &IpNet| range.contains(&network) || network.contains(range);
             SPECIAL_RANGES
                 .iter()

@@ -58,6 +58,7 @@ pub(crate) fn parse(text: &str) -> Pattern<'_> {
                 pattern.is_disjunction = false;
                 continue;
             };
+
             let before = pattern.equalities.len();
             let values = operands
                 .iter()
@@ -65,11 +66,13 @@ pub(crate) fn parse(text: &str) -> Pattern<'_> {
             pattern
                 .equalities
                 .extend(values.map(|value| Equality { path, value }));
+
             let is_whole = comparison.len() == alternative.len()
                 && pattern.equalities.len() - before == operands.len();
             pattern.is_disjunction &= is_whole;
         }
     }
+
     pattern
 }
 
@@ -88,6 +91,7 @@ pub(crate) fn file_hash(text: &str) -> Option<(String, String)> {
     {
         return None;
     }
+
     let values = Vec::from_iter(
         parse(text)
             .equalities
@@ -105,6 +109,7 @@ pub(crate) fn file_hash(text: &str) -> Option<(String, String)> {
     if hashes().any(|hash| hash.type_name() == strongest.type_name() && hash != strongest) {
         return None;
     }
+
     Some(
         match values
             .iter()
@@ -136,7 +141,9 @@ fn tokens(mut rest: &str) -> impl Iterator<Item = &str> {
 }
 
 fn word_length(text: &[u8]) -> usize {
-    let (mut at, mut is_quoted, mut is_index) = (0, false, false);
+    let mut at = 0;
+    let mut is_quoted = false;
+    let mut is_index = false;
     while let Some(byte) = text.get(at) {
         match byte {
             b'\\' if is_quoted => at += 1,
@@ -149,5 +156,6 @@ fn word_length(text: &[u8]) -> usize {
         }
         at += 1;
     }
+
     at.min(text.len())
 }

@@ -58,10 +58,9 @@ fn problem(bytes: &[u8]) -> String {
 fn real_messages_keep_their_areas_languages_and_encoding() {
     let fire = draft(AUSTRALIA);
     let area = json!({"description": "Yerong Creek Structure Fire", "codes": ["AU-NSW"], "circles": ["-35.3888,147.0598 25.0"]});
-    assert_eq!(
-        (json!(fire.areas), json!(fire.countries), fire.tlp),
-        (json!([area]), json!(["AU"]), Tlp::Clear)
-    );
+    assert_eq!(json!(fire.areas), json!([area]));
+    assert_eq!(json!(fire.countries), json!(["AU"]));
+    assert_eq!(fire.tlp, Tlp::Clear);
     assert!(
         fire.instruction
             .is_some_and(|text| text.contains("Evacuate"))
@@ -73,12 +72,10 @@ fn real_messages_keep_their_areas_languages_and_encoding() {
         Some("cap:cap@ec.gc.ca|2.49.0.1.124.a3f342a4.2012")
     );
     assert_eq!(storm.title, "All clear: severe thunderstorm watch");
+    assert_eq!(storm.lang.as_deref(), Some("en-CA"));
     assert_eq!(
-        (
-            storm.lang.as_deref(),
-            json!(Vec::from_iter(storm.translations.keys()))
-        ),
-        (Some("en-CA"), json!(["fr-CA"]))
+        json!(Vec::from_iter(storm.translations.keys())),
+        json!(["fr-CA"])
     );
     assert!(storm.areas.len() == 2 && storm.areas.iter().all(|area| area.polygons.len() == 1));
 
@@ -105,18 +102,14 @@ fn messages_of_one_chain_yield_only_the_latest() {
         message(2, "Update", &[1]),
     ];
     let latest = draft(feed(&messages).as_bytes());
-    assert_eq!(
-        (latest.external_id.as_deref(), latest.title.as_str()),
-        (Some("cap:desk|m1"), "Outage 3")
-    );
+    assert_eq!(latest.external_id.as_deref(), Some("cap:desk|m1"));
+    assert_eq!(latest.title.as_str(), "Outage 3");
     assert_eq!(
         message_ids(latest.external_id.as_deref(), &latest.timeline),
         ["cap:desk|m1", "cap:desk|m2", "cap:desk|m3"]
     );
-    assert_eq!(
-        (latest.severity, latest.class),
-        (Severity::Severe, Some(Class::Priority))
-    );
+    assert_eq!(latest.severity, Severity::Severe);
+    assert_eq!(latest.class, Some(Class::Priority));
 
     messages.extend([message(4, "Alert", &[]), message(5, "Cancel", &[3, 4])]);
     let items = all(
@@ -137,7 +130,8 @@ fn messages_of_one_chain_yield_only_the_latest() {
 
 #[test]
 fn only_actual_messages_within_their_scope_are_imported() {
-    let (alert, defaults) = (message(1, "Alert", &[]), ImportDefaults::default());
+    let alert = message(1, "Alert", &[]);
+    let defaults = ImportDefaults::default();
     for status in ["Test", "System", "Draft"] {
         let file = alert.replace("Actual", status);
         assert!(all(file.as_bytes(), Format::Cap, &defaults).is_empty());
@@ -146,6 +140,7 @@ fn only_actual_messages_within_their_scope_are_imported() {
             [(format!("{status} message"), 1)]
         );
     }
+
     let outcome = |old: &str, new: &str, defaults: &ImportDefaults| match all(
         alert.replace(old, new).as_bytes(),
         Format::Cap,
@@ -158,6 +153,7 @@ fn only_actual_messages_within_their_scope_are_imported() {
         Ok(ImportedItem::Withdrawn { .. }) => panic!("withdrawn"),
         Err(problem) => Err(problem.cause),
     };
+
     let restricted = |terms: &str| format!("Restricted</scope><restriction>{terms}</restriction>");
     assert_eq!(
         outcome("Actual", "Exercise", &defaults),
@@ -179,6 +175,7 @@ fn only_actual_messages_within_their_scope_are_imported() {
         outcome("Public", "Private", &defaults),
         Err(ProblemCause::TooStrict)
     );
+
     let sealed = ImportDefaults {
         audience: Some(vec!["LT".to_owned()]),
         ..ImportDefaults::default()
@@ -257,6 +254,7 @@ fn invalid_documents_are_rejected_with_line_and_column() {
         let found = problem(file.as_bytes());
         assert!(found.contains(expected), "{found}");
     }
+
     assert_eq!(
         problem(b"<a>\n\xff</a>"),
         "invalid UTF-8 (line 2, column 1)"
@@ -266,11 +264,13 @@ fn invalid_documents_are_rejected_with_line_and_column() {
 #[test]
 fn index_lists_the_messages_that_it_does_not_contain() {
     let links = feed_links(INDEX).unwrap();
+    assert_eq!(links.len(), 2);
     assert_eq!(
-        (links.len(), links[0].updated.as_deref()),
-        (2, Some("Fri, 04 Feb 2011 20:20:00 GMT"))
+        links[0].updated.as_deref(),
+        Some("Fri, 04 Feb 2011 20:20:00 GMT")
     );
     assert!(links[0].url.ends_with("3167113") && feed_links(EMBEDDED).unwrap().is_empty());
+
     let atom = br#"<feed><entry><link href="/page"/><link type="application/cap+xml" href="/1.xml"/></entry></feed>"#;
     assert_eq!(
         feed_links(atom),

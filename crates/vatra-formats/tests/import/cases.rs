@@ -45,11 +45,10 @@ fn opencti_case_becomes_one_alert() {
         Format::Stix,
     );
     assert_eq!(draft.title, "Ransomware at a district hospital");
-    assert_eq!(
-        (draft.kind, draft.severity),
-        (AlertKind::Incident, Severity::Severe)
-    );
+    assert_eq!(draft.kind, AlertKind::Incident);
+    assert_eq!(draft.severity, Severity::Severe);
     assert_eq!(values(&draft), [("ipv4-addr", "203.0.113.90")]);
+
     let body = draft.body.expect("has a body");
     assert!(
         body.contains("Priority at its source: P1.")
@@ -65,6 +64,7 @@ fn misp_float_timestamps_and_offsets_without_colon_are_parsed() {
         Format::Misp,
     );
     assert_eq!(text(draft.effective), "2025-12-01T08:01:40.000Z");
+
     let draft = single_draft(
         include_bytes!("../../data/cases/misp-offset-without-colon.json"),
         Format::Misp,
@@ -77,13 +77,8 @@ fn misp_float_timestamps_and_offsets_without_colon_are_parsed() {
         text(draft.indicators[0].last_seen),
         "2026-11-25T14:06:22.000Z"
     );
-    assert_eq!(
-        (
-            draft.indicators[0].valid_from,
-            draft.indicators[0].valid_until
-        ),
-        (None, None)
-    );
+    assert_eq!(draft.indicators[0].valid_from, None);
+    assert_eq!(draft.indicators[0].valid_until, None);
 }
 
 #[test]
@@ -101,10 +96,8 @@ fn link_only_event_is_not_vulnerability() {
 #[test]
 fn stix_2_0_is_imported() {
     let draft = single_draft(include_bytes!("../../data/cases/stix20.json"), Format::Stix);
-    assert_eq!(
-        (draft.title.as_str(), values(&draft)),
-        ("Advisory in STIX 2.0", vec![("ipv4-addr", "203.0.113.63")])
-    );
+    assert_eq!(draft.title.as_str(), "Advisory in STIX 2.0");
+    assert_eq!(values(&draft), vec![("ipv4-addr", "203.0.113.63")]);
 }
 
 #[test]
@@ -112,10 +105,8 @@ fn attribute_search_result_becomes_alert() {
     let bytes = include_bytes!("../../data/cases/misp-attribute-search.json");
     assert_eq!(detect(bytes, "x.json"), Some(Format::Misp));
     let draft = drafts(bytes, Format::Misp, &unlabelled_is_clear()).remove(0);
-    assert_eq!(
-        (draft.title.as_str(), values(&draft)),
-        ("Scan", vec![("ipv4-addr", "203.0.113.91")])
-    );
+    assert_eq!(draft.title.as_str(), "Scan");
+    assert_eq!(values(&draft), vec![("ipv4-addr", "203.0.113.91")]);
 }
 
 #[test]
@@ -137,6 +128,7 @@ fn unknown_marking_is_rejected_with_remedy() {
             1,
             "the parts of a rejected report must not become separate alerts"
         );
+
         let problem = imported
             .remove(0)
             .result
@@ -147,6 +139,7 @@ fn unknown_marking_is_rejected_with_remedy() {
             "{}",
             problem.detail
         );
+
         let remedy = problem.remedy.expect("the problem has a remedy");
         assert!(
             remedy.contains("ask the source") && remedy.contains("--relabel-tlp"),
@@ -171,10 +164,8 @@ fn updated_item_keeps_external_id_and_changes_draft() {
     ];
     for (format, old, new) in pairs {
         assert_eq!(problems(old, format, &ImportDefaults::default()), []);
-        let (old, new) = (
-            all(old, format, &ImportDefaults::default()),
-            all(new, format, &ImportDefaults::default()),
-        );
+        let old = all(old, format, &ImportDefaults::default());
+        let new = all(new, format, &ImportDefaults::default());
         assert_eq!(old[0].external_id, new[0].external_id);
         // Both catalogues have the same release date, as happens in practice, so only their content differs.
         assert!(
@@ -182,6 +173,7 @@ fn updated_item_keeps_external_id_and_changes_draft() {
         );
         assert_ne!(old[0].result, new[0].result);
     }
+
     let draft = single_draft(
         include_bytes!("../../data/cases/misp-v2.json"),
         Format::Misp,

@@ -52,6 +52,7 @@ fn acs_marking_is_public_only_without_any_other_control() {
         label("identifier", json!("a"), &["tlp:amber"]),
         Err(ProblemCause::TooStrict)
     );
+
     for (field, value) in [
         (
             "further_sharing",
@@ -105,6 +106,7 @@ fn accepted_marking_lowers_nothing_else() {
         Err(ProblemCause::UnknownMarking)
     );
     assert_eq!(stix(&[], &[MARKING]), Err(ProblemCause::Unlabelled));
+
     let attributes = json!([
         {"type": "domain", "value": "a.example", "Tag": ["nato:unclassified"]},
         {"type": "domain", "value": "b.example", "Tag": ["nato:secret"]},
@@ -119,7 +121,8 @@ fn accepted_marking_lowers_nothing_else() {
 
 #[test]
 fn conjunction_about_one_file_becomes_its_hash() {
-    let (md5, sha256) = ("a".repeat(32), "b".repeat(64));
+    let md5 = "a".repeat(32);
+    let sha256 = "b".repeat(64);
     let hash = format!("file:hashes.'SHA-256' = '{}'", sha256.to_uppercase());
     for (pattern, kind, value) in [
         (
@@ -141,10 +144,9 @@ fn conjunction_about_one_file_becomes_its_hash() {
     ] {
         let indicator = json!({"type": "indicator", "id": "indicator--1", "pattern": pattern, "labels": ["tlp:clear"]});
         let found = plain(&indicator, Format::Stix).indicators.remove(0);
-        assert_eq!(
-            (found.kind.as_str(), found.value, found.pattern),
-            (kind, value, Some(pattern))
-        );
+        assert_eq!(found.kind.as_str(), kind);
+        assert_eq!(found.value, value);
+        assert_eq!(found.pattern, Some(pattern));
     }
 }
 
@@ -160,6 +162,7 @@ fn german_ratings_and_unaffected_products_keep_their_meaning() {
             Format::Csaf,
         )
     };
+
     let ratings = ["kritisch", "hoch", "mittel", "niedrig"]
         .map(|rating| advisory(rating, json!([])).severity);
     assert_eq!(
@@ -177,19 +180,15 @@ fn german_ratings_and_unaffected_products_keep_their_meaning() {
         "flags": [{"label": "vulnerable_code_not_present"}], "scores": [{"cvss_v3": {"baseScore": 9.8}}],
     });
     let vex = advisory("critical", json!([unaffected]));
-    assert_eq!(
-        (vex.title.as_str(), vex.severity),
-        ("Not affected: A-1", Severity::Minor)
-    );
+    assert_eq!(vex.title.as_str(), "Not affected: A-1");
+    assert_eq!(vex.severity, Severity::Minor);
     assert!(vex.body.is_some_and(
         |body| body.contains("Not affected:\n\n- P1") && body.contains("code not present")
     ));
     let affected = json!({"cve": "CVE-2026-0002", "product_status": {"known_affected": ["P1"]}});
     let mixed = advisory("mittel", json!([unaffected, affected]));
-    assert_eq!(
-        (mixed.title.as_str(), mixed.severity),
-        ("A-1", Severity::Moderate)
-    );
+    assert_eq!(mixed.title.as_str(), "A-1");
+    assert_eq!(mixed.severity, Severity::Moderate);
     assert!(
         mixed
             .body
@@ -205,6 +204,7 @@ fn results_without_their_contents_are_partial() {
             && is_partial(json!({"Attribute": [], "attribute_count": "3"}))
     );
     assert!(!is_partial(json!({})) && !is_partial(json!({"Attribute": []})));
+
     let campaign =
         json!({"type": "campaign", "id": "campaign--1", "name": "C", "labels": ["tlp:clear"]});
     assert!(plain(&json!({"objects": [campaign]}), Format::Stix).source_partial);

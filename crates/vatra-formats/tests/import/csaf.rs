@@ -21,6 +21,7 @@ fn advisory(changes: Value) -> Value {
 fn advisory_becomes_alert() {
     let file = advisory(json!({})).to_string();
     assert_eq!(detect(file.as_bytes(), "psa.json"), Some(Format::Csaf));
+
     let imported = all(file.as_bytes(), Format::Csaf, &ImportDefaults::default()).remove(0);
     assert_eq!(
         imported.external_id,
@@ -30,23 +31,22 @@ fn advisory_becomes_alert() {
         imported.source_modified.map(|at| at.to_string()).as_deref(),
         Some("2026-11-20T08:00:00.000Z")
     );
+
     let draft = drafts(file.as_bytes(), Format::Csaf, &ImportDefaults::default()).remove(0);
     assert_eq!(draft.title, "PSA-2026 01: Pump controller");
-    assert_eq!(
-        (draft.kind, draft.severity, draft.tlp),
-        (AlertKind::Vulnerability, Severity::Severe, Tlp::Clear)
-    );
+    assert_eq!(draft.kind, AlertKind::Vulnerability);
+    assert_eq!(draft.severity, Severity::Severe);
+    assert_eq!(draft.tlp, Tlp::Clear);
     assert_eq!(draft.sectors, [Sector::Energy, Sector::Water]);
     assert_eq!(draft.vulnerabilities, ["CVE-2026-10001", "CVE-2026-10002"]);
-    assert_eq!(
-        (&draft.classification[..], &draft.actions[..]),
-        (&["cwe:CWE-306".to_owned()][..], &[Action::Patch][..])
-    );
+    assert_eq!(&draft.classification[..], &["cwe:CWE-306".to_owned()][..]);
+    assert_eq!(&draft.actions[..], &[Action::Patch][..]);
     assert_eq!(
         draft.instruction.as_deref(),
         Some("Update to version 2 https://pumps.example/2\n\nTake it off the internet"),
         "remediations are deduplicated"
     );
+
     let history: Vec<&str> = draft
         .timeline
         .iter()
@@ -55,6 +55,7 @@ fn advisory_becomes_alert() {
     assert_eq!(history, ["First version", "Fix for model B"]);
     let body = draft.body.expect("has a body");
     assert!(body.starts_with("Anyone can stop the pumps."));
+
     for part in [
         "Affected products:\n\n- Controller A 1\n",
         "Fixed in:\n\n- Controller A 2\n",
@@ -62,6 +63,7 @@ fn advisory_becomes_alert() {
     ] {
         assert!(body.contains(part), "{part:?} is not in {body:?}");
     }
+
     assert!(
         !body.contains("2026-12-01"),
         "the export date must not appear in the body"
@@ -90,6 +92,7 @@ fn distribution_determines_tlp_outcome() {
         outcome(json!({"tlp": {"label": "WHITE"}, "text": "TLP:AMBER until Monday"})),
         Err(ProblemCause::TooStrict)
     );
+
     let group = json!({"tlp": {"label": "GREEN"}, "sharing_group": {"id": "5bad1dfe-05bc-4c68-a9f3-50e00a016219"}});
     assert_eq!(outcome(group), Err(ProblemCause::TooStrict));
     assert_eq!(
@@ -110,6 +113,7 @@ fn withdrawn_advisory_withdraws_alert() {
             _ => None,
         }
     };
+
     let history = |summary: &str| {
         let revisions = json!([{"date": "2026-11-01T08:00:00Z", "summary": "First version"},
             {"date": "2026-11-20T08:00:00Z", "summary": summary}]);
@@ -124,6 +128,7 @@ fn withdrawn_advisory_withdraws_alert() {
         None,
         "the advisory itself is still active"
     );
+
     for not_withdrawal in [
         "Fixed a typo",
         "Withdrawn the workaround, which does not help; now rated critical",
@@ -132,6 +137,7 @@ fn withdrawn_advisory_withdraws_alert() {
     ] {
         assert_eq!(reason(history(not_withdrawal)), None, "{not_withdrawal}");
     }
+
     for withdrawal in [
         "Withdrawn",
         "This advisory has been withdrawn.",
@@ -140,6 +146,7 @@ fn withdrawn_advisory_withdraws_alert() {
     ] {
         assert_eq!(reason(history(withdrawal)).as_deref(), Some(withdrawal));
     }
+
     assert!(reason(json!({"title": "[Withdrawn] Overflow in a parser"})).is_some());
     assert!(reason(json!({"category": "csaf_withdrawn"})).is_some());
 }
@@ -152,16 +159,15 @@ fn malformed_values_do_not_invalidate_advisory() {
     malformed["vulnerabilities"][0]["scores"] = json!([{"cvss_v3": {"baseScore": "high"}}, null]);
     malformed["vulnerabilities"][1]["cve"] = Value::Null;
     malformed["product_tree"] = json!([]);
+
     let draft = drafts(
         malformed.to_string().as_bytes(),
         Format::Csaf,
         &ImportDefaults::default(),
     )
     .remove(0);
-    assert_eq!(
-        (draft.vulnerabilities.len(), draft.severity),
-        (1, Severity::Moderate)
-    );
+    assert_eq!(draft.vulnerabilities.len(), 1);
+    assert_eq!(draft.severity, Severity::Moderate);
     assert!(
         draft.body.is_some_and(
             |body| body.contains("A vulnerability has no ID.") && body.contains("- A1")

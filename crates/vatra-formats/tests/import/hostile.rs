@@ -97,6 +97,7 @@ fn invalid_utf8_keeps_preceding_items() {
             .position(|&byte| byte == b'V')
             .expect("a letter");
     bytes[at] = 0xff;
+
     let imported = all(&bytes, Format::Kev, &ImportDefaults::default());
     assert!(imported.len() > 20);
     assert!(imported.last().is_some_and(|last| last.result.is_err()));
@@ -115,15 +116,17 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 128, ..ProptestConfig::default() })]
 
     #[test]
-    fn random_bytes_never_panic(bytes in prop::collection::vec(any::<u8>(), 0..2000), format in format()) {
+    fn random_bytes_never_panic(
+        bytes in prop::collection::vec(any::<u8>(), 0..2000),
+        format in format(),
+    ) {
         check(&bytes, format, &permissive_defaults());
         let _ = detect(&bytes, "x.json");
     }
 
     #[test]
     fn random_json_like_text_never_panics(text in r#"([\[\]{},:"\\]|"Event"|"objects"|"response"|null|true|-1e9|"[a-z]"){0,200}"#,
-        format in format())
-    {
+        format in format()) {
         check(text.as_bytes(), format, &permissive_defaults());
         let _ = detect(text.as_bytes(), "x");
     }
@@ -142,9 +145,14 @@ proptest! {
                 0 => bytes[at] = byte,
                 1 => drop(bytes.remove(at)),
                 2 => bytes.insert(at, byte),
-                _ => { let end = (at + 40).min(bytes.len()); let piece = bytes[at..end].to_vec(); bytes.extend(piece); }
+                _ => {
+                    let end = (at + 40).min(bytes.len());
+                    let piece = bytes[at..end].to_vec();
+                    bytes.extend(piece);
+                }
             }
         }
+
         check(&bytes, read_as.unwrap_or(own), &permissive_defaults());
     }
 
@@ -154,7 +162,8 @@ proptest! {
         which in 0..EXTRACTS.len(), seed in any::<u64>(), words in prop::collection::vec(r"(?s).{0,300}", 1..6),
     ) {
         let (bytes, format) = EXTRACTS[which];
-        let mut value: serde_json::Value = serde_json::from_slice(bytes).expect("the extracts are JSON");
+        let mut value: serde_json::Value =
+            serde_json::from_slice(bytes).expect("the extracts are JSON");
         let mut state = seed | 1;
         replace(&mut value, &mut state, &words);
         check(value.to_string().as_bytes(), format, &permissive_defaults());
@@ -164,8 +173,16 @@ proptest! {
     fn truncated_file_yields_prefix_of_items(which in 0..EXTRACTS.len(), cut in any::<Index>()) {
         let (bytes, format) = EXTRACTS[which];
         let whole = all(bytes, format, &unlabelled_is_clear());
-        let part = all(&bytes[..cut.index(bytes.len())], format, &unlabelled_is_clear());
-        for (at, imported) in part.iter().enumerate().filter(|(_, imported)| imported.result.is_ok()) {
+        let part = all(
+            &bytes[..cut.index(bytes.len())],
+            format,
+            &unlabelled_is_clear(),
+        );
+        for (at, imported) in part
+            .iter()
+            .enumerate()
+            .filter(|(_, imported)| imported.result.is_ok())
+        {
             prop_assert_eq!(imported, &whole[at]);
         }
     }
@@ -176,6 +193,7 @@ fn replace(value: &mut serde_json::Value, state: &mut u64, words: &[String]) {
     *state ^= *state << 13;
     *state ^= *state >> 7;
     *state ^= *state << 17;
+
     let pick = *state >> 32;
     if pick.is_multiple_of(16) {
         *value = match pick / 16 % 8 {
@@ -188,13 +206,18 @@ fn replace(value: &mut serde_json::Value, state: &mut u64, words: &[String]) {
         };
         return;
     }
+
     match value {
-        serde_json::Value::Array(items) => items
-            .iter_mut()
-            .for_each(|item| replace(item, state, words)),
-        serde_json::Value::Object(fields) => fields
-            .values_mut()
-            .for_each(|field| replace(field, state, words)),
+        serde_json::Value::Array(items) => {
+            for item in items.iter_mut() {
+                replace(item, state, words);
+            }
+        }
+        serde_json::Value::Object(fields) => {
+            for field in fields.values_mut() {
+                replace(field, state, words);
+            }
+        }
         _ => {}
     }
 }

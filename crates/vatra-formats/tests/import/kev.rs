@@ -19,20 +19,18 @@ fn catalogue(entries: Value) -> Vec<u8> {
 fn entry_becomes_alert() {
     let drafts = drafts(KEV, Format::Kev, &ImportDefaults::default());
     assert_eq!(drafts.len(), 60);
+
     let draft = &drafts[0];
     assert_eq!(draft.external_id.as_deref(), Some("kev:CVE-2025-48384"));
     assert_eq!(
         draft.title,
         "CVE-2025-48384: Git Link Following Vulnerability"
     );
-    assert_eq!(
-        (draft.kind, draft.severity, draft.tlp),
-        (AlertKind::Vulnerability, Severity::Moderate, Tlp::Clear)
-    );
-    assert_eq!(
-        (draft.class, &draft.sectors[..]),
-        (Some(Class::Bulk), &[Sector::DigitalInfrastructure][..])
-    );
+    assert_eq!(draft.kind, AlertKind::Vulnerability);
+    assert_eq!(draft.severity, Severity::Moderate);
+    assert_eq!(draft.tlp, Tlp::Clear);
+    assert_eq!(draft.class, Some(Class::Bulk));
+    assert_eq!(&draft.sectors[..], &[Sector::DigitalInfrastructure][..]);
     assert_eq!(draft.vulnerabilities, ["CVE-2025-48384"]);
     assert_eq!(draft.actions, [Action::Patch]);
     assert_eq!(
@@ -46,6 +44,7 @@ fn entry_becomes_alert() {
             .as_deref()
             .is_some_and(|text| text.ends_with("US federal agencies: 2025-09-15."))
     );
+
     let nvd = draft.references.last().expect("has references");
     assert_eq!(
         nvd.url.as_deref(),
@@ -64,6 +63,7 @@ fn ransomware_entries_are_severe_but_bulk() {
         .collect();
     assert_eq!(severe.len(), 5);
     assert!(severe.iter().all(|draft| draft.class() == Class::Bulk));
+
     let urgent = ImportDefaults {
         class: Some(Class::Priority),
         ..ImportDefaults::default()
@@ -107,6 +107,7 @@ fn invalid_entries_are_reported_and_malformed_values_tolerated() {
         good,
         {"cveID": "CVE-2026-0004", "dateAdded": "2026-11-20T00:00:00+0000"},
     ]));
+
     let expected = [
         (2, "cveID: is not a valid CVE ID: \"CVE-26-1\""),
         (3, "cveID: is missing"),
@@ -121,6 +122,7 @@ fn invalid_entries_are_reported_and_malformed_values_tolerated() {
         problems(&file, Format::Kev, &ImportDefaults::default()),
         expected
     );
+
     let drafts = valid_drafts(&file, Format::Kev, &ImportDefaults::default());
     let titles: Vec<&str> = drafts.iter().map(|draft| draft.title.as_str()).collect();
     assert_eq!(
@@ -154,11 +156,13 @@ fn catalogue_metadata_requires_complete_file() {
             )
         })
     };
+
     let released = |at: &str| Some(("kev:", Some(at.to_owned())));
     assert_eq!(catalogue(V1), released("2026-12-01T10:00:00.000Z"));
     assert_eq!(catalogue(KEV), released("2025-08-25T17:04:19.979Z"));
     let version = br#"{"catalogVersion": "2026.12.01", "vulnerabilities": []}"#;
     assert_eq!(catalogue(version), released("2026-12-01T00:00:00.000Z"));
+
     let entry = r#"{"cveID": "CVE-2026-0001"}"#;
     for part in [
         format!("[{entry}]"),
@@ -179,6 +183,7 @@ fn truncated_catalogue_yields_preceding_entries() {
     let (last, whole) = imported.split_last().expect("has items");
     assert!(whole.len() > 20 && whole.iter().all(|item| item.result.is_ok()));
     assert_eq!(last.location, ItemLocation::Item(whole.len() + 1));
+
     let problem = last
         .result
         .as_ref()

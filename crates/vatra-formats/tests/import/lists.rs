@@ -63,12 +63,11 @@ fn file_becomes_one_alert() {
         let [draft] = &drafts(text.as_bytes(), format, &named("my list.txt"))[..] else {
             panic!("{text}")
         };
-        assert_eq!(
-            (&*draft.title, draft.external_id.as_deref()),
-            ("my list.txt", Some("list:my%20list.txt"))
-        );
+        assert_eq!(&*draft.title, "my list.txt");
+        assert_eq!(draft.external_id.as_deref(), Some("list:my%20list.txt"));
         assert_eq!(describe(draft), expected);
     }
+
     assert_eq!(
         detect(b"Dear colleagues,\nsee bad.example today\n", "mail.txt"),
         None
@@ -81,6 +80,7 @@ fn invalid_values_are_counted_and_named() {
     let [item] = &all(text, Format::List, &named("a"))[..] else {
         panic!("expected one item")
     };
+
     assert!(item.result.is_ok() && item.invalid_indicators[0].contains("203.0.113.999"));
     assert_eq!(
         skipped(text, Format::List, &named("a")),
@@ -91,6 +91,7 @@ fn invalid_values_are_counted_and_named() {
             .1
             .contains("no valid indicator")
     );
+
     let long = "a.example\n".repeat(INDICATORS_TOTAL_MAX + 1);
     for format in [Format::List, Format::Csv] {
         assert!(
@@ -108,18 +109,19 @@ fn values_that_the_source_does_not_want_blocked_are_not_actionable() {
         first("# TLP:GREEN PAP:RED\na.example\n", Format::List).handling,
         [Handling::PapRed]
     );
+
     let table = "value,valid_from,valid_until\na.example,,31.01.2026\nb.example,2026-02-01T00:00:00Z,2026-01-01T00:00:00Z\n";
     let [ended] = &first(table, Format::Csv).indicators[..] else {
         panic!("expected one indicator")
     };
-    assert_eq!(
-        (ended.value.as_deref(), ended.valid_until.is_some()),
-        (Some("b.example"), true)
-    );
+    assert_eq!(ended.value.as_deref(), Some("b.example"));
+    assert!(ended.valid_until.is_some());
+
     let benign = json!({"type": "bundle", "id": "bundle--9d4b2e60-1a7c-4b35-8f02-000000000000", "objects": [{
         "type": "indicator", "id": "indicator--9d4b2e60-1a7c-4b35-8f02-000000000001", "indicator_types": ["benign"],
         "pattern": "[domain-name:value = 'a.example']", "pattern_type": "stix",
     }]});
+
     let passive = json!({"Event": {"uuid": "7c1f0a52-3c0e-4f55-9a57-0d6a1f6f2b01", "info": "Test", "Attribute": [
         {"type": "domain", "value": "a.example", "to_ids": true, "Tag": [{"name": "PAP:RED"}]},
     ]}});
@@ -171,6 +173,7 @@ fn loose_stix_indicators_are_grouped_by_marking() {
         };
         json!({"type": "bundle", "id": "bundle--1", "objects": (0..200).map(indicator).collect::<Value>()}).to_string()
     };
+
     let first = drafts(
         bundle(&[]).as_bytes(),
         Format::Stix,

@@ -48,16 +48,16 @@ fn real_event_becomes_alert() {
         draft.external_id.as_deref(),
         Some("misp:58503e2f-4c78-442d-833f-8ad202de0b81")
     );
-    assert_eq!(
-        (draft.kind, draft.severity, draft.tlp),
-        (AlertKind::Threat, Severity::Moderate, Tlp::Clear)
-    );
+    assert_eq!(draft.kind, AlertKind::Threat);
+    assert_eq!(draft.severity, Severity::Moderate);
+    assert_eq!(draft.tlp, Tlp::Clear);
     assert_eq!(draft.class(), Class::Bulk);
     assert_eq!(
         draft.classification,
         ["Type:OSINT", "misp-galaxy:threat-actor=\"TeleBots\""]
     );
-    assert_eq!((draft.indicators.len(), draft.references.len()), (78, 17));
+    assert_eq!(draft.indicators.len(), 78);
+    assert_eq!(draft.references.len(), 17);
     assert_eq!(
         draft.onset.map(|at| at.to_string()).as_deref(),
         Some("2016-12-13T00:00:00.000Z")
@@ -66,6 +66,7 @@ fn real_event_becomes_alert() {
         draft.effective.map(|at| at.to_string()).as_deref(),
         Some("2016-12-13T18:41:32.000Z")
     );
+
     let server = draft
         .indicators
         .iter()
@@ -75,10 +76,9 @@ fn real_event_becomes_alert() {
         server.pattern.as_deref(),
         Some("[ipv4-addr:value = '93.190.137.212']")
     );
-    assert_eq!(
-        (server.kind.as_str(), server.to_ids),
-        ("ipv4-addr", Some(true))
-    );
+    assert_eq!(server.kind.as_str(), "ipv4-addr");
+    assert_eq!(server.to_ids, Some(true));
+
     let body = draft.body.expect("has a body");
     assert!(body.starts_with("In the second half of 2016"));
     assert!(
@@ -104,6 +104,7 @@ fn unlabelled_event_requires_default_tlp() {
             "{}",
             reported[0].1
         );
+
         let draft = drafts(bytes, Format::Misp, &unlabelled_is_clear()).remove(0);
         assert!(
             draft
@@ -121,6 +122,7 @@ fn restricted_events_are_rejected_unless_relabelled() {
         relabel_tlp: Some(Tlp::Green),
         ..unlabelled_is_clear()
     };
+
     assert!(
         problem(&amber, &unlabelled_is_clear())
             .contains("is labelled TLP:AMBER, so it requires an explicit audience")
@@ -129,6 +131,7 @@ fn restricted_events_are_rejected_unless_relabelled() {
         problem(&sharing_group, &unlabelled_is_clear())
             .contains("restricted to named organisations")
     );
+
     for event in [amber, sharing_group] {
         let draft = draft(&event, &relabel);
         assert_eq!(draft.tlp, Tlp::Green);
@@ -161,6 +164,7 @@ fn restricted_parts_are_omitted_and_counted() {
         "Object": [{"name": "x", "distribution": "4", "Attribute": [attribute("inner.example", json!({}))]}],
         "EventReport": [{"name": "r", "content": "secret", "distribution": "0"}, {"name": "s", "content": "shown"}],
     }));
+
     let draft = draft(&event, &ImportDefaults::default());
     let values: Vec<_> = draft
         .indicators
@@ -173,6 +177,7 @@ fn restricted_parts_are_omitted_and_counted() {
         Tlp::Green,
         "a TLP:GREEN part raises the alert's label"
     );
+
     let body = draft.body.expect("has a body");
     assert!(body.contains("# s\n\nshown") && !body.contains("secret"));
     assert!(body.contains("3 attributes with a stricter label or distribution were left out."));
@@ -198,10 +203,9 @@ fn tags_map_to_draft_fields() {
     );
     assert_eq!(draft.sectors, [Sector::Energy, Sector::Banking]);
     assert_eq!(draft.handling, [Handling::ChathamHouse, Handling::PapRed]);
-    assert_eq!(
-        (draft.kind, draft.confidence, draft.tlp),
-        (AlertKind::Outage, Some(75), Tlp::Green)
-    );
+    assert_eq!(draft.kind, AlertKind::Outage);
+    assert_eq!(draft.confidence, Some(75));
+    assert_eq!(draft.tlp, Tlp::Green);
     assert!(
         !draft
             .classification
@@ -220,6 +224,7 @@ fn large_event_keeps_indicators_up_to_limit() {
             )
             .collect()
     };
+
     let whole = draft(
         &event(json!({"Attribute": attributes(5000)})),
         &ImportDefaults::default(),
@@ -231,6 +236,7 @@ fn large_event_keeps_indicators_up_to_limit() {
             .all(|indicator| indicator.to_ids == Some(true))
     );
     assert!(whole.body.is_some_and(|body| !body.contains("indicators")));
+
     let cut = draft(
         &event(json!({"Attribute": attributes(20_100)})),
         &ImportDefaults::default(),
@@ -254,6 +260,7 @@ fn large_texts_are_truncated_to_fit_one_create() {
     );
     assert_eq!(draft.title.chars().count(), 256);
     assert!(draft.title.ends_with('…'));
+
     let body = draft.body.clone().expect("has a body");
     assert!(
         body.starts_with(&"ї".repeat(300)),
@@ -261,6 +268,7 @@ fn large_texts_are_truncated_to_fit_one_create() {
     );
     assert!(body.contains("\n[cut]"));
     assert_eq!(draft.indicators.len(), 200);
+
     AlertDraft {
         indicators: Vec::new(),
         ..draft
@@ -289,6 +297,7 @@ fn invalid_attributes_are_counted() {
     ] {
         assert!(body.contains(part), "{part:?} is not in {body:?}");
     }
+
     assert_eq!(draft.vulnerabilities, ["CVE-2026-1"]);
     assert_eq!(draft.severity, Severity::Minor);
     assert_eq!(
@@ -328,6 +337,7 @@ fn events_are_unwrapped_from_all_wrappers() {
         assert_eq!(outcomes.len(), 1, "{file}");
         assert!(outcomes[0].result.is_ok(), "{file}");
     }
+
     for nothing in [
         json!({"response": []}),
         json!({"response": {"Attribute": []}}),
@@ -368,6 +378,7 @@ fn restrictions_are_detected_in_all_encodings() {
         json!({"Tag": tags(&["tlp:clear", "de-vs:Einstufung=\"GEHEIM\""])}),
         "unknown marking (de-vs:Einstufung",
     );
+
     for restricted in [
         json!("0"),
         json!(4.0),
@@ -381,18 +392,18 @@ fn restrictions_are_detected_in_all_encodings() {
             "restricted to named organisations",
         );
     }
+
     assert_rejected(
         json!({"SharingGroup": {"name": "x"}}),
         "restricted to named organisations",
     );
+
     let open = draft(
         &event(json!({"distribution": 3.0, "Tag": tags(&["tlp:white", "PAP : AMBER"])})),
         &unlabelled_is_clear(),
     );
-    assert_eq!(
-        (open.tlp, &open.handling[..]),
-        (Tlp::Clear, &[Handling::PapAmber][..])
-    );
+    assert_eq!(open.tlp, Tlp::Clear);
+    assert_eq!(&open.handling[..], &[Handling::PapAmber][..]);
 }
 
 #[test]
@@ -406,6 +417,7 @@ fn search_attributes_are_grouped_by_event() {
             .extend(more.as_object().cloned().expect("an object"));
         attribute
     };
+
     let green = json!({"Tag": [{"name": "tlp:green", "inherited": 1}]});
     let own = json!({"Tag": [{"name": "tlp:clear"}]});
     let results = [
@@ -427,20 +439,18 @@ fn search_attributes_are_grouped_by_event() {
             .as_deref(),
         Some("2025-11-20T00:53:20.000Z")
     );
+
     let problem = imported[1]
         .result
         .as_ref()
         .expect_err("an attribute's own label does not apply to its event");
     assert_eq!(problem.cause, ProblemCause::Unlabelled);
+
     let drafts = valid_drafts(file.as_bytes(), Format::Misp, &ImportDefaults::default());
-    assert_eq!(
-        (
-            drafts[0].title.as_str(),
-            drafts[0].indicators.len(),
-            drafts[0].tlp
-        ),
-        ("A", 2, Tlp::Green)
-    );
+    assert_eq!(drafts[0].title.as_str(), "A");
+    assert_eq!(drafts[0].indicators.len(), 2);
+    assert_eq!(drafts[0].tlp, Tlp::Green);
+
     let orphan = json!([{"type": "domain", "value": "a.example"}]).to_string();
     let problem = all(orphan.as_bytes(), Format::Misp, &unlabelled_is_clear())
         .remove(0)
@@ -462,6 +472,7 @@ fn vulnerability_kind_requires_only_vulnerability_attributes() {
         )
         .kind
     };
+
     let cve = json!({"type": "vulnerability", "value": "CVE-2026-1"});
     let link = json!({"type": "link", "value": "https://news.example/1"});
     assert_eq!(kind(json!([cve, link])), AlertKind::Vulnerability);
@@ -484,6 +495,7 @@ fn analyst_data_is_imported_or_counted() {
     }));
     let draft = draft(&event, &ImportDefaults::default());
     assert_eq!(draft.timeline[0].text, "Seen in Kaunas too");
+
     let body = draft.body.expect("has a body");
     for part in [
         "incident, cause: phishing",
@@ -492,6 +504,7 @@ fn analyst_data_is_imported_or_counted() {
     ] {
         assert!(body.contains(part), "{part:?} is not in {body:?}");
     }
+
     let file = json!({"Event": event}).to_string();
     let counts = skipped(file.as_bytes(), Format::Misp, &ImportDefaults::default());
     assert_eq!(

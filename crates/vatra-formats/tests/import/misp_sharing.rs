@@ -46,11 +46,14 @@ fn local_tags_are_skipped_and_counted_at_every_level() {
             "Object": [{"name": "file", "Tag": [tag("private:object")], "Attribute": []}],
             "EventReport": [{"content": "Text", "Tag": [tag("private:report")]}],
         }));
-        let (defaults, file) = (ImportDefaults::default(), event.to_string());
+
+        let defaults = ImportDefaults::default();
+        let file = event.to_string();
         assert_eq!(
             draft(&event, &defaults).classification,
             ["misp-galaxy:tool=\"public\"", "shared"]
         );
+
         let text = published_text(&event, &defaults);
         assert!(
             !["private", "energy", "local"]
@@ -107,6 +110,7 @@ fn unpublished_events_require_option() {
             .err()
             .map(|problem| problem.cause)
     };
+
     let unpublished = [
         json!({"published": false}),
         json!({"published": 0}),
@@ -119,11 +123,10 @@ fn unpublished_events_require_option() {
         .into_iter()
         .chain([CRUTCH.to_vec()])
     {
-        assert_eq!(
-            (cause(&file, false), cause(&file, true)),
-            (Some(ProblemCause::Unpublished), None)
-        );
+        assert_eq!(cause(&file, false), Some(ProblemCause::Unpublished));
+        assert_eq!(cause(&file, true), None);
     }
+
     for changes in [
         json!({}),
         json!({"published": true}),
@@ -142,6 +145,7 @@ fn record_labels_are_honoured_in_any_spelling() {
         "tlp_level",
         "traffic-light-protocol",
     ];
+
     let labels = [
         "AMBER",
         "amber",
@@ -185,6 +189,7 @@ fn strictest_record_label_wins() {
         let text = published_text(&event(json!({"Object": [object]})), &unlabelled_is_clear());
         assert!(!text.contains(VICTIM), "{object}: {text}");
     }
+
     assert!(
         problem(
             &event(json!({"Attribute": [address, label("AMBER")]})),
@@ -192,6 +197,7 @@ fn strictest_record_label_wins() {
         )
         .contains("TLP:AMBER")
     );
+
     // Values that merely start with "tlp" are not labels.
     let harmless = json!([{"type": "domain", "value": "tlp.red"}, {"type": "text", "value": "TLP is a protocol"}]);
     assert_eq!(
@@ -212,6 +218,7 @@ fn sealed_import_includes_only_records_that_its_label_covers() {
         ("PURPLE", "203.0.113.3"),
     ]
     .map(|(label, address)| record(address, "tlp", json!(label)));
+
     let sealed = ImportDefaults {
         audience: Some(vec!["LT".to_owned()]),
         ..ImportDefaults::default()
@@ -226,7 +233,8 @@ fn sealed_import_includes_only_records_that_its_label_covers() {
             .iter()
             .filter_map(|indicator| indicator.value.as_deref()),
     );
-    assert_eq!((draft.tlp, values), (Tlp::AmberStrict, vec!["203.0.113.1"]));
+    assert_eq!(draft.tlp, Tlp::AmberStrict);
+    assert_eq!(values, vec!["203.0.113.1"]);
 }
 
 #[test]

@@ -24,6 +24,7 @@ fn valid_lines_are_imported_and_invalid_lines_reported() {
     );
     let mut file = file.into_bytes();
     file.extend(b"\n\"\xff\xfe\"");
+
     let reported = problems(&file, Format::Ndjson, &no_defaults());
     let lines: Vec<usize> = reported
         .iter()
@@ -33,6 +34,7 @@ fn valid_lines_are_imported_and_invalid_lines_reported() {
         })
         .collect();
     assert_eq!(lines, [3, 4, 5, 6, 7, 9]);
+
     for ((_, problem), part) in reported.iter().zip([
         "is not valid JSON",
         "audience: is required when tlp is",
@@ -46,6 +48,7 @@ fn valid_lines_are_imported_and_invalid_lines_reported() {
             "{problem:?} does not contain {part:?}"
         );
     }
+
     let good: Vec<ItemLocation> = all(&file, Format::Ndjson, &no_defaults())
         .into_iter()
         .filter(|i| i.result.is_ok())
@@ -63,6 +66,7 @@ fn external_id_is_kept_or_derived_from_line() {
         &no_defaults(),
     );
     assert_eq!(drafts[0].external_id.as_deref(), Some("ours:1"));
+
     // SHA-256 of the trimmed line. This golden value keeps imports idempotent across versions.
     assert_eq!(
         drafts[1].external_id.as_deref(),
@@ -81,6 +85,7 @@ fn defaults_apply_to_unset_fields() {
             .collect()
     };
     assert_eq!(classes(&no_defaults()), [Class::Flash, Class::Routine]);
+
     let writers = vec!["UA".parse().expect("a code"), "LT".parse().expect("a code")];
     let defaults = ImportDefaults {
         class: Some(Class::Bulk),

@@ -59,6 +59,7 @@ fn read(objects: Value) -> Vec<AlertDraft> {
 fn real_report_becomes_one_alert() {
     let drafts = drafts(POISON_IVY, Format::Stix, &unlabelled_is_clear());
     assert_eq!(drafts.len(), 1, "every object belongs to the report");
+
     let draft = &drafts[0];
     assert_eq!(
         draft.external_id.as_deref(),
@@ -68,10 +69,9 @@ fn real_report_becomes_one_alert() {
         draft.title,
         "Poison Ivy: Assessing Damage and Extracting Intelligence"
     );
-    assert_eq!(
-        (draft.indicators.len(), draft.vulnerabilities.len()),
-        (25, 6)
-    );
+    assert_eq!(draft.indicators.len(), 25);
+    assert_eq!(draft.vulnerabilities.len(), 6);
+
     let address = draft
         .indicators
         .iter()
@@ -104,6 +104,7 @@ fn malware_with_indicators_and_course_of_action_becomes_one_alert() {
         .filter_map(|draft| draft.external_id.as_deref())
         .collect();
     assert_eq!(ids, ["malware--fdd60b30-b67c-41e3-b0b9-f01faf20d111"]);
+
     let kinds: Vec<&str> = drafts[0]
         .indicators
         .iter()
@@ -183,25 +184,24 @@ fn report_includes_referenced_objects() {
         ),
     ]));
     assert_eq!(drafts.len(), 1);
+
     let draft = &drafts[0];
-    assert_eq!(
-        (draft.severity, draft.confidence, draft.lang.as_deref()),
-        (Severity::Severe, Some(85), Some("uk"))
-    );
+    assert_eq!(draft.severity, Severity::Severe);
+    assert_eq!(draft.confidence, Some(85));
+    assert_eq!(draft.lang.as_deref(), Some("uk"));
     assert_eq!(
         draft.sectors,
         [Sector::Energy, Sector::Water, Sector::DefenceCivil]
     );
-    assert_eq!(
-        (&draft.countries[..], &draft.classification[..]),
-        (&["UA".to_owned()][..], &["apt".to_owned()][..])
-    );
+    assert_eq!(&draft.countries[..], &["UA".to_owned()][..]);
+    assert_eq!(&draft.classification[..], &["apt".to_owned()][..]);
     assert_eq!(draft.vulnerabilities, ["CVE-2026-3"]);
     assert_eq!(draft.indicators[0].value.as_deref(), Some("2.example"));
     assert_eq!(
         draft.references[0].url.as_deref(),
         Some("https://a.example/x")
     );
+
     let timeline: Vec<_> = draft
         .timeline
         .iter()
@@ -233,6 +233,7 @@ fn all_marking_encodings_determine_tlp() {
             .extend(value.as_object().cloned().expect("an object"));
         marking
     };
+
     let label = |markings: Value, definition: Option<Value>| -> Result<Tlp, String> {
         let mut objects = vec![indicator(1, markings)];
         objects.extend(definition);
@@ -251,6 +252,7 @@ fn all_marking_encodings_determine_tlp() {
         label(json!({"object_marking_refs": [CLEAR, GREEN_TLP1]}), None),
         Ok(Tlp::Green)
     );
+
     let statement =
         definition(json!({"definition_type": "statement", "definition": {"statement": "(c)"}}));
     assert_eq!(
@@ -260,11 +262,13 @@ fn all_marking_encodings_determine_tlp() {
         ),
         Ok(Tlp::Clear)
     );
+
     let custom = definition(json!({"definition_type": "tlp", "definition": {"tlp": "green"}}));
     assert_eq!(
         label(json!({"object_marking_refs": [own]}), Some(custom)),
         Ok(Tlp::Green)
     );
+
     let extended = json!({"extensions": {"extension-definition--1": {"tlp_2_0": "red"}}});
     let rejected = [
         (
@@ -323,13 +327,20 @@ fn restricted_and_revoked_parts_are_omitted_and_counted() {
         indicator(5, json!({"object_marking_refs": [GREEN_TLP1]})),
     ]));
     assert_eq!(drafts.len(), 1);
-    assert_eq!((drafts[0].tlp, drafts[0].indicators.len()), (Tlp::Green, 3));
+    assert_eq!(drafts[0].tlp, Tlp::Green);
+    assert_eq!(drafts[0].indicators.len(), 3);
+
     let revoked = &drafts[0].indicators[2];
     assert_eq!(
-        (&revoked.iid, revoked.to_ids),
-        (&refs[2], Some(false)),
+        &revoked.iid, &refs[2],
         "omitting it would keep it in the alert"
     );
+    assert_eq!(
+        revoked.to_ids,
+        Some(false),
+        "omitting it would keep it in the alert"
+    );
+
     let body = drafts[0].body.as_deref().expect("has a body");
     for part in [
         "1 objects with a stricter label were left out.",
@@ -337,6 +348,7 @@ fn restricted_and_revoked_parts_are_omitted_and_counted() {
     ] {
         assert!(body.contains(part), "{part:?} is not in {body:?}");
     }
+
     let complete = read(json!([
         object("report", 1, json!({"object_refs": [refs[2]]})),
         indicator(4, json!({"revoked": true}))
@@ -393,6 +405,7 @@ fn invalid_and_revoked_objects_are_reported() {
         .map(|(item, text)| (ItemLocation::Item(item), text.to_owned()))
         .collect();
     assert_eq!(reported, expected);
+
     let mut all = all(&file, Format::Stix, &ImportDefaults::default());
     let draft = alert_of(
         all.pop()
@@ -401,9 +414,11 @@ fn invalid_and_revoked_objects_are_reported() {
             .expect("an indicator has its pattern as title"),
     );
     assert_eq!(
-        (draft.title.as_str(), draft.confidence),
-        ("Indicator [domain-name:value = '5.example']", None)
+        draft.title.as_str(),
+        "Indicator [domain-name:value = '5.example']"
     );
+    assert_eq!(draft.confidence, None);
+
     let withdrawn = all
         .iter()
         .find(|item| item.external_id == id("report", 1))
@@ -428,6 +443,7 @@ fn truncated_or_unsupported_bundle_is_rejected_entirely() {
     let (location, problem) = first_problem(&POISON_IVY[..POISON_IVY.len() / 2]);
     assert_eq!(location, ItemLocation::File);
     assert!(problem.starts_with("invalid JSON: EOF"), "{problem}");
+
     let old = json!({"type": "bundle", "spec_version": "1.2", "objects": []}).to_string();
     assert_eq!(
         first_problem(old.as_bytes()).1,
@@ -443,6 +459,7 @@ fn objects_are_unwrapped_from_all_wrappers() {
             indicator(2, json!({}))
         ])
     };
+
     let nested = json!({"type": "bundle", "id": id("bundle", 2), "objects": objects()});
     let files = [
         json!({"objects": objects(), "type": "bundle"}),
@@ -459,13 +476,16 @@ fn objects_are_unwrapped_from_all_wrappers() {
             "{text}"
         );
         let drafts = drafts(text.as_bytes(), Format::Stix, &ImportDefaults::default());
-        assert_eq!((drafts.len(), drafts[0].indicators.len()), (1, 1), "{text}");
+        assert_eq!(drafts.len(), 1, "{text}");
+        assert_eq!(drafts[0].indicators.len(), 1, "{text}");
     }
+
     let one = indicator(2, json!({})).to_string();
     assert_eq!(
         drafts(one.as_bytes(), Format::Stix, &ImportDefaults::default()).len(),
         1
     );
+
     for nothing in [
         "{}",
         r#"{"objects": []}"#,
@@ -477,6 +497,7 @@ fn objects_are_unwrapped_from_all_wrappers() {
             "{nothing}"
         );
     }
+
     let page = json!({"more": true, "next": "2", "objects": objects()}).to_string();
     assert_eq!(
         skipped(page.as_bytes(), Format::Stix, &ImportDefaults::default()).len(),
@@ -498,6 +519,7 @@ fn related_objects_are_grouped_into_one_alert() {
         }
         relationship
     };
+
     let malware = id("malware", 1);
     let drafts = read(json!([
         object("malware", 1, json!({"description": "Wipes disks", "sample_refs": [id("file", 6)]})),
@@ -519,6 +541,7 @@ fn related_objects_are_grouped_into_one_alert() {
         ["malware 1", "STIX indicators"],
         "restricted and revoked relationships are ignored"
     );
+
     let values: Vec<_> = drafts[0]
         .indicators
         .iter()
@@ -571,6 +594,7 @@ fn sightings_opinions_and_translations_are_imported() {
         "1": {"type": "network-traffic", "dst_ref": "0", "dst_port": 443},
         "2": {"type": "process", "command_line": "x.exe -q"},
     }});
+
     let words = json!({"object_ref": id("indicator", 1), "contents": {"uk": {"name": "Адреса"}, "de": null}});
     let file = bundle(json!([
         indicator(1, json!({})),
@@ -589,6 +613,7 @@ fn sightings_opinions_and_translations_are_imported() {
             json!({"object_refs": [id("report", 77)], "opinion": "agree"})
         ),
     ]));
+
     let draft = drafts(&file, Format::Stix, &ImportDefaults::default()).remove(0);
     let timeline_entries: Vec<_> = draft
         .timeline
@@ -602,6 +627,7 @@ fn sightings_opinions_and_translations_are_imported() {
             (Some("CERT A"), "Sighted, 3.0 times.")
         ]
     );
+
     let values: Vec<_> = draft
         .indicators
         .iter()
@@ -630,6 +656,7 @@ fn opencti_markings_are_recognised() {
             .as_object_mut()
             .expect("an object")
             .extend(definition.as_object().cloned().expect("an object"));
+
         let file = bundle(json!([
             indicator(1, json!({"object_marking_refs": [CLEAR, own]})),
             marking
@@ -640,6 +667,7 @@ fn opencti_markings_are_recognised() {
             .map(|item| (alert_of(item).tlp, ()))
             .map_err(|problem| problem.cause)
     };
+
     let custom = |kind: &str, text: &str| {
         json!({"definition_type": "statement", "definition": {"statement": "custom"},
             "x_opencti_definition_type": kind, "x_opencti_definition": text})
@@ -662,6 +690,7 @@ fn opencti_markings_are_recognised() {
         outcome(json!({"definition_type": "iep", "definition": {}})),
         Err(ProblemCause::UnknownMarking)
     );
+
     let granted = json!({"extensions": {"x": {"granted_refs": [OWNER]}}});
     let problem = all(
         &bundle(json!([indicator(1, granted)])),
@@ -692,6 +721,7 @@ fn draft_is_independent_of_object_order_and_other_reports() {
     let first = read(json!(objects)).remove(0);
     objects.reverse();
     objects.extend([report(2, [12, 13]), indicator(13, json!({}))]);
+
     let again = read(json!(objects));
     assert_eq!(
         again
@@ -712,14 +742,9 @@ fn malformed_values_do_not_invalidate_report() {
         id("indicator", 2),
     );
     let draft = valid_drafts(file.as_bytes(), Format::Stix, &ImportDefaults::default()).remove(0);
-    assert_eq!(
-        (
-            draft.title.as_str(),
-            draft.confidence,
-            draft.references.len()
-        ),
-        ("b", Some(85), 1)
-    );
+    assert_eq!(draft.title.as_str(), "b");
+    assert_eq!(draft.confidence, Some(85));
+    assert_eq!(draft.references.len(), 1);
     assert_eq!(
         draft.effective.map(|at| at.to_string()).as_deref(),
         Some("2026-11-20T08:00:00.000Z")

@@ -95,6 +95,7 @@ impl SiteState {
             let known = self.next_serials.entry(*year).or_insert(*next);
             *known = (*known).max(*next);
         }
+
         self.knows_serials |= other.knows_serials;
         self.complete_since = self
             .complete_since
@@ -105,12 +106,15 @@ impl SiteState {
         for (alert, claim) in &other.claims {
             changes.claims |= self.merge_claim(*alert, claim);
         }
+
         for (origin, rule) in &other.quarantine {
             changes.quarantine |= self.merge_quarantine_rule(*origin, rule);
         }
+
         for (name, at) in &other.revoked_tokens {
             changes.revoked_tokens |= self.merge_revoked_token(name, *at);
         }
+
         for (name, generation) in &other.removed {
             if self.version(name).generation < *generation && self.is_remembered(name, *generation)
             {
@@ -122,9 +126,11 @@ impl SiteState {
                 self.merge_tombstone(name, *generation);
             }
         }
+
         for (name, subscription) in &other.subscriptions {
             self.merge_subscription(name, subscription, other.evicted_to, &mut changes);
         }
+
         self.evicted_to = self.evicted_to.max(other.evicted_to);
         changes.counters = counters != self.fragment(&Scope::Counters);
         changes
@@ -139,6 +145,7 @@ impl SiteState {
         if self.revoked_tokens.get(name) >= Some(&at) {
             return false;
         }
+
         self.revoked_tokens.insert(name.to_owned(), at);
         if self.revoked_tokens.len() > 2 * super::REVOKED_TOKENS_MAX {
             let oldest = self
@@ -148,6 +155,7 @@ impl SiteState {
                 .map(|(name, _)| name.clone());
             oldest.and_then(|name| self.revoked_tokens.remove(&name));
         }
+
         self.revoked_tokens.contains_key(name)
     }
 
@@ -159,6 +167,7 @@ impl SiteState {
         {
             return false;
         }
+
         self.last_token = self.last_token.max(claim.token);
         self.claims.insert(alert, claim.clone());
         if self.claims.len() > CLAIMS_MAX {
@@ -170,6 +179,7 @@ impl SiteState {
                 .map(|(alert, _)| *alert)
                 .and_then(|alert| self.claims.remove(&alert));
         }
+
         self.claims.contains_key(&alert)
     }
 
@@ -205,11 +215,14 @@ impl SiteState {
                 self.subscriptions.insert(name.to_owned(), new);
                 changes.definitions = true;
             }
+
             return;
         };
+
         if other.version.generation < known.version.generation {
             return;
         }
+
         let mut merged = if other.definition() > known.definition() {
             other.clone()
         } else {
@@ -226,14 +239,17 @@ impl SiteState {
                 (false, true) => other.is_unconfirmed,
                 (true, true) => known.is_unconfirmed || other.is_unconfirmed,
             };
+
             let ahead = if other.progress() > known.progress() {
                 other
             } else {
                 &*known
             };
             merged.acknowledgements = ahead.acknowledgements;
-            (merged.place, merged.report) = (ahead.place.clone(), ahead.report.clone());
+            merged.place = ahead.place.clone();
+            merged.report = ahead.report.clone();
         }
+
         changes.definitions |= (merged.definition(), merged.is_unconfirmed)
             != (known.definition(), known.is_unconfirmed);
         changes.progress |= merged.progress() != known.progress();
@@ -275,6 +291,7 @@ impl SiteState {
                 };
             }
         }
+
         fragment
     }
 
@@ -364,9 +381,9 @@ impl SiteState {
     /// Marks this state as a copy of unknown age, such as one from a backup. Its subscriptions may have been removed
     /// since, its claims released, and further serial numbers issued.
     pub(crate) fn into_unconfirmed(mut self) -> SiteState {
-        self.subscriptions
-            .values_mut()
-            .for_each(|subscription| subscription.is_unconfirmed = true);
+        for subscription in self.subscriptions.values_mut() {
+            subscription.is_unconfirmed = true;
+        }
         self.claims.clear();
         SiteState {
             knows_serials: false,

@@ -31,6 +31,7 @@ impl SiteState {
         if self.quarantine.get(&origin) >= Some(rule) {
             return false;
         }
+
         self.quarantine.insert(origin, rule.clone());
         if self.quarantine.len() > RULES_MAX {
             let oldest = self
@@ -41,6 +42,7 @@ impl SiteState {
                 .map(|(origin, _)| *origin)
                 .and_then(|origin| self.quarantine.remove(&origin));
         }
+
         self.quarantine.contains_key(&origin)
     }
 }

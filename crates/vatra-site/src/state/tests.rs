@@ -79,10 +79,9 @@ fn claim_is_exclusive_until_takeover_release_or_expiry() {
         Outcome::Held(first.clone())
     );
     let renewed = granted(state.apply(claim("olena", 3_000, None)));
-    assert_eq!(
-        (renewed.token, renewed.since, renewed.until),
-        (first.token, first.since, WallMs(3_000 + CLAIM_MS))
-    );
+    assert_eq!(renewed.token, first.token);
+    assert_eq!(renewed.since, first.since);
+    assert_eq!(renewed.until, WallMs(3_000 + CLAIM_MS));
 
     let takeover = granted(state.apply(claim("taras", 4_000, Some(first.token))));
     assert!(takeover.token > first.token);
@@ -107,6 +106,7 @@ fn claim_is_exclusive_until_takeover_release_or_expiry() {
         state.apply(claim_within("olena", end - 1, end + CLAIM_MS, None)),
         Outcome::Held(takeover)
     );
+
     let next = granted(state.apply(claim("olena", end, None)));
     let before_release = state.clone();
     assert_eq!(
@@ -150,12 +150,14 @@ fn subscription_keeps_position_and_ignores_stale_commands() {
         portable: portable.map(str::to_owned),
         at: WallMs(1),
     };
+
     let acknowledge = |place| Command::Acknowledge {
         name: "siem".into(),
         generation: 10,
         place,
         report: String::new(),
     };
+
     put(
         &mut state,
         "siem",
@@ -181,11 +183,13 @@ fn subscription_keeps_position_and_ignores_stale_commands() {
             ..Subscription::default()
         },
     );
+
     let rewound = state.clone();
     let late = Box::new(Subscription {
         version: Version::after(10, WallMs(20)),
         ..with_settings("late")
     });
+
     assert_eq!(
         state.apply(acknowledge(position("a.10", None))),
         Outcome::Stale
@@ -214,10 +218,12 @@ fn old_copy_and_automatic_change_undo_nothing() {
     let mut state = SiteState::default();
     put(&mut state, "removed", 10, with_settings("old"));
     put(&mut state, "changed", 10, with_settings("old"));
+
     let mut old = state.clone();
-    old.subscriptions
-        .values_mut()
-        .for_each(|known| known.version = known.version.revised());
+    for known in old.subscriptions.values_mut() {
+        known.version = known.version.revised();
+    }
+
     remove(&mut state, "removed", 1);
     put(&mut state, "changed", 1, with_settings("new"));
     assert_eq!(merged(&state, &old), state);
@@ -243,6 +249,7 @@ fn subscription_is_unconfirmed_once_its_tombstone_is_evicted() {
         remove(&mut state, &number.to_string(), 10 + number as u64);
     }
     assert_eq!(state.version("siem"), Version::default());
+
     let state = merged(&merged(&state, &old), &old);
     assert!(state.subscriptions["siem"].is_unconfirmed);
     assert!(merged(&old, &state).subscriptions["siem"].is_unconfirmed);
@@ -263,6 +270,7 @@ fn clients_cannot_use_up_the_subscriptions() {
             .map(|number| subscribe(client, number))
             .last()
     };
+
     let clients = CLIENT_SUBSCRIPTIONS_MAX / SUBSCRIPTIONS_PER_CLIENT_MAX;
     for client in 0..clients {
         assert_eq!(
@@ -272,6 +280,7 @@ fn clients_cannot_use_up_the_subscriptions() {
             })
         );
     }
+
     assert_eq!(
         last(Some(clients)),
         Some(Outcome::Full {
@@ -284,6 +293,7 @@ fn clients_cannot_use_up_the_subscriptions() {
             limit: SUBSCRIPTIONS_MAX
         })
     );
+
     let reserved = state
         .subscriptions
         .values()
@@ -299,14 +309,12 @@ fn maximal_state_fits_in_one_frame() {
     let now = WallMs(1_800_000_000_000);
     for number in 0..=CLAIMS_MAX {
         let alert = RecordId(u128::try_from(number).unwrap().to_be_bytes());
-        let (by, node, at) = (
-            name(number),
-            name(0),
-            TimeBounds {
-                earliest: now,
-                latest: now,
-            },
-        );
+        let by = name(number);
+        let node = name(0);
+        let at = TimeBounds {
+            earliest: now,
+            latest: now,
+        };
         let outcome = state.apply(Command::Claim {
             alert,
             by,
@@ -320,9 +328,11 @@ fn maximal_state_fits_in_one_frame() {
             "{number}: {outcome:?}"
         );
     }
+
     for number in 0..REMOVED_MAX {
         remove(&mut state, &name(SUBSCRIPTIONS_MAX + number), now.0);
     }
+
     for number in 0..SUBSCRIPTIONS_MAX {
         let new = Subscription {
             secret: vec![0; SETTINGS_BYTES_MAX],
@@ -338,6 +348,7 @@ fn maximal_state_fits_in_one_frame() {
         };
         assert_eq!(put(&mut state, &name(number), now.0, new), Outcome::Done);
     }
+
     let heights = (0..QUARANTINE_LOGS_MAX)
         .map(|log| (vatra_model::LogId([log as u8; 16]), 1 << 30))
         .collect();
@@ -349,6 +360,7 @@ fn maximal_state_fits_in_one_frame() {
         reason: "x".repeat(1_024),
         heights,
     };
+
     for number in 0..quarantine::RULES_MAX {
         let rule = if number < QUARANTINES_MAX {
             &active
@@ -360,6 +372,7 @@ fn maximal_state_fits_in_one_frame() {
             rule,
         );
     }
+
     let bytes = codec::encode_serde(&state).len();
     assert!(bytes < FRAME_INFLATED_BYTES_MAX / 8 * 7, "{bytes}");
 }
@@ -374,10 +387,8 @@ fn states() -> impl Strategy<Value = SiteState> {
             let mut state = SiteState::default();
             for (kind, name, now) in steps {
                 let name = name.to_string();
-                let (generation, token) = (
-                    state.generation(&name),
-                    state.claims.get(&ALERT).map(|claim| claim.token),
-                );
+                let generation = state.generation(&name);
+                let token = state.claims.get(&ALERT).map(|claim| claim.token);
                 let report = now.to_string();
                 match kind {
                     0 => put(&mut state, &name, now, with_settings(&report)),
@@ -414,14 +425,14 @@ fn states() -> impl Strategy<Value = SiteState> {
                         Outcome::Done
                     }
                     _ => {
-                        state
-                            .subscriptions
-                            .values_mut()
-                            .for_each(|known| known.version = known.version.revised());
+                        for known in state.subscriptions.values_mut() {
+                            known.version = known.version.revised();
+                        }
                         Outcome::Done
                     }
                 };
             }
+
             if is_backup {
                 state.into_unconfirmed()
             } else {
@@ -432,7 +443,11 @@ fn states() -> impl Strategy<Value = SiteState> {
 
 proptest! {
     #[test]
-    fn merge_is_commutative_associative_and_idempotent(a in states(), b in states(), c in states()) {
+    fn merge_is_commutative_associative_and_idempotent(
+        a in states(),
+        b in states(),
+        c in states(),
+    ) {
         prop_assert_eq!(merged(&a, &b), merged(&b, &a));
         prop_assert_eq!(merged(&merged(&a, &b), &c), merged(&a, &merged(&b, &c)));
         prop_assert_eq!(a.clone().merge(&a), Changes::default());

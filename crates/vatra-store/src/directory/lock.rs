@@ -32,10 +32,12 @@ pub(super) fn lock(dir: &Path) -> Result<Locks, OpenError> {
             pid: file.and_then(running_holder),
         });
     }
+
     if let Some(file) = &mut file {
         // The process ID is informational. On a read-only disk, the ID of an earlier process remains.
         let _ = record_holder(file);
     }
+
     Ok((directory, file))
 }
 
@@ -74,6 +76,7 @@ fn is_taken(file: &File) -> io::Result<bool> {
 /// Opens or creates the lock file. Returns `None` if it does not exist and cannot be created.
 fn open_lock_file(path: &Path) -> io::Result<Option<File>> {
     const OWNER_ONLY: u32 = 0o600;
+
     let mut options = fs::OpenOptions::new();
     options
         .read(true)
@@ -81,6 +84,7 @@ fn open_lock_file(path: &Path) -> io::Result<Option<File>> {
         .create(true)
         .truncate(false)
         .mode(OWNER_ONLY);
+
     // The file is truncated, and root may be locking a copy of a store that contains links made by the node's user.
     options.custom_flags(rustix::fs::OFlags::NOFOLLOW.bits().cast_signed());
     options

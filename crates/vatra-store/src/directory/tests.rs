@@ -19,6 +19,7 @@ fn new_directory_is_initialised_and_reopens() {
         format_of(&dir),
         "vatra store format 5\nengine redb\nstate creating\n"
     );
+
     fs::write(directory.data_path(), b"data").unwrap();
     directory.mark_complete().unwrap();
     drop(directory);
@@ -26,6 +27,7 @@ fn new_directory_is_initialised_and_reopens() {
         format_of(&dir),
         "vatra store format 5\nengine redb\nstate complete\n"
     );
+
     StoreDirectory::acquire(&dir, EngineKind::Redb).unwrap();
     assert_eq!(fs::read(dir.join("store.redb")).unwrap(), b"data");
 }
@@ -139,6 +141,7 @@ fn store_lock_and_open_store_exclude_each_other() {
     let dir = temp.path().join("store");
     assert!(StoreLock::acquire(&dir).unwrap().is_none());
     assert!(!dir.exists(), "locking must not create a store");
+
     create_store(&dir);
     let lock = StoreLock::acquire(&dir)
         .unwrap()
@@ -147,6 +150,7 @@ fn store_lock_and_open_store_exclude_each_other() {
         StoreDirectory::acquire(&dir, EngineKind::Redb),
         Err(OpenError::Locked { .. })
     ));
+
     drop(lock);
     let open = StoreDirectory::acquire(&dir, EngineKind::Redb).unwrap();
     assert!(matches!(

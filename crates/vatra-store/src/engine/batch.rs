@@ -97,6 +97,7 @@ impl Batch {
                 value: op.value.as_ref().map(|value| &self.bytes[value.clone()]),
             })
             .collect();
+
         // The sort must be stable, so that the last operation on a row stays last.
         ops.sort_by_key(|op| (op.space, op.key));
         let mut unique: Vec<OpRef<'_>> = Vec::with_capacity(ops.len());
@@ -106,6 +107,7 @@ impl Batch {
                 _ => unique.push(op),
             }
         }
+
         unique
     }
 

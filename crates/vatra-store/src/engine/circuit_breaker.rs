@@ -96,10 +96,12 @@ mod tests {
         assert!(breaker.trip(ReadOnlyReason::Full));
         assert!(!breaker.trip(ReadOnlyReason::Io));
         assert_eq!(breaker.admit(), Err(ReadOnlyReason::Io));
+
         breaker.probe_now();
         assert_eq!(breaker.admit(), Ok(()));
         assert!(breaker.reset());
         assert_eq!(breaker.health(), Health::Writable);
+
         breaker.trip(ReadOnlyReason::Corrupt);
         breaker.probe_now();
         assert_eq!(breaker.admit(), Err(ReadOnlyReason::Corrupt));

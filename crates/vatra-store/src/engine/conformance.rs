@@ -79,20 +79,22 @@ fn put(engine: &dyn Engine, rows: &[(Space, &[u8], &[u8])]) {
 fn batch_updates_and_appends_many_rows() {
     with_each_engine(|open| {
         let temp = tempfile::tempdir().unwrap();
-        let (engine, mut expected) = (open(temp.path()), BTreeMap::new());
+        let engine = open(temp.path());
+        let mut expected = BTreeMap::new();
         for (round, numbers) in [0..500_u16, 500..2_000, 1_999..2_100]
             .into_iter()
             .enumerate()
         {
             let mut batch = Batch::new();
-            numbers.for_each(|number| {
+            for number in numbers {
                 put_checksummed(
                     &mut batch,
                     Space::Stream,
                     &number.to_be_bytes(),
                     &[round as u8; 80],
-                )
-            });
+                );
+            }
+
             expected.extend(
                 batch
                     .sorted()
@@ -101,6 +103,7 @@ fn batch_updates_and_appends_many_rows() {
             );
             engine.commit(&batch).unwrap();
         }
+
         let stored = rows(
             &*engine.snapshot().unwrap(),
             Space::Stream,
@@ -120,6 +123,7 @@ fn batch_spans_all_spaces_and_survives_reopen() {
         for space in Space::ALL {
             batch.put(space, b"key", space.name().as_bytes());
         }
+
         engine.commit(&batch).unwrap();
         drop(engine);
         let engine = open(temp.path());
@@ -135,6 +139,7 @@ fn batch_spans_all_spaces_and_survives_reopen() {
                 1
             );
         }
+
         assert_eq!(snapshot.get(Space::Meta, b"other").unwrap(), None);
         assert_eq!(engine.health(), Health::Writable);
     });
@@ -155,17 +160,20 @@ fn range_scans_are_ordered_and_inclusive() {
                 ],
             );
         }
+
         let mut sorted = names.map(<[u8]>::to_vec).to_vec();
         sorted.sort();
         assert_eq!(
             keys(&*engine, Space::Index, KeyRange::ALL, Direction::Forward),
             sorted
         );
+
         sorted.reverse();
         assert_eq!(
             keys(&*engine, Space::Index, KeyRange::ALL, Direction::Reverse),
             sorted
         );
+
         let range = KeyRange {
             from: Some(b"a"),
             to: Some(b"b"),
@@ -178,6 +186,7 @@ fn range_scans_are_ordered_and_inclusive() {
             keys(&*engine, Space::Index, range, Direction::Reverse),
             [&b"b"[..], b"ab", b"a"]
         );
+
         let backwards = KeyRange {
             from: Some(b"b"),
             to: Some(b"a"),
@@ -195,6 +204,7 @@ fn long_scans_are_complete_in_both_directions_and_can_stop_early() {
         for number in 0..1000_u32 {
             batch.put(Space::Stream, &number.to_be_bytes(), b"x");
         }
+
         engine.commit(&batch).unwrap();
         let all: Vec<Vec<u8>> = (0..1000_u32)
             .map(|number| number.to_be_bytes().to_vec())
@@ -203,11 +213,13 @@ fn long_scans_are_complete_in_both_directions_and_can_stop_early() {
             keys(&*engine, Space::Stream, KeyRange::ALL, Direction::Forward),
             all
         );
+
         let reversed: Vec<Vec<u8>> = all.into_iter().rev().collect();
         assert_eq!(
             keys(&*engine, Space::Stream, KeyRange::ALL, Direction::Reverse),
             reversed
         );
+
         let mut seen = 0;
         let snapshot = engine.snapshot().unwrap();
         let mut visit = |_: &[u8], _: &[u8]| {
@@ -238,6 +250,7 @@ fn snapshot_is_isolated_from_later_commits() {
                 (Space::Ids, b"id", b"1"),
             ],
         );
+
         let before = engine.snapshot().unwrap();
         let mut batch = Batch::new();
         batch.put(Space::Logs, b"kept", b"2");
@@ -247,6 +260,7 @@ fn snapshot_is_isolated_from_later_commits() {
         batch.put(Space::Ids, b"id", b"2");
         engine.commit(&batch).unwrap();
         put(&*engine, &[(Space::Logs, b"kept", b"3")]);
+
         let old = [
             (b"gone".to_vec(), b"1".to_vec()),
             (b"kept".to_vec(), b"1".to_vec()),
@@ -261,6 +275,7 @@ fn snapshot_is_isolated_from_later_commits() {
         );
         assert_eq!(before.get(Space::Logs, b"new").unwrap(), None);
         assert_eq!(before.len(Space::Logs).unwrap(), 2);
+
         let after = engine.snapshot().unwrap();
         let new = [
             (b"kept".to_vec(), b"3".to_vec()),
@@ -285,6 +300,7 @@ fn values_of_all_sizes_survive_reopen() {
                 &[(Space::Documents, &usize::to_be_bytes(size), &vec![7; size])],
             );
         }
+
         drop(engine);
         let snapshot = open(temp.path()).snapshot().unwrap();
         for size in sizes {
@@ -317,6 +333,7 @@ fn concurrent_readers_see_only_complete_batches() {
                             let meta = snapshot.get(Space::Meta, b"n").unwrap().unwrap();
                             assert_eq!(logs, meta);
                             assert!(logs[0] >= last, "snapshots must be monotonic");
+
                             let large = snapshot
                                 .get(Space::Documents, b"large")
                                 .unwrap()
@@ -331,6 +348,7 @@ fn concurrent_readers_see_only_complete_batches() {
                     })
                 })
                 .collect();
+
             for number in 1..=50_u8 {
                 let mut rows: Vec<(Space, &[u8], &[u8])> = vec![
                     (Space::Logs, b"n", std::slice::from_ref(&number)),
@@ -343,6 +361,7 @@ fn concurrent_readers_see_only_complete_batches() {
                 }
                 put(&*engine, &rows);
             }
+
             for reader in readers {
                 reader.join().unwrap();
             }
@@ -374,7 +393,8 @@ proptest! {
             for (number, ops) in batches.iter().enumerate() {
                 let mut batch = Batch::new();
                 for (space, key, value) in ops {
-                    let (space, key) = (Space::ALL[*space], vec![b'k', *key]);
+                    let space = Space::ALL[*space];
+                    let key = vec![b'k', *key];
                     match value {
                         Some(value) => {
                             batch.put(space, &key, value);
@@ -386,14 +406,17 @@ proptest! {
                         }
                     }
                 }
+
                 engine.commit(&batch).unwrap();
                 if number % 5 == 0 {
                     snapshots.push((engine.snapshot().unwrap(), model.clone()));
                 }
             }
+
             for (snapshot, model) in &snapshots {
                 assert_matches_model(&**snapshot, model, from, to);
             }
+
             drop(snapshots);
             drop(engine);
             engine = open(temp.path());
@@ -408,7 +431,8 @@ fn assert_matches_model(
     from: u8,
     to: u8,
 ) {
-    let (from, to) = ([b'k', from], [b'k', to]);
+    let from = [b'k', from];
+    let to = [b'k', to];
     let range = KeyRange {
         from: Some(&from),
         to: Some(&to),
@@ -420,6 +444,7 @@ fn assert_matches_model(
             .map(|((_, key), value)| (key.clone(), value.clone()))
             .collect();
         assert_eq!(rows(snapshot, space, range, Direction::Forward), expected);
+
         expected.reverse();
         assert_eq!(rows(snapshot, space, range, Direction::Reverse), expected);
         let count = model.keys().filter(|(s, _)| *s == space).count();

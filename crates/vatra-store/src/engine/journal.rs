@@ -106,6 +106,7 @@ impl JournaledEngine {
         let mut last = 0;
         let mut records: Vec<_> = first.iter().chain(&second).collect();
         records.sort_by_key(|record| record.number);
+
         for record in records {
             if last > 0 && record.number != last + 1 {
                 tracing::error!(
@@ -117,6 +118,7 @@ impl JournaledEngine {
             last = record.number;
             rows.insert(record.number, record.ops());
         }
+
         let is_broken = !(file.is_clear() && standby.is_clear());
         let inner = Arc::new(Inner {
             engine,
@@ -139,6 +141,7 @@ impl JournaledEngine {
             // The rows are served from the memtable, and the checkpoint is retried before the next commit.
             tracing::error!(%error, "failed to checkpoint the write-ahead log during recovery");
         }
+
         let checkpointer = std::thread::Builder::new()
             .name("store-merge".into())
             .spawn({
@@ -190,17 +193,20 @@ impl Inner {
             self.recent().generation += 1;
             return committed;
         }
+
         let number = writer.last + 1;
         if let Err(error) = writer.file.append(number, batch) {
             writer.is_broken = true;
             return Err(from_io(error));
         }
+
         writer.last = number;
         self.recent().rows.insert(number, batch.sorted());
         let is_urgent = writer.file.len() >= CHECKPOINT_BYTES;
         let mut signal = self.signal();
         if !signal.has_rows || (is_urgent && !signal.is_urgent) {
-            (signal.has_rows, signal.is_urgent) = (true, is_urgent);
+            signal.has_rows = true;
+            signal.is_urgent = is_urgent;
             self.signalled.notify_one();
         }
         Ok(())
@@ -209,6 +215,7 @@ impl Inner {
     /// Checkpoints all journaled commits and clears both files.
     fn checkpoint_all(&self, writer: &mut Writer) -> Result<(), EngineError> {
         let mut standby = self.standby();
+
         // Set the flag first, so that after any failure below the checkpoint is repeated before the next append.
         writer.is_broken = true;
         self.checkpoint(writer.last)?;
@@ -226,6 +233,7 @@ impl Inner {
         if rows.is_empty() {
             return Ok(());
         }
+
         self.engine.commit(&rows.to_batch())?;
         let mut recent = self.recent();
         recent.rows.evict_through(last);
@@ -243,12 +251,15 @@ impl Inner {
                 |signal| !signal.is_urgent && !signal.is_stopped,
                 CHECKPOINT_DELAY,
             );
+
             if signal.is_stopped {
                 return;
             }
+
             *signal = Signal::default();
             drop(signal);
             let _rotation = self.rotation.lock();
+
             if let Err(error) = self.rotate_and_checkpoint() {
                 tracing::error!(%error, "failed to checkpoint the write-ahead log");
             }
@@ -264,8 +275,10 @@ impl Inner {
             writer.is_broken = true;
             return Ok(());
         }
+
         std::mem::swap(&mut writer.file, &mut *standby);
         let last = writer.last;
+
         // Let commits continue. It is harmless if the checkpoint includes some of them.
         drop(writer);
         self.checkpoint(last)?;
@@ -278,6 +291,7 @@ impl Engine for JournaledEngine {
         let inner = &*self.inner;
         let mut writer = inner.writer();
         inner.breaker.admit().map_err(EngineError::ReadOnly)?;
+
         let written = inner.write(&mut writer, batch);
         match &written {
             Ok(()) => {
@@ -293,6 +307,7 @@ impl Engine for JournaledEngine {
             }
             Err(_) => {}
         }
+
         written
     }
 
@@ -350,6 +365,7 @@ impl Drop for JournaledEngine {
             // A retry would reopen the engine's file by path, which may refer to another store by now.
             return;
         }
+
         if let Err(error) = self.inner.checkpoint_all(&mut self.inner.writer()) {
             tracing::warn!(%error, "failed to checkpoint on close; the write-ahead log will be replayed at the next start");
         }

@@ -110,6 +110,7 @@ impl MemoryDisk {
         let mut state = self.lock();
         state.generation += 1;
         let unsynced = std::mem::take(&mut state.unsynced);
+
         // Undo all unsynced operations, newest first, then redo those that survive.
         for op in unsynced
             .iter()
@@ -118,6 +119,7 @@ impl MemoryDisk {
         {
             state.set(op.space, &op.key, op.before.as_deref());
         }
+
         for (batch_index, batch) in unsynced.iter().enumerate() {
             for (op_index, op) in batch.ops.iter().enumerate() {
                 if keep(UnsyncedOp {
@@ -215,6 +217,7 @@ impl DiskState {
                 before,
             });
         }
+
         self.unsynced.push(UnsyncedBatch { ops });
     }
 
@@ -256,6 +259,7 @@ impl Engine for MemoryEngine {
             state.apply(batch);
             return Ok(());
         }
+
         // A durable commit is never rolled back, so no undo data is kept.
         state.unsynced.clear();
         for op in batch.sorted() {
@@ -308,6 +312,7 @@ impl EngineSnapshot for MemorySnapshot {
         if range.is_empty() {
             return Ok(());
         }
+
         let bounds = (bound(range.from), bound(range.to));
         let mut rows = self.spaces[space.slot()].range::<[u8], _>(bounds);
         let mut step = |(key, value): (&Vec<u8>, &Vec<u8>)| visit(key, value);

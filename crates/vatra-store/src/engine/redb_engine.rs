@@ -80,6 +80,7 @@ impl RedbEngine {
                     .create_with_backend(Overlay::new(FileBackend::new(File::open(&file)?)?)?),
             }
         };
+
         compaction::remove_copy(path);
         Ok(RedbEngine {
             cache_bytes,
@@ -98,14 +99,17 @@ impl RedbEngine {
             if reason == ReadOnlyReason::Corrupt {
                 return Err(error);
             }
+
             // Report the write error, which is more informative than the subsequent read error.
             let Ok(shared) = RedbFile::open(open, Access::Read) else {
                 return Err(error);
             };
+
             breaker.trip(reason);
             tracing::error!(%error, "store opened read-only; writes resume when the disk recovers");
             Ok(shared)
         })?;
+
         Ok(RedbEngine {
             shared: Arc::new(shared),
             path,
@@ -144,13 +148,16 @@ impl Engine for RedbEngine {
             }
             return Ok(());
         };
+
         if self.breaker.trip(reason(&error)) {
             tracing::error!(%error, "commit failed; store is read-only until the disk recovers");
         }
+
         // Reopen the file for readers now, rather than on the next read.
         if let Err(error) = self.shared.readable() {
             tracing::error!(%error, "failed to reopen the store for reading after a failed commit");
         }
+
         Err(error)
     }
 
@@ -239,6 +246,7 @@ impl RedbSnapshot {
         if !handle_is_usable {
             self.shared.mark_dead(self.generation);
         }
+
         Err(error)
     }
 
@@ -269,6 +277,7 @@ impl EngineSnapshot for RedbSnapshot {
         if range.is_empty() {
             return Ok(());
         }
+
         self.run(space, |table| {
             let mut rows = table.range::<&[u8]>((bound(range.from), bound(range.to)))?;
             loop {
@@ -302,6 +311,7 @@ fn write(database: &Database, batch: &Batch) -> Result<(), CommitFailure> {
     transaction
         .set_durability(Durability::Immediate)
         .map_err(|error| early(error.into()))?;
+
     // Persist the allocator state, so that recovery after a crash takes a millisecond instead of a full file scan.
     transaction.set_quick_repair(true);
     let ops = batch.sorted();
@@ -310,11 +320,13 @@ fn write(database: &Database, batch: &Batch) -> Result<(), CommitFailure> {
         let mut table = transaction
             .open_table(table(run[0].space))
             .map_err(|error| early(error.into()))?;
+
         // Only the stream is always written at its end.
         if run[0].space == Space::Stream && try_append(&mut table, run).map_err(early)? {
             before.extend(run.iter().map(|_| None));
             continue;
         }
+
         for op in run {
             let old = match op.value {
                 Some(value) => table.insert(op.key, value),
@@ -326,6 +338,7 @@ fn write(database: &Database, batch: &Batch) -> Result<(), CommitFailure> {
             );
         }
     }
+
     transaction.commit().map_err(|error| CommitFailure {
         error: classify(error),
         before: Some(before),
@@ -341,6 +354,7 @@ fn try_append(
     if ops.len() < CURSOR_ROWS_MIN || ops.iter().any(|op| op.value.is_none()) {
         return Ok(false);
     }
+
     // The cursor compares only with the last key. If that were corrupt, rows could land where lookups never find them.
     let is_before = |key: &[u8], stored: &[u8]| {
         key < ops[0].key && verify_checksum(ops[0].space, key, stored).is_ok()
@@ -351,9 +365,12 @@ fn try_append(
     {
         return Ok(false);
     }
+
     let mut cursor = table.upper_bound_mut(Bound::<&[u8]>::Unbounded)?;
-    ops.iter()
-        .try_for_each(|op| cursor.insert_before(op.key, op.value.unwrap_or_default()))?;
+    for op in ops {
+        cursor.insert_before(op.key, op.value.unwrap_or_default())?;
+    }
+
     cursor.close()?;
     Ok(true)
 }

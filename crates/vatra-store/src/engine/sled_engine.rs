@@ -84,6 +84,7 @@ impl SledEngine {
         let _ = catch_engine_panic(move || drop(old));
         let (database, files) = open_database(&writer.path, writer.cache_bytes)?;
         writer.files = files;
+
         let mut shared = self.lock();
         let mut inverse = sled::Batch::default();
         for (key, before) in shared.undo.unpublished() {
@@ -92,6 +93,7 @@ impl SledEngine {
                 None => inverse.remove(key),
             }
         }
+
         shared.database = Some(database.clone());
         drop(shared);
         guarded("the database directory", || {
@@ -116,8 +118,10 @@ impl SledEngine {
                     None => changes.remove(key),
                 }
             }
+
             database.apply_batch(changes).map_err(classify)
         })?;
+
         drop(shared);
         writer.make_durable(&database)?;
         self.lock().undo.publish();
@@ -137,6 +141,7 @@ impl Engine for SledEngine {
             writer.is_broken = result.is_err();
             result
         });
+
         match result {
             Ok(()) => {
                 if self.breaker.reset() {
@@ -234,15 +239,18 @@ impl SledSnapshot {
                         Some(key.to_vec())
                     }
                 };
+
                 if end.is_none() {
                     break;
                 }
             }
+
             let seen: KeyBounds = match (&end, direction) {
                 (None, _) => range.clone(),
                 (Some(end), Direction::Forward) => (range.0.clone(), Bound::Included(end.clone())),
                 (Some(end), Direction::Reverse) => (Bound::Included(end.clone()), range.1.clone()),
             };
+
             // Revert the rows that changed after the snapshot was taken.
             for (key, old) in undo.old_range(seen, self.generation) {
                 match old {
@@ -250,6 +258,7 @@ impl SledSnapshot {
                     None => rows.remove(key),
                 };
             }
+
             Ok((rows, end))
         })
     }
@@ -282,7 +291,9 @@ impl EngineSnapshot for SledSnapshot {
         if range.is_empty() {
             return Ok(());
         }
+
         let from = Bound::Included(tagged(space, range.from.unwrap_or_default()));
+
         // The tag of the next key space is greater than every key of this one.
         let to = match range.to {
             Some(to) => Bound::Included(tagged(space, to)),
@@ -299,6 +310,7 @@ impl EngineSnapshot for SledSnapshot {
             let (Some(end), ControlFlow::Continue(())) = (end, flow) else {
                 return Ok(());
             };
+
             match direction {
                 Direction::Forward => remaining.0 = Bound::Excluded(end),
                 Direction::Reverse => remaining.1 = Bound::Excluded(end),

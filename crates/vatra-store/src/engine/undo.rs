@@ -104,14 +104,17 @@ impl UndoLog {
         if self.row_count > UNDO_ROWS_MAX {
             self.floor = self.published;
         }
+
         let oldest = self
             .open
             .range(self.floor..)
             .next()
             .map_or(self.published, |(generation, _)| *generation);
+
         if self.row_count == 0 {
             return;
         }
+
         let mut kept = 0;
         self.rows.retain(|_, olds| {
             olds.retain(|old| old.generation > oldest);
@@ -141,8 +144,10 @@ mod tests {
             Some(None),
             "unpublished rows must be hidden"
         );
+
         undo.publish();
         assert_eq!(undo.row_count, 0, "no snapshot needs generation 0");
+
         let first = undo.begin();
         undo.record(b"a", Some(b"1".to_vec()));
         undo.record(b"a", Some(b"never".to_vec()));
@@ -152,6 +157,7 @@ mod tests {
         assert_eq!(undo.old(b"a", first), Some(Some(&b"1"[..])));
         assert_eq!(undo.old(b"a", first + 1), Some(Some(&b"2"[..])));
         assert_eq!(undo.old(b"a", first + 2), None);
+
         undo.end(first);
         assert_eq!(undo.row_count, 0);
     }
@@ -168,6 +174,7 @@ mod tests {
                 (b"b".to_vec(), None)
             ]
         );
+
         undo.publish();
         assert_eq!(undo.unpublished(), []);
     }

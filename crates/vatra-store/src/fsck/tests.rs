@@ -26,6 +26,7 @@ fn findings(store: &Store) -> Vec<String> {
 #[test]
 fn intact_store_is_clean_and_fully_inspected() {
     let (_, store) = populated_store();
+
     #[derive(Default)]
     struct Seen {
         entries: u64,
@@ -34,6 +35,7 @@ fn intact_store_is_clean_and_fully_inspected() {
         logs: u64,
         last_progress: (u64, u64),
     }
+
     impl Inspector for Seen {
         fn progress(&mut self, done: u64, total: u64) {
             self.last_progress = (done, total);
@@ -58,13 +60,14 @@ fn intact_store_is_clean_and_fully_inspected() {
             Ok(())
         }
     }
+
     let mut seen = Seen::default();
     let report = verify(&store.reader(), &mut seen).unwrap();
     assert!(report.is_clean(), "{:?}", report.findings);
-    assert_eq!(
-        (seen.entries, seen.changes, seen.documents, seen.logs),
-        (3, 7, 1, 1)
-    );
+    assert_eq!(seen.entries, 3);
+    assert_eq!(seen.changes, 7);
+    assert_eq!(seen.documents, 1);
+    assert_eq!(seen.logs, 1);
     assert_eq!(
         seen.last_progress,
         (seen.last_progress.1, report.rows.iter().sum())
@@ -75,6 +78,7 @@ fn intact_store_is_clean_and_fully_inspected() {
 #[test]
 fn inspector_rejection_is_reported() {
     struct RejectingInspector;
+
     impl Inspector for RejectingInspector {
         fn entry(&mut self, entry: &EntryRow) -> Result<(), String> {
             if entry.seq == Seq(1) {
@@ -84,6 +88,7 @@ fn inspector_rejection_is_reported() {
             }
         }
     }
+
     let (_, store) = populated_store();
     let report = verify(&store.reader(), &mut RejectingInspector).unwrap();
     let text: Vec<String> = report.findings.iter().map(ToString::to_string).collect();
@@ -104,6 +109,7 @@ fn bit_flip_in_any_row_is_reported() {
         for key in disk.keys(space) {
             let image = disk.image();
             assert!(disk.flip_bit(space, &key, 13));
+
             let store = Store::open_memory(&disk).unwrap();
             let report = verify(&store.reader(), &mut ()).unwrap();
             let named = report.findings.iter().any(|finding| {
@@ -112,10 +118,12 @@ fn bit_flip_in_any_row_is_reported() {
                     && finding.kind == FindingKind::Corrupt(CorruptionKind::Checksum)
             });
             assert!(named, "{space}: {:?}", report.findings);
+
             disk.restore(&image);
             flipped += 1;
         }
     }
+
     assert_eq!(flipped, 14, "every row must be flipped once");
     assert!(
         verify(&Store::open_memory(&disk).unwrap().reader(), &mut ())
@@ -137,17 +145,22 @@ fn corrupt_id_rows_are_rebuilt_on_open() {
         .map(|id| id.map(|id| (id.created, id.latest, id.flags[0] & 1)))
         .collect();
     drop(store);
+
     for key in disk.keys(Space::Recent) {
         let image = disk.image();
         assert!(disk.flip_bit(Space::Recent, &key, 1000));
+
         let mut store = Store::open_memory(&disk).unwrap();
         let report = verify(&store.reader(), &mut ()).unwrap();
         assert!(report.is_clean(), "{:?}", report.findings);
+
         for (index, position) in (1..7).enumerate() {
             let id = store.reader().id(record(position)).unwrap();
             let found = id.map(|id| (id.created, id.latest, id.flags[0] & 1));
-            assert_eq!((found, position), (kept[index], position));
+            assert_eq!(found, kept[index]);
+            assert_eq!(position, position);
         }
+
         store.commit(&create_commit(9, Position(8), 1)).unwrap();
         drop(store);
         assert!(
@@ -162,6 +175,7 @@ fn corrupt_id_rows_are_rebuilt_on_open() {
 #[test]
 fn missing_id_and_history_rows_are_reported() {
     use crate::engine::{Batch, Engine};
+
     let (disk, store) = populated_store();
     drop(store);
     let mut batch = Batch::new();
@@ -170,6 +184,7 @@ fn missing_id_and_history_rows_are_reported() {
             batch.delete(space, &key);
         }
     }
+
     disk.open().commit(&batch).unwrap();
     let store = Store::open_memory(&disk).unwrap();
     assert_eq!(store.reader().id(record(3)).unwrap(), None);
@@ -187,6 +202,7 @@ fn missing_and_inconsistent_rows_are_reported() {
         drop(store);
         findings(&Store::open_memory(&disk).unwrap())
     };
+
     let lost = delete(
         Space::Entries,
         &crate::rows::entry_key(crate::testing::LOG, Seq(1)),
@@ -200,6 +216,7 @@ fn missing_and_inconsistent_rows_are_reported() {
         lost[0].starts_with("stream 0000000000000005: refers to entries 0909"),
         "{lost:?}"
     );
+
     let lost = delete(Space::Stream, &position_key(Position(2)));
     assert!(
         lost.iter()
@@ -211,12 +228,14 @@ fn missing_and_inconsistent_rows_are_reported() {
             .any(|text| text.contains("refers to stream 0000000000000002")),
         "{lost:?}"
     );
+
     let lost = delete(Space::Recent, &3_u64.to_be_bytes());
     assert!(
         lost.iter()
             .any(|text| text.contains("is outside the position range of its record's ID row")),
         "{lost:?}"
     );
+
     let lost = delete(Space::History, &history_key(record(3), Position(7)));
     assert!(
         lost.iter().any(|text| text.contains("refers to history")),
@@ -234,6 +253,7 @@ fn missing_and_inconsistent_rows_are_reported() {
         },
     ));
     store.commit(&wrong).unwrap();
+
     let found = findings(&store);
     assert!(
         found

@@ -60,6 +60,7 @@ fn sweep_bounds_memory_and_disk_and_replay_matches() {
     let mut recent = RecentIds::new();
     let mut model = std::collections::BTreeMap::new();
     let mut most_stages = 0;
+
     // Commit groups of 2,000 new and updated rows, until the sweep has wrapped around several times.
     for group in 0..250_u64 {
         let numbers = group * 1500..group * 1500 + 2000;
@@ -69,6 +70,7 @@ fn sweep_bounds_memory_and_disk_and_replay_matches() {
         let mut batch = Batch::new();
         recent = recent.staged(&ids, Position(1), &mut batch);
         disk.open().commit(&batch).unwrap();
+
         model.extend(ids);
         assert!(
             recent.row_count <= RECENT_ROWS_MAX + 2000,
@@ -79,7 +81,9 @@ fn sweep_bounds_memory_and_disk_and_replay_matches() {
             recent.row_count,
             recent.iter_from(RecordId([0; 16])).count()
         );
+
         most_stages = most_stages.max(disk.keys(Space::Recent).len());
+
         if group % 25 == 24 {
             let replayed = replayed(&disk);
             for probe in (0..group * 1500).step_by(97) {
@@ -89,13 +93,13 @@ fn sweep_bounds_memory_and_disk_and_replay_matches() {
                     "{probe} in group {group}"
                 );
             }
+
             assert_eq!(replayed.row_count, recent.row_count);
-            assert_eq!(
-                (replayed.stage, replayed.next_bucket),
-                (recent.stage, recent.next_bucket)
-            );
+            assert_eq!(replayed.stage, recent.stage);
+            assert_eq!(replayed.next_bucket, recent.next_bucket);
         }
     }
+
     assert!(
         most_stages < 160,
         "{most_stages} rows of 250 were kept at once"
@@ -118,6 +122,7 @@ fn single_row_commits_have_bounded_spill_cost() {
         .map(|number| (scattered(number), id_row(0)))
         .collect();
     recent = recent.staged(&many, Position(1), &mut batch);
+
     let mut moving = 0;
     for number in 0..2000 {
         let mut batch = Batch::new();
@@ -131,8 +136,10 @@ fn single_row_commits_have_bounded_spill_cost() {
             "{} rows in one commit",
             batch.len()
         );
+
         moving += u32::from(batch.len() > 1);
     }
+
     assert!(
         (1..10).contains(&moving),
         "{moving} of 2000 commits moved rows"
@@ -148,12 +155,14 @@ fn malformed_stage_rows_are_rejected() {
     }
     .encode();
     assert!(StageRow::decode(&good).is_some());
+
     for cut in 0..good.len() {
         assert!(
             StageRow::decode(&good[..cut]).is_none() || cut == 12,
             "cut at {cut}"
         );
     }
+
     for spilled in [(1, 0), (0, 4097)] {
         assert!(
             StageRow::decode(
@@ -183,16 +192,38 @@ proptest! {
         let disk = MemoryDisk::new();
         let mut batch = Batch::new();
         for number in &spilled {
-            put_checksummed(&mut batch, Space::Ids, &record(*number).0, &id_row(1).encode());
+            put_checksummed(
+                &mut batch,
+                Space::Ids,
+                &record(*number).0,
+                &id_row(1).encode(),
+            );
         }
+
         disk.open().commit(&batch).unwrap();
         let mut store = Store::open_memory(&disk).unwrap();
-        let ids = recent.iter().map(|number| (record(*number), id_row(2))).collect();
-        store.commit(&Commit { ids, ..Commit::default() }).unwrap();
-        let mut expected: Vec<_> = spilled.union(&recent)
-            .map(|number| (record(*number), id_row(if recent.contains(number) { 2 } else { 1 })))
+        let ids = recent
+            .iter()
+            .map(|number| (record(*number), id_row(2)))
+            .collect();
+        store
+            .commit(&Commit {
+                ids,
+                ..Commit::default()
+            })
+            .unwrap();
+
+        let mut expected: Vec<_> = spilled
+            .union(&recent)
+            .map(|number| {
+                (
+                    record(*number),
+                    id_row(if recent.contains(number) { 2 } else { 1 }),
+                )
+            })
             .collect();
         expected.sort_by_key(|(record, _)| *record);
+
         let mut found = Vec::new();
         let mut after = None;
         loop {
@@ -204,6 +235,7 @@ proptest! {
             }
             after = page.last;
         }
+
         prop_assert_eq!(found, expected);
     }
 }
@@ -220,6 +252,7 @@ fn failed_commit_leaves_no_buffered_rows() {
     disk.set_fault(Some(crate::ReadOnlyReason::Full));
     store.commit(&commit(2)).unwrap_err();
     assert_eq!(store.reader().id(scattered(2)).unwrap(), None);
+
     disk.set_fault(None);
     store.commit(&commit(3)).unwrap();
     let reader = store.reader();
@@ -236,12 +269,14 @@ fn snapshot_id_rows_are_isolated_from_later_commits() {
         ..Commit::default()
     };
     store.commit(&commit(1, 10)).unwrap();
+
     let before = store.reader().snapshot().unwrap();
     store.commit(&commit(1, 11)).unwrap();
     store.commit(&commit(2, 20)).unwrap();
     assert_eq!(before.id(scattered(1)).unwrap(), Some(id_row(10)));
     assert_eq!(before.id(scattered(2)).unwrap(), None);
     assert_eq!(before.ids_after(None, 10).unwrap().rows.len(), 1);
+
     let after = store.reader().snapshot().unwrap();
     assert_eq!(after.id(scattered(1)).unwrap(), Some(id_row(11)));
 }

@@ -35,6 +35,7 @@ impl Snapshot {
                     (_, Some(position)) => corrupt_positions.push(position),
                     (_, None) => {}
                 }
+
                 if corrupt_positions.len() < PAGE_CORRUPT_MAX {
                     ControlFlow::Continue(())
                 } else {
@@ -42,12 +43,14 @@ impl Snapshot {
                 }
             },
         )?;
+
         let mut last = last_intact.max(self.gaps_up_to()?);
         for position in corrupt_positions.into_iter().rev() {
             if position.0 == last.0 + 1 {
                 last = position;
             }
         }
+
         Ok(last)
     }
 
@@ -88,6 +91,7 @@ impl Snapshot {
         let Some(first) = after.0.checked_add(1) else {
             return Ok(Page::empty());
         };
+
         let from = position_key(Position(first));
         self.stream_page(
             KeyRange {
@@ -133,20 +137,24 @@ impl Snapshot {
         let Some(id) = self.id(record)? else {
             return Ok(Vec::new());
         };
+
         let limit = limit.min(PAGE_ROWS_MAX);
         let mut positions = Vec::new();
         if id.created > after && limit > 0 {
             positions.push(id.created);
         }
+
         let Some(first) = after.0.checked_add(1) else {
             return Ok(positions);
         };
+
         let from = history_key(record, Position(first));
         let to = history_key(record, Position(u64::MAX));
         let range = KeyRange {
             from: Some(&from),
             to: Some(&to),
         };
+
         let limits = PageLimits::rows(limit.saturating_sub(positions.len()));
         let page = self.page(
             Space::History,

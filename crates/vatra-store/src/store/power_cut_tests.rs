@@ -28,6 +28,7 @@ fn child_process_records_commits() {
     let (Ok(dir), Ok(engine)) = (std::env::var(CHILD_DIR), std::env::var(CHILD_ENGINE)) else {
         return;
     };
+
     let dir = Path::new(&dir);
     let mut store = open(&dir.join("store"), engine.parse().unwrap()).unwrap();
     for seq in 0..COMMITS {
@@ -42,6 +43,7 @@ fn child_process_records_commits() {
                 })
                 .unwrap();
         }
+
         std::fs::write(dir.join("acknowledged"), (seq + 1).to_string()).unwrap();
     }
 }
@@ -71,6 +73,7 @@ fn record_trace(dir: &Path, engine: EngineKind) -> Vec<Event> {
     let source = dir.join("record.c");
     let library = dir.join("record.so");
     std::fs::write(&source, include_str!("power_cut_tests/record.c")).unwrap();
+
     let built = Command::new("cc")
         .args(["-shared", "-fPIC", "-O1", "-o"])
         .args([&library, &source])
@@ -82,6 +85,7 @@ fn record_trace(dir: &Path, engine: EngineKind) -> Vec<Event> {
             .success(),
         "failed to compile the recorder"
     );
+
     let watched = dir.join("watched");
     std::fs::create_dir(&watched).unwrap();
     let log = dir.join("events");
@@ -100,6 +104,7 @@ fn record_trace(dir: &Path, engine: EngineKind) -> Vec<Event> {
         .status()
         .unwrap();
     assert!(status.success());
+
     parse(&std::fs::read(log).unwrap(), &watched)
 }
 
@@ -109,6 +114,7 @@ fn parse(mut log: &[u8], watched: &Path) -> Vec<Event> {
         *log = rest;
         head
     }
+
     let mut events = Vec::new();
     while !log.is_empty() {
         let kind = take(&mut log, 1)[0];
@@ -129,6 +135,7 @@ fn parse(mut log: &[u8], watched: &Path) -> Vec<Event> {
                 .as_bytes()
                 .to_vec();
         }
+
         events.push(Event {
             kind,
             path,
@@ -136,6 +143,7 @@ fn parse(mut log: &[u8], watched: &Path) -> Vec<Event> {
             data,
         });
     }
+
     events
 }
 
@@ -158,6 +166,7 @@ fn replay(
         if event.kind == b'S' && !files.contains_key(&event.path) {
             continue;
         }
+
         let file = files.entry(event.path.clone()).or_default();
         match event.kind {
             b'O' if event.data.is_empty() => {}
@@ -194,6 +203,7 @@ fn replay(
             kind => panic!("unknown event kind {kind}"),
         }
     }
+
     (files, acknowledged)
 }
 
@@ -231,6 +241,7 @@ fn write_crash_image(dir: &Path, files: BTreeMap<PathBuf, FileState>, rng: &mut 
                 at = end;
             }
         }
+
         bytes.resize(file.len, 0);
         let target = dir.join(&path);
         std::fs::create_dir_all(target.parent().unwrap()).unwrap();
@@ -250,6 +261,7 @@ fn check_power_cut(
     let (files, acknowledged) = replay(events, obey_sync);
     let dir = tempfile::tempdir().unwrap();
     write_crash_image(dir.path(), files, rng);
+
     let output = Command::new(std::env::current_exe().unwrap())
         .args([
             "--exact",
@@ -265,6 +277,7 @@ fn check_power_cut(
     if output.status.success() {
         return Ok(());
     }
+
     let details = String::from_utf8_lossy(&output.stderr);
     Err(format!(
         "store is inconsistent after {acknowledged} acknowledged commits: {details}"
@@ -274,15 +287,18 @@ fn check_power_cut(
 #[test]
 fn power_failure_preserves_acknowledged_commits() {
     const CUTS: usize = 80;
+
     for engine in engines() {
         let temp = tempfile::tempdir().unwrap();
         let events = record_trace(temp.path(), engine);
         let syncs = events.iter().filter(|event| event.kind == b'S').count();
         assert!(syncs as u64 > COMMITS, "{engine}: only {syncs} syncs");
+
         let spilled = events
             .iter()
             .any(|event| event.path.starts_with("store/sled/blobs"));
         assert_eq!(spilled, engine == EngineKind::Sled);
+
         let mut rng = Random(0x1234_5678_9abc_def1);
         for cut in 0..CUTS {
             // A quarter of the failures target the creation of the store.

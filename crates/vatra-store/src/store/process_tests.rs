@@ -45,6 +45,7 @@ pub(super) fn commit_numbered(store: &mut Store, seq: u64) -> Result<(), CommitE
         commit.ids.extend(edit.ids);
         commit.documents.extend(edit.documents);
     }
+
     store.commit(&commit)
 }
 
@@ -52,6 +53,7 @@ pub(super) fn commit_numbered(store: &mut Store, seq: u64) -> Result<(), CommitE
 pub(super) fn assert_intact(store: &Store, acknowledged: u64) -> u64 {
     let report = fsck::verify(&store.reader(), &mut ()).unwrap();
     assert!(report.is_clean(), "{:?}", report.findings);
+
     let reader = store.reader();
     let mut present = 0;
     while let Some(bytes) = reader.entry(LOG, Seq(2 * present)).unwrap() {
@@ -62,10 +64,12 @@ pub(super) fn assert_intact(store: &Store, acknowledged: u64) -> u64 {
         present >= acknowledged,
         "only {present} of {acknowledged} acknowledged commits are stored"
     );
+
     let entries = (0..present)
         .map(|seq| 1 + u64::from(seq.is_multiple_of(3)))
         .sum::<u64>();
     assert_eq!(reader.counts().unwrap().entries, entries);
+
     present
 }
 
@@ -75,11 +79,13 @@ fn child_process_writes_commits() {
     let (Ok(dir), Ok(engine)) = (std::env::var(CHILD_DIR), std::env::var(CHILD_ENGINE)) else {
         return;
     };
+
     let mut store = open(Path::new(&dir), engine.parse().unwrap()).unwrap();
     let mut seq = 0;
     while store.reader().entry(LOG, Seq(2 * seq)).unwrap().is_some() {
         seq += 1;
     }
+
     println!("\nopen");
     loop {
         commit_numbered(&mut store, seq).unwrap();
@@ -116,6 +122,7 @@ impl WriterProcess {
                 "the child exited before it opened the store"
             );
         }
+
         WriterProcess { child, lines }
     }
 
@@ -128,8 +135,10 @@ impl WriterProcess {
                 "the child exited unexpectedly"
             );
         }
+
         self.child.kill().unwrap();
         self.child.wait().unwrap();
+
         // Count acknowledgements that are still in the pipe. The last line may be incomplete.
         self.lines.read_to_string(&mut text).unwrap();
         let whole_lines = text.rsplit_once('\n').map_or("", |(whole, _)| whole);
@@ -161,6 +170,7 @@ fn sigkill_preserves_acknowledged_commits() {
             );
             acknowledged = assert_intact(&store, acknowledged);
         }
+
         assert!(
             acknowledged > 100,
             "{engine}: only {acknowledged} commits were written"
@@ -185,6 +195,7 @@ fn second_process_is_rejected_with_holder_pid() {
                 .ends_with(&format!("is open in another process (pid {pid})")),
             "{error}"
         );
+
         writer.kill_after(1);
         open(temp.path(), engine).unwrap();
     }
@@ -202,6 +213,7 @@ impl SmallDisk {
         let dir = tempfile::tempdir().unwrap();
         let mount = dir.path().join("disk");
         std::fs::create_dir(&mount).unwrap();
+
         let status = Command::new("mount")
             .args(["-t", "tmpfs", "-o", &format!("size={size}"), "tmpfs"])
             .arg(&mount)
@@ -234,6 +246,7 @@ fn full_disk_rejects_writes_serves_reads_and_recovers() {
         let Some(disk) = SmallDisk::mount(size) else {
             return;
         };
+
         let filler = disk.mount.join("filler");
         std::fs::write(&filler, vec![1; filler_bytes]).unwrap();
         let dir = disk.mount.join("store");
@@ -245,6 +258,7 @@ fn full_disk_rejects_writes_serves_reads_and_recovers() {
                 Err(error) => break error,
             }
         };
+
         assert!(matches!(error, CommitError::Full(_)), "{engine}: {error}");
         assert_eq!(error.to_string(), "commit failed: the store's disk is full");
         assert!(count > 20, "{engine}: {count}");
@@ -267,9 +281,11 @@ fn full_disk_rejects_writes_serves_reads_and_recovers() {
         let mut store = open(&dir, engine)
             .unwrap_or_else(|error| panic!("{engine} failed to open on a full disk: {error}"));
         assert_eq!(assert_intact(&store, count), count);
+
         while commit_numbered(&mut store, count).is_ok() {
             count += 1;
         }
+
         std::fs::remove_file(&filler).unwrap();
         let since = Instant::now();
         while let Err(error) = commit_numbered(&mut store, count) {
@@ -282,10 +298,13 @@ fn full_disk_rejects_writes_serves_reads_and_recovers() {
                 store.reader().entry(LOG, Seq(0)).unwrap(),
                 Some(entry_bytes(0))
             );
+
             std::thread::sleep(Duration::from_millis(20));
         }
+
         assert_eq!(store.health(), Health::Writable);
         assert_eq!(assert_intact(&store, count + 1), count + 1);
+
         drop(store);
         assert_eq!(
             assert_intact(&open(&dir, engine).unwrap(), count + 1),
@@ -297,11 +316,13 @@ fn full_disk_rejects_writes_serves_reads_and_recovers() {
 #[test]
 fn reading_a_store_commits_nothing() {
     const HEADER_BYTES: usize = 4_096;
+
     let dir = tempfile::tempdir().unwrap();
     let mut store = open(dir.path(), EngineKind::Redb).unwrap();
     for seq in 0..3 {
         commit_numbered(&mut store, seq).unwrap();
     }
+
     drop(store);
     let pages = || {
         std::fs::read(dir.path().join("store.redb"))
@@ -326,26 +347,33 @@ fn bit_flips_at_rest_are_detected_and_never_served() {
     for seq in 0..20 {
         commit_numbered(&mut store, seq).unwrap();
     }
+
     let last = store.next_position().0 - 1;
     drop(store);
+
     let bytes = std::fs::read(intact.join("store.redb")).unwrap();
     let used = bytes.iter().rposition(|byte| *byte != 0).unwrap();
     let mut rng = 99_u64;
-    let (mut missing, mut detected) = (0, 0);
+    let mut missing = 0;
+    let mut detected = 0;
     for round in 0..100 {
         rng = rng
             .wrapping_mul(6_364_136_223_846_793_005)
             .wrapping_add(1_442_695_040_888_963_407);
+
         let bit = usize::try_from(rng >> 20).unwrap() % (used * 8);
         let dir = temp.path().join("flipped");
         std::fs::create_dir_all(&dir).unwrap();
         std::fs::copy(intact.join("FORMAT"), dir.join("FORMAT")).unwrap();
+
         let mut flipped = bytes.clone();
         flipped[bit / 8] ^= 1 << (bit % 8);
         std::fs::write(dir.join("store.redb"), &flipped).unwrap();
+
         let Ok(store) = open(&dir, EngineKind::Redb) else {
             continue;
         };
+
         let reader = store.reader();
         let mut lost = 0;
         for seq in 0..40_u64 {
@@ -360,6 +388,7 @@ fn bit_flips_at_rest_are_detected_and_never_served() {
                 Err(_) => lost += 1,
             }
         }
+
         for position in 1..=last {
             match reader.stream_row(Position(position)) {
                 Ok(Some(row)) => {
@@ -374,6 +403,7 @@ fn bit_flips_at_rest_are_detected_and_never_served() {
                 assert_eq!(id.created, Position(position), "round {round}: bit {bit}");
             }
         }
+
         let clean = fsck::verify(&reader, &mut ()).is_ok_and(|report| report.is_clean());
         missing += u32::from(lost > 0);
         detected += u32::from(!clean);
@@ -382,6 +412,7 @@ fn bit_flips_at_rest_are_detected_and_never_served() {
             "round {round}: bit {bit} lost {lost} rows but fsck found nothing"
         );
     }
+
     assert!(
         missing > 5 && detected >= missing,
         "{missing} stores lost rows, {detected} were detected"

@@ -42,14 +42,15 @@ fn committed_rows_are_readable_after_reopen() {
         drop(store);
         let store = open(temp.path(), engine);
         assert_eq!(store.next_position(), Position(8));
+
         let reader = store.reader();
         assert_eq!(reader.entry(LOG, Seq(1)).unwrap(), Some(entry_bytes(1)));
         assert_eq!(reader.entry(LOG, Seq(9)).unwrap(), None);
+
         let id = reader.id(record(2)).unwrap().unwrap();
-        assert_eq!(
-            (id.created, id.latest, id.flags),
-            (Position(2), Position(7), [3; 8])
-        );
+        assert_eq!(id.created, Position(2));
+        assert_eq!(id.latest, Position(7));
+        assert_eq!(id.flags, [3; 8]);
         assert_eq!(
             reader.history(record(2), Position(0), 10).unwrap(),
             [Position(2), Position(6), Position(7)]
@@ -73,22 +74,18 @@ fn committed_rows_are_readable_after_reopen() {
             reader.log_rows().unwrap().rows,
             [(LOG, 1_u64.to_be_bytes().to_vec())]
         );
+
         let row = reader.stream_row(Position(5)).unwrap().unwrap();
-        assert_eq!(
-            (row.seq, row.change_index, row.record),
-            (Seq(1), 1, record(5))
-        );
+        assert_eq!(row.seq, Seq(1));
+        assert_eq!(row.change_index, 1);
+        assert_eq!(row.record, record(5));
         assert_eq!(row.received, WallMs(1_700_000_000_000));
+
         let counts = reader.counts().unwrap();
-        assert_eq!(
-            (
-                counts.entries,
-                counts.records,
-                counts.changes,
-                counts.documents
-            ),
-            (4, 5, 7, 1)
-        );
+        assert_eq!(counts.entries, 4);
+        assert_eq!(counts.records, 5);
+        assert_eq!(counts.changes, 7);
+        assert_eq!(counts.documents, 1);
         assert!(reader.disk_bytes() > 0);
         assert_eq!(store.health(), Health::Writable);
     }
@@ -101,6 +98,7 @@ fn store_stays_locked_while_reader_exists() {
         let temp = tempfile::tempdir().unwrap();
         let mut store = open(temp.path(), engine);
         populate(&mut store);
+
         let reader = store.reader();
         drop(store);
         assert!(
@@ -110,6 +108,7 @@ fn store_stays_locked_while_reader_exists() {
             ),
             "{engine}"
         );
+
         drop(reader);
         assert!(
             crate::StoreLock::acquire(temp.path()).unwrap().is_some(),
@@ -125,15 +124,15 @@ fn pages_respect_limits_and_resume_after_last_key() {
     populate(&mut store);
     let reader = store.reader();
     let page = reader.stream_after(Position(0), 3).unwrap();
-    assert_eq!(
-        (page.rows.len(), page.last, page.has_more),
-        (3, Some(Position(3)), true)
-    );
+    assert_eq!(page.rows.len(), 3);
+    assert_eq!(page.last, Some(Position(3)));
+    assert!(page.has_more);
+
     let page = reader.stream_after(Position(3), 10).unwrap();
-    assert_eq!(
-        (page.rows.len(), page.last, page.has_more),
-        (4, Some(Position(7)), false)
-    );
+    assert_eq!(page.rows.len(), 4);
+    assert_eq!(page.last, Some(Position(7)));
+    assert!(!page.has_more);
+
     let page = reader.stream_before(None, 2).unwrap();
     assert_eq!(
         page.rows
@@ -142,8 +141,10 @@ fn pages_respect_limits_and_resume_after_last_key() {
             .collect::<Vec<_>>(),
         [7, 6]
     );
+
     let page = reader.stream_before(Some(Position(2)), 10).unwrap();
-    assert_eq!((page.rows.len(), page.last), (1, Some(Position(1))));
+    assert_eq!(page.rows.len(), 1);
+    assert_eq!(page.last, Some(Position(1)));
     assert!(
         reader
             .stream_before(Some(Position(0)), 10)
@@ -165,10 +166,20 @@ fn pages_respect_limits_and_resume_after_last_key() {
         )
         .unwrap();
     assert_eq!(
-        (page.rows.len(), page.last, page.has_more),
-        (1, Some(Seq(0)), true),
+        page.rows.len(),
+        1,
         "the first row must be returned regardless of its size"
     );
+    assert_eq!(
+        page.last,
+        Some(Seq(0)),
+        "the first row must be returned regardless of its size"
+    );
+    assert!(
+        page.has_more,
+        "the first row must be returned regardless of its size"
+    );
+
     let page = reader
         .entries(LOG, Seq(1), Seq(2), PageLimits::rows(10))
         .unwrap();
@@ -176,6 +187,7 @@ fn pages_respect_limits_and_resume_after_last_key() {
         page.rows.iter().map(|row| row.seq.0).collect::<Vec<_>>(),
         [1, 2]
     );
+
     let page = reader
         .entries_reverse(LOG, all.0, all.1, PageLimits::rows(2))
         .unwrap();
@@ -214,6 +226,7 @@ fn index_rows_support_put_delete_and_prefix_scan() {
             ..Commit::default()
         })
         .unwrap();
+
     let reader = store.reader();
     assert_eq!(
         reader.index_with_prefix(b"b", None, 10).unwrap().rows,
@@ -242,6 +255,7 @@ fn non_contiguous_positions_are_rejected() {
             matches!(error, CommitError::Position { expected: Position(3), found } if found.0 == wrong)
         );
     }
+
     assert_eq!(store.reader().entry(LOG, Seq(1)).unwrap(), None);
     store.commit(&create_commit(1, Position(3), 1)).unwrap();
 }
@@ -257,6 +271,7 @@ fn oversized_commits_are_rejected() {
             ..
         }
     ));
+
     let mut too_big = Commit::default();
     too_big
         .documents
@@ -265,6 +280,7 @@ fn oversized_commits_are_rejected() {
         store.commit(&too_big).unwrap_err(),
         CommitError::TooLarge { unit: "bytes", .. }
     ));
+
     store
         .commit(&create_commit(
             0,
@@ -279,19 +295,21 @@ fn corrupt_rows_are_counted_and_never_served() {
     let disk = MemoryDisk::new();
     let mut store = Store::open_memory(&disk).unwrap();
     populate(&mut store);
+
     let reader = store.reader();
     let entry = crate::rows::entry_key(LOG, Seq(1));
     assert!(disk.flip_bit(Space::Entries, &entry, 99));
     assert!(disk.flip_bit(Space::Stream, &crate::rows::position_key(Position(4)), 5));
+
     match reader.entry(LOG, Seq(1)).unwrap_err() {
         ReadError::Corrupt(corruption) => {
-            assert_eq!(
-                (corruption.space, corruption.key, corruption.kind),
-                (Space::Entries, entry.to_vec(), CorruptionKind::Checksum)
-            );
+            assert_eq!(corruption.space, Space::Entries);
+            assert_eq!(corruption.key, entry.to_vec());
+            assert_eq!(corruption.kind, CorruptionKind::Checksum);
         }
         other => panic!("{other}"),
     }
+
     let page = reader
         .entries(LOG, Seq(0), Seq(9), PageLimits::rows(10))
         .unwrap();
@@ -300,10 +318,21 @@ fn corrupt_rows_are_counted_and_never_served() {
         [0, 2, 3]
     );
     assert_eq!(page.corrupt.len(), 1);
+
     let page = reader.stream_after(Position(3), 1).unwrap();
     assert_eq!(
-        (page.rows.len(), page.corrupt.len(), page.last),
-        (0, 1, Some(Position(4))),
+        page.rows.len(),
+        0,
+        "paging must advance past the corrupt row"
+    );
+    assert_eq!(
+        page.corrupt.len(),
+        1,
+        "paging must advance past the corrupt row"
+    );
+    assert_eq!(
+        page.last,
+        Some(Position(4)),
         "paging must advance past the corrupt row"
     );
     assert_eq!(reader.corrupt_count(), 2);
@@ -315,33 +344,40 @@ fn corrupt_rows_are_counted_and_never_served() {
             .collect::<Vec<_>>(),
         [(LOG, Seq(1))]
     );
+
     // A scrub finds every corrupt row of a key space, regardless of its step size.
     for rows_max in [1, 2, 100] {
-        let (mut after, mut rows, mut corrupt) = (None::<Vec<u8>>, 0, 0);
+        let mut after = None::<Vec<u8>>;
+        let mut rows = 0;
+        let mut corrupt = 0;
         loop {
             let limits = PageLimits::rows(rows_max);
             let seen = reader
                 .scrub(Space::Entries, after.as_deref(), limits)
                 .unwrap();
-            (rows, corrupt) = (rows + seen.rows, corrupt + seen.corrupt);
+            rows += seen.rows;
+            corrupt += seen.corrupt;
             if !seen.has_more {
                 break;
             }
+
             after = seen.last;
         }
-        assert_eq!(
-            (rows, corrupt, reader.corrupt_count()),
-            (4, 1, 2),
-            "step size {rows_max}"
-        );
+
+        assert_eq!(rows, 4, "step size {rows_max}");
+        assert_eq!(corrupt, 1, "step size {rows_max}");
+        assert_eq!(reader.corrupt_count(), 2, "step size {rows_max}");
     }
+
     // A scrub also reports missing entries.
     assert!(disk.lose_row(Space::Entries, &crate::rows::entry_key(LOG, Seq(2))));
+
     reader
         .scrub(Space::Entries, None, PageLimits::rows(100))
         .unwrap();
     let entries: Vec<_> = reader.take_corrupt_entries().unwrap().into_iter().collect();
     assert_eq!(entries, [(LOG, Seq(1)), (LOG, Seq(2))]);
+
     // Rewrite the entry, as after fetching it from a peer.
     let mut again = Commit::default();
     again.entries.push(crate::EntryRow {
@@ -349,6 +385,7 @@ fn corrupt_rows_are_counted_and_never_served() {
         seq: Seq(1),
         bytes: entry_bytes(1),
     });
+
     store.commit(&again).unwrap();
     assert_eq!(reader.entry(LOG, Seq(1)).unwrap(), Some(entry_bytes(1)));
     assert_eq!(
@@ -378,9 +415,11 @@ fn corrupt_last_stream_rows_keep_their_positions() {
 #[test]
 fn corrupt_key_does_not_advance_next_position() {
     use crate::engine::Batch;
+
     let disk = MemoryDisk::new();
     let mut store = Store::open_memory(&disk).unwrap();
     populate(&mut store);
+
     let mut stray = Batch::new();
     stray.put(Space::Stream, &u64::MAX.to_be_bytes(), b"nothing of ours");
     disk.open().commit(&stray).unwrap();
@@ -399,11 +438,13 @@ fn simulated_crash_loses_only_unsynced_commits_and_closes_store() {
     store.commit(&create_commit(1, Position(2), 1)).unwrap();
     store.commit(&create_commit(2, Position(3), 1)).unwrap();
     assert_eq!(disk.unsynced_count(), 2);
+
     disk.crash(&mut |torn| torn.batch_index == 0);
     assert!(matches!(
         store.commit(&create_commit(3, Position(4), 1)),
         Err(CommitError::Io(EngineError::Closed))
     ));
+
     let store = Store::open_memory(&disk).unwrap();
     assert_eq!(store.next_position(), Position(3));
     assert_eq!(
@@ -420,6 +461,7 @@ fn fsck_detects_torn_batch() {
     disk.hold_sync(true);
     store.commit(&create_commit(0, Position(1), 3)).unwrap();
     disk.crash(&mut |torn| torn.op_index % 2 == 0);
+
     let store = Store::open_memory(&disk).unwrap();
     assert!(
         !crate::fsck::verify(&store.reader(), &mut ())
@@ -434,6 +476,7 @@ fn full_simulated_disk_rejects_commits_and_recovers() {
     let mut store = Store::open_memory(&disk).unwrap();
     populate(&mut store);
     disk.set_fault(Some(ReadOnlyReason::Full));
+
     let error = store.commit(&create_commit(4, Position(8), 1)).unwrap_err();
     assert!(matches!(error, CommitError::Full(_)), "{error}");
     assert!(matches!(
@@ -447,6 +490,7 @@ fn full_simulated_disk_rejects_commits_and_recovers() {
         store.reader().entry(LOG, Seq(0)).unwrap(),
         Some(entry_bytes(0))
     );
+
     disk.set_fault(None);
     store.commit(&create_commit(4, Position(8), 1)).unwrap();
 }
@@ -456,6 +500,7 @@ fn restored_disk_image_shows_earlier_state() {
     let disk = MemoryDisk::new();
     let mut store = Store::open_memory(&disk).unwrap();
     store.commit(&create_commit(0, Position(1), 1)).unwrap();
+
     let backup = disk.image();
     store.commit(&create_commit(1, Position(2), 1)).unwrap();
     disk.restore(&backup);
@@ -463,6 +508,7 @@ fn restored_disk_image_shows_earlier_state() {
         Store::open_memory(&disk).unwrap().next_position(),
         Position(2)
     );
+
     disk.wipe();
     assert_eq!(
         Store::open_memory(&disk).unwrap().next_position(),

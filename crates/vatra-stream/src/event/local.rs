@@ -106,6 +106,7 @@ impl LocalEvent {
                 ("incomplete", at, data)
             }
         };
+
         let cursor = cursor_at(at);
         let (mut frame, json_from) = open_frame(&cursor, 0);
         write_infallible(
@@ -117,10 +118,12 @@ impl LocalEvent {
                 now.0,
             ),
         );
+
         let view_from = frame.len();
         frame.extend_from_slice(data.as_bytes());
         let view = view_from..frame.len();
         close_frame(&mut frame);
+
         EncodedEvent {
             position: at,
             summary: None,

@@ -65,6 +65,7 @@ fn conditions_are_conjunctive_and_values_disjunctive() {
     ] {
         assert!(is_match(good, &alert()), "{good}");
     }
+
     for bad in [
         "severity=minor",
         "min_severity=extreme",
@@ -93,6 +94,7 @@ fn alert_conditions_exclude_contacts() {
             && !Filter::default().has("status")
     );
     assert!(is_match("", &contact()) && is_match("record=contact&owner=LT&text=grid", &contact()));
+
     for bad in [
         "severity=unknown",
         "min_severity=unknown",
@@ -124,6 +126,7 @@ fn errors_name_invalid_field() {
         FilterError::BadLength { field: "text" }
     );
     assert!(error_for("record", "annex").to_string().contains("contact"));
+
     let many = vec![("owner", "LT"); FILTER_CONDITIONS_MAX + 1];
     assert_eq!(Filter::parse(many), Err(FilterError::TooMany));
 }
@@ -137,9 +140,15 @@ fn invalid_view_does_not_match_text_condition() {
 
 proptest! {
     #[test]
-    fn severity_conditions_select_expected_values(index in 0..Severity::ALL.len(), other in 0..Severity::ALL.len()) {
+    fn severity_conditions_select_expected_values(
+        index in 0..Severity::ALL.len(),
+        other in 0..Severity::ALL.len(),
+    ) {
         let filter = Filter::parse([("severity", Severity::ALL[index].as_str())]).unwrap();
-        let summary = Summary { severity: Severity::ALL[other], ..alert() };
+        let summary = Summary {
+            severity: Severity::ALL[other],
+            ..alert()
+        };
         prop_assert_eq!(filter.matches_summary(&summary), index == other);
         let least = Filter::parse([("min_severity", Severity::ALL[index].as_str())]).unwrap();
         prop_assert_eq!(least.matches_summary(&summary), other >= index);
@@ -155,7 +164,10 @@ proptest! {
     }
 
     #[test]
-    fn arbitrary_input_parses_or_error_names_field(name in "[a-z_]{0,12}", value in any::<String>()) {
+    fn arbitrary_input_parses_or_error_names_field(
+        name in "[a-z_]{0,12}",
+        value in any::<String>(),
+    ) {
         if let Err(error) = Filter::parse([(name.as_str(), value.as_str())]) {
             prop_assert_eq!(error.field(), Some(name.as_str()));
         }
@@ -180,17 +192,16 @@ fn conditions() -> impl Strategy<Value = (&'static str, String)> {
 
 #[test]
 fn earlier_match_is_assumed_only_for_changed_fields() {
-    let (earlier, now) = (
-        Summary {
-            text_hash: 1,
-            ..alert()
-        },
-        Summary {
-            text_hash: 2,
-            severity: Severity::Extreme,
-            ..alert()
-        },
-    );
+    let earlier = Summary {
+        text_hash: 1,
+        ..alert()
+    };
+
+    let now = Summary {
+        text_hash: 2,
+        severity: Severity::Extreme,
+        ..alert()
+    };
     let may_have_matched = |name: &str, value: &str| {
         let filter = Filter::parse([(name, value)]).unwrap();
         filter.may_have_matched(
@@ -199,6 +210,7 @@ fn earlier_match_is_assumed_only_for_changed_fields() {
             br#"{"class":"flash","external_id":"kev:1","title":"New words"}"#,
         )
     };
+
     assert!(may_have_matched("text", "old words") && may_have_matched("external_id", "kev:*"));
     assert!(
         !may_have_matched("external_id", "misp:*"),

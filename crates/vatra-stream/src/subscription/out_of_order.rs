@@ -45,7 +45,8 @@ impl Subscription {
         let Some(priority) = &mut self.flash_priority else {
             return;
         };
-        let (at, last) = (self.at, *self.shared.source.durable().borrow());
+        let at = self.at;
+        let last = *self.shared.source.durable().borrow();
         let after = priority.scanned_to.max(self.scanned_to);
         let has_early_event = self
             .buffer
@@ -58,15 +59,15 @@ impl Subscription {
         {
             return;
         }
+
         priority.delivered_early = priority.delivered_early.split_off(&at);
         if priority.delivered_early.len() >= DELIVERED_EARLY_MAX {
             return;
         }
-        let (shared, interest, undelivered) = (
-            self.shared.clone(),
-            self.interest.clone(),
-            self.undelivered.clone(),
-        );
+
+        let shared = self.shared.clone();
+        let interest = self.interest.clone();
+        let undelivered = self.undelivered.clone();
         let is_wanted = move |position, summary: &Summary| {
             position <= last && interest.matches_summary(summary) && undelivered.contains(position)
         };
@@ -76,6 +77,7 @@ impl Subscription {
                 .new_flash_alerts(after, FLASH_BATCH_SIZE, &is_wanted)
         })
         .await;
+
         // If the read fails, the alerts are delivered in stream order.
         let flash_events = match read {
             Ok(Ok(events)) => events,
@@ -148,17 +150,20 @@ impl Subscription {
         &self,
         record: RecordId,
     ) -> Result<Option<Arc<EncodedEvent>>, StreamError> {
-        let (shared, at) = (self.shared.clone(), self.at);
+        let shared = self.shared.clone();
+        let at = self.at;
         let read = tokio::task::spawn_blocking(move || shared.source.latest(record))
             .await
             .map_err(|_| StreamError::Internal { at })?;
         let Some(event) = read.map_err(|source| StreamError::Read { at, source })? else {
             return Ok(None);
         };
+
         // Delivering it now would put it ahead of older events of the same record.
         if event.position > at {
             return Ok(None);
         }
+
         let event = Arc::new(EncodedEvent::new(
             &StoredEvent {
                 earlier: [event.summary, None],
@@ -169,6 +174,7 @@ impl Subscription {
         let Some(now) = event.summary() else {
             return Ok(Some(event));
         };
+
         Ok(self
             .interest
             .select(event.clone())

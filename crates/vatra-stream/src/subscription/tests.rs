@@ -100,6 +100,7 @@ impl EventSource for MemorySource {
 
     fn events_after(&self, after: Position, limit: usize) -> Result<EventBatch, ReadError> {
         assert_ne!(self.panic_at, Some(after), "injected panic");
+
         let all = self.severities.lock();
         let from = usize::try_from(after.0).unwrap();
         let to = (from + limit).min(all.len());
@@ -178,6 +179,7 @@ async fn replay_larger_than_ring_delivers_every_event() {
     source.push(&[Severity::Minor; 1000]);
     let mut subscription = open(&hub, Start::Beginning);
     assert_eq!(events_to(&mut subscription, 1000).await, expected(1, 1000));
+
     source.push(&[Severity::Minor; 3]);
     assert_eq!(
         events_to(&mut subscription, 1003).await,
@@ -193,6 +195,7 @@ async fn start_now_begins_after_last_durable_position() {
     assert!(
         matches!(subscription.next().await, Ok(Some(Item::Checkpoint(at))) if at.position() == Position(500))
     );
+
     source.push(&[Severity::Minor; 500]);
     assert_eq!(
         events_to(&mut subscription, 1000).await,
@@ -207,7 +210,8 @@ async fn reconnecting_subscribers_receive_each_event_once() {
         .map(|reader| {
             let hub = hub.clone();
             tokio::spawn(async move {
-                let (mut at, mut seen) = (0, Vec::new());
+                let mut at = 0;
+                let mut seen = Vec::new();
                 while at < 2000 {
                     let mut subscription = open(&hub, after(at));
                     let to = (at + 37 * (reader % 5 + 1)).min(2000);
@@ -218,10 +222,12 @@ async fn reconnecting_subscribers_receive_each_event_once() {
             })
         })
         .collect();
+
     for _ in 0..200 {
         source.push(&[Severity::Minor; 10]);
         tokio::task::yield_now().await;
     }
+
     for reader in readers {
         assert_eq!(reader.await.unwrap(), expected(1, 2000));
     }
@@ -237,6 +243,7 @@ async fn checkpoint_advances_cursor_when_nothing_matches() {
         subscription.next().await,
         Ok(Some(Item::Checkpoint(_)))
     ));
+
     source.push(&[Severity::Minor; 70]);
     let item = subscription.next().await.unwrap().unwrap();
     assert!(
@@ -245,6 +252,7 @@ async fn checkpoint_advances_cursor_when_nothing_matches() {
     );
     let line: Value = serde_json::from_slice(&item.encoded().line()).unwrap();
     assert_eq!(line["cursor"], format!("{STORE}.70"));
+
     // Without new events, the checkpoint repeats as a heartbeat.
     assert!(
         matches!(subscription.next().await, Ok(Some(Item::Checkpoint(at))) if at.position() == Position(70))
@@ -275,12 +283,14 @@ async fn lagged_subscriber_resumes_without_loss() {
     let mut subscription = open(&hub, Start::Beginning);
     let seen = events_to(&mut subscription, 5).await;
     assert_eq!(seen, expected(1, 5));
+
     tokio::time::advance(config().lag_after + Duration::from_millis(1)).await;
     source.push(&[Severity::Minor; 200]);
     let item = subscription.next().await.unwrap().unwrap();
     let Item::Lagged(lagged) = &item else {
         panic!("unexpected {item:?}")
     };
+
     let line: Value = serde_json::from_slice(&lagged.line()).unwrap();
     assert_eq!(line["type"], "vatra.lagged");
     assert_eq!(line["data"]["from"], format!("{STORE}.5"));
@@ -289,6 +299,7 @@ async fn lagged_subscriber_resumes_without_loss() {
         "lagged is the last item"
     );
     assert_eq!(hub.stats().lagged_count, 1);
+
     drop(subscription);
     let cursor = line["cursor"].as_str().unwrap().parse().unwrap();
     let mut again = open(&hub, Start::After(cursor));
@@ -303,6 +314,7 @@ async fn idle_stream_does_not_trigger_lag_timeout() {
         subscription.next().await,
         Ok(Some(Item::Checkpoint(_)))
     ));
+
     tokio::time::advance(Duration::from_secs(3600)).await;
     assert!(matches!(
         subscription.next().await,
@@ -318,6 +330,7 @@ async fn unusable_cursor_resets_to_oldest_event() {
         store: StoreId([8; 16]),
         position: Position(1),
     };
+
     let malformed = "nonsense".parse::<ResumePoint>().unwrap_err();
     for (start, reason) in [
         (after(11), "the store ends at 10"),
@@ -332,6 +345,7 @@ async fn unusable_cursor_resets_to_oldest_event() {
         let Item::Reset(reset) = &item else {
             panic!("unexpected {item:?}")
         };
+
         let line: Value = serde_json::from_slice(&reset.line()).unwrap();
         assert!(
             line["data"]["reason"].as_str().unwrap().contains(reason),
@@ -350,17 +364,17 @@ async fn subscriber_limit_is_enforced_and_slots_are_released() {
         ..config()
     };
     let hub = Hub::start(source, origin(), config);
-    let (first, _second) = (open(&hub, Start::Now), open(&hub, Start::Now));
+    let first = open(&hub, Start::Now);
+    let _second = open(&hub, Start::Now);
     let full = hub
         .subscribe(&Start::Now, Filter::default(), Tlp::Red)
         .unwrap_err();
     assert_eq!(full, SubscribeError::Full { max: 2 });
+
     drop(first);
     let _third = open(&hub, Start::Now);
-    assert_eq!(
-        (hub.stats().subscribers, hub.stats().rejected_count),
-        (2, 1)
-    );
+    assert_eq!(hub.stats().subscribers, 2);
+    assert_eq!(hub.stats().rejected_count, 1);
 }
 
 #[tokio::test]
@@ -370,6 +384,7 @@ async fn pruned_cursor_resets_to_oldest_retained_event() {
         ..MemorySource::new()
     });
     source.push(&[Severity::Minor; 60]);
+
     let mut subscription = open(&hub, after(10));
     let item = subscription.next().await.unwrap().unwrap();
     let Item::Reset(reset) = &item else {
@@ -386,6 +401,7 @@ async fn source_panic_ends_only_affected_subscriptions() {
         ..MemorySource::new()
     });
     source.push(&[Severity::Minor; 10]);
+
     let mut subscription = open(&hub, Start::Beginning);
     assert!(matches!(
         subscription.next().await,
@@ -396,8 +412,10 @@ async fn source_panic_ends_only_affected_subscriptions() {
         Err(StreamError::Internal { at: Position(0) })
     ));
     assert!(matches!(subscription.next().await, Ok(None)));
+
     let mut other = open(&hub, after(1));
     assert_eq!(events_to(&mut other, 10).await, expected(2, 10));
+
     source.push(&[Severity::Minor; 5]);
     assert_eq!(events_to(&mut other, 15).await, expected(11, 15));
 }
@@ -410,6 +428,7 @@ async fn dropping_hub_ends_subscriptions() {
         subscription.next().await,
         Ok(Some(Item::Checkpoint(_)))
     ));
+
     drop(hub);
     assert!(matches!(subscription.next().await, Ok(None)));
 }
@@ -481,6 +500,7 @@ impl EventSource for SingleRecordSource {
             view: Arc::from(format!("{{\"title\":\"{title}\"}}").into_bytes()),
             ..stored(index as u64 + 1, now.severity)
         };
+
         let events: Vec<_> = states
             .iter()
             .enumerate()
@@ -509,6 +529,7 @@ async fn receive_to(subscription: &mut Subscription, last: u64) -> Vec<(String, 
             ));
         }
     }
+
     received
 }
 
@@ -541,6 +562,7 @@ async fn record_leaving_filter_emits_left_event() {
         );
     }
     type Change = fn(&mut Summary);
+
     let changes: [(&str, Change); 5] = [
         ("grid", |_| {}),
         ("grid", |now| now.severity = Severity::Minor),
@@ -559,6 +581,7 @@ async fn record_leaving_filter_emits_left_event() {
             );
         }
     }
+
     let received = |filter: &str| {
         subscribers[filter]
             .1
@@ -610,8 +633,10 @@ async fn record_exceeding_clearance_emits_only_its_id() {
         .subscribe(&Start::Beginning, Filter::default(), Tlp::Green)
         .unwrap();
     assert_eq!(kinds(&receive_to(&mut clear, 1).await), ["created"]);
+
     source.change(|now| now.tlp = Tlp::Green, "secret");
     source.change(|now| now.severity = Severity::Extreme, "more secret");
+
     let received = receive_to(&mut clear, 3).await;
     assert_eq!(
         kinds(&received),
@@ -638,19 +663,38 @@ proptest! {
     /// Regardless of when and how often a subscriber resumes from its cursor, it ends up with the record if and only if
     /// the record matches its filter.
     #[test]
-    fn subscriber_state_converges_to_filter_result(changes in changes(), polls in poll_schedule(), filter in 0..4_usize) {
+    fn subscriber_state_converges_to_filter_result(
+        changes in changes(),
+        polls in poll_schedule(),
+        filter in 0..4_usize,
+    ) {
         const TITLES: [&str; 3] = ["grid", "line", "water"];
-        let filter = [("severity", "severe"), ("status", "active"), ("text", "grid"), ("sector", "energy")][filter];
+
+        let filter = [
+            ("severity", "severe"),
+            ("status", "active"),
+            ("text", "grid"),
+            ("sector", "energy"),
+        ][filter];
         let filter = Filter::parse([filter]).unwrap();
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build().unwrap();
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .start_paused(true)
+            .build()
+            .unwrap();
         runtime.block_on(async move {
             let (hub, source) = SingleRecordSource::start();
-            let (mut has_record, mut at, mut title) = (false, 0, "grid");
+            let mut has_record = false;
+            let mut at = 0;
+            let mut title = "grid";
             for (index, (field, value)) in changes.iter().enumerate() {
                 title = if *field == 4 { TITLES[*value] } else { title };
                 source.change(
                     |now| match field {
-                        0 => now.severity = [Severity::Severe, Severity::Minor, Severity::Extreme][*value],
+                        0 => {
+                            now.severity =
+                                [Severity::Severe, Severity::Minor, Severity::Extreme][*value]
+                        }
                         1 => now.is_expired = value % 2 == 0,
                         2 => now.sectors = 1 << value,
                         3 => now.tlp = [Tlp::Clear, Tlp::Green, Tlp::Amber][*value],
@@ -658,18 +702,25 @@ proptest! {
                     },
                     title,
                 );
+
                 let is_last = index + 1 == changes.len();
                 if is_last || polls[index % polls.len()] {
-                    let mut subscription = hub.subscribe(&after(at), filter.clone(), Tlp::Green).unwrap();
+                    let mut subscription = hub
+                        .subscribe(&after(at), filter.clone(), Tlp::Green)
+                        .unwrap();
                     at = index as u64 + 1;
                     for (kind, _) in receive_to(&mut subscription, at).await {
                         has_record = kind != "vatra.alert.left";
                     }
                 }
             }
+
             let (now, _) = *source.states.lock().last().unwrap();
             let view = format!("{{\"title\":\"{title}\"}}");
-            assert_eq!(has_record, now.tlp <= Tlp::Green && filter.matches(&now, view.as_bytes()));
+            assert_eq!(
+                has_record,
+                now.tlp <= Tlp::Green && filter.matches(&now, view.as_bytes())
+            );
         });
     }
 }
@@ -687,28 +738,47 @@ proptest! {
         reads in prop::collection::vec(0..200_usize, 1..12),
         start in 0..40_u64,
     ) {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()
+            .unwrap();
         runtime.block_on(async move {
             let (hub, source) = hub(MemorySource::new());
             source.push(&[Severity::Severe; 40]);
+
             let filter = Filter::parse([("severity", "severe")]).unwrap();
             let mut subscription = hub.subscribe(&after(start), filter, Tlp::Red).unwrap();
-            let (mut wanted, mut seen) = (expected(start + 1, 40), Vec::new());
+            let mut wanted = expected(start + 1, 40);
+            let mut seen = Vec::new();
             let mut last = 40;
             for (push, read) in pushes.iter().zip(reads.iter().cycle()) {
-                let severities: Vec<_> =
-                    push.iter().map(|severe| if *severe { Severity::Severe } else { Severity::Minor }).collect();
+                let severities: Vec<_> = push
+                    .iter()
+                    .map(|severe| {
+                        if *severe {
+                            Severity::Severe
+                        } else {
+                            Severity::Minor
+                        }
+                    })
+                    .collect();
                 source.push(&severities);
-                let positions = (last + 1..).zip(push).filter(|(p, severe)| is_event(*p) && **severe);
+
+                let positions = (last + 1..)
+                    .zip(push)
+                    .filter(|(p, severe)| is_event(*p) && **severe);
                 wanted.extend(positions.map(|(position, _)| position));
                 last += push.len() as u64;
+
                 while seen.len() < wanted.len().min(*read) {
                     if let Some(Item::Event(event)) = subscription.next().await.unwrap() {
                         seen.push(event.position().0);
                     }
                 }
+
                 tokio::task::yield_now().await;
             }
+
             while seen.len() < wanted.len() {
                 if let Some(Item::Event(event)) = subscription.next().await.unwrap() {
                     seen.push(event.position().0);

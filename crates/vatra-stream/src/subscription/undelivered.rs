@@ -47,6 +47,7 @@ mod tests {
         let ranges = vec![(Position(3), Position(4)), (Position(8), Position(8))];
         let undelivered = UndeliveredRanges::new(ranges, Position(10));
         assert_eq!(undelivered.skip_from(Position(0)), Position(2));
+
         let selected: Vec<u64> = (1..=13)
             .filter(|position| undelivered.contains(Position(*position)))
             .collect();

@@ -56,6 +56,7 @@ impl Effort {
             Some(round) if !is_exempt => round.is_multiple_of(period).then_some(round / period),
             round => round,
         };
+
         let needs_tcp =
             round.is_none() || timeouts > 0 || !addresses.iter().any(DialAddress::has_quic);
         let tcp_round = if needs_tcp {
@@ -63,6 +64,7 @@ impl Effort {
         } else {
             every(TCP_EVERY)
         };
+
         let is_long = round.is_some_and(|round| (round + 1).is_multiple_of(LONG_TIMEOUT_EVERY));
         Effort {
             udp_source: every(UDP_SOURCE_EVERY),

@@ -40,6 +40,7 @@ impl World {
             })
             .collect();
         dialer.set_targets(start, plan, &BTreeMap::new());
+
         World {
             start,
             now: start,
@@ -59,10 +60,11 @@ impl World {
             let (ended, going): (Vec<_>, Vec<_>) =
                 self.in_flight.iter().partition(|(at, _)| *at <= self.now);
             self.in_flight = going;
-            ended.iter().for_each(|(_, node)| {
+            for (_, node) in ended.iter() {
                 self.dialer
-                    .attempt_ended(&Destination::Node(*node), self.outcome)
-            });
+                    .attempt_ended(&Destination::Node(*node), self.outcome);
+            }
+
             for attempt in self.dialer.due(self.now) {
                 let Destination::Node(node) = attempt.to else {
                     panic!("all destinations should have a key")
@@ -72,8 +74,10 @@ impl World {
                     .push((self.now + self.attempt_duration, node));
                 self.attempts.push(attempt);
             }
+
             self.now += 5 * MS;
         }
+
         dialled
     }
 
@@ -90,6 +94,7 @@ fn dial_schedule_is_quick_then_steady_then_backs_off() {
     let mut world = World::new(1, 8);
     let dialled = world.advance(300 * SECOND);
     assert!(dialled[0].0 <= START_JITTER, "{:?}", dialled[0]);
+
     let gaps = World::gaps(&dialled);
     assert!(
         gaps[..2]
@@ -112,6 +117,7 @@ fn dial_schedule_is_quick_then_steady_then_backs_off() {
         "no jitter: {:?}",
         &gaps[2..24]
     );
+
     let late = &gaps[gaps.len() - 20..];
     assert!(
         late.iter()
@@ -146,6 +152,7 @@ fn rejecting_peer_does_not_reset_backoff() {
         }
         dialled += attempts.len();
     }
+
     assert!((40..=60).contains(&dialled), "{dialled}");
 }
 
@@ -155,6 +162,7 @@ fn reset_backoff_affects_only_old_schedules() {
     world.advance(120 * SECOND);
     world.dialer.reset_backoff(world.now);
     assert_eq!(world.advance(SECOND).len(), 3);
+
     world.dialer.reset_backoff(world.now);
     assert_eq!(
         world.advance(1_100 * MS).len(),
@@ -182,11 +190,15 @@ fn concurrency_limit_adapts_to_outcomes() {
         let mut peak = 0;
         for _ in 0..4 {
             // Losing a link exempts the peer from the budget, which would otherwise limit the attempts.
-            (1..=60).for_each(|n| world.dialer.disconnected(world.now, key(n), true));
+            for n in 1..=60 {
+                world.dialer.disconnected(world.now, key(n), true);
+            }
             peak = peak_in_flight(&mut world, 8 * SECOND);
         }
+
         peak
     };
+
     assert_eq!(
         peak_after(Outcome::Failed),
         IN_FLIGHT_START,
@@ -210,6 +222,7 @@ fn silent_peers_share_byte_budget_fairly() {
         let mut world = World::new(peers, 64);
         world.advance(60 * SECOND);
         world.attempts.clear();
+
         let dialled = world.advance(600 * SECOND);
         let bytes: u32 = world
             .attempts
@@ -228,6 +241,7 @@ fn silent_peers_share_byte_budget_fairly() {
                 .count(),
             5
         );
+
         let share = dialled.len() / usize::from(peers);
         let counts = Vec::from_iter(
             (1..=peers).map(|n| dialled.iter().filter(|(_, node)| *node == key(n)).count()),
@@ -250,6 +264,7 @@ fn lost_link_is_redialled_on_all_routes_although_budget_is_spent() {
     world.dialer.disconnected(world.now, key(1), true);
     world.attempts.clear();
     world.advance(6 * SECOND);
+
     let efforts = world
         .attempts
         .iter()
@@ -274,8 +289,10 @@ fn lost_link_is_redialled_on_all_routes_although_budget_is_spent() {
 #[test]
 fn handshake_timeout_grows_and_attempts_stop_overlapping() {
     let mut world = World::new(1, 64);
-    (world.outcome, world.attempt_duration) = (Outcome::TimedOut, 300 * MS);
+    world.outcome = Outcome::TimedOut;
+    world.attempt_duration = 300 * MS;
     world.advance(3 * SECOND);
+
     let timeouts = Vec::from_iter(
         world
             .attempts
@@ -283,6 +300,7 @@ fn handshake_timeout_grows_and_attempts_stop_overlapping() {
             .map(|attempt| attempt.effort.handshake_timeout.as_secs()),
     );
     assert_eq!(timeouts[..4], [4, 8, 16, 16]);
+
     world.attempt_duration = 16 * SECOND;
     assert_eq!(peak_in_flight(&mut world, 60 * SECOND), 1);
 }
@@ -291,6 +309,7 @@ fn handshake_timeout_grows_and_attempts_stop_overlapping() {
 fn every_peer_is_dialled_under_low_concurrency_limit() {
     let mut world = World::new(20, 3);
     assert_eq!(peak_in_flight(&mut world, SECOND), 3);
+
     let reached: BTreeSet<NodeKey> = world
         .advance(30 * SECOND)
         .into_iter()
@@ -305,8 +324,13 @@ fn overlapping_attempts_leave_capacity_for_other_peers() {
     let dialled = world.advance(900 * MS);
     let peers: BTreeSet<NodeKey> = dialled.iter().map(|(_, node)| *node).collect();
     assert_eq!(
-        (dialled.len(), peers.len()),
-        (12, 12),
+        dialled.len(),
+        12,
+        "attempts must not overlap once half of the limit is used"
+    );
+    assert_eq!(
+        peers.len(),
+        12,
         "attempts must not overlap once half of the limit is used"
     );
 }
@@ -336,6 +360,7 @@ fn removed_targets_are_not_dialled_but_their_attempts_are_counted() {
     let mut world = World::new(2, 8);
     world.advance(100 * MS);
     assert_eq!(world.dialer.in_flight, 2);
+
     let plan = BTreeMap::from([(Destination::Node(key(1)), vec![address(9)])]);
     world.dialer.set_targets(world.now, plan, &BTreeMap::new());
     let dialled = world.advance(10 * SECOND);
@@ -343,11 +368,13 @@ fn removed_targets_are_not_dialled_but_their_attempts_are_counted() {
         dialled.iter().all(|(_, node)| *node == key(1)),
         "{dialled:?}"
     );
+
     world
         .dialer
         .set_targets(world.now, BTreeMap::new(), &BTreeMap::new());
     assert_eq!(world.advance(10 * SECOND), []);
-    assert_eq!((world.dialer.in_flight, world.dialer.orphans.len()), (0, 0));
+    assert_eq!(world.dialer.in_flight, 0);
+    assert_eq!(world.dialer.orphans.len(), 0);
     assert_eq!(world.dialer.deadline(), None);
 }
 
@@ -359,6 +386,7 @@ fn already_connected_target_is_not_dialled() {
         .dialer
         .set_targets(world.now, plan, &BTreeMap::from([(key(1), 1)]));
     assert_eq!(world.advance(10 * SECOND), []);
+
     world.dialer.disconnected(world.now, key(1), true);
     assert!(!world.advance(SECOND).is_empty());
 }

@@ -180,8 +180,10 @@ impl Driver {
                 () = tokio::time::sleep_until(deadline.into()) => {}
                 () = links.closed() => break,
             }
+
             self.handle_timers();
         }
+
         self.drain_and_close().await;
         self.shared.stopped.send_replace(true);
     }
@@ -209,6 +211,7 @@ impl Driver {
         for attempt in self.dialer.due(now) {
             self.dial(attempt);
         }
+
         let late: Vec<LinkId> = self
             .provisional_links()
             .filter(|(_, until)| *until <= now)
@@ -217,6 +220,7 @@ impl Driver {
         for id in late {
             self.end(id, DownReason::NotAdmitted);
         }
+
         if now >= self.liveness_checked_at + CHECK_INTERVAL {
             self.check_liveness(now);
             self.start_migrations(now);
@@ -238,10 +242,12 @@ impl Driver {
     fn check_liveness(&mut self, now: Instant) {
         let elapsed =
             now.saturating_duration_since(std::mem::replace(&mut self.liveness_checked_at, now));
-        let (mut failed, mut has_probed) = (Vec::new(), false);
+        let mut failed = Vec::new();
+        let mut has_probed = false;
         for (id, state) in &mut self.state {
             let stats = state.connection.stats();
             state.link.set_rtt(stats.rtt);
+
             match state.liveness.check(elapsed, stats) {
                 LivenessAction::Wait => {}
                 LivenessAction::Probe => {
@@ -254,11 +260,13 @@ impl Driver {
                 LivenessAction::Stalled => failed.push((*id, DownReason::Stalled)),
             }
         }
+
         for state in self.state.values_mut() {
             if has_probed && state.liveness.probe_early() {
                 state.connection.probe();
             }
         }
+
         for (id, reason) in failed {
             self.end(id, reason);
         }
@@ -301,12 +309,15 @@ impl Driver {
             drop(connection.close(reason.into()));
             return self.reject(node, remote, reason);
         }
+
         if self.admitted.contains(&node) {
             self.quic_handshakes.record_authenticated(remote);
             self.tcp_handshakes.record_authenticated(remote);
         }
+
         self.evict_provisional_for(node);
         self.last_link += 1;
+
         let id = LinkId(self.last_link);
         let totals = self.shared.totals.clone();
         let (dialled, source) = match route {
@@ -329,15 +340,18 @@ impl Driver {
         if let Some(introduction) = introduction {
             link.process = introduction.process.into();
         }
+
         link.key_holders = self.takeovers.holders(now, &node);
         let link = Arc::new(link);
         tracing::debug!(%node, link = %id, %remote, %transport, dialed_by_us, is_migration, "connected");
+
         let mut tasks = JoinSet::new();
         tasks.spawn(accept_streams(
             connection.clone(),
             id,
             self.report_sender.clone(),
         ));
+
         let state = ConnectionState {
             connection,
             since: now,
@@ -359,6 +373,7 @@ impl Driver {
         self.state.insert(id, state);
         self.dialer.connected(node);
         self.shared.failed_dials().remove(&Destination::Node(node));
+
         let actions = if is_migration {
             self.selector.migrated(now, id, node)
         } else {
@@ -378,6 +393,7 @@ impl Driver {
         let Some(state) = self.state.get_mut(&id) else {
             return;
         };
+
         match what {
             TaskEvent::Opened(stream) => return self.on_stream(id, stream),
             TaskEvent::OutboundReady(lane) => state.outbound_ready[lane.index()] = true,
@@ -394,6 +410,7 @@ impl Driver {
             TaskEvent::Failed(DownReason::Lost { detail }) => return self.on_lost(id, detail),
             TaskEvent::Failed(reason) => return self.end(id, reason),
         }
+
         if state.outbound_ready == [true; Lane::COUNT] && state.inbound_ready == [true; Lane::COUNT]
         {
             let actions = self.selector.ready(Instant::now(), id);
@@ -426,7 +443,8 @@ impl Driver {
         };
         let inlets = Lane::ALL.map(|lane| self.senders.inlet(lane));
         let inlet_of = move |lane: Lane| inlets[lane.index()].clone();
-        let (reports, bytes_max) = (self.report_sender.clone(), self.limits.frame_bytes_max);
+        let reports = self.report_sender.clone();
+        let bytes_max = self.limits.frame_bytes_max;
         state.tasks.spawn(run_inbound(
             state.link.clone(),
             inlet_of,
@@ -442,10 +460,12 @@ impl Driver {
         let Some(state) = self.state.get(&id) else {
             return;
         };
+
         let ended = state.connection.close_cause();
         let detail = ended.as_ref().map_or(detail, CloseCause::to_string);
         let actions = self.selector.closed(id, &detail);
         self.perform(actions);
+
         let has_timed_out = matches!(
             ended,
             Some(CloseCause::ByPeer(CloseCode::Silent | CloseCode::Stalled))
@@ -486,17 +506,17 @@ impl Driver {
         let Some(state) = self.state.get_mut(&id) else {
             return;
         };
+
         for (lane, outlet) in Lane::ALL
             .into_iter()
             .zip(std::mem::take(&mut state.outlets))
         {
             let Some(outlet) = outlet else { continue };
-            let (connection, link, reports) = (
-                state.connection.clone(),
-                state.link.clone(),
-                self.report_sender.clone(),
-            );
-            let (process, timeout) = (self.network.process, state.setup_timeout);
+            let connection = state.connection.clone();
+            let link = state.link.clone();
+            let reports = self.report_sender.clone();
+            let process = self.network.process;
+            let timeout = state.setup_timeout;
             state.tasks.spawn(run_outbound(
                 connection, link, lane, outlet, process, timeout, reports,
             ));
@@ -508,17 +528,17 @@ impl Driver {
             return;
         };
         state.healthy = true;
+
         let link = state.link.clone();
-        let (node, remote, transport, dialed_by_us) = (
-            link.node,
-            link.remote,
-            link.transport,
-            link.source.is_some(),
-        );
+        let node = link.node;
+        let remote = link.remote;
+        let transport = link.transport;
+        let dialed_by_us = link.source.is_some();
         link.mark_up(SystemTime::now());
         self.shared.add_link(link.clone());
         increment(&self.shared.totals.links_up);
         tracing::debug!(%node, link = %id, %remote, dialed_by_us, "link up");
+
         let event = LinkEvent::Up {
             node,
             link: id,
@@ -532,6 +552,7 @@ impl Driver {
             starts: Some(link),
         });
         self.dialer.reset_backoff(Instant::now());
+
         // The peer would take a late connection for a reconnect.
         self.dials.cancel(|to| *to == Destination::Node(node));
         self.schedule_migration(id);
@@ -541,10 +562,12 @@ impl Driver {
         let Some(state) = self.state.get_mut(&id) else {
             return;
         };
+
         state.healthy = !reason.is_misbehaviour();
         state.link.mark_ended();
         self.shared.remove_link(&state.link);
         increment(&self.shared.totals.links_down);
+
         let node = state.link.node;
         tracing::debug!(%node, link = %id, %reason, "link down");
         self.pending_events.push_back(PendingEvent {
@@ -571,6 +594,7 @@ impl Driver {
             let history = self.histories.entry(state.link.node).or_default();
             history.record(state.link.transport, state.since.elapsed(), has_timed_out);
         }
+
         self.dialer
             .disconnected(Instant::now(), state.link.node, state.healthy);
         Some(state)

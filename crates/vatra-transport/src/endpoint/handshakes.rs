@@ -101,6 +101,7 @@ impl Handshakes {
             }
             _ => ip,
         };
+
         Source {
             network,
             is_validated,
@@ -120,6 +121,7 @@ impl Handshakes {
             self.second_started = now;
             self.starts.clear();
         }
+
         self.pending();
         let factor = if source.is_reverse_proxy {
             REVERSE_PROXY_FACTOR
@@ -146,9 +148,10 @@ impl Handshakes {
     /// Aborts the oldest handshake of the unknown source that has the most, so that idle connections cannot lock peers out.
     pub(super) fn evict(&mut self) {
         let mut counts = HashMap::<Source, usize>::new();
-        self.pending
-            .iter()
-            .for_each(|(source, _)| *counts.entry(*source).or_default() += 1);
+        for (source, _) in &self.pending {
+            *counts.entry(*source).or_default() += 1;
+        }
+
         let precedence =
             |source: Source| (self.is_known(source), std::cmp::Reverse(counts[&source]));
         if let Some(index) =
@@ -221,10 +224,8 @@ mod tests {
             "[2001:db8::2]:1",
             "192.0.2.9:1",
         ];
-        let (now, sources) = (
-            Instant::now(),
-            addresses.map(|address| source(&handshakes, address)),
-        );
+        let now = Instant::now();
+        let sources = addresses.map(|address| source(&handshakes, address));
         assert_eq!(
             sources.map(|source| fill(&mut handshakes, now, source)),
             [8, 0, 8, 0, 128]
@@ -233,12 +234,15 @@ mod tests {
 
     #[tokio::test]
     async fn flood_from_many_addresses_does_not_displace_known_peers() {
-        let (mut handshakes, now) = (Handshakes::new(Vec::new(), Arc::default()), Instant::now());
+        let mut handshakes = Handshakes::new(Vec::new(), Arc::default());
+        let now = Instant::now();
         handshakes.set_dialled(&[[192, 0, 2, 1].into()]);
         handshakes.record_authenticated(([192, 0, 2, 2], 1).into());
+
         let peers = ["192.0.2.1:7", "192.0.2.2:7"].map(|address| source(&handshakes, address));
         handshakes.start(peers[0], std::future::pending());
         handshakes.start(peers[0], std::future::pending());
+
         for number in 0..SOURCES_MAX as u32 {
             handshakes.start(
                 handshakes.source((number.to_be_bytes(), 1).into(), true),
@@ -246,6 +250,7 @@ mod tests {
             );
             handshakes.evict();
         }
+
         assert_eq!(handshakes.count(peers[0]), 2);
         assert!(
             handshakes.allows(now, peers[1])
@@ -255,12 +260,12 @@ mod tests {
 
     #[tokio::test]
     async fn eviction_takes_from_busiest_source_and_rate_limits_its_retries() {
-        let (mut handshakes, now) = (Handshakes::new(Vec::new(), Arc::default()), Instant::now());
-        let (peer, flood) = (
-            source(&handshakes, "192.0.2.1:1"),
-            source(&handshakes, "192.0.2.2:1"),
-        );
+        let mut handshakes = Handshakes::new(Vec::new(), Arc::default());
+        let now = Instant::now();
+        let peer = source(&handshakes, "192.0.2.1:1");
+        let flood = source(&handshakes, "192.0.2.2:1");
         handshakes.start(peer, std::future::pending());
+
         let mut started = 0;
         for _ in 0..20 {
             started += fill(&mut handshakes, now, flood);
@@ -269,10 +274,9 @@ mod tests {
                 break;
             }
         }
-        assert_eq!(
-            (started, handshakes.count(peer)),
-            (STARTS_PER_SECOND_MAX, 1)
-        );
+
+        assert_eq!(started, STARTS_PER_SECOND_MAX);
+        assert_eq!(handshakes.count(peer), 1);
         assert!(handshakes.allows(now + Duration::from_secs(2), flood));
     }
 }

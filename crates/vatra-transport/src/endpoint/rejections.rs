@@ -28,14 +28,17 @@ impl RejectionLimiter {
             *reported_at = now;
             return Some(std::mem::take(count));
         }
+
         if self.keys.len() >= KEYS_MAX {
             self.keys.retain(|_, (reported_at, _)| {
                 now.saturating_duration_since(*reported_at) < REPORT_INTERVAL
             });
         }
+
         if self.keys.len() >= KEYS_MAX {
             return None;
         }
+
         self.keys.insert(node, (now, 0));
         Some(1)
     }
@@ -73,7 +76,8 @@ mod tests {
         let reported = (0..5_000)
             .filter(|&n| limiter.record(now, key(n)).is_some())
             .count();
-        assert_eq!((reported, limiter.keys.len()), (KEYS_MAX, KEYS_MAX));
+        assert_eq!(reported, KEYS_MAX);
+        assert_eq!(limiter.keys.len(), KEYS_MAX);
         assert_eq!(limiter.record(now + REPORT_INTERVAL, key(9_999)), Some(1));
         assert_eq!(limiter.keys.len(), 1);
     }

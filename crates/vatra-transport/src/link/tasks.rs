@@ -188,6 +188,7 @@ async fn send_hello<S: AsyncRead + AsyncWrite + Unpin>(
             )));
         }
     };
+
     let response = check_accept(&reply, lane).map_err(|error| hello_failure(&error))?;
     link.count_sent(lane, 1, (hello[0].len() + FRAME_HEADER_BYTES) as u64);
     Ok((stream, response))
@@ -207,9 +208,11 @@ async fn accept_hello<S: AsyncRead + AsyncWrite + Unpin>(
             Ok(lane) => lane,
             Err(error) => return Ok(Err(error)),
         };
+
         if let Some(process) = decode_process(&hello) {
             link.process.get_or_init(|| process);
         }
+
         // Report the addresses on the control lane only.
         let response = (lane == Lane::Control).then_some(HelloResponse {
             seen_at: link.remote,
@@ -218,6 +221,7 @@ async fn accept_hello<S: AsyncRead + AsyncWrite + Unpin>(
         reader.reply(&encode_accept(lane, response)).await?;
         Ok(Ok(lane))
     };
+
     match timeout(hello_timeout, exchange).await {
         Ok(Ok(Ok(lane))) => Ok((lane, reader)),
         Ok(Ok(Err(error))) => Err(hello_failure(&error)),
@@ -246,6 +250,7 @@ async fn write_lane<S: AsyncWrite + Unpin>(
         link.written(lane, &batch);
         batch.clear();
     }
+
     lost("the link was dropped by this node")
 }
 
@@ -273,6 +278,7 @@ async fn read_lane<S: AsyncRead + Unpin>(
         link.count_received(lane, bytes.len());
         let cost = bytes.len().max(FRAME_COST_MIN.min(frame_bytes_max));
         let cost = u32::try_from(cost).expect("frame lengths are u32 on the wire");
+
         // Acquire the lane's own budget first, so that one peer cannot exhaust the shared budget.
         let Ok(per_lane) = per_lane.clone().acquire_many_owned(cost).await else {
             return DownReason::Shutdown;
@@ -280,6 +286,7 @@ async fn read_lane<S: AsyncRead + Unpin>(
         let Ok(shared) = sender.budget.clone().acquire_many_owned(cost).await else {
             return DownReason::Shutdown;
         };
+
         let frame = Frame {
             node: link.node,
             link: link.id,

@@ -111,9 +111,11 @@ impl LargePackets {
                 .saturating_sub(SIZE_TOLERANCE_BYTES)
                 .max(SMALL_PACKET_BYTES);
         }
+
         self.unacknowledged = self
             .unacknowledged
             .saturating_add(u32::from(bytes >= self.bytes_min));
+
         if self.unacknowledged >= UNACKNOWLEDGED_MAX {
             self.failing_since.get_or_insert(now);
         }
@@ -224,6 +226,7 @@ impl BdpController {
             };
             return;
         }
+
         min_rtt.lowest = match min_rtt.lowest {
             Some((until, measured)) if now >= until => {
                 *min_rtt = MinRtt {
@@ -250,14 +253,17 @@ impl BdpController {
         if !self.round.is_over || took <= 0.0 {
             return;
         }
+
         let Round {
             delivered, lost, ..
         } = std::mem::replace(&mut self.round, Round::new(now));
         let rate = delivered as f64 / took;
         if now.saturating_duration_since(self.saturated_at) >= RATE_TTL {
-            (self.rates, self.startup, self.saturated_at) =
-                ([0.0; RATE_WINDOW_ROUNDS], Some((0.0, 0)), now);
+            self.rates = [0.0; RATE_WINDOW_ROUNDS];
+            self.startup = Some((0.0, 0));
+            self.saturated_at = now;
         }
+
         // An application-limited round underestimates the bandwidth, so use its rate only if it exceeds the current
         // estimate.
         if is_app_limited {
@@ -266,9 +272,11 @@ impl BdpController {
             }
             return;
         }
+
         self.saturated_at = now;
         self.rates[self.next] = rate;
         self.next = (self.next + 1) % RATE_WINDOW_ROUNDS;
+
         let is_lossy = lost as f64 > LOSS_MAX * (delivered + lost) as f64;
         self.headroom_scale = if is_lossy {
             self.headroom_scale / 2.0
@@ -329,7 +337,8 @@ impl Controller for BdpController {
     ) {
         if is_persistent_congestion {
             // Persistent congestion suggests that the path has changed, so start again.
-            let (phase, large_packets) = (self.phase.clone(), self.large_packets);
+            let phase = self.phase.clone();
+            let large_packets = self.large_packets;
             *self = BdpController {
                 phase,
                 large_packets,

@@ -95,12 +95,15 @@ impl ProbingSocket {
             }
             _ => remote,
         };
-        let (nonce, (sender, response)): (Nonce, _) = (rand::random(), oneshot::channel());
+
+        let nonce: Nonce = rand::random();
+        let (sender, response) = oneshot::channel();
         {
             let probes = &mut self.state().probes;
             probes.retain(|_, sender| !sender.is_closed());
             probes.insert(nonce, sender);
         }
+
         let mut poller = self.inner.clone().create_io_poller();
         poll_fn(|cx| poller.as_mut().poll_writable(cx)).await?;
         let sent = Instant::now();
@@ -177,6 +180,7 @@ impl AsyncUdpSocket for ProbingSocket {
                 self.inspect(datagram, meta, &mut state);
             }
         }
+
         Poll::Ready(Ok(count))
     }
 

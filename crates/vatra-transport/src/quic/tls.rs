@@ -61,9 +61,11 @@ pub(crate) fn server_config(identity: &Identity) -> Arc<QuicServerConfig> {
             identity.key(),
         )));
     config.alpn_protocols = vec![ALPN.to_vec()];
+
     // Disable session resumption, so that every connection proves its key.
     config.session_storage = Arc::new(NoServerSessionStorage {});
     config.send_tls13_tickets = 0;
+
     Arc::new(
         config
             .try_into()
@@ -92,6 +94,7 @@ pub(crate) fn client_config(
         )));
     config.alpn_protocols = vec![ALPN.to_vec()];
     config.resumption = Resumption::disabled();
+
     Arc::new(
         config
             .try_into()
@@ -216,11 +219,13 @@ impl ServerCertVerifier for ExpectedKeyVerifier {
             node: expected,
             proven_key,
         } = &*self.expected;
+
         // Record the key only after the signature has been verified, so that a reported key is always authentic.
         proven_key.get_or_init(|| node);
         if node == *own || expected.is_some_and(|expected| expected != node) {
             return Err(CertificateError::ApplicationVerificationFailure.into());
         }
+
         Ok(proven)
     }
 

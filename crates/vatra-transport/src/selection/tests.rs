@@ -48,10 +48,13 @@ fn smaller_key_selects_first_connection_and_closes_others() {
 
 #[test]
 fn migration_replaces_link_once() {
-    let (start, mut smaller) = (Instant::now(), new_selector(1));
+    let start = Instant::now();
+    let mut smaller = new_selector(1);
     smaller.established(start, LinkId(1), key(2), true, false);
     smaller.ready(start, LinkId(1));
-    let (now, reason) = (start + 5 * SECOND, DownReason::Migrated);
+
+    let now = start + 5 * SECOND;
+    let reason = DownReason::Migrated;
     let closed = [
         Action::Down(LinkId(1), reason.clone()),
         Action::Close(LinkId(1), CloseReason::Down(reason)),
@@ -101,11 +104,13 @@ fn incoming_connection_after_dial_race_replaces_link() {
     let mut smaller = new_selector(1);
     smaller.established(now, LinkId(1), key(2), true, false);
     smaller.ready(now, LinkId(1));
+
     let later = now + DIAL_RACE_MAX;
     assert_eq!(
         smaller.established(later, LinkId(2), key(2), true, false),
         [close_duplicate(2)]
     );
+
     let replaced = DownReason::Replaced;
     let expected = [
         Action::Down(LinkId(1), replaced.clone()),
@@ -150,10 +155,12 @@ fn link_limit_applies_to_both_roles() {
         smaller.established(now, LinkId(3), key(4), true, false),
         [too_many(3)]
     );
+
     let mut larger = new_selector(9);
     for link in 1..=3 {
         larger.established(now, LinkId(link), key(link as u8), true, false);
     }
+
     larger.stream_arrived(LinkId(1), false);
     larger.stream_arrived(LinkId(2), false);
     assert_eq!(
@@ -169,6 +176,7 @@ fn link_down_is_reported_once() {
     selector.established(now, LinkId(1), key(2), true, false);
     selector.ready(now, LinkId(1));
     selector.established(now, LinkId(2), key(3), true, false);
+
     let actions = selector.end_node(key(2), &DownReason::Cut);
     assert_eq!(
         actions,
@@ -193,6 +201,7 @@ fn link_slots_are_reserved_for_configured_peers() {
     for own in [1, 90] {
         let mut selector = ConnectionSelector::new(key(own), 5 * SECOND, 3);
         selector.reserve_for([key(50), key(51)].into());
+
         let mut is_linked = |node: u8| {
             let link = LinkId(node.into());
             let mut actions = selector.established(now, link, key(node), false, false);
@@ -228,7 +237,10 @@ proptest! {
         let mut ends = [new_selector(1), new_selector(2)];
         let mut wires = vec![Wire::default(); dialers.len()];
         let settle = (0..200).map(|n| (n, 0_u8)).chain((0..200).map(|n| (n, 1)));
-        let rounds = order.into_iter().chain(settle.clone().map(|(n, side)| (n as u8, side))).chain(settle.map(|(n, s)| (n as u8, s)));
+        let rounds = order
+            .into_iter()
+            .chain(settle.clone().map(|(n, side)| (n as u8, side)))
+            .chain(settle.map(|(n, s)| (n as u8, s)));
         for (index, what) in rounds {
             let index = usize::from(index) % wires.len();
             let (side, other) = if what % 2 == 0 { (0, 1) } else { (1, 0) };
@@ -237,13 +249,15 @@ proptest! {
             if !wires[index].seen[side] {
                 wires[index].seen[side] = true;
                 let peer = key(other as u8 + 1);
-                steps = ends[side].established(now, link, peer, dialers[index] == (side == 0), false);
+                steps =
+                    ends[side].established(now, link, peer, dialers[index] == (side == 0), false);
             } else if wires[index].closed[other] && !wires[index].closed[side] {
                 wires[index].closed[side] = true;
                 steps = ends[side].closed(link, "closed by peer");
             } else if wires[index].opened[other] && !wires[index].closed[side] {
                 steps = ends[side].stream_arrived(link, false).1;
             }
+
             for step in steps {
                 match step {
                     Action::Open(link) => wires[link.0 as usize].opened[side] = true,
@@ -252,10 +266,17 @@ proptest! {
                 }
             }
         }
-        let chosen: Vec<Vec<LinkId>> = ends.iter().map(|end| end.selected.values().copied().collect()).collect();
+
+        let chosen: Vec<Vec<LinkId>> = ends
+            .iter()
+            .map(|end| end.selected.values().copied().collect())
+            .collect();
         prop_assert_eq!(&chosen[0], &chosen[1]);
         prop_assert_eq!(chosen[0].len(), 1);
-        let open: Vec<usize> = (0..wires.len()).filter(|&n| wires[n].closed == [false, false]).collect();
+
+        let open: Vec<usize> = (0..wires.len())
+            .filter(|&n| wires[n].closed == [false, false])
+            .collect();
         prop_assert_eq!(open, vec![chosen[0][0].0 as usize]);
     }
 }

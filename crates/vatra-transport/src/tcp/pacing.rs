@@ -72,6 +72,7 @@ impl Pacer {
             *in_flight -= new;
             bytes += new;
         }
+
         self.acknowledged = totals;
         self.expire(now, min_rtt);
         match self.samples.back_mut() {
@@ -100,14 +101,19 @@ mod tests {
     /// Sends bulk data for a minute through a bottleneck with an unlimited queue. Returns the utilisation and the
     /// longest queueing delay of the last 30 seconds.
     fn saturate(bytes_per_second: f64, rtt: Duration) -> (f64, Duration) {
-        let (start, mut pacer) = (Instant::now(), Pacer::default());
-        let (mut acks, mut totals) = (VecDeque::new(), LaneTotals::default());
-        let (mut idle_at, mut sent, mut delay_max) = (start, 0, Duration::ZERO);
+        let start = Instant::now();
+        let mut pacer = Pacer::default();
+        let mut acks = VecDeque::new();
+        let mut totals = LaneTotals::default();
+        let mut idle_at = start;
+        let mut sent = 0;
+        let mut delay_max = Duration::ZERO;
         for now in (0..60_000).map(|ms| start + ms * MS) {
             while let Some((_, totals)) = acks.front().copied().filter(|(at, _)| *at <= now) {
                 acks.pop_front();
                 pacer.acknowledge(now, totals, rtt);
             }
+
             while let bytes @ 1.. = pacer.allowance(now, Lane::Bulk, rtt) {
                 pacer.sent(Lane::Bulk, bytes);
                 idle_at =
@@ -115,14 +121,17 @@ mod tests {
                 totals[Lane::Bulk.index()] = totals[Lane::Bulk.index()].wrapping_add(bytes as u32);
                 acks.push_back((idle_at + rtt, totals));
                 if now >= start + 30_000 * MS {
-                    (sent, delay_max) = (sent + bytes, delay_max.max(idle_at - now));
+                    sent += bytes;
+                    delay_max = delay_max.max(idle_at - now);
                 }
             }
+
             assert!(
                 pacer.allowance(now, Lane::Flash, rtt) > 0,
                 "bulk data must not block a more urgent lane"
             );
         }
+
         (sent as f64 / 30.0 / bytes_per_second, delay_max)
     }
 
@@ -141,19 +150,22 @@ mod tests {
 
     #[test]
     fn unacknowledged_urgent_lane_leaves_reserve_for_others() {
-        let (now, mut pacer) = (Instant::now(), Pacer::default());
+        let now = Instant::now();
+        let mut pacer = Pacer::default();
         pacer.sent(Lane::Control, WINDOW_BYTES_MIN);
         assert_eq!(
             [Lane::Control, Lane::Bulk].map(|lane| pacer.allowance(now, lane, MS)),
             [0, LANE_RESERVE_BYTES]
         );
+
         pacer.sent(Lane::Bulk, LANE_RESERVE_BYTES);
         assert_eq!(pacer.allowance(now, Lane::Bulk, MS), 0);
     }
 
     #[test]
     fn acknowledgement_of_unsent_bytes_does_not_open_window() {
-        let (now, mut pacer) = (Instant::now(), Pacer::default());
+        let now = Instant::now();
+        let mut pacer = Pacer::default();
         pacer.acknowledge(now, [1 << 30; Lane::COUNT], MS);
         pacer.sent(Lane::Bulk, WINDOW_BYTES_MIN);
         assert_eq!(pacer.allowance(now, Lane::Bulk, MS), 0);

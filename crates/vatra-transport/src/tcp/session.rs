@@ -111,6 +111,7 @@ impl State {
                     .collect(),
             );
         }
+
         if std::mem::take(&mut self.is_pong_due) {
             messages.push(Bytes::from_static(&[PONG]));
         }
@@ -118,6 +119,7 @@ impl State {
             self.ping_sent = Some(Instant::now());
             messages.push(Bytes::from_static(&[PING]));
         }
+
         messages.extend(
             self.close_code
                 .take()
@@ -155,7 +157,8 @@ impl State {
 impl Session {
     /// Creates the state of a connection whose handshake starts now.
     pub(super) fn new() -> Arc<Session> {
-        let (cause, started) = (watch::Sender::new(None), Instant::now());
+        let cause = watch::Sender::new(None);
+        let started = Instant::now();
         Arc::new(Session {
             state: Mutex::default(),
             has_output: Notify::new(),
@@ -213,6 +216,7 @@ impl Session {
             inbound,
             accepted: 0,
         };
+
         let session = self.clone();
         tokio::spawn(async move {
             let (reader, writer) = tokio::io::split(stream);
@@ -229,6 +233,7 @@ impl Session {
             };
             session.end(cause);
         });
+
         Arc::new(TcpConnection {
             session: self,
             open_requests,
@@ -266,8 +271,10 @@ impl Session {
     }
 
     async fn write_messages(&self, mut stream: impl AsyncWrite + Unpin) -> CloseCause {
-        let (mut scratch, mut pings) = (Vec::new(), interval(PING_INTERVAL));
+        let mut scratch = Vec::new();
+        let mut pings = interval(PING_INTERVAL);
         pings.set_missed_tick_behavior(MissedTickBehavior::Delay);
+
         loop {
             tokio::select! {
                 () = self.has_output.notified() => {}
@@ -328,17 +335,20 @@ impl Multiplexer {
             {
                 self.opening = request;
             }
+
             if self.opening.is_some()
                 && let Poll::Ready(stream) = self.muxer.poll_outbound_unpin(cx)?
             {
                 drop(self.opening.take().map(|request| request.send(stream)));
                 continue;
             }
+
             let stream = ready!(self.muxer.poll_inbound_unpin(cx))?;
             self.accepted += 1;
             if self.accepted > STREAMS_MAX {
                 return Poll::Ready(Err(io::Error::other("the peer opened too many streams")));
             }
+
             // This fails only if the handle has been dropped.
             drop(self.inbound.try_send(stream));
         }
@@ -527,14 +537,17 @@ mod tests {
             ..State::default()
         };
         state.take_output();
+
         let sent = state.ping_sent.expect("a ping was due");
         let late = sent + PROGRESS_TIMEOUT;
         assert_eq!(
             [sent, late].map(|now| state.stalled_since(now)),
             [None, Some(sent)]
         );
+
         state.acknowledged_at = Some(late);
         assert_eq!(state.stalled_since(late), None);
+
         state.on_pong();
         assert_eq!(state.stalled_since(late + PROGRESS_TIMEOUT), None);
     }

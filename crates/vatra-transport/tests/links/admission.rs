@@ -12,13 +12,16 @@ use crate::harness::{Node, config, eventually, ordered, pair, text_from};
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn simultaneous_dials_result_in_one_link() {
     for round in 0..10 {
-        let (mut a, mut b) = (Node::new(20 + round).await, Node::new(120 + round).await);
-        let (a_key, b_key) = (a.key(), b.key());
+        let mut a = Node::new(20 + round).await;
+        let mut b = Node::new(120 + round).await;
+        let a_key = a.key();
+        let b_key = b.key();
         a.allow(&[b_key]);
         b.allow(&[a_key]);
         a.dial(b_key, b.mesh.local_address());
         b.dial(a_key, a.mesh.local_address());
         tokio::join!(a.up(b_key), b.up(a_key));
+
         // Run long enough for every overlapping attempt to arrive and be closed.
         let begun = Instant::now();
         while begun.elapsed() < Duration::from_millis(900) {
@@ -28,24 +31,26 @@ async fn simultaneous_dials_result_in_one_link() {
             assert_eq!(text_from(&mut a.events.urgent).await.1, "and back");
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
+
         for node in [&mut a, &mut b] {
             assert_eq!(node.events.links.try_recv(), None, "round {round}");
             let totals = node.mesh.totals();
-            assert_eq!(
-                (totals.links_up, totals.links_down, node.mesh.links().len()),
-                (1, 0, 1),
-                "round {round}"
-            );
+            assert_eq!(totals.links_up, 1, "round {round}");
+            assert_eq!(totals.links_down, 0, "round {round}");
+            assert_eq!(node.mesh.links().len(), 1, "round {round}");
         }
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn unknown_key_is_rejected_reported_and_delivers_no_frames() {
-    let (mut server, mut unknown) = (Node::new(40).await, Node::new(41).await);
-    let (server_key, unknown_key) = (server.key(), unknown.key());
+    let mut server = Node::new(40).await;
+    let mut unknown = Node::new(41).await;
+    let server_key = server.key();
+    let unknown_key = unknown.key();
     unknown.allow(&[server_key]);
     unknown.dial(server_key, server.mesh.local_address());
+
     match server.link_event().await {
         LinkEvent::Rejected {
             node,
@@ -53,10 +58,12 @@ async fn unknown_key_is_rejected_reported_and_delivers_no_frames() {
             count: 1,
             remote,
         } => {
-            assert_eq!((node, remote), (unknown_key, unknown.mesh.local_address()));
+            assert_eq!(node, unknown_key);
+            assert_eq!(remote, unknown.mesh.local_address());
         }
         other => panic!("{other:?}"),
     }
+
     eventually("the peer retries repeatedly", || {
         server.mesh.totals().rejected >= 3
     })
@@ -66,10 +73,12 @@ async fn unknown_key_is_rejected_reported_and_delivers_no_frames() {
         None,
         "repeated rejections must produce one event"
     );
+
     for node in [&server, &unknown] {
         assert_eq!(node.mesh.totals().links_up, 0);
         assert!(node.mesh.links().is_empty());
     }
+
     let received: u64 = server
         .mesh
         .totals()
@@ -90,17 +99,17 @@ async fn unknown_key_is_rejected_reported_and_delivers_no_frames() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn wrong_key_at_dialled_address_is_reported() {
-    let (mut a, b) = (Node::new(42).await, Node::new(43).await);
+    let mut a = Node::new(42).await;
+    let b = Node::new(43).await;
     let expected = crate::harness::identity(44).node();
     a.allow(&[expected, b.key()]);
     b.allow(&[a.key()]);
     a.dial(expected, b.mesh.local_address());
+
     match a.link_event().await {
         LinkEvent::Rejected { node, reason, .. } => {
-            assert_eq!(
-                (node, reason),
-                (b.key(), RejectReason::WrongKey { expected })
-            );
+            assert_eq!(node, b.key());
+            assert_eq!(reason, RejectReason::WrongKey { expected });
         }
         other => panic!("{other:?}"),
     }
@@ -108,13 +117,17 @@ async fn wrong_key_at_dialled_address_is_reported() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn dial_failure_is_reported_until_peer_connects() {
-    let (mut a, mut b) = (Node::new(45).await, Node::new(46).await);
-    let (a_key, b_key) = (a.key(), b.key());
+    let mut a = Node::new(45).await;
+    let mut b = Node::new(46).await;
+    let a_key = a.key();
+    let b_key = b.key();
     a.allow(&[b_key]);
+
     // A socket that is never read drops packets like a partitioned network.
     let black_hole = std::net::UdpSocket::bind("127.0.0.1:0").expect("a free port");
     let address = black_hole.local_addr().expect("bound");
     a.dial(b_key, address);
+
     let expected = format!(
         "{address} over quic: no response (timeout); {address} over tcp: connection refused"
     );
@@ -122,9 +135,11 @@ async fn dial_failure_is_reported_until_peer_connects() {
         a.mesh.failed_dial(b_key).as_deref() == Some(&expected)
     })
     .await;
+
     let other = Node::new(47).await;
     other.allow(&[a_key]);
     a.dial(b_key, other.mesh.local_address());
+
     let expected = format!(
         "{} over quic: the node there has a different key",
         other.mesh.local_address()
@@ -138,15 +153,18 @@ async fn dial_failure_is_reported_until_peer_connects() {
     b.up(a_key).await;
     while !matches!(a.link_event().await, LinkEvent::Up { .. }) {}
     assert_eq!(a.mesh.failed_dial(b_key), None);
+
     a.mesh.set_peers(Vec::new());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn revoked_key_loses_link_immediately() {
     let (mut a, mut b) = pair(45, 46).await;
-    let (a_key, b_key) = (a.key(), b.key());
+    let a_key = a.key();
+    let b_key = b.key();
     let revoked = Instant::now();
     a.allow(&[]);
+
     let (ours, theirs) = tokio::join!(a.down(b_key), b.down(a_key));
     assert_eq!(ours, "the peer's key is no longer allowed");
     assert!(
@@ -155,6 +173,7 @@ async fn revoked_key_loses_link_immediately() {
         revoked.elapsed()
     );
     assert_eq!(a.send(b_key, Lane::Flash, "x"), Err(SendError::NoLink));
+
     b.dial(a_key, a.mesh.local_address());
     eventually("reconnects are rejected", || a.mesh.totals().rejected >= 2).await;
     assert!(a.mesh.links().is_empty());
@@ -169,7 +188,8 @@ async fn drill_cuts_both_directions_until_healed() {
         (smaller, larger, Some(PeerSet::All)),
     ] {
         let (mut a, mut b) = pair(cutter, other).await;
-        let (a_key, b_key) = (a.key(), b.key());
+        let a_key = a.key();
+        let b_key = b.key();
         b.dial(a_key, a.mesh.local_address());
         let affected = affected.unwrap_or_else(|| PeerSet::Nodes(BTreeSet::from([b_key])));
 
@@ -193,7 +213,8 @@ async fn drill_cuts_both_directions_until_healed() {
         let dials = a.mesh.totals().dials;
         eventually("reconnects are rejected", || a.mesh.totals().rejected >= 3).await;
         assert_eq!(a.mesh.totals().dials, dials);
-        assert_eq!((a.mesh.links().len(), b.mesh.links().len()), (0, 0));
+        assert_eq!(a.mesh.links().len(), 0);
+        assert_eq!(b.mesh.links().len(), 0);
 
         let begun = Instant::now();
         a.mesh.heal(affected);
@@ -230,19 +251,23 @@ async fn bind_error_reports_address() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn unknown_key_links_provisionally_until_allowed_or_denied() {
-    let (mut a, mut b) = (Node::new(51).await, Node::new(52).await);
-    let (a_key, b_key) = (a.key(), b.key());
+    let mut a = Node::new(51).await;
+    let mut b = Node::new(52).await;
+    let a_key = a.key();
+    let b_key = b.key();
     let open = Admission {
         admits_others: true,
         ..Admission::default()
     };
     a.mesh.set_admission(open.clone());
     b.mesh.set_admission(open.clone());
+
     let peer = |node: &Node| PeerAddress {
         node: None,
         address: node.mesh.local_address().into(),
         dial: true,
     };
+
     // A federation's address list includes the node's own address.
     a.mesh.set_peers(vec![peer(&a), peer(&b)]);
     tokio::join!(a.up(b_key), b.up(a_key));
@@ -251,11 +276,13 @@ async fn unknown_key_links_provisionally_until_allowed_or_denied() {
         seen_at(&a) == Some(a.mesh.local_address()) && seen_at(&b) == Some(b.mesh.local_address())
     })
     .await;
+
     b.mesh.set_admission(Admission {
         denied: BTreeSet::from([a_key]),
         ..open.clone()
     });
     assert_eq!(b.down(a_key).await, "the peer's key is no longer allowed");
+
     a.down(b_key).await;
     eventually("reconnects are rejected", || b.mesh.totals().rejected >= 2).await;
     b.mesh.set_admission(Admission {

@@ -28,8 +28,10 @@ fn address(transport: Transport, node: &Node) -> DialAddress {
 
 /// Returns two nodes that are linked over `transport`. The first dials the second.
 async fn pair(transport: Transport) -> (Node, Node) {
-    let (mut a, mut b) = (Node::new(1).await, Node::new(2).await);
-    let (a_key, b_key) = (a.key(), b.key());
+    let mut a = Node::new(1).await;
+    let mut b = Node::new(2).await;
+    let a_key = a.key();
+    let b_key = b.key();
     a.allow(&[b_key]);
     b.allow(&[a_key]);
     a.dial(b_key, address(transport, &b));
@@ -38,6 +40,7 @@ async fn pair(transport: Transport) -> (Node, Node) {
         [&a, &b].map(|node| node.mesh.links()[0].transport),
         [transport; 2]
     );
+
     (a, b)
 }
 
@@ -52,6 +55,7 @@ async fn frames_of_any_size_arrive_in_order_and_close_code_follows() {
             assert!(text_from(&mut b.events.bulk).await == (Lane::Bulk, text.clone()));
             assert!(text_from(&mut a.events.urgent).await == (Lane::Flash, text));
         }
+
         b.allow(&[]);
         assert_eq!(
             a.down(b.key()).await,
@@ -64,6 +68,7 @@ async fn frames_of_any_size_arrive_in_order_and_close_code_follows() {
 async fn unread_bulk_lane_does_not_block_flash() {
     let (a, mut b) = pair(Transport::Tcp).await;
     let frame = Bytes::from(vec![7; 700]);
+
     // The queue stays full once the receiver's buffer and the window are exhausted.
     eventually("the bulk lane is blocked", || {
         let queued = std::iter::repeat_with(|| a.mesh.send(b.key(), Lane::Bulk, frame.clone()))
@@ -78,9 +83,12 @@ async fn unread_bulk_lane_does_not_block_flash() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn unexpected_and_unknown_keys_are_rejected() {
-    let (mut a, mut b, expected) = (Node::new(1).await, Node::new(2).await, identity(3).node());
+    let mut a = Node::new(1).await;
+    let mut b = Node::new(2).await;
+    let expected = identity(3).node();
     a.allow(&[expected, b.key()]);
     a.dial(expected, address(Transport::Tcp, &b));
+
     let event = a.link_event().await;
     assert!(
         matches!(
@@ -92,6 +100,7 @@ async fn unexpected_and_unknown_keys_are_rejected() {
         ),
         "{event:?}"
     );
+
     eventually("the failure is recorded", || {
         a.mesh.failed_dial(expected).is_some()
     })
@@ -165,16 +174,19 @@ async fn idle_and_malformed_connections_block_neither_links_nor_new_peers() {
         socket
             .bind(SocketAddr::from(([127, 0, 1, 1 + (number % 3) as u8], 0)))
             .expect("a loopback address");
+
         let mut stream = socket
             .connect(b.mesh.local_address())
             .await
             .expect("the node should listen");
         let text: &[u8] = [&b""[..], b"GET / HTTP/1.1\r\n", b"hello, who is there?\r\n"]
             [usize::from(number / 3 % 3)];
+
         // The node may have closed the connection already.
         let _ = stream.write_all(text).await;
         streams.push(stream);
     }
+
     eventually("rejections are counted", || {
         b.mesh.totals().handshakes_rejected >= 300
     })

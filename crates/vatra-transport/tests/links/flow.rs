@@ -18,17 +18,21 @@ async fn frames_flow_on_all_lanes_in_both_directions() {
                 .expect("linked");
         }
     }
+
     for (node, from) in [(&mut a, "b"), (&mut b, "a")] {
         let mut got = Vec::new();
         for _ in 0..3 {
             got.push(text_from(&mut node.events.control).await);
         }
+
         for _ in 0..6 {
             got.push(text_from(&mut node.events.urgent).await);
         }
+
         for _ in 0..6 {
             got.push(text_from(&mut node.events.bulk).await);
         }
+
         got.sort();
         let expected: Vec<(Lane, String)> = Lane::ALL
             .into_iter()
@@ -36,16 +40,15 @@ async fn frames_flow_on_all_lanes_in_both_directions() {
             .collect();
         assert_eq!(got, expected);
     }
+
     let link = &a.mesh.links()[0];
-    assert_eq!(
-        (link.node, link.remote, link.dialed_by_us),
-        (b.key(), b.mesh.local_address(), true)
-    );
+    assert_eq!(link.node, b.key());
+    assert_eq!(link.remote, b.mesh.local_address());
+    assert!(link.dialed_by_us);
+
     // Three 16-byte frames and the 12-byte hello, each with a 4-byte header.
-    assert_eq!(
-        (link.lanes[0].sent_frames, link.lanes[0].sent_bytes),
-        (4, 3 * (4 + 16) + 16)
-    );
+    assert_eq!(link.lanes[0].sent_frames, 4);
+    assert_eq!(link.lanes[0].sent_bytes, 3 * (4 + 16) + 16);
     assert_eq!(link.lanes[0].received_frames, 3);
     assert!(
         (1..1_000_000).contains(&a.mesh.links()[0].rtt.as_micros()),
@@ -57,7 +60,8 @@ async fn frames_flow_on_all_lanes_in_both_directions() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lane_delivers_all_frames_in_order() {
     let (a, mut b) = pair(3, 4).await;
-    let (b_key, mesh) = (b.key(), a.mesh.clone());
+    let b_key = b.key();
+    let mesh = a.mesh.clone();
     let sender = tokio::spawn(async move {
         for n in 0_u32..20_000 {
             let frame = Bytes::from([&n.to_le_bytes()[..], &vec![0; (n % 900) as usize]].concat());
@@ -70,6 +74,7 @@ async fn lane_delivers_all_frames_in_order() {
             }
         }
     });
+
     for n in 0_u32..20_000 {
         let frame = b
             .events
@@ -80,6 +85,7 @@ async fn lane_delivers_all_frames_in_order() {
         assert_eq!(frame.bytes[..4], n.to_le_bytes());
         assert_eq!(frame.bytes.len(), 4 + (n % 900) as usize);
     }
+
     sender.await.expect("sender task should finish");
 }
 
@@ -142,11 +148,13 @@ async fn oversized_frame_closes_link_with_reason() {
         frame_bytes_max: 1_000,
         ..MeshLimits::default()
     };
-    let (mut strict, mut loose) = (Node::with(strict).await, Node::new(8).await);
+    let mut strict = Node::with(strict).await;
+    let mut loose = Node::new(8).await;
     strict.allow(&[loose.key()]);
     loose.allow(&[strict.key()]);
     loose.dial(strict.key(), strict.mesh.local_address());
-    let (strict_key, loose_key) = (strict.key(), loose.key());
+    let strict_key = strict.key();
+    let loose_key = loose.key();
     tokio::join!(strict.up(loose_key), loose.up(strict_key));
 
     let too_large = SendError::TooLarge {
@@ -165,6 +173,7 @@ async fn oversized_frame_closes_link_with_reason() {
             .send(strict_key, Lane::Bulk, Bytes::from(vec![0; 1_001])),
         Ok(())
     );
+
     let reason = strict.down(loose_key).await;
     assert_eq!(
         reason,
@@ -181,6 +190,7 @@ async fn recv_prioritises_urgent_frames_without_starving_bulk() {
         a.send(b.key(), Lane::Flash, &format!("{n}"))
             .expect("queue should have capacity");
     }
+
     a.send(b.key(), Lane::Bulk, "bulk")
         .expect("queue should have capacity");
     eventually("all frames have arrived", || {
@@ -192,6 +202,7 @@ async fn recv_prioritises_urgent_frames_without_starving_bulk() {
             == 101
     })
     .await;
+
     let mut lanes = Vec::new();
     for _ in 0..101 {
         match b.events.recv().await.expect("transport should be running") {
@@ -199,6 +210,7 @@ async fn recv_prioritises_urgent_frames_without_starving_bulk() {
             MeshEvent::Link(event) => panic!("{event:?}"),
         }
     }
+
     assert_eq!(lanes.iter().position(|lane| *lane == Lane::Bulk), Some(64));
 }
 
@@ -213,6 +225,7 @@ async fn shutdown_flushes_queue_and_notifies_peer() {
             a.send(b.key(), Lane::Routine, &format!("last words {n}"))
                 .expect("queue should have capacity");
         }
+
         let begun = Instant::now();
         a.mesh.shutdown().await;
         assert!(
@@ -224,6 +237,7 @@ async fn shutdown_flushes_queue_and_notifies_peer() {
             a.send(b.key(), Lane::Routine, "too late"),
             Err(SendError::NoLink)
         );
+
         let counted = b.mesh.totals().lanes[Lane::Routine.index()].received_frames;
         let a_key = a.key();
         let reason = b.down(a_key).await;
@@ -237,7 +251,9 @@ async fn shutdown_flushes_queue_and_notifies_peer() {
             101 - 1,
             "all 100 frames must be read before the link closes"
         );
-        let (mut a, mut last) = (a, None);
+
+        let mut a = a;
+        let mut last = None;
         while let Some(event) = a.events.links.recv().await {
             last = Some(event);
         }
@@ -248,16 +264,20 @@ async fn shutdown_flushes_queue_and_notifies_peer() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn frames_are_delivered_only_between_up_and_down_events() {
-    let (mut a, mut b) = (Node::new(13).await, Node::new(14).await);
-    let (a_key, b_key) = (a.key(), b.key());
+    let mut a = Node::new(13).await;
+    let mut b = Node::new(14).await;
+    let a_key = a.key();
+    let b_key = b.key();
     a.allow(&[b_key]);
     b.allow(&[a_key]);
     a.dial(b_key, b.mesh.local_address());
     a.up(b_key).await;
+
     for n in 0..10 {
         a.send(b_key, Lane::Control, &format!("{n}"))
             .expect("linked");
     }
+
     let sent = Instant::now();
     // The frames arrive immediately, but are not read until b has received the `Up` event.
     eventually("the frames have had time to arrive", || {

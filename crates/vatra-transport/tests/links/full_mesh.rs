@@ -16,6 +16,7 @@ async fn twelve_nodes_form_full_mesh_and_exchange_frames() {
     for n in 0..NODES {
         nodes.push(Node::new(200 + n).await);
     }
+
     let keys: BTreeSet<NodeKey> = nodes.iter().map(Node::key).collect();
     let peers: Vec<PeerAddress> = nodes
         .iter()
@@ -26,10 +27,12 @@ async fn twelve_nodes_form_full_mesh_and_exchange_frames() {
         })
         .collect();
     let begun = Instant::now();
+
     for node in &nodes {
         node.mesh.set_allowed(keys.clone());
         node.mesh.set_peers(peers.clone());
     }
+
     let others = usize::from(NODES) - 1;
     eventually("every pair of nodes is linked", || {
         nodes.iter().all(|node| node.mesh.links().len() == others)
@@ -44,11 +47,13 @@ async fn twelve_nodes_form_full_mesh_and_exchange_frames() {
             begun.elapsed() < TEST_TIMEOUT * 2,
             "some nodes did not receive frames from all peers: {senders:?}"
         );
+
         for node in &nodes {
             for peer in keys.iter().filter(|key| **key != node.key()) {
                 let _ = node.send(*peer, Lane::Flash, "here");
             }
         }
+
         tokio::time::sleep(Duration::from_millis(50)).await;
         for (node, from) in nodes.iter_mut().zip(&mut senders) {
             while node.events.links.try_recv().is_some() {}
@@ -57,6 +62,7 @@ async fn twelve_nodes_form_full_mesh_and_exchange_frames() {
             }
         }
     }
+
     for (node, from) in nodes.iter().zip(senders) {
         assert_eq!(
             from,

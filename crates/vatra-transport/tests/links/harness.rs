@@ -147,11 +147,14 @@ pub(crate) async fn eventually(description: &str, mut condition: impl FnMut() ->
 
 /// Returns two linked nodes. The first dials the second.
 pub(crate) async fn pair(one: u8, other: u8) -> (Node, Node) {
-    let (mut a, mut b) = (Node::new(one).await, Node::new(other).await);
+    let mut a = Node::new(one).await;
+    let mut b = Node::new(other).await;
     a.allow(&[b.key()]);
     b.allow(&[a.key()]);
     a.dial(b.key(), b.mesh.local_address());
-    let (a_key, b_key) = (a.key(), b.key());
+
+    let a_key = a.key();
+    let b_key = b.key();
     tokio::join!(a.up(b_key), b.up(a_key));
     (a, b)
 }
@@ -215,11 +218,13 @@ impl Relay {
                         slot.insert(back)
                     }
                 };
+
                 if !lost[0].should_drop() {
                     let _ = back.send_to(&buffer[..length], target).await;
                 }
             }
         });
+
         Relay {
             address,
             lose,

@@ -33,6 +33,7 @@ impl Hostile {
             identity(seed).node().as_bytes(),
         ]
         .concat();
+
         let signer =
             ring::sign::any_eddsa_type(&PrivatePkcs8KeyDer::from(secret)).expect("valid key");
         let key = Arc::new(CertifiedKey::new(
@@ -47,6 +48,7 @@ impl Hostile {
                 .with_custom_certificate_verifier(Arc::new(AcceptAnyServer))
                 .with_client_cert_resolver(Arc::new(AlwaysResolvesClientRawPublicKeys::new(key)));
         tls.alpn_protocols = vec![b"vatra".to_vec()];
+
         let config = ClientConfig::new(Arc::new(
             QuicClientConfig::try_from(tls).expect("provider should support QUIC"),
         ));
@@ -146,7 +148,8 @@ async fn check(seed: u8, misbehave: impl AsyncFn(&mut Hostile) -> Vec<Stream>) {
             "only the honest link may come up"
         );
         assert_eq!(node.events.links.try_recv(), None);
-        let (node_key, honest_key) = (node.key(), honest.key());
+        let node_key = node.key();
+        let honest_key = honest.key();
         node.send(honest_key, Lane::Flash, "still").expect("linked");
         assert_eq!(text_from(&mut honest.events.urgent).await.1, "still");
         honest.send(node_key, Lane::Flash, "here").expect("linked");

@@ -8,12 +8,15 @@ use crate::harness::{Node, Relay, eventually, ordered, pair, text_from};
 
 /// Links two nodes through a relay. Only the first node dials.
 async fn pair_over_relay(dialer: u8, other: u8) -> (Node, Node, Relay) {
-    let (mut a, mut b) = (Node::new(dialer).await, Node::new(other).await);
+    let mut a = Node::new(dialer).await;
+    let mut b = Node::new(other).await;
     let relay = Relay::to(b.mesh.local_address()).await;
     a.allow(&[b.key()]);
     b.allow(&[a.key()]);
     a.dial(b.key(), relay.address);
-    let (a_key, b_key) = (a.key(), b.key());
+
+    let a_key = a.key();
+    let b_key = b.key();
     tokio::join!(a.up(b_key), b.up(a_key));
     (a, b, relay)
 }
@@ -23,10 +26,12 @@ async fn dead_path_is_detected_and_link_recovers() {
     let (smaller, larger) = ordered(60, 61);
     for (dialer, other) in [(smaller, larger), (larger, smaller)] {
         let (mut a, mut b, relay) = pair_over_relay(dialer, other).await;
-        let (a_key, b_key) = (a.key(), b.key());
+        let a_key = a.key();
+        let b_key = b.key();
         for (to_b, from_b) in [(true, true), (true, false), (false, true)] {
             let begun = Instant::now();
             relay.lose(to_b, from_b);
+
             let timed = async |node: &mut Node, peer| {
                 let reason = node.down(peer).await;
                 (begun.elapsed(), reason)
@@ -35,6 +40,7 @@ async fn dead_path_is_detected_and_link_recovers() {
             let healed_at = Instant::now();
             relay.lose(false, false);
             tokio::join!(a.up(b_key), b.up(a_key));
+
             let back = healed_at.elapsed();
             println!(
                 "dropping outbound {to_b}, inbound {from_b}: detected {ours:?} / {theirs:?}, recovered after {back:?}"
@@ -42,6 +48,7 @@ async fn dead_path_is_detected_and_link_recovers() {
             assert!(ours.0 < Duration::from_secs(3), "{ours:?}");
             assert!(theirs.0 < Duration::from_secs(3), "{theirs:?}");
             assert!(back < Duration::from_secs(3), "{back:?}");
+
             a.send(b_key, Lane::Flash, "again").expect("linked");
             assert_eq!(text_from(&mut b.events.urgent).await.1, "again");
         }
@@ -53,7 +60,8 @@ async fn killed_peer_is_detected_and_relinks_after_restart() {
     let (smaller, larger) = ordered(62, 63);
     for (stayer, victim) in [(smaller, larger), (larger, smaller)] {
         let (mut a, b) = pair(stayer, victim).await;
-        let (b_key, b_address) = (b.key(), b.mesh.local_address());
+        let b_key = b.key();
+        let b_address = b.mesh.local_address();
         let begun = Instant::now();
         drop(b);
         let reason = a.down(b_key).await;
@@ -84,7 +92,8 @@ async fn restarted_peer_replaces_its_stale_link() {
     for (stayer, victim) in [(smaller, larger), (larger, smaller)] {
         // The victim dials through a relay that will drop its close frame.
         let (mut b, mut a, relay) = pair_over_relay(victim, stayer).await;
-        let (a_key, b_key) = (a.key(), b.key());
+        let a_key = a.key();
+        let b_key = b.key();
         eventually("the dial race is over", || {
             a.mesh.links()[0]
                 .since
@@ -94,12 +103,15 @@ async fn restarted_peer_replaces_its_stale_link() {
         .await;
         relay.lose(true, true);
         drop(b);
+
         let fresh_relay = Relay::to(a.mesh.local_address()).await;
         b = Node::new(victim).await;
         b.allow(&[a_key]);
+
         let begun = Instant::now();
         b.dial(a_key, fresh_relay.address);
         b.up(a_key).await;
+
         let reason = a.down(b_key).await;
         a.up(b_key).await;
         println!("replaced after {:?}: {reason}", begun.elapsed());
@@ -124,6 +136,7 @@ async fn link_survives_ten_percent_packet_loss() {
         assert_eq!(text_from(&mut b.events.urgent).await.1, sent.to_string());
         sent += 1;
     }
+
     assert!(sent > 20, "{sent} frames in five seconds");
     for node in [&mut a, &mut b] {
         assert_eq!(node.events.links.try_recv(), None);
@@ -134,7 +147,8 @@ async fn link_survives_ten_percent_packet_loss() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn cut_is_signalled_immediately_on_congested_link() {
     let (mut a, mut b, relay) = pair_over_relay(68, 69).await;
-    let (a_key, b_key) = (a.key(), b.key());
+    let a_key = a.key();
+    let b_key = b.key();
     let frame = bytes::Bytes::from(vec![7; 60_000]);
     let begun = Instant::now();
     while begun.elapsed() < Duration::from_millis(800) {
@@ -144,8 +158,10 @@ async fn cut_is_signalled_immediately_on_congested_link() {
         while b.events.bulk.try_recv().is_some() {}
         tokio::task::yield_now().await;
     }
+
     let cut = Instant::now();
     a.mesh.cut(vatra_transport::PeerSet::All);
+
     let (_, reason) = tokio::join!(a.down(b_key), b.down(a_key));
     assert_eq!(
         reason,

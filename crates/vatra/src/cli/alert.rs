@@ -112,12 +112,10 @@ pub(crate) fn run(
 
 fn cancel(args: CloseArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
     let api = target.connect()?;
-    let (id, body) = (
-        api.alert_id(args.id)?,
-        ClosingBody {
-            reason: args.reason,
-        },
-    );
+    let id = api.alert_id(args.id)?;
+    let body = ClosingBody {
+        reason: args.reason,
+    };
     let receipt = api.call(CancelAlert {
         id,
         if_match: IfMatch::default(),
@@ -128,12 +126,10 @@ fn cancel(args: CloseArgs, target: &Target, out: &mut Printer) -> anyhow::Result
 
 fn resolve(args: CloseArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
     let api = target.connect()?;
-    let (id, body) = (
-        api.alert_id(args.id)?,
-        ClosingBody {
-            reason: args.reason,
-        },
-    );
+    let id = api.alert_id(args.id)?;
+    let body = ClosingBody {
+        reason: args.reason,
+    };
     let receipt = api.call(ResolveAlert {
         id,
         if_match: IfMatch::default(),

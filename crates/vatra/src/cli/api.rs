@@ -93,11 +93,13 @@ pub(crate) fn join_pages<T>(
     items_max: usize,
     mut fetch: impl FnMut(Option<CursorText>, usize) -> Result<PageResponse<T>, Error>,
 ) -> Result<PageResponse<T>, Error> {
-    let (mut items, mut index_behind) = (Vec::new(), false);
+    let mut items = Vec::new();
+    let mut index_behind = false;
     loop {
         let page = fetch(cursor.clone(), items_max - items.len())?;
         items.extend(page.items);
         index_behind |= page.index_behind;
+
         // Stop if the cursor does not advance, which would otherwise loop forever.
         if page.next.is_none() || page.next == cursor || items.len() >= items_max {
             return Ok(PageResponse {
@@ -106,6 +108,7 @@ pub(crate) fn join_pages<T>(
                 ..page
             });
         }
+
         cursor = page.next;
     }
 }

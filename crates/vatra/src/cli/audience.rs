@@ -57,6 +57,7 @@ pub(crate) fn run(
             audiences.iter().map(row).collect(),
         )?;
     }
+
     Ok(Exit::Success)
 }
 
@@ -65,12 +66,14 @@ pub(super) fn print_preview(preview: &Preview, out: &mut Printer) -> anyhow::Res
     if out.is_json() {
         return Ok(out.json(preview)?);
     }
+
     let readers: Vec<String> = preview
         .readers
         .iter()
         .map(|reader| reader.code.to_string())
         .collect();
-    let (count, members) = (readers.len(), preview.members);
+    let count = readers.len();
+    let members = preview.members;
     let others = if members == count {
         ""
     } else {
@@ -80,9 +83,9 @@ pub(super) fn print_preview(preview: &Preview, out: &mut Printer) -> anyhow::Res
         "readable by {count} of {members} members: {}{others}",
         readers.join(", ")
     )))?;
-    preview
-        .warnings
-        .iter()
-        .for_each(|warning| print::warning(warning));
+
+    for warning in preview.warnings.iter() {
+        print::warning(warning);
+    }
     Ok(())
 }

@@ -58,9 +58,10 @@ fn for_each_line(
             ));
         }
     };
-    files.iter().try_for_each(|file| {
-        audit::read(file, &mut each).with_context(|| file.display().to_string())
-    })
+    for file in files.iter() {
+        audit::read(file, &mut each).with_context(|| file.display().to_string())?;
+    }
+    Ok(())
 }
 
 pub(crate) fn run(
@@ -87,21 +88,24 @@ fn verify(
         verifier.push(bytes);
         Ok(())
     })?;
+
     let Verdict {
         first,
         last,
         faults,
     } = verifier.finish(input::now());
-    let (first, (last, head)) = (
-        first.map(|line| line.n),
-        last.map(|line| (line.n, line.hash)).unzip(),
-    );
+    let first = first.map(|line| line.n);
+    let (last, head) = last.map(|line| (line.n, line.hash)).unzip();
     if out.is_json() {
         out.json(&json!({"holds": faults.is_empty(), "first": first, "last": last, "head": head, "faults": faults}))?;
     } else if let (Some(first), Some(last), Some(head), []) = (first, last, head, &faults[..]) {
         out.line(&format!("lines {first} to {last} verified\nhead {head}"))?;
     }
-    faults.iter().for_each(|fault| print::error(fault));
+
+    for fault in faults.iter() {
+        print::error(fault);
+    }
+
     Ok(if faults.is_empty() {
         Exit::Success
     } else {

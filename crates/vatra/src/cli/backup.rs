@@ -153,17 +153,20 @@ pub(crate) fn backup(
         }))?;
         return Ok(Exit::Success);
     }
+
     if args.from.is_none() {
         out.line(&format!(
             "backed up {name} of {member} to {}",
             file.display()
         ))?;
     }
+
     if let Some(entries) = entries {
         out.line(&format!(
             "verified: the backup of {name} from {made_at} restores, with {entries} entries"
         ))?;
     }
+
     if deleted > 0 {
         out.line(&format!("deleted {deleted} older backups"))?;
     }
@@ -171,7 +174,8 @@ pub(crate) fn backup(
 }
 
 fn create(args: &BackupArgs, to: &Path, target: &Target) -> anyhow::Result<(PathBuf, Manifest)> {
-    let (config, now) = (NodeConfig::load(&args.dir)?, input::now());
+    let config = NodeConfig::load(&args.dir)?;
+    let now = input::now();
     let digits: String = now
         .to_string()
         .chars()
@@ -184,6 +188,7 @@ fn create(args: &BackupArgs, to: &Path, target: &Target) -> anyhow::Result<(Path
     } else {
         to.to_owned()
     };
+
     let is_running = matches!(
         StoreLock::acquire(&config.store.path),
         Err(OpenError::Locked { .. })
@@ -196,20 +201,24 @@ fn create(args: &BackupArgs, to: &Path, target: &Target) -> anyhow::Result<(Path
     } else {
         maintenance::back_up(&config, &file, now)?
     };
+
     if config.backup_recipients.is_empty() {
         print::warning(
             "only this node's key decrypts the backup; to survive the loss of this machine, set backup.recipients",
         );
     }
+
     if !config.is_relay_only && sealing::node_keys(&config.dir)?.is_empty() {
         print::warning("the backup contains no sealing key, because the node directory has none");
     }
+
     for path in maintenance::external_files(&config)? {
         print::warning(&format!(
             "the backup omits {}, which is not a path inside the node directory",
             path.display()
         ));
     }
+
     Ok((file, manifest))
 }
 
@@ -291,11 +300,13 @@ fn warn_about_restore(restored: &Restoration) {
             "the node's own list of tokens was kept, so these tokens in the backup are not valid: {names}"
         ));
     }
+
     if restored.installed.iter().any(|name| name == TOKENS_FILE) {
         print::warning(
             "tokens that were revoked after the backup may be valid again; review `vatra token list`",
         );
     }
+
     if restored.is_new {
         print::note(
             "the audit log ends at the time of the backup; later lines exist only where they were forwarded",
@@ -318,16 +329,19 @@ fn print_restored(restored: &Restoration, out: &mut Printer) -> anyhow::Result<(
             node.short()
         ))?;
     }
+
     out.line(&format!(
         "restored: the store has {} entries",
         restored.entries
     ))?;
+
     if !restored.installed.is_empty() {
         out.line(&format!(
             "installed: {}",
             print::sanitize(&restored.installed.join(", "))
         ))?;
     }
+
     if let Some(kept) = &restored.kept {
         out.line(&format!(
             "previous: the old store was moved to {}",
@@ -348,6 +362,7 @@ pub(crate) fn clone(args: &CloneArgs, out: &mut Printer) -> anyhow::Result<Exit>
         args.member.display(),
         source.member
     );
+
     let mut plan = NodePlan {
         site: args.site.clone().unwrap_or_else(|| source.site.clone()),
         node: args.node.clone(),
@@ -359,10 +374,12 @@ pub(crate) fn clone(args: &CloneArgs, out: &mut Printer) -> anyhow::Result<Exit>
         engine: source.store.engine,
         relay_only: source.is_relay_only,
     };
+
     check_distinct(args, &source)?;
     as_owner(&args.to, || plan.check(&args.to))?;
     let (charter, entries) = maintenance::clone_store(&source, &args.to.join(STORE_DIR))?;
     plan.charter = Some(charter.encode());
+
     let sealing_keys = sealing::node_keys(&source.dir)?;
     let certificate = as_owner(&args.to, || {
         let certificate = plan.create(&args.to, member.public.code, &member.root, input::now())?;
@@ -376,16 +393,19 @@ pub(crate) fn clone(args: &CloneArgs, out: &mut Printer) -> anyhow::Result<Exit>
         out.json(&json!({"dir": args.to, "node": args.node, "member": code, "key": key, "entries": entries}))?;
         return Ok(Exit::Success);
     }
+
     out.line(&format!(
         "created node {} of {code}, key {key}, with {entries} entries from {}",
         args.node, source.name
     ))?;
+
     if peered {
         out.line(&format!(
             "added {} and {} as each other's peers",
             source.name, args.node
         ))?;
     }
+
     let to = args.to.display();
     print::hint(&format!(
         "give the output of `vatra node show --dir {to}` to the other operators; the new node has the same \
@@ -430,6 +450,7 @@ fn configure_peers(
             dial: peer.dial,
         })
         .collect();
+
     let reachable = |address: SocketAddr| !address.ip().is_unspecified();
     let both = reachable(source.mesh.listen) && reachable(args.mesh);
     if both {
@@ -439,6 +460,7 @@ fn configure_peers(
             address,
             dial: true,
         });
+
         let new = PeerAddition {
             certificate: certificate.clone(),
             address: Some(args.mesh.into()),
@@ -446,6 +468,7 @@ fn configure_peers(
         };
         add_peers(&args.from, &[new])?;
     }
+
     as_owner(&args.to, || add_peers(&args.to, &peers))?;
     Ok(both)
 }

@@ -107,6 +107,7 @@ fn frontier(target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
             "the frontier file is binary; redirect it to a file: `vatra bundle frontier > FILE`",
         ));
     }
+
     let api = target.connect()?;
     let bytes = wait(async {
         api.download(ReadFrontier {})
@@ -117,6 +118,7 @@ fn frontier(target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
     if out.is_json() {
         return inspect::show_receipt(&bytes, None, out);
     }
+
     out.raw(&bytes)?;
     Ok(Exit::Success)
 }

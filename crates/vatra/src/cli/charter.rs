@@ -235,6 +235,7 @@ fn new(args: &NewArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exi
     for path in &args.members {
         draft.add(&PublicMember::read(path)?, MemberRole::Member)?;
     }
+
     record_heads(&mut draft, target);
     draft.write_new(&args.out)?;
     print::hint(&format!(
@@ -255,6 +256,7 @@ fn add(args: &AddArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exi
     for path in &args.members {
         draft.add(&PublicMember::read(path)?, role)?;
     }
+
     record_heads(&mut draft, target);
     draft.replace(&args.draft)?;
     print_draft(&draft, target, out)
@@ -277,6 +279,7 @@ fn verify(args: &VerifyArgs, target: &Target, out: &mut Printer) -> anyhow::Resu
             "signed copies and --out apply only to a draft, but this file is a finished charter",
         ));
     }
+
     let charter = read_charter(&args.file)?;
     let current = charter.current();
     if out.is_json() {
@@ -290,6 +293,7 @@ fn verify(args: &VerifyArgs, target: &Target, out: &mut Printer) -> anyhow::Resu
             current.epoch
         ))?;
     }
+
     Ok(Exit::Success)
 }
 
@@ -298,6 +302,7 @@ fn verify_draft(args: &VerifyArgs, target: &Target, out: &mut Printer) -> anyhow
     for path in &args.copies {
         draft.merge(&CharterDraft::read(path)?)?;
     }
+
     let votes = draft.votes()?;
     let charter = match draft.finish() {
         Ok(charter) => charter,
@@ -313,6 +318,7 @@ fn verify_draft(args: &VerifyArgs, target: &Target, out: &mut Printer) -> anyhow
     if let Some(path) = &args.out {
         write_public(path, &charter.encode())?;
     }
+
     let mut exit = Exit::Success;
     if let Some(dir) = &target.dir {
         if install_charter(dir, &charter)? {
@@ -325,17 +331,20 @@ fn verify_draft(args: &VerifyArgs, target: &Target, out: &mut Printer) -> anyhow
             print::note(&format!("already installed in {}", dir.display()));
         }
     }
+
     if out.is_json() {
         out.json(&json!({"epoch": draft.epoch_number(), "have": votes.have, "need": votes.need, "holds": true}))?;
     } else {
         out.line(&format!("epoch {} is valid: {votes}", draft.epoch_number()))?;
     }
+
     if args.out.is_none() && target.dir.is_none() {
         print::hint(
             "add --dir DIR to install the charter on a node, which replicates it to all others, or --out FILE \
                  to save it",
         );
     }
+
     Ok(exit)
 }
 
@@ -399,19 +408,23 @@ fn print_charter(
         current.epoch,
         hex::encode(charter.hash())
     ))?;
+
     for (name, members) in &current.groups {
         out.line(&format!("group @{name}: {members}"))?;
     }
+
     out.line(&describe_retention(current.retention.as_ref()))?;
     out.line(&describe_grace(current.grace_seconds))?;
     out.line(&describe_quota(&current.quota))?;
     print_members(&current.members, out)?;
+
     let epochs = charter.epochs().iter().map(SignedEpoch::epoch);
     for (before, epoch) in epochs.clone().zip(epochs.skip(1)) {
         for line in describe_cuts(before, epoch) {
             out.line(&format!("epoch {}: {line}", epoch.epoch))?;
         }
     }
+
     let own = charter.own_revocations_for_epoch();
     for revocation in &charter.revocations() {
         out.line(&describe_revocation(revocation, certificates))?;
@@ -425,6 +438,7 @@ fn print_charter(
             ))?;
         }
     }
+
     Ok(())
 }
 
@@ -438,6 +452,7 @@ fn show_request(member: &PublicMember, out: &mut Printer) -> anyhow::Result<Exit
         }))?;
         return Ok(Exit::Success);
     }
+
     out.line(&format!(
         "join request from {}: {}",
         member.code,
@@ -474,10 +489,11 @@ fn print_draft(draft: &CharterDraft, target: &Target, out: &mut Printer) -> anyh
     } else {
         out.line(&describe_draft(draft, &review)?)?;
     }
-    review
-        .warnings
-        .iter()
-        .for_each(|warning| print::warning(warning));
+
+    for warning in review.warnings.iter() {
+        print::warning(warning);
+    }
+
     Ok(Exit::Success)
 }
 
@@ -513,6 +529,7 @@ fn describe_draft(draft: &CharterDraft, review: &Review) -> anyhow::Result<Strin
             format!("hash {}", hex::encode(signed.hash())),
         ],
     };
+
     lines.push(match draft.previous() {
         Some(previous) => {
             format!(
@@ -523,6 +540,7 @@ fn describe_draft(draft: &CharterDraft, review: &Review) -> anyhow::Result<Strin
         }
         None => "founds a new federation:".to_owned(),
     });
+
     for change in &review.changes {
         lines.push(format!("  - {change}"));
     }

@@ -26,8 +26,10 @@ pub(crate) fn run(args: &ConsoleArgs, target: &Target, out: &mut Printer) -> any
         out.json(&json!({"address": address, "valid_for_seconds": offer.valid_for_seconds}))?;
         return Ok(Exit::Success);
     }
+
     out.line(&address)?;
     print::hint("this URL signs in one browser and expires in one minute");
+
     // A browser started as the node's user would give that user access to root's terminal and environment.
     if !args.no_open && print::stderr_is_terminal() && vatra_node::privileges::node_user().is_none()
     {
@@ -39,5 +41,6 @@ pub(crate) fn run(args: &ConsoleArgs, target: &Target, out: &mut Printer) -> any
             .stderr(Stdio::null())
             .spawn();
     }
+
     Ok(Exit::Success)
 }

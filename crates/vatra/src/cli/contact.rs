@@ -141,13 +141,16 @@ fn add(args: &AddArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exi
     if let Some(id) = &args.external_id {
         contact.insert("external_id".to_owned(), json!(id));
     }
+
     if contact.is_empty() {
         return Err(usage(
             "no contact fields given; specify at least --name, or use --file",
         ));
     }
+
     args.to.add_to(&mut contact);
     let api = target.connect()?;
+
     // The idempotency key prevents a duplicate contact if an intermediary retries the request.
     let key = Some(IdempotencyKey(uuid::Uuid::new_v4().to_string()));
     let receipt = api.call(CreateContact {
@@ -245,6 +248,7 @@ fn list(args: &ListArgs, target: &Target, out: &mut Printer) -> anyhow::Result<E
             None => api.call(ListContacts { query }),
         }
     })?;
+
     if out.is_json() {
         out.json(&PageResponse {
             total: page.items.len() as u64,
@@ -252,14 +256,17 @@ fn list(args: &ListArgs, target: &Target, out: &mut Printer) -> anyhow::Result<E
         })?;
         return Ok(Exit::Success);
     }
+
     out.table(
         &["id", "owner", "status", "name", "role", "phones", "emails"],
         page.items.iter().map(row).collect(),
     )?;
+
     // A search omits contacts whose shifts may close a gap.
     if args.text.is_none() {
         print_gaps(&page.items, out)?;
     }
+
     print::note(&format!("{} contacts", page.items.len()));
     Ok(Exit::Success)
 }
@@ -275,6 +282,7 @@ fn print_gaps(contacts: &[Stored<ContactView>], out: &mut Printer) -> anyhow::Re
         let Some(gap) = ContactView::first_gap(roster, input::now()) else {
             continue;
         };
+
         out.line(&format!(
             "{member}: no shift covers {} to {} UTC",
             short_minutes(gap.start),
@@ -321,7 +329,9 @@ fn show(id: RecordPrefix, target: &Target, out: &mut Printer) -> anyhow::Result<
         out.json(&contact)?;
         return Ok(Exit::Success);
     }
+
     out.line(&print::bold(&print::sanitize(&tlp::contact_name(&contact))))?;
+
     // Omit the name from the fields, and format the keys separately to mark those that have expired.
     contact.view.name.clear();
     let format_key =
@@ -331,15 +341,18 @@ fn show(id: RecordPrefix, target: &Target, out: &mut Printer) -> anyhow::Result<
     if !keys.is_empty() {
         fields.insert("keys".to_owned(), keys.join("; "));
     }
+
     for (name, value) in fields {
         out.line(&format!("  {name:<16}{}", print::sanitize(&value)))?;
     }
+
     Ok(Exit::Success)
 }
 
 fn update(args: &UpdateArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
     let mut fields = input::read_object(args.file.as_deref())?;
     fields.extend(args.fields.to_json());
+
     let patch = input::patch(fields, &args.clear, &args.add, &args.remove)?;
     let api = target.connect()?;
     let id = api.contact_id(args.id)?;
@@ -390,6 +403,7 @@ mod tests {
             });
             serde_json::from_value::<Stored<ContactView>>(contact).unwrap()
         };
+
         assert_eq!(
             row(&contact("2020-01-01T00:00:00Z"))[2],
             "active, key expired"

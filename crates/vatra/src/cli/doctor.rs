@@ -43,6 +43,7 @@ pub(crate) fn run(args: &DoctorArgs, target: &Target, out: &mut Printer) -> anyh
         out.json(&diagnosis)?;
         return Ok(exit);
     }
+
     out.line(&health(exit == Exit::Success, &heading(&diagnosis, source)))?;
     for finding in &diagnosis.findings {
         out.line("")?;
@@ -50,6 +51,7 @@ pub(crate) fn run(args: &DoctorArgs, target: &Target, out: &mut Printer) -> anyh
             out.line(&line)?;
         }
     }
+
     Ok(exit)
 }
 
@@ -79,20 +81,24 @@ fn examine(args: &DoctorArgs, target: &Target) -> anyhow::Result<(Diagnosis, Dia
                     Some(Error::Rejected(problem)) => problem.status == 503,
                     _ => false,
                 };
+
                 // An I/O error means that the token could not be read. If the node is alive, report that error instead
                 // of diagnosing the directory.
                 let lacks_token = error.downcast_ref::<std::io::Error>().is_some();
                 if lacks_token && is_responding(target) {
                     return Err(error);
                 }
+
                 let should_inspect_dir = is_unavailable || lacks_token;
                 if target.dir.is_none() || !should_inspect_dir {
                     return Err(error);
                 }
+
                 Some(format!("{error:#}"))
             }
         }
     };
+
     let dir = target
         .dir
         .as_ref()
@@ -117,6 +123,7 @@ fn heading(diagnosis: &Diagnosis, source: DiagnosisSource) -> String {
             .filter(|finding| finding.severity == severity)
             .count()
     };
+
     let node_name = print::sanitize(&format!("{} of {}", diagnosis.name, diagnosis.member));
     let has = |code: &str| {
         diagnosis
@@ -130,6 +137,7 @@ fn heading(diagnosis: &Diagnosis, source: DiagnosisSource) -> String {
         DiagnosisSource::Directory if has(health::SILENT) => "not responding",
         DiagnosisSource::Directory => "not running",
     };
+
     match (
         count(IssueSeverity::Critical),
         count(IssueSeverity::Warning),
@@ -161,9 +169,11 @@ fn finding_lines(finding: &Finding) -> Vec<String> {
     if let Some(first) = lines.first_mut() {
         *first = format!("{label} {first}");
     }
+
     for line in lines.iter_mut().skip(1) {
         line.insert_str(0, INDENT);
     }
+
     let remedy = format!("-> {}", print::sanitize(&finding.remedy));
     lines.extend(
         wrap(&remedy, WIDTH)
@@ -184,7 +194,8 @@ mod tests {
     use super::*;
 
     fn finding(severity: IssueSeverity, code: &'static str) -> Finding {
-        let (message, remedy) = (String::new(), "check NTP".to_owned());
+        let message = String::new();
+        let remedy = "check NTP".to_owned();
         Finding {
             severity,
             code: code.into(),
@@ -199,13 +210,16 @@ mod tests {
     #[test]
     fn heading_summarises_node_health() {
         use {DiagnosisSource::*, IssueSeverity::*, RunState::*};
+
         let heading_of = |state, findings, source| {
-            let (key, member) = ("ab".repeat(32).parse().unwrap(), "UA".parse().unwrap());
+            let key = "ab".repeat(32).parse().unwrap();
+            let member = "UA".parse().unwrap();
             heading(
                 &Diagnosis::new(key, "kyiv-1".to_owned(), member, WallMs(0), state, findings),
                 source,
             )
         };
+
         assert_eq!(
             heading_of(Running, vec![finding(Note, "a")], Node),
             "HEALTHY  kyiv-1 of UA, running: no problems found"

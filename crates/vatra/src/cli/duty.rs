@@ -70,6 +70,7 @@ struct Section<'a> {
 fn section<'a>(heading: &'static str, all: &'a [DutyAlert]) -> Section<'a> {
     let (imported, alerts): (Vec<_>, Vec<_>) =
         all.iter().partition(|alert| alert.class == Class::Bulk);
+
     // A list at the API's limit may be truncated.
     let more = if all.len() < DUTY_ALERTS_MAX {
         ""
@@ -81,6 +82,7 @@ fn section<'a>(heading: &'static str, all: &'a [DutyAlert]) -> Section<'a> {
         (alerts, 0) => Some(format!("{alerts}{more}")),
         (alerts, imported) => Some(format!("{alerts}, and {imported}{more} from feeds")),
     };
+
     Section {
         heading,
         alerts,
@@ -109,6 +111,7 @@ pub(crate) fn run(args: &DutyArgs, target: &Target, out: &mut Printer) -> anyhow
     if let Some(DutyCommand::Clear { id, keys }) = &args.command {
         return clear(*id, keys, target, out);
     }
+
     let duty = target.connect()?.call(ReadDuty { since: args.since })?;
     if out.is_json() {
         out.json(&duty)?;
@@ -117,6 +120,7 @@ pub(crate) fn run(args: &DutyArgs, target: &Target, out: &mut Printer) -> anyhow
     } else {
         show(&duty, out)?;
     }
+
     Ok(Exit::Success)
 }
 
@@ -128,7 +132,8 @@ fn clear(
     out: &mut Printer,
 ) -> anyhow::Result<Exit> {
     let api = target.connect()?;
-    let (id, mut attention) = (api.alert_id(id)?, api.call(ReadAttention {})?);
+    let id = api.alert_id(id)?;
+    let mut attention = api.call(ReadAttention {})?;
     attention.inbox.clear();
     attention
         .items
@@ -137,6 +142,7 @@ fn clear(
         !attention.items.is_empty(),
         "alert {id} has no such open item; run `vatra duty` to list them"
     );
+
     let keys = attention
         .items
         .iter()
@@ -146,24 +152,23 @@ fn clear(
         id,
         body: ClearBody { keys },
     })?;
+
     if out.is_json() {
         out.json(&attention)?;
     } else {
         out.line(&print::bold("Cleared"))?;
-        attention
-            .items
-            .iter()
-            .try_for_each(|item| show_item(item, out))?;
+        for item in attention.items.iter() {
+            show_item(item, out)?;
+        }
     }
+
     Ok(Exit::Success)
 }
 
 fn inbox_line(waiting: &WaitingDrafts) -> String {
     let WaitingDrafts { by, drafts, since } = waiting;
-    let (noun, since) = (
-        if *drafts == 1 { "draft" } else { "drafts" },
-        format_time(*since),
-    );
+    let noun = if *drafts == 1 { "draft" } else { "drafts" };
+    let since = format_time(*since);
     format!(
         "Inbox: {drafts} {noun} from {} to review since {since}",
         print::sanitize(by)
@@ -204,6 +209,7 @@ fn show_item(item: &AttentionItem, out: &mut Printer) -> std::io::Result<()> {
         item.code,
         print::severity(item.severity, &item.headline())
     ))?;
+
     let detail = detail_line(item);
     if detail.is_empty() {
         Ok(())
@@ -387,6 +393,7 @@ fn write_attention(page: &mut String, attention: &Attention) {
             item.headline(),
             labelled(item.tlp, &escape_markdown(&item.title))
         );
+
         let detail = detail_line(item);
         if !detail.is_empty() {
             let _ = writeln!(page, "  > {}", escape_markdown(&detail));
@@ -412,6 +419,7 @@ fn write_section(page: &mut String, section: &Section<'_>) {
             state(alert),
             alert.owner
         );
+
         if !alert.missing.is_empty() {
             let _ = write!(page, "; not delivered to {}", print::flat(&alert.missing));
         }
@@ -439,6 +447,7 @@ fn write_on_call(page: &mut String, on_call: &[OnCall]) {
             Some(time) => format!(", local time {time}"),
             None => String::new(),
         };
+
         let reach = if call.unreachable {
             "; UNREACHABLE"
         } else {
@@ -496,6 +505,7 @@ mod tests {
             "on_call": [{"member": "PL", "phones": [{"number": "+48 22 000 000"}], "name": "Duty desk",
                 "local_time": "07:00", "unreachable": true}],
         });
+
         let page = handover(&serde_json::from_value(duty).unwrap());
         assert!(
             page.contains("- 108M-SBXH severe of UA: Substation"),

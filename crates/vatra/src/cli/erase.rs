@@ -75,10 +75,12 @@ pub(crate) fn run(args: EraseArgs, target: &Target, out: &mut Printer) -> anyhow
             ));
         }
     };
+
     if out.is_json() {
         out.json(&erasure)?;
         return Ok(Exit::Success);
     }
+
     let Erasure {
         id,
         confirmed,
@@ -90,18 +92,21 @@ pub(crate) fn run(args: EraseArgs, target: &Target, out: &mut Printer) -> anyhow
         "{id} is erased; {confirmed} of {} members have confirmed",
         members.len()
     ))?;
+
     for member in members {
         out.line(&print::health(
             member.confirmed,
             &print::sanitize(&format!("  {}", member.text)),
         ))?;
     }
+
     out.line(&describe_deletion(&deletion))?;
     if args.id.is_some() {
         print::hint(&format!(
             "track confirmations with `vatra erase status {id}`"
         ));
     }
+
     Ok(Exit::Success)
 }
 
@@ -145,6 +150,7 @@ fn erase_now(
         );
         return Ok(erasure);
     }
+
     let statements = erasure.deletion.statements;
     let signature = authorise_deletion(founding, code, &statements, &keys.root.secret());
     let body = DeleteNowBody {
@@ -180,6 +186,7 @@ fn confirm(api: &Api, is_dry_run: bool, out: &mut Printer) -> anyhow::Result<Exi
         out.json(&deletions)?;
         return Ok(Exit::Success);
     }
+
     let suspended = deletions.suspended.iter().map(
         |SuspendedDeletion {
              member,
@@ -190,6 +197,7 @@ fn confirm(api: &Api, is_dry_run: bool, out: &mut Printer) -> anyhow::Result<Exi
             format!("{records} active records of {member} that a checkpoint of {signer} has hidden")
         },
     );
+
     let missing = deletions
         .missing
         .iter()
@@ -198,6 +206,7 @@ fn confirm(api: &Api, is_dry_run: bool, out: &mut Printer) -> anyhow::Result<Exi
     if lines.is_empty() {
         out.line("no deletion needs a confirmation by this node")?;
     }
+
     for line in lines {
         out.line(&print::sanitize(&format!(
             "{}: {line}",
@@ -208,5 +217,6 @@ fn confirm(api: &Api, is_dry_run: bool, out: &mut Printer) -> anyhow::Result<Exi
             }
         )))?;
     }
+
     Ok(Exit::Success)
 }

@@ -112,12 +112,14 @@ impl ExerciseState {
         })?;
         let mut alerts = Vec::from_iter(items.into_iter().map(|item| item.alert.view));
         alerts.retain(|alert| exercise.members.contains(alert.owner));
+
         let tlp = alerts
             .iter()
             .map(|alert| alert.tlp)
             .fold(Tlp::Green, Tlp::max);
         alerts.retain(|alert| alert.id != exercise.announcement);
         alerts.sort_by_key(|alert| alert.issued_at);
+
         Ok(ExerciseState {
             exercise,
             alerts,
@@ -280,6 +282,7 @@ fn show(exercises: &[ExerciseStatus], json: &Value, out: &mut Printer) -> anyhow
             describe_clock(exercise),
         ]
     };
+
     match exercises {
         _ if out.is_json() => out.json(json)?,
         [] => out.line("this member is not a participant in any exercise")?,
@@ -288,6 +291,7 @@ fn show(exercises: &[ExerciseStatus], json: &Value, out: &mut Printer) -> anyhow
             exercises.iter().map(row).collect(),
         )?,
     }
+
     Ok(Exit::Success)
 }
 
@@ -297,6 +301,7 @@ fn show_steps(
     out: &mut Printer,
 ) -> anyhow::Result<Exit> {
     const COLUMNS: [&str; 5] = ["step", "at", "member", "state", "message"];
+
     let rows = Vec::from_iter(script.steps.iter().map(|step| {
         vec![
             step.id.clone(),
@@ -306,6 +311,7 @@ fn show_steps(
             step.labelled_title(),
         ]
     }));
+
     let mut json = json!(progress.exercise);
     json["steps"] = rows
         .iter()
@@ -316,5 +322,6 @@ fn show_steps(
         out.line("")?;
         out.table(&COLUMNS, rows)?;
     }
+
     Ok(Exit::Success)
 }

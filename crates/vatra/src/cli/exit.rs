@@ -55,11 +55,13 @@ pub(crate) fn report(error: &anyhow::Error) -> Exit {
         // The reader closed the pipe, as `head` does. This is not a failure.
         return Exit::Success;
     }
+
     let exit = classify(error);
     print::error(&format!("{error:#}"));
     if let Some(remedy) = error.downcast_ref().and_then(hints::for_error) {
         print::hint(&remedy);
     }
+
     if let Some(user) = privileges::node_user()
         && privileges::is_denied(error)
     {
@@ -68,9 +70,11 @@ pub(crate) fn report(error: &anyhow::Error) -> Exit {
              paths in node.toml and any symbolic links, which that user may have changed"
         ));
     }
+
     if exit == Exit::Usage {
         print::hint("for usage, run the command with --help");
     }
+
     exit
 }
 

@@ -168,6 +168,7 @@ impl AlertFields {
                 fields.insert(name.to_owned(), list);
             }
         }
+
         if !self.translations.is_empty() {
             fields.insert("translations".to_owned(), translations(&self.translations)?);
         }
@@ -219,6 +220,7 @@ fn translations(pairs: &[(String, Value)]) -> anyhow::Result<Value> {
             )));
         }
     }
+
     Ok(Value::Object(by_language))
 }
 
@@ -294,6 +296,7 @@ mod tests {
             "--reference=https://x",
             "--translation=lt=Antraštė",
         ]);
+
         let expected = json!({
             "kind": "outage", "title": "t", "sectors": ["energy", "water", "health"], "class": "flash",
             "expires": "2026-11-24T02:30:00.000Z", "references": [{"url": "https://x"}],

@@ -27,10 +27,12 @@ pub(crate) struct FsckArgs {
 pub(crate) fn run(args: &FsckArgs, out: &mut Printer) -> anyhow::Result<Exit> {
     let config = NodeConfig::load(&args.dir)?;
     let checked = with_progress("rows", |progress| maintenance::fsck(&config, progress))?;
+
     // Corrupt entries alone need no rebuild: a running node restores them from its peers.
     if !args.repair || checked.is_clean() || checked.is_repairable() {
         return print_report(&checked, None, out);
     }
+
     let repaired = with_progress("entries", |progress| {
         maintenance::repair(&config, vatra_node::wall(), progress)
     })?;
@@ -54,12 +56,14 @@ fn print_report(
     for finding in &findings {
         print::error(finding);
     }
+
     let unlisted = report
         .findings_count
         .saturating_sub(report.findings.len() as u64);
     if unlisted > 0 {
         print::error(&format!("and {unlisted} more findings"));
     }
+
     if out.is_json() {
         let rows: serde_json::Map<_, _> = Space::ALL
             .iter()
@@ -75,6 +79,7 @@ fn print_report(
     } else {
         print_verdict(result, repaired, out)?;
     }
+
     Ok(if is_clean {
         Exit::Success
     } else {
@@ -143,11 +148,13 @@ fn progress_bar(unit: &str) -> ProgressBar {
     if !print::stderr_is_terminal() {
         return ProgressBar::with_draw_target(None, ProgressDrawTarget::hidden());
     }
+
     let bar = ProgressBar::new(0);
     if let Ok(style) = ProgressStyle::with_template(&format!(
         "{{bar:40}} {{human_pos}}/{{human_len}} {unit}, {{eta}} remaining"
     )) {
         bar.set_style(style);
     }
+
     bar
 }

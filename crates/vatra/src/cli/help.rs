@@ -44,15 +44,14 @@ pub(super) fn apply(root: Command) -> Command {
 
 /// Builds the template of the top-level help. clap has headings for options, but not for subcommands.
 fn grouped_template(root: &Command) -> StyledStr {
-    let (header, literal) = (
-        root.get_styles().get_header(),
-        root.get_styles().get_literal(),
-    );
+    let header = root.get_styles().get_header();
+    let literal = root.get_styles().get_literal();
     let width = root
         .get_subcommands()
         .map(|command| command.get_name().len())
         .max()
         .unwrap_or_default();
+
     let mut text = String::from("{about-with-newline}\n{usage-heading} {usage}\n");
     for (heading, names) in GROUPS {
         let _ = writeln!(text, "\n{header}{heading}:{header:#}");
@@ -68,6 +67,7 @@ fn grouped_template(root: &Command) -> StyledStr {
             );
         }
     }
+
     let _ = write!(
         text,
         "\n{header}Options:{header:#}\n{{options}}{{after-help}}"
@@ -92,6 +92,7 @@ fn with_examples(mut command: Command, parents: &[&str]) -> Command {
         let short = command.get_after_help().map(append);
         command = command.after_help(short.unwrap_or(section));
     }
+
     command.mut_subcommands(|child| with_examples(child, &path))
 }
 
@@ -140,6 +141,7 @@ mod tests {
             }
             pages.extend(runnable_help(child, &path));
         }
+
         pages
     }
 

@@ -54,12 +54,15 @@ pub(super) fn name_options(
     root: &Command,
     matches: &ArgMatches,
 ) -> anyhow::Error {
-    let (mut command, mut matches) = (root, matches);
+    let mut command = root;
+    let mut matches = matches;
     while let Some((name, child_matches)) = matches.subcommand()
         && let Some(child) = command.find_subcommand(name)
     {
-        (command, matches) = (child, child_matches);
+        command = child;
+        matches = child_matches;
     }
+
     if let Some(Error::Rejected(problem)) = error.downcast_mut() {
         rename_field(problem, command, matches);
         if command
@@ -72,6 +75,7 @@ pub(super) fn name_options(
             }
         }
     }
+
     error
 }
 
@@ -82,6 +86,7 @@ fn rename_field(problem: &mut Problem, command: &Command, matches: &ArgMatches) 
     let Some(option) = option_for(&field, command, matches) else {
         return;
     };
+
     // Keep the path into a structured value, such as `indicators[2].value`: the option alone does not locate it.
     let name = if field.contains('.') {
         format!("{option} ({field})")

@@ -101,6 +101,7 @@ pub(crate) fn run(command: InboxCommand, api: &Api, out: &mut Printer) -> anyhow
             }
         }
     }
+
     Ok(Exit::Success)
 }
 
@@ -136,13 +137,14 @@ fn print_decision(submission: &Submission, out: &mut Printer) -> io::Result<()> 
     if out.is_json() {
         return out.json(submission);
     }
+
     out.line(&print::sanitize(
         submission.decision.as_deref().unwrap_or("-"),
     ))?;
-    submission
-        .alerts
-        .iter()
-        .try_for_each(|alert| out.line(&alert.to_string()))?;
+    for alert in submission.alerts.iter() {
+        out.line(&alert.to_string())?;
+    }
+
     for (alert, fields) in &submission.kept {
         print::warning(&format!(
             "alert {alert} kept its current {}",
@@ -156,11 +158,11 @@ fn show(drafts: &Drafts, out: &mut Printer) -> io::Result<()> {
     if out.is_json() {
         return out.json(drafts);
     }
-    drafts
-        .changes
-        .iter()
-        .flat_map(describe_target)
-        .try_for_each(|line| out.line(&print::sanitize(&line)))?;
+
+    for line in drafts.changes.iter().flat_map(describe_target) {
+        out.line(&print::sanitize(&line))?;
+    }
+
     let rest = json!({"cancels": drafts.withdrawn, "not mapped": drafts.left_out});
     for draft in drafts.drafts.iter().chain([&rest]) {
         let rows = Vec::from_iter(
@@ -172,6 +174,7 @@ fn show(drafts: &Drafts, out: &mut Printer) -> io::Result<()> {
             out.table(&["field", "value"], rows)?;
         }
     }
+
     Ok(())
 }
 
@@ -185,6 +188,7 @@ fn describe_target(target: &SubmissionTarget) -> Vec<String> {
         title,
         ..
     } = target;
+
     let audience = match &target.audience {
         Some(audience) => audience.to_string(),
         None => "all members".to_owned(),
@@ -201,8 +205,10 @@ fn describe_target(target: &SubmissionTarget) -> Vec<String> {
         }
         _ => {}
     }
+
     if let Some(reason) = &target.refusal {
         lines.push(format!("  cannot be released: {reason}"));
     }
+
     lines
 }

@@ -31,6 +31,7 @@ pub(crate) fn read_object(path: Option<&Path>) -> anyhow::Result<Map<String, Val
     let Some(path) = path else {
         return Ok(Map::new());
     };
+
     let bytes = read_bounded(path, RECORD_BYTES_MAX)?;
     match serde_json::from_slice(&bytes)
         .with_context(|| format!("{}: invalid JSON", path.display()))?
@@ -79,6 +80,7 @@ pub(crate) fn read_bounded(path: &Path, bytes_max: u64) -> anyhow::Result<Vec<u8
         "{}: input exceeds the limit of {bytes_max} bytes",
         path.display()
     );
+
     Ok(bytes)
 }
 
@@ -107,6 +109,7 @@ pub(crate) fn time(text: &str) -> Result<WallMs, String> {
     if let Some(at) = WallMs::parse(text) {
         return Ok(at);
     }
+
     let ahead = humantime::parse_duration(text).map_err(|_| {
         "expected an RFC 3339 time, such as 2026-11-24T02:30:00Z, or a duration from now, such as 48h".to_owned()
     })?;
@@ -115,6 +118,7 @@ pub(crate) fn time(text: &str) -> Result<WallMs, String> {
             "duration exceeds the maximum of {DURATION_DAYS_MAX} days"
         ));
     }
+
     let ahead_ms = u64::try_from(ahead.as_millis()).map_err(|error| error.to_string())?;
     Ok(WallMs(now().0.saturating_add(ahead_ms)))
 }
@@ -201,19 +205,23 @@ pub(crate) fn patch(
             return Err(usage(format!("cannot both set and clear {field}")));
         }
     }
+
     let mut deltas: BTreeMap<&str, Delta> = BTreeMap::new();
     for (field, value) in add {
         deltas.entry(field).or_default().add.push(value);
     }
+
     for (field, key) in remove {
         deltas.entry(field).or_default().remove.push(key);
     }
+
     // The node would read a delta as translations into the languages `add` and `remove`.
     if deltas.contains_key("translations") {
         return Err(usage(
             r#"translations is not a set; to remove one, patch it to null: {"translations": {"uk": null}}"#,
         ));
     }
+
     for (field, delta) in deltas {
         if fields
             .insert(field.to_owned(), serde_json::to_value(delta)?)
@@ -224,9 +232,11 @@ pub(crate) fn patch(
             )));
         }
     }
+
     if fields.is_empty() {
         return Err(usage("nothing to change; specify at least one field"));
     }
+
     Ok(fields)
 }
 
@@ -243,6 +253,7 @@ mod tests {
             time("2025-11-24T16:00:00.123Z"),
             Ok(WallMs(1_764_000_000_123))
         );
+
         let before = now().0;
         let ahead = time("48h").unwrap().0;
         assert!((before + 48 * 3_600_000..=now().0 + 48 * 3_600_000).contains(&ahead));

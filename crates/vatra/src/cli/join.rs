@@ -110,11 +110,13 @@ fn request(args: &RequestArgs, target: &Target, out: &mut Printer) -> anyhow::Re
         Some(dir) => Some((dir, plan_node(args, dir)?)),
         None => None,
     };
+
     anyhow::ensure!(
         !exists(&file)?,
         "{} already exists; nothing was written",
         file.display()
     );
+
     let is_new_member = !exists(&keys_dir)?;
     let keys = load_or_create_keys(args, &keys_dir)?;
     if let Some((dir, plan)) = &node {
@@ -125,6 +127,7 @@ fn request(args: &RequestArgs, target: &Target, out: &mut Printer) -> anyhow::Re
             vatra_node::config::directory::mark_new_member(dir)?;
         }
     }
+
     let addresses = args.addresses.iter().map(ToString::to_string).collect();
     let name = args
         .name
@@ -260,6 +263,7 @@ fn accept(args: &AcceptArgs, target: &Target, out: &mut Printer) -> anyhow::Resu
     } else {
         reload::apply(target)?
     };
+
     let installed = current_charter(dir)?;
     let current = installed.current();
     if !is_changed {
@@ -269,6 +273,7 @@ fn accept(args: &AcceptArgs, target: &Target, out: &mut Printer) -> anyhow::Resu
             current.epoch
         ));
     }
+
     if out.is_json() {
         out.json(&json!({
             "federation": current.federation, "epoch": current.epoch, "hash": hex::encode(installed.hash()),
@@ -276,12 +281,14 @@ fn accept(args: &AcceptArgs, target: &Target, out: &mut Printer) -> anyhow::Resu
         }))?;
         return Ok(exit);
     }
+
     let name = print::sanitize(&current.federation);
     out.line(&format!(
         "charter of {name}, epoch {}; members:",
         current.epoch
     ))?;
     print_members(&current.members, out)?;
+
     if is_first {
         let start = match dir.strip_prefix("/var/lib/vatra") {
             Ok(name) if name.components().count() == 1 => {
@@ -293,5 +300,6 @@ fn accept(args: &AcceptArgs, target: &Target, out: &mut Printer) -> anyhow::Resu
             "confirm the fingerprints by telephone with at least one member that you know, then start the node: {start}"
         ));
     }
+
     Ok(exit)
 }

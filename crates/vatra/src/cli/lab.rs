@@ -57,6 +57,7 @@ pub(crate) fn run(command: LabCommand, out: &mut Printer) -> anyhow::Result<Exit
         out.json(&json!({"nodes": nodes.collect::<Vec<_>>()}))?;
         return Ok(Exit::Success);
     }
+
     let rows = lab.nodes.iter().map(|node| {
         let api = format!("http://{}", node.api);
         vec![
@@ -67,6 +68,7 @@ pub(crate) fn run(command: LabCommand, out: &mut Printer) -> anyhow::Result<Exit
             node.dir.display().to_string(),
         ]
     });
+
     out.table(
         &["node", "member", "mesh", "api", "directory"],
         rows.collect(),

@@ -58,6 +58,7 @@ pub(crate) fn run(
             _ => out.line("healed")?,
         },
     }
+
     Ok(Exit::Success)
 }
 
@@ -72,6 +73,7 @@ fn cut_body(args: &CutArgs) -> anyhow::Result<CutRequest> {
             .collect();
         CutTarget::Members(codes.map_err(|error| usage(error.to_string()))?)
     };
+
     let seconds = args.duration.as_secs();
     if !(1..=CUT_SECONDS_MAX).contains(&seconds) {
         let longest = humantime::format_duration(Duration::from_secs(CUT_SECONDS_MAX));
@@ -79,6 +81,7 @@ fn cut_body(args: &CutArgs) -> anyhow::Result<CutRequest> {
             "invalid --for {seconds}s: duration must be between 1s and {longest}"
         )));
     }
+
     Ok(CutRequest {
         members,
         seconds,
@@ -109,6 +112,7 @@ mod tests {
                 reason: "drill".into()
             }
         );
+
         let members = ["LT", "PL"].map(|code| code.parse().unwrap()).to_vec();
         assert_eq!(
             body("LT,PL", 5).unwrap().members,
@@ -117,6 +121,7 @@ mod tests {
         assert!(body("lt", 5).is_err());
         assert!(body("LT,", 5).is_err());
         assert!(body("LT", 0).is_err() && body("LT", 86_400).is_ok());
+
         let error = body("LT", 86_401).unwrap_err().to_string();
         assert_eq!(
             error,

@@ -93,9 +93,10 @@ fn new(args: &NewArgs, out: &mut Printer) -> anyhow::Result<Exit> {
         &args.addresses,
         Purpose::Real,
     )?;
-    keys.passphrase_warning()
-        .iter()
-        .for_each(|warning| print::warning(warning));
+    for warning in keys.passphrase_warning().iter() {
+        print::warning(warning);
+    }
+
     let public = &keys.public;
     let dir = args.out.display();
     if out.is_json() {
@@ -104,6 +105,7 @@ fn new(args: &NewArgs, out: &mut Printer) -> anyhow::Result<Exit> {
         }))?;
         return Ok(Exit::Success);
     }
+
     out.line(&format!(
         "{dir}/root.key     secret: signs node certificates and charters; keep it offline"
     ))?;

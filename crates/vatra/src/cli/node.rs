@@ -231,9 +231,11 @@ fn init_with_local_key(
     if !args.relay_only {
         member.install_sealing_keys(&args.dir)?;
     }
+
     add_peers(&args.dir, &siblings)?;
     let key = certificate.certificate().key;
     self::register(keys_dir, certificate, args.mesh, None);
+
     let dir = args.dir.display();
     if out.is_json() {
         out.json(
@@ -241,6 +243,7 @@ fn init_with_local_key(
         )?;
         return Ok(Exit::Success);
     }
+
     out.line(&format!(
         "created node {} of {} in site {}, key {key}",
         args.node, member.public.code, plan.site
@@ -249,6 +252,7 @@ fn init_with_local_key(
     out.line(&format!(
         "{dir}/admin.token  secret: API token (node.toml contains only its hash)"
     ))?;
+
     if plan.charter.is_none() {
         print::hint(&format!(
             "copy the charter to {dir}/charter.vatra before starting the node"
@@ -314,6 +318,7 @@ fn show(args: &DirArgs, out: &mut Printer) -> anyhow::Result<Exit> {
     } else {
         out.raw(text.as_bytes())?;
     }
+
     Ok(Exit::Success)
 }
 
@@ -353,6 +358,7 @@ fn check_listeners(config: &NodeConfig) -> anyhow::Result<()> {
         config.api.listen,
         "127.0.0.1 for local clients",
     )?;
+
     if let Some(tls) = &config.api.tls {
         check_address(
             "api.tls.listen",
@@ -365,6 +371,7 @@ fn check_listeners(config: &NodeConfig) -> anyhow::Result<()> {
             ));
         }
     }
+
     if let Some(fallback) = &config.mesh.fallback {
         fallback.load()?;
         if let Some(tls) = &fallback.tls

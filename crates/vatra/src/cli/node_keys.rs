@@ -86,6 +86,7 @@ pub(super) fn rotate(args: &RotateArgs, out: &mut Printer) -> anyhow::Result<Exi
         )?;
         return Ok(Exit::Success);
     }
+
     out.line(&format!(
         "new key of {} of {}: {key}",
         config.name, config.member
@@ -95,6 +96,7 @@ pub(super) fn rotate(args: &RotateArgs, out: &mut Printer) -> anyhow::Result<Exi
         old.key.short()
     ))?;
     print::hint("start the node to announce the change to the federation, and make a new backup");
+
     if config.mesh.peers == PeerSource::Listed {
         print::hint(
             "nodes that list this node as a peer need its new certificate: export it with `vatra node show` and \
@@ -163,6 +165,7 @@ pub(super) fn revoke(
              stop it, create a new one with `vatra node init`, wait until the new node is linked, and pass its \
              directory to --dir"
     );
+
     let (code, keys) = match args.root.get() {
         RootKey::Local(keys_dir) => {
             let keys = MemberKeys::load(keys_dir)?;
@@ -173,6 +176,7 @@ pub(super) fn revoke(
     if !args.force {
         check_caught_up(&plan, code, target)?;
     }
+
     if let Some(member) = plan.member
         && member != code
     {
@@ -181,10 +185,12 @@ pub(super) fn revoke(
                  node requires a new epoch (see `vatra charter revoke`)"
         );
     }
+
     if let RootKey::Offline(file) = args.root.get() {
         if !out.is_json() {
             plan.print(&plan.revocation, out)?;
         }
+
         print::note("the key remains valid until you have run `vatra node accept`");
         let revoke = Some(DraftRevocation::new(&plan.revocation, &plan.certificates));
         let request = SigningRequest {
@@ -193,9 +199,11 @@ pub(super) fn revoke(
         };
         return signing::write_request(&request, file, out);
     }
+
     let keys = keys.context("the member's keys are required")?;
     let charter = with_revocation(current_charter(dir)?, &keys, plan.revocation.clone())?;
     install_charter(dir, &charter)?;
+
     let exit = reload::apply(target)?;
     if out.is_json() {
         out.json(&json!({"key": key, "node": plan.revocation.name, "member": code, "statements": plan.revocation.cut.statements}))?;
@@ -207,6 +215,7 @@ pub(super) fn revoke(
                  with `vatra alert show ID --history --json`, then run this command again with --keep LOG:SEQ"
         ));
     }
+
     Ok(exit)
 }
 
@@ -222,6 +231,7 @@ fn check_caught_up(
         "the queried node has no entries of this key, so none would remain valid; query another node, or use \
              --force"
     );
+
     let status = target.connect()?.call(ReadStatus {})?.status;
     let missing = status.behind.get(&member).map_or(0, |lag| lag.entries);
     anyhow::ensure!(
@@ -249,6 +259,7 @@ pub(super) fn with_revocation(
         charter.revoke(own)?,
         "the key is already revoked, and this revocation would not shorten any of its logs or void a statement"
     );
+
     Ok(charter)
 }
 
@@ -276,5 +287,6 @@ pub(super) fn load_member_keys(dir: &Path, member: MemberCode) -> anyhow::Result
         "{} contains the keys of {code}, but the node belongs to {member}",
         dir.display()
     );
+
     Ok(keys)
 }

@@ -107,12 +107,14 @@ pub(crate) fn run(
             (peer, "was removed from the peer list".to_owned())
         }
     };
+
     let exit = reload::apply(target)?;
     if out.is_json() {
         out.json(&json!({"node": peer.node, "member": peer.member, "key": peer.key}))?;
     } else {
         out.line(&format!("{} of {} {summary}", peer.node, peer.member))?;
     }
+
     Ok(exit)
 }
 
@@ -172,6 +174,7 @@ fn list(target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
             None
         }
     };
+
     let is_linked = |key: &NodeKey| {
         let links = links.as_ref()?;
         Some(
@@ -196,6 +199,7 @@ fn list(target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
         out.json(&peers.iter().map(row).collect::<Vec<Value>>())?;
         return Ok(Exit::Success);
     }
+
     let yes_or_no = |flag: bool| if flag { "yes" } else { "no" }.to_owned();
     let row = |config: &PeerConfig| {
         let peer = config.certificate.certificate();
@@ -203,6 +207,7 @@ fn list(target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
             Some(address) => address.to_string(),
             None => "-".to_owned(),
         };
+
         let linked = match is_linked(&peer.key) {
             Some(is_linked) => yes_or_no(is_linked),
             None => "-".to_owned(),
@@ -216,6 +221,7 @@ fn list(target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
             linked,
         ]
     };
+
     out.table(
         &["name", "member", "key", "address", "dial", "linked"],
         peers.iter().map(row).collect(),

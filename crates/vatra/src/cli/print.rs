@@ -113,15 +113,19 @@ fn format_table(
         .force_no_tty()
         .set_width(COLUMNS_MAX)
         .set_header(headings.iter().map(|heading| heading.to_uppercase()));
+
     for row in rows {
         table.add_row(row.into_iter().map(|cell| sanitize(&cell)));
     }
+
     for column in table.column_iter_mut() {
         column.set_padding((0, 2));
     }
+
     if let Some(first) = table.column_mut(0) {
         first.set_constraint(ColumnConstraint::ContentWidth);
     }
+
     let text = table.to_string();
     let lines: Vec<&str> = text.lines().map(str::trim_end).collect();
     lines.join("\n")
@@ -209,6 +213,7 @@ pub(crate) fn sanitize(text: &str) -> String {
             character => sanitized.push(character),
         }
     }
+
     sanitized
 }
 
@@ -257,6 +262,7 @@ pub(crate) fn wrap(text: &str, width: usize) -> Vec<String> {
             line.push_str(word);
         }
     }
+
     lines
 }
 
@@ -297,6 +303,7 @@ mod tests {
             "{text}"
         );
         assert!(text.starts_with("ID"), "{text}");
+
         let id = "ab".repeat(16);
         let text = table(&["id", "title"], vec![vec![id.clone(), "word ".repeat(60)]]);
         assert!(text.contains(&id), "{text}");

@@ -11,11 +11,13 @@ use vatra_node::privileges;
 ///
 /// The switch is irreversible, unless the command has other files to access on behalf of the operator.
 pub(super) fn switch_user(matches: ArgMatches) -> anyhow::Result<ArgMatches> {
-    let (mut words, mut leaf) = (Vec::new(), &matches);
+    let mut words = Vec::new();
+    let mut leaf = &matches;
     while let Some((word, inner)) = leaf.subcommand() {
         words.push(word);
         leaf = inner;
     }
+
     let paths = |id: &str| {
         leaf.try_get_many::<PathBuf>(id)
             .ok()
@@ -24,6 +26,7 @@ pub(super) fn switch_user(matches: ArgMatches) -> anyhow::Result<ArgMatches> {
             .flatten()
             .map(PathBuf::as_path)
     };
+
     let dir_argument = if words == ["node", "clone"] {
         "from"
     } else {
@@ -33,11 +36,13 @@ pub(super) fn switch_user(matches: ArgMatches) -> anyhow::Result<ArgMatches> {
     if let Some(dir) = dir {
         privileges::become_node_user(dir)?;
     }
+
     let named: Vec<&Path> = leaf.ids().flat_map(|id| paths(id.as_str())).collect();
     let mut has_aliases = false;
     for path in &named {
         has_aliases |= privileges::make_reachable(path)?;
     }
+
     let has_other_files = match words[..] {
         ["node", "run"] => false,
         // This command has default paths in the working directory.
@@ -47,6 +52,7 @@ pub(super) fn switch_user(matches: ArgMatches) -> anyhow::Result<ArgMatches> {
     if !has_other_files {
         privileges::renounce_root()?;
     }
+
     Ok(if has_aliases {
         with_aliases(super::command()).get_matches()
     } else {

@@ -49,12 +49,14 @@ pub(crate) fn run(
         out.json(&origins)?;
         return Ok(Exit::Success);
     }
+
     if let QuarantineCommand::Release(args) = command {
         out.line(&format!(
             "released {}; its withheld events are being delivered",
             args.origin
         ))?;
     }
+
     let row = |item: QuarantinedOrigin| {
         vec![
             item.origin,
@@ -64,6 +66,7 @@ pub(crate) fn run(
             item.reason,
         ]
     };
+
     let rows = Vec::from_iter(origins.items.into_iter().map(row));
     if rows.is_empty() {
         out.line("no member or node is in quarantine")?;
@@ -73,5 +76,6 @@ pub(crate) fn run(
             rows,
         )?;
     }
+
     Ok(Exit::Success)
 }

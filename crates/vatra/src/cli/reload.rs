@@ -20,6 +20,7 @@ pub(super) fn run(target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
         out.json(&response)?;
         return Ok(exit);
     }
+
     match &response.changed[..] {
         [] => out.line("no changes to apply")?,
         changed => out.line(&format!(
@@ -27,6 +28,7 @@ pub(super) fn run(target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
             print::sanitize(&changed.join(", "))
         ))?,
     }
+
     print_warnings(&response);
     Ok(exit)
 }

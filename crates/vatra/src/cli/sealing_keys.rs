@@ -100,6 +100,7 @@ pub(super) fn rotate(
         &root.secret(),
         input::now(),
     )?;
+
     // Make the secret key durable before publishing the public key, or records could be sealed to a lost key.
     let file = keys_dir.join(sealing::file_name(&key));
     as_owner(&file, || key.write(&file, KeyKind::Sealing))?;
@@ -134,14 +135,17 @@ pub(super) fn run(
                 );
             }
         }
+
         sealing::add(dir, &keys)?;
         exit = reload::apply(target)?;
     }
+
     let state = |key: [u8; 32]| match charter.knows_sealing_key(member, &key) {
         true if charter.sealing_key(member) == Some(key) => "current",
         true => "replaced",
         false => "not in the charter",
     };
+
     let keys = sealing::node_keys(dir)?;
     let rows = keys
         .iter()
@@ -157,5 +161,6 @@ pub(super) fn run(
                 .collect(),
         )?;
     }
+
     Ok(exit)
 }

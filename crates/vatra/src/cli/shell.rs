@@ -40,6 +40,7 @@ pub(crate) fn man(args: &ManArgs, out: &mut Printer) -> anyhow::Result<Exit> {
         out.raw(&render_page(&command)?)?;
         return Ok(Exit::Success);
     };
+
     fs::create_dir_all(dir).with_context(|| dir.display().to_string())?;
     let count = write_pages(&command, dir)?;
     out.line(&format!("wrote {count} pages to {}", dir.display()))?;
@@ -50,10 +51,12 @@ fn write_pages(command: &Command, dir: &Path) -> anyhow::Result<usize> {
     let man = Man::new(command.clone());
     let path = dir.join(man.get_filename());
     fs::write(&path, render_page(command)?).with_context(|| path.display().to_string())?;
+
     let mut count = 1;
     for child in command.get_subcommands() {
         count += write_pages(child, dir)?;
     }
+
     Ok(count)
 }
 

@@ -93,7 +93,8 @@ pub(super) fn write_request(
     out: &mut Printer,
 ) -> anyhow::Result<Exit> {
     write_public(file, request.to_text()?.as_bytes())?;
-    let (fingerprint, name) = (request.fingerprint()?, file.display());
+    let fingerprint = request.fingerprint()?;
+    let name = file.display();
     out.json_or_line(
         &json!({"request": file, "fingerprint": fingerprint}),
         &format!("wrote {name}, fingerprint {fingerprint}"),
@@ -119,6 +120,7 @@ pub(super) fn request_certificate(
     let key = Key::random(KeyKind::Node, purpose)?;
     request.certify = Some(describe(NodeKey(key.public())));
     create_private_dir(dir)?;
+
     for (name, text) in [
         (PENDING_KEY_FILE, key.to_text(KeyKind::Node, None)?),
         (PENDING_REQUEST_FILE, request.to_text()?),
@@ -126,6 +128,7 @@ pub(super) fn request_certificate(
         replace_file(&dir.join(name), text.as_bytes())
             .with_context(|| dir.display().to_string())?;
     }
+
     write_request(&request, file, out)
 }
 
@@ -254,6 +257,7 @@ fn describe(
         effects
             .push(format!("certifies key {key} as node {node} in site {site}; its holder can publish as the member"));
     }
+
     if let Some(draft) = &request.revoke {
         let revocation = draft.to_charter();
         let mut certificates = draft
@@ -266,19 +270,22 @@ fn describe(
         let node = own.map_or("AN UNVERIFIED NODE".to_owned(), |signed| {
             format!("node {}", signed.certificate().node)
         });
-        let (logs, statements) = (revocation.cut.logs.len(), revocation.cut.statements.len());
+        let logs = revocation.cut.logs.len();
+        let statements = revocation.cut.statements.len();
         effects.push(format!(
             "permanently revokes key {} of {node}; it keeps entries in {logs} logs and {statements} erasures or \
              checkpoints, and retracts everything else",
             revocation.key
         ));
     }
+
     if request.rekey {
         effects.push(
             "replaces the member's sealing key with a new one, written to the key directory"
                 .to_owned(),
         );
     }
+
     ensure!(!effects.is_empty(), "the request is empty");
     Ok(effects)
 }
@@ -376,17 +383,20 @@ fn accept_certificate(
         .site
         .as_ref()
         .is_none_or(|site| *site == certified.site);
+
     let is_same_federation = charter.founding_hash() == request.charter.0.founding_hash();
     ensure!(
         is_requested_node && is_requested_site && is_same_federation,
         "{} is not the response to the latest request of this node",
         args.signed.display()
     );
+
     request
         .charter
         .0
         .admit(&certificate)
         .context("the member's root key has not signed the certificate")?;
+
     match wanted.new {
         Some(new) => create_node(
             dir,
@@ -482,6 +492,7 @@ fn rotate_key(
         // An earlier run was interrupted after it had installed the key.
         return Ok(());
     }
+
     let cut = maintenance::retire_key(&config, true)?;
     if let Some(revocation) = request.revoke.as_ref().map(|draft| draft.to_charter()) {
         ensure!(
@@ -489,6 +500,7 @@ fn rotate_key(
             "the node has run since the request was written, and the revocation would retract its newer entries; \
              destroy the signed file, and run `vatra node rotate-key --request` again"
         );
+
         let is_signed = charter
             .own_revocations()
             .iter()
@@ -499,6 +511,7 @@ fn rotate_key(
         );
         write_charter(dir, charter)?;
     }
+
     // A key that had to be revoked before its rotation may have been stolen.
     let is_routine = request.revoke.is_some()
         && !config

@@ -114,6 +114,7 @@ pub(crate) fn run(command: SinkCommand, api: &Api, out: &mut Printer) -> anyhow:
         SinkCommand::Add(args) => *args,
         SinkCommand::Manage(command) => return subscription::manage(command, api, out),
     };
+
     let read = |path: &PathBuf| -> anyhow::Result<String> {
         let text = String::from_utf8(read_bounded(path, FILE_BYTES_MAX)?)
             .with_context(|| format!("{} is not valid UTF-8", path.display()))?;

@@ -120,6 +120,7 @@ pub(crate) fn run(command: SourceCommand, api: &Api, out: &mut Printer) -> anyho
             out.json_or_line(&removed, &format!("{} is removed", removed.name))?;
         }
     }
+
     Ok(Exit::Success)
 }
 
@@ -154,6 +155,7 @@ fn request(args: AddArgs) -> anyhow::Result<PutSource> {
         class: args.policy.class,
         review: args.review,
     };
+
     Ok(PutSource {
         name: SourceName(args.name),
         body: SourceRequest {
@@ -177,11 +179,19 @@ fn poll(name: String, approve: bool, api: &Api, out: &mut Printer) -> anyhow::Re
             .find(|item| item.name == name);
         source = current.with_context(|| format!("source {name} was removed during the poll"))?;
     }
+
     if out.is_json() || !source.pending {
         out.json_or_line(&source, &source.last_poll.to_string())?;
     }
-    failure(&source).iter().for_each(|text| print::error(text));
-    problems(&source).for_each(|text| print::warning(&text));
+
+    for text in failure(&source).iter() {
+        print::error(text);
+    }
+
+    for text in problems(&source) {
+        print::warning(&text);
+    }
+
     Ok(match failure(&source) {
         Some(_) => Exit::Failure,
         None if source.last_poll.rejected > 0 => Exit::Partial,
@@ -224,10 +234,12 @@ fn table(items: &[SourceStatus], out: &mut Printer) -> anyhow::Result<()> {
         } else {
             "ok"
         };
+
         let audience = match &item.audience {
             Some(members) => format!(" to {}", members.join(",")),
             None => String::new(),
         };
+
         let review = if item.review == Some(true) {
             ", review"
         } else {
@@ -243,6 +255,7 @@ fn table(items: &[SourceStatus], out: &mut Printer) -> anyhow::Result<()> {
             item.last_poll.to_string(),
         ]
     };
+
     out.table(
         &[
             "name",

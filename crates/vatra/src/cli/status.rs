@@ -22,6 +22,7 @@ pub(crate) fn status(target: &Target, out: &mut Printer) -> anyhow::Result<Exit>
         out.json(&response)?;
         return Ok(Exit::Success);
     }
+
     let status = &response.status;
     out.line(&health(
         status.issues.is_empty(),
@@ -30,9 +31,11 @@ pub(crate) fn status(target: &Target, out: &mut Printer) -> anyhow::Result<Exit>
     for line in status.issues.iter().flat_map(issue_lines) {
         out.line(&line)?;
     }
+
     for cut in &status.cuts {
         out.line(&print::sanitize(&describe_drill(cut)))?;
     }
+
     if !status.members.is_empty() {
         out.line("")?;
         let columns = [
@@ -46,6 +49,7 @@ pub(crate) fn status(target: &Target, out: &mut Printer) -> anyhow::Result<Exit>
         ];
         out.table(&columns, status.members.iter().map(member_row).collect())?;
     }
+
     out.line("")?;
     for (name, value) in details(status) {
         out.line(&format!(
@@ -90,6 +94,7 @@ fn heading(status: &Status) -> String {
             .iter()
             .filter(|member| member.reachability != Reachability::Own)
     };
+
     let reachable = others()
         .filter(|member| member.reachability != Reachability::Unreachable)
         .count();
@@ -139,6 +144,7 @@ fn member_row(member: &MemberStatus) -> Vec<String> {
         seconds,
         eta_seconds,
     } = member.behind;
+
     let state = match &member.reason {
         Some(reason) if reachability != Reachability::Linked => {
             format!(
@@ -212,6 +218,7 @@ pub(crate) fn digest(target: &Target, out: &mut Printer) -> anyhow::Result<Exit>
         node,
         ..
     } = api.call(ReadStatus {})?.status;
+
     let audiences = api.call(ListAudiences {})?.items;
     if out.is_json() {
         out.json(
@@ -223,6 +230,7 @@ pub(crate) fn digest(target: &Target, out: &mut Printer) -> anyhow::Result<Exit>
             out.line(&format!("{}  {}", audience.digest, audience.audience))?;
         }
     }
+
     Ok(Exit::Success)
 }
 
@@ -302,6 +310,7 @@ fn link_row(link: &LinkStatus) -> Vec<String> {
         Some(reason) => format!("{} ({})", link.state.as_str(), print::truncate(reason, 40)),
         None => link.state.as_str().to_owned(),
     };
+
     let route = if link.proxied { " via proxy" } else { "" };
     let transport = or_dash(
         link.transport
@@ -328,13 +337,15 @@ mod tests {
 
     /// Returns the status of a healthy node of UA, whose link to LT is up.
     fn example() -> Status {
-        let (key, hash) = ("ab".repeat(32), "00".repeat(32));
+        let key = "ab".repeat(32);
+        let hash = "00".repeat(32);
         let member = |code: &str, reachability: &str| {
             json!({
                 "member": code, "reachability": reachability, "since": TIME, "behind": {"entries": 0, "seconds": 0},
                 "forks": 0, "strays": 0, "quarantined": 0, "nodes": [],
             })
         };
+
         let link = json!({
             "node": key, "member": "LT", "state": "up", "since": TIME, "rtt_ms": 1.25, "proxied": false, "bytes_in": 0,
             "bytes_out": 0,
@@ -391,6 +402,7 @@ mod tests {
             describe_drill(&cut),
             format!("drill: cut from all members until {TIME}: r (by admin)")
         );
+
         cut.members = ["LT", "PL"].map(|code| code.parse().unwrap()).to_vec();
         assert_eq!(
             describe_drill(&cut),
@@ -406,6 +418,7 @@ mod tests {
             row(&linked),
             "LT | linked | 2026-11-24 02:30:05 | - | - | - | -"
         );
+
         let unreachable = MemberStatus {
             reachability: Reachability::Unreachable,
             ..linked
@@ -422,6 +435,7 @@ mod tests {
             quarantined: 2,
             ..unreachable.clone()
         };
+
         assert_eq!(
             row(&worst),
             "LT | unreachable (silent for 3 s) | 2026-11-24 02:30:05 | 1200 entries, 3 min 5 s | in 2 h 5 min | \
@@ -444,11 +458,13 @@ mod tests {
             heading(&status),
             "HEALTHY  kyiv-1 of UA: 0 of 1 other members reachable, no problems found"
         );
+
         status.state = RunState::Starting;
         assert_eq!(
             heading(&status),
             "STARTING  kyiv-1 of UA: not yet linked to any of 1 other members"
         );
+
         status.issues = vec![
             issue("the disk is full", None),
             issue("a link is down", WallMs::parse(TIME)),
@@ -457,6 +473,7 @@ mod tests {
             heading(&status),
             "UNHEALTHY  kyiv-1 of UA: 2 issues; run `vatra doctor` for remedies"
         );
+
         let lines = Vec::from_iter(status.issues.iter().flat_map(issue_lines));
         assert_eq!(
             lines,

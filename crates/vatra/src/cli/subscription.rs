@@ -125,6 +125,7 @@ pub(super) fn add(
         from_start,
         replace,
     };
+
     let added = api.call(PutSubscription {
         name: vatra_api_types::SubscriptionName(name),
         body,
@@ -134,6 +135,7 @@ pub(super) fn add(
     } else {
         table(&[added], out)?;
     }
+
     Ok(Exit::Success)
 }
 
@@ -175,6 +177,7 @@ pub(super) fn manage(command: ManageCommand, api: &Api, out: &mut Printer) -> an
             (api.call(RemoveSubscription { name })?, "is removed")
         }
     };
+
     if out.is_json() {
         out.json(&subscription)?;
     } else {
@@ -182,6 +185,7 @@ pub(super) fn manage(command: ManageCommand, api: &Api, out: &mut Printer) -> an
             "{} {summary}",
             subscription.name
         )))?;
+
         let kept = subscription.sink.map_or(0, |sink| sink.dead_letters.len());
         if is_discard && kept > 0 {
             print::hint(&format!(
@@ -189,6 +193,7 @@ pub(super) fn manage(command: ManageCommand, api: &Api, out: &mut Printer) -> an
             ));
         }
     }
+
     Ok(Exit::Success)
 }
 

@@ -68,6 +68,7 @@ pub(crate) fn run(args: &TailArgs, target: &Target, out: &mut Printer) -> anyhow
         events: 0,
         last_ack: None,
     };
+
     let mut retries = 0;
     let mut was_connected = false;
     loop {
@@ -88,9 +89,11 @@ pub(crate) fn run(args: &TailArgs, target: &Target, out: &mut Printer) -> anyhow
         let StreamEnd::Broken(reason) = end else {
             return Ok(Exit::Success);
         };
+
         if tail.events > seen {
             retries = 0;
         }
+
         let resume_from = match &tail.cursor {
             Some(cursor) => &cursor.0,
             None => "now; events during the interruption may be missed",
@@ -144,6 +147,7 @@ impl Tail<'_> {
         let (Some(name), Some(cursor)) = (&self.args.name, &self.cursor) else {
             return;
         };
+
         if self
             .last_ack
             .as_ref()
@@ -151,9 +155,11 @@ impl Tail<'_> {
         {
             return;
         }
+
         let body = AcknowledgeBody {
             cursor: cursor.clone(),
         };
+
         // A failure is harmless: unacknowledged events are redelivered, and the next acknowledgement covers them.
         if let Err(error) = api.call(AcknowledgeStream {
             name: SubscriptionName(name.clone()),
@@ -163,6 +169,7 @@ impl Tail<'_> {
                 "failed to save the cursor of subscription {name}: {error}"
             ));
         }
+
         self.last_ack = Some((cursor.clone(), Instant::now()));
     }
 
@@ -175,6 +182,7 @@ impl Tail<'_> {
                 Err(error @ Error::Tls { .. }) => return Ok(StreamEnd::Broken(error.to_string())),
                 Err(error) => return Err(error.into()),
             }
+
             if self
                 .last_ack
                 .as_ref()
@@ -182,6 +190,7 @@ impl Tail<'_> {
             {
                 self.acknowledge(api);
             }
+
             if self.args.count.is_some_and(|count| self.printed >= count) {
                 return Ok(StreamEnd::Complete);
             }
@@ -208,6 +217,7 @@ impl Tail<'_> {
                 self.printed += 1;
             }
         }
+
         self.cursor = Some(event.cursor.clone());
         Ok(())
     }
@@ -253,6 +263,7 @@ fn format_event(event: &Event) -> String {
         // An event for a record that the reader can no longer see contains only the ID.
         _ => (None, "-", cause + "no longer visible"),
     };
+
     let subject = match event.subject {
         Some(id) => id.to_string(),
         None => "-".to_owned(),
@@ -308,6 +319,7 @@ mod tests {
             filters: vec![("owner".into(), "LT".into())],
             ..args()
         };
+
         let mut out = Printer::new(true);
         let mut tail = Tail {
             args: &args,
@@ -321,13 +333,15 @@ mod tests {
             tail.request().encode().unwrap().target(),
             "/api/v1/stream.ndjson?from=start&owner=LT"
         );
+
         tail.handle_event(&event("vatra.checkpoint", &json!({"position": 7})), b"")
             .unwrap();
         assert_eq!(
             tail.request().encode().unwrap().target(),
             "/api/v1/stream.ndjson?cursor=ab.7&owner=LT"
         );
-        assert_eq!((tail.printed, tail.events), (0, 1));
+        assert_eq!(tail.printed, 0);
+        assert_eq!(tail.events, 1);
     }
 
     #[test]
@@ -347,6 +361,7 @@ mod tests {
             line.contains("02:30:00 alert.left") && line.contains("(cancelled) Grid down"),
             "{line}"
         );
+
         let line = format_event(&event(
             "vatra.alert.left",
             &json!({"id": ID, "kind": "alert"}),

@@ -52,6 +52,7 @@ impl Target {
         let url = self.url()?;
         self.tls
             .check(&url, self.api.is_none() && self.dir.is_some())?;
+
         let token = match (&self.token, &self.dir) {
             (Some(token), _) => Some(token.trim().to_owned()),
             (None, Some(dir)) => match read_token(&dir.join(ADMIN_TOKEN_FILE)) {
@@ -164,6 +165,7 @@ fn read_token(path: &Path) -> anyhow::Result<String> {
         "token file {} is {size} bytes, which exceeds the limit of {TOKEN_BYTES_MAX}",
         path.display()
     );
+
     let text = fs::read_to_string(path)
         .with_context(|| format!("failed to read token file {}", path.display()))?;
     Ok(text.trim().to_owned())

@@ -114,6 +114,7 @@ fn add(args: AddArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit
         expires.is_none_or(|at| at > now && WallMs::parse(&at.to_string()) == Some(at)),
         "--expires-in: expected a positive duration that ends before the year 9999"
     );
+
     // A token must be newer than an earlier revocation of its name, even if a clock was wrong.
     let revoked = access_state(target)?
         .revoked
@@ -123,12 +124,14 @@ fn add(args: AddArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit
     let lock = lock_files(target.directory()?)?;
     let (mut tokens, file) = read_tokens(target)?;
     file.add_to(&mut tokens)?;
+
     if tokens.iter().any(|other| other.name == name) {
         anyhow::bail!(
             "--name {name:?}: a token with this name already exists; choose another name, or revoke it with \
                  `vatra token remove`"
         );
     }
+
     let file = file.with(&TokenConfig {
         name: name.clone(),
         sha256: Sha256::digest(&token).into(),
@@ -141,12 +144,14 @@ fn add(args: AddArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit
     })?;
     save(&file, target)?;
     drop(lock);
+
     // Print the token before the reload, which can fail. The token cannot be recovered later.
     if out.is_json() {
         out.json(&json!({"name": name, "role": role.as_str(), "tlp": tlp, "exercises": exercises, "expires": expires, "token": token}))?;
     } else {
         out.line(&token)?;
     }
+
     reload::apply(target)
 }
 
@@ -167,6 +172,7 @@ fn list(target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
         "expires",
         "last used",
     ];
+
     let cell = |row: &Value, column: &str| match &row[column.replace(' ', "_")] {
         Value::Bool(is_set) => (if *is_set { "yes" } else { "no" }).to_owned(),
         Value::String(time) if matches!(column, "expires" | "last used") => {
@@ -198,11 +204,13 @@ fn token_rows(target: &Target) -> anyhow::Result<Vec<Value>> {
         } else {
             TOKENS_FILE
         };
+
         let state = match token.expires {
             _ if token.is_revoked(&access.revoked) => "revoked",
             Some(expires) if expires <= now => "expired",
             _ => "valid",
         };
+
         let last_used = access.last_used.get(&hex::encode(token.sha256));
         rows.push(json!({
             "name": token.name, "role": token.role.as_str(), "tlp": token.tlp, "may_address": token.may_address,
@@ -236,6 +244,7 @@ fn remove_at_site(name: &str, target: &Target, out: &mut Printer) -> anyhow::Res
         },
     };
     let revocation = target.maintain(&target.connect()?, |api| api.call(request()))?;
+
     if target.dir.is_some() {
         let _lock = lock_files(target.directory()?)?;
         let (configured, file) = read_tokens(target)?;
@@ -250,6 +259,7 @@ fn remove_at_site(name: &str, target: &Target, out: &mut Printer) -> anyhow::Res
             ),
         }
     }
+
     if out.is_json() {
         out.json(&revocation)?;
     } else {
@@ -258,6 +268,7 @@ fn remove_at_site(name: &str, target: &Target, out: &mut Printer) -> anyhow::Res
             "the other nodes apply the revocation as soon as they and this node are in a majority of the site",
         );
     }
+
     Ok(Exit::Success)
 }
 
@@ -266,6 +277,7 @@ fn remove(args: &RemoveArgs, target: &Target, out: &mut Printer) -> anyhow::Resu
     if args.site {
         return remove_at_site(name, target, out);
     }
+
     let lock = lock_files(target.directory()?)?;
     let (configured, file) = read_tokens(target)?;
     if configured.iter().any(|token| token.name == *name) {
@@ -274,17 +286,20 @@ fn remove(args: &RemoveArgs, target: &Target, out: &mut Printer) -> anyhow::Resu
                  node reload`"
         );
     }
+
     let file = file.without(name).with_context(|| {
         format!("no token named {name:?} in {TOKENS_FILE}; see `vatra token list`")
     })??;
     save(&file, target)?;
     drop(lock);
+
     let exit = reload::apply(target)?;
     if out.is_json() {
         out.json(&json!({"name": name}))?;
     } else {
         out.line(&format!("revoked token {}", print::sanitize(name)))?;
     }
+
     Ok(exit)
 }
 

@@ -34,6 +34,7 @@ pub(crate) fn changes(
         grace_seconds,
         quota,
     } = after;
+
     let mut changes = Vec::new();
     if let Some(before) = before
         && before.federation != *federation
@@ -151,7 +152,8 @@ fn describe_new_member(member: &CharterMember) -> String {
         sealing: _,
         addresses,
     } = member;
-    let (role, fingerprint) = (role.as_str(), fingerprint_of(member));
+    let role = role.as_str();
+    let fingerprint = fingerprint_of(member);
     format!(
         "{code} joins as {role}: {name:?}; fingerprint {fingerprint}; initial addresses {addresses:?}"
     )
@@ -171,6 +173,7 @@ fn member_changes(before: &CharterMember, after: &CharterMember) -> Vec<String> 
         fingerprint_of(after),
         fingerprint_of(before)
     );
+
     let mut changes = Vec::new();
     if before.role != *role {
         changes.push(format!(
@@ -179,28 +182,33 @@ fn member_changes(before: &CharterMember, after: &CharterMember) -> Vec<String> 
             before.role.as_str()
         ));
     }
+
     if before.root != *root {
         changes.push(format!(
             "{code} has a new root key, whose holder signs for {code} and certifies its new nodes; {fingerprints}"
         ));
     }
+
     if before.sealing != *sealing {
         changes.push(format!(
             "{code} has a new sealing key, whose holder reads the records sealed to {code}; {fingerprints}"
         ));
     }
+
     if before.name != *name {
         changes.push(format!(
             "{code} is renamed to {name:?} (was {:?})",
             before.name
         ));
     }
+
     if before.addresses != *addresses {
         changes.push(format!(
             "{code} has new initial addresses: {addresses:?} (were {:?})",
             before.addresses
         ));
     }
+
     changes
 }
 
@@ -289,6 +297,7 @@ fn describe_member_cut(member_cut: &MemberCut) -> Vec<String> {
             )
         })
         .collect();
+
     let subject = if trusted.is_empty() {
         "every node"
     } else {
@@ -313,12 +322,14 @@ fn describe_cut(entries: &str, cut: &Cut) -> String {
             ", except entries {kept}; all erasures and checkpoints in them are void"
         ));
     }
+
     if !statements.is_empty() {
         text.push_str(&format!(
             ", except {}",
             abbreviate(statements.iter().map(ToString::to_string))
         ));
     }
+
     text
 }
 
@@ -354,10 +365,8 @@ fn format_period(seconds: u32) -> String {
 
 /// Describes a storage quota.
 pub(crate) fn describe_quota(quota: &Quota) -> String {
-    let (member, node) = (
-        format_bytes(quota.member_bytes),
-        format_bytes(quota.node_bytes),
-    );
+    let member = format_bytes(quota.member_bytes);
+    let node = format_bytes(quota.node_bytes);
     format!("the storage quota is {member} per member and {node} per node key")
 }
 
@@ -366,6 +375,7 @@ pub(crate) fn describe_retention(retention: Option<&Retention>) -> String {
     let Some(Retention { seconds, waived }) = retention else {
         return "closed and expired alerts are kept indefinitely".to_owned();
     };
+
     let time = format_period(*seconds);
     let waived = String::from_iter(
         waived

@@ -171,9 +171,11 @@ impl CharterDraft {
         let count = self.members.len();
         self.members.retain(|member| member.code != code);
         anyhow::ensure!(self.members.len() < count, "{code} is not in the draft");
-        self.retention
-            .iter_mut()
-            .for_each(|retention| retention.waived.retain(|waived| *waived != code));
+
+        if let Some(retention) = &mut self.retention {
+            retention.waived.retain(|waived| *waived != code);
+        }
+
         let others = |group: Audience| {
             Audience::try_from(Vec::from_iter(
                 group
@@ -206,6 +208,7 @@ impl CharterDraft {
                 )
             }
         }
+
         Ok(self.epoch().check()?)
     }
 
@@ -240,6 +243,7 @@ impl CharterDraft {
         self.ensure_unsigned()?;
         self.extensions.retain(|other| other.member != cut.member);
         self.extensions.push(cut);
+
         let next = self.to_sign()?;
         Ok(self
             .previous
@@ -288,6 +292,7 @@ impl CharterDraft {
                 revocation.key
             );
         }
+
         self.revocations
             .retain(|existing| existing.scope() != revocation.scope());
         let index = self
@@ -301,6 +306,7 @@ impl CharterDraft {
                 self.certificates.push(signed.clone());
             }
         }
+
         self.revocations.insert(index, revocation);
         Ok(())
     }
@@ -320,6 +326,7 @@ impl CharterDraft {
             member.public.code,
             self.epoch_number()
         );
+
         signed.sign(&member.root.secret());
         self.signed = Some(signed);
         self.votes()
@@ -330,6 +337,7 @@ impl CharterDraft {
         let Some(theirs) = &copy.signed else {
             return Ok(());
         };
+
         let mut signed = self.signed_or_unsigned()?;
         signed
             .merge(theirs)
@@ -433,6 +441,7 @@ impl CharterDraft {
         if let Some(error) = FileKind::Draft.mismatch_error(path, &bytes) {
             return Err(error.into());
         }
+
         let text = String::from_utf8(bytes)
             .with_context(|| format!("{}: not a charter draft", file_name()))?;
         let file: DraftFile = toml::from_str(&text)
@@ -474,6 +483,7 @@ impl CharterDraft {
             self.is_certified(&signed),
             "it is not signed by a root key of the member that it names"
         );
+
         if !self.certificates.contains(&signed) {
             self.certificates.push(signed);
         }
@@ -514,6 +524,7 @@ impl CharterDraft {
             grace_seconds: self.grace_seconds,
             quota: self.quota,
         };
+
         epoch.cuts = self
             .previous
             .iter()
@@ -542,6 +553,7 @@ impl CharterDraft {
             .into_iter()
             .map(DraftMember::into_charter)
             .collect();
+
         let revocations = file
             .revocations
             .iter()
@@ -570,6 +582,7 @@ impl CharterDraft {
             quota: file.quota,
             signed,
         };
+
         for DraftRevocation {
             key, certificates, ..
         } in &file.revocations
@@ -637,6 +650,7 @@ impl CharterDraft {
                 .map(|revoked| DraftRevocation::new(revoked, &self.certificates))
                 .collect(),
         };
+
         let fields = toml::to_string(&file).context("failed to serialise draft as TOML")?;
         let fingerprints = self.members.iter().map(|member| {
             format!(
@@ -645,6 +659,7 @@ impl CharterDraft {
                 fingerprint_of(member)
             )
         });
+
         Ok(format!(
             "# Vatra charter draft, epoch {} of {:?}. Contains no secrets. Review it, sign it and return it.\n\
              # Member fingerprints (confirm them by telephone):\n{}{fields}",

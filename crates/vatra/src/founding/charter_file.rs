@@ -34,6 +34,7 @@ pub(crate) fn write_charter(dir: &Path, charter: &Charter) -> anyhow::Result<boo
     let _lock = lock_files(dir)?;
     let (path, _) = charter_path_and_certificate(dir)?;
     let mut newer = charter.clone();
+
     // A node that has never run has no store, so its charter can be overwritten with a corrected one.
     let has_run = ConfigFile::read(dir)?.store(dir)?.path.exists();
     if has_run && fs::exists(&path).with_context(|| path.display().to_string())? {
@@ -47,6 +48,7 @@ pub(crate) fn write_charter(dir: &Path, charter: &Charter) -> anyhow::Result<boo
             installed.current().federation,
             dir.display()
         );
+
         let merged = installed.merged(&charter.encode())?;
         if let Some(epoch) = merged.diverged {
             anyhow::bail!(
@@ -58,11 +60,13 @@ pub(crate) fn write_charter(dir: &Path, charter: &Charter) -> anyhow::Result<boo
                 dir.display()
             );
         }
+
         let Some(merged) = merged.charter else {
             return Ok(false);
         };
         newer = merged;
     }
+
     replace_file(&path, &encode_within_limit(&newer)?)
         .with_context(|| path.display().to_string())?;
     Ok(true)

@@ -83,7 +83,9 @@ impl NodeHeads {
                 ))
                 .is_none()
         };
-        let (nothing, open) = (Cut::default(), heads.iter().filter(is_open));
+
+        let nothing = Cut::default();
+        let open = heads.iter().filter(is_open);
         let without_logs = certificates
             .iter()
             .map(|certificate| (certificate, &nothing));
@@ -101,6 +103,7 @@ impl NodeHeads {
                 .cut
                 .append(cut);
         }
+
         nodes
             .into_values()
             .filter(|node| charter.admit_log(&node.certificate).is_ok())

@@ -131,6 +131,7 @@ impl DraftMember {
             DraftRole::Member => MemberRole::Member,
             DraftRole::Observer => MemberRole::Observer,
         };
+
         let DraftMember {
             code,
             name,

@@ -113,6 +113,7 @@ impl LabPlan {
         } else {
             PeerSource::Listed
         };
+
         let mut certificates = Vec::new();
         for node in &nodes {
             let keys = members
@@ -130,10 +131,12 @@ impl LabPlan {
                 purpose: Purpose::Lab,
                 engine: EngineKind::Redb,
             };
+
             certificates.push(plan.create(&node.dir, keys.public.code, &keys.root, now)?);
             keys.install_sealing_keys(&node.dir)?;
             vatra_node::config::directory::mark_new_member(&node.dir)?;
         }
+
         // In a full mesh, nodes discover each other from the addresses in the charter.
         if self.topology != Topology::Full {
             self.configure_peers(&nodes, &certificates)?;
@@ -192,17 +195,20 @@ impl LabPlan {
             (1..=MEMBERS_MAX).contains(&members),
             "--members: expected 1 to {MEMBERS_MAX} members, got {members}"
         );
+
         for (index, code) in self.members.iter().enumerate() {
             anyhow::ensure!(
                 !self.members[..index].contains(code),
                 "--members: {code} is listed twice"
             );
         }
+
         let count = members.saturating_mul(self.nodes_per_site);
         anyhow::ensure!(
             (1..=NODES_MAX).contains(&count),
             "a lab must have 1 to {NODES_MAX} nodes, got {count}; adjust --members or --nodes-per-site"
         );
+
         let last_port = usize::from(self.base_port) + 2 * count - 1;
         anyhow::ensure!(
             self.base_port > 0 && last_port <= usize::from(u16::MAX),
@@ -210,6 +216,7 @@ impl LabPlan {
             self.base_port,
             self.base_port
         );
+
         let names = self
             .members
             .iter()

@@ -74,6 +74,7 @@ impl MemberKeys {
             "too many addresses: got {}, but a member can have at most {MEMBER_ADDRESSES_MAX}",
             addresses.len()
         );
+
         let passphrase = if purpose == Purpose::Real {
             passphrase::read_optional()?
         } else {
@@ -97,6 +98,7 @@ impl MemberKeys {
             dir.join(SEALING_FILE),
             dir.join(PUBLIC_FILE),
         ])?;
+
         create_private_dir(dir)?;
         let root = Key::random(KeyKind::Root, purpose)?;
         write_new(
@@ -104,6 +106,7 @@ impl MemberKeys {
             root.to_text(KeyKind::Root, passphrase)?.as_bytes(),
             0o600,
         )?;
+
         let sealing = Key::create(&dir.join(SEALING_FILE), KeyKind::Sealing, purpose)?;
         let public = PublicMember {
             code,
@@ -113,6 +116,7 @@ impl MemberKeys {
             addresses: addresses.iter().map(ToString::to_string).collect(),
         };
         write_new(&dir.join(PUBLIC_FILE), public.to_text()?.as_bytes(), 0o644)?;
+
         Ok(MemberKeys {
             root,
             public,
@@ -164,6 +168,7 @@ impl MemberKeys {
             "{}: `root` does not match the key in {ROOT_FILE}",
             dir.join(PUBLIC_FILE).display()
         );
+
         Ok(MemberKeys {
             root,
             public,
@@ -201,11 +206,13 @@ impl PublicMember {
         if let Some(error) = FileKind::Request.mismatch_error(&path, &bytes) {
             return Err(error.into());
         }
+
         let text = String::from_utf8(bytes).with_context(|| path.display().to_string())?;
         let member: PublicMember = toml::from_str(&text)
             .with_context(|| format!("{}: not a join request", path.display()))?;
         member.check().with_context(|| path.display().to_string())?;
         let fingerprint = member.fingerprint();
+
         // An operator may have read the fingerprint from the comment, so it must match the keys.
         let stated = text
             .lines()
@@ -219,6 +226,7 @@ impl PublicMember {
                 member.code
             );
         }
+
         Ok(member)
     }
 

@@ -61,6 +61,7 @@ impl NodeRegister {
             if !as_owner(&path, || anyhow::Ok(path.try_exists()?))? {
                 return Ok(NodeRegister::default());
             }
+
             let file: RegisterFile = toml::from_slice(&read_named(&path, BYTES_MAX)?)?;
             anyhow::Ok(NodeRegister {
                 nodes: file
@@ -79,20 +80,21 @@ impl NodeRegister {
         certificate: SignedCertificate,
         address: Option<DialAddress>,
     ) -> anyhow::Result<()> {
-        let (mut nodes, new) = (NodeRegister::read(keys)?.nodes, certificate.certificate());
+        let mut nodes = NodeRegister::read(keys)?.nodes;
+        let new = certificate.certificate();
         nodes.retain(|old| !is_succeeded_by(old, &new.site, &new.node, address.as_ref()));
         nodes.push((certificate, address));
+
         let node = nodes.iter().map(|(certificate, address)| RegisteredNode {
             name: certificate.certificate().node.clone(),
             address: address.as_ref().map(ToString::to_string),
             certificate: BASE64_STANDARD.encode(certificate.encode()),
         });
-        let (path, text) = (
-            keys.join(FILE),
-            toml::to_string(&RegisterFile {
-                node: node.collect(),
-            })?,
-        );
+
+        let path = keys.join(FILE);
+        let text = toml::to_string(&RegisterFile {
+            node: node.collect(),
+        })?;
         as_owner(&path, || {
             replace_file(&path, [HEADER, &text].concat().as_bytes())
                 .context(path.display().to_string())
@@ -145,7 +147,8 @@ fn is_succeeded_by(
     node: &str,
     address: Option<&DialAddress>,
 ) -> bool {
-    let (certificate, old_address) = (old.0.certificate(), old.1.as_ref());
+    let certificate = old.0.certificate();
+    let old_address = old.1.as_ref();
     certificate.site == site
         && (certificate.node == node || (address.is_some() && old_address == address))
 }

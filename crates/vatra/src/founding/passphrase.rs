@@ -51,11 +51,13 @@ fn check_new(passphrase: String) -> anyhow::Result<String> {
         passphrase.chars().count() >= CHARS_MIN,
         "passphrase must be at least {CHARS_MIN} characters long; nothing was changed"
     );
+
     let is_typed = std::env::var_os(NEW_VARIABLE).is_none();
     ensure!(
         !is_typed || read(NEW_VARIABLE, "Repeat passphrase")? == passphrase,
         "passphrases do not match; nothing was changed"
     );
+
     Ok(passphrase)
 }
 
@@ -65,11 +67,13 @@ fn read(variable: &'static str, prompt: &str) -> anyhow::Result<String> {
             .context(variable)?;
         return Ok(text.lines().next().unwrap_or_default().to_owned());
     }
+
     let terminal = Term::stderr();
     ensure!(
         terminal.is_term(),
         "a passphrase is required; run this command in a terminal, or set {variable} to a file that contains it"
     );
+
     terminal.write_str(&format!("{prompt}: "))?;
     Ok(terminal.read_secure_line()?)
 }

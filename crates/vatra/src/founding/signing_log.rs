@@ -58,6 +58,7 @@ fn append(path: &Path, epoch: &SignedEpoch, is_forced: bool) -> anyhow::Result<(
         Err(error) if error.kind() == io::ErrorKind::NotFound => SigningLog::default(),
         Err(error) => return Err(error).with_context(file_name),
     };
+
     let draft = epoch.epoch();
     let record = SigningRecord {
         federation: draft.federation.clone(),
@@ -68,6 +69,7 @@ fn append(path: &Path, epoch: &SignedEpoch, is_forced: bool) -> anyhow::Result<(
     if signed.epoch.contains(&record) {
         return Ok(());
     }
+
     // First epochs have no predecessor, so they conflict only if the federation name matches. Later epochs are tied to
     // their federation by the predecessor's hash.
     let conflicts = |earlier: &SigningRecord| {
@@ -88,6 +90,7 @@ fn append(path: &Path, epoch: &SignedEpoch, is_forced: bool) -> anyhow::Result<(
             .find(|earlier| conflicts(earlier))
             .map_or("", |earlier| &earlier.hash[..8.min(earlier.hash.len())])
     );
+
     signed.epoch.push(record);
     let text = toml::to_string(&signed).context("failed to serialise signing log as TOML")?;
     let header = "# Charter epochs that this member has signed. `vatra charter sign` uses this list to avoid signing two \

@@ -39,10 +39,12 @@ fn charter_requires_majority_of_full_members() {
     ]) {
         draft.add(&member.public, role).unwrap();
     }
+
     assert_eq!(
         draft.votes().unwrap().to_string(),
         "0 of 2 required signatures"
     );
+
     draft.sign(&keys[0]).unwrap();
     draft.sign(&keys[0]).unwrap();
     assert_eq!(draft.votes().unwrap().have, 1, "each root key counts once");
@@ -54,6 +56,7 @@ fn charter_requires_majority_of_full_members() {
             .contains("NATO is not eligible to sign")
     );
     assert!(draft.finish().is_err());
+
     draft.sign(&keys[2]).unwrap();
     assert_eq!(draft.signers().unwrap(), [code("PL"), code("UA")]);
     let charter = draft.finish().unwrap();
@@ -66,8 +69,9 @@ fn signatures_merge_across_draft_copies() {
     let keys = members(home.path(), &["UA", "LT", "PL"]);
     let path = home.path().join("draft");
     let mut draft = CharterDraft::first("test");
-    keys.iter()
-        .for_each(|member| draft.add(&member.public, MemberRole::Member).unwrap());
+    for member in keys.iter() {
+        draft.add(&member.public, MemberRole::Member).unwrap();
+    }
     draft.write_new(&path).unwrap();
     let mut copies: Vec<CharterDraft> =
         (0..2).map(|_| CharterDraft::read(&path).unwrap()).collect();
@@ -79,8 +83,9 @@ fn signatures_merge_across_draft_copies() {
     assert!(copies[0].finish().is_ok());
 
     let mut other = CharterDraft::first("other");
-    keys.iter()
-        .for_each(|member| other.add(&member.public, MemberRole::Member).unwrap());
+    for member in keys.iter() {
+        other.add(&member.public, MemberRole::Member).unwrap();
+    }
     other.sign(&keys[2]).unwrap();
     assert!(
         copies[0].merge(&other).is_err(),
@@ -94,8 +99,10 @@ fn signed_draft_cannot_be_modified() {
     let keys = members(home.path(), &["UA", "LT"]);
     let path = home.path().join("draft");
     let mut draft = CharterDraft::first("test");
-    keys.iter()
-        .for_each(|member| draft.add(&member.public, MemberRole::Member).unwrap());
+    for member in keys.iter() {
+        draft.add(&member.public, MemberRole::Member).unwrap();
+    }
+
     draft.sign(&keys[0]).unwrap();
     assert!(
         draft
@@ -104,6 +111,7 @@ fn signed_draft_cannot_be_modified() {
             .to_string()
             .contains("cannot change a signed draft")
     );
+
     draft.write_new(&path).unwrap();
     let text = fs::read_to_string(&path).unwrap();
     fs::write(
@@ -111,6 +119,7 @@ fn signed_draft_cannot_be_modified() {
         text.replace("name = \"Centre\"", "name = \"Center\""),
     )
     .unwrap();
+
     let error = format!("{:#}", CharterDraft::read(&path).unwrap_err());
     assert!(error.contains("modified after signing"), "{error}");
 }
@@ -120,9 +129,9 @@ fn next_epoch_is_signed_by_previous_epoch_members() {
     let home = tempfile::tempdir().unwrap();
     let keys = members(home.path(), &["UA", "LT", "PL"]);
     let mut first = CharterDraft::first("test");
-    keys[..2]
-        .iter()
-        .for_each(|member| first.add(&member.public, MemberRole::Member).unwrap());
+    for member in keys[..2].iter() {
+        first.add(&member.public, MemberRole::Member).unwrap();
+    }
     for member in &keys[..2] {
         first.sign(member).unwrap();
     }
@@ -144,10 +153,8 @@ fn next_epoch_is_signed_by_previous_epoch_members() {
     let mut second = CharterDraft::read(&path).unwrap();
     second.sign(&keys[1]).unwrap();
     let charter = second.finish().unwrap();
-    assert_eq!(
-        (charter.current().epoch, charter.current().members.len()),
-        (2, 3)
-    );
+    assert_eq!(charter.current().epoch, 2);
+    assert_eq!(charter.current().members.len(), 3);
 }
 
 #[test]
@@ -198,20 +205,21 @@ fn lab_has_expected_names_ports_and_modes() {
     let lab = plan(&["UA", "LT", "PL"], 2).create(&dir, NOW).unwrap();
     let names: Vec<&str> = lab.nodes.iter().map(|node| node.name.as_str()).collect();
     assert_eq!(names, ["ua-1", "ua-2", "lt-1", "lt-2", "pl-1", "pl-2"]);
+
     for (index, node) in lab.nodes.iter().enumerate() {
         let config = NodeConfig::load(&dir.join(&node.name)).unwrap();
         assert_eq!(usize::from(config.mesh.listen.port()), 5000 + 2 * index);
         assert_eq!(usize::from(config.api.listen.port()), 5000 + 2 * index + 1);
-        assert_eq!(
-            (config.mesh.peers, config.peers.len()),
-            (PeerSource::Charter, 0)
-        );
+        assert_eq!(config.mesh.peers, PeerSource::Charter);
+        assert_eq!(config.peers.len(), 0);
+
         let member = config.charter.current().member(node.member).unwrap();
         assert!(
             member.addresses.contains(&node.mesh.to_string()),
             "{member:?}"
         );
         assert_eq!(config.key.purpose(), Purpose::Lab);
+
         for secret in ["node.key", "admin.token", "node.toml"] {
             let mode = fs::metadata(node.dir.join(secret))
                 .unwrap()
@@ -233,6 +241,7 @@ fn lab_nodes_have_distinct_secrets() {
         let read = |index: usize| fs::read(lab.nodes[index].dir.join(file)).unwrap();
         assert_ne!(read(0), read(1), "{file}");
     }
+
     let token = fs::read_to_string(lab.nodes[0].dir.join("admin.token")).unwrap();
     let config = fs::read_to_string(lab.nodes[0].dir.join("node.toml")).unwrap();
     assert!(
@@ -251,6 +260,7 @@ fn host_template_assigns_node_addresses() {
     }
     .create(&dir, NOW)
     .unwrap();
+
     let config = NodeConfig::load(&dir.join("lt-1")).unwrap();
     assert_eq!(config.mesh.listen.to_string(), "10.0.0.2:5002");
     assert_eq!(config.api.listen.to_string(), "10.0.0.2:5003");
@@ -298,6 +308,7 @@ fn invalid_lab_plans_are_rejected_before_writing() {
         );
         assert!(!dir.exists());
     }
+
     fs::create_dir(&dir).unwrap();
     fs::write(dir.join("something"), "").unwrap();
     assert!(
@@ -319,7 +330,8 @@ fn peer_edits_preserve_rest_of_config() {
     }
     .create(&dir, NOW)
     .unwrap();
-    let (first, last) = (&lab.nodes[0], &lab.nodes[2]);
+    let first = &lab.nodes[0];
+    let last = &lab.nodes[2];
     let theirs = NodeConfig::load(&last.dir).unwrap();
     let file = home.path().join("pl-1.cert");
     fs::write(&file, certificate_text(&theirs.certificate, last.mesh)).unwrap();
@@ -368,11 +380,13 @@ fn peer_edits_preserve_rest_of_config() {
         fs::read_to_string(first.dir.join("node.toml")).unwrap(),
         after
     );
+
     remove_peer(&first.dir, theirs.certificate.certificate()).unwrap();
     assert_eq!(
         fs::read_to_string(first.dir.join("node.toml")).unwrap(),
         before
     );
+
     let error = format!(
         "{:#}",
         remove_peer(&first.dir, theirs.certificate.certificate()).unwrap_err()

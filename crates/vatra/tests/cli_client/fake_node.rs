@@ -115,7 +115,9 @@ fn read_request(stream: &TcpStream) -> Option<Request> {
     };
     let first = line()?;
     let mut words = first.split(' ');
-    let (method, path) = (words.next()?.to_owned(), words.next()?.to_owned());
+    let method = words.next()?.to_owned();
+    let path = words.next()?.to_owned();
+
     let mut headers = Vec::new();
     loop {
         let line = line()?;
@@ -124,6 +126,7 @@ fn read_request(stream: &TcpStream) -> Option<Request> {
         };
         headers.push((name.to_lowercase(), value.trim().to_owned()));
     }
+
     let mut request = Request {
         method,
         path,

@@ -48,6 +48,7 @@ fn alert(byte: u8, changes: Value) -> Value {
     for (name, value) in changes.as_object().into_iter().flatten() {
         alert[name] = value.clone();
     }
+
     alert
 }
 
@@ -97,6 +98,7 @@ fn bulk(body: &[u8]) -> FakeResponse {
         };
         lines.push_str(&format!("{result}\n"));
     }
+
     FakeResponse::text(200, lines)
 }
 
@@ -109,21 +111,19 @@ fn publish_sends_fields_idempotency_key_and_token() {
     let id = "ab".repeat(16);
     let node = FakeNode::start(|_| FakeResponse::json(201, &receipt()));
     let output = vatra(&node, &PUBLISH);
-    assert_eq!(
-        (output.status.code(), stdout(&output)),
-        (Some(0), format!("published {id} at position 7\n"))
-    );
+    assert_eq!(output.status.code(), Some(0));
+    assert_eq!(stdout(&output), format!("published {id} at position 7\n"));
+
     let request = node.requests().remove(0);
-    assert_eq!(
-        (request.method.as_str(), request.path.as_str()),
-        ("POST", "/api/v1/alerts")
-    );
+    assert_eq!(request.method.as_str(), "POST");
+    assert_eq!(request.path.as_str(), "/api/v1/alerts");
     assert_eq!(request.header("authorization"), Some("Bearer t0ken"));
     assert!(
         request
             .header("idempotency-key")
             .is_some_and(|key| key.len() == 36)
     );
+
     let expected = json!({
         "kind": "outage", "title": "Grid", "severity": "severe", "sectors": ["energy", "water"], "tlp": "green"});
     assert_body(&request.body, &expected);
@@ -139,12 +139,14 @@ fn ambiguous_id_prefix_is_rejected() {
     let node = FakeNode::start(move |_| FakeResponse::json(200, &response));
     let output = vatra(&node, &["alert", "cancel", "0b0b0b0b"]);
     assert_eq!(output.status.code(), Some(1));
+
     for candidate in [
         &("0b".repeat(16) + "  Grid"),
         &("0b".repeat(15) + "0c  Port"),
     ] {
         assert!(stderr(&output).contains(candidate), "{}", stderr(&output));
     }
+
     let paths: Vec<String> = node
         .requests()
         .into_iter()
@@ -221,18 +223,16 @@ fn import_exit_code_reflects_rejected_items() {
         fs::write(&path, lines.join("\n")).unwrap();
         let node = FakeNode::start(|request| bulk(&request.body));
         let output = vatra(&node, &["alert", "import", path.to_str().unwrap()]);
-        assert_eq!(
-            (output.status.code(), stdout(&output).as_str()),
-            (Some(code), summary),
-            "{}",
-            stderr(&output)
-        );
+        assert_eq!(output.status.code(), Some(code), "{}", stderr(&output));
+        assert_eq!(stdout(&output).as_str(), summary, "{}", stderr(&output));
     }
+
     fs::write(
         &path,
         [line("a"), "{broken".to_owned(), line("bad")].join("\n"),
     )
     .unwrap();
+
     let node = FakeNode::start(|request| bulk(&request.body));
     let errors = stderr(&vatra(&node, &["alert", "import", path.to_str().unwrap()]));
     assert!(
@@ -249,16 +249,16 @@ fn large_import_is_split_into_batches() {
         .map(|number| line(&format!("alert {number}")))
         .collect();
     fs::write(&path, lines.join("\n")).unwrap();
+
     let node = FakeNode::start(|request| bulk(&request.body));
     let output = vatra(
         &node,
         &["alert", "import", path.to_str().unwrap(), "--json"],
     );
     let summary: Value = serde_json::from_str(&stdout(&output)).unwrap();
-    assert_eq!(
-        (&summary["new"], &summary["refused"]),
-        (&json!(2_500), &json!(0))
-    );
+    assert_eq!(&summary["new"], &json!(2_500));
+    assert_eq!(&summary["refused"], &json!(0));
+
     let sizes: Vec<usize> = node
         .requests()
         .iter()
@@ -272,6 +272,7 @@ fn interrupted_import_exits_with_4() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("alerts.ndjson");
     fs::write(&path, [line("a"), line("b")].join("\n")).unwrap();
+
     let node = FakeNode::start(|_| {
         FakeResponse::truncated(&format!(
             "{}\n",
@@ -301,12 +302,14 @@ fn list_follows_page_cursors() {
             &json!({"items": [alert(u8::from(next.is_null()), json!({}))], "next": next, "total": 2}),
         )
     });
+
     let output = vatra(
         &node,
         &["alert", "list", "--owner", "LT", "--text", "a b", "--json"],
     );
     let list: Value = serde_json::from_str(&stdout(&output)).unwrap();
     assert_eq!(list["items"].as_array().unwrap().len(), 2);
+
     let paths: Vec<String> = node
         .requests()
         .into_iter()
@@ -334,6 +337,7 @@ fn gravest_sorts_by_severity_with_one_line_per_alert() {
         let alert = alert(0, changes);
         FakeResponse::json(200, &json!({"items": [alert], "next": null, "total": 7}))
     });
+
     let output = vatra(
         &node,
         &["alert", "list", "--gravest", "--since", "2026-12-20T08:00"],
@@ -389,6 +393,7 @@ fn search_continues_past_empty_pages() {
         };
         FakeResponse::json(200, &page)
     });
+
     let output = vatra(&node, &["alert", "list", "--text", "rare"]);
     assert!(
         stdout(&output).contains("first") && stdout(&output).contains("third"),
@@ -413,6 +418,7 @@ fn searches_warn_and_exit_with_3_if_index_is_behind() {
         let empty = json!({"items": [], "next": null, "total": 0, "tlp": "clear", "unrecognised": [], "index_behind": true});
         FakeResponse::json(200, &empty)
     });
+
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("values.txt");
     fs::write(
@@ -420,6 +426,7 @@ fn searches_warn_and_exit_with_3_if_index_is_behind() {
         String::from_iter((0..10_001).map(|number| format!("host{number}.example\n"))),
     )
     .unwrap();
+
     let searches: [&[&str]; 4] = [
         &["search", "--indicators", file.to_str().unwrap()],
         &["search", "two", "words", "--json"],
@@ -439,14 +446,13 @@ fn searches_warn_and_exit_with_3_if_index_is_behind() {
             "{arguments:?}"
         );
     }
+
     let requests = node.requests();
     let batch = |index: usize| {
         serde_json::from_slice::<Value>(&requests[index].body).unwrap()["values"].take()
     };
-    assert_eq!(
-        (batch(0).as_array().map(Vec::len), batch(1)),
-        (Some(10_000), json!(["host10000.example"]))
-    );
+    assert_eq!(batch(0).as_array().map(Vec::len), Some(10_000));
+    assert_eq!(batch(1), json!(["host10000.example"]));
     assert!(
         requests[2].path.ends_with("&text=two+words"),
         "{}",
@@ -477,6 +483,7 @@ fn tail_reconnects_from_last_cursor() {
     });
     let output = vatra(&node, &["tail", "--from-start", "--json", "--count", "3"]);
     assert_eq!(output.status.code(), Some(0), "{}", stderr(&output));
+
     let titles: Vec<Value> = stdout(&output)
         .lines()
         .map(|line| serde_json::from_str::<Value>(line).unwrap()["data"]["title"].clone())
@@ -595,6 +602,7 @@ fn commands_use_expected_api_routes() {
         (vec!["status"], "GET", "/api/v1/status".into(), Value::Null),
         (vec!["digest"], "GET", "/api/v1/status".into(), Value::Null),
     ];
+
     for (arguments, method, path, body) in cases {
         let node = FakeNode::start(|request| {
             FakeResponse::json(200, &response_to(&request.method, &request.path))
@@ -606,12 +614,10 @@ fn commands_use_expected_api_routes() {
             "{arguments:?}: {}",
             stderr(&output)
         );
+
         let request = node.requests().remove(0);
-        assert_eq!(
-            (request.method.as_str(), &request.path),
-            (method, &path),
-            "{arguments:?}"
-        );
+        assert_eq!(request.method.as_str(), method, "{arguments:?}");
+        assert_eq!(&request.path, &path, "{arguments:?}");
         assert_body(&request.body, &body);
     }
 }
@@ -637,6 +643,7 @@ fn dir_option_supplies_api_address_and_token() {
         .output()
         .unwrap();
     assert_eq!(created.status.code(), Some(0), "{}", stderr(&created));
+
     let config = dir.join("ua-1/node.toml");
     let text = fs::read_to_string(&config).unwrap();
     fs::write(
@@ -644,6 +651,7 @@ fn dir_option_supplies_api_address_and_token() {
         text.replace("127.0.0.1:4501", node.url().trim_start_matches("http://")),
     )
     .unwrap();
+
     let output = Command::new(env!("CARGO_BIN_EXE_vatra"))
         .args(["digest", "--dir"])
         .arg(dir.join("ua-1"))
@@ -656,6 +664,7 @@ fn dir_option_supplies_api_address_and_token() {
         "{}",
         stderr(&output)
     );
+
     let token = fs::read_to_string(dir.join("ua-1/admin.token")).unwrap();
     assert_eq!(
         node.requests()[0].header("authorization"),

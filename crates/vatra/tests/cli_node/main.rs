@@ -55,6 +55,7 @@ fn lab(home: &Path) {
         UdpSocket::bind(("127.0.0.1", port)).is_ok()
             && TcpListener::bind(("127.0.0.1", port + 1)).is_ok()
     };
+
     // Each test process has its own four ports, below those of the lab tests and below the ephemeral range.
     let first =
         4_000 + 4 * u16::try_from(std::process::id() % 1_400).expect("value is below 1,400");
@@ -86,6 +87,7 @@ impl RunningNode {
             .current_dir(home)
             .stdin(Stdio::null())
             .stderr(log);
+
         let node = RunningNode {
             process: command.spawn().expect("failed to run vatra"),
         };
@@ -95,6 +97,7 @@ impl RunningNode {
             assert!(Instant::now() < deadline, "node did not start: {}", log());
             std::thread::sleep(Duration::from_millis(50));
         }
+
         node
     }
 
@@ -145,6 +148,7 @@ fn bundle_status_and_doctor_report_consistent_results() {
     fs::write(home.join("note"), "a list of telephone numbers").unwrap();
     std::os::unix::fs::symlink("good.bundle", home.join("link")).unwrap();
     fs::hard_link(home.join("good.bundle"), home.join("r.part")).unwrap();
+
     for (options, expected) in [
         ("", "receipt file good.bundle.receipt already exists"),
         ("--receipt note", "receipt file note already exists"),
@@ -175,19 +179,23 @@ fn bundle_status_and_doctor_report_consistent_results() {
             stderr(&output)
         );
     }
+
     assert_eq!(fs::read(home.join("good.bundle")).unwrap(), good);
     assert_eq!(
         fs::read(home.join("note")).unwrap(),
         b"a list of telephone numbers"
     );
+
     succeed(
         home,
         "bundle import good.bundle --dir lab/ua-1 --force --receipt note",
     );
     assert!(succeed(home, "bundle inspect note").starts_with("receipt"));
+
     // A frontier file is identified as such, and `--json` prints its contents.
     let frontier = vatra(home, "bundle frontier --dir lab/ua-1");
     fs::write(home.join("ua.frontier"), &frontier.stdout).unwrap();
+
     let report: Value =
         serde_json::from_str(&succeed(home, "bundle frontier --json --dir lab/ua-1")).unwrap();
     assert_eq!(
@@ -195,10 +203,12 @@ fn bundle_status_and_doctor_report_consistent_results() {
         (&"frontier".into(), &2.into()),
         "{report}"
     );
+
     succeed(
         home,
         "lab new --members EE,LV --dir foreign --base-port 60100",
     );
+
     let error = fail(
         home,
         "bundle inspect ua.frontier --charter foreign/ee-1/charter.vatra",
@@ -207,10 +217,12 @@ fn bundle_status_and_doctor_report_consistent_results() {
         error.contains("the frontier file belongs to another federation"),
         "{error}"
     );
+
     let error = fail(home, "bundle import lab --dir lab/ua-1");
     assert!(error.contains("lab is a directory"), "{error}");
     let error = fail(home, "bundle import /dev/null --dir lab/ua-1");
     assert!(error.contains("/dev/null is not a regular file"), "{error}");
+
     let error = fail(
         home,
         "bundle export all.bundle --since /dev/null --dir lab/ua-1",
@@ -235,10 +247,8 @@ fn bundle_status_and_doctor_report_consistent_results() {
         home,
         "link cut all --for 600s --reason practice --dir lab/ua-1",
     );
-    let (status, doctor) = (
-        succeed(home, "status --dir lab/ua-1"),
-        succeed(home, "doctor --dir lab/ua-1"),
-    );
+    let status = succeed(home, "status --dir lab/ua-1");
+    let doctor = succeed(home, "doctor --dir lab/ua-1");
     assert!(
         status.starts_with("HEALTHY") && status.contains("practice"),
         "{status}"
@@ -278,6 +288,7 @@ fn node_is_not_healthy_while_starting_or_stopped() {
         !diagnosis["findings"].to_string().contains("\"store-"),
         "{diagnosis}"
     );
+
     node.stop();
     let stopped = vatra(home, "doctor --dir lab/ua-1");
     assert_eq!(stopped.status.code(), Some(1));
@@ -286,6 +297,7 @@ fn node_is_not_healthy_while_starting_or_stopped() {
         "{}",
         stdout(&stopped)
     );
+
     let on_purpose = succeed(home, "doctor --stopped --dir lab/ua-1");
     assert!(
         on_purpose.starts_with("STOPPED") && !on_purpose.contains("CRITICAL"),
@@ -297,9 +309,11 @@ fn node_is_not_healthy_while_starting_or_stopped() {
 #[test]
 fn sigabrt_leaves_crash_marker_and_sigkill_does_not() {
     use std::os::unix::process::ExitStatusExt;
+
     let home = tempfile::tempdir().unwrap();
     let home = home.path();
     lab(home);
+
     for (signal, number, marks) in [("-ABRT", 6, 1), ("-KILL", 9, 0)] {
         let mut node = RunningNode::start(home);
         let _ = Command::new("kill")
@@ -364,6 +378,7 @@ fn corrupt_store_fails_backup_and_restore() {
         )
         .unwrap();
     }
+
     let error = fail(home, "node restore --dir lab/ua-1 --from copied");
     assert!(
         error.contains("failed to restore the backup copied")
@@ -374,6 +389,7 @@ fn corrupt_store_fails_backup_and_restore() {
         !error.contains("restoring") && !error.contains("panicked"),
         "{error}"
     );
+
     for command in ["fsck", "doctor"] {
         let output = vatra(home, &format!("{command} --dir lab/ua-1"));
         let printed = format!("{}{}", stdout(&output), stderr(&output));
@@ -390,6 +406,7 @@ fn clone_rejects_source_mesh_address() {
     let home = home.path();
     lab(home);
     RunningNode::start(home).stop();
+
     let check: Value =
         serde_json::from_str(&succeed(home, "node check --json --dir lab/ua-1")).unwrap();
     let mesh = check["mesh"].as_str().unwrap();
@@ -413,6 +430,7 @@ fn paths_not_owned_by(path: &Path, user: u32) -> Vec<PathBuf> {
     if metadata.uid() != user || metadata.gid() != user {
         found.push(path.to_owned());
     }
+
     if metadata.is_dir() {
         found.extend(
             fs::read_dir(path)
@@ -421,6 +439,7 @@ fn paths_not_owned_by(path: &Path, user: u32) -> Vec<PathBuf> {
                 .flat_map(|item| paths_not_owned_by(&item.path(), user)),
         );
     }
+
     found
 }
 
@@ -453,6 +472,7 @@ fn commands_run_as_root_preserve_ownership() {
     );
     succeed(home, "node backup --dir lab/ua-1 --to lab/backup");
     fs::remove_file(home.join("lab/ua-1/store/LOCK")).unwrap();
+
     succeed(home, "node check --dir lab/ua-1");
     succeed(home, "node restore --dir lab/ua-1 --from lab/backup");
     succeed(
@@ -471,9 +491,11 @@ fn node_check_rejects_unassigned_listen_address() {
     let home = tempfile::tempdir().unwrap();
     let home = home.path();
     lab(home);
+
     let node = RunningNode::start(home);
     succeed(home, "node check --dir lab/ua-1");
     node.stop();
+
     let file = home.join("lab/ua-1/node.toml");
     let good = fs::read_to_string(&file).unwrap();
     for (section, alternative) in [("mesh", "0.0.0.0"), ("api", "127.0.0.1")] {
@@ -506,6 +528,7 @@ fn lost_store_is_distinguished_from_new_node() {
     lab(home);
     assert!(succeed(home, "doctor --stopped --dir lab/ua-1").contains("store-new"));
     RunningNode::start(home).stop();
+
     // Check a missing directory first, then an empty mount point.
     fs::remove_dir_all(home.join("lab/ua-1/store")).unwrap();
     for _ in 0..2 {
@@ -520,8 +543,10 @@ fn lost_store_is_distinguished_from_new_node() {
             report.contains("mount the store's disk") && report.contains("vatra node restore"),
             "{report}"
         );
+
         let _ = fs::create_dir(home.join("lab/ua-1/store"));
     }
+
     RunningNode::start(home).stop();
     let report = succeed(home, "doctor --stopped --dir lab/ua-1").replace("\n         ", " ");
     assert!(
@@ -543,6 +568,7 @@ fn revoked_node_reports_revocation_and_remedy() {
         }
         output.status.code()
     };
+
     let ua = RunningNode::start(home);
     succeed(home, PUBLISH);
     succeed(home, "bundle export ua.bundle --dir lab/ua-1");
@@ -551,18 +577,21 @@ fn revoked_node_reports_revocation_and_remedy() {
         "charter new --from lab/ua-1/charter.vatra --out draft-2",
     );
     succeed(home, "charter revoke draft-2 ua-1 --dir lab/ua-1");
+
     for member in ["ua", "lt"] {
         succeed(
             home,
             &format!("charter sign draft-2 --member lab/members/{member}"),
         );
     }
+
     succeed(home, "charter verify draft-2 --out charter-2.vatra");
     fs::copy(
         home.join("charter-2.vatra"),
         home.join("lab/lt-1/charter.vatra"),
     )
     .unwrap();
+
     let lt = RunningNode::start_in(home, "lab/lt-1");
     let error = fail(home, "bundle import ua.bundle --dir lab/lt-1");
     assert!(
@@ -579,6 +608,7 @@ fn revoked_node_reports_revocation_and_remedy() {
     let status: Value =
         serde_json::from_str(&succeed(home, "status --json --dir lab/ua-1")).unwrap();
     assert_eq!(status["issues"][0]["code"], "key-revoked", "{status}");
+
     ua.stop();
     for command in ["doctor", "node check", "node run"] {
         assert_eq!(
@@ -587,12 +617,14 @@ fn revoked_node_reports_revocation_and_remedy() {
             "{command}"
         );
     }
+
     // The result is the same when the new charter is in the node directory.
     fs::copy(
         home.join("charter-2.vatra"),
         home.join("lab/ua-1/charter.vatra"),
     )
     .unwrap();
+
     for command in ["doctor", "node check", "node run"] {
         assert_eq!(
             assert_reports_revocation(&format!("{command} --dir lab/ua-1")),

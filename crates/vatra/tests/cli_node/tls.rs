@@ -24,6 +24,7 @@ impl Authority {
         let mut params =
             CertificateParams::new(Vec::new()).expect("failed to create CA parameters");
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+
         let key = KeyPair::generate().expect("failed to generate key");
         Authority {
             certificate: params
@@ -41,6 +42,7 @@ impl Authority {
             .signed_by(&key, &self.certificate, &self.key)
             .expect("failed to sign certificate")
             .pem();
+
         let key = key.serialize_pem();
         let write = |extension: &str, text: &str| {
             fs::write(home.join(format!("{name}.{extension}")), text).expect("failed to write file")
@@ -56,17 +58,20 @@ fn remote_client_uses_mutual_tls_across_certificate_renewals() {
     let home = tempfile::tempdir().unwrap();
     let home = home.path();
     lab(home);
-    let (site, other_ca) = (Authority::new(), Authority::new());
+    let site = Authority::new();
+    let other_ca = Authority::new();
     fs::write(home.join("ca.pem"), site.certificate.pem()).unwrap();
     fs::write(home.join("stranger.pem"), other_ca.certificate.pem()).unwrap();
     site.issue(home, "node");
     site.issue(home, "desk");
     other_ca.issue(home, "thief");
+
     let port = TcpListener::bind("127.0.0.1:0")
         .unwrap()
         .local_addr()
         .unwrap()
         .port();
+
     let file = home.join("lab/ua-1/node.toml");
     let section = format!(
         "[api.tls]\nlisten = \"127.0.0.1:{port}\"\ncertificate_file = \"../../node.pem\"\n\
@@ -84,6 +89,7 @@ fn remote_client_uses_mutual_tls_across_certificate_renewals() {
         format!("contact list --dir lab/ua-1 --api https://localhost:{port} {options}")
     };
     succeed(home, &command("--ca ca.pem --cert desk.both"));
+
     let token = fs::read_to_string(home.join("lab/ua-1/admin.token")).unwrap();
     for (options, expected) in [
         (
@@ -102,12 +108,14 @@ fn remote_client_uses_mutual_tls_across_certificate_renewals() {
             "{options}: {error}"
         );
     }
+
     // Use the wrong scheme on each of the two ports.
     let error = fail(home, &command("").replace("https", "http"));
     assert!(
         error.contains("this port requires TLS: use https://"),
         "{error}"
     );
+
     let plain = fs::read_to_string(&file).unwrap();
     let plain = plain
         .split("[api]\nlisten = \"127.0.0.1:")
@@ -128,6 +136,7 @@ fn remote_client_uses_mutual_tls_across_certificate_renewals() {
     succeed(home, "node reload --dir lab/ua-1");
     succeed(home, &command("--ca stranger.pem --cert desk.both"));
     fail(home, &command("--ca ca.pem --cert desk.both"));
+
     // A half-finished renewal is reported, but affects neither existing clients nor other reloads.
     fs::copy(home.join("desk.key"), home.join("node.key")).unwrap();
     succeed(home, "node reload --dir lab/ua-1");
@@ -142,14 +151,18 @@ fn remote_client_uses_mutual_tls_across_certificate_renewals() {
             .contains("private key does not match the certificate")
     );
     assert!(stdout(&vatra(home, "doctor --dir lab/ua-1")).contains("api-certificate"));
+
     node.stop();
+
     // The node starts even with an invalid certificate, and serves TLS again once the certificate is fixed.
     let node = RunningNode::start(home);
     assert_unreachable(home, &command("--ca stranger.pem --cert desk.both"));
+
     other_ca.issue(home, "node");
     succeed(home, "node reload --dir lab/ua-1");
     succeed(home, &command("--ca stranger.pem --cert desk.both"));
     node.stop();
+
     let error =
         String::from_utf8(vatra(home, "status --api http://192.0.2.7:4101 --token secret").stderr)
             .unwrap();

@@ -56,6 +56,7 @@ impl Allowlist {
                 _ => return Err(AllowlistError(entry.to_owned())),
             }
         }
+
         list.networks.sort_unstable();
         list.networks.dedup_by(|later, kept| kept.contains(&*later));
         Ok(list)

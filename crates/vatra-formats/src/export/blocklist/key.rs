@@ -31,8 +31,9 @@ pub(super) fn encode(value: &Observable, keys: &mut Vec<u8>) {
         ),
         (Observable::Domain(name), _) => {
             keys.push(DOMAIN);
-            name.rsplit('.')
-                .for_each(|label| keys.extend(label.bytes().chain([b'.'])));
+            for label in name.rsplit('.') {
+                keys.extend(label.bytes().chain([b'.']));
+            }
         }
         (Observable::Url(url), _) => keys.extend([URL].into_iter().chain(url.bytes())),
         (Observable::Hash(algorithm, hash), _) => {

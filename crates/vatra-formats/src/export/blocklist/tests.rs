@@ -35,6 +35,7 @@ fn build(format: Format, allowed: &[&str], alerts: &[AlertView], now: WallMs) ->
     for alert in alerts {
         builder.add(alert);
     }
+
     builder.finish()
 }
 
@@ -110,6 +111,7 @@ fn files_match_golden_files_in_any_order() {
             .map(|pattern| json!({"type": "stix", "pattern": pattern}))
             .into(),
     ];
+
     let second = [
         typed("domain", &["bad.example"]),
         typed("md5", &["cd".repeat(16)]),
@@ -118,8 +120,10 @@ fn files_match_golden_files_in_any_order() {
         alert(1, json!(first.concat())),
         alert(2, json!(second.concat())),
     ];
-    (alerts[0].tlp, alerts[1].tlp, alerts[1].title) =
-        (Tlp::AmberStrict, Tlp::Clear, "Two\u{2028}lines".to_owned());
+    alerts[0].tlp = Tlp::AmberStrict;
+    alerts[1].tlp = Tlp::Clear;
+    alerts[1].title = "Two\u{2028}lines".to_owned();
+
     for (name, format) in Format::FILES {
         let allowed = ["198.51.100.7", "cert.own.example"];
         let list = build(
@@ -129,13 +133,12 @@ fn files_match_golden_files_in_any_order() {
             NOW,
         );
         assert_snapshot!(name, std::str::from_utf8(&list.body).unwrap());
+
         alerts.reverse();
         assert_eq!(build(format, &allowed, &alerts, NOW), list);
         let later = build(format, &allowed, &alerts, NOW.plus(1000));
-        assert_eq!(
-            (later.etag_hash, later.body != list.body),
-            (list.etag_hash, format == Format::Rpz)
-        );
+        assert_eq!(later.etag_hash, list.etag_hash);
+        assert_eq!(later.body != list.body, format == Format::Rpz);
         assert_ne!(build(format, &[], &[], NOW).etag_hash, list.etag_hash);
     }
 }
@@ -158,8 +161,9 @@ fn list_follows_the_rule_as_time_passes() {
         alert(4, json!([{"type": "ip", "value": "192.0.2.4"}])),
     ];
     alerts[2].expires = Some(NOW.plus(30));
-    (alerts[3].status, alerts[3].tlp) =
-        (vatra_model::schema::enums::AlertStatus::Cancelled, Tlp::Red);
+    alerts[3].status = vatra_model::schema::enums::AlertStatus::Cancelled;
+    alerts[3].tlp = Tlp::Red;
+
     let mut now = Some(NOW);
     for expected in [
         &["203.0.113.0/24"][..],
@@ -168,9 +172,11 @@ fn list_follows_the_rule_as_time_passes() {
         &["203.0.113.1"],
     ] {
         let list = build(Format::Ip, &[], &alerts, now.unwrap());
-        assert_eq!((&lines(&list)[..], list.tlp), (expected, Tlp::Amber));
+        assert_eq!(&lines(&list)[..], expected);
+        assert_eq!(list.tlp, Tlp::Amber);
         now = list.valid_until;
     }
+
     assert_eq!(now, None);
     assert!(!Builder::new(Format::Ip, &Allowlist::default(), NOW, true).add(&alerts[1]));
 }
@@ -188,9 +194,10 @@ fn report_is_bounded_and_invalid_allowlist_entry_is_named() {
     );
     let report: Value = serde_json::from_slice(&list.body).unwrap();
     assert_eq!(
-        (report["items"].as_array().unwrap().len(), list.excluded),
-        (EXCLUSIONS_LISTED_MAX, values.len())
+        report["items"].as_array().unwrap().len(),
+        EXCLUSIONS_LISTED_MAX
     );
+    assert_eq!(list.excluded, values.len());
     assert!(
         Allowlist::parse(["a.example", "10.0.0.999"])
             .unwrap_err()
@@ -231,6 +238,7 @@ fn assert_minimal<T: ToString + PartialEq>(
     });
     let expected = BTreeSet::from_iter(outermost.map(|value| value.to_string().replace("/32", "")));
     let allowed = Vec::from_iter(allowed.iter().map(T::to_string));
+
     let format = if kind == "ip" {
         Format::Ip
     } else {
@@ -255,6 +263,8 @@ proptest! {
 
     #[test]
     fn domains_are_minimal_and_spare_the_allowlist(all in names(12), allowed in names(3)) {
-        assert_minimal("domain", &all, &allowed, |outer, inner| outer == inner || inner.ends_with(&format!(".{outer}")));
+        assert_minimal("domain", &all, &allowed, |outer, inner| {
+            outer == inner || inner.ends_with(&format!(".{outer}"))
+        });
     }
 }

@@ -29,11 +29,10 @@ pub(super) struct Header<'a> {
 
 impl fmt::Display for Header<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (realm, label) = (
-            if self.for_exercise { "EXERCISE " } else { "" },
-            tlp_label(self.tlp),
-        );
-        let (entries, excluded) = (self.entries, self.exclusions.len());
+        let realm = if self.for_exercise { "EXERCISE " } else { "" };
+        let label = tlp_label(self.tlp);
+        let entries = self.entries;
+        let excluded = self.exclusions.len();
         write!(
             f,
             "{realm}Vatra blocklist, {label}, entries: {entries}, excluded: {excluded} (see excluded.json)"
@@ -50,11 +49,13 @@ pub(super) fn write<'a>(
     let mut out = String::new();
     if format == Format::Rpz {
         // Serial numbers wrap around (RFC 1982). There is no `$ORIGIN`, so the zone can be loaded under any name.
-        let (serial, refresh) = ((header.now.0 / 1000) as u32, RPZ_REFRESH_S);
+        let serial = (header.now.0 / 1000) as u32;
+        let refresh = RPZ_REFRESH_S;
         out = format!(
             "$TTL {refresh}\n@ SOA localhost. hostmaster.localhost. {serial} {refresh} {refresh} {RPZ_EXPIRE_S} {refresh}\n"
         );
     }
+
     let hashed_from = out.len();
     write_content(&mut out, format, header, values).expect("writing to a String cannot fail");
     let hash = Sha256::digest(&out[hashed_from..]);
@@ -122,6 +123,7 @@ fn nftables(
         "inet vatra"
     };
     writeln!(out, "# {header}\nadd table {table}")?;
+
     let mut values = values.peekable();
     for (set, kind, type_name) in [
         ("blocked_v4", "ipv4_addr", "ipv4-addr"),
@@ -131,6 +133,7 @@ fn nftables(
             out,
             "add set {table} {set} {{ type {kind}; flags interval; }}\nflush set {table} {set}"
         )?;
+
         // An empty list of elements is a syntax error.
         if values
             .peek()
@@ -143,6 +146,7 @@ fn nftables(
             writeln!(out, "}}")?;
         }
     }
+
     Ok(())
 }
 
@@ -154,6 +158,7 @@ fn intelmq(header: &Header<'_>, value: &Observable, source: &Source) -> serde_js
         Observable::Url(_) => "source.url".to_owned(),
         _ => format!("malware.hash.{}", value.type_name()),
     };
+
     // IntelMQ knows only TLP 1. AMBER would allow more than AMBER+STRICT does.
     let tlp = match source.tlp {
         Tlp::Clear => "WHITE",

@@ -32,6 +32,7 @@ pub fn indicators_revision(publication: Publication<'_>) -> usize {
     if history.last() == 0 {
         return 0;
     }
+
     let groups = publication.indicators();
     let removed = history.removed(ElementKind::Indicator, |uuid| groups.contains_key(uuid));
     let all = groups.keys().chain(&removed);
@@ -49,7 +50,8 @@ pub(super) fn add<'a>(
     refs: &mut Vec<Value>,
 ) -> Vec<&'a Indicator> {
     let Publication { alert, history, .. } = publication;
-    let (mut context, mut others) = (BTreeSet::new(), Vec::new());
+    let mut context = BTreeSet::new();
+    let mut others = Vec::new();
     let groups = publication.indicators();
     for (&uuid, group) in &groups {
         let revision = revision_of(history, uuid, true);
@@ -83,9 +85,11 @@ pub(super) fn add<'a>(
         };
         refs.push(objects.add_element("indicator", uuid, true, fields));
     }
+
     for uuid in history.removed(ElementKind::Indicator, |uuid| groups.contains_key(uuid)) {
         refs.push(objects.add_element("indicator", uuid, false, withdrawn(publication, uuid)));
     }
+
     others
 }
 

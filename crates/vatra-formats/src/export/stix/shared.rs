@@ -128,6 +128,7 @@ pub fn all_shared(publisher: &Publisher) -> Vec<super::Object> {
             .keys()
             .map(|code| member(publisher, *code)),
     );
+
     all.extend(Sector::ALL.iter().copied().map(sector));
     all.extend(
         ('A'..='Z')

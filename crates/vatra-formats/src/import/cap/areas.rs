@@ -43,6 +43,7 @@ pub(super) fn read(
             collector.add(description, child, skipped);
         }
     }
+
     // Vatra exports the affected countries as an area of this name.
     let countries = Vec::from_iter(collector.countries);
     let listed = Area {
@@ -50,9 +51,10 @@ pub(super) fn read(
         ..Area::default()
     };
     collector.areas.retain(|_, area| *area != listed);
-    countries
-        .iter()
-        .for_each(|country| builder.add_country(country));
+    for country in &countries {
+        builder.add_country(country);
+    }
+
     builder.add_count_note(
         collector.dropped,
         "polygons, circles or codes were invalid or too large; see the source.",
@@ -97,6 +99,7 @@ impl Collector {
             }
             return;
         }
+
         let new = || Area {
             description: description.to_owned(),
             ..Area::default()
@@ -125,9 +128,11 @@ impl Collector {
             }
             _ => return,
         };
+
         if list.contains(&value) {
             return;
         }
+
         let bytes = if name == "geocode" { 0 } else { value.len() };
         if is_valid && list.len() < ELEMENTS_MAX && self.shape_bytes + bytes <= SHAPES_BYTES_MAX {
             self.shape_bytes += bytes;

@@ -57,11 +57,13 @@ fn link(entry: Node<'_, '_>) -> Option<FeedLink> {
         Some(address) => Some(address.trim().to_owned()),
         None => xml::content(link),
     };
+
     let is_cap = |link: &Node<'_, '_>| {
         link.attribute("type").is_some_and(|media| {
             media.contains("cap+xml") || media.contains("common-alerting-protocol")
         })
     };
+
     let is_main = |link: &Node<'_, '_>| {
         link.attribute("rel")
             .is_none_or(|relation| relation == "alternate")

@@ -41,12 +41,14 @@ pub(super) fn label(message: Node<'_, '_>) -> Label {
             },
         });
     }
+
     for terms in ["restriction", "code", "note"]
         .into_iter()
         .flat_map(|name| texts(message, name))
     {
         label.merge(Label::from_tlp(label::find_tlp_in_text(&terms)));
     }
+
     label
 }
 
@@ -80,6 +82,7 @@ pub(super) fn build(
     } else {
         AlertKind::Incident
     };
+
     let highest = all
         .iter()
         .map(|info| severity(*info))
@@ -94,13 +97,16 @@ pub(super) fn build(
     } else {
         headline(main)
     });
+
     if let Some(note) = &decision.note {
         builder.add_note(note);
     }
+
     // A warning is urgent, but a storm yields hundreds, so none enters the flash lane by default.
     if highest >= Severity::Severe {
         builder.class = Class::Priority;
     }
+
     add_body(&mut builder, message, &infos);
     add_instruction(&mut builder, &infos);
     for (lang, infos) in &by_language {
@@ -223,6 +229,7 @@ fn description(infos: &[Node<'_, '_>]) -> String {
                 &format!("{} ({}){scope}", headline(*info), severity(*info)),
             );
         }
+
         // Senders indent their text along with the XML, which Markdown would show as code.
         let description = text(*info, "description").unwrap_or_default();
         push_paragraph(
@@ -230,6 +237,7 @@ fn description(infos: &[Node<'_, '_>]) -> String {
             &Vec::from_iter(description.lines().map(str::trim)).join("\n"),
         );
     }
+
     body
 }
 
@@ -244,6 +252,7 @@ fn add_times(builder: &mut DraftBuilder, message: &Message<'_>, infos: &[Node<'_
     builder.expires = times("expires")
         .collect::<Option<Vec<_>>>()
         .and_then(|all| all.into_iter().max());
+
     // A message may be sent after its expiry, to end a warning. The builder would drop an expiry before the start.
     let effective = times("effective")
         .map(|at| at.unwrap_or(message.sent))
@@ -268,6 +277,7 @@ fn add_codes(
             builder.add_classification(&code);
         }
     }
+
     for &info in infos {
         let pairs = |name: &'static str| {
             children(info, name).filter_map(|pair| text(pair, "valueName").zip(text(pair, "value")))
@@ -325,9 +335,10 @@ fn add_sectors(
     categories: &BTreeSet<String>,
     defaults: &ImportDefaults,
 ) {
-    categories
-        .iter()
-        .for_each(|category| builder.add_classification(&format!("cap:{category}")));
+    for category in categories {
+        builder.add_classification(&format!("cap:{category}"));
+    }
+
     if builder.sectors.is_empty() && defaults.sectors.is_empty() {
         let sector = |category: &String| match category.as_str() {
             "Health" => Sector::Health,

@@ -83,6 +83,7 @@ pub(super) fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, ImportProblem> {
             ),
         ));
     }
+
     let head = String::from_utf8_lossy(&bytes[..bytes.len().min(DECLARATION_BYTES_MAX)]);
     let declared = match declared_encoding(&head) {
         // A declaration that could be read as ASCII is not in UTF-16, whatever it says.
@@ -93,12 +94,14 @@ pub(super) fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, ImportProblem> {
             .output_encoding(),
         None => UTF_8,
     };
+
     let (source, encoding, has_errors) = declared.decode(bytes);
     if has_errors {
         let offset = source.find(char::REPLACEMENT_CHARACTER).unwrap_or(0);
         let problem = problem_at(&source, offset, format!("invalid {}", encoding.name()));
         return Err(problem.with_remedy("name the file's encoding in its XML declaration"));
     }
+
     Ok(source)
 }
 
@@ -162,10 +165,15 @@ fn check_names(source: &str) -> Result<(), ImportProblem> {
             .next()
             .filter(|tag| !tag.starts_with(['!', '?']))
             .unwrap_or_default();
-        let (mut quote, mut attributes, mut name_start) = (None, 0, 0);
+        let mut quote = None;
+        let mut attributes = 0;
+        let mut name_start = 0;
         for (at, c) in tag.char_indices() {
             match (quote, c) {
-                (Some(open), _) if c == open => (quote, name_start) = (None, at + 1),
+                (Some(open), _) if c == open => {
+                    quote = None;
+                    name_start = at + 1;
+                }
                 (None, '"' | '\'') => quote = Some(c),
                 (None, '>') => break,
                 (None, '=') => {
@@ -178,6 +186,7 @@ fn check_names(source: &str) -> Result<(), ImportProblem> {
                 }
                 _ => {}
             }
+
             if attributes.max(prefixes.len()) > NAMES_MAX {
                 return Err(problem_at(
                     source,
@@ -187,6 +196,7 @@ fn check_names(source: &str) -> Result<(), ImportProblem> {
             }
         }
     }
+
     Ok(())
 }
 

@@ -17,10 +17,12 @@ impl Products {
         for product in tree.objects("full_product_names") {
             products.add(&product);
         }
+
         products.add_branches(tree, 0);
         for relationship in tree.objects("relationships") {
             products.add(&relationship.object("full_product_name"));
         }
+
         for group in tree.objects("product_groups") {
             let ids = group.texts("product_ids");
             let names: Vec<&str> = ids.iter().map(|id| products.name(id)).collect();
@@ -29,6 +31,7 @@ impl Products {
                 products.0.insert(id.into_owned(), names);
             }
         }
+
         products
     }
 

@@ -219,9 +219,11 @@ fn add_remediations(
             .text("url")
             .filter(|url| !details.contains(&**url))
             .unwrap_or_default();
+
         if matches!(&*category, "vendor_fix" | "optional_patch") {
             builder.actions.insert(Action::Patch);
         }
+
         let text = match &*category {
             "no_fix_planned" => format!("No fix is planned: {details} {url}"),
             "none_available" => format!("No fix is available: {details} {url}"),
@@ -257,6 +259,7 @@ fn add_product_list(
     if ids.is_empty() {
         return;
     }
+
     let names: BTreeSet<&str> = ids.iter().map(|id| products.name(id)).collect();
     let mut text = format!("{heading}:\n");
     for name in names.iter().take(PRODUCTS_NAMED_MAX) {
@@ -265,11 +268,13 @@ fn add_product_list(
             single_line(name, PRODUCT_CHARS_MAX).text
         ));
     }
+
     if names.len() > PRODUCTS_NAMED_MAX {
         text.push_str(&format!(
             "\n- and {} more",
             names.len() - PRODUCTS_NAMED_MAX
         ));
     }
+
     push_paragraph(&mut builder.body, &text);
 }

@@ -44,6 +44,7 @@ impl<'a> Items<'a> {
         let end = document
             .deserialize(&mut reader)
             .and_then(|()| reader.end());
+
         // Keep the line and column in this error, because they are relative to the file.
         items.parse_error = end.err().map(|error| excerpt(&error.to_string()));
         items
@@ -113,6 +114,7 @@ impl<'de: 'a, 'a> Visitor<'de> for Document<'_, '_, 'a> {
                 })?;
                 continue;
             }
+
             let value = map.next_value::<&RawValue>()?;
             if value.get().len().max(key.len()) <= HEAD_BYTES_MAX
                 && self.items.head.len() < HEAD_KEYS_MAX
@@ -121,6 +123,7 @@ impl<'de: 'a, 'a> Visitor<'de> for Document<'_, '_, 'a> {
                 self.items.head.insert(key.into_owned(), text.into_owned());
             }
         }
+
         Ok(())
     }
 
@@ -162,6 +165,7 @@ impl<'de: 'a, 'a> Visitor<'de> for List<'_, 'a> {
                 None => return Ok(()),
             }
         }
+
         while seq.next_element::<IgnoredAny>()?.is_some() {
             self.items.excess += 1;
         }

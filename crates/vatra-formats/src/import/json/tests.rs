@@ -24,11 +24,12 @@ fn items_before_syntax_error_are_kept() {
         "{:?}",
         items.parse_error
     );
+
     let whole = Items::from_document(b"[1, 2]", "list");
-    assert_eq!(
-        (whole.items.len(), whole.has_list, whole.parse_error),
-        (2, true, None)
-    );
+    assert_eq!(whole.items.len(), 2);
+    assert!(whole.has_list);
+    assert_eq!(whole.parse_error, None);
+
     for without in [
         &b"{}"[..],
         br#"{"list": {"a": 1}}"#,
@@ -36,12 +37,10 @@ fn items_before_syntax_error_are_kept() {
         br#"{"list": 1.5}"#,
     ] {
         let items = Items::from_list_or_single(without, "list");
-        assert_eq!(
-            (items.items.len(), items.parse_error),
-            (1, None),
-            "the document is the item"
-        );
+        assert_eq!(items.items.len(), 1, "the document is the item");
+        assert_eq!(items.parse_error, None, "the document is the item");
     }
+
     assert!(Items::from_document(b"[1] x", "list").parse_error.is_some());
 }
 
@@ -58,15 +57,14 @@ fn malformed_value_does_not_affect_other_fields() {
         Some("4"),
         "a null must not hide an earlier value"
     );
-    assert_eq!(
-        (fields.number("a"), fields.number("b"), fields.number("j")),
-        (Some(4), Some(4), None)
-    );
+    assert_eq!(fields.number("a"), Some(4));
+    assert_eq!(fields.number("b"), Some(4));
+    assert_eq!(fields.number("j"), None);
     assert!(fields.is_true("c") && !fields.is_true("a"));
-    assert_eq!(
-        (text("d"), text("e"), text("i"), text("nothing")),
-        (None, None, None, None)
-    );
+    assert_eq!(text("d"), None);
+    assert_eq!(text("e"), None);
+    assert_eq!(text("i"), None);
+    assert_eq!(text("nothing"), None);
     assert!(
         text("f").is_some_and(|text| text.ends_with('x')),
         "an unpaired surrogate must not discard the string"

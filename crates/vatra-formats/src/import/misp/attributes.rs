@@ -67,12 +67,15 @@ pub(super) fn read(
     for kind in ["ShadowAttribute", "Sighting"] {
         mapper.count_skipped(&event.fields, kind);
     }
+
     for attribute in &event.attributes {
         mapper.add_attribute(attribute, None);
     }
+
     for object in &event.objects {
         mapper.add_object(object);
     }
+
     mapper.finish()
 }
 
@@ -113,6 +116,7 @@ pub(super) fn record_label(attributes: &[&RawValue]) -> Label {
             }
         }
     }
+
     label
 }
 
@@ -150,6 +154,7 @@ impl AttributeMapper<'_> {
         if fields.is_true("deleted") {
             return;
         }
+
         let name = single_line(&fields.text("name").unwrap_or_default(), 40).text;
         let (attributes, more) = elements(fields.get("Attribute"));
         if more > 0 {
@@ -157,6 +162,7 @@ impl AttributeMapper<'_> {
             self.excess += attributes.len() + more;
             return;
         }
+
         let mut label = part_label(&fields, self.defaults, self.skipped);
         label.merge(record_label(&attributes));
         let object = Object {
@@ -168,6 +174,7 @@ impl AttributeMapper<'_> {
         for attribute in attributes {
             self.add_attribute(attribute, Some(&object));
         }
+
         if let Some(comment) = object.fields.text("comment")
             && admit(self.builder, &object.label, self.defaults)
         {
@@ -185,6 +192,7 @@ impl AttributeMapper<'_> {
             self.unreadable += 1;
             return;
         };
+
         if attribute.is_true("deleted") {
             return;
         }
@@ -192,19 +200,23 @@ impl AttributeMapper<'_> {
             self.unreadable += 1;
             return;
         };
+
         let mut label = part_label(&attribute, self.defaults, self.skipped);
         label.merge(match object {
             Some(object) => object.label.clone(),
             // An attribute in a search result embeds a summary of its object.
             None => part_label(&attribute.object("Object"), self.defaults, self.skipped),
         });
+
         if !admit(self.builder, &label, self.defaults) {
             self.restricted += 1;
             return;
         }
+
         if !label.is_open() && !label.is_covered_by(self.builder.tlp()) {
             self.relabelled += 1;
         }
+
         self.onset = earlier(self.onset, attribute.time("first_seen"));
         self.only_vulnerabilities &= VULNERABILITY_TYPES.contains(&&*kind)
             || object
@@ -307,10 +319,12 @@ impl AttributeMapper<'_> {
         let builder = self.builder;
         builder.onset = self.onset.or(builder.onset);
         builder.is_partial |= self.excess > 0;
+
         let mut seen = BTreeSet::new();
         for text in self.texts.iter().filter(|text| seen.insert(*text)) {
             push_paragraph(&mut builder.body, text);
         }
+
         count(self.skipped, "restricted attribute", self.restricted);
         builder.add_count_note(
             self.restricted,
@@ -325,6 +339,7 @@ impl AttributeMapper<'_> {
             self.excess,
             "more attributes or objects were not processed.",
         );
+
         if !self.unsupported.is_empty() {
             let kinds: Vec<String> = self
                 .unsupported
@@ -336,6 +351,7 @@ impl AttributeMapper<'_> {
                 kinds.join(", ")
             ));
         }
+
         match self.only_vulnerabilities && builder.has_vulnerabilities() {
             true => EventTopic::Vulnerabilities,
             false => EventTopic::Other,

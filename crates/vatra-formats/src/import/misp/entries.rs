@@ -71,6 +71,7 @@ impl<'a> EntryGrouper<'a> {
             let problem = ImportProblem::new("", "not a MISP event: expected a JSON object");
             return self.entries.push((location, Entry::Invalid(problem)));
         };
+
         let has = |key: &str| fields.get(key).is_some();
         if has("type") && has("value") {
             return self.add_to_selection(location, &fields, item, |selection| {
@@ -81,10 +82,12 @@ impl<'a> EntryGrouper<'a> {
             return self
                 .add_to_selection(location, &fields, item, |selection| &mut selection.objects);
         }
+
         // An event has these fields in addition to its attributes, whereas a wrapper has only its contents.
         if has("uuid") || has("info") || has("threat_level_id") || wrappers == WRAPPERS_MAX {
             return self.entries.push((location, Entry::Whole(item)));
         }
+
         let lists: Vec<&RawValue> = ["response", "Event", "Attribute", "Object"]
             .iter()
             .filter_map(|key| fields.get(key))
@@ -93,10 +96,12 @@ impl<'a> EntryGrouper<'a> {
             .iter()
             .flat_map(|list| elements(Some(list)).0)
             .collect();
+
         // An empty array is an empty search result and produces no entry.
         if wrapped.is_empty() && !lists.iter().any(|list| list.get().starts_with('[')) {
             return self.entries.push((location, Entry::Whole(item)));
         }
+
         for item in wrapped {
             self.add_item(location, item, wrappers + 1);
         }
@@ -124,6 +129,7 @@ impl<'a> EntryGrouper<'a> {
             self.entries
                 .push((location, Entry::Selection(Selection::default())));
         }
+
         if let Some((_, Entry::Selection(selection))) = self.entries.get_mut(index) {
             selection.event = selection.event.or(fields.get("Event"));
             list(selection).push(item);
@@ -193,12 +199,14 @@ impl Event<'_> {
                 tags.add_inherited(&part);
             }
         }
+
         if self.is_returned {
             let is_foreign =
                 |tag: &String| Origin::from_mark(tag).is_some() && !self.own_marks.contains(tag);
             tags.classification
                 .retain(|tag| !tag.starts_with("vatra:") || is_foreign(tag));
         }
+
         tags
     }
 

@@ -21,7 +21,8 @@ pub(super) fn without_own_content<'a>(
     mut event: Event<'a>,
     defaults: &ImportDefaults,
 ) -> Option<Event<'a>> {
-    let (tags, importing) = (event.tags().classification, defaults.federation.as_deref());
+    let tags = event.tags().classification;
+    let importing = defaults.federation.as_deref();
     let origins = Vec::from_iter(tags.iter().filter_map(|tag| Origin::from_mark(tag)));
     if origins.is_empty() && is_exported_selection(&event) {
         return None;
@@ -29,7 +30,9 @@ pub(super) fn without_own_content<'a>(
     if !origin::is_own(&tags, importing) {
         return Some(event);
     }
+
     let own = Vec::from_iter(origins.into_iter().filter(|origin| origin.is_in(importing)));
+
     // MISP never changes the creator of an event.
     let creator = event.fields.object("Orgc").text("uuid").unwrap_or_default();
     if own
@@ -38,6 +41,7 @@ pub(super) fn without_own_content<'a>(
     {
         return None;
     }
+
     let reports = event.fields.objects("EventReport");
     let prefixes = reports
         .iter()
@@ -48,10 +52,12 @@ pub(super) fn without_own_content<'a>(
     event
         .attributes
         .retain(|attribute| !prefix_of(attribute).is_some_and(|prefix| prefixes.contains(&prefix)));
+
     // MISP may attribute a copy to a local organisation of the same name.
     if total > 0 && event.attributes.is_empty() && event.objects.is_empty() {
         return None;
     }
+
     Some(Event {
         is_returned: true,
         own_marks: own.into_iter().map(Origin::mark).collect(),
@@ -84,6 +90,7 @@ fn is_exported_selection(event: &Event<'_>) -> bool {
     let Some(prefix) = uuid_prefix(&event.fields) else {
         return false;
     };
+
     let is_exported = |attribute: &&RawValue| prefix_of(attribute).as_ref() == Some(&prefix);
     event.objects.is_empty() && event.attributes.iter().all(is_exported)
 }

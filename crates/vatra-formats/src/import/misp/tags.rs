@@ -71,6 +71,7 @@ impl Tags {
                 }));
             }
         }
+
         tags.add_all(all);
         tags
     }
@@ -117,23 +118,27 @@ impl Tags {
         if let Some(tlp) = tlp(tag) {
             return self.label.merge(Label::from_tlp(Some(tlp)));
         }
+
         let lower = tag.to_ascii_lowercase();
         if let Some(handling) = handling(&lower) {
             self.handling.insert(handling);
             return;
         }
+
         if RESTRICTIVE_TAXONOMIES
             .iter()
             .any(|taxonomy| lower.starts_with(taxonomy))
         {
             self.label.unknown.insert(tag.to_owned());
         }
+
         if lower
             .strip_prefix("exercise")
             .is_some_and(|rest| !rest.starts_with(char::is_alphanumeric))
         {
             self.exercise.get_or_insert_with(|| tag.to_owned());
         }
+
         self.sectors.extend(sectors::from_tag(tag));
         self.confidence = self.confidence.or(confidence(&lower));
         if let Some(kind) = kind(&lower) {
@@ -145,6 +150,7 @@ impl Tags {
                 self.kind.or(Some(kind))
             };
         }
+
         if !self.classification.iter().any(|existing| existing == tag) {
             self.classification.push(tag.to_owned());
         }
@@ -182,6 +188,7 @@ fn read_tags<'a>(part: &Fields<'a>) -> Vec<Tag<'a>> {
         };
         tags.extend(list.into_iter().filter_map(read_tag));
     }
+
     tags
 }
 

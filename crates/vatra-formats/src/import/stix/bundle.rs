@@ -123,19 +123,23 @@ impl<'a> Bundle<'a> {
             defaults,
             bytes_left: Cell::new(bytes.saturating_mul(READ_BUDGET_FACTOR)),
         };
+
         let mut unreadable = Vec::new();
         for item in items {
             bundle.add(item, 0, &mut unreadable);
         }
+
         // Resolve references in a second pass, because an object may reference one that appears later in the file.
         for index in bundle.newest.values().copied().collect::<Vec<_>>() {
             bundle.link(index);
         }
+
         for (index, id) in std::mem::take(&mut bundle.embedded) {
             if let Some(other) = bundle.find(&id).filter(|other| bundle.is_evidence(*other)) {
                 bundle.join(index, other, false);
             }
         }
+
         let subjects = bundle
             .newest
             .values()
@@ -167,6 +171,7 @@ impl<'a> Bundle<'a> {
             }
             return;
         }
+
         // A bundle or TAXII envelope may be empty.
         if kind.as_deref() == Some("bundle") || fields.iter().next().is_none() {
             return;
@@ -174,6 +179,7 @@ impl<'a> Bundle<'a> {
         let Some(id) = fields.text("id") else {
             return self.reject(ImportProblem::new("id", "is missing"), unreadable);
         };
+
         if raw.get().len() > OBJECT_BYTES_MAX {
             let detail = format!(
                 "has {} bytes, the limit is {OBJECT_BYTES_MAX}",
@@ -181,6 +187,7 @@ impl<'a> Bundle<'a> {
             );
             return self.reject(ImportProblem::new("", detail), unreadable);
         }
+
         let kind =
             kind.unwrap_or_else(|| id.split("--").next().unwrap_or_default().to_owned().into());
         if kind == "marking-definition" {
@@ -256,6 +263,7 @@ impl<'a> Bundle<'a> {
         let object = &self.objects[index];
         let is_annotation = ANNOTATION_TYPES.contains(&&*object.kind);
         let joins = is_annotation || object.kind == "relationship";
+
         // A revoked container is still linked, so that its contents are withdrawn with it and do not become separate
         // alerts.
         if !object.is_container && (!joins || object.is_revoked) {
@@ -264,6 +272,7 @@ impl<'a> Bundle<'a> {
         let Ok(fields) = Fields::read(object.raw) else {
             return;
         };
+
         let ends = |key: &str| {
             fields
                 .texts(key)
@@ -282,19 +291,23 @@ impl<'a> Bundle<'a> {
             self.contained.extend(refs);
             return;
         }
+
         // Ignore a restricted relationship or annotation: placing its endpoints in one alert would disclose the link
         // between them.
         if !self.label(&fields).allows_inclusion(self.defaults) {
             return;
         }
+
         if is_annotation {
-            let (observed, sighted) = (ends("observed_data_refs"), ends("sighting_of_ref"));
+            let observed = ends("observed_data_refs");
+            let sighted = ends("sighting_of_ref");
             let mut about = [ends("object_refs"), ends("object_ref"), sighted.clone()].concat();
             about.sort_unstable();
             about.dedup();
             for at in about {
                 self.annotations.entry(at).or_default().push(index);
             }
+
             for &at in &sighted {
                 for &data in &observed {
                     self.join(at, data, false);
@@ -429,6 +442,7 @@ impl<'a> Bundle<'a> {
                 "too many references between objects: processing the file would take too long";
             return Err(ImportProblem::new("object_refs", detail).with_remedy("split the file"));
         };
+
         self.bytes_left.set(left);
         Fields::read(raw)
     }
@@ -446,6 +460,7 @@ impl<'a> Bundle<'a> {
                 }
             }
         }
+
         label
     }
 

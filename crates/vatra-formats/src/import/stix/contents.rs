@@ -87,6 +87,7 @@ impl<'c, 'a> PartCollector<'c, 'a> {
         self.author = object.text("created_by_ref").map(|id| id.into_owned());
         self.consumed
             .extend(self.author.as_deref().and_then(|id| self.bundle.find(id)));
+
         for id in object
             .texts("object_refs")
             .into_iter()
@@ -97,6 +98,7 @@ impl<'c, 'a> PartCollector<'c, 'a> {
                 None => self.missing += 1,
             }
         }
+
         if !self.bundle.objects[index].is_container {
             let related = self
                 .bundle
@@ -105,6 +107,7 @@ impl<'c, 'a> PartCollector<'c, 'a> {
                 .map(|related| related.other);
             self.queue.extend(related);
         }
+
         self.queue_evidence(index);
         self.queue.extend(self.bundle.annotations(index));
         self.drain_queue()
@@ -118,18 +121,21 @@ impl<'c, 'a> PartCollector<'c, 'a> {
                 self.revoked += 1;
                 continue;
             }
+
             let object = self.bundle.read(index)?;
             self.consumed.extend(
                 object
                     .text("created_by_ref")
                     .and_then(|id| self.bundle.find(&id)),
             );
+
             self.add_part(index, &object);
             super::add_labels_and_references(self.builder, &object);
             self.builder.severity = self.builder.severity.max(super::severity(&object));
             self.queue_evidence(index);
             self.queue.extend(self.bundle.annotations(index));
         }
+
         self.drain_queue()
     }
 
@@ -141,6 +147,7 @@ impl<'c, 'a> PartCollector<'c, 'a> {
                 self.visit(part)?;
             }
         }
+
         self.builder.is_partial = self.is_partial || self.missing > 0;
         self.builder.modified = self
             .consumed
@@ -169,6 +176,7 @@ impl<'c, 'a> PartCollector<'c, 'a> {
             self.revoked += 1;
             return Ok(());
         }
+
         let part = self.bundle.read(index)?;
         let label = self.bundle.label(&part);
         let is_covered = label.is_covered_by(self.builder.tlp());
@@ -176,13 +184,16 @@ impl<'c, 'a> PartCollector<'c, 'a> {
             self.restricted += 1;
             return Ok(());
         }
+
         match label.tlp {
             Some(tlp) if label.is_open() => self.builder.raise_tlp(tlp),
             _ if !label.is_open() && !is_covered => self.relabelled += 1,
             _ => {}
         }
+
         self.add_part(index, &part);
         self.queue.extend(self.bundle.annotations(index));
+
         // Do not follow the relationships of other subjects: an actor that uses this malware also has indicators that
         // are unrelated to it.
         if self.root.is_some_and(|root| root.is_container) || self.bundle.is_evidence(index) {
@@ -270,6 +281,7 @@ impl<'c, 'a> PartCollector<'c, 'a> {
                 None => self.missing += 1,
             }
         }
+
         // STIX 2.0 embeds the observables in the `objects` property.
         let objects = observed.object("objects");
         let inside: BTreeMap<&str, Fields<'a>> = objects
@@ -372,6 +384,7 @@ impl<'c, 'a> PartCollector<'c, 'a> {
                 single_line(&description, DESCRIPTION_CHARS_MAX).text
             ));
         }
+
         self.named
             .entry(single_line(kind, NAME_CHARS_MAX).text)
             .or_default()
@@ -400,12 +413,14 @@ impl<'c, 'a> PartCollector<'c, 'a> {
             }
             kept.push(description.as_str());
         }
+
         if !kept.is_empty() {
             push_paragraph(
                 &mut self.builder.body,
                 &format!("Descriptions from the source:\n{}", kept.concat()),
             );
         }
+
         let sentences = [
             (
                 self.restricted,
@@ -447,6 +462,7 @@ fn annotation_text(kind: &str, remark: &Fields<'_>) -> String {
                 (true, _) | (_, Some(0)) => "Not seen",
                 _ => "Sighted",
             };
+
             let count = match remark.text("count") {
                 Some(count) => format!(", {count} times"),
                 None => String::new(),
@@ -481,6 +497,7 @@ pub(super) fn add_indicator(builder: &mut DraftBuilder, object: &Fields<'_>, id:
     {
         return;
     }
+
     let display_value = value
         .clone()
         .or_else(|| pattern.clone())
@@ -537,7 +554,9 @@ pub(super) fn add_vulnerability(builder: &mut DraftBuilder, object: &Fields<'_>)
 /// Adds an external reference. A CVE or EUVD ID without a URL is added as a vulnerability instead.
 pub(super) fn add_external_reference(builder: &mut DraftBuilder, reference: &Fields<'_>) {
     let text = |key: &str| reference.text(key).map(|text| text.into_owned());
-    let (source, url, id) = (text("source_name"), text("url"), text("external_id"));
+    let source = text("source_name");
+    let url = text("url");
+    let id = text("external_id");
     match (&source, &url, &id) {
         (Some(source), None, Some(id)) if is_vulnerability_list(source) => {
             return builder.add_vulnerability(id);
@@ -545,6 +564,7 @@ pub(super) fn add_external_reference(builder: &mut DraftBuilder, reference: &Fie
         (_, None, None) => return,
         _ => {}
     }
+
     let hashes = reference.object("hashes");
     let hash = hashes
         .text("SHA-256")

@@ -28,6 +28,7 @@ pub(super) fn roots(bundle: &Bundle<'_>, alerts: &[usize], bundle_id: Option<&st
             None => singles.push(position),
         }
     }
+
     let mut grouped = Vec::new();
     for (markings, mut positions) in groups {
         // A revoked indicator may also have been imported on its own, so its withdrawal is reported too.
@@ -36,9 +37,11 @@ pub(super) fn roots(bundle: &Bundle<'_>, alerts: &[usize], bundle_id: Option<&st
                 singles.push(at);
             }
         }
+
         if positions.len() == 1 {
             continue;
         }
+
         positions.sort_unstable_by_key(|at| &bundle.objects[alerts[*at]].id);
         for (number, chunk) in positions.chunks(INDICATORS_TOTAL_MAX).enumerate() {
             let members = Vec::from_iter(chunk.iter().map(|at| alerts[*at]));
@@ -56,6 +59,7 @@ pub(super) fn roots(bundle: &Bundle<'_>, alerts: &[usize], bundle_id: Option<&st
             grouped.push(Root::Group(members, id));
         }
     }
+
     singles.sort_unstable();
     singles
         .into_iter()

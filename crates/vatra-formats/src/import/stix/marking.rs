@@ -109,6 +109,7 @@ pub(super) fn parse_definition(marking: &Fields<'_>) -> Meaning {
     if kind == "tlp" {
         return Meaning::Tlp(tlp(&text));
     }
+
     let is_technical = |(id, _): &(&str, _)| TECHNICAL_EXTENSIONS.contains(id);
     if !extensions.iter().all(|extension| is_technical(&extension)) {
         let is_public = |(id, acs)| {
@@ -167,6 +168,7 @@ fn is_public_release(acs: &Fields<'_>) -> bool {
             .all(|word| PUBLIC_DETERMINATIONS.contains(&&**word)),
         _ => false,
     });
+
     let mut rules = ["further_sharing", "access_privilege"]
         .into_iter()
         .flat_map(|key| acs.objects(key));
@@ -205,6 +207,7 @@ pub(super) fn ids(object: &Fields<'_>) -> Vec<String> {
             add(refs);
         }
     }
+
     for granular in object
         .all("granular_markings")
         .flat_map(|list| elements(Some(list)).0)
@@ -219,6 +222,7 @@ pub(super) fn ids(object: &Fields<'_>) -> Vec<String> {
             None => add(granular),
         }
     }
+
     ids
 }
 
@@ -230,6 +234,7 @@ pub(super) fn inline_label(object: &Fields<'_>) -> Label {
         .iter()
         .filter_map(|text| label::parse_tlp_tag(text))
         .max();
+
     let is_granted = |fields: &Fields<'_>| {
         fields
             .get("granted_refs")

@@ -56,6 +56,7 @@ pub(super) fn indicators<'a>(
             values.push((format!("{prefix}{name}"), hash.into_owned()));
         }
     }
+
     let value = match &*kind {
         "ipv4-addr" | "ipv6-addr" => text("value").map(|value| (kind.to_string(), value)),
         "domain-name" => text("value").map(|value| ("domain".into(), value)),
@@ -73,6 +74,7 @@ pub(super) fn indicators<'a>(
         _ => None,
     };
     values.extend(value);
+
     let only = values.len() == 1;
     let converted = values.into_iter().map(|(kind, value)| Indicator {
         iid: if only {
@@ -94,7 +96,8 @@ fn traffic<'a>(
     find: impl Fn(&str) -> Option<Fields<'a>>,
 ) -> Option<(String, String)> {
     let destination = find(&observable.text("dst_ref")?)?;
-    let (address, port) = (destination.text("value")?, observable.text("dst_port")?);
+    let address = destination.text("value")?;
+    let port = observable.text("dst_port")?;
     let kind = if destination.text("type")? == "domain-name" {
         "hostname|port"
     } else {

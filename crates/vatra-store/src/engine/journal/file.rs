@@ -51,11 +51,13 @@ impl JournalFile {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             _ => {}
         }
+
         let (records, len) = read_records(&bytes);
         let file = prepare(path, bytes.len() as u64);
         if let Err(error) = &file {
             tracing::warn!(file = %path.display(), %error, "failed to open the write-ahead log for writing; committing directly to the engine");
         }
+
         Ok((
             JournalFile {
                 path: path.to_path_buf(),
@@ -89,6 +91,7 @@ impl JournalFile {
             .file
             .as_ref()
             .ok_or(io::ErrorKind::ReadOnlyFilesystem)?;
+
         let mut bytes = Vec::with_capacity(
             FILE_HEADER_BYTES
                 + RECORD_HEADER_BYTES
@@ -100,6 +103,7 @@ impl JournalFile {
             bytes.extend(MAGIC);
             bytes.extend(self.salt.to_be_bytes());
         }
+
         let begin = bytes.len();
         bytes.extend([0; RECORD_HEADER_BYTES]);
         for op in batch.sorted() {
@@ -110,8 +114,10 @@ impl JournalFile {
             bytes.extend(op.key);
             bytes.extend(value);
         }
+
         let rows = &bytes[begin + RECORD_HEADER_BYTES..];
-        let (len, sum) = (rows.len() as u32, checksum(self.salt, number, rows));
+        let len = rows.len() as u32;
+        let sum = checksum(self.salt, number, rows);
         let head = [
             &len.to_be_bytes()[..],
             &number.to_be_bytes(),
@@ -120,6 +126,7 @@ impl JournalFile {
         .concat();
         bytes[begin..begin + RECORD_HEADER_BYTES].copy_from_slice(&head);
         let at = self.len;
+
         // Mark the file as not clear before writing, because a failed write may leave data behind.
         self.len = at.max(FILE_HEADER_BYTES as u64);
         file.write_all_at(&bytes, at)?;
@@ -135,6 +142,7 @@ impl JournalFile {
                 "the write-ahead log contains commits that are not checkpointed",
             ));
         }
+
         // Drop the handle first, so that the file is reopened after a failure.
         self.file = None;
         self.file = Some(prepare(&self.path, 0)?);
@@ -148,14 +156,17 @@ impl JournalFile {
             self.file = self.file.take().or_else(|| prepare(&self.path, 0).ok());
             return Ok(());
         }
+
         let file = match self.file.take() {
             Some(file) => file,
             None => prepare(&self.path, JOURNAL_BYTES)?,
         };
+
         // The handle is only restored on success, so that the file is reopened after a failure.
         file.write_all_at(&[0; FILE_HEADER_BYTES], 0)?;
         file.sync_data()?;
-        (self.file, self.len) = (Some(file), 0);
+        self.file = Some(file);
+        self.len = 0;
         Ok(())
     }
 }
@@ -167,13 +178,12 @@ impl Record {
         std::iter::from_fn(move || {
             let [space, has_value] = fields.take()?;
             let space = Space::ALL.into_iter().find(|known| *known as u8 == space)?;
-            let (key_len, value_len) = (
-                u32::from_be_bytes(fields.take()?),
-                u32::from_be_bytes(fields.take()?),
-            );
+            let key_len = u32::from_be_bytes(fields.take()?);
+            let value_len = u32::from_be_bytes(fields.take()?);
             let (key, rest) = fields.0.split_at_checked(key_len as usize)?;
             let (value, rest) = rest.split_at_checked(value_len as usize)?;
             fields.0 = rest;
+
             Some(OpRef {
                 space,
                 key,
@@ -193,20 +203,20 @@ fn read_records(bytes: &[u8]) -> (Vec<Record>, u64) {
     let Some(salt) = fields.u64() else {
         return (records, 0);
     };
+
     let mut end = FILE_HEADER_BYTES;
     while let Some(record) = read_record(&mut fields, salt) {
         end += RECORD_HEADER_BYTES + record.rows.len();
         records.push(record);
     }
+
     (records, end as u64)
 }
 
 fn read_record(fields: &mut FieldReader<'_>, salt: u64) -> Option<Record> {
-    let (len, number, sum) = (
-        u32::from_be_bytes(fields.take()?),
-        fields.u64()?,
-        fields.u64()?,
-    );
+    let len = u32::from_be_bytes(fields.take()?);
+    let number = fields.u64()?;
+    let sum = fields.u64()?;
     let (rows, rest) = fields.0.split_at_checked(len as usize)?;
     fields.0 = rest;
     if checksum(salt, number, rows) != sum {
@@ -245,6 +255,7 @@ fn prepare(path: &Path, len: u64) -> io::Result<File> {
         }
         sync_parent(path)?;
     }
+
     Ok(file)
 }
 
@@ -290,27 +301,33 @@ mod tests {
         };
         let (mut file, found) = JournalFile::open(&path).unwrap();
         assert!(found.is_empty() && file.is_clear());
+
         for number in 1..=5 {
             file.append(number, &batch(number)).unwrap();
         }
+
         let (_, found) = JournalFile::open(&path).unwrap();
         for (record, number) in found.iter().zip(1..) {
             let written = batch(number);
             assert!(record.ops().eq(written.sorted()), "{number}");
         }
+
         // Reuse the file for fewer commits, so that well-formed stale records follow them.
         let len = file.len();
         file.clear().unwrap();
         assert_eq!(numbers(), [0_u64; 0]);
+
         file.append(6, &batch(1)).unwrap();
         file.append(7, &batch(2)).unwrap();
         assert_eq!(numbers(), [6, 7]);
         assert_eq!(std::fs::metadata(&path).unwrap().len(), JOURNAL_BYTES);
+
         // A flipped bit ends the replay at that record.
         let mut bytes = std::fs::read(&path).unwrap();
         bytes[(file.len() - 1) as usize] ^= 1;
         std::fs::write(&path, &bytes).unwrap();
         assert_eq!(numbers(), [6]);
+
         bytes.truncate(len as usize / 8);
         std::fs::write(&path, &bytes).unwrap();
         assert!(numbers().len() < 2);
@@ -321,6 +338,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("journal");
         let (mut file, _) = JournalFile::open(&path).unwrap();
+
         // Make writes fail with a read-only handle.
         file.file = Some(File::open(&path).unwrap());
         assert!(
@@ -328,6 +346,7 @@ mod tests {
             "a failed append may have left data"
         );
         assert!(file.clear().is_err() && !file.is_clear());
+
         // The next attempt reopens the file and succeeds.
         file.clear().unwrap();
         file.append(1, &batch(2)).unwrap();

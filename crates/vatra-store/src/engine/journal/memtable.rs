@@ -70,6 +70,7 @@ impl Memtable {
                 }
             }
         }
+
         batch
     }
 }
@@ -99,6 +100,7 @@ impl EngineSnapshot for MemtableSnapshot {
         if rows.is_empty() || range.is_empty() {
             return self.base.scan(space, range, direction, visit);
         }
+
         let mut recent = rows.range::<[u8], _>((bound(range.from), bound(range.to)));
         let mut next = || match direction {
             Direction::Forward => recent.next(),
@@ -106,6 +108,7 @@ impl EngineSnapshot for MemtableSnapshot {
         };
         let mut head = next();
         let mut is_stopped = false;
+
         // Merge the two sorted sequences. On equal keys, the memtable row replaces the engine's.
         self.base.scan(space, range, direction, &mut |key, value| {
             while let Some((recent_key, row)) = head {
@@ -116,6 +119,7 @@ impl EngineSnapshot for MemtableSnapshot {
                 if order == Ordering::Greater {
                     break;
                 }
+
                 head = next();
                 if let Some(value) = &row.value
                     && visit(recent_key, value).is_break()
@@ -123,10 +127,12 @@ impl EngineSnapshot for MemtableSnapshot {
                     is_stopped = true;
                     return ControlFlow::Break(());
                 }
+
                 if order == Ordering::Equal {
                     return ControlFlow::Continue(());
                 }
             }
+
             let flow = visit(key, value);
             is_stopped = flow.is_break();
             flow

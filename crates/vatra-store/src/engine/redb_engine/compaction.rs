@@ -50,7 +50,9 @@ impl RedbEngine {
         let old = guarded("the database file", || self.copy_and_replace(path));
         *self.writer.lock() = None;
         remove_copy(path);
-        let (old, since) = (old?, Instant::now());
+
+        let old = old?;
+        let since = Instant::now();
         while Arc::strong_count(&old.readers) > 1 && since.elapsed() < READER_DRAIN_TIMEOUT {
             std::thread::sleep(Duration::from_millis(10));
         }
@@ -133,6 +135,7 @@ fn copy_rows(
                 if batch.byte_len() >= COPY_BATCH_BYTES && added.is_ok() {
                     added = add(&std::mem::take(&mut batch));
                 }
+
                 if added.is_ok() {
                     ControlFlow::Continue(())
                 } else {

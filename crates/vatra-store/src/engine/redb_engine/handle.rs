@@ -72,6 +72,7 @@ impl RedbFile {
         if self.is_usable(&handle) {
             return Ok(handle);
         }
+
         drop(handle);
         let mut handle = self.write();
         if !self.is_usable(&handle) {
@@ -80,6 +81,7 @@ impl RedbFile {
             // The rollback is applied only to the in-memory overlay.
             self.roll_back(&handle)?;
         }
+
         drop(handle);
         let handle = self.read();
         if self.is_usable(&handle) {
@@ -96,11 +98,14 @@ impl RedbFile {
         if handle.access == Access::Write {
             return Ok(handle);
         }
+
         drop(handle);
+
         // Keep the readers' handle open, so that reads continue if this call fails or blocks. Opening only rewrites the
         // header, unchanged.
         let database = open_database(&self.open, Access::Write)?;
         let mut handle = self.write();
+
         // Close the old handle: from here on, pages that older snapshots reference may be overwritten.
         handle.close();
         handle.set(database, Access::Write);
@@ -108,6 +113,7 @@ impl RedbFile {
         *self.pending_rollback() = None;
         drop(handle);
         let handle = self.read();
+
         // A reader may have invalidated the handle in the meantime.
         if self.is_usable(&handle) && handle.access == Access::Write {
             Ok(handle)
@@ -144,12 +150,14 @@ impl RedbFile {
         let Some(inverse) = &*pending else {
             return Ok(());
         };
+
         let result = guarded("the database file", || {
             handle.write(inverse).map_err(|failed| failed.error)
         });
         if result.is_err() {
             self.mark_dead(handle.generation);
         }
+
         result
     }
 
@@ -200,6 +208,7 @@ impl Handle {
         if let Some(view) = &*cached {
             return Ok(Arc::clone(view));
         }
+
         let transaction = guarded("the database file", || {
             self.database().begin_read().map_err(classify)
         })?;
@@ -280,10 +289,12 @@ pub(super) fn create_missing_tables(database: &Database) -> Result<(), EngineErr
     if tables_present == Space::COUNT {
         return Ok(());
     }
+
     let mut transaction = database.begin_write().map_err(classify)?;
     transaction.set_quick_repair(true);
     for space in Space::ALL {
         transaction.open_table(table(space)).map_err(classify)?;
     }
+
     transaction.commit().map_err(classify)
 }

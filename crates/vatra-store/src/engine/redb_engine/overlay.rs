@@ -43,6 +43,7 @@ impl<B: StorageBackend> Overlay<B> {
                 "the file is empty",
             ));
         }
+
         let state = State {
             len,
             base_len: len,
@@ -76,6 +77,7 @@ impl<B: StorageBackend> Overlay<B> {
             .min(out.len());
         let (own, past) = out.split_at_mut(available);
         past.fill(0);
+
         if own.is_empty() {
             Ok(())
         } else {
@@ -114,12 +116,14 @@ impl<B: StorageBackend> StorageBackend for Overlay<B> {
         {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
+
         // Skip the disk if the overlay covers the range, so that the read succeeds even if the disk fails reads.
         let is_covered = split_by_block(offset, out.len())
             .all(|(number, ..)| state.blocks.contains_key(&number));
         if !is_covered {
             self.read_base(state.base_len, offset, out)?;
         }
+
         for (number, within, range) in split_by_block(offset, out.len()) {
             if let Some(block) = state.blocks.get(&number) {
                 let count = range.len();
@@ -134,14 +138,17 @@ impl<B: StorageBackend> StorageBackend for Overlay<B> {
         if len < state.len {
             let kept = len.div_ceil(BLOCK_BYTES as u64);
             state.blocks.split_off(&kept);
-            let (last, within) = (len / BLOCK_BYTES as u64, len % BLOCK_BYTES as u64);
+            let last = len / BLOCK_BYTES as u64;
+            let within = len % BLOCK_BYTES as u64;
             if let Some(block) = state.blocks.get_mut(&last) {
                 block
                     [usize::try_from(within).expect("offset should be less than the block size")..]
                     .fill(0);
             }
+
             state.base_len = state.base_len.min(len);
         }
+
         state.len = len;
         Ok(())
     }
@@ -166,6 +173,7 @@ impl<B: StorageBackend> StorageBackend for Overlay<B> {
             };
             block[within..within + range.len()].copy_from_slice(&data[range]);
         }
+
         state.len = state.len.max(offset + data.len() as u64);
         Ok(())
     }
@@ -202,22 +210,30 @@ mod tests {
             file.write(0, bytes).unwrap();
             file
         };
-        let (plain, overlay) = (file(&base), Overlay::new(file(&base)).unwrap());
+
+        let plain = file(&base);
+        let overlay = Overlay::new(file(&base)).unwrap();
         let same = |step: &str| {
             let len = usize::try_from(plain.len().unwrap()).unwrap();
             assert_eq!(overlay.len().unwrap(), len as u64, "{step}");
-            let (mut expected, mut found) = (vec![0; len], vec![1; len]);
+
+            let mut expected = vec![0; len];
+            let mut found = vec![1; len];
             plain.read(0, &mut expected).unwrap();
             overlay.read(0, &mut found).unwrap();
             assert!(expected == found, "{step}");
-            let (from, to) = (len / 3, len / 3 + len / 2);
+
+            let from = len / 3;
+            let to = len / 3 + len / 2;
             overlay.read(from as u64, &mut found[from..to]).unwrap();
             assert!(expected == found, "{step}: partial read");
         };
+
         let both = |change: &dyn Fn(&dyn StorageBackend)| {
             change(&plain);
             change(&overlay);
         };
+
         same("untouched");
         both(&|file| file.write(10, &[7; 300]).unwrap());
         same("partial block");
@@ -227,16 +243,19 @@ mod tests {
         });
         same("across blocks");
         both(&|file| file.set_len(2 * BLOCK_BYTES as u64 + 5).unwrap());
+
         same("truncated");
         both(&|file| file.set_len(7 * BLOCK_BYTES as u64).unwrap());
         same("extended after truncation");
         both(&|file| file.write(6 * BLOCK_BYTES as u64 + 1, &[9; 5]).unwrap());
         same("past the end of the base file");
+
         let mut below = vec![0; base.len()];
         overlay.base.read(0, &mut below).unwrap();
         assert!(below == base);
         let mut past = [0; 2];
         assert!(overlay.read(7 * BLOCK_BYTES as u64 - 1, &mut past).is_err());
+
         overlay.close().unwrap();
         assert!(
             overlay.read(0, &mut past).is_err(),

@@ -60,6 +60,7 @@ impl FaultDisk {
                 }
             }
         }
+
         // Assume that length changes are journalled in order, as on ext4.
         image.resize(state.visible.len().max(image.len()), 0);
         let state = FaultState {
@@ -105,6 +106,7 @@ impl redb::StorageBackend for FaultDisk {
         if state.reads_fail {
             return Err(io::Error::other("simulated read failure"));
         }
+
         let bytes = state
             .visible
             .get(offset..offset + out.len())
@@ -132,12 +134,14 @@ impl redb::StorageBackend for FaultDisk {
         let offset = usize::try_from(offset).unwrap();
         let mut state = self.state();
         state.change()?;
+
         if state
             .capacity
             .is_some_and(|capacity| offset + data.len() > capacity)
         {
             return Err(io::ErrorKind::StorageFull.into());
         }
+
         write_at(&mut state.visible, offset, data);
         state.pending.push((offset, data.to_vec()));
         Ok(())
@@ -192,6 +196,7 @@ fn count_complete_batches(engine: &RedbEngine) -> u64 {
             Some(number.to_be_bytes().to_vec())
         );
     }
+
     assert_eq!(snapshot.len(Space::Ids).unwrap(), count);
     let latest = snapshot.get(Space::Meta, b"latest").unwrap();
     assert_eq!(
@@ -201,6 +206,7 @@ fn count_complete_batches(engine: &RedbEngine) -> u64 {
             .map(|latest| latest.to_be_bytes().to_vec())
     );
     assert_eq!(snapshot.len(Space::Index).unwrap(), count.min(1));
+
     count
 }
 
@@ -216,11 +222,13 @@ fn power_failure_preserves_acknowledged_commits_and_atomicity() {
             engine.commit(&numbered(acknowledged)).unwrap();
             acknowledged += 1;
         }
+
         let now = disk.state().changes;
         disk.state().power_until = Some(now + rng.below(40) as u64);
         while engine.commit(&numbered(acknowledged)).is_ok() {
             acknowledged += 1;
         }
+
         let image = disk.after_power_cut(&mut rng);
         drop(engine);
         let count = count_complete_batches(&image.engine().unwrap());
@@ -230,6 +238,7 @@ fn power_failure_preserves_acknowledged_commits_and_atomicity() {
         );
         in_flight_survived += count - acknowledged;
     }
+
     assert!(
         in_flight_survived > 0,
         "some failures must occur after the in-flight commit is durable"
@@ -246,6 +255,7 @@ fn commit_that_fails_at_any_write_is_never_visible() {
             for number in 0..3 {
                 engine.commit(&numbered(number)).unwrap();
             }
+
             let before = disk.state().changes;
             disk.state().failing_change = Some(before + failing);
             let result = engine.commit(&numbered(3));
@@ -253,13 +263,16 @@ fn commit_that_fails_at_any_write_is_never_visible() {
                 assert!(failing > 5, "a commit must make several writes");
                 break;
             }
+
             failures += 1;
             assert!(matches!(result, Err(EngineError::Io(_))), "{result:?}");
+
             if !cached_pages_are_kept {
                 let mut state = disk.state();
                 state.visible = state.durable.clone();
                 state.pending.clear();
             }
+
             assert_eq!(
                 count_complete_batches(&engine),
                 3,
@@ -272,15 +285,18 @@ fn commit_that_fails_at_any_write_is_never_visible() {
                     ..
                 }
             ));
+
             let rejected = engine.commit(&numbered(3));
             assert!(
                 matches!(rejected, Err(EngineError::ReadOnly(ReadOnlyReason::Io))),
                 "{rejected:?}"
             );
+
             engine.breaker.probe_now();
             engine.commit(&numbered(3)).unwrap();
             engine.commit(&numbered(4)).unwrap();
             assert_eq!(engine.health(), Health::Writable);
+
             drop(engine);
             assert_eq!(
                 count_complete_batches(&disk.engine().unwrap()),
@@ -288,6 +304,7 @@ fn commit_that_fails_at_any_write_is_never_visible() {
                 "change {failing}"
             );
         }
+
         assert!(failures > 5, "a commit must make several writes");
     }
 }
@@ -300,6 +317,7 @@ fn failed_commit_that_reached_disk_is_rolled_back() {
     engine.commit(&numbered(0)).unwrap();
     let before = disk.state().changes;
     engine.commit(&numbered(1)).unwrap();
+
     let changes_per_commit = disk.state().changes - before;
     let mut landed = 0;
     for failing in changes_per_commit / 2..=changes_per_commit {
@@ -308,6 +326,7 @@ fn failed_commit_that_reached_disk_is_rolled_back() {
         engine.commit(&numbered(0)).unwrap();
         let before = disk.state().changes;
         disk.state().failing_change = Some(before + failing);
+
         if engine.commit(&numbered(1)).is_err() {
             assert_eq!(count_complete_batches(&engine), 1, "change {failing}");
             drop(engine);
@@ -315,6 +334,7 @@ fn failed_commit_that_reached_disk_is_rolled_back() {
             landed += count_complete_batches(&disk.engine().unwrap()) - 1;
         }
     }
+
     assert!(
         landed > 0,
         "no failed batch reached the disk, so the rollback was not exercised"
@@ -327,6 +347,7 @@ fn full_disk_rejects_commits_serves_reads_and_recovers() {
     let engine = disk.engine().unwrap();
     let size = disk.state().visible.len();
     disk.state().capacity = Some(size);
+
     let mut count = 0;
     let error = loop {
         match engine.commit(&numbered(count)) {
@@ -336,6 +357,7 @@ fn full_disk_rejects_commits_serves_reads_and_recovers() {
     };
     assert!(matches!(error, EngineError::Full(_)), "{error}");
     assert_eq!(count_complete_batches(&engine), count);
+
     for _ in 0..3 {
         engine.breaker.probe_now();
         // Each attempt may reuse a little space that the previous one released.
@@ -348,6 +370,7 @@ fn full_disk_rejects_commits_serves_reads_and_recovers() {
         assert!(matches!(error, EngineError::Full(_)), "{error:?}");
         assert_eq!(count_complete_batches(&engine), count);
     }
+
     assert!(matches!(
         engine.health(),
         Health::ReadOnly {
@@ -355,6 +378,7 @@ fn full_disk_rejects_commits_serves_reads_and_recovers() {
             ..
         }
     ));
+
     disk.state().capacity = None;
     engine.breaker.probe_now();
     engine.commit(&numbered(count)).unwrap();
@@ -365,6 +389,7 @@ fn full_disk_rejects_commits_serves_reads_and_recovers() {
 #[test]
 fn unwritable_disk_serves_reads_and_recovers() {
     use io::ErrorKind::{Other, PermissionDenied, QuotaExceeded, ReadOnlyFilesystem, StorageFull};
+
     for (kind, expected) in [
         (Other, ReadOnlyReason::Io),
         (ReadOnlyFilesystem, ReadOnlyReason::ReadOnly),
@@ -377,6 +402,7 @@ fn unwritable_disk_serves_reads_and_recovers() {
         for number in 0..3 {
             engine.commit(&numbered(number)).unwrap();
         }
+
         for is_restarted in [false, true] {
             disk.state().write_error = Some(kind);
             if is_restarted {
@@ -385,6 +411,7 @@ fn unwritable_disk_serves_reads_and_recovers() {
             } else {
                 engine.commit(&numbered(3)).unwrap_err();
             }
+
             let snapshot = engine.snapshot().unwrap();
             let written = disk.state().visible.clone();
             for _ in 0..3 {
@@ -396,6 +423,7 @@ fn unwritable_disk_serves_reads_and_recovers() {
                 engine.commit(&numbered(3)).unwrap_err();
                 assert_eq!(count_complete_batches(&engine), 3, "{kind}");
             }
+
             assert_eq!(
                 snapshot.len(Space::Entries).unwrap(),
                 3,
@@ -405,15 +433,14 @@ fn unwritable_disk_serves_reads_and_recovers() {
                 written == disk.state().visible,
                 "the file must not change under readers"
             );
+
             disk.state().write_error = None;
             engine.breaker.probe_now();
             engine.commit(&Batch::new()).unwrap();
-            assert_eq!(
-                (engine.health(), count_complete_batches(&engine)),
-                (Health::Writable, 3),
-                "{kind}"
-            );
+            assert_eq!(engine.health(), Health::Writable, "{kind}");
+            assert_eq!(count_complete_batches(&engine), 3, "{kind}");
         }
+
         engine.commit(&numbered(3)).unwrap();
         drop(engine);
         assert_eq!(count_complete_batches(&disk.engine().unwrap()), 4, "{kind}");
@@ -425,6 +452,7 @@ fn reads_resume_after_disk_recovers() {
     let disk = FaultDisk::default();
     let engine = disk.engine().unwrap();
     engine.commit(&numbered(0)).unwrap();
+
     let fails = |fails: bool| {
         let mut state = disk.state();
         (state.reads_fail, state.write_error) = (fails, fails.then_some(io::ErrorKind::Other));
@@ -432,8 +460,10 @@ fn reads_resume_after_disk_recovers() {
     fails(true);
     engine.commit(&numbered(1)).unwrap_err();
     assert!(engine.snapshot().is_err());
+
     fails(false);
     assert_eq!(count_complete_batches(&engine), 1);
+
     engine.breaker.probe_now();
     engine.commit(&numbered(1)).unwrap();
     assert_eq!(count_complete_batches(&engine), 2);
@@ -444,12 +474,14 @@ fn failed_read_does_not_block_commits() {
     let temp = tempfile::tempdir().unwrap();
     let engine = RedbEngine::open(&temp.path().join("store.redb"), 4 * 1024 * 1024).unwrap();
     engine.commit(&numbered(0)).unwrap();
+
     for number in 1..3 {
         // As after a bad sector with no read since: the invalidated handle still holds the file lock.
         let generation = engine.shared.readable().unwrap().generation;
         engine.shared.mark_dead(generation);
         engine.commit(&numbered(number)).unwrap();
     }
+
     assert_eq!(count_complete_batches(&engine), 3);
 }
 
@@ -485,8 +517,10 @@ fn reads_are_monotonic_across_failed_commits() {
                         Err(error) => panic!("{error}"),
                     }
                 }
+
                 Ok(())
             });
+
             for number in 0..3 {
                 for changes in 0.. {
                     let now = disk.state().changes;
@@ -498,6 +532,7 @@ fn reads_are_monotonic_across_failed_commits() {
                     }
                 }
             }
+
             is_done.store(true, Ordering::Release);
             assert_eq!(
                 reader.join().unwrap(),
@@ -514,10 +549,12 @@ fn snapshot_from_before_failure_never_returns_wrong_data() {
     let disk = FaultDisk::default();
     let engine = disk.engine().unwrap();
     engine.commit(&numbered(0)).unwrap();
+
     let old = engine.snapshot().unwrap();
     let before = disk.state().changes;
     disk.state().failing_change = Some(before + 1);
     engine.commit(&numbered(1)).unwrap_err();
+
     // The old snapshot may still serve cached pages, but never different data.
     match old.get(Space::Entries, &0_u64.to_be_bytes()) {
         Ok(found) => assert_eq!(found, Some(value(0))),
@@ -533,6 +570,7 @@ fn bit_flips_and_truncation_cause_errors_not_panics() {
     for number in 0..40 {
         engine.commit(&numbered(number)).unwrap();
     }
+
     drop(engine);
     let intact = disk.state().visible.clone();
     let mut rng = Random(7);
@@ -545,6 +583,7 @@ fn bit_flips_and_truncation_cause_errors_not_panics() {
             let byte = rng.below(image.len().min(400 * 1024));
             image[byte] ^= 1 << rng.below(8);
         }
+
         let state = FaultState {
             durable: image.clone(),
             visible: image,
@@ -562,11 +601,13 @@ fn bit_flips_and_truncation_cause_errors_not_panics() {
                 continue;
             }
         };
+
         for space in Space::ALL {
             let Ok(snapshot) = engine.snapshot() else {
                 errors += 1;
                 continue;
             };
+
             let mut ignore = |_: &[u8], _: &[u8]| ControlFlow::Continue(());
             errors += usize::from(
                 snapshot
@@ -574,8 +615,10 @@ fn bit_flips_and_truncation_cause_errors_not_panics() {
                     .is_err(),
             );
         }
+
         let _ = engine.commit(&numbered(40));
     }
+
     assert!(
         errors > 0,
         "some corruption must hit the engine's data structures"
@@ -591,14 +634,15 @@ fn cursor_is_not_used_after_corrupt_last_row() {
     let mut table = transaction.open_table(table(Space::Stream)).unwrap();
     let mut append = |first: u8, is_intact: bool| {
         let mut batch = Batch::new();
-        (first..first + 20).for_each(|key| {
-            crate::recent::put_checksummed(&mut batch, Space::Stream, &[key], b"row")
-        });
+        for key in first..first + 20 {
+            crate::recent::put_checksummed(&mut batch, Space::Stream, &[key], b"row");
+        }
         if !is_intact {
             batch.put(Space::Stream, &[first + 19], b"row without a checksum");
         }
         try_append(&mut table, &batch.sorted()).unwrap()
     };
+
     assert_eq!(
         [append(0, true), append(20, false), append(40, true)],
         [true, true, false]

@@ -41,6 +41,7 @@ impl SyncedFiles {
             blobs: BTreeSet::new(),
             blobs_changed: None,
         };
+
         File::open(path.join("conf"))?.sync_all()?;
         files.sync(path)?;
         durable_file::sync_directory(path)?;
@@ -64,12 +65,15 @@ impl SyncedFiles {
                         Err(error) => return Err(error),
                     }
                 }
+
                 present.insert(name);
             }
+
             durable_file::sync_directory(&blobs)?;
             self.blobs = present;
             self.blobs_changed = Some(changed);
         }
+
         self.log.sync_data()
     }
 }
@@ -89,6 +93,7 @@ pub(super) fn open_database(
             .open()
             .map_err(classify)
     })?;
+
     let files = SyncedFiles::open(path).map_err(from_io)?;
     Ok((database, files))
 }
@@ -142,6 +147,7 @@ mod tests {
         let mut sleeps = 0;
         await_lock(&log, || sleeps += 1);
         assert_eq!(sleeps, LOCK_TRIES_MAX, "sled must lock this file");
+
         drop(open);
         let take = || {
             let held = File::open(&log).unwrap();

@@ -37,6 +37,7 @@ impl Driver {
             .filter(|node| *node != own && !self.desired.cut.contains(*node))
             .collect();
         let before = std::mem::replace(&mut self.admitted, admitted);
+
         let linked: BTreeSet<NodeKey> = self.state.values().map(|state| state.link.node).collect();
         for node in linked {
             let was_allowed = before.contains(&node) && !self.admitted.contains(&node);
@@ -50,6 +51,7 @@ impl Driver {
                 self.perform(actions);
             }
         }
+
         self.histories
             .retain(|node, _| self.admitted.contains(node));
         self.plan_dials();
@@ -86,6 +88,7 @@ impl Driver {
                 RejectReason::NotAllowed
             });
         }
+
         let of_peer = self
             .state
             .values()
@@ -96,6 +99,7 @@ impl Driver {
             .links_max
             .saturating_mul(2)
             .saturating_add(CONNECTIONS_SPARE);
+
         let is_provisional = !self.admitted.contains(&node);
         if of_peer >= CONNECTIONS_PER_PEER_MAX
             || self.state.len() >= connections_max
@@ -124,6 +128,7 @@ impl Driver {
                 None if self.desired.cut.contains_unlisted() => continue,
                 None => Destination::Address(peer.address.clone()),
             };
+
             if peer.dial {
                 let addresses = plan.entry(to).or_default();
                 if addresses.len() < ADDRESSES_PER_PEER_MAX && !addresses.contains(&peer.address) {
@@ -131,6 +136,7 @@ impl Driver {
                 }
             }
         }
+
         self.selector.reserve_for(configured);
         self.update_dialled_addresses();
         self.shared
@@ -172,10 +178,12 @@ impl Driver {
             // operation.
             return tracing::debug!(%node, %remote, "rejected excess connection");
         }
+
         increment(&self.shared.totals.rejected);
         let Some(rejections) = self.rejections.record(Instant::now(), node) else {
             return;
         };
+
         tracing::debug!(%node, %remote, %reason, count = rejections, "rejected connection");
         let event = LinkEvent::Rejected {
             node,
@@ -183,6 +191,7 @@ impl Driver {
             reason,
             count: rejections,
         };
+
         if self.pending_events.len() < PENDING_EVENTS_MAX {
             self.pending_events.push_back(PendingEvent {
                 event,

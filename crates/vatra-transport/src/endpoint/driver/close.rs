@@ -85,6 +85,7 @@ impl Driver {
         else {
             return;
         };
+
         let lost = actions.iter().find_map(|action| match action {
             Action::Down(link, DownReason::Replaced) => self.state.get(link),
             _ => None,
@@ -92,7 +93,10 @@ impl Driver {
         let Some(before) = lost.filter(|held| held.is_contested_by(new)) else {
             return;
         };
-        let (node, holders) = (new.link.node, [before.link.remote, new.link.remote]);
+
+        let node = new.link.node;
+        let holders = [before.link.remote, new.link.remote];
+
         // Every peer derives its rank from the same key order, so adjacent peers favour different processes.
         let own = self.shared.node();
         let rank = self
@@ -102,6 +106,7 @@ impl Driver {
             .count();
         self.takeovers
             .record(now, node, holders, rank.is_multiple_of(2));
+
         if let Some(holders) = self.takeovers.holders(now, &node) {
             self.report_shared_key(node, holders, None);
         }

@@ -33,10 +33,9 @@ pub(super) enum DialResult {
 impl Dials {
     /// Cancels the attempts to the destinations that `is_obsolete` selects.
     pub(super) fn cancel(&mut self, is_obsolete: impl Fn(&Destination) -> bool) {
-        self.cancellations
-            .iter()
-            .filter(|(to, _)| is_obsolete(to))
-            .for_each(|(_, token)| token.cancel());
+        for (_, token) in self.cancellations.iter().filter(|(to, _)| is_obsolete(to)) {
+            token.cancel();
+        }
         self.cancellations.retain(|_, token| !token.is_cancelled());
     }
 }
@@ -63,7 +62,8 @@ impl Driver {
         };
         let history = expected.map(|node| self.history(node)).unwrap_or_default();
         let prefers_tcp = history.prefers_tcp() && self.network.upgrader.is_some();
-        let (network, segment_bytes) = (self.network.clone(), history.segment_bytes());
+        let network = self.network.clone();
+        let segment_bytes = history.segment_bytes();
         Race {
             network,
             expected,
@@ -100,6 +100,7 @@ impl Driver {
         let to = Destination::Node(state.link.node);
         let mut addresses = self.dialer.addresses(&to).to_vec();
         addresses.retain(|address| !state.foreign_addresses.contains(address));
+
         // Only the node that dialled knows the route. The other node can only offer a better transport.
         let position = |dialled| addresses.iter().position(|address| address == dialled);
         let current = Rank {
@@ -170,6 +171,7 @@ impl Driver {
     fn on_dial_failed(&mut self, attempt: Attempt, failures: &[DialFailure]) {
         let Attempt { to, effort, .. } = attempt;
         tracing::debug!(?to, ?failures, "dial failed");
+
         let is_slow = |failure: &DialFailure| {
             matches!(
                 failure.cause,
@@ -183,6 +185,7 @@ impl Driver {
         };
         self.dialer.attempt_ended(&to, outcome);
         increment(&self.shared.totals.dials_failed);
+
         let other = failures.iter().find_map(|failure| match failure.cause {
             DialError::WrongKey(node) => Some((node, failure.remote)),
             _ => None,
@@ -194,6 +197,7 @@ impl Driver {
             (Destination::Node(expected), Some((node, remote))) => {
                 let known = self.learned.len();
                 self.learned.retain(|_, answered| answered != expected);
+
                 if self.learned.len() < known {
                     // A learned address now belongs to a different node.
                     self.plan_dials();
@@ -206,6 +210,7 @@ impl Driver {
             }
             (_, None) => {}
         }
+
         // An attempt that left out the default TCP route would replace a complete report with a partial one.
         let is_complete = effort.tcp_source == Some(0) || other.is_some();
         if self.dialer.needs_connection(&to) && is_complete && !failures.is_empty() {

@@ -54,6 +54,7 @@ impl TcpListeners {
                 }
                 Err(error) => tracing::debug!(%error, "failed to accept TCP connection"),
             }
+
             tokio::time::sleep(ACCEPT_RETRY).await;
         }
     }
@@ -72,18 +73,14 @@ impl Driver {
     /// From half of the total limit, or at the limit of its source, the peer must first validate its address with a QUIC
     /// Retry. At the total limit, a known peer displaces another handshake, and any other connection is ignored.
     pub(super) fn on_incoming_quic(&mut self, incoming: quinn::Incoming) {
-        let (handshakes, pending_max) = (
-            &mut self.quic_handshakes,
-            self.limits.pending_incoming_max as usize,
-        );
+        let handshakes = &mut self.quic_handshakes;
+        let pending_max = self.limits.pending_incoming_max as usize;
         let source = handshakes.source(
             incoming.remote_address(),
             incoming.remote_address_validated(),
         );
-        let (is_allowed, pending) = (
-            handshakes.allows(Instant::now(), source),
-            handshakes.pending(),
-        );
+        let is_allowed = handshakes.allows(Instant::now(), source);
+        let pending = handshakes.pending();
         let has_room = pending < pending_max
             || handshakes.is_known(handshakes.source(incoming.remote_address(), true));
         if has_room && (!is_allowed || pending * 2 >= pending_max) && incoming.may_retry() {
@@ -97,6 +94,7 @@ impl Driver {
         } else {
             incoming.ignore();
         }
+
         increment(&self.shared.totals.packets_rejected);
     }
 

@@ -26,10 +26,12 @@ impl Driver {
         self.dials.tasks.abort_all();
         self.quic_handshakes.abort_all();
         self.tcp_handshakes.abort_all();
+
         let until = Instant::now() + DRAIN_TIMEOUT;
         while links.values().any(|link| !link.is_drained()) && Instant::now() < until {
             self.poll_reports(Duration::from_millis(5)).await;
         }
+
         // Closing discards unacknowledged data, so allow two round trips for the written frames to arrive.
         let rtt_max = links
             .values()
@@ -41,16 +43,19 @@ impl Driver {
         while !links.is_empty() && Instant::now() < arrived {
             self.poll_reports(Duration::from_millis(5)).await;
         }
+
         let closed = join_all(
             self.state
                 .values()
                 .map(|state| state.connection.close(CloseCode::Done)),
         );
+
         let nodes: Vec<NodeKey> = self.state.values().map(|state| state.link.node).collect();
         for node in nodes {
             let actions = self.selector.end_node(node, &DownReason::Shutdown);
             self.perform(actions);
         }
+
         // Wait until the close frames have been sent and the connections have drained.
         let _ = timeout(CLOSE_TIMEOUT, closed).await;
         for pending in self.pending_events.drain(..) {

@@ -35,16 +35,21 @@ fn run(
     let end = start + Duration::from_secs(seconds);
     let mut controllers = vec![BdpController::new(start, MTU as u16); senders];
     let mut in_flight = vec![0; senders];
+
     // The heap pops the largest item, so order by time remaining: (time until the end, sender, sent, arrived).
     let mut events = BinaryHeap::new();
-    let (mut now, mut free_at, mut count) = (start, start, 0_u64);
-    let (mut arrived, mut queued_max) = (vec![0_u64; senders], Duration::ZERO);
+    let mut now = start;
+    let mut free_at = start;
+    let mut count = 0_u64;
+    let mut arrived = vec![0_u64; senders];
+    let mut queued_max = Duration::ZERO;
     while now < end {
         change((now - start).as_secs(), &mut bottleneck);
         for sender in 0..senders {
             while in_flight[sender] + MTU <= controllers[sender].window() {
                 in_flight[sender] += MTU;
                 count += 1;
+
                 let queue_delay = free_at.saturating_duration_since(now);
                 let is_lost = queue_delay.as_secs_f64() * bottleneck.bytes_per_second
                     > bottleneck.queue_bytes
@@ -57,6 +62,7 @@ fn run(
                         queued_max = queued_max.max(queue_delay);
                     }
                 }
+
                 // A loss is detected shortly after the following packet is acknowledged.
                 let feedback_at = free_at.max(now)
                     + bottleneck.round_trip
@@ -73,11 +79,13 @@ fn run(
                 ));
             }
         }
+
         let Some((left, sender, sent, has_arrived)) = events.pop() else {
             break;
         };
         now = end - left;
         in_flight[sender] -= MTU;
+
         if has_arrived {
             controllers[sender].acknowledged(now, sent, MTU);
             controllers[sender].end_acks(now, false);
@@ -88,6 +96,7 @@ fn run(
             controllers[sender].on_congestion_event(now, sent, false, MTU);
         }
     }
+
     let total: u64 = arrived.iter().sum();
     let possible = bottleneck.bytes_per_second * seconds as f64 / 2.0;
     let shares = arrived
@@ -156,6 +165,7 @@ fn fast_links_are_saturated() {
             queue_bytes: 1e6,
             lost_one_in: 100,
         };
+
         let outcome = run(
             bottleneck,
             1,
@@ -178,6 +188,7 @@ fn controller_adapts_to_rtt_and_bandwidth_changes() {
         longer.utilisation > 0.85 && longer.queued_max < Duration::from_millis(700),
         "longer: {longer:?}"
     );
+
     let faster = run(satellite(), 1, 240, |second, bottleneck| {
         bottleneck.bytes_per_second = if second < 60 { 32_000.0 } else { 320_000.0 };
     });

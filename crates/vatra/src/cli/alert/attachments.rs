@@ -56,12 +56,14 @@ pub(super) fn attach(
         .context("the file name is not valid UTF-8")?;
     let content = input::read_bounded(&args.file, FILE_BYTES_MAX as u64)?;
     let api = target.connect()?;
-    let (id, bytes) = (api.alert_id(args.id)?, content.len() as u64);
+    let id = api.alert_id(args.id)?;
+    let bytes = content.len() as u64;
     let request = UploadAttachment {
         id,
         name: name.to_owned(),
         sha256: Some(hex::encode(Sha256::digest(&content))),
     };
+
     let bar = progress_bar(bytes);
     let receipt = wait(api.attach(
         request,
@@ -82,6 +84,7 @@ pub(super) fn list(args: &IdArgs, target: &Target, out: &mut Printer) -> anyhow:
         out.json(&attachments)?;
         return Ok(Exit::Success);
     }
+
     let row = |file: &AttachmentStatus| {
         let percent = |bytes: u64| format!("{}%", bytes * 100 / file.size.max(1));
         let incomplete = file
@@ -104,6 +107,7 @@ pub(super) fn list(args: &IdArgs, target: &Target, out: &mut Printer) -> anyhow:
             progress.join(", "),
         ]
     };
+
     out.line(&tlp::heading(attachments.tlp))?;
     out.table(
         &["sha256", "name", "size", "on this node", "incomplete at"],
@@ -124,16 +128,20 @@ pub(super) fn download(
             path.display()
         )));
     }
+
     let api = target.connect()?;
     let id = api.alert_id(args.id)?;
     let mut files = api.call(ListAttachments { id })?.items;
     files.retain(|file| file.name == args.attachment || file.sha256.starts_with(&args.attachment));
+
     let [file] = &files[..] else {
-        let (count, name) = (files.len(), &args.attachment);
+        let count = files.len();
+        let name = &args.attachment;
         return Err(usage(format!(
             "{count} attachments match {name:?}; use a hash from `vatra alert attachments {id}`"
         )));
     };
+
     let mut response = wait(api.download(DownloadAttachment {
         id,
         sha256: file.sha256.clone(),
@@ -143,6 +151,7 @@ pub(super) fn download(
         hex::encode(Sha256::digest(&content)) == file.sha256,
         "the download does not have the attachment's hash"
     );
+
     let mut saved = AtomicFile::create(path)?;
     saved
         .write_all(&content)

@@ -31,6 +31,7 @@ pub(crate) struct ReleaseArgs {
 pub(super) fn claim(args: &ClaimArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
     let api = target.connect()?;
     let id = api.alert_id(args.id)?;
+
     // A takeover must name the token of the claim that it replaces.
     let replaced = if args.take_over {
         api.call(ReadAlert { id })?.claim
@@ -70,5 +71,6 @@ pub(super) fn release(
         )?,
         None => out.line(&format!("{id} is not assigned"))?,
     }
+
     Ok(Exit::Success)
 }

@@ -67,6 +67,7 @@ pub(crate) fn run(args: &ImportArgs, target: &Target, out: &mut Printer) -> anyh
     if args.by_name && args.file == Path::new("-") {
         return Err(usage("--by-name requires a file, not standard input"));
     }
+
     let api = if args.dry_run {
         None
     } else {
@@ -104,6 +105,7 @@ fn import_file(
             file.display()
         );
     };
+
     let may_be_export = matches!(
         format,
         Format::Misp | Format::Stix | Format::Csaf | Format::Cap
@@ -134,6 +136,7 @@ fn import_file(
     let bar = progress_bar(|| import(&bytes, format, &defaults).count());
     let mut tally = Tally::new(bar.clone());
     let mut importer = import(&bytes, format, &defaults);
+
     // Unrelated lists often share a name such as `iocs.txt`, and must not replace each other.
     let is_by_content = matches!(format, Format::List | Format::Csv) && !args.by_name;
     let content_id =
@@ -206,19 +209,23 @@ fn send_all(
             }
         }
     }
+
     // Flush before applying withdrawals: a withdrawal may refer to an alert in the last batch.
     flush(&mut batch, api, tally)?;
     let Some(api) = api else { return Ok(()) };
     if withdrawn.is_empty() && restricted.is_empty() && importer.catalogue().is_none() {
         return Ok(());
     }
+
     let source = ImportedAlerts::new(api)?;
     for (item_ref, at, reason) in withdrawn {
         source.withdraw(&item_ref, at, reason.as_deref(), tally)?;
     }
+
     for item_ref in restricted {
         source.warn_if_still_active(&item_ref, tally)?;
     }
+
     if let Some(catalogue) = importer.catalogue()
         && !seen_ids.is_empty()
     {
@@ -233,6 +240,7 @@ fn flush(batch: &mut Batch, api: Option<&Api>, tally: &mut Tally) -> anyhow::Res
         tally.new += batch.len();
         return Ok(());
     };
+
     if batch.len() == 0 {
         Ok(())
     } else {
@@ -247,11 +255,13 @@ fn progress_bar(count: impl FnOnce() -> usize) -> ProgressBar {
     if !print::stderr_is_terminal() {
         return ProgressBar::with_draw_target(None, ProgressDrawTarget::hidden());
     }
+
     let bar = ProgressBar::new(count() as u64);
     let template = "{bar:40} {human_pos}/{human_len} alerts, {per_sec}, {eta} remaining";
     if let Ok(style) = ProgressStyle::with_template(template) {
         bar.set_style(style);
     }
+
     bar.enable_steady_tick(TICK);
     bar
 }

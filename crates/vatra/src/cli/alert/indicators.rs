@@ -35,6 +35,7 @@ pub(crate) fn run(
     if args.csv && out.is_json() {
         return Err(usage("--csv cannot be used with --json"));
     }
+
     let api = target.connect()?;
     let IndicatorPage {
         tlp,
@@ -55,12 +56,14 @@ pub(crate) fn run(
         )?;
         print::note(&format!("{} indicators", items.len()));
     }
+
     if missing > 0 {
         print::warning(&format!(
             "{missing} of {total} indicators have not been replicated to this node yet"
         ));
         return Ok(Exit::Partial);
     }
+
     Ok(Exit::Success)
 }
 
@@ -82,6 +85,7 @@ fn to_csv(items: &[Indicator], label: &str) -> String {
             last_seen,
             comment,
         } = item;
+
         let cells = [
             flat(iid),
             flat(kind),
@@ -133,6 +137,7 @@ pub(super) fn fetch_all(id: RecordId, api: &Api) -> anyhow::Result<IndicatorPage
             ..page
         };
     }
+
     Ok(all)
 }
 

@@ -49,17 +49,21 @@ impl PasteArgs {
         if path == Path::new("-") && json_file == Some(path) {
             return Err(usage("--paste and --file cannot both read standard input"));
         }
+
         let extraction = extract(&String::from_utf8_lossy(&input::read_bounded(
             path,
             EXTRACT_BYTES_MAX as u64,
         )?));
         if extraction.found.is_empty() && extraction.vulnerabilities.is_empty() {
-            rejections(&extraction).for_each(|line| print::note(&line));
+            for line in rejections(&extraction) {
+                print::note(&line);
+            }
             bail!(
                 "{}: found no valid indicator or CVE ID; nothing was changed",
                 path.display()
             );
         }
+
         Ok(Some(Paste {
             extraction,
             listed: BTreeSet::new(),
@@ -146,6 +150,7 @@ impl Paste {
                 Some(warning) => format!("context only: {warning}"),
                 None => String::new(),
             };
+
             vec![
                 line.to_string(),
                 observable.type_name().to_owned(),
@@ -153,6 +158,7 @@ impl Paste {
                 note,
             ]
         };
+
         let Extraction {
             found,
             vulnerabilities,
@@ -166,6 +172,7 @@ impl Paste {
         if !vulnerabilities.is_empty() {
             lines.push(format!("vulnerabilities: {}", vulnerabilities.join(", ")));
         }
+
         let context = self
             .new_values()
             .filter(|found| found.warning.is_some())
@@ -188,9 +195,11 @@ impl Paste {
         if self.is_accepted {
             return Ok(());
         }
+
         let no_terminal =
             "no terminal to confirm at; nothing was changed, so check the preview and add --yes";
         ensure!(print::stderr_is_terminal(), no_terminal);
+
         let is_confirmed = if io::stdin().is_terminal() {
             input::confirm(question, io::stdin())?
         } else {

@@ -105,10 +105,12 @@ pub(crate) fn publish(
     if args.file.is_none() {
         check_required_fields(&alert)?;
     }
+
     args.to.add_to(&mut alert);
     if let Some(paste) = &paste {
         paste.add_to(&mut alert);
     }
+
     let api = target.connect()?;
     let body = input::parse_draft(alert, AlertDraft::from_json)?;
     if args.dry_run {
@@ -118,6 +120,7 @@ pub(crate) fn publish(
         print_preview(&wait(api.preview(body))?, out)?;
         return Ok(Exit::Success);
     }
+
     if let Some(paste) = paste {
         let question = format!("Publish the alert as {}?", tlp_label(body.tlp));
         paste.confirm(&question, out)?;
@@ -133,6 +136,7 @@ pub(crate) fn publish(
         republish: args.republish,
         body,
     };
+
     let outcome = api.call(request).inspect_err(|error| {
         // The node may have committed the alert before the connection failed, so a retry needs the same key.
         if matches!(error, Error::Unreachable { .. }) {
@@ -146,6 +150,7 @@ pub(crate) fn publish(
             .unexpected("it is a preview instead of a receipt")
             .into());
     };
+
     let verb = if receipt.created {
         "published"
     } else {
@@ -163,6 +168,7 @@ pub(crate) fn update(
     let mut paste = args.pasted.read(args.file.as_deref())?;
     let mut fields = input::read_object(args.file.as_deref())?;
     fields.extend(args.fields.to_json()?);
+
     let api = target.connect()?;
     let mut add = args.add.clone();
     if let Some(paste) = &mut paste {
@@ -172,17 +178,20 @@ pub(crate) fn update(
                 .elements()
                 .filter(|element| !args.add.contains(element)),
         );
+
         if fields.is_empty() && add.is_empty() && args.clear.is_empty() && args.remove.is_empty() {
             paste.print_preview(out)?;
             anyhow::bail!("the alert already has every value in the text; nothing was changed");
         }
     }
+
     let patch = input::patch(fields, &args.clear, &add, &args.remove)?;
     let id = api.alert_id(args.id)?;
     let body = input::parse_patch(patch, AlertPatch::from_json)?;
     if let Some(paste) = paste {
         paste.confirm(&format!("Update alert {id}?"), out)?;
     }
+
     print_receipt(
         &api.call(UpdateAlert {
             id,
@@ -220,18 +229,21 @@ pub(crate) fn readdress(
             result.receipt.id, result.receipt.position
         ),
     )?;
+
     if !result.left_out.is_empty() {
         print::warning(&format!(
             "the new alert omits what other members wrote in: {}",
             result.left_out.join(", ")
         ));
     }
+
     if !result.already_delivered_to.is_empty() {
         let members = print::flat(&result.already_delivered_to);
         print::warning(&format!(
             "already delivered to {members}: the old version cannot be recalled"
         ));
     }
+
     Ok(Exit::Success)
 }
 
@@ -244,6 +256,7 @@ fn check_required_fields(alert: &Map<String, Value>) -> anyhow::Result<()> {
     if missing.is_empty() {
         return Ok(());
     }
+
     Err(usage(format!(
         "missing required options: {} (or use --file)",
         missing.join(", ")

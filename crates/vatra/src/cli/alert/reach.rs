@@ -26,6 +26,7 @@ pub(crate) fn reach(args: &ReachArgs, target: &Target, out: &mut Printer) -> any
         out.json(&reach)?;
         return Ok(Exit::Success);
     }
+
     let (members, relays): (Vec<_>, Vec<_>) = reach.members.iter().partition(|member| member.reads);
     let delivered = members.iter().filter(|member| member.holds).count();
     let heading = format!("delivered to {delivered} of {} members", members.len());
@@ -34,6 +35,7 @@ pub(crate) fn reach(args: &ReachArgs, target: &Target, out: &mut Printer) -> any
         &["member", "node", "delivery", "reachability", "last seen"],
         members.into_iter().flat_map(rows).collect(),
     )?;
+
     if !relays.is_empty() {
         let codes: Vec<String> = relays
             .iter()
@@ -44,6 +46,7 @@ pub(crate) fn reach(args: &ReachArgs, target: &Target, out: &mut Printer) -> any
             codes.join(", ")
         )))?;
     }
+
     Ok(Exit::Success)
 }
 
@@ -60,6 +63,7 @@ fn rows(member: &MemberReach) -> Vec<Vec<String>> {
             last_seen(member.heard_at),
         ]];
     }
+
     let row = |node: &NodeReach| {
         vec![
             code.clone(),
@@ -121,6 +125,7 @@ mod tests {
             since: at,
             heard_at: at,
         };
+
         let delivery = vec![
             node(Delivery::Holds, Some(0), Reachability::Own, at),
             node(Delivery::Behind, Some(1), Reachability::Relayed, at),
@@ -135,6 +140,7 @@ mod tests {
             heard_at: None,
             delivery,
         };
+
         let rows: Vec<String> = rows(&member)
             .into_iter()
             .map(|row| row.join(" | "))
@@ -149,6 +155,7 @@ mod tests {
                 "LT | n | unknown | unreachable since startup | never",
             ]
         );
+
         let unknown = MemberReach {
             member: "PL".parse().unwrap(),
             holds: false,

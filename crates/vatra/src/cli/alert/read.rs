@@ -132,8 +132,10 @@ impl ListOptions {
         filters: &Filters,
         api: &Api,
     ) -> Result<PageResponse<AlertListItem>, Error> {
-        let (mut items, mut total, mut index_behind, limit) =
-            (Vec::new(), 0, false, self.limit as usize);
+        let mut items = Vec::new();
+        let mut total = 0;
+        let mut index_behind = false;
+        let limit = self.limit as usize;
         for severity in Severity::ALL.iter().rev() {
             // Keep querying after the limit is reached, because the remaining severities count towards the total.
             let wanted = limit.saturating_sub(items.len()).max(1);
@@ -142,6 +144,7 @@ impl ListOptions {
             index_behind |= page.index_behind;
             items.extend(page.items);
         }
+
         items.truncate(limit);
         Ok(PageResponse {
             items,
@@ -195,10 +198,12 @@ pub(super) fn print_page(page: &PageResponse<AlertListItem>, out: &mut Printer) 
     if out.is_json() {
         return out.json(page);
     }
+
     out.table(
         &["id", "owner", "severity", "status", "received", "title"],
         page.items.iter().map(row).collect(),
     )?;
+
     // The total of a search covers only the alerts that its last page scanned.
     let of_total = if page.total >= page.items.len() as u64 {
         format!(" of {}", page.total)
@@ -279,9 +284,11 @@ pub(crate) fn show(args: &ShowArgs, target: &Target, out: &mut Printer) -> anyho
                     })?
                     .items;
             }
+
             view::print(&alert, out)?;
         }
     }
+
     Ok(Exit::Success)
 }
 
@@ -310,9 +317,11 @@ fn attribution(item: &HistoryItem) -> String {
             names.insert(format!("\"{name}\""));
         }
     }
+
     if names.is_empty() {
         return token.to_owned();
     }
+
     format!(
         "{token} as {}",
         print::truncate(&Vec::from_iter(names).join(", "), NAMES_CHARS_MAX)
@@ -324,6 +333,7 @@ fn supplied_name(op: &HistoryOp) -> Option<String> {
     let (HistoryOp::Set { field, value } | HistoryOp::Add { field, value, .. }) = op else {
         return None;
     };
+
     match field.as_str() {
         "timeline" => {
             serde_json::from_str::<TimelineEntry>(value.as_str()?)
@@ -369,6 +379,7 @@ mod tests {
             "source": Source::default(), "log": LogId([0; _]), "seq": 1, "action": "edit", "ops": [
             {"op": "set", "field": "note", "value": "n"}, {"op": "add", "field": "advisories", "key": "u", "value": {}},
             {"op": "remove", "field": "advisories", "key": "v"}, {"op": "unknown"}]});
+
         let ops = "set note = n; add advisories u; remove advisories v; unknown operation";
         let expected = ["2026-11-24 02:30", "LT", "desk", "response(LT)", ops]
             .map(str::to_owned)

@@ -84,6 +84,7 @@ pub(crate) fn run(args: &RespondArgs, target: &Target, out: &mut Printer) -> any
         if_match: IfMatch::default(),
         body,
     })?;
+
     // The alert may have changed since the operator read it, so show what has been acknowledged.
     if acknowledges
         && !out.is_json()
@@ -100,6 +101,7 @@ pub(crate) fn run(args: &RespondArgs, target: &Target, out: &mut Printer) -> any
             instruction.unwrap_or_default()
         ));
     }
+
     print_receipt(&receipt, &format!("responded to {id}"), out)
 }
 
@@ -112,6 +114,7 @@ fn build_patch(args: &RespondArgs) -> anyhow::Result<Map<String, Value>> {
     if let Some(by) = &args.acknowledge {
         fields.insert("acknowledged".to_owned(), json!({"by": by, "at": now}));
     }
+
     insert(&mut fields, "assessment", args.assessment);
     insert(&mut fields, "assistance", args.assistance);
     insert(
@@ -174,6 +177,7 @@ mod tests {
             "--advisory=https://x",
             "--clear=note",
         ]);
+
         let expected = json!({
             "assessment": "affected", "impact": {"sectors": ["energy", "water"], "outlook": "stable"},
             "advisories": {"add": [{"url": "https://x"}]}, "note": null,
@@ -182,6 +186,7 @@ mod tests {
             build_patch(&line.args).map(Value::Object).unwrap(),
             expected
         );
+
         let line = TestCli::parse_from(["x", &id]);
         assert!(
             build_patch(&line.args).is_err(),

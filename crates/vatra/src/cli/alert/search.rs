@@ -52,7 +52,8 @@ pub(crate) fn search(
     target: &Target,
     out: &mut Printer,
 ) -> anyhow::Result<Exit> {
-    let (api, query) = (target.connect()?, args.query.join(" "));
+    let api = target.connect()?;
+    let query = args.query.join(" ");
     if let Some(file) = &args.indicators {
         return look_up_file(file, &args.options.filters(), &api, out);
     }
@@ -61,12 +62,14 @@ pub(crate) fn search(
             "the query is empty; to list all alerts, use `vatra alert list`",
         ));
     }
+
     // A lookup has no range.
     if args.options.has_range() || Observable::detect(&query).is_none() {
         let page = args.options.fetch(Some(&query), &api)?;
         print_page(&page, out)?;
         return Ok(check_index(page.index_behind));
     }
+
     look_up_value(args, &query, &api, out)
 }
 
@@ -91,6 +94,7 @@ fn look_up_value(
         }
         result.index_behind |= page.index_behind;
     }
+
     if out.is_json() {
         let mut document = json!(result);
         document["alerts"] = json!(page);
@@ -100,6 +104,7 @@ fn look_up_value(
         if result.items.is_empty() {
             print::note(&format!("no matching alert has {query} as an indicator"));
         }
+
         if let Some(page) = page
             && !page.items.is_empty()
         {
@@ -126,6 +131,7 @@ fn look_up_file(
         "{}: found no address, domain name, URL, hash or file name",
         file.display()
     );
+
     let mut result = look_up(values, filters, api)?;
     result.unrecognised.extend(invalid);
     if out.is_json() {
@@ -134,18 +140,21 @@ fn look_up_file(
         print_matches(&result, out)?;
         print::note(&format!("{} of {count} values match", result.items.len()));
     }
+
     for value in result.unrecognised.iter().take(UNRECOGNISED_SHOWN_MAX) {
         print::warning(&format!(
             "unrecognised value: {}",
             print::truncate(value, VALUE_CHARS_MAX)
         ));
     }
+
     if result.unrecognised.len() > UNRECOGNISED_SHOWN_MAX {
         print::warning(&format!(
             "{} values are unrecognised; --json lists all",
             result.unrecognised.len()
         ));
     }
+
     Ok(check_index(result.index_behind))
 }
 
@@ -154,6 +163,7 @@ fn values_in(text: &str) -> (Vec<String>, Vec<String>) {
     let Extraction {
         found, rejected, ..
     } = extract(text);
+
     // Extraction ignores file names and unknown top-level domains. Alone on a line, such a word is meant as a value.
     let is_name = |line: &&str| {
         !line.is_empty()
@@ -161,6 +171,7 @@ fn values_in(text: &str) -> (Vec<String>, Vec<String>) {
                 .chars()
                 .all(|c| c.is_alphanumeric() || ".-_".contains(c))
     };
+
     let names = text.lines().map(str::trim).filter(is_name).filter(|line| {
         let alone = extract(line);
         alone.found.is_empty() && alone.rejected.is_empty()
@@ -184,15 +195,18 @@ fn look_up(values: Vec<String>, filters: &Filters, api: &Api) -> anyhow::Result<
         unrecognised: Vec::new(),
         index_behind: false,
     };
+
     let mut rest = values.into_iter().peekable();
     while rest.peek().is_some() {
-        let (mut values, mut bytes) = (Vec::new(), 0);
+        let mut values = Vec::new();
+        let mut bytes = 0;
         while let Some(value) =
             rest.next_if(|_| values.len() < LOOKUP_VALUES_MAX && bytes < BATCH_BYTES_MAX)
         {
             bytes += value.len();
             values.push(value);
         }
+
         let result = api.call(LookUpIndicators {
             filters: filters.clone(),
             body: LookupBody { values },
@@ -202,6 +216,7 @@ fn look_up(values: Vec<String>, filters: &Filters, api: &Api) -> anyhow::Result<
         all.unrecognised.extend(result.unrecognised);
         all.index_behind |= result.index_behind;
     }
+
     Ok(all)
 }
 
@@ -211,6 +226,7 @@ fn print_matches(result: &LookupResult, out: &mut Printer) -> io::Result<()> {
     if result.items.is_empty() {
         return Ok(());
     }
+
     let headings = [
         "value",
         "relation",
@@ -230,7 +246,8 @@ fn rows(item: &LookupItem) -> Vec<Vec<String>> {
     let value = print::truncate(&item.value, VALUE_CHARS_MAX);
     let mut rows = Vec::from_iter(item.alerts.iter().map(|alert| row(&value, alert)));
     if item.total > rows.len() as u64 {
-        let (total, none) = (format!("{} in all", item.total), String::new);
+        let total = format!("{} in all", item.total);
+        let none = String::new;
         rows.push(vec![
             value,
             none(),
@@ -241,6 +258,7 @@ fn rows(item: &LookupItem) -> Vec<Vec<String>> {
             none(),
         ]);
     }
+
     rows
 }
 

@@ -32,14 +32,12 @@ pub(super) fn comment(
     out: &mut Printer,
 ) -> anyhow::Result<Exit> {
     let api = target.connect()?;
-    let (id, body) = (
-        api.alert_id(args.id)?,
-        CommentBody {
-            text: args.text,
-            to: args.ask,
-            by: args.by,
-        },
-    );
+    let id = api.alert_id(args.id)?;
+    let body = CommentBody {
+        text: args.text,
+        to: args.ask,
+        by: args.by,
+    };
     let receipt = api.call(AddComment {
         id,
         key: Some(IdempotencyKey(uuid::Uuid::new_v4().to_string())),
@@ -57,6 +55,7 @@ pub(super) fn comments(args: &IdArgs, target: &Target, out: &mut Printer) -> any
         out.json(&thread)?;
         return Ok(Exit::Success);
     }
+
     out.line(&tlp::heading(thread.tlp))?;
     for comment in &thread.items {
         let to = comment.to.map(|to| format!(" to {to}")).unwrap_or_default();
@@ -67,12 +66,13 @@ pub(super) fn comments(args: &IdArgs, target: &Target, out: &mut Printer) -> any
             print::sanitize(&comment.by)
         );
         out.line(&format!("\n{}", print::bold(&heading)))?;
+
         // Indent the text, so that it cannot imitate the heading of another member's comment.
-        comment
-            .text
-            .lines()
-            .try_for_each(|line| out.line(&format!("    {}", print::sanitize(line))))?;
+        for line in comment.text.lines() {
+            out.line(&format!("    {}", print::sanitize(line)))?;
+        }
     }
+
     print::note(&format!("{} comments", thread.items.len()));
     Ok(Exit::Success)
 }
@@ -87,11 +87,10 @@ pub(super) fn related(args: &IdArgs, target: &Target, out: &mut Printer) -> anyh
             "the search index is behind, so alerts that link to this one may be missing",
         );
     }
+
     let row = |alert: &RelatedAlert| {
-        let (relation, title) = (
-            print::flat(&alert.relation).replace('_', " "),
-            tlp::labelled(alert.tlp, &alert.title),
-        );
+        let relation = print::flat(&alert.relation).replace('_', " ");
+        let title = tlp::labelled(alert.tlp, &alert.title);
         vec![
             relation,
             alert.code.clone(),
@@ -100,6 +99,7 @@ pub(super) fn related(args: &IdArgs, target: &Target, out: &mut Printer) -> anyh
             print::truncate(&title, 48),
         ]
     };
+
     if out.is_json() {
         out.json(&related)?;
     } else {
@@ -108,5 +108,6 @@ pub(super) fn related(args: &IdArgs, target: &Target, out: &mut Printer) -> anyh
             related.items.iter().map(row).collect(),
         )?;
     }
+
     Ok(Exit::Success)
 }

@@ -173,6 +173,7 @@ fn print_indicators(alert: &AlertView, out: &mut Printer) -> io::Result<()> {
         alert.indicators.iter().take(INDICATORS_SHOWN),
         out,
     )?;
+
     if has_many_indicators(alert) && !alert.indicators.is_empty() {
         out.line(&format!(
             "  to list all: vatra alert indicators {}",
@@ -214,6 +215,7 @@ fn format_response(response: &ResponseView) -> String {
     };
     shown.comments.clear();
     shown.cleared.clear();
+
     let sightings = std::mem::take(&mut shown.sightings)
         .into_iter()
         .map(|sighting| {
@@ -227,6 +229,7 @@ fn format_response(response: &ResponseView) -> String {
                 flat(&sighting)
             )
         });
+
     let visible = flat(&shown) + &String::from_iter(sightings);
     let severity = response
         .answered

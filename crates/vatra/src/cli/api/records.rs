@@ -19,6 +19,7 @@ impl Api {
         if let Some(id) = prefix.full_id() {
             return Ok(id);
         }
+
         let page = self.call(ListAlerts {
             query: search(prefix, Filters::default().with("realm", "ops,exercise")),
         })?;
@@ -34,6 +35,7 @@ impl Api {
         if let Some(id) = prefix.full_id() {
             return Ok(id);
         }
+
         let query = search(
             prefix,
             Filters::default().with("status", "active,expired,left"),

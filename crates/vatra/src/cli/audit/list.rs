@@ -48,8 +48,10 @@ impl ListArgs {
                     .iter()
                     .any(|kind| line.by.strip_prefix(kind) == Some(name))
         };
+
         let has_text = |text: &String| {
-            let (wanted, from) = (text.to_lowercase(), line.from.map(|from| from.to_string()));
+            let wanted = text.to_lowercase();
+            let from = line.from.map(|from| from.to_string());
             let mut fields = [&line.by, &line.act, &line.outcome]
                 .into_iter()
                 .chain(&from)
@@ -75,7 +77,10 @@ pub(super) fn run(args: &ListArgs, target: &Target, out: &mut Printer) -> anyhow
         (None, Some(_)) => usize::MAX,
         (None, None) => DEFAULT_LIMIT,
     };
-    let (mut lines, mut matches, mut involved) = (VecDeque::new(), 0, BTreeSet::new());
+
+    let mut lines = VecDeque::new();
+    let mut matches = 0;
+    let mut involved = BTreeSet::new();
     for_each_line(target, None, |bytes| {
         let Ok(line) = serde_json::from_slice::<AuditLine>(bytes) else {
             print::warning("skipped a corrupt line; run `vatra audit verify`");
@@ -94,12 +99,14 @@ pub(super) fn run(args: &ListArgs, target: &Target, out: &mut Printer) -> anyhow
         }
         Ok(())
     })?;
+
     if matches > lines.len() {
         print::note(&format!(
             "showing the last {} of {matches} events; raise --limit to see more",
             lines.len()
         ));
     }
+
     if out.is_json() {
         out.json(&lines)?;
     } else {

@@ -40,6 +40,7 @@ pub(super) fn run(args: &ExportArgs, target: &Target, out: &mut Printer) -> anyh
         Some(path) => Some(read_receipt(path)?),
         None => None,
     };
+
     let api = target.connect()?;
     let request = ExportBundle {
         r#for: args.receiver,
@@ -54,9 +55,11 @@ pub(super) fn run(args: &ExportArgs, target: &Target, out: &mut Printer) -> anyh
             None
         }
     };
+
     file.flush()?;
     let part = || open(&with_suffix(&args.file, ".part")).with_context(|| file_name.to_string());
     let sha256 = copy(&mut part()?, &mut io::sink())?;
+
     let summary = match sealed {
         Some(summary) => summary,
         // Read the file back, so that a bad copy is detected here and not at the receiver.
@@ -178,6 +181,7 @@ fn copy(response: &mut impl Read, file: &mut impl Write) -> anyhow::Result<[u8; 
         sha256.update(bytes);
         bar.inc(count as u64);
     }
+
     bar.finish_and_clear();
     Ok(sha256.finalize().into())
 }
@@ -186,9 +190,11 @@ fn progress_spinner() -> ProgressBar {
     if !print::stderr_is_terminal() {
         return ProgressBar::with_draw_target(None, ProgressDrawTarget::hidden());
     }
+
     let bar = ProgressBar::new_spinner();
     if let Ok(style) = ProgressStyle::with_template("{spinner} {bytes} written, {bytes_per_sec}") {
         bar.set_style(style);
     }
+
     bar
 }

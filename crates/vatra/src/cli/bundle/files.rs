@@ -47,10 +47,12 @@ impl AtomicFile {
         as_owner(&self.part, || fs::rename(&self.part, &self.path))
             .with_context(|| file_name.clone())?;
         self.is_committed = true;
+
         let dir = match self.path.parent() {
             Some(dir) if !dir.as_os_str().is_empty() => dir,
             _ => Path::new("."),
         };
+
         // Some file systems, such as those on USB drives, do not support fsync on a directory.
         as_owner(dir, || {
             match File::open(dir).and_then(|dir| dir.sync_all()) {
@@ -98,11 +100,14 @@ mod tests {
             names.sort();
             names
         };
+
         let mut file = AtomicFile::create(&path).unwrap();
         file.write_all(b"half").unwrap();
         assert_eq!(names(), ["a.bundle.part"]);
+
         drop(file);
         assert!(names().is_empty(), "uncommitted file must be removed");
+
         let mut file = AtomicFile::create(&path).unwrap();
         file.write_all(b"whole").unwrap();
         file.commit().unwrap();

@@ -31,11 +31,13 @@ pub(super) fn run(args: &ImportArgs, target: &Target, out: &mut Printer) -> anyh
         !metadata.is_dir(),
         "{file_name} is a directory; specify the bundle file inside it"
     );
+
     // The length must be known before the upload, so that the node can reject an oversized bundle.
     anyhow::ensure!(
         metadata.is_file(),
         "{file_name} is not a regular file; save the bundle to a file first"
     );
+
     let file = input::open(&args.file)?;
     let bytes = file
         .metadata()
@@ -46,11 +48,13 @@ pub(super) fn run(args: &ImportArgs, target: &Target, out: &mut Printer) -> anyh
         .clone()
         .unwrap_or_else(|| with_suffix(&args.file, ".receipt"));
     check_receipt_path(args, &receipt)?;
+
     let api = target.connect()?;
     let bar = progress_bar(bytes);
     let lines = wait(api.import_bundle(body_from(bar.wrap_read(file)), bytes))?;
     let result = read_result(&api, lines, &bar)?;
     bar.finish_and_clear();
+
     let saved = save_receipt(&result.receipt, &receipt);
     print_result(&result, saved.is_ok().then_some(receipt.as_path()), out)?;
     for BundleRejection {
@@ -59,6 +63,7 @@ pub(super) fn run(args: &ImportArgs, target: &Target, out: &mut Printer) -> anyh
     {
         print::warning(&format!("{entries} rejected, for example: {example}"));
     }
+
     if let Err(error) = saved {
         print::error(&format!(
             "imported the entries, but failed to write the receipt: {error:#}"
@@ -68,6 +73,7 @@ pub(super) fn run(args: &ImportArgs, target: &Target, out: &mut Printer) -> anyh
         );
         return Ok(Exit::Partial);
     }
+
     match result.refused {
         0 => Ok(Exit::Success),
         rejected if rejected == result.entries => Ok(Exit::Failure),
@@ -77,7 +83,9 @@ pub(super) fn run(args: &ImportArgs, target: &Target, out: &mut Printer) -> anyh
 
 /// Checks, before the upload, that the receipt will not overwrite the bundle or (without `--force`) any other file.
 fn check_receipt_path(args: &ImportArgs, receipt: &Path) -> anyhow::Result<()> {
-    let (bundle, receipt_name) = (&args.file, receipt.display());
+    let bundle = &args.file;
+    let receipt_name = receipt.display();
+
     // The receipt is first written to a `.part` file, which must not be the bundle either.
     if is_same_file(bundle, receipt) || is_same_file(bundle, &with_suffix(receipt, ".part")) {
         return Err(usage(format!(
@@ -85,6 +93,7 @@ fn check_receipt_path(args: &ImportArgs, receipt: &Path) -> anyhow::Result<()> {
             bundle.display()
         )));
     }
+
     if !args.force && as_owner(receipt, || fs::symlink_metadata(receipt)).is_ok() {
         return Err(usage(format!(
             "receipt file {receipt_name} already exists; use --force to overwrite it or --receipt to choose \
@@ -124,6 +133,7 @@ fn read_result(
             return Err(Error::Rejected(problem));
         }
     }
+
     Err(Error::Unexpected {
         url: api.url().to_owned(),
         reason: "import ended without a result".to_owned(),
@@ -147,6 +157,7 @@ fn print_result(
         output["receipt"] = receipt.map(|path| path.display().to_string()).into();
         return Ok(out.json(&output)?);
     }
+
     let BundleImportResult {
         new,
         held,
@@ -158,12 +169,14 @@ fn print_result(
         "{new} new, {held} already stored, {refused} rejected; created by {} of {}",
         maker.name, maker.member
     ))?;
+
     if result.charter_advanced {
         out.line(&format!(
             "charter updated to epoch {}",
             result.charter_epoch
         ))?;
     }
+
     if let Some(receipt) = receipt {
         out.line(&format!("receipt for the sender: {}", receipt.display()))?;
     }
@@ -174,11 +187,13 @@ pub(crate) fn progress_bar(bytes: u64) -> ProgressBar {
     if !print::stderr_is_terminal() {
         return ProgressBar::with_draw_target(None, ProgressDrawTarget::hidden());
     }
+
     let bar = ProgressBar::new(bytes).with_message("send");
     if let Ok(style) =
         ProgressStyle::with_template("{msg:8} {bar:40} {bytes}/{total_bytes}, {eta} remaining")
     {
         bar.set_style(style);
     }
+
     bar
 }

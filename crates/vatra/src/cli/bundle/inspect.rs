@@ -32,6 +32,7 @@ pub(super) fn run(args: &InspectArgs, out: &mut Printer) -> anyhow::Result<Exit>
         head != vatra_seal::SEALED_MAGIC,
         "{file_name} is a sealed bundle; only the recipient can open it, with `vatra bundle import`"
     );
+
     if head == RECEIPT_MAGIC {
         let bytes = read_bounded(&args.file, RECEIPT_BYTES_MAX as u64)?;
         return show_receipt(
@@ -40,6 +41,7 @@ pub(super) fn run(args: &InspectArgs, out: &mut Printer) -> anyhow::Result<Exit>
             out,
         );
     }
+
     let file = open(&args.file)?;
     match Summary::read(BufReader::new(file), charter.as_ref()) {
         Ok(summary) => print_bundle(&summary, &against, out),
@@ -67,6 +69,7 @@ fn print_bundle(summary: &Summary, against: &str, out: &mut Printer) -> anyhow::
     } else {
         print_bundle_text(summary, &json, against, out)?;
     }
+
     match &summary.problem {
         None => Ok(Exit::Success),
         Some(problem) => {
@@ -106,14 +109,19 @@ fn print_bundle_text(
         text("/created"),
         text("/software")
     )))?;
+
     if json["receiver"].is_string() {
         out.line(&format!("for       {}", text("/receiver")))?;
     }
+
     out.line(&print::sanitize(&format!(
         "charter   epoch {}, verified against {against}",
         json["charter_epoch"]
     )))?;
-    let (entries, bytes, logs) = (summary.entries, summary.bytes, &json["known_logs"]);
+
+    let entries = summary.entries;
+    let bytes = summary.bytes;
+    let logs = &json["known_logs"];
     out.line(&format!(
         "entries   {entries} ({}), {bytes} bytes; logs known to the creator: {logs}",
         summary.by_class()
@@ -121,6 +129,7 @@ fn print_bundle_text(
     if summary.forks > 0 {
         out.line(&format!("forks     {} proven", summary.forks))?;
     }
+
     let rows = summary.rows();
     if !rows.is_empty() {
         out.table(&["log", "member", "node", "sequence", "entries"], rows)?;
@@ -139,7 +148,8 @@ pub(super) fn show_receipt(
     out: &mut Printer,
 ) -> anyhow::Result<Exit> {
     let signed = SignedReceipt::open(bytes)?;
-    let (receipt, certificate) = (signed.receipt(), signed.certificate().certificate());
+    let receipt = signed.receipt();
+    let certificate = signed.certificate().certificate();
     if let Some((charter, _)) = charter {
         let file = receipt.name();
         anyhow::ensure!(
@@ -150,6 +160,7 @@ pub(super) fn show_receipt(
             format!("the charter does not admit the node that signed the {file}")
         })?;
     }
+
     let kind = if receipt.import.is_some() {
         "receipt"
     } else {
@@ -161,6 +172,7 @@ pub(super) fn show_receipt(
                 "bundle": intake.bundle.to_string(), "new": intake.new, "held": intake.duplicate, "refused": intake.rejected,
             })
         });
+
         let logs: Vec<Value> = receipt
             .frontier
             .0
@@ -174,15 +186,18 @@ pub(super) fn show_receipt(
         }))?;
         return Ok(Exit::Success);
     }
+
     out.line(&format!(
         "{kind:<9} signed by {} of {} at {}",
         certificate.node, certificate.member, receipt.issued
     ))?;
+
     let checked = match charter {
         Some((_, against)) => format!("verified against {against}"),
         None => "not verified".to_owned(),
     };
     out.line(&print::sanitize(&format!("charter   {checked}")))?;
+
     if let Some(intake) = receipt.import {
         out.line(&format!("bundle    {}", intake.bundle))?;
         out.line(&format!(
@@ -190,6 +205,7 @@ pub(super) fn show_receipt(
             intake.new, intake.duplicate, intake.rejected
         ))?;
     }
+
     let rows = receipt
         .frontier
         .0

@@ -55,6 +55,7 @@ impl Summary {
             bytes: 0,
             problem: None,
         };
+
         loop {
             match reader.next_item() {
                 Ok(None) => break,
@@ -67,6 +68,7 @@ impl Summary {
                 }
             }
         }
+
         summary.entries = reader.entry_count();
         summary.bytes = reader.bytes_read();
         Ok(summary)
@@ -75,10 +77,8 @@ impl Summary {
     fn count(&mut self, chunk: &Chunk) {
         self.chunks += 1;
         for log in &chunk.logs {
-            let (member, node) = (
-                log.certificate.member.to_string(),
-                log.certificate.node.clone(),
-            );
+            let member = log.certificate.member.to_string();
+            let node = log.certificate.node.clone();
             self.logs.insert(
                 log.id,
                 LogSummary {
@@ -90,6 +90,7 @@ impl Summary {
                 },
             );
         }
+
         for entry in &chunk.entries {
             let header = entry.header();
             self.classes[header.class as usize] += 1;
@@ -123,6 +124,7 @@ impl Summary {
                     "first": log.first, "last": log.last,
                 })
             });
+
         json["whole"] = self.is_complete().into();
         json["problem"] = self.problem.as_ref().map(ToString::to_string).into();
         json["bytes"] = self.bytes.into();
@@ -177,7 +179,8 @@ impl Summary {
 
 /// Returns the bundle's ID, creator and manifest as JSON.
 fn header_json<R: Read>(reader: &BundleReader<R>) -> Value {
-    let (manifest, maker) = (reader.manifest(), reader.exporter());
+    let manifest = reader.manifest();
+    let maker = reader.exporter();
     json!({
         "kind": "bundle",
         "bundle": reader.id().to_string(),

@@ -63,6 +63,7 @@ pub(super) fn run(args: &FoundArgs, out: &mut Printer) -> anyhow::Result<Exit> {
         add_members(&mut second, &observers, MemberRole::Observer)?;
         charter = sign(args, &mut second, &founder)?;
     }
+
     write_public(&args.out, &charter.encode())?;
     let current = charter.current();
     if out.is_json() {
@@ -72,11 +73,13 @@ pub(super) fn run(args: &FoundArgs, out: &mut Printer) -> anyhow::Result<Exit> {
         }))?;
         return Ok(Exit::Success);
     }
+
     out.line(&format!(
         "founded {} with these members:",
         print::sanitize(&current.federation)
     ))?;
     print_members(&current.members, out)?;
+
     let file = args.out.display();
     print::hint(&format!(
         "confirm each fingerprint by telephone, then send {file} to all members; every member, including you, \

@@ -140,10 +140,12 @@ pub(super) fn extended_cut(
             }
         }
     }
+
     anyhow::ensure!(
         extended != *earlier,
         "the selected node stores no entries of {member} beyond its cut; select a node that was connected to {member}"
     );
+
     Ok(extended)
 }
 
@@ -154,6 +156,7 @@ pub(super) fn record_heads(draft: &mut CharterDraft, target: &Target) {
     if draft.previous().is_none() || (target.dir.is_none() && target.api.is_none()) {
         return;
     }
+
     let witness = Witness::query(target);
     let heads = match (&witness.failure, &target.dir) {
         (None, _) => Ok(Some(witness.logs.iter().map(ListedLog::to_head).collect())),
@@ -162,6 +165,7 @@ pub(super) fn record_heads(draft: &mut CharterDraft, target: &Target) {
             .map_err(|error| format!("{failure}; {error:#}")),
         (Some(failure), None) => Err(failure.clone()),
     };
+
     match heads {
         Ok(Some(heads)) => draft.set_heads(&witness.certificates, &heads),
         Ok(None) => {}

@@ -98,6 +98,7 @@ impl Review {
                 .iter()
                 .flat_map(|revocation| check_owner(draft, revocation, &certificates)),
         );
+
         let changes = draft.changes(&certificates);
         let mut review = Review {
             certificates,
@@ -106,6 +107,7 @@ impl Review {
             voided: None,
             warnings,
         };
+
         let failure = witness
             .compare(draft, &mut review)
             .err()
@@ -139,20 +141,25 @@ impl Witness {
                     .chain([identity.certificate]),
             );
         }
+
         if target.dir.is_some() || target.api.is_some() {
             witness.failure = witness
                 .query_api(target)
                 .err()
                 .map(|error| format!("{error:#}"));
         }
+
         witness
     }
 
     fn query_api(&mut self, target: &Target) -> anyhow::Result<()> {
         let api = target.connect()?;
-        let (logs, status) = (ListedLog::list(&api)?, api.call(ReadStatus {})?.status);
+        let logs = ListedLog::list(&api)?;
+        let status = api.call(ReadStatus {})?.status;
         self.certificates.extend(certificates_in(&logs, &status));
-        (self.logs, self.behind, self.api) = (logs, status.behind, Some(api));
+        self.logs = logs;
+        self.behind = status.behind;
+        self.api = Some(api);
         Ok(())
     }
 
@@ -167,7 +174,8 @@ impl Witness {
         let mut voided = Voided::default();
         let mut retracted: BTreeMap<NodeKey, u64> = BTreeMap::new();
         for log in &self.logs {
-            let (id, writer) = (log.head.log, log.writer());
+            let id = log.head.log;
+            let writer = log.writer();
             let is_revoked = epoch
                 .revocations
                 .iter()
@@ -190,6 +198,7 @@ impl Witness {
 
             review_statements(log, &next, review);
         }
+
         review.voided = Some(voided);
         for (key, count) in retracted {
             review.warnings.push(format!(
@@ -211,6 +220,7 @@ impl Witness {
             let warning = self.check_ends(api, cut, &format!("key {key}"))?;
             review.warnings.extend(warning);
         }
+
         for cut in &epoch.cuts {
             let warning = self.check_ends(api, &cut.cut, cut.member.as_str())?;
             review.warnings.extend(warning);
@@ -224,6 +234,7 @@ impl Witness {
                 ));
             }
         }
+
         Ok(())
     }
 
@@ -234,6 +245,7 @@ impl Witness {
             .iter()
             .map(|log| (log.head.log, &log.head))
             .collect();
+
         let mut unknown = Vec::new();
         for (log, (seq, hash)) in &cut.logs {
             let named = Some(LogEntry {
@@ -337,10 +349,12 @@ fn check_member_cuts(draft: &CharterDraft, epoch: &CharterEpoch, target: &Target
         .and_then(|dir| current_charter(dir).ok());
     let root = |epoch: &CharterEpoch, member| epoch.member(member).map(|listed| listed.root);
     for own in installed.iter().flat_map(Charter::own_revocations) {
-        let (member, key) = (own.member, own.revocation.key);
+        let member = own.member;
+        let key = own.revocation.key;
         if root(previous.current(), member) == root(epoch, member) {
             continue;
         }
+
         let is_included = epoch
             .revocations
             .iter()
@@ -382,6 +396,7 @@ fn compare_previous(draft: &CharterDraft, target: &Target) -> Option<String> {
             ));
         }
     };
+
     let problem = match draft.previous() {
         Some(previous) if previous.hash() == installed.hash() => return None,
         Some(previous) if previous.founding_hash() == installed.founding_hash() => {
@@ -405,7 +420,9 @@ fn check_owner(
     revocation: &Revocation,
     certificates: &[NodeCertificate],
 ) -> Vec<String> {
-    let (key, nodes) = (revocation.key, revoked_nodes(revocation, certificates));
+    let key = revocation.key;
+    let nodes = revoked_nodes(revocation, certificates);
+
     // This revocation is already in effect, with the signature of the only member that it affects.
     let own = draft
         .previous()
@@ -414,6 +431,7 @@ fn check_owner(
     if own.contains(revocation) {
         return Vec::new();
     }
+
     let mut warnings = Vec::new();
     match revocation.only_of {
         None => {
@@ -430,9 +448,11 @@ fn check_owner(
         )),
         Some(_) => {}
     }
+
     if !revocation.name.is_empty() && !nodes.contains(&revocation.name) {
         warnings
             .push(format!("the draft describes key {key} with a name that no certificate confirms; ignore that name"));
     }
+
     warnings
 }

@@ -106,6 +106,7 @@ struct LogCutoff {
 pub(super) fn run(args: &RevokeArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
     let mut draft = CharterDraft::read(&args.draft)?;
     let plan = plan_revocation(&args.node, target)?;
+
     // Any member can certify any key, so a certificate alone does not show signers whom a revocation affects. Limit
     // the revocation to the key's member, unless several members have certified the key.
     let is_sole = |member: &MemberCode| {
@@ -120,6 +121,7 @@ pub(super) fn run(args: &RevokeArgs, target: &Target, out: &mut Printer) -> anyh
     let scope = revocation.scope();
     draft.revoke(revocation, &plan.certificates)?;
     draft.replace(&args.draft)?;
+
     if !out.is_json() {
         // Print the revocation as stored in the draft, which may keep fewer entries than requested.
         let drafted = draft
@@ -128,6 +130,7 @@ pub(super) fn run(args: &RevokeArgs, target: &Target, out: &mut Printer) -> anyh
             .find(|revocation| revocation.scope() == scope);
         plan.print(drafted.unwrap_or(&plan.revocation), out)?;
     }
+
     print_draft(&draft, target, out)
 }
 
@@ -219,6 +222,7 @@ impl RevocationPlan {
         print::hint(
             "if the node had a sealing key, its member must also rotate that key with `vatra member rekey`",
         );
+
         let rows = self.logs.iter().map(|cutoff| {
             let kept = match written.cut.logs.get(&cutoff.log) {
                 Some((seq, _)) => format!("0 to {seq}"),
@@ -226,11 +230,13 @@ impl RevocationPlan {
             };
             vec![cutoff.log.to_string(), kept]
         });
+
         out.line(&format!(
             "revoking node key {}; these entries remain valid:",
             written.key
         ))?;
         out.table(&["log", "entries"], rows.collect())?;
+
         let statements = self.logs.iter().flat_map(|cutoff| &cutoff.statements);
         let rows = Vec::from_iter(statements.map(|statement| {
             let verdict = if written.cut.statements.contains(&statement.id) {
@@ -244,12 +250,14 @@ impl RevocationPlan {
                 verdict.to_owned(),
             ]
         }));
+
         if !rows.is_empty() {
             out.table(&["statement", "kind", "verdict"], rows)?;
             print::hint(
                 "a void statement no longer hides its records; erase them again if it was genuine",
             );
         }
+
         if self.logs.is_empty() {
             print::hint(
                 "the queried node has no logs of this key, so none of its entries remain valid",
@@ -283,6 +291,7 @@ fn resolve_node(api: &Api, node: &str) -> anyhow::Result<RevocationPlan> {
             )));
         }
     };
+
     let mut certificates = certificates_in(&logs, &status);
     certificates.retain(|signed| signed.certificate().key == key);
     let name = match owner {
@@ -361,6 +370,7 @@ mod tests {
         let log = LogId([7; 16]);
         assert_eq!(parse_keep(&format!("{log}:12")), Ok((log, Some(Seq(12)))));
         assert_eq!(parse_keep(&format!("{log}:none")), Ok((log, None)));
+
         for wrong in [
             log.to_string(),
             format!("{log}:"),

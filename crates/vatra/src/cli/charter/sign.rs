@@ -41,6 +41,7 @@ pub(super) fn run(args: &SignArgs, target: &Target, out: &mut Printer) -> anyhow
     let review = Review::of(&draft, target);
     let must_confirm = !args.yes && io::stdin().is_terminal() && print::stderr_is_terminal();
     let description = describe_draft(&draft, &review)?;
+
     // Standard output may be redirected, but the signer must see the draft next to the prompt.
     if must_confirm || out.is_json() {
         print::note(&description);
@@ -49,10 +50,11 @@ pub(super) fn run(args: &SignArgs, target: &Target, out: &mut Printer) -> anyhow
         out.line(&description)
             .map_err(|error| anyhow::anyhow!("failed to display the draft: {error}"))?;
     }
-    review
-        .warnings
-        .iter()
-        .for_each(|warning| print::warning(warning));
+
+    for warning in review.warnings.iter() {
+        print::warning(warning);
+    }
+
     let epoch = draft.epoch_number();
     if must_confirm {
         let question = format!("Sign epoch {epoch}? A signature cannot be withdrawn.");
@@ -61,6 +63,7 @@ pub(super) fn run(args: &SignArgs, target: &Target, out: &mut Printer) -> anyhow
             "not confirmed; nothing was signed"
         );
     }
+
     let member = MemberKeys::load(&args.member)?;
     let votes = draft.sign(&member)?;
     ensure!(
@@ -68,6 +71,7 @@ pub(super) fn run(args: &SignArgs, target: &Target, out: &mut Printer) -> anyhow
         "{} changed after it was displayed; nothing was signed, so review it again",
         args.draft.display()
     );
+
     // Record the signature before saving the draft: this step fails if the member has signed a different draft.
     record_signature(&args.member, &draft.to_sign()?, args.force)?;
     draft.replace(&args.draft)?;
@@ -82,5 +86,6 @@ pub(super) fn run(args: &SignArgs, target: &Target, out: &mut Printer) -> anyhow
             member.public.code
         ))?;
     }
+
     Ok(Exit::Success)
 }

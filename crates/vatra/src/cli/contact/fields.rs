@@ -112,6 +112,7 @@ impl ContactFields {
         for (name, text) in texts {
             insert(&mut fields, name, text.as_ref());
         }
+
         let lists = [
             ("phones", json!(self.phones)),
             ("emails", json!(self.emails)),

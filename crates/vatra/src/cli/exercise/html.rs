@@ -41,6 +41,7 @@ pub(super) fn page(report: &Report) -> String {
             command.to_string(),
         )
     });
+
     let met = verdicts
         .clone()
         .filter(|verdict| verdict.result == "met")

@@ -123,7 +123,8 @@ impl Player<'_> {
 
         let mut is_done = true;
         for step in &script.steps {
-            let (is_own, response) = (step.member == self.me, step.answers.get(&self.me));
+            let is_own = step.member == self.me;
+            let response = step.answers.get(&self.me);
             is_done &= match (progress.alert(step), step.cut(), response) {
                 (Some(alert), Some(_), _) if is_own => self.follow_cut(progress, step, alert)?,
                 _ if !exercise.running => true,
@@ -238,6 +239,7 @@ impl Player<'_> {
                     reason,
                 },
             })?;
+
             if let Err(error) = self.publish(state, step) {
                 self.api.call(HealLinks {})?;
                 return Err(error);
@@ -257,12 +259,14 @@ impl Player<'_> {
         if alert.status != AlertStatus::Active {
             return Ok(true);
         }
+
         if self.drill()? == Some(drill_reason(state, step)) {
             if state.exercise.running && !state.is_skipped(step) {
                 return Ok(false);
             }
             self.api.call(HealLinks {})?;
         }
+
         let body = ClosingBody {
             reason: Some("The cut has ended".to_owned()),
         };
@@ -323,6 +327,7 @@ impl Player<'_> {
             seen_at: Patched::To(input::now()),
             ..ResponseDraft::default()
         };
+
         let acknowledged = ResponseDraft {
             acknowledged: Patched::To(AcknowledgementDraft {
                 by: "the script".to_owned(),
@@ -330,6 +335,7 @@ impl Player<'_> {
             }),
             ..ResponseDraft::default()
         };
+
         let assessed = ResponseDraft {
             assessment: answer.assessment.map_or(Patched::Clear, Patched::To),
             note: answer.note.clone().map_or(Patched::Clear, Patched::To),
@@ -374,7 +380,9 @@ impl Player<'_> {
     }
 
     fn report(&mut self, state: &ExerciseState, step: &Step, message: &str) -> anyhow::Result<()> {
-        let (time, me, id) = (state.time(input::now()), self.me, &step.id);
+        let time = state.time(input::now());
+        let me = self.me;
+        let id = &step.id;
         Ok(self.bar.suspend(|| {
             if self.out.is_json() {
                 self.out

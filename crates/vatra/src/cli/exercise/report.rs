@@ -128,6 +128,7 @@ impl ExerciseState {
             assessment: response.assessment,
             ..Reaction::default()
         };
+
         let section = HistoryItem::section_name(SectionId::Response(member));
         for change in history
             .iter()
@@ -143,6 +144,7 @@ impl ExerciseState {
                 if value.is_null() {
                     continue;
                 }
+
                 if let Some(stage) = Stage::ALL.into_iter().find(|stage| field == stage.field()) {
                     let first = reaction.stages.entry(stage).or_insert(moment);
                     *first = std::cmp::min_by_key(*first, moment, |moment| moment.at);
@@ -258,7 +260,8 @@ impl ExerciseState {
 }
 
 fn build_report(api: &Api, progress: &ExerciseState, script: &Script) -> anyhow::Result<Report> {
-    let (status, charter) = (api.call(ReadStatus {})?.status, api.call(ReadCharter {})?);
+    let status = api.call(ReadStatus {})?.status;
+    let charter = api.call(ReadCharter {})?;
     // Observers cannot respond to alerts.
     let mut responders = progress.exercise.members.members().to_vec();
     responders.retain(|member| {
@@ -339,16 +342,19 @@ pub(super) fn run(
         as_owner(file, || std::fs::write(file, html::page(&report)))
             .with_context(|| file.display().to_string())?;
     }
+
     if !report.incomplete.is_empty() {
         print::warning(&format!(
             "responses from {} may not have reached this node yet",
             codes(&report.incomplete)
         ));
     }
+
     if out.is_json() {
         out.json(&report)?;
         return Ok(Exit::Success);
     }
+
     let rows = report.injects.iter().flat_map(|inject| {
         inject.targets.iter().map(|verdict| {
             vec![
@@ -358,6 +364,7 @@ pub(super) fn run(
             ]
         })
     });
+
     out.line(&tlp::heading(report.tlp))?;
     out.line(&format!(
         "{} injects, {} cuts, {} steps not played",

@@ -206,6 +206,7 @@ impl Step {
         } = inject;
         alert.entry("kind").or_insert("incident".into());
         alert.entry("tlp").or_insert("green".into());
+
         for (field, value) in [
             ("exercise", Some(exercise.to_owned())),
             ("external_id", Some(format!("inject:{id}"))),
@@ -216,6 +217,7 @@ impl Step {
                 "inject {id}: remove {field}, which is set by the exercise"
             );
         }
+
         let alert = AlertDraft::from_json(&serde_json::to_vec(&alert)?)
             .with_context(|| format!("inject {id}"))?;
         Ok(Step {
@@ -246,6 +248,7 @@ impl Step {
                 Tlp::Green,
             )
         };
+
         alert
             .check()
             .with_context(|| format!("invalid reason in cut {}", cut.id))?;
@@ -254,6 +257,7 @@ impl Step {
             "cut {}: `from` must not include the member that cuts its links",
             cut.id
         );
+
         Ok(Step {
             id: cut.id.clone(),
             at: cut.at,
@@ -278,6 +282,7 @@ impl Step {
             Exercise::from_name(&self.id).is_ok(),
             "invalid id: expected 1 to 32 letters, digits and hyphens"
         );
+
         let mut responders = self
             .targets
             .iter()
@@ -290,11 +295,13 @@ impl Step {
                 exercise.members
             );
         }
+
         ensure!(
             responders.all(|member| *member != self.member),
             "{} cannot respond to its own inject",
             self.member
         );
+
         for (member, response) in &self.answers {
             ensure!(
                 response.assessed.is_some() == response.assessment.is_some()
@@ -336,12 +343,14 @@ impl Script {
             )
             .collect::<anyhow::Result<Vec<_>>>()?;
         steps.sort_by_key(|step| step.at);
+
         let mut ids = BTreeSet::new();
         for step in &steps {
             ensure!(ids.insert(&step.id), "duplicate step id {}", step.id);
             step.check(exercise)
                 .with_context(|| format!("step {}", step.id))?;
         }
+
         Ok(Script { title, steps })
     }
 }

@@ -28,11 +28,13 @@ fn page() -> String {
             .collect();
         let _ = writeln!(out, "| {heading} | {} |", links.join(", "));
     }
+
     out.push_str("\n## Global options\n");
     write_arguments(&mut out, &root);
     for name in GROUPS.iter().flat_map(|(_, names)| *names) {
         write_command(&mut out, root.find_subcommand(name).unwrap(), &[name]);
     }
+
     out
 }
 
@@ -49,18 +51,22 @@ fn write_command(out: &mut String, command: &Command, path: &[&str]) {
         "\n{level} {name}\n\n{}.",
         escape(about.trim_end_matches('.'))
     );
+
     if !command.is_subcommand_required_set() {
         let usage = command.clone().bin_name(&name).render_usage().to_string();
         let _ = writeln!(out, "\n```text\n{usage}\n```");
         write_arguments(out, command);
     }
+
     if let Some(notes) = command.get_after_long_help().or(command.get_after_help()) {
         let _ = writeln!(out, "\n{}", escape(&notes.to_string()));
     }
+
     let examples: Vec<&str> = examples_of(command, path).collect();
     if !examples.is_empty() {
         let _ = writeln!(out, "\n```sh\n{}\n```", examples.join("\n\n"));
     }
+
     for child in command
         .get_subcommands()
         .filter(|child| !child.is_hide_set())
@@ -97,6 +103,7 @@ fn row(argument: &Arg) -> String {
         .to_string()
         .replace('\n', " ");
     let mut text = format!("{}.", escape(help.trim_end_matches('.')));
+
     let values: Vec<String> = argument
         .get_possible_values()
         .iter()
@@ -111,6 +118,7 @@ fn row(argument: &Arg) -> String {
     if let Some(variable) = argument.get_env() {
         let _ = write!(text, " Environment: `{}`.", variable.display());
     }
+
     format!(
         "| `{}` | {} |\n",
         syntax.join(" ").replace('|', "\\|"),
@@ -126,8 +134,7 @@ fn escape(text: &str) -> String {
             .replace('*', "\\*")
             .replace('[', "\\[")
     };
-    let spans = text.split('`').enumerate();
-    let spans = spans.map(|(index, span)| {
+    let spans = text.split('`').enumerate().map(|(index, span)| {
         if index % 2 == 0 {
             escape_prose(span)
         } else {
@@ -156,6 +163,7 @@ fn documented_commands(dir: &Path) -> Vec<String> {
             commands.extend(lines.map(str::to_owned));
         }
     }
+
     commands
 }
 
@@ -167,6 +175,7 @@ fn documented_commands_use_existing_options() {
         "found only {} commands",
         commands.len()
     );
+
     let mut invalid = Vec::new();
     for line in commands {
         let words = shlex::split(&line).unwrap_or_else(|| panic!("unbalanced quotes: {line}"));
@@ -174,6 +183,7 @@ fn documented_commands_use_existing_options() {
             |word: &str| word.starts_with(['|', '&', '>', '<']) || word.starts_with("2>");
         let result = crate::cli::command()
             .try_get_matches_from(words.iter().take_while(|word| !is_shell_syntax(word)));
+
         // Placeholders such as `ID` are not valid values, so only the command and its options are checked.
         let is_invalid =
             |error: &clap::Error| error.use_stderr() && error.kind() != ErrorKind::ValueValidation;
@@ -184,6 +194,7 @@ fn documented_commands_use_existing_options() {
                 .map(|error| format!("{line}\n{error}")),
         );
     }
+
     assert!(invalid.is_empty(), "{}", invalid.join("\n"));
 }
 

@@ -99,6 +99,7 @@ fn match_results(
         };
         on_outcome(item, outcome(result));
     }
+
     match unanswered.len() {
         0 => Ok(()),
         missing => Err(api.unexpected(format!("no result for {missing} of {} lines", items.len()))),
@@ -143,6 +144,7 @@ mod tests {
             crate::cli::api::IO_TIMEOUT,
             &crate::cli::api::TlsArgs::default(),
         )?;
+
         let results = response
             .lines()
             .map(|line| Ok(serde_json::from_str(line).unwrap()));
@@ -171,6 +173,7 @@ mod tests {
         else {
             panic!("{outcomes:?}")
         };
+
         assert_eq!(kept, &["title"]);
         assert_eq!(error.to_string(), "title: too long (HTTP 422)");
     }
@@ -192,8 +195,10 @@ mod tests {
         let mut batch = Batch::default();
         let large = vec![b'x'; BYTES_MAX + 1];
         assert!(batch.has_capacity_for(&large));
+
         batch.push(item(1), &large);
         assert!(!batch.has_capacity_for(b"x"));
+
         let mut batch = Batch::default();
         for number in 0..LINES_MAX {
             assert!(batch.has_capacity_for(b"x"));

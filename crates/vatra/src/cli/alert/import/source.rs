@@ -50,6 +50,7 @@ impl<'a> ImportedAlerts<'a> {
             if !reconciliation::is_withdrawn(&alert, at) {
                 continue;
             }
+
             match self.api.call(CancelAlert {
                 id: alert.id,
                 if_match: IfMatch::default(),
@@ -63,6 +64,7 @@ impl<'a> ImportedAlerts<'a> {
                 Err(error) => return Err(error.into()),
             }
         }
+
         if cancelled > 0 {
             tally.withdrawn += 1;
         } else {

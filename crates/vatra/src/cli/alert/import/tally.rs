@@ -141,7 +141,9 @@ impl Tally {
     }
 
     fn report(&mut self, item: &ItemRef, problem: &str) {
-        let (location, id) = (item.location.to_string(), item.external_id.as_str());
+        let location = item.location.to_string();
+        let id = item.external_id.as_str();
+
         // NDJSON items without an external ID get a generated `line:` ID, which would mean nothing to the user.
         let label = if id.is_empty() || id.starts_with("line:") {
             location.clone()
@@ -150,6 +152,7 @@ impl Tally {
         };
         self.bar
             .suspend(|| print::error(&format!("{label}: {problem}")));
+
         if self.problems.len() < LISTED_MAX {
             self.problems
                 .push(json!({"place": location, "external_id": id, "problem": problem}));
@@ -191,6 +194,7 @@ impl Tally {
         if !types.is_empty() {
             print::note(&format!("not mapped to any alert: {}", types.join(", ")));
         }
+
         if !self.delisted.is_empty() {
             let ids = self
                 .delisted
@@ -199,6 +203,7 @@ impl Tally {
                 .map(String::as_str)
                 .collect::<Vec<_>>()
                 .join(", ");
+
             let omitted = self.delisted.len().saturating_sub(DELISTED_SHOWN_MAX);
             let more = if omitted > 0 {
                 format!(" and {omitted} more")
@@ -210,6 +215,7 @@ impl Tally {
             ));
             print::hint("review these alerts, then withdraw them with `vatra alert cancel`");
         }
+
         for remedy in &self.remedies {
             print::hint(remedy);
         }
@@ -223,6 +229,7 @@ impl Tally {
                 String::new()
             }
         };
+
         let omitted = optional(self.skipped, "skipped as ended or erased")
             + &optional(self.returned, "skipped as this federation's own")
             + &optional(self.unpublished, "skipped as unpublished")
@@ -234,6 +241,7 @@ impl Tally {
         if dry_run {
             return format!("{} valid{omitted}; dry run, nothing was sent", self.new);
         }
+
         let withdrawn = optional(self.withdrawn, "withdrawn");
         format!(
             "{} new, {} updated{withdrawn}, {} unchanged{omitted}",
