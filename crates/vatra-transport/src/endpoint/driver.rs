@@ -298,15 +298,9 @@ impl Driver {
     ///
     /// `route` is `None` if the connection is incoming.
     fn on_authenticated(&mut self, peer: Authenticated, route: Option<Route>, is_migration: bool) {
-        let Authenticated {
-            connection,
-            node,
-            remote,
-            transport,
-            introduction,
-        } = peer;
+        let Authenticated { node, remote, .. } = peer;
         if let Some(reason) = self.reject_reason(node) {
-            drop(connection.close(reason.into()));
+            drop(peer.connection.close(reason.into()));
             return self.reject(node, remote, reason);
         }
 
@@ -317,8 +311,42 @@ impl Driver {
 
         self.evict_provisional_for(node);
         self.last_link += 1;
-
         let id = LinkId(self.last_link);
+        let now = Instant::now();
+        let dialed_by_us = route.is_some();
+        let state = self.start_connection(now, id, peer, route, is_migration);
+        let extension = state.setup_timeout - LINK_SETUP_TIMEOUT;
+        self.state.insert(id, state);
+        self.dialer.connected(node);
+        self.shared.failed_dials().remove(&Destination::Node(node));
+
+        let actions = if is_migration {
+            self.selector.migrated(now, id, node)
+        } else {
+            self.selector
+                .established(now, id, node, dialed_by_us, self.protects_link(now, id))
+        };
+        self.selector.extend_setup(id, extension);
+        self.record_takeover(now, id, &actions);
+        self.perform(actions);
+    }
+
+    /// Creates the link and the state of an admitted connection, and starts accepting its streams.
+    fn start_connection(
+        &mut self,
+        now: Instant,
+        id: LinkId,
+        peer: Authenticated,
+        route: Option<Route>,
+        is_migration: bool,
+    ) -> ConnectionState {
+        let Authenticated {
+            connection,
+            node,
+            remote,
+            transport,
+            introduction,
+        } = peer;
         let totals = self.shared.totals.clone();
         let (dialled, source) = match route {
             Some(route) => (Some(route.address), Some(route.source)),
@@ -332,7 +360,6 @@ impl Driver {
         };
         let (mut link, outlets) = Link::new(id, link_route, &self.limits, totals);
 
-        let now = Instant::now();
         let rtt = connection.stats().rtt;
         let dialed_by_us = source.is_some();
         let extension = (4 * rtt).min(LINK_SETUP_EXTENSION_MAX);
@@ -352,7 +379,7 @@ impl Driver {
             self.report_sender.clone(),
         ));
 
-        let state = ConnectionState {
+        ConnectionState {
             connection,
             since: now,
             setup_timeout: LINK_SETUP_TIMEOUT + extension,
@@ -369,20 +396,7 @@ impl Driver {
             next_migration: None,
             migrations: 0,
             foreign_addresses: BTreeSet::new(),
-        };
-        self.state.insert(id, state);
-        self.dialer.connected(node);
-        self.shared.failed_dials().remove(&Destination::Node(node));
-
-        let actions = if is_migration {
-            self.selector.migrated(now, id, node)
-        } else {
-            self.selector
-                .established(now, id, node, dialed_by_us, self.protects_link(now, id))
-        };
-        self.selector.extend_setup(id, extension);
-        self.record_takeover(now, id, &actions);
-        self.perform(actions);
+        }
     }
 
     fn on_report(&mut self, report: Report) {
