@@ -8,7 +8,7 @@ use vatra_model::{LogId, Seq};
 
 use crate::corruption::{Corruption, verify_checksum};
 use crate::engine::{Batch, Direction, KeyRange};
-use crate::fsck::{Checker, FindingKind};
+use crate::fsck::{Checker, FindingKind, FsckReport};
 use crate::page::PageLimits;
 use crate::rows::{entry_key, parse_entry_key};
 use crate::snapshot::{ReadError, Snapshot, successor};
@@ -207,7 +207,18 @@ impl Snapshot {
                 ControlFlow::Continue(())
             })?;
 
-        let report = checker.report;
+        self.record_findings(space, after, checker.report, &mut progress);
+        Ok(progress)
+    }
+
+    /// Counts the findings of a scrub step in `progress`, and updates the tracked corruption of the rows that it covered.
+    fn record_findings(
+        &self,
+        space: Space,
+        after: Option<&[u8]>,
+        report: FsckReport,
+        progress: &mut ScrubReport,
+    ) {
         let entry_findings = report
             .findings
             .iter()
@@ -237,7 +248,6 @@ impl Snapshot {
             None
         };
         self.corruption.mark_scanned(space, after, last, &corrupt);
-        Ok(progress)
     }
 
     /// Returns the subset of `entries` that is corrupt or missing in this snapshot.

@@ -5,7 +5,7 @@
 //! readers never see rows that a power failure could lose.
 
 use std::collections::BTreeMap;
-use std::ops::Bound;
+use std::ops::RangeBounds;
 
 /// Maximum number of previous values. Beyond it, the oldest snapshots are invalidated.
 pub(crate) const UNDO_ROWS_MAX: usize = 1_000_000;
@@ -91,7 +91,7 @@ impl UndoLog {
     /// Returns the rows in `range` that have changed since `generation`, with their values at that generation.
     pub(crate) fn old_range(
         &self,
-        range: (Bound<Vec<u8>>, Bound<Vec<u8>>),
+        range: impl RangeBounds<Vec<u8>>,
         generation: u64,
     ) -> impl Iterator<Item = (&[u8], Option<&[u8]>)> {
         self.rows

@@ -455,7 +455,8 @@ fn reads_resume_after_disk_recovers() {
 
     let fails = |fails: bool| {
         let mut state = disk.state();
-        (state.reads_fail, state.write_error) = (fails, fails.then_some(io::ErrorKind::Other));
+        state.reads_fail = fails;
+        state.write_error = fails.then_some(io::ErrorKind::Other);
     };
     fails(true);
     engine.commit(&numbered(1)).unwrap_err();
