@@ -202,6 +202,7 @@ mod tests {
             "{}",
             revoked.remedy()
         );
+
         let code: MemberCode = "EE".parse().expect("valid member code");
         assert_eq!(
             ReadError::Exporter(AdmitError::UnknownMember(code)).remedy(),

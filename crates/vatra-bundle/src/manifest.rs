@@ -120,6 +120,7 @@ impl Manifest {
                 .str(&self.software)?;
             e.str(self.receiver.as_ref().map_or("", MemberCode::as_str))?;
             e.array(self.logs.len() as u64)?;
+
             for range in &self.logs {
                 e.array(4)?
                     .bytes(&range.log.0)?
@@ -139,6 +140,7 @@ impl Manifest {
         if cbor::unsigned(&mut d, "kind")? != KIND_MANIFEST {
             return Err(Malformed("kind"));
         }
+
         let founding = cbor::fixed(&mut d, "founding hash")?;
         let certificate = cbor::bytes(&mut d, "certificate", CERTIFICATE_BYTES_MAX)?.to_vec();
         let created = WallMs(cbor::unsigned(&mut d, "created")?);
@@ -149,6 +151,7 @@ impl Manifest {
             "" => None,
             code => Some(code.parse().map_err(|_| Malformed("receiver"))?),
         };
+
         let mut logs = Vec::new();
         for _ in 0..cbor::list(&mut d, "logs", MANIFEST_LOGS_MAX)? {
             cbor::array(&mut d, "log", 4)?;
@@ -159,10 +162,12 @@ impl Manifest {
                 head: EntryHash(cbor::fixed(&mut d, "head")?),
             });
         }
+
         cbor::end(&d, bytes.len())?;
         if !logs.is_sorted_by(|a, b| a.log < b.log) {
             return Err(Malformed("logs are not sorted"));
         }
+
         Ok(Manifest {
             founding,
             certificate,
@@ -190,6 +195,7 @@ impl SignedManifest {
         public
             .verify(LABEL_BUNDLE, body, &signature)
             .map_err(StatementError::Signature)?;
+
         Ok(SignedManifest {
             id: BundleId(Sha256::digest(body).into()),
             manifest,
@@ -232,6 +238,7 @@ impl Trailer {
         if cbor::unsigned(&mut d, "kind")? != KIND_TRAILER {
             return Err(StatementError::Malformed("kind"));
         }
+
         let id = BundleId(cbor::fixed(&mut d, "bundle id")?);
         let chain = cbor::fixed(&mut d, "chain hash")?;
         let sections = cbor::unsigned(&mut d, "number of sections")?;
@@ -240,6 +247,7 @@ impl Trailer {
         exporter
             .verify(LABEL_BUNDLE, body, &signature)
             .map_err(StatementError::Signature)?;
+
         Ok(Trailer {
             id,
             chain,

@@ -102,18 +102,22 @@ impl<R: Read> BundleReader<R> {
         let other = |founding: [u8; 32]| ReadError::OtherFederation {
             found: hex::encode(&founding[..4]),
         };
+
         // Reject a bundle from another federation before reading its charter.
         if local.is_some_and(|local| local.founding_hash() != founding) {
             return Err(other(founding));
         }
+
         let second = expect_section(&mut sections, SECTION_CHARTER)?;
         if <[u8; 32]>::from(Sha256::digest(&second.payload)) != manifest.manifest.charter_hash {
             return Err(ReadError::ContentMismatch { what: "charter" });
         }
+
         let enclosed = Charter::decode(&second.payload).map_err(ReadError::Charter)?;
         if enclosed.founding_hash() != founding {
             return Err(other(enclosed.founding_hash()));
         }
+
         let (effective, has_newer_charter) = match local {
             None => (enclosed, true),
             Some(local) => {
@@ -125,9 +129,11 @@ impl<R: Read> BundleReader<R> {
                 (merged.charter.unwrap_or_else(|| local.clone()), is_newer)
             }
         };
+
         effective
             .admit(&manifest.certificate)
             .map_err(ReadError::Exporter)?;
+
         Ok(BundleReader {
             sections,
             limits,
@@ -196,6 +202,7 @@ impl<R: Read> BundleReader<R> {
         if self.is_finished {
             return Ok(None);
         }
+
         let section = self.sections.read()?;
         match section.kind {
             SECTION_ENTRIES => Ok(Some(BundleItem::Entries(self.open_chunk(&section)?))),
@@ -223,6 +230,7 @@ impl<R: Read> BundleReader<R> {
         if end.id != self.manifest.id {
             return mismatch("bundle");
         }
+
         // The trailer has already been read as a section, but it signs only the sections before it.
         if end.chain != self.sections.chain_before || end.sections != self.sections.count - 1 {
             return mismatch("sections");
@@ -230,6 +238,7 @@ impl<R: Read> BundleReader<R> {
         if end.entries != self.entries {
             return mismatch("entries");
         }
+
         self.sections.finish()
     }
 
@@ -245,6 +254,7 @@ impl<R: Read> BundleReader<R> {
         if self.inflated_bytes > limit {
             return Err(ReadError::DecompressedTooLarge { limit });
         }
+
         let frame: EntriesFrame =
             codec::decode(&plain, "a chunk").map_err(|error| malformed(error.to_string()))?;
         if frame.request.is_some()
@@ -255,6 +265,7 @@ impl<R: Read> BundleReader<R> {
                 "a chunk must contain entries and must not carry a request id".into(),
             ));
         }
+
         let mut chunk = Chunk {
             inflated_bytes: plain.len(),
             ..Chunk::default()
@@ -262,9 +273,11 @@ impl<R: Read> BundleReader<R> {
         for descriptor in &frame.logs {
             chunk.logs.extend(self.register_log(offset, descriptor)?);
         }
+
         for run in frame.runs {
             self.open_run(offset, run, &mut chunk.entries)?;
         }
+
         self.entries += chunk.entries.len() as u64;
         Ok(chunk)
     }
@@ -287,6 +300,7 @@ impl<R: Read> BundleReader<R> {
                     source,
                 })?;
         }
+
         Ok(proofs)
     }
 
@@ -299,6 +313,7 @@ impl<R: Read> BundleReader<R> {
         if self.logs.contains_key(&log.id) {
             return Ok(None);
         }
+
         if self.logs.len() >= crate::BUNDLE_LOGS_MAX {
             let what = format!(
                 "the bundle describes more than {} logs",
@@ -306,6 +321,7 @@ impl<R: Read> BundleReader<R> {
             );
             return Err(ReadError::Malformed { offset, what });
         }
+
         self.logs.insert(log.id, (descriptor.clone(), public));
         Ok(Some(log))
     }
@@ -323,6 +339,7 @@ impl<R: Read> BundleReader<R> {
         let id = certificate.log(descriptor.incarnation);
         let rejected = |source: AdmitError| ReadError::Origin { log: id, source };
         self.charter.admit_log(&signed).map_err(rejected)?;
+
         let public =
             Public::new(&certificate.key.0).map_err(|error| malformed(error.to_string()))?;
         Ok((
@@ -346,11 +363,13 @@ impl<R: Read> BundleReader<R> {
             .logs
             .get(&log)
             .ok_or(ReadError::UndescribedLog { offset, log })?;
+
         let reject = |(seq, source): (Seq, EntryError)| ReadError::Entry {
             log,
             seq: seq.0,
             source,
         };
+
         // A block is compressed as a whole, so it contains no compressed changes.
         entries.extend(run.check(public, &mut 0).map_err(reject)?);
         Ok(())

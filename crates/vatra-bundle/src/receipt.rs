@@ -82,6 +82,7 @@ impl Receipt {
         heads.sort_by_key(|(_, head)| std::cmp::Reverse(head.height));
         heads.truncate(RECEIPT_LOGS_MAX);
         heads.sort_unstable_by_key(|(log, _)| **log);
+
         let mut bytes = Vec::with_capacity(512 + heads.len() * 72);
         let mut e = Encoder::new(&mut bytes);
         let written: Result<_, minicbor::encode::Error<std::convert::Infallible>> = (|| {
@@ -90,12 +91,14 @@ impl Receipt {
                 .bytes(&self.certificate)?
                 .u64(self.issued.0)?;
             e.array(heads.len() as u64)?;
+
             for (log, head) in heads {
                 e.array(3)?
                     .bytes(&log.0)?
                     .u64(head.height)?
                     .bytes(&head.head.0)?;
             }
+
             match &self.import {
                 None => e.null()?,
                 Some(counts) => e
@@ -105,6 +108,7 @@ impl Receipt {
                     .u64(counts.duplicate)?
                     .u64(counts.rejected)?,
             };
+
             Ok(())
         })();
         written.expect("writing to a Vec cannot fail");
@@ -114,6 +118,7 @@ impl Receipt {
     fn decode(bytes: &[u8]) -> Result<Receipt, Malformed> {
         let mut d = Decoder::new(bytes);
         cbor::array(&mut d, "receipt", 5)?;
+
         let founding = cbor::fixed(&mut d, "founding hash")?;
         let certificate = cbor::bytes(&mut d, "certificate", CERTIFICATE_BYTES_MAX)?.to_vec();
         let issued = WallMs(cbor::unsigned(&mut d, "time")?);
@@ -129,11 +134,13 @@ impl Receipt {
             }
             frontier.0.insert(log, Head { height, head });
         }
+
         let counts = if cbor::is_null(&mut d, "import")? {
             None
         } else {
             Some(decode_import_counts(&mut d)?)
         };
+
         cbor::end(&d, bytes.len())?;
         Ok(Receipt {
             founding,
@@ -172,6 +179,7 @@ impl SignedReceipt {
         if bytes.len() > RECEIPT_BYTES_MAX {
             return Err(ReceiptError::Malformed { what: "too long" });
         }
+
         Self::open_statement(rest).map_err(|error| match error {
             StatementError::Malformed(what) => ReceiptError::Malformed { what },
             StatementError::Signature(source) => ReceiptError::Signature(source),
@@ -188,6 +196,7 @@ impl SignedReceipt {
         public
             .verify(LABEL_RECEIPT, body, &signature)
             .map_err(StatementError::Signature)?;
+
         Ok(SignedReceipt {
             receipt,
             certificate,

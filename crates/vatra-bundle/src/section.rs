@@ -104,6 +104,7 @@ impl<W: Write> SectionWriter<W> {
             bytes_max(kind).is_some_and(|max| payload.len() <= max),
             "section {kind} exceeds its size limit"
         );
+
         let len = u32::try_from(payload.len()).expect("section size limits are below 4 GiB");
         let mut head = [kind, 0, 0, 0, 0];
         head[1..].copy_from_slice(&len.to_le_bytes());
@@ -151,11 +152,13 @@ impl<R: Read> SectionReader<R> {
             count: 0,
             offset: 0,
         };
+
         let mut head = [0; BUNDLE_MAGIC.len() + 1];
         match reader.fill(&mut head) {
             Err(ReadError::Truncated { .. }) => return Err(ReadError::NotABundle),
             filled => filled?,
         }
+
         let (magic, version) = head.split_at(BUNDLE_MAGIC.len());
         if magic != BUNDLE_MAGIC {
             return Err(ReadError::NotABundle);
@@ -163,6 +166,7 @@ impl<R: Read> SectionReader<R> {
         if version != [FORMAT_VERSION] {
             return Err(ReadError::Version { found: version[0] });
         }
+
         Ok(reader)
     }
 
@@ -170,9 +174,11 @@ impl<R: Read> SectionReader<R> {
         let offset = self.offset;
         let mut head = [0; 5];
         self.fill(&mut head)?;
+
         let [kind, length @ ..] = head;
         let found = u32::from_le_bytes(length);
         let limit = bytes_max(kind).ok_or(ReadError::UnknownSection { offset, kind })?;
+
         // The length is untrusted, so check it before allocating.
         let len = usize::try_from(found).unwrap_or(usize::MAX);
         if len > limit {
@@ -183,14 +189,17 @@ impl<R: Read> SectionReader<R> {
                 limit,
             });
         }
+
         let mut payload = vec![0; len];
         self.fill(&mut payload)?;
         let mut stored = [0; 32];
         self.fill(&mut stored)?;
+
         let chain = next_hash(&self.chain, &head, &payload);
         if chain != stored {
             return Err(ReadError::Corrupt { offset });
         }
+
         self.chain_before = std::mem::replace(&mut self.chain, chain);
         self.count += 1;
         Ok(Section {
@@ -226,6 +235,7 @@ impl<R: Read> SectionReader<R> {
                 Err(error) => return Err(ReadError::Io(error)),
             }
         }
+
         Ok(())
     }
 }

@@ -93,9 +93,11 @@ impl<'s, W: Write> BundleWriter<'s, W> {
         let (signed, id) = manifest.sign(secret);
         check_size("manifest", &signed, MANIFEST_BYTES_MAX)?;
         check_size("charter", charter, CHARTER_SECTION_BYTES_MAX)?;
+
         let mut sections = SectionWriter::begin(out)?;
         sections.write(SECTION_MANIFEST, &signed)?;
         sections.write(SECTION_CHARTER, charter)?;
+
         Ok(BundleWriter {
             sections,
             secret,
@@ -118,9 +120,11 @@ impl<'s, W: Write> BundleWriter<'s, W> {
             self.pending_bytes += descriptor.certificate.len();
             self.logs.push(descriptor.clone());
         }
+
         self.pending_bytes += entry.header.changes_len as usize + entry.changes.len() * 36 + 128;
         self.pending.push(entry);
         self.entries += 1;
+
         if self.pending_bytes >= CHUNK_BYTES {
             self.flush_chunk()
         } else {
@@ -133,9 +137,10 @@ impl<'s, W: Write> BundleWriter<'s, W> {
     /// # Errors
     /// Returns a [`WriteError`] if a section is too large or writing fails.
     pub fn add_fork_proofs(&mut self, proofs: &[ForkProof]) -> Result<(), WriteError> {
-        proofs.chunks(PROOFS_PER_SECTION).try_for_each(|batch| {
-            self.add_optional(SECTION_FORK_PROOFS, &codec::encode(&batch.to_vec()))
-        })
+        for batch in proofs.chunks(PROOFS_PER_SECTION) {
+            self.add_optional(SECTION_FORK_PROOFS, &codec::encode(&batch.to_vec()))?;
+        }
+        Ok(())
     }
 
     /// Adds an optional section, which readers may skip.
@@ -158,7 +163,9 @@ impl<'s, W: Write> BundleWriter<'s, W> {
     /// Returns [`WriteError::Io`] if writing or flushing fails.
     pub fn finish(mut self) -> Result<(W, WriteSummary), WriteError> {
         self.flush_chunk()?;
-        let (id, sections, entries) = (self.id, self.sections.count, self.entries);
+        let id = self.id;
+        let sections = self.sections.count;
+        let entries = self.entries;
         let end = Trailer {
             id,
             chain: self.sections.chain,
@@ -167,9 +174,11 @@ impl<'s, W: Write> BundleWriter<'s, W> {
         };
         self.sections
             .write(SECTION_TRAILER, &end.sign(self.secret))?;
+
         let bytes = self.sections.bytes;
         let mut out = self.sections.into_inner();
         out.flush()?;
+
         Ok((
             out,
             WriteSummary {
@@ -185,12 +194,14 @@ impl<'s, W: Write> BundleWriter<'s, W> {
         if self.pending.is_empty() {
             return Ok(());
         }
+
         let logs = std::mem::take(&mut self.logs);
         let frame = EntriesFrame {
             request: None,
             logs,
             runs: runs_of(&self.pending),
         };
+
         self.pending.clear();
         self.pending_bytes = 0;
         let packed = self.packer.pack_tight(&codec::encode(&frame));

@@ -52,6 +52,7 @@ impl Audience {
         if names == [FEDERATION] {
             return Ok(None);
         }
+
         let all_codes = || epoch.members.iter().map(|member| member.code);
         let mut members = vec![owner];
         for name in names {
@@ -78,6 +79,7 @@ impl Audience {
                 }
             }
         }
+
         Audience::try_from(members)
             .map(Some)
             .map_err(|error| DraftError::new(FIELD, error.to_string(), AUDIENCE_REMEDY))
@@ -98,6 +100,7 @@ impl Audience {
                 AUDIENCE_REMEDY,
             )
         })?;
+
         match writers.iter().find(|writer| !audience.contains(**writer)) {
             Some(writer) => {
                 let problem = format!("contains {writer}, which is not in the audience");
@@ -174,6 +177,7 @@ pub fn check_addressable(
     let Some(allowed) = allowed else {
         return Ok(());
     };
+
     let join = |members: Vec<&MemberCode>| {
         Vec::from_iter(members.into_iter().map(MemberCode::as_str)).join(", ")
     };
@@ -186,9 +190,11 @@ pub fn check_addressable(
                 .collect(),
         )
     });
+
     if forbidden.is_empty() {
         return Ok(());
     }
+
     let allowed = join(
         allowed
             .iter()

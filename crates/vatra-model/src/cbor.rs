@@ -92,6 +92,7 @@ fn skip_at(d: &mut Decoder<'_>, what: &'static str, depth: usize) -> Result<(), 
     let Some(depth) = depth.checked_sub(1) else {
         return Err(malformed);
     };
+
     match d.datatype().map_err(|_| ChangeError::Malformed { what })? {
         Type::Array => {
             for _ in 0..array(d, what, 4096)? {

@@ -139,6 +139,7 @@ impl NodeCertificate {
         if cbor::array(&mut d, "body", 6)? != 6 {
             return Err(CertificateError::Malformed { what: "body" });
         }
+
         let member = cbor::text(&mut d, "member", 8)?;
         let certificate = NodeCertificate {
             member: member
@@ -150,11 +151,13 @@ impl NodeCertificate {
             not_before: WallMs(cbor::unsigned(&mut d, "not-before")?),
             serial: cbor::unsigned(&mut d, "serial")?,
         };
+
         if d.position() != bytes.len() {
             return Err(CertificateError::Malformed {
                 what: "trailing bytes",
             });
         }
+
         check_name("site", &certificate.site)?;
         check_name("node", &certificate.node)?;
         Ok(certificate)
@@ -201,12 +204,14 @@ impl SignedCertificate {
         if bytes.len() > CERTIFICATE_BYTES_MAX {
             return Err(CertificateError::Malformed { what: "too long" });
         }
+
         let mut d = Decoder::new(bytes);
         if cbor::array(&mut d, "certificate", 2)? != 2 {
             return Err(CertificateError::Malformed {
                 what: "certificate",
             });
         }
+
         let body = d
             .bytes()
             .map_err(|_| CertificateError::Malformed { what: "body" })?
@@ -217,6 +222,7 @@ impl SignedCertificate {
                 what: "trailing bytes",
             });
         }
+
         Ok(SignedCertificate {
             certificate: NodeCertificate::decode_body(&body)?,
             body,
@@ -278,7 +284,8 @@ mod tests {
             let mut bytes = certificate().sign(&root).expect("valid names").encode();
             let offset = offset % bytes.len();
             bytes[offset] ^= 1 << bit;
-            let verified = SignedCertificate::decode(&bytes).is_ok_and(|read| read.verify(&root.root_key()).is_ok());
+            let verified = SignedCertificate::decode(&bytes)
+                .is_ok_and(|read| read.verify(&root.root_key()).is_ok());
             prop_assert!(!verified);
         }
     }

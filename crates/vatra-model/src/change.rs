@@ -336,6 +336,7 @@ pub fn record_id(owner: MemberCode, create: &Create) -> RecordId {
         IdSource::Nonce(nonce) => (0, nonce.as_slice()),
         IdSource::External(text) => (1, text.as_bytes()),
     };
+
     let count = u8::try_from(create.writers.len()).unwrap_or(u8::MAX);
     let head = [create.kind as u8];
     let (label, name) = match &create.audience {
@@ -426,6 +427,7 @@ impl Change {
             Change::Edit(edit) => (&mut edit.ops, MODIFIED_AT),
             Change::Open(_) | Change::Tombstone(_) | Change::Unknown { .. } => return,
         };
+
         let value = Value::Int(i64::try_from(at.0).unwrap_or(i64::MAX));
         ops.push(Op::Set {
             field: register.to_owned(),
@@ -479,6 +481,7 @@ impl Change {
                 found: bytes.len(),
             });
         }
+
         let mut d = Decoder::new(bytes);
         let parts = RawChange::read(&mut d)?;
         if d.position() != bytes.len() {
@@ -486,6 +489,7 @@ impl Change {
                 what: "trailing bytes",
             });
         }
+
         parts.into_change()
     }
 }
@@ -510,7 +514,8 @@ mod tests {
             key: "energy".into(),
             value: Value::Bool(true),
         }];
-        let (record, deps) = (RecordId([1; 16]), vec![ChangeId([2; 16])]);
+        let record = RecordId([1; 16]);
+        let deps = vec![ChangeId([2; 16])];
         let change = Change::Edit(Edit {
             record,
             section: SectionId::Core,
@@ -520,6 +525,7 @@ mod tests {
             seen: Seen::default(),
             audience: None,
         });
+
         for (written, read) in [
             (None, None),
             (Some("night desk"), Some("night desk")),

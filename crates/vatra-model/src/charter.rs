@@ -148,6 +148,7 @@ impl Charter {
                 found: first.epoch.epoch,
             });
         }
+
         check_votes(&first, &first.epoch)?;
         if !first.epoch.cuts.is_empty() {
             return Err(CharterError::Rule {
@@ -155,6 +156,7 @@ impl Charter {
                 problem: "the first epoch cannot cut a member".into(),
             });
         }
+
         let (revoked, terms) = Default::default();
         let mut charter = Charter {
             epochs: Vec::new(),
@@ -178,6 +180,7 @@ impl Charter {
             expected_after: last.epoch.epoch,
             found: next.epoch.epoch,
         };
+
         let full = self.epochs.len() >= CHARTER_EPOCHS_MAX;
         if full
             || last.epoch.epoch.checked_add(1) != Some(next.epoch.epoch)
@@ -185,6 +188,7 @@ impl Charter {
         {
             return Err(chain);
         }
+
         check_votes(&next, &last.epoch)?;
         self.append(next)
     }
@@ -212,7 +216,9 @@ impl Charter {
                 member: member.code,
             });
         }
+
         self.check_cuts(&next.epoch)?;
+
         // A unilateral revocation lapses with the root key that signed it. Otherwise the former holder of that key could
         // still retract entries at any node that receives its revocation before this epoch.
         let root = |epoch: &CharterEpoch, member| epoch.member(member).map(|listed| listed.root);
@@ -242,6 +248,7 @@ impl Charter {
             member: own.member,
             problem,
         })?;
+
         match self.insertion_for(&own) {
             Insertion::Redundant => return Ok(false),
             Insertion::Full => {
@@ -257,6 +264,7 @@ impl Charter {
             }
             Insertion::Allowed => {}
         }
+
         own.verify(self.founding_hash(), member)?;
         own_revocation::add(&mut self.own, own);
         Ok(true)
@@ -327,13 +335,16 @@ impl Charter {
         if self.own.is_empty() && self.rekeys.is_empty() {
             return self.hash();
         }
+
         let mut hash = Sha256::new_with_prefix(self.hash());
         for own in &self.own {
             hash.update(own.hash);
         }
+
         for rekey in &self.rekeys {
             hash.update(encoded(|e| rekey.encode(e)));
         }
+
         hash.finalize().into()
     }
 
@@ -373,6 +384,7 @@ impl Charter {
         if self.is_revoked(claimed.member, &claimed.key) {
             return Err(AdmitError::Revoked(claimed.key));
         }
+
         Ok(member.role)
     }
 
@@ -395,12 +407,14 @@ impl Charter {
             else {
                 continue;
             };
+
             tried = Some(member.root);
             match certificate.verify(&member.root) {
                 Ok(()) => return Ok(self.log_role(code)),
                 Err(error) => rejection = AdmitError::Certificate(error),
             }
         }
+
         Err(rejection)
     }
 
@@ -459,7 +473,9 @@ impl Charter {
             for epoch in &self.epochs {
                 e.bytes(&epoch.encode())?;
             }
-            self.own.iter().try_for_each(|own| own.encode(e))?;
+            for own in &self.own {
+                own.encode(e)?;
+            }
             self.rekeys.iter().try_for_each(|rekey| rekey.encode(e))
         })
     }

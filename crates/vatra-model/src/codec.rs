@@ -81,5 +81,6 @@ fn require_consumed<T>(
             reason: format!("{} trailing bytes", bytes.len() - used),
         });
     }
+
     Ok(value)
 }

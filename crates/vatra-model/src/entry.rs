@@ -132,6 +132,7 @@ impl EntryHeader {
         put(&[ENTRY_VERSION]);
         put(&self.realm.0);
         put(&self.log.0);
+
         put(&self.seq.0.to_le_bytes());
         put(&self.prev.0);
         put(&self.hlc.0.to_le_bytes());
@@ -140,10 +141,12 @@ impl EntryHeader {
         put(&self.change_count.to_le_bytes());
         put(&self.changes_len.to_le_bytes());
         put(&self.changes_root);
+
         let key = self.key.unwrap_or(KeyRef::NONE);
         put(&key.id.0);
         put(&key.announced.0.to_le_bytes());
         assert_eq!(at, HEADER_LEN, "the fields must fill the header exactly");
+
         out
     }
 
@@ -158,6 +161,7 @@ impl EntryHeader {
         if version != ENTRY_VERSION {
             return Err(EntryError::Version(version));
         }
+
         let header = EntryHeader {
             realm: Realm(take(&mut rest)),
             log: LogId(take(&mut rest)),
@@ -186,6 +190,7 @@ impl EntryHeader {
         if (self.seq.0 == 0) != (self.prev == EntryHash::ZERO) {
             return Err(EntryError::Prev);
         }
+
         let is_valid = self.key.map_or(self.realm == Realm::OPS, |key| {
             (Seq(1)..=self.seq).contains(&key.announced)
         });
@@ -329,6 +334,7 @@ impl Entry {
             .map(|bytes| Slot::Present(bytes.into()))
             .collect();
         check_sizes(&changes)?;
+
         let header = draft.header_for(&changes);
         let bytes = header.encode();
         let entry = Entry {
@@ -370,6 +376,7 @@ impl Entry {
             .filter_map(Slot::bytes)
             .map(<[u8]>::len)
             .sum();
+
         // The length of an erased change is unknown, so the signed total can then only be bounded.
         let len_max = if self.changes.iter().any(|slot| slot.bytes().is_none()) {
             ENTRY_BYTES_MAX
@@ -381,9 +388,11 @@ impl Entry {
         {
             return Err(EntryError::Root);
         }
+
         header.validate()?;
         let bytes = header.encode();
         origin.verify(LABEL_ENTRY, &bytes, &self.signature)?;
+
         Ok(CheckedEntry {
             hash: EntryHash(Sha256::digest(bytes).into()),
             entry: self,
@@ -411,6 +420,7 @@ impl Entry {
                 }
             }
         }
+
         out
     }
 
@@ -427,6 +437,7 @@ impl Entry {
                 bytes: bytes.len(),
             });
         }
+
         let mut changes = Vec::with_capacity(count);
         for _ in 0..count {
             let len = u32::from_le_bytes(
@@ -449,6 +460,7 @@ impl Entry {
                 bytes = tail;
             }
         }
+
         if bytes.is_empty() {
             Ok(changes)
         } else {
@@ -485,6 +497,7 @@ fn check_sizes(changes: &[Slot]) -> Result<(), EntryError> {
             bytes,
         });
     }
+
     Ok(())
 }
 

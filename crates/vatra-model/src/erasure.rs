@@ -55,7 +55,8 @@ impl ChangeRef {
     /// Returns a reference to the change at `index` in `entry`, whose hash is `hash`.
     #[must_use]
     pub fn of(entry: &Entry, hash: &EntryHash, index: u16) -> ChangeRef {
-        let (header, id) = (&entry.header, ChangeId::derive(hash, index));
+        let header = &entry.header;
+        let id = ChangeId::derive(hash, index);
         ChangeRef {
             log: header.log,
             seq: header.seq,
@@ -137,6 +138,7 @@ fn was_deletion_authorised(
     else {
         return false;
     };
+
     let mut roots = Vec::from_iter(
         charter
             .epochs()
@@ -144,6 +146,7 @@ fn was_deletion_authorised(
             .filter_map(|signed| Some(signed.epoch().member(member)?.root)),
     );
     roots.dedup();
+
     is_signed_by(
         roots.into_iter(),
         &deletion_bytes(charter.founding_hash(), member, statements),
@@ -300,7 +303,8 @@ fn push_item(list: &mut Vec<u8>, value: &impl Encode) {
 
 /// Decodes a list that was written with [`push_item`].
 fn decode_items<T: Decode<()>>(list: &[u8], what: &'static str) -> Result<Vec<T>, DecodeError> {
-    let (mut decoder, mut items) = (Decoder::new(list), Vec::new());
+    let mut decoder = Decoder::new(list);
+    let mut items = Vec::new();
     while decoder.position() < list.len() {
         items.push(codec::decode(decoder.bytes().unwrap_or_default(), what)?);
     }

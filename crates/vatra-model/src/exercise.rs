@@ -47,6 +47,7 @@ impl Exercise {
                 format!("use 1 to {NAME_BYTES_MAX} letters, digits and hyphens"),
             ));
         }
+
         let name = name.to_ascii_uppercase();
         // The `ex` prefix ensures that no name maps to the operations realm.
         let [a, b, c, d, e, f, ..] = digest16("vatra exercise v1", &[name.as_bytes()]);

@@ -100,8 +100,13 @@ mod tests {
     proptest! {
         #[test]
         fn key_round_trips_and_parts_cover_the_file(sha256: [u8; 32], size in 1..=FILE_BYTES_MAX) {
-            let file = StoredFile { owner: "UA".parse().unwrap(), sha256, size };
+            let file = StoredFile {
+                owner: "UA".parse().unwrap(),
+                sha256,
+                size,
+            };
             prop_assert_eq!(StoredFile::from_key(&file.key()), Some(file));
+
             let last = file.part_names(RecordId([1; 16])).last().unwrap();
             prop_assert_eq!(PartName::from_id_source(&last.id_source()), Some(last));
             prop_assert!(usize::from(last.number) * CHUNK_BYTES - size < CHUNK_BYTES);

@@ -114,13 +114,15 @@ impl ForkProof {
     /// # Errors
     /// Returns a [`ForkError`] if a header is invalid, or if the headers do not conflict or are not in canonical order.
     pub fn fork_point(&self, log: LogId) -> Result<u64, ForkError> {
-        let (first, second) = (self.first.header()?, self.second.header()?);
+        let first = self.first.header()?;
+        let second = self.second.header()?;
         let is_duplicate_seq = first.seq == second.seq && self.first.hash() < self.second.hash();
         let is_broken_link =
             first.seq.next() == Some(second.seq) && second.prev != self.first.hash();
         if first.log != log || second.log != log || !(is_duplicate_seq || is_broken_link) {
             return Err(ForkError::NoConflict);
         }
+
         Ok(first.seq.0)
     }
 }
@@ -146,6 +148,7 @@ pub fn fork_head<'s>(
         hash.update(seq.to_le_bytes());
         hash.update(stray.0);
     }
+
     EntryHash(hash.finalize().into())
 }
 
@@ -210,10 +213,8 @@ mod tests {
 
     #[test]
     fn two_entries_with_same_seq_prove_fork() {
-        let (a, b) = (
-            entry(3, EntryHash([1; 32]), "a"),
-            entry(3, EntryHash([1; 32]), "b"),
-        );
+        let a = entry(3, EntryHash([1; 32]), "a");
+        let b = entry(3, EntryHash([1; 32]), "b");
         assert_eq!(proof(a, b), proof(b, a), "the order is canonical");
         assert_eq!(proof(a, b).check(LOG, &public()), Ok(3));
         assert_eq!(
@@ -231,11 +232,13 @@ mod tests {
         let first = entry(0, EntryHash::ZERO, "first");
         let unlinked = entry(1, EntryHash([4; 32]), "second");
         assert_eq!(proof(unlinked, first).check(LOG, &public()), Ok(0));
+
         let second = entry(1, first.hash(), "second");
         assert_eq!(
             proof(first, second).check(LOG, &public()),
             Err(ForkError::NoConflict)
         );
+
         let far = entry(2, EntryHash([4; 32]), "third");
         assert_eq!(
             proof(first, far).check(LOG, &public()),
@@ -245,15 +248,14 @@ mod tests {
 
     #[test]
     fn proof_with_wrong_signer_or_order_is_rejected() {
-        let (a, b) = (
-            entry(3, EntryHash([1; 32]), "a"),
-            entry(3, EntryHash([1; 32]), "b"),
-        );
+        let a = entry(3, EntryHash([1; 32]), "a");
+        let b = entry(3, EntryHash([1; 32]), "b");
         let other = Public::new(&Secret::from_seed(&[6; 32]).node_key().0).expect("a real key");
         assert!(matches!(
             proof(a, b).check(LOG, &other),
             Err(ForkError::Entry(EntryError::Verify(_)))
         ));
+
         let swapped = ForkProof {
             first: proof(a, b).second,
             second: proof(a, b).first,
@@ -268,10 +270,8 @@ mod tests {
 
     #[test]
     fn proof_matches_golden_file() {
-        let (a, b) = (
-            entry(3, EntryHash([1; 32]), "a"),
-            entry(3, EntryHash([1; 32]), "b"),
-        );
+        let a = entry(3, EntryHash([1; 32]), "a");
+        let b = entry(3, EntryHash([1; 32]), "b");
         let bytes = codec::encode(&proof(a, b));
         assert_eq!(
             hex::encode(&bytes),

@@ -48,6 +48,7 @@ impl Frontier {
             hash.update(head.height.to_le_bytes());
             hash.update(head.head.0);
         }
+
         hash.finalize().into()
     }
 
@@ -105,7 +106,11 @@ mod tests {
 
     proptest! {
         #[test]
-        fn join_is_idempotent_commutative_and_associative(a in frontiers(), b in frontiers(), c in frontiers()) {
+        fn join_is_idempotent_commutative_and_associative(
+            a in frontiers(),
+            b in frontiers(),
+            c in frontiers(),
+        ) {
             prop_assert_eq!(joined(&a, &a), a.clone());
             prop_assert_eq!(joined(&a, &b), joined(&b, &a));
             prop_assert_eq!(joined(&joined(&a, &b), &c), joined(&a, &joined(&b, &c)));

@@ -194,7 +194,9 @@ impl Realm {
 /// Use this for bulk data: ring has vectorised code for CPUs without SHA extensions.
 pub(crate) fn sha256(parts: &[&[u8]]) -> [u8; 32] {
     let mut hash = ring::digest::Context::new(&ring::digest::SHA256);
-    parts.iter().for_each(|part| hash.update(part));
+    for part in parts {
+        hash.update(part);
+    }
     hash.finish()
         .as_ref()
         .try_into()
@@ -208,6 +210,7 @@ pub(crate) fn digest16(label: &str, parts: &[&[u8]]) -> [u8; 16] {
     for part in parts {
         hash.update(part);
     }
+
     let full: [u8; 32] = hash.finalize().into();
     let mut short = [0; 16];
     short.copy_from_slice(&full[..16]);
@@ -325,6 +328,7 @@ impl FromStr for MemberCode {
                 found: truncated(text),
             });
         }
+
         let mut code = [0; 8];
         code[..bytes.len()].copy_from_slice(bytes);
         Ok(MemberCode(code))

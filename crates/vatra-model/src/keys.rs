@@ -244,6 +244,7 @@ mod tests {
         let real = Secret::from_seed(&[3; 32]);
         let simulated = Secret::from_seed(&[3; 32]).with_scheme(Some(Arc::new(ChecksumScheme)));
         assert_eq!(real.node_key(), simulated.node_key());
+
         let public = Public::new(&real.node_key().0).expect("valid key");
         let inside = public.clone().with_scheme(simulated.scheme());
         let signature = simulated.sign(LABEL_ENTRY, b"bytes");

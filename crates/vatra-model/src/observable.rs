@@ -174,9 +174,11 @@ impl Observable {
                 before.parse::<IpAddr>().is_ok() && after.bytes().all(|byte| byte.is_ascii_digit());
             return if is_network { ip(text) } else { url(text) };
         }
+
         if text.contains('@') {
             return email(text);
         }
+
         let is_name = |name: &String| {
             name.rsplit('.')
                 .next()
@@ -283,6 +285,7 @@ fn ip(text: &str) -> Option<Observable> {
             text.parse::<IpAddr>().ok()?.to_canonical(),
         ));
     };
+
     let network = IpNet::new(address.parse().ok()?, bits.parse().ok()?)
         .ok()?
         .trunc();
@@ -300,6 +303,7 @@ fn domain(text: &str) -> Option<String> {
     if text.len() > 4 * DOMAIN_BYTES_MAX {
         return None;
     }
+
     let ascii = idna::domain_to_ascii_cow(text.as_bytes(), AsciiDenyList::URL).ok()?;
     let name = ascii.strip_suffix('.').unwrap_or(&ascii);
     let is_label = |label: &str| {
@@ -308,6 +312,7 @@ fn domain(text: &str) -> Option<String> {
                 .bytes()
                 .all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_'))
     };
+
     // This excludes mistyped addresses, and the labels that select other triggers in a policy zone, such as `rpz-ip`.
     let (_, top) = name.rsplit_once('.')?;
     let is_top_level = top.starts_with("xn--")
@@ -336,6 +341,7 @@ fn url(text: &str) -> Option<Observable> {
     if text.contains(|c: char| c.is_whitespace() || c.is_control()) {
         return None;
     }
+
     let (first, rest) = text.split_at(text.find(['/', '?', '#']).unwrap_or(text.len()));
     let mut url = if first.ends_with(':') && rest.starts_with("//") {
         Url::parse(text).ok()?
@@ -344,6 +350,7 @@ fn url(text: &str) -> Option<Observable> {
         host(first).or_else(|| host(first.rsplit_once(':')?.0))?;
         Url::parse(&format!("http://{text}")).ok()?
     };
+
     // With a scheme that it does not know, the parser only percent-encodes the host.
     let written = url.host_str()?;
     let decoded = || domain(&Host::parse(written).ok()?.to_string()).map(Observable::Domain);
@@ -352,6 +359,7 @@ fn url(text: &str) -> Option<Observable> {
     {
         url.set_host(Some(&name)).ok()?;
     }
+
     (url.as_str().len() <= PATTERN_BYTES_MAX).then(|| Observable::Url(url.into()))
 }
 

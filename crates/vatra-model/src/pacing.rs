@@ -53,13 +53,15 @@ impl TokenBucket {
         cost: u64,
         required: u64,
     ) -> Result<(), Duration> {
-        (self.balance, self.used_at) = (self.balance_at(now, rate), self.used_at.max(now));
+        self.balance = self.balance_at(now, rate);
+        self.used_at = self.used_at.max(now);
         if self.balance < thousandths(required) {
             let missing = self.balance.abs_diff(thousandths(required));
             return Err(Duration::from_millis(
                 missing.div_ceil(rate.per_second.max(1)),
             ));
         }
+
         self.balance -= thousandths(cost);
         Ok(())
     }

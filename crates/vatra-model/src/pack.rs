@@ -121,6 +121,7 @@ impl Packer {
                     .ok()
                     .filter(|&len| len <= limit)
                     .ok_or(corrupt)?;
+
                 let decompress = if tag == ZSTD {
                     &mut self.decompress
                 } else {
@@ -218,7 +219,10 @@ mod tests {
 
     proptest! {
         #[test]
-        fn packing_round_trips(bytes in prop::collection::vec(any::<u8>(), 0..3000), repeat in 1..20_usize) {
+        fn packing_round_trips(
+            bytes in prop::collection::vec(any::<u8>(), 0..3000),
+            repeat in 1..20_usize,
+        ) {
             let bytes = bytes.repeat(repeat);
             let mut packer = Packer::new();
             let packed = packer.pack(&bytes);
@@ -227,7 +231,10 @@ mod tests {
         }
 
         #[test]
-        fn arbitrary_bytes_never_panic(bytes in prop::collection::vec(any::<u8>(), 0..400), tag in 0..4_u8) {
+        fn arbitrary_bytes_never_panic(
+            bytes in prop::collection::vec(any::<u8>(), 0..400),
+            tag in 0..4_u8,
+        ) {
             let mut framed = vec![tag];
             framed.extend(&bytes);
             let _ = Packer::new().unpack(&framed, 100_000);

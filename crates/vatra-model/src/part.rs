@@ -24,9 +24,10 @@ pub struct PartName {
 impl fmt::Display for PartName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "part:{}:{}", self.alert, self.number)?;
-        self.file
-            .iter()
-            .try_for_each(|file| write!(f, ":{}", hex::encode(file)))
+        if let Some(file) = &self.file {
+            write!(f, ":{}", hex::encode(file))?;
+        }
+        Ok(())
     }
 }
 
@@ -43,6 +44,7 @@ impl PartName {
         let IdSource::External(text) = id_source else {
             return None;
         };
+
         let (alert, number) = text.strip_prefix("part:")?.split_once(':')?;
         let (number, file) = match number.split_once(':') {
             Some((number, file)) => (number, Some(hex::FromHex::from_hex(file).ok()?)),
@@ -104,6 +106,7 @@ mod tests {
         };
         assert_eq!(name.to_string(), format!("part:{}:7", "ab".repeat(16)));
         assert_eq!(PartName::from_id_source(&name.id_source()), Some(name));
+
         let id = "ab".repeat(16);
         for other in [
             format!("part:{id}:07"),
@@ -118,6 +121,7 @@ mod tests {
                 "{other}"
             );
         }
+
         assert_eq!(PartName::from_id_source(&IdSource::Nonce([0; 16])), None);
     }
 }

@@ -80,6 +80,7 @@ impl WallMs {
         if !has_form || rest.contains(',') || !matches!(offset.len(), 1 | 6) {
             return None;
         }
+
         let pieces = Pieces::parse(text).ok()?;
         let offset_s = pieces.to_numeric_offset()?.seconds();
         let local = DateTime::from_parts(pieces.date(), pieces.time()?).duration_since(EPOCH);
@@ -193,6 +194,7 @@ mod tests {
         assert_eq!(at.to_string(), "2025-11-24T16:00:00.123Z");
         assert_eq!(WallMs::parse("2025-11-24T18:00:00.123+02:00"), Some(at));
         assert_eq!(WallMs::parse("1969-12-31T23:59:59Z"), None);
+
         for text in [
             "yesterday",
             "2025-11-24",
@@ -205,11 +207,10 @@ mod tests {
         ] {
             assert_eq!(WallMs::parse(text), None, "{text}");
         }
+
         let last = "9999-12-31T23:59:59.999Z";
-        assert_eq!(
-            (WallMs::parse(last), WallMs(u64::MAX).to_string().as_str()),
-            (Some(WallMs(WALL_MS_MAX)), last)
-        );
+        assert_eq!(WallMs::parse(last), Some(WallMs(WALL_MS_MAX)));
+        assert_eq!(WallMs(u64::MAX).to_string().as_str(), last);
     }
 
     #[test]

@@ -286,6 +286,7 @@ mod tests {
             complete: true,
             heads,
         });
+
         let heights: Vec<_> = (0..MESSAGE_LOGS_MAX).map(|n| (log(n), u64::MAX)).collect();
         assert!(codec::encode(&frontier).len() < FRAME_BYTES_MAX / 2);
         assert!(codec::encode(&Message::Have { heights }).len() < FRAME_BYTES_MAX / 2);

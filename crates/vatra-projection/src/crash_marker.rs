@@ -61,9 +61,11 @@ const CRASH_VARIABLE: &str = "VATRA_TEST_CRASH_ON";
 pub fn inject_crash(change: &vatra_model::Change) {
     use vatra_model::{Change, Op, Value};
     static TEXT: std::sync::OnceLock<Option<String>> = std::sync::OnceLock::new();
+
     let Some(trigger) = TEXT.get_or_init(|| std::env::var(CRASH_VARIABLE).ok()) else {
         return;
     };
+
     let ops = match change {
         Change::Create(create) => &create.ops,
         Change::Edit(edit) => &edit.ops,

@@ -53,6 +53,7 @@ pub fn unpack_entry(packer: &mut Packer, bytes: &[u8]) -> Result<Entry> {
     if bytes.len() <= SIGNED_HEADER_LEN {
         return Err(ProjectionError::corrupt("stored entry is truncated"));
     }
+
     let (header, _) = unpack_header(bytes)?;
     let signature = bytes[HEADER_LEN..SIGNED_HEADER_LEN]
         .try_into()
@@ -83,6 +84,7 @@ mod tests {
             expires_hours: 0,
             key: None,
         };
+
         let mut packer = Packer::new();
         for length in [5_000, 50_000] {
             let changes = vec![b"short".to_vec(), vec![b'x'; length]];
@@ -96,6 +98,7 @@ mod tests {
                 None,
                 "a compressed entry must not be compressed again"
             );
+
             for bytes in [journaled, stored] {
                 assert_eq!(
                     unpack_entry(&mut packer, &bytes).expect("packed entry should decode"),

@@ -167,6 +167,7 @@ mod tests {
                 "{pair:?}"
             );
         }
+
         for moment in all {
             assert_eq!(Expiry::from_key(&moment.key()), Some(moment));
         }

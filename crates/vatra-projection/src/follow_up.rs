@@ -40,6 +40,7 @@ impl FollowUp {
         else {
             return None;
         };
+
         let original = RecordId(*nonce);
         let supersedes = |op: &Op| matches!(op, Op::Add { set, key, .. } if set == "supersedes" && *key == original.to_string());
         ops.iter().any(supersedes).then_some(FollowUp::Copy {

@@ -156,6 +156,7 @@ pub fn append(
     {
         incarnations.push(incarnation);
     }
+
     let surplus = incarnations.len().saturating_sub(INCARNATIONS_MAX);
     incarnations.drain(..surplus);
     commit
@@ -192,6 +193,7 @@ mod tests {
                 store.commit(&commit).unwrap();
             }
         }
+
         let incarnations = read(&store.reader()).unwrap();
         let expected: Vec<IncarnationInfo> = (1..=INCARNATIONS_MAX as u64)
             .map(|number| incarnation(number, Some("first")))
@@ -210,6 +212,7 @@ mod tests {
             let mut commit = Commit::default();
             append(&mut commit, Vec::new(), incarnation(1, Some("first")));
             store.commit(&commit).unwrap();
+
             let mut commit = Commit::default();
             request.save(&mut commit);
             store.commit(&commit).unwrap();
@@ -226,6 +229,7 @@ mod tests {
         let disk = MemoryDisk::new();
         let mut store = Store::open_memory(&disk).unwrap();
         assert_eq!(IncarnationRequest::read(&store.reader()).unwrap(), None);
+
         for request in [IncarnationRequest::Restored, IncarnationRequest::Cloned] {
             let mut commit = Commit::default();
             request.save(&mut commit);
@@ -235,6 +239,7 @@ mod tests {
                 Some(request)
             );
         }
+
         let mut commit = Commit::default();
         IncarnationRequest::clear(&mut commit);
         store.commit(&commit).unwrap();

@@ -76,6 +76,7 @@ impl KeyRing {
         let Some(reader) = state.reader.clone() else {
             return Ok(KeyState::Unknown);
         };
+
         drop(state);
         let row = match reader.snapshot()?.index(&row_key(id)) {
             Ok(Some(row)) => row,
@@ -86,10 +87,12 @@ impl KeyRing {
         let Some((is_own, saved)) = row.split_first() else {
             return Ok(KeyState::Locked);
         };
+
         let mut state = self.write();
         let Some(key) = ContentKey::load(&state.sealing_keys, saved).map(Arc::new) else {
             return Ok(KeyState::Locked);
         };
+
         if state.cached.len() >= CACHED_MAX {
             // IDs are pseudo-random, so evicting the next one is random eviction.
             let evicted = state
@@ -98,8 +101,11 @@ impl KeyRing {
                 .chain(&state.cached)
                 .map(|(id, _)| *id)
                 .next();
-            evicted.iter().for_each(|id| drop(state.cached.remove(id)));
+            for id in evicted.iter() {
+                state.cached.remove(id);
+            }
         }
+
         state
             .own_audiences
             .extend((*is_own == 1).then(|| key.readers().audience().clone()));
@@ -157,27 +163,28 @@ mod tests {
 
     #[test]
     fn evicted_keys_are_loaded_from_their_rows() {
-        let (mut store, ring) = (
-            Store::open_memory(&MemoryDisk::new()).unwrap(),
-            KeyRing::default(),
-        );
+        let mut store = Store::open_memory(&MemoryDisk::new()).unwrap();
+        let ring = KeyRing::default();
         ring.unlock(&store.reader(), &SealingKeys::new([&[1; 32]]));
         let member: MemberCode = "UA".parse().unwrap();
         let readers = Readers::with_keys(&vec![member].try_into().unwrap(), |_| {
             Some(public_key(&[1; 32]))
         });
-        let (mut commit, mut ids) = (Commit::default(), Vec::new());
+        let mut commit = Commit::default();
+        let mut ids = Vec::new();
         for seq in 1..=3 * CACHED_MAX as u64 {
             let key = ContentKey::derive(&[2; 32], LogId([3; 16]), Seq(seq), readers.clone());
             let id = key.reference().id;
             commit.index.push((row_key(id), ring.stage(key, member)));
             ids.push(id);
         }
+
         ring.clear_staged();
         assert!(
             ring.get(ids[0]).is_none(),
             "a key must not outlive a failed commit"
         );
+
         store.commit(&commit).unwrap();
         assert!(
             ids.iter()

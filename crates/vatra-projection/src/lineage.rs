@@ -54,11 +54,9 @@ impl Lineage {
     /// Loads the lineage of the logs of `member`, or of all logs. Each entry 0 is read once per process.
     #[must_use]
     pub fn load(views: &Views, snapshot: &Snapshot, member: Option<MemberCode>) -> Lineage {
-        let (all, ledger, mut lineage) = (
-            views.origins.all(),
-            views.origins.erasure_ledger(),
-            Lineage::default(),
-        );
+        let all = views.origins.all();
+        let ledger = views.origins.erasure_ledger();
+        let mut lineage = Lineage::default();
         for (log, origin) in all
             .iter()
             .filter(|(_, origin)| member.is_none_or(|member| member == origin.member))
@@ -73,6 +71,7 @@ impl Lineage {
             );
             lineage.insert(*log, origin.member, origin.node, predecessors);
         }
+
         lineage
     }
 
@@ -103,7 +102,9 @@ impl Lineage {
         node: NodeKey,
         heights: &Heights,
     ) -> Vec<(LogId, u64)> {
-        let (named, mut own, mut others) = (self.named(heights), Vec::new(), Vec::new());
+        let named = self.named(heights);
+        let mut own = Vec::new();
+        let mut others = Vec::new();
         for (log, descent) in self
             .logs
             .iter()
@@ -116,6 +117,7 @@ impl Lineage {
                 others.push((*log, height));
             }
         }
+
         others.truncate(OTHER_KEYS_LOGS_MAX);
         own.truncate(PREDECESSORS_MAX - others.len());
         own.extend(others);
@@ -140,6 +142,7 @@ impl Lineage {
         let heights = self.readable(heights);
         let named = self.named(&heights);
         let (mut limits, mut tips) = self.split(&heights, &named);
+
         // A limit can be omitted only together with everything that could imply more.
         let mut omitted = BTreeSet::new();
         while limits.values().map(BTreeMap::len).sum::<usize>() > items_max / 2 {
@@ -149,16 +152,19 @@ impl Lineage {
                 .map(|(member, _)| *member);
             omitted.extend(most.inspect(|member| drop(limits.remove(member))));
         }
+
         let mut listed: Heights = limits.into_values().flatten().collect();
         let is_kept = |(log, _): &(LogId, u64)| !omitted.contains(&self.logs[log].member);
         tips.retain(is_kept);
         tips.sort_by_key(|(_, height)| Reverse(*height));
+
         let mut turns: BTreeMap<NodeKey, usize> = BTreeMap::new();
         tips.sort_by_cached_key(|(log, _)| {
             let turn = turns.entry(self.logs[log].node).or_default();
             std::mem::replace(turn, *turn + 1)
         });
         listed.extend(tips.into_iter().take(items_max - listed.len()));
+
         // Use spare room for the newest logs of each key, and then for their predecessors.
         let newest = || {
             heights
@@ -177,6 +183,7 @@ impl Lineage {
                 listed.insert(item.0, item.1);
             }
         }
+
         listed.extend(
             self.closure(&listed, true)
                 .1
@@ -245,6 +252,7 @@ impl Lineage {
                         .or_default(),
                     *height,
                 );
+
                 if self
                     .logs
                     .get(earlier)
@@ -254,6 +262,7 @@ impl Lineage {
                 }
             }
         }
+
         named
     }
 
@@ -272,10 +281,12 @@ impl Lineage {
                     .insert(*log, height_of(heights, log));
             }
         }
+
         let all = || heights.iter().map(|(log, height)| (*log, *height));
         let mut tips = Vec::from_iter(
             all().filter(|(log, height)| *height > named.of(self.logs[log].member, *log)),
         );
+
         // Logs that name each other in a cycle are implied by nothing else.
         let listed = limits
             .values()
@@ -289,7 +300,8 @@ impl Lineage {
 
     /// Returns `listed` with all that it implies, and a checksum of the references between keys, if it followed any.
     fn closure(&self, listed: &Heights, crosses_keys: bool) -> (Heights, Option<LogId>) {
-        let (mut heights, mut crossings) = (listed.clone(), BTreeSet::new());
+        let mut heights = listed.clone();
+        let mut crossings = BTreeSet::new();
         let mut open = Vec::from_iter(
             listed
                 .iter()
@@ -308,22 +320,28 @@ impl Lineage {
                 else {
                     continue;
                 };
+
                 if descent.node != self.logs[&log].node {
                     if !crosses_keys {
                         continue;
                     }
                     crossings.insert((log, *earlier, *height));
                 }
-                open.extend((!heights.contains_key(earlier)).then_some(*earlier));
+
+                if !heights.contains_key(earlier) {
+                    open.push(*earlier);
+                }
                 raise(heights.entry(*earlier).or_default(), *height);
             }
         }
+
         let mut hash = Sha256::new_with_prefix(b"vatra lineage v1");
         for (log, earlier, height) in &crossings {
-            [&log.0[..], &earlier.0, &height.to_le_bytes()]
-                .iter()
-                .for_each(|bytes| hash.update(bytes));
+            for bytes in &[&log.0[..], &earlier.0, &height.to_le_bytes()] {
+                hash.update(bytes);
+            }
         }
+
         (
             heights,
             LogId::from_slice(&hash.finalize()[..LogId::LEN]).filter(|_| !crossings.is_empty()),
@@ -397,19 +415,25 @@ mod tests {
 
     #[test]
     fn chains_compress_to_their_tips_and_late_tails() {
-        let (mut lineage, mut heights) = (Lineage::default(), Heights::new());
+        let mut lineage = Lineage::default();
+        let mut heights = Heights::new();
+
         // Key 1 replaces key 0.
-        (0..200)
-            .for_each(|number| open(&mut lineage, &mut heights, number, u8::from(number >= 100)));
+        for number in 0..200 {
+            open(&mut lineage, &mut heights, number, u8::from(number >= 100));
+        }
         assert_eq!(lineage.required_items(&heights), 1);
+
         heights.extend([(log(7), 9), (log(8), 1)]);
         assert_eq!(lineage.required_items(&heights), 3);
+
         for items_max in [3, 100] {
             assert_eq!(
                 lineage.expand(&lineage.compress(&heights, items_max)),
                 heights
             );
         }
+
         let compressed = lineage.compress(&heights, 100);
         lineage.logs.remove(&log(199));
         assert_eq!(
@@ -427,6 +451,7 @@ mod tests {
         add(&mut resolver, 0, 0, Some(vec![(log(1), 9), (log(2), 9)]));
         add(&mut resolver, 1, 1, Some(Vec::new()));
         add(&mut resolver, 2, 2, Some(Vec::new()));
+
         let heights = Heights::from([(log(0), 1)]);
         assert_eq!(resolver.expand(&issuer.compress(&heights, 10)), heights);
     }
@@ -439,19 +464,34 @@ mod tests {
                 (0..4_u8, prop::collection::vec((0..12_u16, 0..4_u64), 0..3), 0..4_u64, [0..6_u8, 0..6_u8]), 12),
             items_max in 0..14_usize,
         ) {
-            let (mut nodes, mut heights) = ([Lineage::default(), Lineage::default()], Heights::new());
+            let mut nodes = [Lineage::default(), Lineage::default()];
+            let mut heights = Heights::new();
             for (number, (key, named, height, states)) in (0..).zip(logs) {
-                let named = Vec::from_iter(named.into_iter().map(|(number, height)| (log(number), height)));
-                for (lineage, state) in nodes.iter_mut().zip(states).filter(|(_, state)| *state > 0) {
+                let named = Vec::from_iter(
+                    named
+                        .into_iter()
+                        .map(|(number, height)| (log(number), height)),
+                );
+                for (lineage, state) in nodes.iter_mut().zip(states).filter(|(_, state)| *state > 0)
+                {
                     add(lineage, number, key, (state > 1).then(|| named.clone()));
                 }
+
                 heights.extend((states[0] > 0).then_some((log(number), height)));
             }
+
             let compressed = nodes[0].compress(&heights, items_max);
             prop_assert!(compressed.len() <= items_max + 1);
+
             for lineage in &nodes {
-                prop_assert!(lineage.expand(&compressed).iter().all(|(log, height)| *height <= height_of(&heights, log)));
+                prop_assert!(
+                    lineage
+                        .expand(&compressed)
+                        .iter()
+                        .all(|(log, height)| *height <= height_of(&heights, log))
+                );
             }
+
             let mut exact = nodes[0].expand(&nodes[0].compress(&heights, 100));
             exact.retain(|_, height| *height > 0);
             prop_assert_eq!(exact, nodes[0].readable(&heights));

@@ -118,9 +118,11 @@ impl Listing {
             slots: HashTable::with_capacity(records),
             ..Listing::empty(bounds)
         };
+
         let mut retracted = BTreeSet::new();
         let ends = revoked_log_ends(&snapshot)?;
         let watermark = expiry::watermark(&snapshot)?;
+
         let logs: BTreeSet<LogId> = snapshot
             .log_rows()?
             .rows
@@ -133,11 +135,13 @@ impl Listing {
             for corruption in &page.corrupt {
                 tracing::error!(%corruption, "corrupt stream row; run `vatra fsck`");
             }
+
             for row in page.rows.iter().map(|row| views.origins.unmasked(*row)) {
                 listing.advance_added(row.position, row.received);
                 if is_masked(&row) {
                     continue;
                 }
+
                 let summary = Summary::from_bytes(&row.summary)
                     .context("stream row has a corrupt summary")?;
                 if row.is_notice() && listing.get(row.record).is_none() {
@@ -157,8 +161,10 @@ impl Listing {
                     }
                     continue;
                 }
+
                 let is_response = event_type(row.kind) == Some(EventType::AlertResponded);
                 listing.apply(row.record, row.position, row.received, summary, is_response);
+
                 // An unreadable entry past the end of a revoked log, or an unreadable stray, is retracted without an
                 // event. Such records must be checked against their documents too.
                 let may_be_past = || match ends.get(&row.log) {
@@ -169,11 +175,13 @@ impl Listing {
                     retracted.insert(row.record);
                 }
             }
+
             match page.last {
                 Some(last) if page.has_more => after = last,
                 _ => break,
             }
         }
+
         for record in retracted {
             // If the document is unreadable, keep the summary of the record's latest event.
             let document = snapshot.document(record).ok().flatten();
@@ -182,6 +190,7 @@ impl Listing {
             }) else {
                 continue;
             };
+
             match (
                 row.digest_item,
                 row.record.ok().and_then(|record| record.view()),
@@ -197,6 +206,7 @@ impl Listing {
                 (Some(_), None) => {}
             }
         }
+
         Ok(listing)
     }
 
@@ -223,20 +233,24 @@ impl Listing {
         if !self.is_ahead_of(now) {
             return;
         }
+
         let served = self.served();
         let served_to = self.timeline.withdraw_after(now, served);
         let mut ahead = Vec::from_iter(self.rows.iter_mut().filter(|row| row.added > now));
         ahead.sort_unstable_by_key(|row| row.added);
+
         for row in ahead {
             // A consumer may have received an earlier version of a record whose latest version was never served.
             let is_unserved =
                 served < row.modified && served_to.is_none_or(|last| row.created > last);
-            (row.added, row.latest_at) = (self.timeline.next_date(), row.latest_at.min(now));
+            row.added = self.timeline.next_date();
+            row.latest_at = row.latest_at.min(now);
             row.modified = if is_unserved {
                 row.added
             } else {
                 row.modified.max(row.added)
             };
+
             for revision in self
                 .revisions
                 .get_mut(&row.record)
@@ -319,12 +333,15 @@ impl Listing {
         else {
             return;
         };
+
         let slot = found.remove().0 as usize;
-        (self.rows[slot].is_hidden, self.rows[slot].is_pruned) = (true, true);
+        self.rows[slot].is_hidden = true;
+        self.rows[slot].is_pruned = true;
         self.revisions.remove(record);
         if self.rows[slot].summary.record_kind == RecordKind::Contact {
             self.contacts.retain(|contact| contact != record);
         }
+
         if self.slots.len() < self.rows.len() / 4 {
             self.slots = HashTable::with_capacity(self.slots.len());
             std::mem::take(&mut self.rows)
@@ -354,10 +371,14 @@ impl Listing {
                 let row = &mut self.rows[slot];
                 let previous = row.as_revision();
                 row.modified = added.max(row.modified.plus(1));
-                (row.added, row.lowest_tlp) = (added, row.lowest_tlp.min(summary.tlp));
-                (row.latest, row.latest_at, row.summary, row.is_hidden) =
-                    (position, at, summary, false);
+                row.added = added;
+                row.lowest_tlp = row.lowest_tlp.min(summary.tlp);
+                row.latest = position;
+                row.latest_at = at;
+                row.summary = summary;
+                row.is_hidden = false;
                 row.has_revisions = summary.record_kind != RecordKind::Part;
+
                 if row.has_revisions {
                     let revisions = self
                         .revisions
@@ -375,9 +396,14 @@ impl Listing {
                 }
             }
             None => {
-                let (created, latest, latest_at, is_hidden) = (position, position, at, false);
-                self.contacts
-                    .extend((summary.record_kind == RecordKind::Contact).then_some(record));
+                let created = position;
+                let latest = position;
+                let latest_at = at;
+                let is_hidden = false;
+                if summary.record_kind == RecordKind::Contact {
+                    self.contacts.push(record);
+                }
+
                 self.push(ListRow {
                     created,
                     latest,
@@ -420,9 +446,9 @@ impl Listing {
     /// Sets [`ListRow::withheld_by`] for the records that were created at `from` or later.
     pub fn withhold(&mut self, from: Position, mut rule_for: impl FnMut(&ListRow) -> Option<u8>) {
         let start = self.rows.partition_point(|row| row.created < from);
-        self.rows[start..]
-            .iter_mut()
-            .for_each(|row| row.withheld_by = rule_for(row));
+        for row in self.rows[start..].iter_mut() {
+            row.withheld_by = rule_for(row);
+        }
     }
 
     /// Returns the row of `record` if it is visible or only withheld.
@@ -547,6 +573,7 @@ mod tests {
         assert_eq!(dates(&listing, 2), (TODAY + 200, NEXT_YEAR + 1));
         assert_eq!(dates(&listing, 3), (TODAY + 102, TODAY + 102));
         assert_eq!(dates(&listing, 4), (TODAY + 103, TODAY + 103));
+
         let time = |position, at| {
             listing
                 .corrections()
@@ -567,6 +594,7 @@ mod tests {
     fn revisions_omit_responses_and_follow_a_correction() {
         let mut listing = replay(0, &[(1, TODAY), (1, NEXT_YEAR)]);
         listing.apply(record(1), Position(3), WallMs(TODAY + 100), summary(), true);
+
         let row = listing.get(record(1)).expect("record should be listed");
         let revisions = listing
             .revisions(row)
@@ -590,6 +618,7 @@ mod tests {
                 .replace_cursor(WallMs(cursor), WallMs(NEXT_YEAR + DAY))
                 .map(|date| date.0)
         };
+
         assert_eq!(
             dates(&listing, 4).0,
             NEXT_YEAR + 1,
@@ -622,7 +651,10 @@ mod tests {
                     .wrapping_add(1);
                 (state >> 33) % bound
             };
-            let (mut listing, mut cursor, mut real) = (replay(0, &[]), WallMs(0), TODAY);
+
+            let mut listing = replay(0, &[]);
+            let mut cursor = WallMs(0);
+            let mut real = TODAY;
             let mut seen = [(Position(0), WallMs(0)); 4];
             for position in 1..60 {
                 real += [1, 1_000, 1_800_000][random(3) as usize];
@@ -631,6 +663,7 @@ mod tests {
                 if random(3) > 0 {
                     continue;
                 }
+
                 let after = listing.replace_cursor(cursor, now).unwrap_or(cursor);
                 for row in listing.all() {
                     let known = &mut seen[usize::from(row.record.0[15])];
@@ -642,6 +675,7 @@ mod tests {
                     listing.mark_served(row.modified);
                     *known = (row.latest, row.modified);
                 }
+
                 cursor = listing.all().map(|row| row.added).max().unwrap_or(cursor);
             }
         }
@@ -651,12 +685,12 @@ mod tests {
     fn lookup_survives_growth_and_compaction() {
         let summary = summary();
         let mut listing = Listing::default();
-        (1..=1_000).for_each(|number| {
-            listing.upsert(record(number), Position(number), WallMs(0), summary)
-        });
-        (1..=1_000)
-            .filter(|number| number % 10 != 0)
-            .for_each(|number| listing.remove(&record(number)));
+        for number in 1..=1_000 {
+            listing.upsert(record(number), Position(number), WallMs(0), summary);
+        }
+        for number in (1..=1_000).filter(|number| number % 10 != 0) {
+            listing.remove(&record(number));
+        }
         listing.upsert(record(500), Position(1_001), WallMs(0), summary);
         listing.upsert(record(7), Position(1_002), WallMs(0), summary);
 

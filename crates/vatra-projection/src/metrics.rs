@@ -55,6 +55,7 @@ impl ProjectorMetrics {
                 })
                 .inc_by(0);
         }
+
         registry.register(
             "vatra_entries_slow",
             "Entries that were slow to apply",
@@ -65,6 +66,7 @@ impl ProjectorMetrics {
             "Changes quarantined, by reason",
             self.quarantined.clone(),
         );
+
         registry.register(
             "vatra_quarantine",
             "Changes in quarantine, by member",
@@ -75,6 +77,7 @@ impl ProjectorMetrics {
             "Changes deferred until their record is repaired",
             self.deferred.clone(),
         );
+
         registry.register(
             "vatra_changes_newer",
             "Changes in a format newer than this node supports",

@@ -21,7 +21,8 @@ fn decode(row: &[u8], member: MemberCode) -> Option<u8> {
 
 /// Adds the update of the row of `record` to `commit`, if there is any.
 pub(crate) fn update(snapshot: &Snapshot, commit: &mut Commit, record: &Record) {
-    let (key, members) = (key(record.id()), record.members_near_limit());
+    let key = key(record.id());
+    let members = record.members_near_limit();
     if !members.is_empty() {
         commit.index.push((key, serde_json::to_vec(&members).ok()));
     } else if !matches!(snapshot.index(&key), Ok(None)) {
@@ -42,7 +43,8 @@ pub fn percent(snapshot: &Snapshot, record: RecordId, member: MemberCode) -> Opt
 /// # Errors
 /// Fails if the store cannot be read.
 pub fn records(snapshot: &Snapshot, member: MemberCode) -> Result<Vec<RecordId>, ReadError> {
-    let (mut records, mut after) = (Vec::new(), None);
+    let mut records = Vec::new();
+    let mut after = None;
     loop {
         let page = snapshot.index_with_prefix(PREFIX, after.as_deref(), PAGE_ROWS_MAX)?;
         let own = page
@@ -50,6 +52,7 @@ pub fn records(snapshot: &Snapshot, member: MemberCode) -> Result<Vec<RecordId>,
             .iter()
             .filter(|(_, row)| decode(row, member).is_some());
         records.extend(own.filter_map(|(key, _)| RecordId::from_slice(key.strip_prefix(PREFIX)?)));
+
         match page.last {
             Some(last) if page.has_more => after = Some(last),
             _ => return Ok(records),

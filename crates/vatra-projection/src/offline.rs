@@ -29,6 +29,7 @@ impl Projector {
             hlc: batch.hlc,
             ..Batch::default()
         };
+
         let mut current = batch;
         let mut from = 0;
         for _ in 0..COMMITS_MAX {
@@ -38,13 +39,16 @@ impl Projector {
                 .context("failed to write to the store")?;
             self.after_commit(&chunk);
             from = chunk.next_entry;
+
             if from >= current.entries.len() {
                 if !self.has_work() {
                     return Ok(());
                 }
-                (current, from) = (&follow_up, 0);
+                current = &follow_up;
+                from = 0;
             }
         }
+
         Err(ProjectionError::corrupt(
             "follow-up work for a batch did not terminate",
         ))

@@ -116,6 +116,7 @@ impl Origins {
             let Ok(signed) = SignedCertificate::decode(&row.descriptor.certificate) else {
                 continue;
             };
+
             let certificate = signed.certificate();
             let info = OriginInfo {
                 member: certificate.member,
@@ -126,6 +127,7 @@ impl Origins {
             };
             added.insert(*log, Arc::new(info));
         }
+
         if !added.is_empty() {
             let mut all = (*known).clone();
             all.extend(added);
@@ -139,11 +141,13 @@ impl Origins {
         if forks.peek().is_none() {
             return;
         }
+
         let mut all = (*self.forks()).clone();
         for fork in forks {
             let fork_seq = all.entry(fork.log).or_insert(fork.seq);
             *fork_seq = (*fork_seq).min(fork.seq);
         }
+
         *self.forks.write() = Arc::new(all);
     }
 

@@ -112,6 +112,7 @@ pub fn waiting_for(
         rows.extend(old);
         has_more = has_more_legacy;
     }
+
     Ok((rows, has_more))
 }
 
@@ -233,6 +234,7 @@ pub fn section_of(change: &vatra_model::Change) -> SectionId {
 /// Parses the change location at the end of an index key.
 pub(crate) fn parse(key: &[u8]) -> Option<ChangeLocation> {
     const LOCATION_BYTES: usize = 26;
+
     let (_, tail) = key.split_at_checked(key.len().checked_sub(LOCATION_BYTES)?)?;
     let (log, rest) = tail.split_first_chunk()?;
     let (seq, rest) = rest.split_first_chunk()?;
@@ -264,6 +266,7 @@ mod tests {
             assert!(key.starts_with(&prefix(record, dependency)));
             assert_eq!(parse(&key), Some(location));
         }
+
         assert_eq!(parse(b"short"), None);
     }
 }

@@ -217,9 +217,11 @@ impl Projector {
         let snapshot = reader.snapshot()?;
         let origins = Arc::new(Origins::load(&snapshot)?);
         origins.set_forks(strays::forks(reader)?.values());
+
         let quarantine = Arc::new(Quarantine::load(&snapshot, &origins)?);
         let views = Arc::new(Views::new(reader.clone(), origins));
         views.check_for_tombstones(&snapshot)?;
+
         let mut projector = Projector::new(
             views,
             metrics,
@@ -294,6 +296,7 @@ impl Projector {
                 self.project_chunk(batch, from, me, next, now, &skipped)
             }));
             self.crash_marker.end();
+
             match result {
                 Ok(projected) => return projected,
                 Err(panic) => {
@@ -330,7 +333,9 @@ impl Projector {
             &self.state,
             skipped,
         );
-        (round.now, round.watermark) = (now, self.expiry.watermark);
+
+        round.now = now;
+        round.watermark = self.expiry.watermark;
         round.ledger = batch
             .removals
             .clone()
@@ -340,15 +345,18 @@ impl Projector {
             .add(batch.logs.iter().map(|(log, row)| (log, row)));
         self.views.origins.set_forks(&batch.forks);
         self.views.origins.keys.clear_staged();
+
         if let Some(charter) = &batch.charter {
             let charter = Charter::decode(charter)
                 .context("failed to decode a charter that was already verified")?;
             self.removal_work.retraction.awaits_charter = true;
             self.apply_charter(&charter, &round.snapshot)?;
         }
+
         self.plan_restoration(&mut round);
         self.retract(&mut round)?;
         self.process_backlog(&mut round)?;
+
         if batch.entries.is_empty() {
             self.unseal_next(&mut round)?;
             self.restore_next(&mut round)?;
@@ -358,6 +366,7 @@ impl Projector {
                 self.emit_departure_notices(&mut round)?;
             }
         }
+
         let end = batch
             .entries
             .len()
@@ -367,7 +376,9 @@ impl Projector {
                 if round.is_full() {
                     break;
                 }
-                let (started, checked) = (Instant::now(), &batch.entries[round.out.next_entry]);
+
+                let started = Instant::now();
+                let checked = &batch.entries[round.out.next_entry];
                 self.project_entry(&mut round, checked, prepared)?;
                 if started.elapsed() > SLOW_ENTRY_THRESHOLD {
                     self.metrics.slow_entries.inc();
@@ -375,6 +386,7 @@ impl Projector {
                 round.out.next_entry += 1;
             }
         }
+
         self.current_change = None;
         self.emit_part_notices(&mut round)?;
         self.recount_events(&mut round)?;
@@ -394,6 +406,7 @@ impl Projector {
             .chain(projected.next_expiry)
             .min();
         self.heights.extend(projected.heights.iter().copied());
+
         for (item, is_pending) in &projected.backlog {
             if *is_pending {
                 self.backlog.insert(*item);
@@ -401,12 +414,14 @@ impl Projector {
                 self.backlog.remove(item);
             }
         }
+
         if let Some(remaining) = &projected.retraction {
             self.removal_work.retraction = remaining.clone();
         }
         if let Some(remaining) = &projected.departures {
             self.removal_work.departures.clone_from(remaining);
         }
+
         if projected
             .commit
             .meta
@@ -415,9 +430,11 @@ impl Projector {
         {
             self.removal_work.retraction.awaits_charter = false;
         }
+
         if projected.has_repairs && self.views.origins.has_revocations() {
             self.removal_work.retraction.retry_records();
         }
+
         let retracted = projected
             .events
             .iter()
@@ -429,6 +446,7 @@ impl Projector {
         for change in &projected.quarantined {
             self.metrics.count_quarantined(change.reason);
         }
+
         if !projected.quarantined.is_empty() {
             self.metrics
                 .set_quarantine_counts(self.quarantine.by_member());
@@ -460,10 +478,14 @@ impl Projector {
             packed,
             creates,
         } = prepared;
-        let (header, hash, stored) = (decoded.entry.header, decoded.hash, decoded.stored);
+        let header = decoded.entry.header;
+        let hash = decoded.hash;
+        let stored = decoded.stored;
+
         if !self.accept_missing_entry(round, checked)? {
             return Ok(());
         }
+
         let skip_reason = self.begin_entry(round, &decoded);
         round.bytes += packed.len();
         round.out.commit.entries.push(EntryRow {
@@ -471,6 +493,7 @@ impl Projector {
             seq: header.seq,
             bytes: packed,
         });
+
         // If a corrupt row exists for this entry, its changes were applied when that row was written.
         let is_corrupt = || {
             matches!(
@@ -482,6 +505,7 @@ impl Projector {
             || (is_corrupt()
                 && !round.batch.refetched.contains(&hash)
                 && was_applied(round, &decoded));
+
         if round.batch.strays.contains(&hash) {
             round
                 .out
@@ -489,6 +513,7 @@ impl Projector {
                 .strays
                 .push(stray_row(header.log, header.seq, hash, header.prev));
         }
+
         round.entries.push(decoded.clone());
         if self.defer_if_closed(round, &decoded, is_repair)? {
             return Ok(());
@@ -499,6 +524,7 @@ impl Projector {
         if round.batch.refetched.contains(&hash) {
             return self.restore_changes(round, skip_reason);
         }
+
         self.project_changes(round, skip_reason, creates)
     }
 
@@ -536,6 +562,7 @@ impl Projector {
             // The entry is stored only as evidence.
             return Ok(());
         }
+
         if let Some(reason) = skip_reason {
             let decoded = round.entries[entry_index].clone();
             tracing::error!(log = %header.log, seq = header.seq.0, member = %decoded.origin.member,
@@ -543,6 +570,7 @@ impl Projector {
             round.quarantine(&decoded, WHOLE_ENTRY, reason);
             return Ok(());
         }
+
         let mut creates = creates.into_iter().peekable();
         for index in 0..header.change_count {
             let prepared = creates.next_if(|create| create.index == index);
@@ -555,6 +583,7 @@ impl Projector {
                 self.project_change(round, entry_index, index, prepared)?;
             }
         }
+
         Ok(())
     }
 }
@@ -564,7 +593,9 @@ impl Projector {
 /// This distinguishes a repaired entry from a different entry that an equivocating writer signed with the same sequence
 /// number, which creates other records.
 fn was_applied(round: &Round<'_>, decoded: &DecodedEntry) -> bool {
-    let (header, stored, member) = (&decoded.entry.header, decoded.stored, decoded.origin.member);
+    let header = &decoded.entry.header;
+    let stored = decoded.stored;
+    let member = decoded.origin.member;
     let mut creates = (0..header.change_count).filter_map(|index| match decoded.change(index) {
         Ok(Change::Create(create)) => Some((index, record_id(member, &create))),
         _ => None,

@@ -161,6 +161,7 @@ impl Quarantine {
                 _ => break,
             }
         }
+
         state
             .newest
             .make_contiguous()
@@ -175,6 +176,7 @@ impl Quarantine {
         if self.lock().rows >= ROWS_MAX && !change.reason.is_bug() {
             return None;
         }
+
         let row = Row {
             reason: change.reason.name().to_owned(),
             at: change.at,
@@ -192,11 +194,14 @@ impl Quarantine {
         for change in changes {
             state.insert(change.clone());
         }
+
         if let Some(first) = changes.first()
             && state.last_logged_second.replace(first.at.0 / 1_000) != Some(first.at.0 / 1_000)
         {
-            let (log, seq, index, reason) =
-                (first.log, first.seq.0, first.index, first.reason.name());
+            let log = first.log;
+            let seq = first.seq.0;
+            let index = first.index;
+            let reason = first.reason.name();
             tracing::warn!(member = %first.member, %log, seq, index, reason, count = changes.len(),
                 "changes quarantined");
         }
@@ -243,9 +248,11 @@ impl QuarantineState {
         let Ok(row) = codec::decode::<Row>(value, "a quarantined change") else {
             return;
         };
+
         let known = Reason::ALL
             .into_iter()
             .find(|reason| reason.name() == row.reason);
+
         // A stray is stored under an ID of its own, so only its header names the log.
         let of_stray = || origins.get(&unpack_header(&snapshot.entry(log, seq).ok()??).ok()?.0.log);
         let (Some(reason), Some(origin)) = (known, origins.get(&log).or_else(of_stray)) else {
@@ -255,7 +262,9 @@ impl QuarantineState {
             self.retries.push(ChangeLocation { log, seq, index });
             return;
         }
-        let (member, node) = (origin.member, origin.node);
+
+        let member = origin.member;
+        let node = origin.node;
         self.insert(QuarantinedChange {
             log,
             seq,
@@ -265,6 +274,7 @@ impl QuarantineState {
             reason,
             at: row.at,
         });
+
         // Rows are ordered by log, not by time. Sort before truncating, so that the newest are kept.
         if self.newest.len() >= 2 * NEWEST_MAX {
             self.newest

@@ -62,7 +62,10 @@ impl Origins {
                 Some(key) => toggle_mask(&key, row),
                 // A key that was just used can only be missing because of corruption. Blank the summary rather than
                 // leak it.
-                None => (row.summary, row.before) = ([MASKED; SUMMARY_BYTES], None),
+                None => {
+                    row.summary = [MASKED; SUMMARY_BYTES];
+                    row.before = None;
+                }
             }
         }
     }
@@ -105,9 +108,8 @@ fn toggle_mask(key: &ContentKey, row: &mut StreamRow) {
     for (field, summary) in (0_u8..).zip([&mut row.summary].into_iter().chain(&mut row.before)) {
         let mut mask = key.mask(&[&nonce[..], &[field]].concat());
         mask[0] |= MASKED;
-        summary
-            .iter_mut()
-            .zip(mask)
-            .for_each(|(byte, mask)| *byte ^= mask);
+        for (byte, mask) in summary.iter_mut().zip(mask) {
+            *byte ^= mask;
+        }
     }
 }

@@ -49,6 +49,7 @@ pub fn forks(reader: &Reader) -> Result<BTreeMap<LogId, CheckedFork>> {
         for corruption in &page.corrupt {
             tracing::error!(%corruption, "corrupt fork proof; it will be fetched again from peers");
         }
+
         for (key, value) in &page.rows {
             let log = key
                 .strip_prefix(FORK_PREFIX)
@@ -67,6 +68,7 @@ pub fn forks(reader: &Reader) -> Result<BTreeMap<LogId, CheckedFork>> {
                 },
             );
         }
+
         match page.last {
             Some(last) if page.has_more => after = Some(last),
             _ => return Ok(forks),
@@ -86,6 +88,7 @@ pub fn listed(reader: &Reader, log: LogId) -> Result<Vec<AheadRow>> {
     for corruption in &page.corrupt {
         tracing::error!(%corruption, "corrupt stray row; the stray will be fetched again from peers");
     }
+
     let row = |row: StrayRow| {
         let prev = EntryHash::from_slice(&row.bytes)?;
         Some(AheadRow {
@@ -94,6 +97,7 @@ pub fn listed(reader: &Reader, log: LogId) -> Result<Vec<AheadRow>> {
             prev,
         })
     };
+
     // Treat an unreadable stray as missing, so that it is fetched again from peers.
     let is_readable = |row: &AheadRow| {
         matches!(
@@ -101,6 +105,7 @@ pub fn listed(reader: &Reader, log: LogId) -> Result<Vec<AheadRow>> {
             Ok(Some(_))
         )
     };
+
     Ok(page
         .rows
         .into_iter()
@@ -157,11 +162,13 @@ pub fn headers(
             },
         )?;
         headers.extend(page.rows.iter().filter_map(|row| signed_header(&row.bytes)));
+
         match page.last.and_then(Seq::next) {
             Some(after) if page.has_more => next = after,
             _ => break,
         }
     }
+
     Ok(headers)
 }
 

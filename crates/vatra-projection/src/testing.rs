@@ -80,12 +80,14 @@ pub fn projector(store: &Store, state: StateRow) -> Projector {
             .iter()
             .map(|(l, r)| (l, r)),
     );
+
     let views = Arc::new(Views::new(store.reader(), origins));
     let incarnation = IncarnationRow {
         number: Incarnation(1),
         opened: WallMs(1),
         boot: 1,
     };
+
     let snapshot = store
         .reader()
         .snapshot()
@@ -143,6 +145,7 @@ impl ProjectorFixture {
             expires_hours: 0,
             key: None,
         };
+
         let changes = changes.iter().map(Change::encode).collect();
         let entry =
             Entry::sign(&draft, changes, &secret(writer)).expect("input should be within limits");
@@ -180,7 +183,10 @@ impl ProjectorFixture {
             logs: logs.to_vec(),
             ..Batch::default()
         };
-        let (mut events, mut commits, mut next) = (Vec::new(), 0, 0);
+
+        let mut events = Vec::new();
+        let mut commits = 0;
+        let mut next = 0;
         while next < batch.entries.len() {
             let end = self.store.next_position();
             let chunk = self
@@ -192,6 +198,7 @@ impl ProjectorFixture {
                 .expect("commit should succeed");
             self.projector.after_commit(&chunk);
             assert!(chunk.next_entry > next, "every chunk must consume an entry");
+
             next = chunk.next_entry;
             commits += 1;
             events.extend(
@@ -201,6 +208,7 @@ impl ProjectorFixture {
                     .map(|event| (event.event_type, event.record)),
             );
         }
+
         (events, commits)
     }
 
@@ -384,6 +392,7 @@ pub fn text(field: &str, text: &str) -> Op {
 pub fn create(number: u32) -> Create {
     let mut nonce = [0; 16];
     nonce[..4].copy_from_slice(&number.to_be_bytes());
+
     let ops = vec![
         text("kind", "outage"),
         text("title", "t"),
@@ -494,6 +503,7 @@ pub fn batch_from_another_node(named: Create) -> Batch {
         expires_hours: 0,
         key: None,
     };
+
     let entry = Entry::sign(&draft, vec![Change::Create(named).encode()], &secret(33))
         .expect("input should be within limits");
     let certificate = NodeCertificate {
@@ -504,6 +514,7 @@ pub fn batch_from_another_node(named: Create) -> Batch {
         not_before: WallMs(0),
         serial: 1,
     };
+
     let signed = certificate
         .sign(&Secret::from_seed(&[91; 32]))
         .expect("certificate should be valid");
@@ -515,6 +526,7 @@ pub fn batch_from_another_node(named: Create) -> Batch {
         },
     );
     row.descriptor.certificate = signed.encode().into();
+
     Batch {
         entries: vec![Arc::new(entry)],
         logs: vec![(log, row)],

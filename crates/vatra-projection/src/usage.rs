@@ -30,7 +30,8 @@ type Bucket = (LogId, u64);
 /// # Errors
 /// Fails if the store cannot be read. A corrupt row is recounted from its entries.
 pub fn load(snapshot: &Snapshot, origins: &Origins) -> Result<BTreeMap<LogId, u64>> {
-    let (mut usage, mut after) = (BTreeMap::new(), None::<Vec<u8>>);
+    let mut usage = BTreeMap::new();
+    let mut after = None::<Vec<u8>>;
     loop {
         let page = snapshot.index_with_prefix(PREFIX, after.as_deref(), PAGE_ROWS_MAX)?;
         let rows = page
@@ -45,13 +46,16 @@ pub fn load(snapshot: &Snapshot, origins: &Origins) -> Result<BTreeMap<LogId, u6
             let Some((log, first)) = parse_key(key) else {
                 continue;
             };
-            let (next, end) = (first.saturating_add(BUCKET_ENTRIES), end_of(origins, &log));
+
+            let next = first.saturating_add(BUCKET_ENTRIES);
+            let end = end_of(origins, &log);
             *usage.entry(log).or_default() += match bytes {
                 _ if end <= first => 0,
                 Some(bytes) if next <= end => bytes,
                 _ => count(snapshot, log, first, next.min(end))?,
             };
         }
+
         match page.last {
             Some(last) if page.has_more => after = Some(last),
             _ => return Ok(usage),
@@ -70,7 +74,8 @@ pub(crate) fn account(
         .iter()
         .map(|row| ((row.log, row.seq), measure(&row.bytes)));
     let deleted = commit.deleted.entries.iter().map(|key| (*key, None));
-    let (mut buckets, mut valid) = (BTreeMap::<Bucket, i64>::new(), BTreeMap::new());
+    let mut buckets = BTreeMap::<Bucket, i64>::new();
+    let mut valid = BTreeMap::new();
     for ((stored, seq), new) in written.chain(deleted).collect::<BTreeMap<_, _>>() {
         let old = match snapshot.entry(stored, seq) {
             Ok(bytes) => bytes.as_deref().and_then(measure),
@@ -81,15 +86,18 @@ pub(crate) fn account(
         let Some((log, _)) = new.or(old) else {
             continue;
         };
+
         let bytes = |entry: Option<(LogId, u64)>| entry.map_or(0, |(_, bytes)| bytes.cast_signed());
         let change = bytes(new) - bytes(old);
         *buckets
             .entry((log, seq.0 - seq.0 % BUCKET_ENTRIES))
             .or_default() += change;
+
         if seq.0 < end_of(origins, &log) {
             *valid.entry(log).or_default() += change;
         }
     }
+
     for ((log, first), change) in buckets.into_iter().filter(|(_, change)| *change != 0) {
         let key = [PREFIX, &log.0, &first.to_be_bytes()].concat();
         let before = match snapshot.index(&key) {
@@ -104,6 +112,7 @@ pub(crate) fn account(
             .index
             .push((key, (after > 0).then(|| after.to_be_bytes().to_vec())));
     }
+
     Ok(valid)
 }
 
@@ -133,6 +142,7 @@ fn count(snapshot: &Snapshot, log: LogId, mut from: u64, to: u64) -> Result<u64>
             Err(error) => return Err(error.into()),
         }
     }
+
     loop {
         let page =
             snapshot.entries(log, Seq(from), Seq(to - 1), PageLimits::rows(PAGE_ROWS_MAX))?;

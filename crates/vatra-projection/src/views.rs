@@ -131,6 +131,7 @@ impl Views {
                 .load_edited(snapshot, record)
                 .map(|(_, loaded)| Some(loaded));
         }
+
         let row = snapshot
             .stream_row(id.created)?
             .with_context(|| format!("stream row {} is missing", id.created))?;
@@ -172,6 +173,7 @@ impl Views {
                 .record(snapshot, record)?
                 .and_then(|record| record.view()));
         }
+
         let row = snapshot
             .stream_row(id.created)?
             .with_context(|| format!("stream row {} is missing", id.created))?;
@@ -205,6 +207,7 @@ impl Views {
                 parts.push(StoredPart::unedited(*view));
             }
         }
+
         Ok(parts)
     }
 
@@ -224,10 +227,12 @@ impl Views {
         let Some(mut view) = self.view(snapshot, record)? else {
             return Ok(None);
         };
+
         recount(&mut view, |part| self.view(snapshot, part))?;
         if self.is_forked(snapshot, record)? {
             view.mark_forked();
         }
+
         Ok(Some(view))
     }
 
@@ -237,10 +242,12 @@ impl Views {
         if forks.is_empty() {
             return Ok(false);
         }
+
         for position in all_positions(snapshot, record)? {
             let Some(row) = snapshot.stream_row(position)? else {
                 continue;
             };
+
             // A stray's storage ID is never a known log ID.
             let is_stray = || self.origins.get(&row.log).is_none();
             let is_past_fork = forks
@@ -251,6 +258,7 @@ impl Views {
                 return Ok(true);
             }
         }
+
         Ok(false)
     }
 
@@ -259,6 +267,7 @@ impl Views {
         if !self.origins.has_revocations() {
             return Ok(false);
         }
+
         match self.origins.end_of(&row.log) {
             // The sequence number decides, even if the entry is unreadable.
             Some(end) if row.seq.0 >= end.height() => Ok(true),
@@ -285,6 +294,7 @@ impl Views {
         if self.origins.get(&row.log).is_some() {
             return Ok(false);
         }
+
         for (log, end) in self.origins.revoked_logs() {
             let strays = snapshot.strays(log, PageLimits::rows(STRAYS_MAX))?.rows;
             if let Some(stray) = strays
@@ -294,6 +304,7 @@ impl Views {
                 return Ok(!end.covers(stray.seq, stray.hash));
             }
         }
+
         Ok(false)
     }
 
@@ -313,6 +324,7 @@ impl Views {
         if let Some(cached) = self.cached_entry(log, seq) {
             return Ok(cached);
         }
+
         let bytes = snapshot
             .entry(log, seq)?
             .with_context(|| format!("entry {seq} of log {log} is missing"))?;
@@ -329,6 +341,7 @@ impl Views {
             stored: log,
             origin,
         });
+
         let mut entries = self.entries.lock();
         entries.push_front(decoded.clone());
         entries.truncate(ENTRY_CACHE_CAPACITY);
@@ -345,10 +358,8 @@ impl Views {
     /// If a record has more pending changes than are read at once, some index keys outlive their entries or even their
     /// log.
     pub(crate) fn is_pruned(&self, location: &crate::pending::ChangeLocation) -> bool {
-        let (ledger, origin) = (
-            self.origins.erasure_ledger(),
-            self.origins.get(&location.log),
-        );
+        let ledger = self.origins.erasure_ledger();
+        let origin = self.origins.get(&location.log);
         let has_pruned = |(member, dropped): (_, &vatra_model::erasure::DroppedChanges)| {
             dropped
                 .pruned
@@ -370,12 +381,14 @@ impl Views {
         let mut locations =
             std::collections::BTreeSet::from_iter(crate::pending::locations(snapshot, record)?);
         locations.retain(|location| !self.is_pruned(location));
+
         for position in all_positions(snapshot, record)? {
             let row = snapshot
                 .stream_row(position)?
                 .with_context(|| format!("stream row {position} is missing"))?;
             locations.insert(crate::pending::ChangeLocation::of(&row));
         }
+
         locations
             .into_iter()
             .map(|location| {
@@ -410,6 +423,7 @@ impl Views {
                 .filter(|stray| stray.seq == change.seq)
                 .find_map(|stray| read(stray_log(stray.log, stray.hash)))
         };
+
         read(change.log)
             .or_else(stray)
             .filter(|entry| !self.is_past_end(entry))
@@ -480,6 +494,7 @@ impl Views {
                 }
             }
         }
+
         // Advance past any deleted rows at the end of the stream.
         let end = if page.has_more {
             page.last.unwrap_or(after)
@@ -503,16 +518,19 @@ impl Views {
         if is_masked(row) {
             return Ok(None);
         }
+
         if Summary::from_bytes(&row.summary)
             .is_some_and(|summary| summary.record_kind == RecordKind::Part)
         {
             // A part is a child record of an alert. Its changes are reported by a node-local event for that alert.
             return Ok(None);
         }
+
         let is_retraction = event_type(row.kind).is_some_and(EventType::is_retraction);
         if row.is_notice() && !is_retraction && !has_position(snapshot, row.record)? {
             return Ok(None);
         }
+
         let decoded = match self.entry(snapshot, row.log, row.seq) {
             // A notice is deleted shortly after the entry that it refers to.
             Err(_)
@@ -522,11 +540,13 @@ impl Views {
             }
             read => read?,
         };
+
         // A notice is local to this store and stays valid even if the change that it refers to is revoked.
         let is_void = !is_retraction && !row.is_notice() && self.is_past_end(&decoded);
         if is_void && row.before.is_none() {
             return Ok(None);
         }
+
         match self.user_view(snapshot, row.record)? {
             Some(view) => {
                 let now = expiry::summary(&view, watermark);
@@ -623,6 +643,7 @@ impl DecodedEntry {
                 "a key announcement contains no change to a record",
             ));
         }
+
         let key = self.key().context(NO_KEY)?;
         match UNPACKER.with_borrow_mut(|packer| key.open(packer, bytes)) {
             Err(OpenError::Newer) => Ok(Change::Unknown { kind: 0 }),
@@ -639,6 +660,7 @@ impl DecodedEntry {
         if !self.is_sealed() {
             return Change::token_name(bytes).map(str::to_owned);
         }
+
         let key = self.key()?;
         Change::token_name(
             &UNPACKER
@@ -700,6 +722,7 @@ impl DecodedEntry {
                 self.entry.header.seq
             )));
         };
+
         let authored = self.authored(index, &change);
         vatra_record::view_of_create(record, authored.id, authored.author, authored.hlc, create)
             .with_context(|| format!("failed to build the view of record {record}"))

@@ -68,6 +68,7 @@ impl Identity {
         if !create.writers.contains(&author) {
             return Err(RejectReason::NotWriter);
         }
+
         if create.audience.as_ref().is_some_and(|audience| {
             !create
                 .writers
@@ -76,10 +77,12 @@ impl Identity {
         }) {
             return Err(RejectReason::OtherAudience);
         }
+
         if create.kind == RecordKind::Part && PartName::from_id_source(&create.id_source).is_none()
         {
             return Err(RejectReason::NoAlert);
         }
+
         Ok(Identity {
             kind: create.kind,
             owner: author,
@@ -125,12 +128,14 @@ pub(crate) fn check_edit(
     if edit.record != record {
         return Err(RejectReason::OtherRecord);
     }
+
     if edit.ops.len() > CHANGE_OPS_MAX
         || edit.deps.len() > CHANGE_DEPS_MAX
         || edit.seen.actors.len() > CHANGE_SEEN_MAX
     {
         return Err(RejectReason::TooMany);
     }
+
     match edit.section {
         SectionId::Response(member) if member != author => Err(RejectReason::NotOwnResponse),
         SectionId::Core | SectionId::Response(_) => Ok(()),

@@ -60,6 +60,7 @@ impl Graph {
             Usage::default()
         };
         let in_history = |usage: &Usage| usage.history <= SECTION_HISTORY_MAX + reserve.history;
+
         // Most changes extend their author's last one and stay far below the limit, so an upper bound is enough.
         if let [dep] = node.deps[..]
             && self.nodes[dep].author == node.author
@@ -75,6 +76,7 @@ impl Graph {
                 return Some(bound).filter(in_history);
             }
         }
+
         let (before, sizes) = self.usage(node.author, &node.deps);
         let mut after = before.plus(node);
         after.bytes -= node
@@ -82,6 +84,7 @@ impl Graph {
             .iter()
             .filter_map(|write| sizes.get(&write.key))
             .sum::<usize>();
+
         let in_bytes = after.bytes <= before.bytes.max(SECTION_BYTES_MAX + reserve.bytes);
         Some(after).filter(|after| in_bytes && in_history(after))
     }
@@ -105,6 +108,7 @@ impl Graph {
             .marked(&ancestors)
             .filter(|node| node.author == member)
             .collect();
+
         // This order extends causality and is the same on all replicas. The last write of each key counts.
         own.sort_by_key(|node| (node.depth, node.id));
         let mut sizes = BTreeMap::new();
@@ -113,6 +117,7 @@ impl Graph {
                 .flat_map(|node| &node.writes)
                 .map(|write| (write.key, write.bytes as usize)),
         );
+
         (
             Usage {
                 bytes: sizes.values().sum(),

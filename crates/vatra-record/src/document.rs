@@ -71,6 +71,7 @@ impl Document {
         let garbage_bytes = self
             .garbage_bytes
             .saturating_add(freed_bytes + COMMIT_COST_BYTES);
+
         // Compaction copies the content, so waiting for as much garbage keeps its amortised cost constant.
         let mut copy = if garbage_bytes > live_bytes.max(GARBAGE_BYTES_MIN) {
             self.compacted()?
@@ -84,9 +85,11 @@ impl Document {
         for slot in deleted {
             tx.delete(ROOT, to_key(*slot))?;
         }
+
         for (slot, value) in added {
             tx.put(ROOT, to_key(*slot), to_scalar(value))?;
         }
+
         tx.commit_with(at_time_zero());
         Ok(copy)
     }
@@ -102,6 +105,7 @@ impl Document {
                 to_scalar(&cell.value),
             )?;
         }
+
         tx.commit_with(at_time_zero());
         Ok(fresh)
     }
@@ -111,7 +115,8 @@ impl Document {
         let items = self.automerge.map_range(ROOT, ..);
         let cells = items.filter_map(|item| {
             let (key, writer) = item.key.rsplit_once(SEPARATOR)?;
-            let (key, writer) = (key.to_owned(), writer.parse().ok()?);
+            let key = key.to_owned();
+            let writer = writer.parse().ok()?;
             Some(OwnedCell {
                 key,
                 writer,

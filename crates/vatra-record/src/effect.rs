@@ -93,6 +93,7 @@ pub(crate) fn effect_of<'a>(
     let Some(schema) = schema else {
         return Effect::Newer;
     };
+
     match op {
         Op::Set { field, value } => match schema.rule(field) {
             Some(Rule::Register(Join::Immutable)) if kind == ChangeKind::Edit => Effect::Ignored,
@@ -137,6 +138,7 @@ pub(crate) fn assigned_status(schema: Option<SectionSchema>, ops: &[Op]) -> Opti
     if schema != Some(SectionSchema::Alert) {
         return None;
     }
+
     ops.iter().rev().find_map(|op| match op {
         Op::Set {
             field,
@@ -164,6 +166,7 @@ pub(crate) fn assigned_label(
         SectionSchema::Contact => Tlp::Green,
         SectionSchema::Response | SectionSchema::Part => return None,
     };
+
     let value = ops.iter().rev().find_map(|op| match op {
         Op::Set { field, value } if field == TLP => Some(value),
         _ => None,

@@ -159,6 +159,7 @@ impl Graph {
                     .entry((node.actor, node.depth))
                     .and_modify(|(_, count)| *count += 1);
             }
+
             let named = self
                 .nodes
                 .iter()
@@ -174,6 +175,7 @@ impl Graph {
                 .collect();
             heads.retain(|head| !hidden.contains(&(head.actor, head.depth)));
         }
+
         let mut ids: Vec<ChangeId> = heads.into_iter().map(|head| head.id).collect();
         ids.sort_unstable();
         ids
@@ -188,12 +190,18 @@ impl Graph {
     /// Marks `deps` and everything that they depend on, by index.
     pub(crate) fn ancestors(&self, deps: &[usize]) -> Vec<bool> {
         let mut marked = vec![false; self.nodes.len()];
-        deps.iter().for_each(|dep| marked[*dep] = true);
+        for dep in deps {
+            marked[*dep] = true;
+        }
+
         for (index, node) in self.nodes.iter().enumerate().rev() {
             if marked[index] {
-                node.deps.iter().for_each(|dep| marked[*dep] = true);
+                for dep in node.deps.iter() {
+                    marked[*dep] = true;
+                }
             }
         }
+
         marked
     }
 
@@ -215,10 +223,11 @@ impl Graph {
                 .copied(),
         );
         if !vector.is_empty() {
-            past.iter_mut()
-                .zip(&self.nodes)
-                .for_each(|(is_past, node)| *is_past |= node.is_in(&vector));
+            for (is_past, node) in past.iter_mut().zip(&self.nodes) {
+                *is_past |= node.is_in(&vector);
+            }
         }
+
         past
     }
 
@@ -238,6 +247,7 @@ impl Graph {
                     .iter()
                     .any(|(actor, depth)| *actor == change.actor && *depth >= change.depth);
         }
+
         future
     }
 
@@ -275,15 +285,18 @@ impl Graph {
             .map(|(_, status)| *status)
             .min();
         let disputed = undisputed.is_none() && terminal().next().is_some();
+
         let mut distinct = Vec::new();
         for (_, status) in &claims {
             if !distinct.contains(status) {
                 distinct.push(*status);
             }
         }
+
         if distinct.len() == 1 {
             distinct.clear();
         }
+
         MergedStatus {
             status: undisputed.unwrap_or(AlertStatus::Active),
             disputed,
@@ -297,6 +310,7 @@ impl Graph {
         if assigning().next().is_none() {
             return Vec::new();
         }
+
         let deps: Vec<usize> = assigning().flat_map(|node| &node.deps).copied().collect();
         let seen: Vec<(ActorId, u32)> = assigning().flat_map(|node| &node.seen).copied().collect();
         let superseded = self.past(&deps, &seen);
@@ -311,15 +325,14 @@ impl Graph {
         if claims.iter().any(|(node, _)| !node.source.is_automatic()) {
             claims.retain(|(node, _)| !node.source.is_automatic());
         }
+
         claims
     }
 
     /// Returns whether the change `terminal` is concurrent with a person's change that does not set a terminal status.
     fn is_disputed(&self, terminal: &Node) -> bool {
-        let (past, future) = (
-            self.past(&terminal.deps, &terminal.seen),
-            self.future(terminal),
-        );
+        let past = self.past(&terminal.deps, &terminal.seen);
+        let future = self.future(terminal);
         self.nodes.iter().enumerate().any(|(index, node)| {
             let is_concurrent = node.is_applied() && !past[index] && !future[index];
             is_concurrent

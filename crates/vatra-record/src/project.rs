@@ -85,6 +85,7 @@ pub(crate) fn view(
         created,
         is_linear: core.graph.is_linear(),
     };
+
     let mut responses = BTreeMap::new();
     for (section_id, section) in sections {
         let SectionId::Response(member) = section_id else {
@@ -93,6 +94,7 @@ pub(crate) fn view(
         if section.graph.nodes.is_empty() {
             continue;
         }
+
         let owned = section.document.cells();
         let cells = self::cells(section, &owned);
         responses.insert(
@@ -100,6 +102,7 @@ pub(crate) fn view(
             response::view(&cells, section_meta(section, &cells)),
         );
     }
+
     assemble(id, identity, &cells, core_meta, responses)
 }
 
@@ -151,6 +154,7 @@ pub(crate) fn cells<'a>(section: &Section, owned: &'a [OwnedCell]) -> Vec<Cell<'
     };
     let mut cells: Vec<Cell<'a>> = owned.iter().filter_map(cell).collect();
     sort_cells(&mut cells);
+
     let mut shown = Vec::with_capacity(cells.len());
     for group in cells.chunk_by(|a, b| a.field == b.field) {
         match group[0].field.name {
@@ -167,6 +171,7 @@ pub(crate) fn cells<'a>(section: &Section, owned: &'a [OwnedCell]) -> Vec<Cell<'
             ),
         }
     }
+
     shown
 }
 

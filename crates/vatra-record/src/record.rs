@@ -111,6 +111,7 @@ impl Record {
     ) -> Record {
         let mut record = Record::new(id);
         let mut rest: Vec<AuthoredChange<'a>> = changes.into_iter().collect();
+
         // HLC order mostly follows causality, so sorting minimises buffering.
         rest.sort_by_key(|change| (change.hlc, change.id));
         loop {
@@ -132,6 +133,7 @@ impl Record {
     ) -> (Record, Vec<(AuthoredChange<'a>, MissingDependency)>) {
         let mut record = Record::new(id);
         let mut rest: Vec<AuthoredChange<'a>> = changes.into_iter().collect();
+
         // HLC order mostly follows causality, so one pass is usually enough.
         rest.sort_by_key(|change| (change.hlc, change.id));
         loop {
@@ -143,6 +145,7 @@ impl Record {
                 }
                 is_blocked
             });
+
             if rest.len() == before {
                 let blocked = rest
                     .iter()
@@ -186,12 +189,14 @@ impl Record {
         if self.has_or_buffers(SectionId::Core, &authored.id) {
             return Ok(ApplyOutcome::Duplicate);
         }
+
         let schema = SectionSchema::of(identity.kind, SectionId::Core);
         let is_first = self.identity.is_none();
         if is_first {
             self.drop_unauthorised_waiting(&identity);
             self.identity = Some(identity);
         }
+
         let body = SectionChange {
             author: authored.author,
             origin: authored.origin,
@@ -206,6 +211,7 @@ impl Record {
         if is_first {
             self.apply_waiting();
         }
+
         Ok(verdict)
     }
 
@@ -222,9 +228,11 @@ impl Record {
             None if edit.audience.is_some() => return Ok(ApplyOutcome::Overflow),
             None => {}
         }
+
         if self.has_or_buffers(edit.section, &authored.id) {
             return Ok(ApplyOutcome::Duplicate);
         }
+
         let schema = self
             .identity
             .as_ref()
@@ -277,14 +285,17 @@ impl Record {
         let Change::Edit(edit) = authored.change else {
             return None;
         };
+
         authority::check_edit(self.id, authored.author, edit).ok()?;
         let Some(identity) = &self.identity else {
             return Some(MissingDependency::Create);
         };
+
         identity.allows_edit(authored.author, edit).ok()?;
         if self.contains(edit.section, &authored.id) {
             return None;
         }
+
         let missing = edit
             .deps
             .iter()
@@ -316,7 +327,9 @@ impl Record {
         section: SectionId,
         ops: Vec<Op>,
     ) -> Result<Edit, QuarantineReason> {
-        let (record, audience, source) = (self.id, self.audience().cloned(), Source::Person);
+        let record = self.id;
+        let audience = self.audience().cloned();
+        let source = Source::Person;
         let mut edit = Edit {
             record,
             section,
@@ -326,13 +339,16 @@ impl Record {
             source,
             audience,
         };
+
         let (Some(identity), Some(state)) = (&self.identity, self.sections.get(&section)) else {
             return Ok(edit);
         };
+
         (edit.deps, edit.seen) = state.context_for_edit(
             editor,
             section == SectionId::Core && identity.writers.len() > 1,
         );
+
         let schema = SectionSchema::of(identity.kind, section);
         if let Some(label) = state.graph.label_set_by_others(editor.member)
             && assigned_label(schema, ChangeKind::Edit, &edit.ops) < Some(label)
@@ -342,6 +358,7 @@ impl Record {
                 value: Value::Text(label.to_string()),
             });
         }
+
         let change =
             SectionChange::of_edit(editor.member, editor.node, Hlc::default(), edit.clone());
         let fits = state.admits(schema, &change);
@@ -370,6 +387,7 @@ impl Record {
                 }
             }
         }
+
         members
     }
 
@@ -473,6 +491,7 @@ impl Record {
             .sections
             .values()
             .flat_map(|section| &section.graph.nodes);
+
         let size = |write: &Write| {
             size_of::<Write>()
                 + if write.is_live {
@@ -492,13 +511,16 @@ impl Record {
         let View::Part(view) = self.view()? else {
             return None;
         };
+
         let graph = &self.sections.get(&SectionId::Core)?.graph;
-        let (heads, mut part) = (graph.member_heads(), StoredPart::unedited(*view));
+        let heads = graph.member_heads();
+        let mut part = StoredPart::unedited(*view);
         for writer in &part.view.writers {
             let (usage, _) = graph.usage(*writer, &heads);
-            (part.bytes, part.history) =
-                (part.bytes.max(usage.bytes), part.history.max(usage.history));
+            part.bytes = part.bytes.max(usage.bytes);
+            part.history = part.history.max(usage.history);
         }
+
         Some(part)
     }
 

@@ -117,6 +117,7 @@ impl Section {
             if ready.is_empty() {
                 return;
             }
+
             for id in ready {
                 if let Some(change) = self.waiting.remove(&id) {
                     self.insert(schema, id, &change);
@@ -143,10 +144,13 @@ impl Section {
             }
             None => Some(QuarantineReason::SectionFull),
         };
+
         if !node.is_applied() {
-            (node.writes, node.seen) = (Vec::new(), Vec::new());
+            node.writes = Vec::new();
+            node.seen = Vec::new();
             node.usage = self.graph.usage_after_quarantined(&node);
         }
+
         let outcome = node
             .quarantine
             .map_or(ApplyOutcome::Applied, ApplyOutcome::Quarantined);
@@ -167,7 +171,8 @@ impl Section {
         id: ChangeId,
         change: &'a SectionChange,
     ) -> (Node, Assignments<'a>) {
-        let (mut assignments, mut is_newer) = (BTreeMap::<KeyHash, _>::new(), false);
+        let mut assignments = BTreeMap::<KeyHash, _>::new();
+        let mut is_newer = false;
         for op in &change.ops {
             match effect_of(schema, change.kind, op) {
                 Effect::Put(field, value) => {
@@ -178,6 +183,7 @@ impl Section {
                 Effect::Newer => is_newer = true,
             }
         }
+
         let is_create = change.kind == ChangeKind::Create;
         let is_baseline = is_create || change.source == Source::Import;
         let writes = assignments.iter().map(|(key, (field, value))| Write {
@@ -186,6 +192,7 @@ impl Section {
             digest: value.filter(|_| is_baseline).and_then(digest),
             is_live: value.is_some(),
         });
+
         let deps: Vec<usize> = change
             .deps
             .iter()
@@ -221,12 +228,12 @@ impl Section {
         node: &mut Node,
         assignments: &Assignments<'_>,
     ) -> Result<(), QuarantineReason> {
-        let (past, future) = (
-            self.graph.past(&node.deps, &node.seen),
-            self.graph.future(node),
-        );
-        let (mut replaced, mut deleted, mut freed_bytes, mut live_bytes) =
-            (Vec::new(), Vec::new(), 0, 0);
+        let past = self.graph.past(&node.deps, &node.seen);
+        let future = self.graph.future(node);
+        let mut replaced = Vec::new();
+        let mut deleted = Vec::new();
+        let mut freed_bytes = 0;
+        let mut live_bytes = 0;
         for (index, other) in self.graph.nodes.iter().enumerate() {
             let wins = !future[index] && deletion_wins(node, other);
             let loses = !past[index] && deletion_wins(other, node);
@@ -235,21 +242,25 @@ impl Section {
                 if !(old.is_live || future[index] || loses) {
                     continue;
                 }
+
                 let Ok(own) = node
                     .writes
                     .binary_search_by_key(&old.key, |write| write.key)
                 else {
                     continue;
                 };
+
                 let (field, value) = assignments[own];
                 if old.is_live && (past[index] || (wins && value.is_none())) {
                     replaced.push((index, position));
                     deleted.push((field, index));
                     freed_bytes += old.bytes as usize;
                 }
+
                 node.writes[own].is_live &= !(future[index] || (loses && old.bytes == 0));
             }
         }
+
         let live = assignments
             .iter()
             .zip(&node.writes)
@@ -271,6 +282,7 @@ impl Section {
                 .and_then(Result::ok)
                 .ok_or(QuarantineReason::Underivable)?;
         }
+
         for (index, position) in replaced {
             self.graph.nodes[index].writes[position].is_live = false;
         }
@@ -303,6 +315,7 @@ impl Section {
         if !is_shared {
             return (deps, Seen::default());
         }
+
         let indexes: Vec<usize> = deps.iter().filter_map(|dep| graph.find(dep)).collect();
         let inherited = join(
             graph
@@ -318,11 +331,10 @@ impl Section {
             .into_iter()
             .take(CHANGE_SEEN_MAX)
             .collect();
+
         // A malicious co-writer can claim to have seen changes that do not exist yet. Avoid the actors that it names.
-        let (claimed, depth) = (
-            join(graph.nodes.iter().flat_map(|node| &node.seen).copied()),
-            graph.depth_after(&indexes),
-        );
+        let claimed = join(graph.nodes.iter().flat_map(|node| &node.seen).copied());
+        let depth = graph.depth_after(&indexes);
         let mut series = editor.incarnation.0;
         while claimed
             .get(&ActorId::derive(&editor.node, series))
@@ -330,6 +342,7 @@ impl Section {
         {
             series = series.wrapping_add(1);
         }
+
         (deps, Seen { series, actors })
     }
 }

@@ -54,22 +54,27 @@ impl Record {
         let mut w = Writer::default();
         w.u8(VERSION);
         w.raw(&self.id.0);
+
         match &self.identity {
             None => w.u8(0),
             Some(identity) => {
                 let exercise = identity.audience.as_ref().and_then(Audience::exercise);
                 w.u8(1 + u8::from(identity.audience.is_some()) + u8::from(exercise.is_some()));
-                exercise.iter().for_each(|exercise| w.text(&exercise.name));
+                for exercise in exercise.iter() {
+                    w.text(&exercise.name);
+                }
                 if let Some(audience) = &identity.audience {
                     write_members(&mut w, audience.members());
                 }
                 write_identity(&mut w, identity);
             }
         }
+
         w.count(self.sections.len());
         for (id, section) in &self.sections {
             write_section(&mut w, self.id, *id, section);
         }
+
         w.into_bytes()
     }
 
@@ -89,6 +94,7 @@ fn load(saved: &[u8]) -> Result<Record, LoadError> {
         VERSION => {}
         found => return Err(LoadError::OtherVersion { found }),
     }
+
     let id = RecordId(r.array()?);
     let identity = match r.u8()? {
         0 => None,
@@ -109,11 +115,13 @@ fn load(saved: &[u8]) -> Result<Record, LoadError> {
         }
         _ => return Err(corrupt("invalid identity")),
     };
+
     let mut sections = BTreeMap::new();
     for _ in 0..r.count()? {
         let (section_id, section) = read_section(&mut r)?;
         sections.insert(section_id, section);
     }
+
     r.end()?;
     Ok(Record {
         id,
@@ -126,6 +134,7 @@ fn write_identity(w: &mut Writer, identity: &Identity) {
     w.u8(identity.kind as u8);
     w.text(identity.owner.as_str());
     write_members(w, &identity.writers);
+
     match &identity.id_source {
         IdSource::Nonce(nonce) => {
             w.u8(0);
@@ -158,7 +167,9 @@ fn read_identity(r: &mut Reader<'_>) -> Result<Identity, LoadError> {
 
 fn write_members(w: &mut Writer, members: &[MemberCode]) {
     w.count(members.len());
-    members.iter().for_each(|member| w.text(member.as_str()));
+    for member in members {
+        w.text(member.as_str());
+    }
 }
 
 fn read_members(r: &mut Reader<'_>) -> Result<Vec<MemberCode>, LoadError> {
@@ -176,12 +187,14 @@ fn write_section(w: &mut Writer, record: RecordId, id: SectionId, section: &Sect
         SectionId::Core => w.text(""),
         SectionId::Response(member) => w.text(member.as_str()),
     }
+
     w.count(section.document.garbage_bytes);
     w.blob(&section.document.save());
     w.count(section.graph.nodes.len());
     for index in 0..section.graph.nodes.len() {
         write_node(w, &section.graph, index);
     }
+
     w.count(section.waiting.len());
     for (change_id, body) in &section.waiting {
         write_waiting(w, record, id, change_id, body);
@@ -193,6 +206,7 @@ fn read_section(r: &mut Reader<'_>) -> Result<(SectionId, Section), LoadError> {
         "" => SectionId::Core,
         member => SectionId::Response(member.parse().map_err(|_| corrupt("invalid section"))?),
     };
+
     let garbage_bytes = r.count()?;
     let document =
         Document::load(r.blob()?, garbage_bytes).map_err(|_| corrupt("invalid document"))?;
@@ -201,11 +215,13 @@ fn read_section(r: &mut Reader<'_>) -> Result<(SectionId, Section), LoadError> {
         let node = read_node(r, &graph)?;
         graph.nodes.push(node);
     }
+
     let mut waiting = BTreeMap::new();
     for _ in 0..r.count()?.min(PENDING_CHANGES_MAX + 1) {
         let (change_id, body) = read_waiting(r)?;
         waiting.insert(change_id, body);
     }
+
     Ok((
         id,
         Section {
@@ -237,11 +253,16 @@ fn write_node(w: &mut Writer, graph: &Graph, index: usize) {
         is_full,
         is_underivable,
     ]);
+
     if is_new_actor {
         w.text(node.author.as_str());
         w.u64(node.actor.0);
     }
-    node.source_time.iter().for_each(|time| w.u64(time.0));
+
+    for time in node.source_time.iter() {
+        w.u64(time.0);
+    }
+
     w.raw(&node.id.0);
     w.u64(node.hlc.0);
     w.u8(node.source as u8);
@@ -250,18 +271,24 @@ fn write_node(w: &mut Writer, graph: &Graph, index: usize) {
     w.count(node.usage.bytes);
     w.count(node.usage.history);
     w.count(node.deps.len());
-    node.deps.iter().for_each(|dep| w.count(index - 1 - dep));
+    for dep in node.deps.iter() {
+        w.count(index - 1 - dep);
+    }
+
     w.count(node.seen.len());
     for (actor, depth) in &node.seen {
         w.u64(actor.0);
         w.u32(*depth);
     }
+
     w.count(node.writes.len());
     for write in &node.writes {
         w.flags([write.is_live, write.digest.is_some()]);
         w.raw(&write.key.to_le_bytes());
         w.u32(write.bytes);
-        write.digest.iter().for_each(|digest| w.u64(*digest));
+        for digest in write.digest.iter() {
+            w.u64(*digest);
+        }
     }
 }
 
@@ -280,12 +307,11 @@ fn read_node(r: &mut Reader<'_>, graph: &Graph) -> Result<Node, LoadError> {
         Some(previous) => (previous.author, previous.actor),
         None => (read_member(r)?, ActorId(r.u64()?)),
     };
+
     let source_time = has_time.then(|| r.u64()).transpose()?.map(WallMs);
-    let (id, hlc, source) = (
-        ChangeId(r.array()?),
-        Hlc(r.u64()?),
-        Source::from_number(r.u8()?.into()),
-    );
+    let id = ChangeId(r.array()?);
+    let hlc = Hlc(r.u64()?);
+    let source = Source::from_number(r.u8()?.into());
     let status = match r.u8()? {
         UNSET => None,
         number => Some(
@@ -294,6 +320,7 @@ fn read_node(r: &mut Reader<'_>, graph: &Graph) -> Result<Node, LoadError> {
                 .ok_or(corrupt("invalid status"))?,
         ),
     };
+
     let label = match r.u8()? {
         UNSET => None,
         number => Some(
@@ -302,10 +329,12 @@ fn read_node(r: &mut Reader<'_>, graph: &Graph) -> Result<Node, LoadError> {
                 .ok_or(corrupt("invalid label"))?,
         ),
     };
+
     let usage = Usage {
         bytes: r.count()?,
         history: r.count()?,
     };
+
     let deps = r.list(|r| {
         let distance = r.count()?.saturating_add(1);
         graph
@@ -314,10 +343,12 @@ fn read_node(r: &mut Reader<'_>, graph: &Graph) -> Result<Node, LoadError> {
             .checked_sub(distance)
             .ok_or(corrupt("changes are not in causal order"))
     })?;
+
     let seen = r.list(|r| Ok((ActorId(r.u64()?), r.u32()?)))?;
     let writes = r.list(|r| {
         let [is_live, has_digest] = r.flags()?;
-        let (key, bytes) = (u128::from_le_bytes(r.array()?), r.u32()?);
+        let key = u128::from_le_bytes(r.array()?);
+        let bytes = r.u32()?;
         Ok(Write {
             key,
             bytes,
@@ -325,6 +356,7 @@ fn read_node(r: &mut Reader<'_>, graph: &Graph) -> Result<Node, LoadError> {
             is_live,
         })
     })?;
+
     let quarantine = is_full
         .then_some(QuarantineReason::SectionFull)
         .or(is_underivable.then_some(QuarantineReason::Underivable));
@@ -362,6 +394,7 @@ fn write_waiting(
     w.text(body.author.as_str());
     w.raw(&body.origin.0);
     w.u64(body.hlc.0);
+
     let SectionChange {
         deps,
         seen,

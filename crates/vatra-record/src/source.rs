@@ -41,12 +41,14 @@ impl Record {
         let (Some(schema), Some(core)) = (schema, self.sections.get(&SectionId::Core)) else {
             return changes;
         };
+
         let mut imports: Vec<&Node> = core
             .graph
             .applied()
             .filter(|node| node.is_baseline)
             .collect();
         imports.sort_by_key(|node| (node.depth, node.source_time, node.hlc, node.id));
+
         let old_label = imports.iter().rev().find_map(|node| node.label);
         let new_label = assigned_label(Some(schema), ChangeKind::Create, now);
         if new_label > core.graph.label() {
@@ -57,6 +59,7 @@ impl Record {
         } else if new_label < core.graph.label() && new_label != old_label {
             changes.kept.insert(TLP.to_owned());
         }
+
         let mut before: BTreeMap<KeyHash, Option<u64>> = BTreeMap::new();
         before.extend(
             imports
@@ -64,7 +67,9 @@ impl Record {
                 .flat_map(|node| &node.writes)
                 .map(|write| (write.key, write.digest)),
         );
-        let (now, owned) = (state(schema, now), core.document.cells());
+
+        let now = state(schema, now);
+        let owned = core.document.cells();
         let cells = cells(core, &owned);
         let local: BTreeMap<FieldKey<'_>, &[Cell<'_>]> = cells
             .chunk_by(|a, b| a.field == b.field)
@@ -75,24 +80,25 @@ impl Record {
             .into_iter()
             .filter(|field| is_source_controlled(schema, field))
         {
-            let (values, value) = (
-                local.get(&field).copied().unwrap_or_default(),
-                now.get(&field).copied(),
-            );
+            let values = local.get(&field).copied().unwrap_or_default();
+            let value = now.get(&field).copied();
             let old = match values {
                 // After concurrent imports, the value that is shown is the one to compare with.
                 [cell] if cell.is_automatic => digest(cell.value),
                 _ => before.get(&field.hash()).copied().flatten(),
             };
+
             let new = value.and_then(digest);
             let keep_if_absent = is_grow_only(schema, &field) || is_partial;
             if old == new || (new.is_none() && keep_if_absent) {
                 continue;
             }
+
             let local_equals = |wanted: Option<u64>| {
                 (wanted.is_none() || !values.is_empty())
                     && values.iter().all(|cell| digest(cell.value) == wanted)
             };
+
             // Apply the source's value only if no local edit has diverged from it.
             if local_equals(old) || local_equals(new) {
                 changes.ops.push(op(field, value));
@@ -100,6 +106,7 @@ impl Record {
                 changes.kept.insert(field.name.to_owned());
             }
         }
+
         changes
     }
 }
@@ -118,6 +125,7 @@ fn state(schema: SectionSchema, ops: &[Op]) -> State<'_> {
             Effect::Ignored | Effect::Newer => {}
         }
     }
+
     state
 }
 

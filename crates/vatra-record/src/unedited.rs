@@ -44,6 +44,7 @@ pub fn view_of_create(
             Effect::Newer => is_newer = true,
         }
     }
+
     // The last put of a field wins. The sort is stable, so that put is the last of its group.
     cells.sort_by_key(|cell| cell.field);
     repeats |= cells.windows(2).any(|pair| pair[0].field == pair[1].field);
@@ -53,6 +54,7 @@ pub fn view_of_create(
             .filter_map(|group| group.last().copied())
             .collect();
     }
+
     let newest_at = project::authored_at(hlc, &cells);
     let core = CoreMeta {
         section: SectionMeta {

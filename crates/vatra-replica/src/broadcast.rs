@@ -58,6 +58,7 @@ impl Replica {
                 self.fetch.rates.record(now.mono, state.member(), 1);
             }
         }
+
         let topology = self.gossip.topology(self.identity.key(), &mut self.peers);
         Broadcaster {
             topology,
@@ -65,6 +66,7 @@ impl Replica {
             logs: &self.logs,
         }
         .broadcast(now, entries, sources, effects);
+
         for header in entries
             .iter()
             .map(|entry| entry.header())
@@ -74,6 +76,7 @@ impl Replica {
                 self.gossip.schedule.record_ahead(header.log, header.seq.0);
             }
         }
+
         self.gossiper()
             .record_heights(now, entries.iter().map(|entry| entry.header().log));
     }
@@ -93,6 +96,7 @@ impl Replica {
         let Some(peer) = self.peers.get(&key) else {
             return;
         };
+
         let missing = self
             .logs
             .iter()
@@ -107,6 +111,7 @@ impl Replica {
         let Some(peer) = self.peers.get_mut(&key) else {
             return;
         };
+
         let logs = peer.outgoing.take_announced().into_iter();
         let heights = logs.map(|log| (log, self.logs.durable_height(&log)));
         let missing: Vec<_> = heights
@@ -139,6 +144,7 @@ impl Broadcaster<'_> {
             if targets.is_empty() {
                 continue;
             }
+
             let class = entry.header().class;
             match pushes.last_mut() {
                 Some((last_class, last_targets, batch))
@@ -149,6 +155,7 @@ impl Broadcaster<'_> {
                 _ => pushes.push((class, targets, vec![entry.clone()])),
             }
         }
+
         pushes.sort_by_key(|(class, _, _)| *class);
         for (class, peers, entries) in pushes {
             effects.push(Effect::Push {
@@ -157,6 +164,7 @@ impl Broadcaster<'_> {
                 entries,
             });
         }
+
         self.announce_closed_gaps(now, entries, source);
     }
 
@@ -169,6 +177,7 @@ impl Broadcaster<'_> {
         let Some(state) = self.logs.get(&header.log).filter(|_| is_pushed) else {
             return Vec::new();
         };
+
         let is_missing = |peer: &NodeKey| {
             let state = self.peers.get(peer);
             Some(*peer) != source.peer()
@@ -176,6 +185,7 @@ impl Broadcaster<'_> {
                     peer.greeted && peer.heights.of(&header.log) <= header.seq.0
                 })
         };
+
         self.topology
             .children(&state.origin())
             .iter()
@@ -195,7 +205,8 @@ impl Broadcaster<'_> {
         pushed: &[NodeKey],
         source: EntrySource,
     ) {
-        let (log, class) = (entry.header().log, entry.header().class);
+        let log = entry.header().log;
+        let class = entry.header().class;
         let height = self.logs.durable_height(&log);
         let topology = &self.topology;
         self.peers.announce(&[log], |key, peer| {
@@ -209,6 +220,7 @@ impl Broadcaster<'_> {
                 EntrySource::Local | EntrySource::File => true,
             };
             let is_pushed = pushed.contains(key);
+
             // A fetched urgent entry is pushed without the entries below it, so those still need an announcement.
             let is_missing =
                 !(is_pushed && source.is_along_tree()) && peer.heights.of(&log) < height;
@@ -237,11 +249,13 @@ impl Broadcaster<'_> {
             *class = (*class).min(header.class);
             senders.extend(source.peer());
         }
+
         for (log, (end, class, senders)) in ends {
             let height = self.logs.durable_height(&log);
             if height <= end {
                 continue;
             }
+
             let topology = &self.topology;
             self.peers.announce(&[log], |key, peer| {
                 let is_reached = senders
@@ -262,6 +276,7 @@ fn announcement_due(now: Now, class: Class, peer: &Peer) -> MonoMs {
         (false, Cost::Metered) => ANNOUNCE_METERED_MS,
         (false, _) => ANNOUNCE_MS,
     };
+
     let gap_ms = if class == Class::Flash {
         ANNOUNCE_FLASH_GAP_MS
     } else {

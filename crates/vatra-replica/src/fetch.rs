@@ -80,11 +80,13 @@ impl Fetcher<'_> {
             .changed
             .extend(peer.heights.iter().map(|(log, _)| *log));
         self.release(&peer.requests.iter().copied().collect::<Vec<_>>());
+
         // The peer sends its stranded entries again on the next link.
         self.fetch.unsaved.retain(|(from, _), _| from != key);
         for (log, _) in peer.heights.iter() {
             self.clear_behind(log);
         }
+
         self.fetch.is_plan_stale = true;
     }
 }

@@ -107,6 +107,7 @@ impl Gossip {
                 .map(|link| (link.node, (link.rtt_ms, Cost::from_u8(link.cost))));
             reported.insert(*node, links.collect());
         }
+
         // Use the values that we advertised rather than the latest measurements, so that all nodes compute the same
         // trees.
         let advertised = |key: &NodeKey, peer: &Peer| {

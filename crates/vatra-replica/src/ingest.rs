@@ -27,10 +27,8 @@ impl Replica {
         effects: &mut Vec<Effect>,
     ) {
         let reject = |reject| Effect::Event(Event::Rejected { peer, reject });
-        let (received, received_bytes) = (
-            entries.len() as u64,
-            entries.iter().map(|entry| entry_bytes(entry)).sum(),
-        );
+        let received = entries.len() as u64;
+        let received_bytes = entries.iter().map(|entry| entry_bytes(entry)).sum();
         let (entries, pruned) = self.register_logs(peer, logs, entries, effects);
         if !self.writes.can_write() {
             // The entries cannot be stored now. They are requested again once writes succeed.
@@ -43,17 +41,22 @@ impl Replica {
             }
             return;
         }
+
         self.learn_statements(&entries, effects);
         let source = match (peer, request) {
             (None, _) => EntrySource::File,
             (Some(peer), None) => EntrySource::Pushed(peer),
             (Some(peer), Some(_)) => EntrySource::Fetched(peer),
         };
+
         self.stranded.record_unsolicited(now, request, &entries);
         let requested = peer
             .and_then(|peer| self.peers.get(&peer)?.requests.get(request?))
             .map(|requested| requested.want);
-        let (mut counted, mut new, mut next) = (if peer.is_none() { pruned } else { 0 }, 0, 0);
+        let mut counted = if peer.is_none() { pruned } else { 0 };
+        let mut new = 0;
+        let mut next = 0;
+
         let is_requested = |entry: &CheckedEntry| {
             let header = entry.header();
             requested.is_some_and(|want| {
@@ -65,11 +68,13 @@ impl Replica {
         {
             self.fetcher().record_delivery(now, &peer, request);
         }
+
         for entry in &entries {
             let header = *entry.header();
             if let Some(state) = peer.and_then(|peer| self.peers.get_mut(&peer)) {
                 state.heights.record_entry(header.log, header.seq.0);
             }
+
             let is_below = self
                 .logs
                 .get(&header.log)
@@ -99,12 +104,14 @@ impl Replica {
                 }
             }
         }
+
         if let Some(peer) = peer {
-            entries.iter().for_each(|entry| {
+            for entry in entries.iter() {
                 self.fetcher()
-                    .request_announcement(now, peer, entry.header(), effects)
-            });
+                    .request_announcement(now, peer, entry.header(), effects);
+            }
         }
+
         match (peer, request) {
             (None, _) => effects.push(Effect::Event(Event::FileImported {
                 new,
@@ -137,6 +144,7 @@ impl Replica {
         effects: &mut Vec<Effect>,
     ) -> (Vec<Arc<CheckedEntry>>, u64) {
         let reject = |reject| Effect::Event(Event::Rejected { peer, reject });
+
         // Do not let a lagging peer resurrect a fully pruned log.
         let is_pruned = |entry: &CheckedEntry| {
             let mut of_entry = logs.iter().filter(|log| log.id == entry.header().log);
@@ -152,15 +160,19 @@ impl Replica {
                 self.logs.get(&entry.header().log).is_none() && is_pruned(entry)
             })
             .count();
+
         let with_entries: BTreeSet<LogId> =
             entries.iter().map(|entry| entry.header().log).collect();
-        let (mut rejected_logs, mut may_write_nothing) = (BTreeSet::new(), BTreeSet::new());
+        let mut rejected_logs = BTreeSet::new();
+        let mut may_write_nothing = BTreeSet::new();
+
         // Descriptors are unsigned and any node can forge them, so register only logs that come with a signed entry.
         for log in logs
             .into_iter()
             .filter(|log| with_entries.contains(&log.id))
         {
-            let (id, certificate) = (log.id, log.descriptor.certificate.clone());
+            let id = log.id;
+            let certificate = log.descriptor.certificate.clone();
             match self.register_log(log) {
                 Ok(()) if self.has_written(&id) && self.learn_from(&certificate) => {
                     effects.push(Effect::TrustChanged)
@@ -174,15 +186,18 @@ impl Replica {
                 }
             }
         }
+
         let mut admitted = Vec::with_capacity(entries.len());
         for entry in entries {
-            let (log, seq) = (entry.header().log, entry.header().seq.0);
+            let log = entry.header().log;
+            let seq = entry.header().seq.0;
             if may_write_nothing.contains(&log) {
                 effects.push(reject(Reject::NotEntitled { log, seq }));
             } else if !rejected_logs.contains(&log) {
                 admitted.push(entry);
             }
         }
+
         (admitted, pruned as u64)
     }
 
@@ -200,11 +215,12 @@ impl Replica {
             .is_some_and(|state| state.removals.permits_omissions(entry))
             && let Some(found) = self.fetch.repair.accept_replacement(now.mono, entry)
         {
-            found
-                .into_iter()
-                .for_each(|entry| self.writes.stage(entry, source, Placement::Repair));
+            for entry in found {
+                self.writes.stage(entry, source, Placement::Repair);
+            }
             return Ok(InsertOutcome::Repair);
         }
+
         let header = *entry.header();
         if let Some(state) = self.logs.get(&header.log) {
             let is_complete = state.removals.permits_omissions(entry);
@@ -216,6 +232,7 @@ impl Replica {
                 self.writes.stage(entry.clone(), source, Placement::Refetch);
                 return Ok(InsertOutcome::Repair);
             }
+
             if !is_complete
                 && !state.contains(header.seq.0)
                 && state.member() == self.identity.member()
@@ -223,36 +240,43 @@ impl Replica {
                 self.logs.record_omissions(entry);
             }
         }
+
         let before = accepted_height(self.logs.get(&header.log));
         self.logs.check_quota(entry)?;
         let accepted = self.logs.insert(entry)?;
         self.fetch.log_changed(header.log);
+
         if matches!(source, EntrySource::Pushed(_))
             && accepted_height(self.logs.get(&header.log)) > before
         {
             self.logs.record_growth(&header.log, now.mono);
         }
+
         if before == 0 && self.learn_writer(&header.log) {
             effects.push(Effect::TrustChanged);
         }
+
         match accepted {
             InsertOutcome::New | InsertOutcome::Stray => {
                 if self.is_own(&header.log) {
                     // An entry of our current log that we did not have proves that this store is stale.
                     self.begin_incarnation(IncarnationReason::StaleStore, effects);
                 }
+
                 self.identity.observe(header.hlc, now);
                 let placement = if accepted == InsertOutcome::Stray {
                     Placement::Stray
                 } else {
                     Placement::InPlace
                 };
+
                 self.logs.charge_staged(entry);
                 self.writes.stage(entry.clone(), source, placement);
             }
             InsertOutcome::Suspect => self.forks.add_suspect(entry.clone(), effects),
             InsertOutcome::Duplicate | InsertOutcome::Deferred | InsertOutcome::Repair => {}
         }
+
         self.forks.check_broken_chain(&header.log, &mut self.logs);
         Ok(accepted)
     }
@@ -292,9 +316,9 @@ impl Replica {
         let heights: Vec<(LogId, u64)> = heights.into_iter().collect();
         self.fetcher()
             .learn_heights(now, peer, heights.iter().copied());
-        heights
-            .into_iter()
-            .for_each(|(log, height)| self.check_own_height(log, height, effects));
+        for (log, height) in heights {
+            self.check_own_height(log, height, effects);
+        }
     }
 
     /// Starts a new incarnation if another node reports more of our current log than we have, which implies a stale

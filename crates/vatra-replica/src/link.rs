@@ -35,7 +35,8 @@ impl SentDescriptors {
         entries: impl IntoIterator<Item = &'e Entry>,
         descriptor: impl Fn(&LogId) -> Option<LogDescriptor>,
     ) -> EntriesFrame {
-        let (mut runs, mut logs) = (Vec::<Run>::new(), BTreeMap::new());
+        let mut runs = Vec::<Run>::new();
+        let mut logs = BTreeMap::new();
         let mut last: Option<&Entry> = None;
         for entry in entries {
             let log = entry.header.log;
@@ -45,6 +46,7 @@ impl SentDescriptors {
                 };
                 logs.insert(log, found);
             }
+
             // The receiver reconstructs `prev` from the preceding entry, so entries from different branches of a fork
             // cannot share a run.
             let follows = |last: &Entry| {
@@ -56,8 +58,10 @@ impl SentDescriptors {
                 Some(run) => run.push(entry),
                 None => runs.push(Run::from_first(entry)),
             }
+
             last = Some(entry);
         }
+
         EntriesFrame {
             request,
             logs: logs.into_values().collect(),
@@ -121,15 +125,18 @@ impl ReceivedDescriptors {
             entries: Vec::new(),
             skipped: None,
         };
+
         if self.recent.len() >= LANE_LOGS {
             let recent = std::mem::take(&mut self.recent);
             self.logs.retain(|log, _| recent.contains(log));
             self.unverified.retain(|log, _| recent.contains(log));
         }
+
         for descriptor in frame.logs {
             let log = self.add_descriptor(trust, descriptor, &mut received)?;
             self.recent.insert(log);
         }
+
         let mut budget_bytes = FRAME_INFLATED_BYTES_MAX;
         for run in frame.runs {
             if let Some(unverified) = self.unverified.remove(&run.log) {
@@ -138,6 +145,7 @@ impl ReceivedDescriptors {
             if self.unverified.contains_key(&run.log) {
                 continue;
             }
+
             let log = self
                 .logs
                 .get(&run.log)
@@ -152,6 +160,7 @@ impl ReceivedDescriptors {
                 .entries
                 .extend(run.check(&log.public, &mut budget_bytes).map_err(reject)?);
         }
+
         Ok(received)
     }
 
@@ -194,6 +203,7 @@ impl ReceivedDescriptors {
             }
             Err(reject) => return Err(reject),
         }
+
         Ok(id)
     }
 }

@@ -230,14 +230,12 @@ impl LogState {
     }
 
     fn update_fork_head(&mut self) {
-        let (log, trunk) = (
-            self.checked.id,
-            if self.ends_in_pruned() {
-                EntryHash::ZERO
-            } else {
-                self.durable.head
-            },
-        );
+        let log = self.checked.id;
+        let trunk = if self.ends_in_pruned() {
+            EntryHash::ZERO
+        } else {
+            self.durable.head
+        };
         if let Some(fork) = self
             .fork
             .as_mut()
@@ -290,15 +288,18 @@ impl Logs {
                 },
             );
         }
+
         state.fork = fork;
         state.close_gap();
         state.durable = state.accepted;
         state.closing.clear();
+
         if let Some(known) = known
             && known.seq < state.end()
         {
             state.set_fork(known.seq, known.proof);
         }
+
         state.update_fork_head();
         self.touched.insert(state.checked.id);
         self.logs.insert(state.checked.id, state);
@@ -361,16 +362,20 @@ impl Logs {
 
     /// Returns the log rows and fork proofs that the next batch must write.
     pub(crate) fn unsaved(&mut self) -> (Vec<(LogId, LogRow)>, Vec<CheckedFork>) {
-        let (mut rows, mut forks) = (Vec::new(), Vec::new());
+        let mut rows = Vec::new();
+        let mut forks = Vec::new();
         let logs = &self.logs;
         self.touched.retain(|log| {
             let Some(state) = logs.get(log) else {
                 return false;
             };
-            let (is_unsaved, fork) = (state.is_unsaved(), state.unsaved_fork());
+
+            let is_unsaved = state.is_unsaved();
+            let fork = state.unsaved_fork();
             if is_unsaved {
                 rows.push((*log, state.row()));
             }
+
             if let Some(fork) = fork {
                 forks.push(CheckedFork {
                     log: *log,
@@ -378,14 +383,17 @@ impl Logs {
                     proof: fork.proof.clone(),
                 });
             }
+
             is_unsaved || fork.is_some()
         });
+
         let is_open = |state: &LogState| state.is_unsaved() || state.unsaved_fork().is_some();
         debug_assert!(
             logs.iter()
                 .all(|(log, state)| self.touched.contains(log) || !is_open(state)),
             "every log with unwritten changes is in `touched`"
         );
+
         (rows, forks)
     }
 
@@ -399,6 +407,7 @@ impl Logs {
                     forked.insert(*log);
                 }
                 state.unsaved = false;
+
                 // Ignore a head beyond `accepted`: the log may have been cut back to its trunk while the batch was in
                 // flight.
                 if row.head.height > state.durable.height
@@ -412,6 +421,7 @@ impl Logs {
                 }
             }
         }
+
         for fork in &batch.forks {
             if let Some(known) = self
                 .logs
@@ -422,12 +432,14 @@ impl Logs {
                 forked.insert(fork.log);
             }
         }
+
         let mut strays = Vec::new();
         for entry in &batch.entries {
             let header = entry.header();
             let Some(state) = self.logs.get_mut(&header.log) else {
                 continue;
             };
+
             let stray = (header.seq.0, entry.hash());
             if batch.strays.contains(&entry.hash()) {
                 if state
@@ -448,11 +460,13 @@ impl Logs {
                 state.closing.insert(header.seq.0);
             }
         }
+
         for log in forked {
             if let Some(state) = self.logs.get_mut(&log) {
                 state.update_fork_head();
             }
         }
+
         strays
     }
 
@@ -462,9 +476,11 @@ impl Logs {
     pub(crate) fn reset_entries(&mut self) {
         self.touched.extend(self.logs.keys());
         for state in self.logs.values_mut() {
-            let (fork, revocation) = (state.fork.take(), state.revocation);
+            let fork = state.fork.take();
+            let revocation = state.revocation;
             *state = LogState::new(state.checked.clone(), Head::EMPTY, true, &self.removals);
-            (state.fork, state.revocation) = (fork, revocation);
+            state.fork = fork;
+            state.revocation = revocation;
             state.end_at_fork();
             if let Some(fork) = &mut state.fork {
                 fork.discard_unsaved();

@@ -33,6 +33,7 @@ impl Replica {
             .iter()
             .map(|(_, beacons)| beacon_bytes(beacons))
             .sum();
+
         let (fetched, ranges) = self.fetch.counts();
         let (heads, versions) = self.peers.cache.counts();
         let records = self.peers.cache.rate_limiter_count() + self.fetch.repair.len();

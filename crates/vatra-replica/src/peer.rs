@@ -204,6 +204,7 @@ impl Peers {
             .filter(|peer| peer.greeted)?
             .requests
             .begin(now.mono, want);
+
         effects.push(Effect::Send {
             peer,
             message: Message::Want(want),
@@ -274,7 +275,9 @@ impl Peers {
                 .map(|(key, _)| *key)
                 .collect()
         };
-        let (gossip_due, announces) = (due(Outgoing::gossip_at), due(Outgoing::announce_at));
+
+        let gossip_due = due(Outgoing::gossip_at);
+        let announces = due(Outgoing::announce_at);
         let all = self
             .links
             .values()

@@ -132,6 +132,7 @@ impl Replica {
         if changes.iter().any(|change| change.len() > bytes_max) {
             return effects.push(Effect::PublishRejected { token });
         }
+
         if changes.is_empty() {
             return effects.push(Effect::Published {
                 token,
@@ -139,6 +140,7 @@ impl Replica {
                 locations: Vec::new(),
             });
         }
+
         let class = readers
             .as_ref()
             .map_or(class, |readers| lane(class, readers));
@@ -169,6 +171,7 @@ impl Replica {
         let announcement = readers
             .filter(is_new)
             .map(|readers| charged_bytes(1, readers.announcement_bytes()));
+
         // Sealing adds 32 bytes and pads the result to a power of two.
         let sealed_len = |change: &Vec<u8>| (change.len() + 32).next_power_of_two().max(256);
         let len = |change: &Vec<u8>| {
@@ -178,6 +181,7 @@ impl Replica {
                 change.len()
             }
         };
+
         changes
             .iter()
             .map(|change| charged_bytes(1, 4 + len(change)))
@@ -231,6 +235,7 @@ impl Replica {
             self.writes.outbox.reject_all(effects);
             return Vec::new();
         }
+
         let mut waiting = Vec::new();
         for call in std::mem::take(&mut self.writes.outbox.waiting) {
             // Seal only now, when the incarnation and therefore the log are final.
@@ -241,6 +246,7 @@ impl Replica {
                 call,
             ));
         }
+
         let sealed = waiting
             .iter_mut()
             .filter_map(|(key, call)| Some((key.as_deref()?, &mut call.changes)));
@@ -253,6 +259,7 @@ impl Replica {
                 key.as_ref().map(|key| key.reference().announced),
             )
         });
+
         let signed = waiting.iter().map(|(_, waiting)| SignedPublication {
             token: waiting.token,
             log: self.own_log(),
@@ -272,11 +279,13 @@ impl Replica {
                     let full = std::mem::replace(&mut group, Group::new(class, key.clone()));
                     self.sign_group(now, full, &mut signed);
                 }
+
                 group.bytes += change.len();
                 group.changes.push(change);
                 group.sources.push((call, index));
             }
         }
+
         self.sign_group(now, group, &mut signed);
         signed
     }
@@ -294,8 +303,10 @@ impl Replica {
     /// Returns the content key for `readers`. If there is none, creates one and signs its announcement.
     fn key_for(&mut self, now: Now, readers: &Readers) -> Arc<ContentKey> {
         self.identity.sealer.key_for(readers).unwrap_or_else(|| {
-            let (log, seq) = (self.own_log(), self.next_seq());
+            let log = self.own_log();
+            let seq = self.next_seq();
             let key = self.identity.sealer.create_key(log, seq, readers);
+
             // A later alert of any class may need the announcement, so it must be as urgent as the most urgent of them.
             self.sign_entry(
                 now,
@@ -322,6 +333,7 @@ impl Replica {
             Ok(InsertOutcome::New),
             "a newly signed entry must extend our own log"
         );
+
         self.writes
             .stage(Arc::new(entry), EntrySource::Local, Placement::InPlace);
         seq
@@ -335,10 +347,12 @@ impl Replica {
         if self.trust.role(&self.identity.key()) != Some(MemberRole::Member) {
             return false;
         }
+
         let own_log = self.own_log();
         if self.logs.next(&own_log).0.0 > 0 {
             return self.logs.can_append(&own_log);
         }
+
         let checked = self.trust.check_log(self.identity.descriptor());
         if let Err(reject) = checked.and_then(|checked| self.register_log(checked)) {
             effects.push(Effect::Event(Event::Rejected { peer: None, reject }));
@@ -347,6 +361,7 @@ impl Replica {
         if !self.logs.can_append(&own_log) {
             return false;
         }
+
         let open = LogOpen {
             certificate: self.identity.certificate.encode(),
             incarnation: self.identity.incarnation(),

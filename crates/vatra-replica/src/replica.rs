@@ -86,6 +86,7 @@ impl Replica {
         let mut trust = Trust::new(config.charter.clone()).with_scheme(config.secret.scheme());
         trust.learn_from_node(&config.certificate)?;
         trust.configure(std::mem::take(&mut config.certificates));
+
         let mut identity = Identity::new(config, &restored, now);
         let first_request = u32::try_from(identity.random_below(u64::from(u32::MAX))).unwrap_or(0);
         let mut replica = Replica {
@@ -101,7 +102,9 @@ impl Replica {
             backstop: now.mono,
             skipped_logs: Vec::new(),
         };
-        let (me, incarnation) = (replica.identity.key(), replica.incarnation());
+
+        let me = replica.identity.key();
+        let incarnation = replica.incarnation();
         for log in restored.logs {
             // Skipping one of our current logs would reuse its sequence numbers, so that failure is fatal.
             let descriptor = &log.row.descriptor;
@@ -113,6 +116,7 @@ impl Replica {
                 restored => replica.skipped_logs.extend(restored.err()),
             }
         }
+
         replica.leave_ended_term(&mut Vec::new());
         replica.recount_usage();
         let has_written = replica.next_seq().0 > 0;
@@ -120,11 +124,13 @@ impl Replica {
             .trust
             .nodes()
             .any(|certificate| certificate.key != me);
+
         // A backup may also predate our first entry. Only an incarnation that starts with this boot needs no
         // confirmation.
         if has_others && (has_written || replica.identity.boot > 1) {
             replica.identity.await_confirmation(now);
         }
+
         Ok(replica)
     }
 
@@ -151,6 +157,7 @@ impl Replica {
             None => None,
         };
         self.logs.restore(checked, log.row.head, log.ahead, fork);
+
         // A revoked or departed origin keeps its log, but is not admitted as a node again.
         self.learn_writer(&id);
         self.end_log(&id);
@@ -166,6 +173,7 @@ impl Replica {
         if matches!(input, Input::Publish { .. }) && self.identity.restart_hlc_if_ahead(now) {
             self.begin_incarnation(IncarnationReason::ClockSetBack, effects);
         }
+
         match input {
             Input::Addresses { observed, lan } => {
                 self.gossip.schedule.set_addresses(now.mono, observed, lan)
@@ -216,6 +224,7 @@ impl Replica {
                 self.adopt_stored(log, count_max, &headers);
                 self.fetcher()
                     .learn_expected(now, log, from, &headers, effects);
+
                 if count_max > 1 || self.forks.is_bisecting(&log) {
                     self.handle_loaded_headers(
                         now,
@@ -239,6 +248,7 @@ impl Replica {
             Input::Refetch { missing } => self.fetcher().refetch(now, missing, effects),
             Input::Tick => {}
         }
+
         self.run_timers(now, effects);
         if self.fetch.repair.begin_poll(now.mono) && self.writes.can_write() {
             let lost = self.fetcher().request_repairs(now, effects);
@@ -247,6 +257,7 @@ impl Replica {
                 self.begin_incarnation(IncarnationReason::Corrupt, effects);
             }
         }
+
         self.forks.issue_lookups(&self.writes, &self.logs, effects);
     }
 
@@ -255,22 +266,27 @@ impl Replica {
         self.gossiper().run_schedule(now, effects);
         if self.peers.deadline().is_some_and(|due| due <= now.mono) {
             let (gossip_due, announces) = self.peers.due_now(now);
-            gossip_due
-                .into_iter()
-                .for_each(|peer| self.gossiper().send_gossip(now, peer, effects));
-            announces
-                .into_iter()
-                .for_each(|peer| self.send_announcements(now, peer, effects));
+            for peer in gossip_due {
+                self.gossiper().send_gossip(now, peer, effects);
+            }
+
+            for peer in announces {
+                self.send_announcements(now, peer, effects);
+            }
+
             if self.peers.next_stall().is_some_and(|due| due <= now.mono) {
                 self.fetch.invalidate_plan();
             }
         }
+
         if self.writes.end_retry(now) {
             self.fetch.invalidate_plan();
             self.forks.strays.reset_backoff();
         }
+
         self.fetcher().end_grace_periods(now);
         self.confirm_or_begin_incarnation(now, effects);
+
         let is_backstop = self.backstop <= now.mono;
         if is_backstop {
             self.backstop = now.mono.plus(BACKSTOP_MS);
@@ -280,12 +296,14 @@ impl Replica {
             self.stranded
                 .send_round(now, &self.logs, &mut self.peers, effects);
         }
+
         if is_backstop {
             self.forks.end_stale_bisections(now);
             self.forks.queue_unresolved_lookups(&self.logs);
             self.forks.strays.compare(now, &self.logs);
             self.poll_frontiers(now, effects);
         }
+
         self.fork_exchange().run_timers(now, effects);
     }
 
@@ -303,6 +321,7 @@ impl Replica {
             self.stranded.due(),
             self.forks.strays.deadline(&self.peers),
         ];
+
         let always = self
             .backstop
             .min(self.gossip.deadline(&self.peers, &self.logs));

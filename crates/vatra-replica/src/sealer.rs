@@ -52,6 +52,7 @@ impl Sealer {
             self.keys
                 .retain(|_, key| Some(key.reference().announced) != oldest);
         }
+
         let key = Arc::new(ContentKey::derive(&self.seed, log, seq, readers.clone()));
         self.keys.insert(readers.clone(), key.clone());
         key
@@ -62,16 +63,18 @@ impl Sealer {
         if changes.is_empty() {
             return;
         }
+
         let workers = self.workers.for_changes(changes.len());
         self.packers
             .resize_with(self.packers.len().max(workers.count()), Packer::new);
+
         let share = changes.len().div_ceil(workers.count());
         workers.map(
             changes.chunks_mut(share).zip(&mut self.packers).collect(),
             |(changes, packer)| {
-                changes
-                    .iter_mut()
-                    .for_each(|(key, change)| **change = key.seal(packer, change));
+                for (key, change) in changes.iter_mut() {
+                    **change = key.seal(packer, change);
+                }
             },
         );
     }
@@ -94,6 +97,7 @@ mod tests {
                 .unwrap();
             Readers::with_keys(&audience, |_| None)
         };
+
         let mut sealer = Sealer::new([1; 32]);
         for number in 1..=6 {
             sealer.create_key(LogId([1; 16]), Seq(number), &readers(number));

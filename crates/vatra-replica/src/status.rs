@@ -242,13 +242,16 @@ impl Replica {
         for member in &self.trust.charter().current().members {
             lags.insert(member.code, MemberLag::default());
         }
+
         for (member, (entries, behind_ms)) in
             self.fetch
                 .missing(now, &self.logs, &self.peers, self.gossip.beacons())
         {
             let lag = lags.entry(member).or_default();
-            (lag.entries, lag.behind_ms) = (entries, behind_ms);
+            lag.entries = entries;
+            lag.behind_ms = behind_ms;
         }
+
         for node in self.nodes() {
             let Some(lag) = node.member.map(|member| lags.entry(member).or_default()) else {
                 continue;
@@ -258,12 +261,14 @@ impl Replica {
             lag.last_seen = lag.last_seen.max(node.last_seen);
             lag.unlinked_since = lag.unlinked_since.max(node.unlinked_since);
         }
+
         for (member, lag) in &mut lags {
             lag.unlinked_since = lag.unlinked_since.filter(|_| !lag.linked);
             lag.eta_ms = (lag.entries > 0)
                 .then(|| self.fetch.rates.eta_ms(now.mono, member, lag.entries))
                 .flatten();
         }
+
         lags
     }
 
@@ -285,7 +290,8 @@ impl Replica {
     /// Returns the nodes that are known to have an entry, based on the heights and flash entries that they advertised.
     #[must_use]
     pub fn reach(&self, log: &LogId, seq: Seq) -> Reach {
-        let (state, heights) = (self.logs.get(log), self.known_heights(log));
+        let state = self.logs.get(log);
+        let heights = self.known_heights(log);
         let is_stray = state.is_some_and(|state| state.end() <= seq.0);
         let nodes = heights.iter().filter(|(node, height)| match is_stray {
             // Heights do not cover strays. A peer has this stray if its set hash equals ours.
@@ -293,6 +299,7 @@ impl Replica {
             false => **height > seq.0,
         });
         let mut holders: BTreeSet<NodeKey> = nodes.map(|(node, _)| *node).collect();
+
         let ahead = self
             .gossip
             .beacons()
@@ -302,6 +309,7 @@ impl Replica {
         if is_stray || state.is_some_and(|state| state.contains_durable(seq.0)) {
             holders.insert(self.identity.key());
         }
+
         let admitted: BTreeSet<NodeKey> = self
             .trust
             .nodes()
@@ -326,6 +334,7 @@ impl Replica {
             .beacons()
             .iter()
             .filter_map(|(node, latest)| Some((*node, *latest.heights.get(log)?)));
+
         let linked = self
             .peers
             .iter()
@@ -339,6 +348,7 @@ impl Replica {
             let highest = heights.entry(node).or_insert(height);
             *highest = height.max(*highest);
         }
+
         heights
     }
 
@@ -378,6 +388,7 @@ impl Replica {
             let height = heights.entry(*log).or_insert(0);
             *height = (*height).max(*known);
         }
+
         heights.retain(|log, _| !self.forks.is_bisecting_with(*log, *node));
         heights
     }
@@ -401,6 +412,7 @@ impl Replica {
                     .push(clock.plus(now.mono.since(latest.last_seen)));
             }
         }
+
         let lower_median = |mut clocks: Vec<WallMs>| {
             clocks.sort_unstable();
             clocks[(clocks.len() - 1) / 2]

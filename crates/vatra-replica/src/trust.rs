@@ -132,13 +132,15 @@ impl Trust {
         signed: &SignedCertificate,
         has_consented: bool,
     ) -> Result<bool, AdmitError> {
-        let (key, certificate) = (signed.certificate().key, signed.certificate());
+        let key = signed.certificate().key;
+        let certificate = signed.certificate();
         if let Some(known) = self.nodes.get_mut(&key)
             && known.signed == *signed
         {
             known.has_consented |= has_consented;
             return Ok(false);
         }
+
         let role = self.charter.admit(signed)?;
         let known = self.nodes.get_mut(&key);
         let is_same_member = known
@@ -155,9 +157,11 @@ impl Trust {
             Some(known) if known.has_consented || !has_consented => return Ok(false),
             _ => has_consented,
         };
+
         if !is_same_member && !self.has_capacity(signed) {
             return Ok(false);
         }
+
         let public = self.public(&key).map_err(|source| {
             AdmitError::Certificate(vatra_model::certificate::CertificateError::Verify {
                 member: signed.certificate().member,
@@ -208,6 +212,7 @@ impl Trust {
                 }
                 Err(_) => false,
             });
+
         // Our own certificate was dropped if an earlier epoch removed our member, and this epoch may list it again.
         let _ = self.learn_from_node(own);
         let configured = std::mem::take(&mut self.configured);
@@ -251,6 +256,7 @@ impl Trust {
         let Some(known) = self.nodes.get(node) else {
             return Ok(false);
         };
+
         let malformed = |e: VerifyError| Reject::Malformed {
             what: "pulse",
             detail: e.to_string(),
@@ -272,10 +278,8 @@ impl Trust {
         let signed =
             SignedCertificate::decode(&descriptor.certificate).map_err(AdmitError::Certificate)?;
         let certificate = signed.certificate().clone();
-        let (role, term) = (
-            self.charter.log_role(certificate.member),
-            descriptor.incarnation.term(),
-        );
+        let role = self.charter.log_role(certificate.member);
+        let term = descriptor.incarnation.term();
         let public = match self.nodes.get(&certificate.key) {
             Some(known)
                 if known.signed == signed && term == self.charter.term(certificate.member) =>
@@ -291,6 +295,7 @@ impl Trust {
                 self.public(&certificate.key).map_err(malformed)?
             }
         };
+
         let id = certificate.log(descriptor.incarnation);
         Ok(CheckedLog {
             id,
@@ -347,6 +352,7 @@ impl Trust {
         {
             return Err(malformed("certificate belongs to a different node".into()));
         }
+
         let public = match (&certificate, self.nodes.get(&beacon.node)) {
             (_, Some(known)) => known.public.clone(),
             (Some(certificate), None) => match self.charter.admit(certificate) {
@@ -361,6 +367,7 @@ impl Trust {
         signed
             .verify(&public)
             .map_err(|e| malformed(e.to_string()))?;
+
         Ok(Some(CheckedBeacon {
             signed,
             beacon,

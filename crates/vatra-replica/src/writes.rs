@@ -161,6 +161,7 @@ impl Replica {
         if !self.writes.can_write() {
             return self.writes.outbox.reject_all(effects);
         }
+
         let of_others = self.writes.staged.len();
         let tokens = self.sign_outbox(now, effects);
         let own = Vec::from_iter(
@@ -170,7 +171,10 @@ impl Replica {
                 .skip(of_others)
                 .map(|staged| staged.entry.clone()),
         );
-        own.iter().for_each(|entry| self.logs.charge_staged(entry));
+        for entry in &own {
+            self.logs.charge_staged(entry);
+        }
+
         self.learn_statements(&own, effects);
         let removals = self.logs.take_removals();
         let (logs, forks) = self.logs.unsaved();
@@ -181,6 +185,7 @@ impl Replica {
         if is_empty && charter.is_none() && writes.incarnation.is_none() {
             return;
         }
+
         let staged = std::mem::take(&mut writes.staged);
         let hashes_of = |placement: Placement| {
             staged
@@ -188,16 +193,16 @@ impl Replica {
                 .filter(move |staged| staged.placement == placement)
                 .map(|staged| staged.entry.hash())
         };
-        let (strays, repaired) = (
-            hashes_of(Placement::Stray).collect(),
-            hashes_of(Placement::Repair).collect(),
-        );
+
+        let strays = hashes_of(Placement::Stray).collect();
+        let repaired = hashes_of(Placement::Repair).collect();
         let refetched = hashes_of(Placement::Refetch).collect();
         let identity = &self.identity;
         let incarnation = writes
             .incarnation
             .take()
             .map(|reason| (identity.incarnation(), identity.opened(), reason));
+
         let is_just_signed = !staged.is_empty()
             && staged
                 .iter()
@@ -207,7 +212,9 @@ impl Replica {
             .map(|staged| (staged.source, self.logs.stripped(staged.entry)))
             .unzip();
         writes.last_batch += 1;
-        let (id, hlc) = (writes.last_batch, identity.latest_hlc());
+
+        let id = writes.last_batch;
+        let hlc = identity.latest_hlc();
         let batch = Arc::new(Batch {
             id,
             entries,
@@ -222,6 +229,7 @@ impl Replica {
             incarnation,
             hlc,
         });
+
         effects.push(Effect::Persist(batch.clone()));
         writes.in_flight = Some(InFlight {
             batch,
@@ -235,10 +243,12 @@ impl Replica {
         let Some(done) = self.writes.in_flight.take() else {
             return;
         };
+
         assert_eq!(
             done.batch.id, batch,
             "only one batch is in flight at a time"
         );
+
         let strays = self.logs.mark_durable(&done.batch);
         self.logs
             .reset_staged(self.writes.entries().map(Arc::as_ref));
@@ -246,12 +256,15 @@ impl Replica {
             self.forks.strays.announce(now, log, Some(stray));
             self.forks.check_broken_chain(&log, &mut self.logs);
         }
+
         if done.batch.incarnation.is_some() {
             // Peers ignore the pulses of an incarnation until a beacon has announced it.
             self.gossip.schedule.beacon_changed(now.mono);
         }
+
         self.handle_forks_saved(&done.batch, effects);
         self.forks.queue_deferred_lookups(&self.logs);
+
         let forked = |log: &LogId| {
             self.logs
                 .get(log)
@@ -269,6 +282,7 @@ impl Replica {
             self.forks.strays.announce(now, log, None);
             self.forks.check_broken_chain(&log, &mut self.logs);
         }
+
         for publication in done.publications {
             effects.push(Effect::Published {
                 token: publication.token,
@@ -276,6 +290,7 @@ impl Replica {
                 locations: publication.locations,
             });
         }
+
         let is_apart = |hash| {
             [
                 &done.batch.strays,
@@ -285,6 +300,7 @@ impl Replica {
             .iter()
             .any(|set| set.contains(&hash))
         };
+
         // A revocation that arrived during the write may have invalidated the entry.
         let is_spread = |entry: &CheckedEntry| !is_apart(entry.hash()) && self.logs.covers(entry);
         let spread = done
@@ -297,6 +313,7 @@ impl Replica {
             .map(|(entry, source)| (entry.clone(), *source))
             .unzip();
         self.broadcast(now, &entries, &source, effects);
+
         for entry in done
             .batch
             .entries
@@ -305,10 +322,12 @@ impl Replica {
         {
             self.finish_repair(now, entry, effects);
         }
+
         let mut fetcher = self.fetcher();
         for (log, row) in &done.batch.logs {
             fetcher.record_progress(*log, row.head.height, effects);
         }
+
         if done.batch.removals.is_some() {
             self.handle_statements_saved(now);
         }
@@ -317,10 +336,12 @@ impl Replica {
 
     /// Completes the repair of an entry whose replacement is now durable.
     fn finish_repair(&mut self, now: Now, entry: &CheckedEntry, effects: &mut Vec<Effect>) {
-        let (log, seq) = (entry.header().log, entry.header().seq);
+        let log = entry.header().log;
+        let seq = entry.header().seq;
         if !self.fetch.repair.complete(log, seq) {
             return;
         }
+
         let height = self
             .logs
             .get(&log)
@@ -334,10 +355,12 @@ impl Replica {
             // The stranded entries were sent to peers without this one.
             self.stranded.resend(now, log, &mut self.peers);
         }
+
         if seq.0 < height {
             // A peer that asked for this entry got an empty response, and no longer trusts the announced height.
             self.announce_logs(now, &[log]);
         }
+
         effects.push(Effect::Event(Event::Repaired { log, seq }));
     }
 
@@ -352,10 +375,12 @@ impl Replica {
         let Some(failed) = self.writes.in_flight.take() else {
             return;
         };
+
         assert_eq!(
             failed.batch.id, batch,
             "only one batch is in flight at a time"
         );
+
         effects.extend(
             failed
                 .publications
@@ -370,6 +395,7 @@ impl Replica {
             .charter
             .take()
             .or_else(|| failed.batch.charter.clone());
+
         self.writes.incarnation = self
             .writes
             .incarnation
@@ -379,12 +405,14 @@ impl Replica {
         self.logs.reset_staged(std::iter::empty());
         self.fetch.repair.handle_write_failure(now.mono);
         self.logs.reset_entries();
+
         let before: BTreeMap<LogId, u64> = self.logs.durable_heights().collect();
         for log in logs {
             // Errors can be ignored: these logs were admitted before and the charter only grows. A log that cannot be
             // restored is fetched again.
             let _ = self.restore_log(log);
         }
+
         // Announce any part of the batch that did reach the disk. It is no longer pushed.
         let grown = self
             .logs
@@ -392,12 +420,15 @@ impl Replica {
             .filter(|(log, height)| *height > before.get(log).copied().unwrap_or(0));
         let grown: Vec<LogId> = grown.map(|(log, _)| log).collect();
         self.announce_logs(now, &grown);
+
         for (entry, source) in failed.batch.entries.iter().zip(failed.source) {
-            let (log, seq) = (entry.header().log, entry.header().seq);
+            let log = entry.header().log;
+            let seq = entry.header().seq;
             if let Some(peer) = source.peer().filter(|_| !self.has_entry(&log, seq)) {
                 self.fetcher().record_unsaved(peer, log, seq.0);
             }
         }
+
         // The dropped entries are requested again by the next full anti-entropy pass.
         self.writes.retry = Some(now.mono.plus(RETRY_MS));
         self.fetcher().drop_requests();
@@ -436,6 +467,7 @@ impl Replica {
                 self.forks.strays.reset_backoff();
             }
         }
+
         self.writes.is_read_only = !writable;
         if !writable {
             // The responses could not be stored.

@@ -85,6 +85,7 @@ impl Cipher {
         if *version != FORMAT_VERSION {
             return Err(OpenError::Newer);
         }
+
         let mut plain = msg.to_vec();
         let result = self.aead().open_in_place(
             Nonce::assume_unique_for_key(*nonce),
@@ -93,6 +94,7 @@ impl Cipher {
         );
         let len = result.map_err(|_| OpenError::Unreadable)?.len();
         plain.truncate(len);
+
         // Accept only the synthetic nonce, so that each plaintext has exactly one valid ciphertext.
         let nonce_matches = self.mac(&plain)[..NONCE_BYTES].ct_eq(nonce);
         if nonce_matches.into() {
@@ -132,7 +134,9 @@ impl Cipher {
 pub(crate) fn mac(key: &[u8; 32], label: &str, parts: &[&[u8]]) -> [u8; 32] {
     let mut context = hmac::Context::with_key(&keyed(key));
     context.update(label.as_bytes());
-    parts.iter().for_each(|part| context.update(part));
+    for part in parts {
+        context.update(part);
+    }
     tag_bytes(context.sign())
 }
 

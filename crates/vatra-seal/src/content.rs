@@ -67,16 +67,15 @@ impl ContentKey {
         readers: Readers,
     ) -> ContentKey {
         let context = context(readers.audience().realm(), log, announced);
+
         // The id looks random to relays. It commits each entry to the key and the readers, so that an origin cannot
         // show different content to different readers by signing two announcements.
         let tag = mac(&secret, "vatra key id v1", &[&context, &readers.encode()]);
         let id = KeyId(*tag.first_chunk().expect("the MAC is longer than a key id"));
         let derive = |info| Cipher::derive(&context, &secret, info);
-        let (changes, rows, masks) = (
-            derive(CHANGE_KEY),
-            derive("vatra row key v1"),
-            derive("vatra mask key v1"),
-        );
+        let changes = derive(CHANGE_KEY);
+        let rows = derive("vatra row key v1");
+        let masks = derive("vatra mask key v1");
         ContentKey {
             secret,
             log,
@@ -99,10 +98,8 @@ impl ContentKey {
         entry: &Entry,
         writer: MemberCode,
     ) -> Result<ContentKey, UnwrapError> {
-        let (header, announcement) = (
-            &entry.header,
-            announcement_in(entry).ok_or(UnwrapError::Inconsistent)?,
-        );
+        let header = &entry.header;
+        let announcement = announcement_in(entry).ok_or(UnwrapError::Inconsistent)?;
         let wraps = announcement
             .wraps
             .strip_prefix(&[SUITE])
@@ -117,6 +114,7 @@ impl ContentKey {
             );
             Some(Zeroizing::new(<[u8; 32]>::try_from(&key[..]).ok()?))
         };
+
         let secret = wraps
             .chunks_exact(WRAP_BYTES)
             .take(MEMBERS_MAX)
@@ -132,12 +130,14 @@ impl ContentKey {
             header.seq,
             readers.ok_or(UnwrapError::Inconsistent)?,
         );
+
         // Wraps are deterministic, so recomputing them verifies the wraps of all other readers too.
         let is_consistent = key.is_named_by(header)
             && key.readers.key_of(writer).is_some()
             && wraps.len() == key.readers.wrap_count() * WRAP_BYTES
             && key.try_announcement().as_ref() == Some(&announcement);
         key.readers.public_keys.clear();
+
         if is_consistent {
             Ok(key)
         } else {
@@ -162,10 +162,8 @@ impl ContentKey {
     #[must_use]
     pub fn save(&self, keys: &SealingKeys) -> Option<Vec<u8>> {
         let public = self.readers.keys().find(|key| keys.contains(key))?;
-        let (announced, readers) = (
-            self.reference.announced.0.to_le_bytes(),
-            self.readers.encode(),
-        );
+        let announced = self.reference.announced.0.to_le_bytes();
+        let readers = self.readers.encode();
         let plain = Zeroizing::new([&self.secret[..], &self.log.0, &announced, &readers].concat());
         let sealed = keys
             .storage_cipher(public)?

@@ -40,6 +40,7 @@ impl<W: Write> SealedWriter<W> {
         let (enc, context) =
             sender.ok_or_else(|| invalid("the recipient's sealing key is invalid"))?;
         sink.write_all(&[&SEALED_MAGIC[..], &[VERSION], &enc].concat())?;
+
         Ok(SealedWriter {
             sink,
             context,
@@ -60,6 +61,7 @@ impl<W: Write> SealedWriter<W> {
         let length = u32::try_from(self.buffer.len()).expect("a chunk is smaller than 64 KiB");
         let mut plain = [&length.to_le_bytes()[..], &std::mem::take(&mut self.buffer)].concat();
         plain.resize(4 + DATA_BYTES, 0);
+
         self.sink.write_all(
             &self
                 .context
@@ -138,6 +140,7 @@ impl<R: Read> SealedReader<R> {
                 context,
             ))
         };
+
         let opened = self.contexts.drain(..).find_map(open);
         let (data, context) = opened
             .ok_or_else(|| invalid("the file is sealed for another key, corrupt or truncated"))?;

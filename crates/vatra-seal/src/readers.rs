@@ -143,12 +143,14 @@ impl Readers {
                 *key,
             ))
         };
+
         // An exercise name follows the readers, and is shorter than one reader record.
         let readers = bytes.chunks_exact(READER_BYTES);
         let exercise = std::str::from_utf8(readers.remainder())
             .ok()
             .and_then(|name| Exercise::from_name(name).ok());
         let (members, keys): (Vec<_>, Vec<_>) = readers.map(reader).collect::<Option<_>>()?;
+
         // Accept only the canonical encoding: sorted, with no leftover bytes.
         let audience = Audience::try_from(members).ok()?.with_exercise(exercise);
         Some(Readers {
@@ -164,7 +166,8 @@ impl Readers {
     ///
     /// With the keys, a reader can verify the other readers' wraps without having the charter that the writer had.
     pub(crate) fn encode_head(&self) -> Vec<u8> {
-        let (wraps, list) = (self.wrap_count(), self.encode());
+        let wraps = self.wrap_count();
+        let list = self.encode();
         let mut head = Vec::from_iter(self.public_keys.iter().flat_map(|key| *key.as_bytes()));
         head.resize(wraps * SealingPublicKey::LEN, 0);
         head.extend(
@@ -172,6 +175,7 @@ impl Readers {
                 .expect("a reader list is shorter than 3 KiB")
                 .to_le_bytes(),
         );
+
         head.extend(list);
         head.resize(
             wraps * SealingPublicKey::LEN + 2 + (wraps + 1) * READER_BYTES,

@@ -55,7 +55,9 @@ fn key(number: u8, members: &[&str]) -> ContentKey {
 
 /// Signs an entry that names `key` and contains `announcement`.
 fn entry(key: &ContentKey, announcement: &KeyAnnouncement) -> Entry {
-    let (realm, key, prev) = (key.realm(), Some(key.reference()), EntryHash([1; 32]));
+    let realm = key.realm();
+    let key = Some(key.reference());
+    let prev = EntryHash([1; 32]);
     let draft = EntryDraft {
         realm,
         log: LOG,
@@ -66,6 +68,7 @@ fn entry(key: &ContentKey, announcement: &KeyAnnouncement) -> Entry {
         expires_hours: 0,
         key,
     };
+
     Entry::sign(
         &draft,
         announcement.to_changes(),
@@ -111,11 +114,13 @@ fn kem_matches_the_published_x_wing_vectors() {
         panic!("a vector has five fields")
     };
     assert_eq!(vectors.len(), 3);
+
     for [seed, randomness, public, ciphertext, shared] in vectors {
         assert_eq!(
             public_key(seed[..].try_into().unwrap()).as_bytes()[..],
             public[..]
         );
+
         let recipient = <XWing as Kem>::PublicKey::from_bytes(public).unwrap();
         let (sent, enc) =
             XWing::encap_with_rng(&recipient, None, &mut keys::Ikm(randomness)).unwrap();
@@ -174,11 +179,13 @@ fn sealed_formats_match_golden_file() {
 
 #[test]
 fn only_readers_unwrap_key_and_size_hides_reader_count() {
-    let (written, mut packer) = (key(0, &["LT", "UA"]), Packer::new());
+    let written = key(0, &["LT", "UA"]);
+    let mut packer = Packer::new();
     let saved = unwrap("LT", &written, &written.announcement())
         .unwrap()
         .save(&keys_of("LT"))
         .unwrap();
+
     let sealed = written.seal(&mut packer, b"a change");
     let loaded = ContentKey::load(&keys_of("LT"), &saved).unwrap();
     assert_eq!(
@@ -194,6 +201,7 @@ fn only_readers_unwrap_key_and_size_hides_reader_count() {
         unwrap("PL", &written, &written.announcement()).err(),
         Some(UnwrapError::NoMatchingKey)
     );
+
     let sizes = |key: ContentKey| {
         (
             key.announcement().encode().len(),
@@ -222,6 +230,7 @@ fn key_is_bound_to_log_sequence_number_and_realm() {
             Some(UnwrapError::NoMatchingKey)
         );
     }
+
     let sealed = written.seal(&mut Packer::new(), b"a change");
     let elsewhere = ContentKey::new(
         Zeroizing::new([0; 32]),
@@ -249,11 +258,13 @@ fn same_seed_and_location_give_each_audience_its_own_key() {
 
 #[test]
 fn inconsistent_announcement_is_rejected_by_all_readers() {
-    let (honest, other_key) = (key(0, &["EE", "LT", "UA"]), key(1, &["EE", "LT", "UA"]));
+    let honest = key(0, &["EE", "LT", "UA"]);
+    let other_key = key(1, &["EE", "LT", "UA"]);
     let with_wraps = |wraps| KeyAnnouncement {
         wraps,
         ..honest.announcement()
     };
+
     let wrap = |key: &ContentKey, reader| key.wrap(&public_key(&secret(code(reader))), 0).unwrap();
     let cases = [
         (
@@ -283,6 +294,7 @@ fn inconsistent_announcement_is_rejected_by_all_readers() {
             assert_eq!(error, Some(UnwrapError::Inconsistent), "{case} at {reader}");
         }
     }
+
     let without_writer = key(0, &["EE", "LT"]);
     assert_eq!(
         unwrap("LT", &without_writer, &without_writer.announcement()).err(),
@@ -339,7 +351,8 @@ proptest! {
         change in prop_oneof![0..2_000_usize, Just(PLAIN_BYTES_MAX)].prop_flat_map(|length| prop::collection::vec(any::<u8>(), length)),
         offset: prop::sample::Index,
     ) {
-        let (key, mut packer) = (key(0, &["UA"]), Packer::new());
+        let key = key(0, &["UA"]);
+        let mut packer = Packer::new();
         let mut sealed = key.seal(&mut packer, &change);
         prop_assert!(sealed.len().is_power_of_two() && (256..=65_536).contains(&sealed.len()));
         prop_assert_eq!(key.open(&mut packer, &sealed), Ok(change));

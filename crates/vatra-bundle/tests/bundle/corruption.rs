@@ -53,6 +53,7 @@ fn charter_not_matching_manifest_is_rejected() {
 fn unknown_exporter_and_stolen_certificate_are_rejected() {
     let entries = log(1, &texts(2));
     let mut manifest = manifest(&charter(), &entries);
+
     // PL is not a member in this charter.
     manifest.certificate = certificate(2).encode();
     let error = read(
@@ -61,6 +62,7 @@ fn unknown_exporter_and_stolen_certificate_are_rejected() {
     )
     .unwrap_err();
     assert!(matches!(error, ReadError::Exporter(_)), "{error:?}");
+
     // The certificate is LT's, but the signature is UA's.
     manifest.certificate = certificate(1).encode();
     let error = read(
@@ -113,9 +115,11 @@ fn wrong_magic_and_version_are_reported() {
     for other in [&b""[..], b"PK\x03\x04", b"\x89VTR\r\n\x1a\n\x01", &[0; 300]] {
         assert!(matches!(read_error(other), ReadError::NotABundle));
     }
+
     // Simulate a transfer in text mode.
     let text: Vec<u8> = sample().into_iter().filter(|byte| *byte != b'\r').collect();
     assert!(matches!(read_error(&text), ReadError::NotABundle));
+
     let mut newer = sample();
     newer[8] = 3;
     assert!(matches!(
@@ -153,7 +157,8 @@ proptest! {
     #[test]
     fn reordered_bytes_are_rejected(at in 9..2000_usize, len in 1..200_usize, to in 9..2000_usize) {
         let bytes = sample();
-        let (at, to) = (at % bytes.len(), to % bytes.len());
+        let at = at % bytes.len();
+        let to = to % bytes.len();
         let len = len.min(bytes.len() - at);
         let mut mixed = bytes.clone();
         let part: Vec<u8> = mixed.drain(at..at + len).collect();

@@ -11,6 +11,7 @@ fn bundle_matches_golden_file() {
     entries.extend(log(1, &[b"third".to_vec()]));
     let golden = include_str!("../golden/bundle-v2.hex").trim();
     let (bytes, _) = bundle(&charter(), &entries);
+
     // Compare only the uncompressed manifest and charter. The output of zstd may change between versions, but old
     // chunks must remain readable.
     let head = head_len(&bytes);
@@ -20,6 +21,7 @@ fn bundle_matches_golden_file() {
         "actual: {}",
         hex::encode(&bytes)
     );
+
     let read: Vec<_> = read(&hex::decode(golden).unwrap(), Some(&charter())).unwrap();
     assert_eq!(
         read.into_iter()

@@ -41,6 +41,7 @@ impl Forger {
             honest.starts_with(&forger.bytes),
             "the forger must reproduce the framing"
         );
+
         forger
     }
 
@@ -51,6 +52,7 @@ impl Forger {
         for part in [&self.chain[..], &head, payload] {
             hash.update(part);
         }
+
         self.chain = hash.finalize().into();
         for part in [&head, payload, &self.chain] {
             self.bytes.extend_from_slice(part);
@@ -92,6 +94,7 @@ fn decompression_bomb_is_rejected() {
         "the compressed bomb is {} bytes long",
         forger.bytes.len()
     );
+
     match forger.read() {
         ReadError::Malformed { what, .. } => assert!(what.contains("4194304"), "{what}"),
         other => panic!("{other:?}"),
@@ -103,6 +106,7 @@ fn total_decompressed_size_is_limited() {
     let long: Vec<Vec<u8>> = (0..60).map(|number| vec![number; 60_000]).collect();
     let (bytes, _) = bundle(&charter(), &log(0, &long));
     assert!(bytes.len() < 50_000, "{} bytes", bytes.len());
+
     let limits = ReadLimits {
         inflated_bytes_max: 1_000_000,
     };
@@ -116,12 +120,14 @@ fn total_decompressed_size_is_limited() {
 #[test]
 fn oversized_counts_and_empty_chunks_are_rejected() {
     let mut packer = Packer::new();
+
     // The frames have no request and no descriptors. They declare 2^40 runs, one run of 2^40 entries, and no runs.
     let mut one_run = vec![0, 0, 1];
     one_run.extend([3; 16]);
     one_run.push(0);
     one_run.extend([0; 32]);
     one_run.extend([253, 0, 0, 0, 0, 0, 1, 0, 0]);
+
     for plain in [
         vec![0, 0, 253, 0, 0, 0, 0, 0, 1, 0, 0],
         one_run,
@@ -141,12 +147,14 @@ fn misplaced_and_unknown_sections_are_rejected() {
     let mut twice = Forger::with_valid_head();
     twice.section(1, manifest);
     assert!(matches!(twice.read(), ReadError::Misplaced { kind: 1, .. }));
+
     let mut no_manifest = Forger::new();
     no_manifest.section(2, &charter().encode());
     assert!(matches!(
         no_manifest.read(),
         ReadError::Misplaced { kind: 2, .. }
     ));
+
     let mut no_charter = Forger::new();
     no_charter.section(1, manifest);
     no_charter.section(3, b"");
@@ -154,6 +162,7 @@ fn misplaced_and_unknown_sections_are_rejected() {
         no_charter.read(),
         ReadError::Misplaced { kind: 3, .. }
     ));
+
     let mut newer = Forger::with_valid_head();
     newer.section(9, b"");
     assert!(matches!(
@@ -176,6 +185,7 @@ fn trailer_is_bound_to_its_bundle() {
             at += 5 + len + 32;
         }
     };
+
     // Drop the entries but keep the original trailer. Its signature is valid, but its chain hash no longer matches.
     let end = &whole[whole.len() - end_len + 5..whole.len() - 32];
     let manifest_len = u32::from_le_bytes(whole[10..14].try_into().unwrap()) as usize;
@@ -187,6 +197,7 @@ fn trailer_is_bound_to_its_bundle() {
         forger.read(),
         ReadError::ContentMismatch { what: "sections" }
     ));
+
     // A signed manifest is not accepted as a trailer.
     let mut forger = Forger::with_valid_head();
     forger.section(4, &whole[14..14 + 400.min(manifest_len)]);
@@ -195,14 +206,19 @@ fn trailer_is_bound_to_its_bundle() {
 
 proptest! {
     #[test]
-    fn arbitrary_bytes_never_panic(bytes in prop::collection::vec(any::<u8>(), 0..400), kind in 0..6_u8) {
+    fn arbitrary_bytes_never_panic(
+        bytes in prop::collection::vec(any::<u8>(), 0..400),
+        kind in 0..6_u8,
+    ) {
         let mut framed = BUNDLE_MAGIC.to_vec();
         framed.push(FORMAT_VERSION);
         framed.extend(&bytes);
         prop_assert!(read(&framed, None).is_err());
+
         let mut forger = Forger::new();
         forger.section(kind.clamp(1, 4), &bytes);
         prop_assert!(read(&forger.bytes, None).is_err());
+
         let mut forger = Forger::with_valid_head();
         forger.section(3 + kind % 2, &bytes);
         prop_assert!(read(&forger.bytes, None).is_err());

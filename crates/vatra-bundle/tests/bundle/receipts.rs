@@ -16,6 +16,7 @@ pub(crate) fn receipt(logs: u8, import: Option<ImportCounts>) -> Receipt {
             },
         )
     };
+
     Receipt {
         founding: charter().founding_hash(),
         certificate: certificate(1).encode(),
@@ -51,6 +52,7 @@ fn receipt_of_too_many_logs_omits_the_shortest() {
             },
         )
     };
+
     let frontier = |count: usize| Frontier((0..count as u64).map(head).collect());
     let signed = Receipt {
         frontier: frontier(vatra_bundle::RECEIPT_LOGS_MAX + 5),
@@ -80,6 +82,7 @@ fn wrong_magic_and_version_are_reported() {
         SignedReceipt::open(&bundle(&charter(), &[]).0),
         Err(ReceiptError::NotAReceipt)
     ));
+
     bytes[8] = 9;
     assert!(matches!(
         SignedReceipt::open(&bytes),
@@ -89,7 +92,11 @@ fn wrong_magic_and_version_are_reported() {
 
 proptest! {
     #[test]
-    fn corrupt_receipt_is_rejected(offset in any::<prop::sample::Index>(), bit in 0..8_u32, cut in any::<bool>()) {
+    fn corrupt_receipt_is_rejected(
+        offset in any::<prop::sample::Index>(),
+        bit in 0..8_u32,
+        cut in any::<bool>(),
+    ) {
         let mut bytes = receipt(4, None).sign(&node(1));
         let offset = offset.index(bytes.len());
         if cut {

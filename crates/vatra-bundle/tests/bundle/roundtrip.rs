@@ -11,8 +11,10 @@ use crate::support::*;
 fn empty_bundle_carries_charter() {
     let newer = next_charter(|_| {});
     let (bytes, written) = bundle(&newer, &[]);
-    assert_eq!((written.entries, written.sections), (0, 2));
+    assert_eq!(written.entries, 0);
+    assert_eq!(written.sections, 2);
     assert_eq!(written.bytes, bytes.len() as u64);
+
     let reader = BundleReader::open(bytes.as_slice(), Some(&charter()), GENEROUS_LIMITS).unwrap();
     assert_eq!(reader.newer_charter(), Some(newer.encode().as_slice()));
     assert_eq!(reader.charter(), &newer);
@@ -47,6 +49,7 @@ fn multiple_chunks_preserve_order_and_both_fork_branches() {
     entries.extend(log(1, &texts(50)));
     let (bytes, written) = bundle(&charter(), &entries);
     assert!(written.sections > 5, "{} sections", written.sections);
+
     let read: Vec<Entry> = read(&bytes, None)
         .unwrap()
         .into_iter()
@@ -68,9 +71,12 @@ fn optional_sections_can_be_skipped_or_read() {
         .unwrap();
     writer.add(entries[1].clone(), &descriptor(0)).unwrap();
     writer.add_optional(0xff, b"").unwrap();
+
     let (bytes, written) = writer.finish().unwrap();
-    assert_eq!((written.entries, written.sections), (2, 6));
+    assert_eq!(written.entries, 2);
+    assert_eq!(written.sections, 6);
     assert_eq!(read(&bytes, None).unwrap().len(), 2);
+
     let mut reader = BundleReader::open(bytes.as_slice(), None, GENEROUS_LIMITS).unwrap();
     let mut optional = Vec::new();
     while let Some(part) = reader.next_item().unwrap() {
@@ -89,7 +95,8 @@ fn optional_sections_can_be_skipped_or_read() {
 
 #[test]
 fn fork_proofs_round_trip_and_are_verified() {
-    let (one, other) = (log(1, &texts(3)), log(1, &[b"another first".to_vec()]));
+    let one = log(1, &texts(3));
+    let other = log(1, &[b"another first".to_vec()]);
     let proof = |a: &Entry, b: &Entry| {
         ForkProof::new(descriptor(1), SignedHeader::of(a), SignedHeader::of(b))
     };
@@ -102,6 +109,7 @@ fn fork_proofs_round_trip_and_are_verified() {
         writer.add(one[0].clone(), &descriptor(1)).unwrap();
         writer.finish().unwrap().0
     };
+
     let good = vec![proof(&one[0], &other[0]); 600];
     let bytes = bundle_with(&good);
     let mut reader = BundleReader::open(bytes.as_slice(), None, GENEROUS_LIMITS).unwrap();
@@ -110,12 +118,15 @@ fn fork_proofs_round_trip_and_are_verified() {
         match part {
             BundleItem::Forks(proofs) => found.extend(proofs),
             BundleItem::Entries(chunk) => {
-                assert_eq!((chunk.entries.len(), chunk.logs.len()), (1, 1))
+                assert_eq!(chunk.entries.len(), 1);
+                assert_eq!(chunk.logs.len(), 1);
             }
             BundleItem::Optional { kind, .. } => panic!("section {kind}"),
         }
     }
+
     assert_eq!(found, good);
+
     // Neither two consecutive entries nor a header with an invalid signature prove a fork.
     let mut forged = good[0].clone();
     forged.second.signature = forged.first.signature;
@@ -139,6 +150,7 @@ fn revoked_exporter_is_rejected_but_revoked_origin_is_accepted() {
             }];
         })
     };
+
     assert_eq!(
         read(&bytes, Some(&revoke(1))).unwrap().len(),
         3,
@@ -158,11 +170,17 @@ proptest! {
     ) {
         let mut entries = log(0, &ours);
         entries.extend(log(1, &theirs));
+
         // The format allows any order, so that an exporter can put urgent entries first.
         entries.sort_by_key(|entry| entry.header.changes_root[0].wrapping_mul(order as u8 | 1));
         let (bytes, written) = bundle(&charter(), &entries);
         prop_assert_eq!(written.entries, entries.len() as u64);
-        let read: Vec<Entry> = read(&bytes, Some(&charter())).unwrap().into_iter().map(|e| e.entry().clone()).collect();
+
+        let read: Vec<Entry> = read(&bytes, Some(&charter()))
+            .unwrap()
+            .into_iter()
+            .map(|e| e.entry().clone())
+            .collect();
         prop_assert_eq!(read, entries);
     }
 }

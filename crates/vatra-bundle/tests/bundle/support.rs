@@ -59,6 +59,7 @@ fn epoch(number: u64, previous: [u8; 32], members: u8) -> CharterEpoch {
         })
         .collect();
     members.sort_by_key(|member| member.code);
+
     CharterEpoch {
         epoch: number,
         previous,
@@ -98,6 +99,7 @@ pub(crate) fn next_charter(change: impl FnOnce(&mut CharterEpoch)) -> Charter {
     let mut charter = charter();
     let mut next = epoch(2, charter.hash(), 3);
     change(&mut next);
+
     let mut next = SignedEpoch::draft(next).unwrap();
     next.sign(&root(0));
     next.sign(&root(1));
@@ -135,6 +137,7 @@ pub(crate) fn log(member: u8, texts: &[Vec<u8>]) -> Vec<Entry> {
         prev = entry.hash();
         entries.push(entry.into_entry());
     }
+
     entries
 }
 
@@ -154,6 +157,7 @@ pub(crate) fn manifest(charter: &Charter, entries: &[Entry]) -> Manifest {
             None => logs.push(range),
         }
     }
+
     logs.sort_by_key(|range| range.log);
     Manifest {
         founding: charter.founding_hash(),
@@ -209,6 +213,7 @@ pub(crate) fn read_with_limits(
     }
     assert_eq!(reader.entry_count(), entries.len() as u64);
     assert_eq!(reader.bytes_read(), bytes.len() as u64);
+
     Ok(entries)
 }
 

@@ -59,8 +59,10 @@ impl RawChange {
                 }
                 seen |= 1 << key;
             }
+
             parts.read_value(d, key)?;
         }
+
         Ok(parts)
     }
 
@@ -103,6 +105,7 @@ impl RawChange {
             KEY_ERASED => self.erased = Some(ChangeId(cbor::fixed(d, "erased create")?)),
             _ => cbor::skip(d, "an unknown value")?,
         }
+
         Ok(())
     }
 
@@ -177,9 +180,11 @@ fn read_writers(d: &mut Decoder<'_>) -> Result<Vec<MemberCode>, ChangeError> {
         let code = MemberCode::from_str(cbor::text(d, "a writer", 8)?);
         writers.push(code.map_err(|_| ChangeError::Malformed { what: "a writer" })?);
     }
+
     if writers.is_empty() {
         return Err(ChangeError::Missing { what: "writers" });
     }
+
     sorted(writers, "writers")
 }
 
@@ -203,6 +208,7 @@ fn read_seen(d: &mut Decoder<'_>) -> Result<Vec<(ActorId, u32)>, ChangeError> {
                 .map_err(|_| ChangeError::Malformed { what: "a depth" })?,
         ));
     }
+
     if actors.is_sorted_by(|a, b| a.0 < b.0) {
         Ok(actors)
     } else {
@@ -231,6 +237,7 @@ fn read_predecessors(d: &mut Decoder<'_>) -> Result<Vec<(LogId, u64)>, ChangeErr
             cbor::unsigned(d, "predecessor height")?,
         ));
     }
+
     sorted(predecessors, "predecessors")
 }
 
@@ -248,6 +255,7 @@ fn read_op(d: &mut Decoder<'_>) -> Result<Op, ChangeError> {
     if parts == 0 {
         return Err(ChangeError::Malformed { what: "an op" });
     }
+
     let code = cbor::unsigned(d, "an op code")?;
     let field = |d: &mut Decoder<'_>| {
         cbor::text(d, "a field name", FIELD_NAME_BYTES_MAX).map(str::to_owned)

@@ -22,10 +22,12 @@ pub(super) fn encode_create(
     for writer in &create.writers {
         e.str(writer.as_str())?;
     }
+
     match &create.id_source {
         IdSource::Nonce(nonce) => e.u64(KEY_NONCE)?.bytes(nonce)?,
         IdSource::External(text) => e.u64(KEY_EXTERNAL)?.str(text)?,
     };
+
     encode_ops(e, &create.ops)?;
     encode_token_name(e, token_name)?;
     encode_source(e, create.source)
@@ -40,7 +42,9 @@ pub(super) fn encode_edit(
         SectionId::Core => None,
         SectionId::Response(member) => Some(member),
     };
-    let (has_series, has_seen) = (edit.seen.series != 0, !edit.seen.actors.is_empty());
+
+    let has_series = edit.seen.series != 0;
+    let has_seen = !edit.seen.actors.is_empty();
     let optional = count(&[
         section.is_some(),
         token_name.is_some(),
@@ -53,16 +57,19 @@ pub(super) fn encode_edit(
     if let Some(member) = section {
         e.u64(KEY_SECTION)?.str(member.as_str())?;
     }
+
     e.u64(KEY_DEPS)?.array(edit.deps.len() as u64)?;
     for dep in &edit.deps {
         e.bytes(&dep.0)?;
     }
+
     encode_ops(e, &edit.ops)?;
     encode_token_name(e, token_name)?;
     encode_source(e, edit.source)?;
     if has_series {
         e.u64(KEY_SERIES)?.u64(edit.seen.series)?;
     }
+
     if has_seen {
         e.u64(KEY_SEEN)?.map(edit.seen.actors.len() as u64)?;
         for (actor, depth) in &edit.seen.actors {
@@ -97,6 +104,7 @@ pub(super) fn encode_open(e: &mut Writer<'_>, open: &LogOpen) -> EncodeResult {
         .u64(TYPE_OPEN)?;
     e.u64(KEY_CERTIFICATE)?.bytes(&open.certificate)?;
     e.u64(KEY_INCARNATION)?.u64(open.incarnation.0)?;
+
     if !open.predecessors.is_empty() {
         e.u64(KEY_PREDECESSORS)?
             .array(open.predecessors.len() as u64)?;
@@ -139,6 +147,7 @@ fn encode_ops(e: &mut Writer<'_>, ops: &[Op]) -> EncodeResult {
             }
         }
     }
+
     Ok(())
 }
 

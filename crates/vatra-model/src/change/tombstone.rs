@@ -55,7 +55,9 @@ mod tests {
             let bytes = change.encode();
             (hex::encode(&bytes), Change::decode(&bytes) == Ok(change))
         };
-        let (record, create) = ("01".repeat(16), "02".repeat(16));
+
+        let record = "01".repeat(16);
+        let create = "02".repeat(16);
         assert_eq!(
             encode(AlertStatus::Resolved, None),
             (format!("a300060650{record}181b687265736f6c766564"), true)

@@ -113,10 +113,12 @@ impl Cut {
         for (log, (seq, hash)) in &self.logs {
             e.array(3)?.bytes(&log.0)?.u64(seq.0)?.bytes(&hash.0)?;
         }
+
         e.array(self.statements.len() as u64)?;
-        self.statements
-            .iter()
-            .try_for_each(|id| e.bytes(&id.0).map(drop))
+        for id in &self.statements {
+            e.bytes(&id.0)?;
+        }
+        Ok(())
     }
 
     /// Decodes a cut. Its length is bounded only by the size of the input.
@@ -125,6 +127,7 @@ impl Cut {
             what: "a cut must be sorted and free of duplicates",
         };
         expect_array(d, "cut", 2)?;
+
         let mut cut = Cut::default();
         for _ in 0..cbor::array(d, "logs of a cut", CHARTER_BYTES_MAX)? {
             expect_array(d, "log of a cut", 3)?;
@@ -136,10 +139,12 @@ impl Cut {
             {
                 return Err(unsorted);
             }
+
             let seq = Seq(cbor::unsigned(d, "last valid seq")?);
             cut.logs
                 .insert(log, (seq, EntryHash(cbor::fixed(d, "last valid hash")?)));
         }
+
         for _ in 0..cbor::array(d, "statements of a cut", CHARTER_BYTES_MAX)? {
             let id = ChangeId(cbor::fixed(d, "statement of a cut")?);
             if cut.statements.last().is_some_and(|last| *last >= id) {
@@ -147,6 +152,7 @@ impl Cut {
             }
             cut.statements.insert(id);
         }
+
         Ok(cut)
     }
 }
@@ -185,6 +191,7 @@ impl MemberCut {
                 what: "certificate of a trusted node",
             })?);
         }
+
         Ok(MemberCut {
             member,
             trusted,

@@ -128,6 +128,7 @@ impl CharterEpoch {
                 problem,
             })
         };
+
         let is_valid_name = |name: &str| {
             !name.is_empty()
                 && name.len() <= CHARTER_NAME_BYTES_MAX
@@ -138,15 +139,18 @@ impl CharterEpoch {
                 "the federation name must be 1 to {CHARTER_NAME_BYTES_MAX} bytes of printable text"
             ));
         }
+
         if self.members.is_empty() || self.members.len() > MEMBERS_MAX {
             return rule(format!(
                 "the epoch has {} members, but must have 1 to {MEMBERS_MAX}",
                 self.members.len()
             ));
         }
+
         if !self.members.is_sorted_by(|a, b| a.code < b.code) {
             return rule("members must be sorted by code and free of duplicates".into());
         }
+
         for (index, member) in self.members.iter().enumerate() {
             if !is_valid_name(&member.name) {
                 return rule(format!(
@@ -154,12 +158,14 @@ impl CharterEpoch {
                     member.code
                 ));
             }
+
             if Public::new(&member.root.0).is_err() {
                 return rule(format!(
                     "the root key of {} is not a valid Ed25519 key",
                     member.code
                 ));
             }
+
             if self.members[..index]
                 .iter()
                 .any(|other| other.root == member.root)
@@ -169,6 +175,7 @@ impl CharterEpoch {
                     member.code
                 ));
             }
+
             let long = member.addresses.iter().any(|address| address.len() > 256);
             if member.addresses.len() > MEMBER_ADDRESSES_MAX || long {
                 return rule(format!(
@@ -177,6 +184,7 @@ impl CharterEpoch {
                 ));
             }
         }
+
         if self.full_members().next().is_none() {
             return rule("the epoch must have at least one full member".into());
         }
@@ -185,6 +193,7 @@ impl CharterEpoch {
                 "revocations must be sorted by key and member, and free of duplicates".into(),
             );
         }
+
         if let Some(cut) = self
             .cuts
             .iter()
@@ -195,6 +204,7 @@ impl CharterEpoch {
                 cut.member
             ));
         }
+
         self.check_groups().or_else(rule)?;
         self.quota.check().or_else(rule)?;
         if let Some(Retention { seconds, waived }) = &self.retention
@@ -208,9 +218,11 @@ impl CharterEpoch {
                     .into(),
             );
         }
-        self.revocations
-            .iter()
-            .try_for_each(|revocation| revocation.check().or_else(rule))
+
+        for revocation in &self.revocations {
+            revocation.check().or_else(rule)?;
+        }
+        Ok(())
     }
 
     fn check_groups(&self) -> Result<(), String> {
@@ -220,6 +232,7 @@ impl CharterEpoch {
                 self.groups.len()
             ));
         }
+
         for (name, group) in &self.groups {
             let is_plain = name
                 .bytes()
@@ -233,6 +246,7 @@ impl CharterEpoch {
                          'all' or 'federation'"
                 ));
             }
+
             if let Some(unknown) = group
                 .members()
                 .iter()
@@ -243,6 +257,7 @@ impl CharterEpoch {
                 ));
             }
         }
+
         Ok(())
     }
 
@@ -283,6 +298,7 @@ impl CharterEpoch {
             .bytes(&self.previous)?
             .str(&self.federation)?;
             e.array(self.members.len() as u64)?;
+
             for member in &self.members {
                 e.array(6)?
                     .str(member.code.as_str())?
@@ -295,20 +311,27 @@ impl CharterEpoch {
                     e.str(address)?;
                 }
             }
+
             e.array((self.revocations.len() + self.cuts.len()) as u64)?;
-            self.revocations
-                .iter()
-                .try_for_each(|revocation| revocation.encode(&mut e))?;
-            self.cuts.iter().try_for_each(|cut| cut.encode(&mut e))?;
+            for revocation in &self.revocations {
+                revocation.encode(&mut e)?;
+            }
+
+            for cut in &self.cuts {
+                cut.encode(&mut e)?;
+            }
+
             if has_groups {
                 e.array(self.groups.len() as u64)?;
             }
+
             for (name, group) in &self.groups {
                 e.array(2)?.str(name)?.array(group.members().len() as u64)?;
                 for code in group.members() {
                     e.str(code.as_str())?;
                 }
             }
+
             if let Some(Retention { seconds, waived }) = &self.retention {
                 e.array(2)?.u32(*seconds)?.array(waived.len() as u64)?;
                 for code in waived {
@@ -317,11 +340,13 @@ impl CharterEpoch {
             } else if has_retention {
                 e.null()?;
             }
+
             if let Some(seconds) = self.grace_seconds {
                 e.u32(seconds)?;
             } else if has_grace {
                 e.null()?;
             }
+
             if has_quota {
                 e.array(2)?
                     .u64(self.quota.member_bytes)?
@@ -343,7 +368,9 @@ impl CharterEpoch {
         for _ in 0..cbor::array(&mut d, "members", MEMBERS_MAX)? {
             members.push(decode_member(&mut d)?);
         }
-        let (mut revocations, mut cuts) = (Vec::new(), Vec::new());
+
+        let mut revocations = Vec::new();
+        let mut cuts = Vec::new();
         for _ in 0..cbor::array(&mut d, "revocations", CHARTER_BYTES_MAX)? {
             if cuts.is_empty() && !MemberCut::is_next(&d) {
                 revocations.push(Revocation::decode(&mut d)?);
@@ -351,11 +378,13 @@ impl CharterEpoch {
                 cuts.push(MemberCut::decode(&mut d)?);
             }
         }
+
         let groups = match items {
             5 => BTreeMap::new(),
             6..=9 => decode_groups(&mut d)?,
             _ => return Err(CharterError::Malformed { what: "epoch" }),
         };
+
         // An absent item is null if a later item follows.
         let is_present = |d: &mut Decoder<'_>, item| {
             items >= item && !(items > item && d.probe().null().is_ok() && d.null().is_ok())
@@ -369,15 +398,18 @@ impl CharterEpoch {
             .map_err(|_| CharterError::Malformed {
                 what: "grace period",
             })?;
+
         let quota = (items == 9)
             .then(|| decode_quota(&mut d))
             .transpose()?
             .unwrap_or_default();
+
         if d.position() != bytes.len() {
             return Err(CharterError::Malformed {
                 what: "trailing bytes",
             });
         }
+
         let epoch = CharterEpoch {
             epoch,
             previous,
@@ -431,6 +463,7 @@ fn decode_groups(d: &mut Decoder<'_>) -> Result<BTreeMap<String, Audience>, Char
             return Err(malformed());
         }
     }
+
     Ok(groups)
 }
 
@@ -466,12 +499,14 @@ fn decode_member(d: &mut Decoder<'_>) -> Result<CharterMember, CharterError> {
             });
         }
     };
+
     let root = RootKey(cbor::fixed(d, "root key")?);
     let sealing = SealingPublicKey::new(cbor::fixed(d, "sealing key")?);
     let mut addresses = Vec::new();
     for _ in 0..cbor::array(d, "addresses", MEMBER_ADDRESSES_MAX)? {
         addresses.push(cbor::text(d, "address", 256)?.to_owned());
     }
+
     Ok(CharterMember {
         code,
         name,
@@ -524,15 +559,18 @@ impl Revocation {
         if fields < 2 {
             return Err(CharterError::Malformed { what: "revocation" });
         }
+
         let mut name = String::new();
         if fields > 2 {
             cbor::text(d, "revoked node's name", CHARTER_NAME_BYTES_MAX)?.clone_into(&mut name);
         }
+
         if fields == 3 && name.is_empty() {
             return Err(CharterError::Malformed {
                 what: "revoked node's name",
             });
         }
+
         let only_of = if fields == 4 {
             Some(decode_code(d)?)
         } else {
@@ -607,6 +645,7 @@ impl SignedEpoch {
                 found: other.epoch.epoch,
             });
         }
+
         self.signatures.extend(
             other
                 .signatures
@@ -629,6 +668,7 @@ impl SignedEpoch {
                 root: root.short(),
             })?;
         }
+
         let have = voters
             .full_members()
             .filter(|member| self.signatures.contains_key(&member.root))
@@ -665,6 +705,7 @@ impl SignedEpoch {
             .bytes()
             .map_err(|_| CharterError::Malformed { what: "body" })?
             .to_vec();
+
         let mut signatures = BTreeMap::new();
         for _ in 0..cbor::array(&mut d, "signatures", MEMBERS_MAX)? {
             expect_array(&mut d, "signature", 2)?;
@@ -673,11 +714,13 @@ impl SignedEpoch {
                 cbor::fixed(&mut d, "signature")?,
             );
         }
+
         if d.position() != bytes.len() {
             return Err(CharterError::Malformed {
                 what: "trailing bytes",
             });
         }
+
         Ok(SignedEpoch {
             epoch: CharterEpoch::decode(&body)?,
             hash: Sha256::digest(&body).into(),

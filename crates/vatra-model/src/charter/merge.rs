@@ -53,14 +53,14 @@ impl Charter {
             .ok_or(CharterError::Malformed { what: "no epoch" })?;
         let mut charter = Charter::from_first_epoch(SignedEpoch::decode(first)?)?;
         epochs.try_for_each(|next| charter.extend(SignedEpoch::decode(next)?))?;
-        parts
-            .rekeys
-            .into_iter()
-            .try_for_each(|rekey| charter.add_rekey(rekey))?;
-        parts
-            .own
-            .into_iter()
-            .try_for_each(|own| charter.revoke(own).map(drop))?;
+        for rekey in parts.rekeys {
+            charter.add_rekey(rekey)?;
+        }
+
+        for own in parts.own {
+            charter.revoke(own)?;
+        }
+
         Ok(charter)
     }
 
@@ -88,6 +88,7 @@ impl Charter {
                 *failed += 1;
             }
         }
+
         // Process the newest rotations first, so that no more are verified than are retained.
         let mut rekeys: Vec<&Rekey> = theirs.rekeys.iter().collect();
         rekeys.sort_unstable_by(|a, b| b.cmp(a));
@@ -97,6 +98,7 @@ impl Charter {
                 *failed += 1;
             }
         }
+
         let their_own: BTreeSet<[u8; 32]> = theirs.own.iter().map(|own| own.hash).collect();
         let peer_is_behind = charter
             .rekeys
@@ -122,6 +124,7 @@ impl Charter {
                 break;
             }
         }
+
         let mut charter = match differing {
             None => self.clone(),
             Some(1) => return Err(CharterError::Diverged { epoch: 1 }),
@@ -135,6 +138,7 @@ impl Charter {
             .iter()
             .skip(known)
             .try_for_each(|next| charter.extend(SignedEpoch::decode(next)?))?;
+
         if differing.is_some() {
             // The voters of our newest epoch must have signed the successor of the rival epoch. A founder may be the
             // only voter in epoch 1, so a thief of its key could otherwise take over every node that is still at
@@ -149,6 +153,7 @@ impl Charter {
                 let _lapsed = charter.revoke(own.clone());
             }
         }
+
         Ok((charter, None))
     }
 
@@ -188,6 +193,7 @@ fn split(bytes: &[u8]) -> Result<RawCharter<'_>, CharterError> {
     if bytes.len() > CHARTER_BYTES_MAX {
         return Err(CharterError::Malformed { what: "too long" });
     }
+
     let mut d = Decoder::new(bytes);
     let mut parts = RawCharter {
         epochs: Vec::new(),
@@ -217,6 +223,7 @@ fn split(bytes: &[u8]) -> Result<RawCharter<'_>, CharterError> {
             _ => return Err(CharterError::Malformed { what: "epoch" }),
         }
     }
+
     if d.position() != bytes.len() {
         return Err(CharterError::Malformed {
             what: "trailing bytes",
@@ -225,5 +232,6 @@ fn split(bytes: &[u8]) -> Result<RawCharter<'_>, CharterError> {
     if parts.epochs.is_empty() {
         return Err(CharterError::Malformed { what: "no epoch" });
     }
+
     Ok(parts)
 }

@@ -63,6 +63,7 @@ impl OwnRevocation {
         revocation
             .check()
             .map_err(|problem| CharterError::Own { member, problem })?;
+
         let signature = root.sign(
             LABEL_REVOCATION,
             &signed_bytes(founding, member, &revocation),
@@ -97,7 +98,8 @@ impl OwnRevocation {
     fn is_covered_by(&self, other: &OwnRevocation) -> bool {
         let is_same_key =
             (self.member, self.revocation.key) == (other.member, other.revocation.key);
-        let (ours, theirs) = (&self.revocation.cut, &other.revocation.cut);
+        let ours = &self.revocation.cut;
+        let theirs = &other.revocation.cut;
         is_same_key
             && theirs.is_within(ours)
             && (!ours.is_within(theirs) || other.order(self).is_lt())
@@ -121,6 +123,7 @@ impl OwnRevocation {
         revocation
             .check()
             .map_err(|problem| CharterError::Own { member, problem })?;
+
         Ok(OwnRevocation::new(
             member,
             revocation,
@@ -159,6 +162,7 @@ pub(super) fn check_insertion(list: &[OwnRevocation], own: &OwnRevocation) -> In
     {
         return Insertion::Redundant;
     }
+
     let stays =
         |existing: &&OwnRevocation| existing.member == own.member && !existing.is_covered_by(own);
     let sizes: Vec<usize> = list

@@ -65,16 +65,15 @@ impl Quota {
             ("share of a node", self.node_bytes),
         ] {
             if !(Quota::BYTES_MIN..=Quota::BYTES_MAX).contains(&bytes) {
-                let (min, max) = (
-                    format_bytes(Quota::BYTES_MIN),
-                    format_bytes(Quota::BYTES_MAX),
-                );
+                let min = format_bytes(Quota::BYTES_MIN);
+                let max = format_bytes(Quota::BYTES_MAX);
                 return Err(format!(
                     "the {name} is {}, but must be {min} to {max}",
                     format_bytes(bytes)
                 ));
             }
         }
+
         if self.node_bytes > self.member_bytes {
             return Err("the share of a node must not exceed the quota of a member".into());
         }
@@ -99,7 +98,8 @@ impl QuotaTier {
     #[must_use]
     pub fn admits(self, limit: u64, used: u64, bytes: u64) -> bool {
         let step = limit / 16;
-        let (threshold, total) = (limit + self as u64 * step, used.saturating_add(bytes));
+        let threshold = limit + self as u64 * step;
+        let total = used.saturating_add(bytes);
         if self >= QuotaTier::Receive {
             return total <= threshold;
         }
@@ -161,7 +161,8 @@ mod tests {
             }
             .check()
         };
-        assert_eq!((check(MIB, MIB), Quota::DEFAULT.check()), (Ok(()), Ok(())));
+        assert_eq!(check(MIB, MIB), Ok(()));
+        assert_eq!(Quota::DEFAULT.check(), Ok(()));
         assert_eq!(
             check(GIB, MIB / 2),
             Err("the share of a node is 512 KiB, but must be 1 MiB to 1024 TiB".into())
@@ -172,12 +173,24 @@ mod tests {
 
     proptest! {
         #[test]
-        fn receiver_accepts_all_that_a_writer_admitted(writes in prop::collection::vec((0..3_usize, 1..200_000_u64), 0..200)) {
-            let tiers = [QuotaTier::Write, QuotaTier::WriteUrgent, QuotaTier::WriteEnding];
+        fn receiver_accepts_all_that_a_writer_admitted(
+            writes in prop::collection::vec((0..3_usize, 1..200_000_u64), 0..200),
+        ) {
+            let tiers = [
+                QuotaTier::Write,
+                QuotaTier::WriteUrgent,
+                QuotaTier::WriteEnding,
+            ];
+
             let mut used = 0;
             for (tier, bytes) in writes {
-                used += if tiers[tier].admits(MIB, used, bytes) { bytes } else { 0 };
+                used += if tiers[tier].admits(MIB, used, bytes) {
+                    bytes
+                } else {
+                    0
+                };
             }
+
             prop_assert!(QuotaTier::Receive.admits(MIB, 0, used));
             prop_assert!(!QuotaTier::ReceiveUrgent.admits(MIB, MIB + MIB / 4, 1));
         }

@@ -89,11 +89,13 @@ impl Charter {
         let Err(index) = self.rekeys.binary_search(&rekey) else {
             return Ok(());
         };
+
         let oldest = self.rekeys.partition_point(|known| known.member < member);
         let is_full = self.rekeys_of(member).count() >= REKEYS_MAX;
         if is_full && index == oldest {
             return Ok(());
         }
+
         let root = self
             .listings(member)
             .next()
@@ -102,6 +104,7 @@ impl Charter {
         if root.is_none_or(|root| root.verify(LABEL_REKEY, &bytes, &rekey.signature).is_err()) {
             return Err(CharterError::Rekey { member });
         }
+
         self.rekeys.insert(index, rekey);
         if is_full {
             self.rekeys.remove(oldest);

@@ -20,6 +20,7 @@ impl RevokedKeys {
                 .0
                 .entry((*key, *only_of))
                 .or_insert_with(|| cut.clone());
+
             // If two epochs give different hashes for the same sequence number, the earlier epoch wins.
             known.logs.retain(|log, end| {
                 let Some(listed) = cut.logs.get(log) else {

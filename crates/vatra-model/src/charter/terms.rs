@@ -217,6 +217,7 @@ impl Charter {
         else {
             return false;
         };
+
         self.epochs[first..]
             .iter()
             .map(|signed| &signed.epoch)
@@ -236,6 +237,7 @@ impl Charter {
             logs: BTreeMap::new(),
             statements: std::collections::BTreeSet::new(),
         };
+
         // A demoted member must not write in the term that its demotion starts. `log_role` covers the first term.
         let term = self.terms_of(writer.member).get(usize::from(writer.term));
         let is_observer = writer.term > 0 && term.is_none_or(|term| !term.is_full_member);
@@ -253,6 +255,7 @@ impl Charter {
                 problem,
             })
         };
+
         let required = next.members_to_cut(self.current());
         let is_stated = |member: &MemberCode| next.cuts.iter().any(|cut| cut.member == *member);
         if !required.iter().all(is_stated) || !next.cuts.is_sorted_by(|a, b| a.member < b.member) {
@@ -261,6 +264,7 @@ impl Charter {
                     .into(),
             );
         }
+
         for MemberCut {
             member,
             trusted,
@@ -280,6 +284,7 @@ impl Charter {
                 ));
             }
         }
+
         for MemberCut {
             member, trusted, ..
         } in &next.cuts
@@ -289,6 +294,7 @@ impl Charter {
                     "{member} loses its right to write, so none of its nodes can remain trusted"
                 ));
             }
+
             let is_admitted = |node: &SignedCertificate| {
                 node.certificate().member == *member
                     && self.admit_in_term(node, self.term(*member)).is_ok()
@@ -299,6 +305,7 @@ impl Charter {
                 ));
             }
         }
+
         Ok(())
     }
 
@@ -315,10 +322,9 @@ impl Charter {
                 .as_ref()
                 .is_some_and(|ended| ended.contains(&cut.member))
             {
-                terms
-                    .last_mut()
-                    .into_iter()
-                    .for_each(|term| term.ended_by = Some(index));
+                if let Some(term) = terms.last_mut() {
+                    term.ended_by = Some(index);
+                }
                 terms.push(Term {
                     trusted: cut.trusted.clone(),
                     ..Term::default()
@@ -327,6 +333,7 @@ impl Charter {
                 term.extended_by = Some(index);
             }
         }
+
         for member in &epoch.members {
             let terms = self
                 .terms
@@ -337,6 +344,7 @@ impl Charter {
             };
             term.root = Some(member.root);
             term.is_full_member |= member.role == MemberRole::Member;
+
             // A demotion or a readmission with the same root key admits the same nodes as before.
             if let Some(previous) = earlier.last().filter(|previous| previous.root == term.root) {
                 term.trusted.clone_from(&previous.trusted);

@@ -91,16 +91,19 @@ fn next_epoch_requires_majority_of_current_members() {
         charter.extend(signed(next.clone(), &[7, 1])).is_err(),
         "new members cannot vote on their own admission"
     );
+
     let skipping = CharterEpoch {
         epoch: 3,
         ..next.clone()
     };
     assert!(charter.extend(signed(skipping, &[1, 2])).is_err());
+
     let unchained = CharterEpoch {
         previous: [1; 32],
         ..next.clone()
     };
     assert!(charter.extend(signed(unchained, &[1, 2])).is_err());
+
     charter
         .extend(signed(next, &[1, 2]))
         .expect("two of three signed");
@@ -114,6 +117,7 @@ fn signatures_from_separate_copies_merge() {
     let two = signed(founding(), &[3]);
     one.merge(&two).expect("the same epoch");
     assert_eq!(one.votes(&founding()), Ok((2, 3 / 2 + 1)));
+
     let other = signed(
         CharterEpoch {
             federation: "other".into(),
@@ -145,6 +149,7 @@ fn invalid_member_lists_are_rejected() {
         ..founding()
     };
     assert!(SignedEpoch::draft(twice).is_err());
+
     let shared_root = CharterEpoch {
         members: vec![
             member("LT", 2, MemberRole::Member),
@@ -153,6 +158,7 @@ fn invalid_member_lists_are_rejected() {
         ..founding()
     };
     assert!(SignedEpoch::draft(shared_root).is_err());
+
     let observers = CharterEpoch {
         members: vec![member("NATO", 2, MemberRole::Observer)],
         ..founding()
@@ -173,6 +179,7 @@ fn only_unrevoked_member_nodes_are_admitted() {
         };
         certificate.sign(&root(signer)).expect("valid names")
     };
+
     let mut charter = Charter::from_first_epoch(signed(founding(), &[1, 2])).expect("enough votes");
     assert_eq!(charter.admit(&node("UA", 1)), Ok(MemberRole::Member));
     assert_eq!(charter.admit(&node("NATO", 4)), Ok(MemberRole::Observer));
@@ -184,6 +191,7 @@ fn only_unrevoked_member_nodes_are_admitted() {
         charter.admit(&node("DE", 1)),
         Err(AdmitError::UnknownMember(_))
     ));
+
     let revoked = CharterEpoch {
         epoch: 2,
         previous: charter.hash(),
@@ -197,6 +205,7 @@ fn only_unrevoked_member_nodes_are_admitted() {
         }],
         ..founding()
     };
+
     charter
         .extend(signed(revoked, &[1, 2]))
         .expect("enough votes");
@@ -209,6 +218,7 @@ fn only_unrevoked_member_nodes_are_admitted() {
         Ok(MemberRole::Member),
         "its log stays readable"
     );
+
     let without_pl = CharterEpoch {
         epoch: 3,
         previous: charter.hash(),
@@ -220,6 +230,7 @@ fn only_unrevoked_member_nodes_are_admitted() {
         cuts: vec![empty_cut("PL")],
         ..founding()
     };
+
     charter
         .extend(signed(without_pl, &[1, 2]))
         .expect("enough votes");
@@ -257,6 +268,7 @@ fn next(charter: &Charter, change: impl FnOnce(&mut CharterEpoch)) -> CharterEpo
         ..charter.current().clone()
     };
     change(&mut epoch);
+
     if epoch.cuts.is_empty() {
         epoch.cuts = epoch
             .members_to_cut(charter.current())
@@ -264,6 +276,7 @@ fn next(charter: &Charter, change: impl FnOnce(&mut CharterEpoch)) -> CharterEpo
             .map(|code| empty_cut(code.as_str()))
             .collect();
     }
+
     epoch
 }
 
@@ -280,6 +293,7 @@ fn own(root_seed: u8, log: u8, last: Option<u64>) -> OwnRevocation {
         only_of: None,
         cut: last_valid.into_iter().collect(),
     };
+
     let founding = two_of_three().founding_hash();
     OwnRevocation::sign(
         founding,
@@ -293,11 +307,9 @@ fn own(root_seed: u8, log: u8, last: Option<u64>) -> OwnRevocation {
 #[test]
 fn unilateral_revocation_affects_only_own_logs() {
     let mut charter = two_of_three();
-    let (key, log, ua) = (
-        root(99).node_key(),
-        LogId([1; 16]),
-        "UA".parse().expect("valid member code"),
-    );
+    let key = root(99).node_key();
+    let log = LogId([1; 16]);
+    let ua = "UA".parse().expect("valid member code");
     assert!(
         matches!(
             charter.revoke(own(2, 1, Some(4))),
@@ -330,6 +342,7 @@ fn unilateral_revocation_affects_only_own_logs() {
             .map(|end| end.height()),
         Some(5)
     );
+
     let pl = "PL".parse().expect("valid member code");
     assert!(
         !charter.is_revoked(pl, &key),
@@ -345,6 +358,7 @@ fn unilateral_revocation_affects_only_own_logs() {
         1,
         "the next epoch incorporates the revocation"
     );
+
     charter
         .extend(signed(epoch, &[1, 2]))
         .expect("enough votes");
@@ -380,6 +394,7 @@ fn charter_merge_is_order_independent() {
         }
         charter
     };
+
     let mut longer = founded.clone();
     longer
         .extend(signed(
@@ -387,11 +402,13 @@ fn charter_merge_is_order_independent() {
             &[2, 3],
         ))
         .expect("enough votes");
+
     let copies = [
         with(&[own(1, 1, Some(4))]),
         with(&[own(1, 1, Some(2)), own(1, 2, Some(7))]),
         longer,
     ];
+
     let mut ends = Vec::new();
     for order in [
         [0, 1, 2],
@@ -408,15 +425,17 @@ fn charter_merge_is_order_independent() {
                 .expect("same federation");
             charter = merged.charter.unwrap_or(charter);
         }
+
         for copy in &copies {
             let again = charter.merged(&copy.encode()).expect("same federation");
-            assert_eq!(
-                (again.charter, again.peer_is_behind, again.diverged),
-                (None, true, None)
-            );
+            assert_eq!(again.charter, None);
+            assert!(again.peer_is_behind);
+            assert_eq!(again.diverged, None);
         }
+
         ends.push(charter);
     }
+
     assert!(ends.iter().all(
         |charter| charter.state_hash() == ends[0].state_hash() && charter.current().epoch == 2
     ));
@@ -440,18 +459,17 @@ fn longer_branch_replaces_rival_epoch_only_if_nothing_is_lost() {
     let with_ee = extended(&founded, &|epoch| admit(epoch, "EE", 7));
     let with_fi = extended(&founded, &|epoch| admit(epoch, "FI", 8));
     let split = with_ee.merged(&with_fi.encode()).expect("same federation");
-    assert_eq!((split.charter, split.diverged), (None, Some(2)));
+    assert_eq!(split.charter, None);
+    assert_eq!(split.diverged, Some(2));
 
     let without = extended(&with_fi, &|_| {});
     let still_split = with_ee.merged(&without.encode()).expect("same federation");
-    assert_eq!(
-        (still_split.charter, still_split.diverged),
-        (None, Some(2)),
-        "EE's entries would be lost"
-    );
+    assert_eq!(still_split.charter, None, "EE's entries would be lost");
+    assert_eq!(still_split.diverged, Some(2), "EE's entries would be lost");
     let whole = extended(&with_fi, &|epoch| admit(epoch, "EE", 7));
     let healed = with_ee.merged(&whole.encode()).expect("same federation");
-    assert_eq!((healed.charter, healed.diverged), (Some(whole), None));
+    assert_eq!(healed.charter, Some(whole));
+    assert_eq!(healed.diverged, None);
 }
 
 /// The founder alone signs the first two epochs. A thief of its root key can sign a rival epoch 2, but members must not
@@ -474,6 +492,7 @@ fn stolen_founder_key_cannot_replace_second_epoch() {
             .expect("enough votes");
         longer
     };
+
     let ours = extended(&founded, founding().members, &[1]);
     let crowd = [
         vec![
@@ -489,7 +508,8 @@ fn stolen_founder_key_cannot_replace_second_epoch() {
         &[1, 7, 8],
     );
     let merged = ours.merged(&taken_over.encode()).expect("same federation");
-    assert_eq!((merged.charter, merged.diverged), (None, Some(2)));
+    assert_eq!(merged.charter, None);
+    assert_eq!(merged.diverged, Some(2));
 }
 
 #[test]
@@ -508,11 +528,13 @@ fn newest_sealing_key_applies_until_root_key_is_replaced() {
             .unwrap();
         charter
     });
+
     assert_eq!(
         base.clone()
             .rekey(lt, SealingPublicKey::new([9; _]), &root(1), WallMs(9)),
         Err(CharterError::Rekey { member: lt })
     );
+
     let mut both = older.merged(&newer.encode()).unwrap().charter.unwrap();
     assert_eq!(
         newer.merged(&older.encode()).unwrap().charter.as_ref(),

@@ -276,6 +276,7 @@ impl AlertDraft {
                 audience::check_names(self.audience.as_deref(), self.tlp)?;
             }
         }
+
         check::count("writers", self.writers.len(), RECORD_WRITERS_MAX)?;
         check::optional(&self.external_id, |id| {
             check::token("external_id", id, EXTERNAL_ID_BYTES_MAX)
@@ -364,6 +365,7 @@ impl AlertDraft {
         if creates.parts.is_empty() {
             return Ok(creates.alert);
         }
+
         let problem = format!("has {count} elements, which do not fit in one change");
         Err(DraftError::new(
             "indicators",
@@ -398,6 +400,7 @@ impl AlertDraft {
                 "start it with `vatra exercise start`",
             ));
         }
+
         let audience = Audience::from_draft(self.audience, &writers)?
             .map(|audience| audience.with_exercise(exercise));
         let mut ops = Ops::with_capacity(16);
@@ -410,6 +413,7 @@ impl AlertDraft {
         ops.text("body", self.body);
         ops.text("instruction", self.instruction);
         ops.text("lang", self.lang);
+
         for (lang, translation) in self.translations {
             ops.element(
                 "translations",
@@ -420,11 +424,13 @@ impl AlertDraft {
                 },
             );
         }
+
         ops.enum_value("urgency", self.urgency.map(Urgency::as_str));
         ops.enum_value("certainty", self.certainty.map(Certainty::as_str));
         if let Some(confidence) = self.confidence {
             ops.set("confidence", Value::Int(confidence));
         }
+
         ops.time("effective", self.effective);
         ops.time("onset", self.onset);
         ops.time("expires", self.expires);
@@ -434,6 +440,7 @@ impl AlertDraft {
         ops.keys("handling", self.handling.iter().map(ToString::to_string));
         ops.elements("references", &self.references)?;
         ops.keys("vulnerabilities", self.vulnerabilities);
+
         ops.elements("indicators", &self.indicators)?;
         ops.elements("attachments", &self.attachments)?;
         ops.elements("timeline", &self.timeline)?;
@@ -443,13 +450,16 @@ impl AlertDraft {
         );
         ops.keys("related", self.related.iter().map(ToString::to_string));
         ops.keys("actions", self.actions.iter().map(ToString::to_string));
+
         if let Some(state) = state {
             ops.element("source_states", state.hash.clone(), &state);
         }
+
         let id_source = self
             .external_id
             .map_or(IdSource::Nonce(nonce), IdSource::External);
-        let (source, ops) = (id_source.source(), ops.into_all());
+        let source = id_source.source();
+        let ops = ops.into_all();
         split_create(
             owner,
             Create {
@@ -472,11 +482,13 @@ pub(super) fn writers_with(
     if writers.is_empty() {
         return Ok(vec![owner]);
     }
+
     writers.sort_unstable();
     writers.dedup();
     if writers.contains(&owner) {
         return Ok(writers);
     }
+
     Err(DraftError::new(
         "writers",
         format!("must include {owner}, the member that creates the record"),

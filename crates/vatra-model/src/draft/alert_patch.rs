@@ -173,6 +173,7 @@ impl AlertPatch {
             SetPatch::Exactly(all) => normalize_all(all, true)?,
             SetPatch::Change { add, .. } => normalize_all(add, false)?,
         }
+
         patch.check()?;
         Ok(patch)
     }
@@ -205,6 +206,7 @@ impl AlertPatch {
                 ));
             }
         }
+
         check::optional(&self.title.as_new(), |text| {
             rules::readable_line("title", text)
         })?;
@@ -218,6 +220,7 @@ impl AlertPatch {
         self.confidence.as_new().map_or(Ok(()), |c| {
             check::number("confidence", c, &0, &CONFIDENCE_MAX)
         })?;
+
         for (lang, translation) in &self.translations {
             check::language(&format!("translations.{lang}"), lang)?;
             if let Some(translation) = translation {
@@ -227,6 +230,7 @@ impl AlertPatch {
                 checked.map_err(|error| error.within(lang).within("translations"))?;
             }
         }
+
         self.check_lists()
     }
 
@@ -234,6 +238,7 @@ impl AlertPatch {
         if let SetPatch::Exactly(sectors) = &self.sectors {
             rules::set_size("sectors", sectors.len())?;
         }
+
         for (set, count) in [
             ("translations", self.translations.values().flatten().count()),
             ("handling", self.handling.added().len()),
@@ -243,6 +248,7 @@ impl AlertPatch {
         ] {
             rules::set_size(set, count)?;
         }
+
         if matches!(&self.timeline, SetPatch::Change { remove, .. } if !remove.is_empty()) {
             let problem = "is append-only, so entries cannot be removed";
             return Err(DraftError::new(
@@ -251,6 +257,7 @@ impl AlertPatch {
                 "add an entry with the correction",
             ));
         }
+
         check::each("countries", self.countries.added(), |text| {
             check::country("", text)
         })?;
@@ -321,6 +328,7 @@ impl AlertPatch {
         if view.exercise.is_none() {
             check::optional(&self.title.as_new(), |title| rules::real_title(title))?;
         }
+
         let body = if self.body.is_keep() {
             view.body.as_ref()
         } else {
@@ -330,6 +338,7 @@ impl AlertPatch {
             self.title.as_new().unwrap_or(&view.title),
             body.map(String::as_str),
         );
+
         let mut ops = Ops::default();
         ops.patched("title", self.title, Value::Text);
         ops.patched("severity", self.severity.clone(), |value| {
@@ -339,6 +348,7 @@ impl AlertPatch {
         ops.patched("status", self.status, |value| {
             Value::Text(value.to_string())
         });
+
         // When a person raises the severity of an imported alert, it must reach the desks like any other.
         let is_escalated = view.class == Class::Bulk
             && self
@@ -354,6 +364,7 @@ impl AlertPatch {
         ops.patched("body", self.body, Value::Text);
         ops.patched("instruction", self.instruction, Value::Text);
         ops.patched("lang", self.lang, Value::Text);
+
         for (lang, translation) in self.translations {
             match translation {
                 Some(translation) => {
@@ -362,6 +373,7 @@ impl AlertPatch {
                 None => ops.remove("translations", lang),
             }
         }
+
         ops.check_resize("translations", view.translations.keys().cloned())?;
         ops.patched("urgency", self.urgency, |value| {
             Value::Text(value.to_string())
@@ -373,6 +385,7 @@ impl AlertPatch {
         ops.patched("effective", self.effective, time_value);
         ops.patched("onset", self.onset, time_value);
         ops.patched("expires", self.expires, time_value);
+
         ops.patched_keys("sectors", texts_of(&self.sectors), &texts(&view.sectors))?;
         ops.patched_keys("countries", self.countries, &view.countries)?;
         ops.patched_elements("areas", &self.areas, &view.areas)?;
@@ -385,6 +398,7 @@ impl AlertPatch {
             &view.vulnerabilities,
         )?;
         ops.patched_elements("attachments", &self.attachments, &view.attachments)?;
+
         // The timeline has no total limit: it cannot be shortened, and cancelling an alert appends to it.
         ops.elements("timeline", self.timeline.added())?;
         ops.patched_keys(
@@ -396,6 +410,7 @@ impl AlertPatch {
         ops.patched_keys("actions", texts_of(&self.actions), &texts(&view.actions))?;
         let mut core = ops.into_all();
         check_fit(&core)?;
+
         let mut indicators = Vec::new();
         let parts = patch_indicators(member, view, parts, &self.indicators, &mut indicators)?;
         core.extend(indicators);

@@ -377,6 +377,7 @@ impl ContactPatch {
                 ));
             }
         }
+
         for (field, patched) in [
             ("name", &self.name),
             ("agency", &self.agency),
@@ -389,9 +390,11 @@ impl ContactPatch {
                 .as_new()
                 .map_or(Ok(()), |text| rules::readable_line(field, text))?;
         }
+
         self.tz
             .as_new()
             .map_or(Ok(()), |name| check_time_zone(name))?;
+
         for phone in self.phones.added() {
             phone
                 .tz
@@ -399,6 +402,7 @@ impl ContactPatch {
                 .map_or(Ok(()), check_time_zone)
                 .map_err(|error| error.within("phones"))?;
         }
+
         for (field, patched) in [
             ("constituency", &self.constituency),
             ("holidays", &self.holidays),
@@ -408,6 +412,7 @@ impl ContactPatch {
                 .as_new()
                 .map_or(Ok(()), |text| check::text(field, text, NOTE_BYTES_MAX))?;
         }
+
         for (field, patched) in [
             ("rfc2350", &self.rfc2350),
             ("security_txt", &self.security_txt),
@@ -416,9 +421,11 @@ impl ContactPatch {
                 .as_new()
                 .map_or(Ok(()), |text| check::url(field, text))?;
         }
+
         if let Some(hours) = self.hours.as_new() {
             hours.check().map_err(|error| error.within("hours"))?;
         }
+
         check::each("languages", self.languages.added(), |text| {
             check::language("", text)
         })?;
@@ -459,6 +466,7 @@ impl ContactPatch {
             self.languages,
             view.map_or(&[], |view| &view.languages),
         )?;
+
         ops.patched_elements(
             "phones",
             &self.phones,
@@ -469,6 +477,7 @@ impl ContactPatch {
             &self.emails,
             view.map_or(&[], |view| &view.emails),
         )?;
+
         ops.patched_elements("chat", &self.chat, view.map_or(&[], |view| &view.chat))?;
         ops.patched_elements("keys", &self.keys, view.map_or(&[], |view| &view.keys))?;
         ops.patched("hours", self.hours, |hours| {
@@ -481,6 +490,7 @@ impl ContactPatch {
             &self.shifts,
             view.map_or(&[], |view| &view.shifts),
         )?;
+
         ops.patched("tlp", self.tlp, |value| Value::Text(value.to_string()));
         ops.patched("tlp_clearance", self.tlp_clearance, |value| {
             Value::Text(value.to_string())

@@ -41,6 +41,7 @@ fn explain<T: DeserializeOwned + JsonSchema>(
         let problem = format!("is not valid JSON: {error}");
         return DraftError::new("", problem, OBJECT_HINT);
     }
+
     let mut reader = serde_json::Deserializer::from_slice(bytes);
     let (path, message, bounds) = match serde_path_to_error::deserialize::<_, T>(&mut reader) {
         Ok(_) => (String::new(), error.to_string(), None),
@@ -58,6 +59,7 @@ fn explain<T: DeserializeOwned + JsonSchema>(
             (error.path().to_string(), message, bounds)
         }
     };
+
     let message = message
         .rsplit_once(" at line ")
         .map_or(message.as_str(), |(message, _)| message);
@@ -65,6 +67,7 @@ fn explain<T: DeserializeOwned + JsonSchema>(
     if let Some(field) = quoted_after(message, "missing field ") {
         return DraftError::new(joined(outer, field), "is missing", "add it");
     }
+
     if let Some(field) = quoted_after(message, "unknown field ") {
         let known = message
             .split_once(", expected ")
@@ -74,6 +77,7 @@ fn explain<T: DeserializeOwned + JsonSchema>(
             .iter()
             .find(|(name, _)| *name == field)
             .map(|(_, hint)| (*hint).to_owned());
+
         // The reported path may or may not already end with the unknown field.
         let field = if outer == field || outer.ends_with(&format!(".{field}")) {
             outer.into()
@@ -86,9 +90,11 @@ fn explain<T: DeserializeOwned + JsonSchema>(
             hint.unwrap_or(format!("valid fields are {known}")),
         );
     }
+
     if let Some(field) = quoted_after(message, "duplicate field ") {
         return DraftError::new(joined(outer, field), "is a duplicate field", "send it once");
     }
+
     DraftError::new(
         outer,
         describe_problem(message, &bounds.unwrap_or_default()),
@@ -101,6 +107,7 @@ fn describe_problem(message: &str, bounds: &str) -> String {
     if message.starts_with("must ") {
         return message.to_owned();
     }
+
     let (found, expected) = message.split_once(", expected ").unwrap_or((message, ""));
     if let Some(variant) = quoted_after(found, "unknown variant ") {
         return format!("must be {}, not {variant:?}", expected.replace('`', ""));
@@ -108,6 +115,7 @@ fn describe_problem(message: &str, bounds: &str) -> String {
     if found.starts_with("invalid length ") && expected.starts_with("struct ") {
         return "must be an object, not an array".to_owned();
     }
+
     match ["invalid type: ", "invalid value: "]
         .iter()
         .find_map(|prefix| found.strip_prefix(prefix))
@@ -131,6 +139,7 @@ fn json_term(term: &str) -> &str {
     {
         return value;
     }
+
     match term.split_once(' ').map_or(term, |(first, _)| first) {
         "struct" | "map" => "an object",
         "sequence" => "an array",
@@ -161,6 +170,7 @@ fn bounds_of<T: JsonSchema>(path: &serde_path_to_error::Path) -> Option<String> 
             at = schema.pointer(reference.trim_start_matches('#'))?;
         }
     }
+
     Some(format!(
         " from {} to {}",
         at.get("minimum")?,

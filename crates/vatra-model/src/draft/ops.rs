@@ -80,12 +80,14 @@ impl Ops {
                     "remove one of them",
                 ));
             }
+
             self.0.push(Op::Add {
                 set: set.to_owned(),
                 key,
                 value: Value::Text(write_element(item)),
             });
         }
+
         Ok(())
     }
 
@@ -145,6 +147,7 @@ impl Ops {
         for key in remove {
             self.remove(set, key);
         }
+
         self.keys(set, add);
         self.check_resize(set, current.iter().cloned())
     }
@@ -172,6 +175,7 @@ impl Ops {
                     current.iter().map(|item| (item.key(), item)).collect();
                 let kept_before = self.0.len();
                 self.elements(set, new)?;
+
                 // Drop the operations for unchanged elements, then remove the elements that the new list omits.
                 let mut index = kept_before;
                 for item in new {
@@ -182,11 +186,13 @@ impl Ops {
                         _ => index += 1,
                     }
                 }
+
                 for key in missing.into_keys() {
                     self.remove(set, key);
                 }
             }
         }
+
         self.check_resize(set, current.iter().map(Keyed::key))
     }
 
@@ -205,6 +211,7 @@ impl Ops {
                 _ => continue,
             };
         }
+
         rules::set_resize(set, before, keys.len())
     }
 
@@ -233,6 +240,7 @@ pub(super) fn check_fit(ops: &[Op]) -> CheckResult {
             "send fewer values and add the rest in later patches",
         ));
     }
+
     let bytes: usize = ops.iter().map(op_bytes).sum();
     if bytes > CHANGE_OPS_BYTES {
         let problem =
@@ -243,6 +251,7 @@ pub(super) fn check_fit(ops: &[Op]) -> CheckResult {
             "shorten the content, attach a file, or add the rest in later patches",
         ));
     }
+
     Ok(())
 }
 
@@ -263,6 +272,7 @@ pub(super) fn split_batches(ops: Vec<Op>, count_max: usize) -> Vec<Vec<Op>> {
             }
         }
     }
+
     batches
 }
 

@@ -92,6 +92,7 @@ pub(super) fn split_create(
             parts: Vec::new(),
         });
     };
+
     let ops = std::mem::take(&mut alert.ops);
     let (mut indicators, others): (Vec<Op>, Vec<Op>) = ops
         .into_iter()
@@ -99,12 +100,15 @@ pub(super) fn split_create(
     if indicators.is_empty() {
         return Err(too_large);
     }
+
     check_fit(&others)?;
+
     // Record the source state in the parts too, so that a later import can be compared against the whole alert.
     let source = others
         .iter()
         .find(|op| matches!(op, Op::Add { set, .. } if set == SOURCE_STATES))
         .cloned();
+
     let mut bytes = PARTS_BYTES + others.iter().map(op_bytes).sum::<usize>();
     let capacity = OPS_MAX
         .saturating_sub(others.len() + 1)
@@ -117,6 +121,7 @@ pub(super) fn split_create(
     let rest = indicators.split_off(first);
     alert.ops = others;
     alert.ops.extend(indicators);
+
     let record = record_id(owner, &alert);
     let mut counts = Vec::new();
     let mut parts = new_parts(
@@ -130,6 +135,7 @@ pub(super) fn split_create(
         part.ops.extend(source.clone());
         part.source = alert.source;
     }
+
     alert.ops.push(part_counts_op(owner, &counts));
     check_fit(&alert.ops)?;
     Ok(AlertCreates { alert, parts })
@@ -157,6 +163,7 @@ fn new_parts(
                 "publish the remaining indicators in another alert, or attach them as a file";
             return Err(DraftError::new(INDICATORS, problem, remedy));
         };
+
         let id_source = PartName {
             alert,
             file: None,
@@ -172,6 +179,7 @@ fn new_parts(
             audience: audience.cloned(),
         });
     }
+
     Ok(parts)
 }
 
@@ -219,6 +227,7 @@ impl<'a> Shard<'a> {
                 .map(|indicator| op_bytes(&add_op(indicator)))
                 .sum(),
         };
+
         let indicators = indicators
             .iter()
             .map(|indicator| (indicator.iid.as_str(), indicator))
@@ -291,6 +300,7 @@ pub(super) fn patch_indicators(
             ..shard
         }));
     }
+
     if let SetPatch::Exactly(all) = patch {
         let is_stored = |item: &Indicator| {
             shards
@@ -304,6 +314,7 @@ pub(super) fn patch_indicators(
         };
         check::each_up_to(INDICATORS, all, INDICATORS_TOTAL_MAX, check_new)?;
     }
+
     let mut counts = alert.parts.clone();
     let mut touched = BTreeSet::new();
     if shards.len() <= referenced.len() {
@@ -318,6 +329,7 @@ pub(super) fn patch_indicators(
             }
         }
     }
+
     let mut new = apply(&mut shards, patch, referenced.is_empty());
     for shard in &mut shards {
         let Some((part, _)) = &shard.part else {
@@ -330,6 +342,7 @@ pub(super) fn patch_indicators(
             shard.is_retired = true;
         }
     }
+
     let rest = fill_shards(&mut shards, new, referenced.is_empty());
     let total: usize = shards
         .iter()
@@ -348,12 +361,14 @@ pub(super) fn patch_indicators(
             core.extend(shard.ops);
             continue;
         };
+
         if let Some(slot) = counts
             .get_mut(&part.owner)
             .and_then(|all| all.get_mut(usize::from(part.number) - 1))
         {
             *slot = Some(count);
         }
+
         touched.insert(part.owner);
         let deps: Vec<_> = stored
             .view
@@ -375,6 +390,7 @@ pub(super) fn patch_indicators(
         };
         changes.extend(split_batches(shard.ops, OPS_MAX).into_iter().map(edit));
     }
+
     if !rest.is_empty() {
         let own = counts.entry(member).or_default();
         let creates = new_parts(
@@ -387,6 +403,7 @@ pub(super) fn patch_indicators(
         changes.extend(creates.into_iter().map(Change::Create));
         touched.insert(member);
     }
+
     // Rewrite the counts even if they are unchanged, so that readers of the core learn that the indicators changed.
     let names = touched
         .iter()
@@ -419,6 +436,7 @@ fn check_missing(
     let SetPatch::Change { remove, .. } = patch else {
         return Ok(());
     };
+
     let is_stored = |key: &String| {
         shards
             .iter()
@@ -427,6 +445,7 @@ fn check_missing(
     let Some(unknown) = remove.iter().position(|key| !is_stored(key)) else {
         return Ok(());
     };
+
     let stored: usize = shards.iter().map(|shard| shard.indicators.len()).sum();
     let missing = alert.indicators_total.saturating_sub(stored as u64);
     let problem =
@@ -463,8 +482,11 @@ fn apply<'a>(
                 .cloned()
                 .collect(),
         };
-        removed.iter().for_each(|key| shard.remove(key));
+        for key in &removed {
+            shard.remove(key);
+        }
     }
+
     let mut new = Vec::new();
     for item in patch.added() {
         let mut is_present = false;
@@ -483,10 +505,12 @@ fn apply<'a>(
                 }
             }
         }
+
         if !is_present {
             new.push(item);
         }
     }
+
     new
 }
 
@@ -511,5 +535,6 @@ fn fill_shards<'a>(
             current = open.next();
         }
     }
+
     new.collect()
 }

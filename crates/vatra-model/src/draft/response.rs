@@ -121,6 +121,7 @@ impl ResponseDraft {
             .map(parse)
             .collect::<Option<std::collections::BTreeMap<_, _>>>()
             .filter(|all| !all.is_empty());
+
         let invalid = || {
             DraftError::new(
                 "keys",
@@ -155,15 +156,18 @@ impl ResponseDraft {
         {
             ops.element("cleared", topic.clone(), value);
         }
+
         // An acknowledgement covers the current severity and instruction, so it replaces what was cleared earlier.
         for topic in ["severity", "instruction"] {
             if self.acknowledged.as_new().is_some() && cleared(topic).is_some() {
                 ops.remove("cleared", topic.to_owned());
             }
         }
+
         if let Some(comment) = self.new_comment(alert, member, now)? {
             ops.element("comments", comment.id.clone(), &comment);
         }
+
         ops.finish()
     }
 
@@ -176,10 +180,12 @@ impl ResponseDraft {
         let Some(CommentDraft { id, by, to, text }) = self.comment.clone() else {
             return Ok(None);
         };
+
         let own = alert.responses.get(&member);
         let comments = own.map_or(&[][..], |response| &response.comments);
         let is_same_note = self.note.as_new().is_some()
             && self.note.as_new() == own.and_then(|own| own.note.as_ref());
+
         // Comments cannot be removed, so they must leave room for the rest of the response.
         let bytes = comments
             .iter()
@@ -194,6 +200,7 @@ impl ResponseDraft {
         {
             return Ok(None);
         }
+
         if let Some(to) = to.filter(|to| {
             alert
                 .audience
@@ -206,6 +213,7 @@ impl ResponseDraft {
                 "address one of its readers",
             ));
         }
+
         if is_full {
             let problem = format!(
                 "would exceed this member's limit of {COMMENTS_MAX} comments or 1 MiB on this alert"
@@ -216,6 +224,7 @@ impl ResponseDraft {
                 "continue in a related alert",
             ));
         }
+
         let number = alert
             .comments()
             .last()
@@ -258,6 +267,7 @@ impl ResponseDraft {
         if let Some(impact) = self.impact.as_new() {
             impact.check().map_err(|error| error.within("impact"))?;
         }
+
         if let Some(text) = self.assistance_text.as_new() {
             check::text("assistance_text", text, NOTE_BYTES_MAX)?;
         }
@@ -267,6 +277,7 @@ impl ResponseDraft {
         if let Some(text) = self.contact.as_new() {
             check::line("contact", text)?;
         }
+
         check::each("advisories", self.advisories.added(), Element::check)?;
         check::each_up_to("sightings", &self.sightings, SIGHTINGS_MAX, Element::check)
     }
@@ -292,6 +303,7 @@ impl ResponseDraft {
         {
             return None;
         }
+
         Some(Op::Set {
             field: "answered".to_owned(),
             value: Value::Text(write_element(&answered)),
@@ -313,12 +325,14 @@ impl ResponseDraft {
             self.received_at
                 .filter(|_| view.is_none_or(|view| view.received_at.is_none())),
         );
+
         let seen = view.and_then(|view| view.seen_at);
         if let (Patched::To(acknowledged), Patched::Keep, None) =
             (&self.acknowledged, &self.seen_at, seen)
         {
             ops.time("seen_at", Some(acknowledged.at.unwrap_or(now)));
         }
+
         ops.patched("seen_at", self.seen_at, time_value);
         ops.patched("acknowledged", self.acknowledged, |draft| {
             let acknowledged = Acknowledgement {
@@ -338,6 +352,7 @@ impl ResponseDraft {
             &self.advisories,
             view.map_or(&[], |view| &view.advisories),
         )?;
+
         ops.patched("assistance", self.assistance, |value| {
             Value::Text(value.to_string())
         });
@@ -347,6 +362,7 @@ impl ResponseDraft {
         });
         ops.patched("note", self.note, Value::Text);
         ops.patched("contact", self.contact, Value::Text);
+
         let existing = view.map_or(&[][..], |view| &view.sightings);
         let new: Vec<Sighting> = self
             .sightings

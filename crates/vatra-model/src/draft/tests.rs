@@ -31,6 +31,7 @@ fn minimal_alert_yields_five_ops() {
     assert_eq!(create.writers, vec![ua()]);
     assert_eq!(create.id_source, IdSource::Nonce([7; 16]));
     assert_eq!(create.ops.len(), 5);
+
     let element = Op::Add {
         set: "sectors".into(),
         key: "energy".into(),
@@ -185,6 +186,7 @@ fn alert_exceeding_change_limits_is_rejected() {
     draft.body = Some("x".repeat(60_000));
     let create = draft.clone().into_create(ua(), [0; 16]).expect("fits");
     assert!(Change::Create(create).encode().len() <= CHANGE_BYTES_MAX);
+
     draft.body = Some("x".repeat(65_000));
     assert_eq!(draft.check(), Ok(()));
     assert!(
@@ -193,6 +195,7 @@ fn alert_exceeding_change_limits_is_rejected() {
             .into_create(ua(), [0; 16])
             .is_err_and(|error| error.problem.contains("maximum per change"))
     );
+
     draft.body = None;
     draft.vulnerabilities = (0..200).map(|n| format!("CVE-2026-{n:05}")).collect();
     draft.countries = vec!["UA".into(); 60];
@@ -211,6 +214,7 @@ fn writers_must_include_owner() {
         create.writers,
         vec!["LT".parse().expect("valid member code"), ua()]
     );
+
     let error = draft
         .into_create("PL".parse().expect("valid member code"), [0; 16])
         .expect_err("PL is not a writer");
@@ -224,10 +228,8 @@ fn duplicate_set_elements_are_rejected() {
     );
     let draft = AlertDraft::from_json(json.as_bytes()).expect("valid");
     let error = draft.into_create(ua(), [0; 16]).expect_err("duplicate key");
-    assert_eq!(
-        (error.field.as_str(), error.problem.as_str()),
-        ("references[2]", "is a duplicate of references[0]")
-    );
+    assert_eq!(error.field.as_str(), "references[2]");
+    assert_eq!(error.problem.as_str(), "is a duplicate of references[0]");
 }
 
 #[test]
@@ -240,6 +242,7 @@ fn patch_rejects_immutable_and_required_field_changes() {
         assert_eq!(error.field, field);
         assert!(error.remedy.contains("supersedes"), "{error}");
     }
+
     for json in [
         r#"{"title":null}"#,
         r#"{"tlp":null}"#,
@@ -259,6 +262,7 @@ fn drafts_and_patches_round_trip_through_json() {
         AlertDraft::from_json(with(r#""class":"bulk","confidence":7"#).as_bytes()).expect("valid");
     let json = serde_json::to_vec(&draft).expect("serialises");
     assert_eq!(AlertDraft::from_json(&json), Ok(draft));
+
     let patch = AlertPatch {
         title: Patched::To("New".into()),
         body: Patched::Clear,
@@ -271,6 +275,7 @@ fn drafts_and_patches_round_trip_through_json() {
         status: Patched::To(AlertStatus::Resolved),
         ..AlertPatch::default()
     };
+
     let json = serde_json::to_string(&patch).expect("serialises");
     assert!(
         json.contains(r#""body":null"#) && !json.contains("urgency"),
@@ -299,6 +304,7 @@ fn acknowledgement_defaults_to_now_and_sets_seen_at() {
         },
     ];
     assert_eq!(ops, expected);
+
     let error = ResponseDraft::from_json(br#"{"sightings":[{"id":"a","count":-1}]}"#)
         .expect_err("negative");
     assert_eq!(error.field, "sightings[0].count");
@@ -310,6 +316,7 @@ fn contact_requires_name_and_validates_fields() {
         .expect("valid");
     let create = draft.into_create(ua(), [0; 16]).expect("fits");
     assert_eq!(create.ops.len(), 2);
+
     for (json, field) in [
         (r#"{"role":"head"}"#, "name"),
         (

@@ -43,21 +43,25 @@ fn modified_header_change_or_key_fails_verification() {
         .expect("small")
         .into_entry();
     assert!(good.clone().check(&public()).is_ok());
+
     for offset in 0..HEADER_LEN {
         let mut bytes = good.header.encode();
         bytes[offset] ^= 1;
         let Ok(header) = EntryHeader::decode(&bytes) else {
             continue;
         };
+
         let forged = Entry {
             header,
             ..good.clone()
         };
         assert!(forged.check(&public()).is_err(), "header byte {offset}");
     }
+
     let mut forged = good.clone();
     forged.changes[1] = Slot::Present(b"twO".as_slice().into());
     assert_eq!(forged.check(&public()), Err(EntryError::Root));
+
     let other = Public::new(&Secret::from_seed(&[6; 32]).node_key().0).expect("valid key");
     assert_eq!(
         good.check(&other),
@@ -80,6 +84,7 @@ fn unauthorised_omission_is_not_permitted() {
         !crate::erasure::DroppedChanges::default()
             .permits_omissions(&entry.clone().check(&public()).expect("valid signature"))
     );
+
     let again = Entry::decode_changes(&entry.encode_changes(), 2).expect("valid encoding");
     assert_eq!(again, entry.changes);
 }
@@ -98,19 +103,34 @@ proptest! {
     fn headers_and_changes_round_trip(changes in prop::collection::vec(prop::collection::vec(any::<u8>(), 0..300), 1..20),
                                    seq in any::<u64>(), hlc in any::<u64>(), class in 0..4_u8, hours in any::<u32>()) {
         let draft = EntryDraft {
-            hlc: Hlc(hlc), class: Class::from_u8(class).expect("below 4"), expires_hours: hours, ..draft(seq)
+            hlc: Hlc(hlc),
+            class: Class::from_u8(class).expect("below 4"),
+            expires_hours: hours,
+            ..draft(seq)
         };
-        let entry = Entry::sign(&draft, changes, &secret()).expect("small").into_entry();
+        let entry = Entry::sign(&draft, changes, &secret())
+            .expect("small")
+            .into_entry();
         let header = EntryHeader::decode(&entry.header.encode()).expect("valid encoding");
         prop_assert_eq!(header, entry.header);
-        let slots = Entry::decode_changes(&entry.encode_changes(), header.change_count).expect("valid encoding");
+
+        let slots = Entry::decode_changes(&entry.encode_changes(), header.change_count)
+            .expect("valid encoding");
         prop_assert_eq!(&slots, &entry.changes);
-        let rebuilt = Entry { header, signature: entry.signature, changes: slots };
+
+        let rebuilt = Entry {
+            header,
+            signature: entry.signature,
+            changes: slots,
+        };
         prop_assert!(rebuilt.check(&public()).is_ok());
     }
 
     #[test]
-    fn arbitrary_bytes_never_panic(bytes in prop::collection::vec(any::<u8>(), 0..600), count in any::<u16>()) {
+    fn arbitrary_bytes_never_panic(
+        bytes in prop::collection::vec(any::<u8>(), 0..600),
+        count in any::<u16>(),
+    ) {
         let _ = Entry::decode_changes(&bytes, count);
         if let Some(head) = bytes.first_chunk::<HEADER_LEN>() {
             let _ = EntryHeader::decode(head);

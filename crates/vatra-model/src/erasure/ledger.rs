@@ -97,6 +97,7 @@ impl HeldStatement {
             key: self.signer,
             term: self.term,
         };
+
         // A cut does not list immediate deletions, which carry their own authorisation.
         let is_kept = matches!(*self.statement, Statement::DeleteNow { .. })
             || charter.is_statement_valid(writer, by);
@@ -107,6 +108,7 @@ impl HeldStatement {
         {
             return Err(InvalidStatement::Revoked);
         }
+
         match &*self.statement {
             Statement::Erase { changes, .. } if changes.is_empty() => {
                 Err(InvalidStatement::Malformed)
@@ -213,6 +215,7 @@ fn effect(statements: &Statements, is_included: impl Fn(&HeldStatement) -> bool)
             Statement::DeleteNow { .. } => {}
         }
     }
+
     dropped
 }
 
@@ -332,11 +335,14 @@ impl ErasureLedger {
         if entry.header().key.is_some() {
             return (false, Vec::new());
         }
-        let (mut updated, mut invalid) = (None, Vec::new());
+
+        let mut updated = None;
+        let mut invalid = Vec::new();
         for (index, slot) in (0..).zip(&entry.entry().changes) {
             let Some(bytes) = slot.bytes().filter(|bytes| bytes.starts_with(&PREFIX)) else {
                 continue;
             };
+
             let by = ChangeRef::of(entry.entry(), &entry.hash(), index);
             if self.of(member).statements.contains_key(&by)
                 || is_pruned(&self.deleted(member).pruned, &by)
@@ -347,9 +353,11 @@ impl ErasureLedger {
                 invalid.push(InvalidStatement::Malformed);
                 continue;
             };
+
             if let Statement::Erase { reason, .. } = &mut statement {
                 *reason = String::new();
             }
+
             let statement = Arc::new(statement);
             let held = HeldStatement {
                 signer,
@@ -359,20 +367,22 @@ impl ErasureLedger {
                 is_due: false,
                 is_inactive: false,
             };
-            let (statements, size): (&mut Statements, _) = (
-                updated.get_or_insert_with(|| self.of(member).statements.clone()),
-                weight(&held.statement),
-            );
+
+            let statements: &mut Statements =
+                updated.get_or_insert_with(|| self.of(member).statements.clone());
+            let size = weight(&held.statement);
             let limit = || {
                 fits(statements, signer, false, size, 4)
                     .then_some(())
                     .ok_or(InvalidStatement::Limit)
             };
             let verdict = held.verdict(member, &by, charter).and_then(|()| limit());
+
             // An authorisation lapses with its root key, which is no sign of misbehaviour.
             let has_lapsed = verdict == Err(InvalidStatement::Unauthorised)
                 && super::was_deletion_authorised(charter, member, &held.statement);
             invalid.extend(verdict.err().filter(|_| !has_lapsed));
+
             let is_final = matches!(
                 verdict,
                 Err(InvalidStatement::Malformed | InvalidStatement::NoRetention)
@@ -387,6 +397,7 @@ impl ErasureLedger {
                 );
             }
         }
+
         (
             updated.is_some_and(|statements| self.set(member, statements)),
             invalid,
@@ -399,10 +410,18 @@ impl ErasureLedger {
             let mut valid_again = Vec::new();
             for (by, held) in statements.iter_mut() {
                 match held.verdict(member, by, charter) {
-                    Ok(()) => valid_again.extend(held.is_inactive.then(|| (*by, held.clone()))),
-                    Err(_) => (held.is_inactive, held.is_due) = (true, false),
+                    Ok(()) => {
+                        if held.is_inactive {
+                            valid_again.push((*by, held.clone()));
+                        }
+                    }
+                    Err(_) => {
+                        held.is_inactive = true;
+                        held.is_due = false;
+                    }
                 }
             }
+
             for (by, held) in valid_again {
                 if fits(statements, held.signer, false, weight(&held.statement), 4) {
                     statements.insert(
@@ -454,7 +473,9 @@ impl ErasureLedger {
         if statements == before.statements {
             return false;
         }
+
         apply_immediate_deletions(&mut statements);
+
         // A pruned statement stays in effect until its own bytes are deleted. The checkpoints that repeat it may arrive
         // in any order, or be revoked.
         let pruned = effect(&statements, |held| held.is_due).pruned;
@@ -462,6 +483,7 @@ impl ErasureLedger {
         if statements == before.statements {
             return false;
         }
+
         // Reuse equal values, so that users can detect a change by comparing pointers.
         let reuse = |old: &Arc<DroppedChanges>, new| {
             if **old == new {
@@ -471,6 +493,7 @@ impl ErasureLedger {
             }
         };
         let hidden = reuse(&before.hidden, effect(&statements, |_| true));
+
         let deleted = reuse(&before.deleted, effect(&statements, |held| held.is_due));
         if statements.is_empty() {
             self.0.remove(&member);
@@ -484,6 +507,7 @@ impl ErasureLedger {
                 }),
             );
         }
+
         true
     }
 
@@ -492,10 +516,9 @@ impl ErasureLedger {
     pub fn encode(&self) -> Vec<u8> {
         let mut list = Vec::new();
         for (member, ledger) in &self.0 {
-            ledger
-                .statements
-                .iter()
-                .for_each(|(by, held)| push_item(&mut list, &(member.as_str(), by, held)));
+            for (by, held) in ledger.statements.iter() {
+                push_item(&mut list, &(member.as_str(), by, held));
+            }
         }
         list
     }
@@ -506,6 +529,7 @@ impl ErasureLedger {
     /// Returns a [`DecodeError`] if the input is corrupt.
     pub fn decode(bytes: &[u8]) -> Result<ErasureLedger, DecodeError> {
         const WHAT: &str = "the erasure ledger";
+
         let mut members: BTreeMap<MemberCode, Statements> = BTreeMap::new();
         for (member, by, held) in decode_items::<(String, ChangeRef, HeldStatement)>(bytes, WHAT)? {
             let member = member.parse().map_err(|_| DecodeError {
@@ -514,10 +538,12 @@ impl ErasureLedger {
             })?;
             members.entry(member).or_default().insert(by, held);
         }
+
         let mut ledger = ErasureLedger::default();
         for (member, statements) in members {
             ledger.set(member, statements);
         }
+
         Ok(ledger)
     }
 }
@@ -535,6 +561,7 @@ fn apply_immediate_deletions(statements: &mut Statements) {
     for (by, held) in statements.iter_mut().filter(|(_, held)| !held.is_inactive) {
         held.is_due |= matches!(*held.statement, Statement::Erase { .. }) && awaited.remove(&by.id);
     }
+
     statements.retain(|_, held| match &*held.statement {
         Statement::DeleteNow { statements, .. } if !held.is_inactive => {
             statements.iter().any(|id| awaited.contains(id))

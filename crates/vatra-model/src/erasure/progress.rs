@@ -45,9 +45,10 @@ impl DeletionProgress {
             .map(Item::Restoring)
             .chain(self.missing.ranges().map(Item::Missing));
         let mut list = Vec::new();
-        ages.chain(suspended)
-            .chain(ranges)
-            .for_each(|item| push_item(&mut list, &item));
+        for item in ages.chain(suspended).chain(ranges) {
+            push_item(&mut list, &item);
+        }
+
         list
     }
 
@@ -65,6 +66,7 @@ impl DeletionProgress {
                 Item::Missing((log, from, to)) => progress.missing.insert(log, from, to),
             }
         }
+
         Ok(progress)
     }
 }

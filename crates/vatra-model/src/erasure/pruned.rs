@@ -20,9 +20,9 @@ fn point(seq: u64, index: u64) -> u64 {
 impl FromIterator<(LogId, u64, u64)> for Pruned {
     fn from_iter<I: IntoIterator<Item = (LogId, u64, u64)>>(ranges: I) -> Pruned {
         let mut pruned = Pruned::default();
-        ranges
-            .into_iter()
-            .for_each(|(log, from, to)| pruned.insert(log, from, to));
+        for (log, from, to) in ranges {
+            pruned.insert(log, from, to);
+        }
         pruned
     }
 }
@@ -54,9 +54,9 @@ impl Pruned {
     #[must_use]
     pub fn without(&self, other: &Pruned) -> Pruned {
         let mut rest = self.clone();
-        other
-            .ranges()
-            .for_each(|(log, from, to)| rest.remove(log, from, to));
+        for (log, from, to) in other.ranges() {
+            rest.remove(log, from, to);
+        }
         rest
     }
 
@@ -99,9 +99,9 @@ impl Pruned {
 
     /// Adds all ranges of `other`.
     pub fn merge(&mut self, other: &Pruned) {
-        other
-            .ranges()
-            .for_each(|(log, from, to)| self.insert(log, from, to));
+        for (log, from, to) in other.ranges() {
+            self.insert(log, from, to);
+        }
     }
 
     /// Adds a half-open range of points, coalescing it with overlapping and adjacent ranges.
@@ -109,15 +109,18 @@ impl Pruned {
         if from >= to {
             return;
         }
+
         while let Some((&key, &end)) = self
             .0
             .range((log, 0)..=(log, to))
             .next_back()
             .filter(|(_, end)| **end >= from)
         {
-            (from, to) = (from.min(key.1), to.max(end));
+            from = from.min(key.1);
+            to = to.max(end);
             self.0.remove(&key);
         }
+
         self.0.insert((log, from), to);
     }
 
@@ -192,9 +195,12 @@ impl Pruned {
             .filter(|(begin, end)| begin < end)
             .chain([(to, to)])
         {
-            kept.extend((from < begin).then_some(SeqRange::new(from, begin)));
+            if from < begin {
+                kept.push(SeqRange::new(from, begin));
+            }
             from = end;
         }
+
         kept
     }
 }
@@ -207,27 +213,69 @@ mod tests {
 
     proptest! {
         #[test]
-        fn difference_keeps_exactly_the_other_points(sets in prop::array::uniform2(prop::collection::vec((0..60_u64, 0..9_u64), 0..8))) {
+        fn difference_keeps_exactly_the_other_points(
+            sets in prop::array::uniform2(prop::collection::vec((0..60_u64, 0..9_u64), 0..8)),
+        ) {
             let log = LogId([1; 16]);
-            let [one, other] = sets.map(|set| Pruned::from_iter(set.into_iter().map(|(from, length)| (log, from, from + length))));
+            let [one, other] = sets.map(|set| {
+                Pruned::from_iter(
+                    set.into_iter()
+                        .map(|(from, length)| (log, from, from + length)),
+                )
+            });
+
             let has = |set: &Pruned, point| set.range_containing(log, point).is_some();
             let expected = (0..70).filter(|point| has(&one, *point) && !has(&other, *point));
-            prop_assert_eq!(one.without(&other), Pruned::from_iter(expected.map(|point| (log, point, point + 1))));
+            prop_assert_eq!(
+                one.without(&other),
+                Pruned::from_iter(expected.map(|point| (log, point, point + 1)))
+            );
         }
 
         #[test]
-        fn ranges_form_order_independent_union(ranges in prop::collection::vec((0..40_u64, 0..9_u64), 0..12), from in 0..12_u64) {
+        fn ranges_form_order_independent_union(
+            ranges in prop::collection::vec((0..40_u64, 0..9_u64), 0..12),
+            from in 0..12_u64,
+        ) {
             let log = LogId([1; 16]);
-            let ranges = Vec::from_iter(ranges.into_iter().map(|(from, length)| (log, 128 * from, 128 * (from + length))));
-            let (mut forward, mut reverse) = (Pruned::default(), Pruned::default());
-            ranges.iter().for_each(|&(log, from, to)| forward.insert(log, from, to));
-            ranges.iter().rev().for_each(|&(log, from, to)| reverse.insert(log, from, to));
+            let ranges = Vec::from_iter(
+                ranges
+                    .into_iter()
+                    .map(|(from, length)| (log, 128 * from, 128 * (from + length))),
+            );
+            let mut forward = Pruned::default();
+            let mut reverse = Pruned::default();
+
+            for &(log, from, to) in &ranges {
+                forward.insert(log, from, to);
+            }
+
+            for &(log, from, to) in ranges.iter().rev() {
+                reverse.insert(log, from, to);
+            }
             prop_assert_eq!(&forward, &reverse);
-            let has = |seq, index| ranges.iter().any(|(_, from, to)| (*from..*to).contains(&point(seq, index)));
-            let kept = Vec::from_iter((from..13).filter(|seq| !(0..POINTS).all(|index| has(*seq, index))));
+
+            let has = |seq, index| {
+                ranges
+                    .iter()
+                    .any(|(_, from, to)| (*from..*to).contains(&point(seq, index)))
+            };
+            let kept =
+                Vec::from_iter((from..13).filter(|seq| !(0..POINTS).all(|index| has(*seq, index))));
             prop_assert_eq!(forward.next_kept(log, from), kept[0]);
-            prop_assert_eq!(Vec::from_iter(forward.kept(log, SeqRange::new(from, 13)).into_iter().flat_map(|kept| kept.from..kept.to)), kept);
-            prop_assert_eq!(forward.next_touched(log, from), (from..13).find(|seq| (0..POINTS).any(|index| has(*seq, index))));
+            prop_assert_eq!(
+                Vec::from_iter(
+                    forward
+                        .kept(log, SeqRange::new(from, 13))
+                        .into_iter()
+                        .flat_map(|kept| kept.from..kept.to)
+                ),
+                kept
+            );
+            prop_assert_eq!(
+                forward.next_touched(log, from),
+                (from..13).find(|seq| (0..POINTS).any(|index| has(*seq, index)))
+            );
         }
     }
 }

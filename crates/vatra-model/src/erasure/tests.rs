@@ -23,7 +23,8 @@ fn ua() -> MemberCode {
 /// Returns a charter with `epochs` epochs. Only the second one sets a retention period.
 fn charter(epochs: u64) -> Charter {
     let signed = |epoch: u64, previous| {
-        let (name, root) = ("CERT".to_owned(), secret(0).root_key());
+        let name = "CERT".to_owned();
+        let root = secret(0).root_key();
         let member = CharterMember {
             code: ua(),
             name,
@@ -32,6 +33,7 @@ fn charter(epochs: u64) -> Charter {
             sealing: SealingPublicKey::new([1; _]),
             addresses: vec![],
         };
+
         let epoch = CharterEpoch {
             epoch,
             previous,
@@ -51,13 +53,15 @@ fn charter(epochs: u64) -> Charter {
         signed.sign(&secret(0));
         signed
     };
+
     let mut charter =
         Charter::from_first_epoch(signed(1, [0; 32])).expect("signed by the only member");
-    (2..=epochs).for_each(|epoch| {
+    for epoch in 2..=epochs {
         charter
             .extend(signed(epoch, charter.hash()))
-            .expect("signed by the only member")
-    });
+            .expect("signed by the only member");
+    }
+
     charter
 }
 
@@ -75,7 +79,8 @@ fn revoke(charter: &mut Charter, key: NodeKey) {
 
 /// Signs entry `seq` of the log of node `node`.
 fn entry(node: u8, seq: u64, change: Vec<u8>) -> CheckedEntry {
-    let (log, prev) = (LogId([node; 16]), EntryHash([1; 32]));
+    let log = LogId([node; 16]);
+    let prev = EntryHash([1; 32]);
     let draft = EntryDraft {
         realm: Realm::OPS,
         log,
@@ -137,13 +142,8 @@ fn checkpoint(epoch: u64, log: LogId, seq: u64) -> Statement {
 #[test]
 fn grace_period_survives_charter_encoding() {
     let decoded = Charter::decode(&charter(3).encode()).expect("valid charter");
-    assert_eq!(
-        (
-            decoded.current().grace_ms(),
-            charter(2).current().grace_ms()
-        ),
-        (5_000, 604_800_000)
-    );
+    assert_eq!(decoded.current().grace_ms(), 5_000);
+    assert_eq!(charter(2).current().grace_ms(), 604_800_000);
 }
 
 #[test]
@@ -176,7 +176,8 @@ fn checkpoint_needs_known_epoch_with_retention() {
 
 #[test]
 fn immediate_deletion_needs_root_key_and_covers_only_named_erasures() {
-    let (mut ledger, charter) = (ErasureLedger::default(), charter(1));
+    let mut ledger = ErasureLedger::default();
+    let charter = charter(1);
     let (named, _) = apply(&mut ErasureLedger::default(), 1, 1, &erase(1..2), &charter);
     let (other, _) = apply(&mut ledger, 1, 2, &erase(2..3), &charter);
     let delete = |id, signed, key| Statement::DeleteNow {
@@ -189,6 +190,7 @@ fn immediate_deletion_needs_root_key_and_covers_only_named_erasures() {
             Some(InvalidStatement::Unauthorised)
         );
     }
+
     // The authorisation overtakes its erasure.
     apply(&mut ledger, 1, 5, &delete(named, named, 0), &charter);
     apply(&mut ledger, 1, 1, &erase(1..2), &charter);
@@ -200,7 +202,8 @@ fn immediate_deletion_needs_root_key_and_covers_only_named_erasures() {
 
 #[test]
 fn limits_apply_per_key_and_are_released_by_revocation() {
-    let (mut ledger, mut charter) = (ErasureLedger::default(), charter(1));
+    let mut ledger = ErasureLedger::default();
+    let mut charter = charter(1);
     let fill = |ledger: &mut ErasureLedger, node| {
         (1..=33)
             .map(|seq| apply(ledger, node, seq, &erase(0..512), &self::charter(1)).1)
@@ -220,7 +223,9 @@ fn limits_apply_per_key_and_are_released_by_revocation() {
         Some(InvalidStatement::Limit)
     );
 
-    (1..=4).for_each(|node| revoke(&mut charter, secret(node).node_key()));
+    for node in 1..=4 {
+        revoke(&mut charter, secret(node).node_key());
+    }
     ledger.apply_charter(&charter);
     assert_eq!(
         Vec::from_iter(ledger.for_member(ua()).erased.keys().copied()),
@@ -231,8 +236,10 @@ fn limits_apply_per_key_and_are_released_by_revocation() {
 
 #[test]
 fn pruned_statement_stays_in_effect_until_its_deletion() {
-    let (mut ledger, charter) = (ErasureLedger::default(), charter(2));
+    let mut ledger = ErasureLedger::default();
+    let charter = charter(2);
     apply(&mut ledger, 1, 1, &erase(1..2), &charter);
+
     let (id, _) = apply(
         &mut ledger,
         2,
@@ -241,6 +248,7 @@ fn pruned_statement_stays_in_effect_until_its_deletion() {
         &charter,
     );
     assert!(ledger.for_member(ua()).contains(&change(1)));
+
     ledger.update(&BTreeSet::from([id]), &BTreeSet::new());
     apply(&mut ledger, 1, 1, &erase(1..2), &charter);
     assert_eq!(ledger.statements(ua()).count(), 1);
@@ -254,18 +262,37 @@ proptest! {
         statements in prop::collection::vec((1..3_u8, 0..4_u64, 0..6_u64), 1..7),
         charter_at in 0..7_usize,
     ) {
-        let (old, mut new) = (charter(1), charter(3));
+        let old = charter(1);
+        let mut new = charter(3);
         revoke(&mut new, secret(2).node_key());
+
         let statements = Vec::from_iter((1..).zip(statements).map(|(at, (node, epoch, seq))| {
-            ((node, at), if epoch == 0 { erase(seq..seq + 1) } else { checkpoint(epoch, TARGET, seq) })
+            (
+                (node, at),
+                if epoch == 0 {
+                    erase(seq..seq + 1)
+                } else {
+                    checkpoint(epoch, TARGET, seq)
+                },
+            )
         }));
-        let (mut informed, mut lagging) = (ErasureLedger::default(), ErasureLedger::default());
+
+        let mut informed = ErasureLedger::default();
+        let mut lagging = ErasureLedger::default();
         for ((node, seq), statement) in &statements {
             apply(&mut informed, *node, *seq, statement, &new);
         }
+
         for (nth, ((node, seq), statement)) in statements.iter().rev().enumerate() {
-            apply(&mut lagging, *node, *seq, statement, if nth < charter_at { &old } else { &new });
+            apply(
+                &mut lagging,
+                *node,
+                *seq,
+                statement,
+                if nth < charter_at { &old } else { &new },
+            );
         }
+
         lagging.apply_charter(&new);
         prop_assert_eq!(lagging.for_member(ua()), informed.for_member(ua()));
         prop_assert_eq!(ErasureLedger::decode(&lagging.encode()), Ok(lagging));

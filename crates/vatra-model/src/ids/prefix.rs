@@ -144,6 +144,7 @@ mod tests {
         ] {
             assert!(bad.parse::<RecordPrefix>().is_err(), "{bad:?}");
         }
+
         assert!("0".repeat(33).parse::<RecordPrefix>().is_err());
     }
 
@@ -160,6 +161,7 @@ mod tests {
                 other.0[0] ^= 1;
                 prop_assert!(!prefix.matches(other));
             }
+
             prop_assert_eq!(text.parse::<RecordPrefix>().unwrap().full_id(), Some(id));
         }
     }

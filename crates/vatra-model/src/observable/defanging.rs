@@ -37,6 +37,7 @@ pub fn refang(text: &str) -> Cow<'_, str> {
     let Some(first) = (0..bytes.len()).find(ends_mark) else {
         return Cow::Borrowed(text);
     };
+
     let mut plain = String::with_capacity(text.len());
     plain.push_str(&text[..first]);
     for c in text[first..].chars() {
@@ -46,6 +47,7 @@ pub fn refang(text: &str) -> Cow<'_, str> {
             plain.replace_range(start.., meaning);
         }
     }
+
     Cow::Owned(plain)
 }
 
@@ -67,6 +69,7 @@ fn final_mark(text: &[u8]) -> Option<(usize, &'static str)> {
         }
         _ => return None,
     };
+
     BRACKETED.iter().find_map(|(mark, meaning)| {
         let start = start_of(inner, mark)?.checked_sub(1)?;
         (inner[start] == opening).then_some((start, *meaning))
@@ -90,6 +93,7 @@ pub fn defang(value: &Observable) -> String {
             let Ok(url) = Url::parse(&text) else {
                 return text;
             };
+
             let scheme = &url[..Position::BeforeUsername];
             let scheme = SCHEMES
                 .iter()

@@ -29,7 +29,8 @@ enum Shape {
 impl Shape {
     /// Looks up a type name, ignoring case, spaces, hyphens and underscores.
     fn of(name: &str) -> Option<Shape> {
-        let (mut folded, mut length) = ([0; TYPE_BYTES_MAX], 0);
+        let mut folded = [0; TYPE_BYTES_MAX];
+        let mut length = 0;
         for byte in name
             .bytes()
             .filter(|byte| !matches!(byte, b' ' | b'-' | b'_'))
@@ -37,6 +38,7 @@ impl Shape {
             *folded.get_mut(length)? = byte.to_ascii_lowercase();
             length += 1;
         }
+
         Some(match &folded[..length] {
             b"ip" | b"ipaddr" | b"ipaddress" | b"ipdst" | b"ipv4" | b"ipv4addr"
             | b"ipv4address" | b"ipv6" | b"ipv6addr" | b"ipv6address" | b"cidr" | b"network"
@@ -109,6 +111,7 @@ impl Shape {
             Shape::Resolution => "domain|ip".to_owned(),
             Shape::NamedFile(algorithm) => format!("filename|{}", algorithm.as_str()),
         };
+
         let value = match (second, port) {
             (Some(second), _) => format!("{first}|{second}"),
             (None, Some(port)) => format!("{first}|{port}"),
@@ -129,6 +132,7 @@ impl Shape {
             }
             ValueType::FileName => "a file name".to_owned(),
         };
+
         match self {
             Shape::Plain(expected) | Shape::Role(_, expected) => describe(expected),
             Shape::Endpoint(name, _) => format!("of the form {name}"),
@@ -214,15 +218,18 @@ impl Indicator {
                 })?),
                 name => Shape::of(name),
             };
+
             if let Some(shape) = shape {
                 let normal = shape.normalize(text);
                 let (kind, value) = normal
                     .ok_or_else(|| invalid(&shape.describe(), "correct the value or its type"))?;
-                (self.kind, self.value) = (kind, Some(value));
+                self.kind = kind;
+                self.value = Some(value);
             }
         } else if self.kind.is_empty() {
             self.kind = "stix".to_owned();
         }
+
         if self.iid.is_empty() {
             let content = self
                 .value
@@ -235,6 +242,7 @@ impl Indicator {
             );
             self.iid = hex::encode(&hash[..8]);
         }
+
         Ok(())
     }
 }
@@ -244,7 +252,8 @@ impl Indicator {
 /// If `may_be_stored` is set, an invalid indicator that has an id is kept, for the caller to compare with the alert.
 pub(crate) fn normalize_all(indicators: &mut Vec<Indicator>, may_be_stored: bool) -> CheckResult {
     check::count("indicators", indicators.len(), INDICATORS_TOTAL_MAX)?;
-    let (mut derived, mut duplicates) = (BTreeMap::new(), Vec::new());
+    let mut derived = BTreeMap::new();
+    let mut duplicates = Vec::new();
     for index in 0..indicators.len() {
         let field = || format!("indicators[{index}]");
         let has_id = !indicators[index].iid.is_empty();
@@ -253,6 +262,7 @@ pub(crate) fn normalize_all(indicators: &mut Vec<Indicator>, may_be_stored: bool
         {
             return Err(error.within(&field()));
         }
+
         let first = if has_id {
             index
         } else {
@@ -260,6 +270,7 @@ pub(crate) fn normalize_all(indicators: &mut Vec<Indicator>, may_be_stored: bool
                 .entry(indicators[index].iid.clone())
                 .or_insert(index)
         };
+
         if first != index {
             if indicators[first] != indicators[index] {
                 let problem =
@@ -273,6 +284,7 @@ pub(crate) fn normalize_all(indicators: &mut Vec<Indicator>, may_be_stored: bool
             duplicates.push(index);
         }
     }
+
     let mut indexes = 0..;
     indicators.retain(|_| {
         indexes

@@ -104,10 +104,8 @@ fn values_are_refanged_and_types_are_canonical() {
             json!({"type": given, "value": text})
         };
         let normal = publish(json!([item])).unwrap();
-        assert_eq!(
-            (normal[0].kind.as_str(), normal[0].value.as_deref()),
-            (kind, Some(value))
-        );
+        assert_eq!(normal[0].kind.as_str(), kind);
+        assert_eq!(normal[0].value.as_deref(), Some(value));
         assert_eq!(publish(json!(normal)).unwrap(), normal);
     }
 }
@@ -134,6 +132,7 @@ fn invalid_value_is_named() {
             error.field == "indicators[1].value" && error.problem.contains(value),
             "{error}"
         );
+
         let patch = json!({"indicators": {"add": [{"iid": "a", "type": kind, "value": value}]}});
         assert_eq!(
             AlertPatch::from_json(patch.to_string().as_bytes())
@@ -142,6 +141,7 @@ fn invalid_value_is_named() {
             "indicators[0].value"
         );
     }
+
     for value in [
         "203.0.113.999",
         "203.0.113.0/33",
@@ -155,6 +155,7 @@ fn invalid_value_is_named() {
             "{value}"
         );
     }
+
     assert_eq!(
         publish(json!([{"iid": "", "value": MD5}]))
             .unwrap_err()
@@ -184,10 +185,12 @@ fn stored_invalid_value_stays_visible_and_editable() {
     assert!(read_element::<Indicator>(r#"{"value":"bad.example"}"#).is_none());
     let alert = view(&json!({"indicators": [stored]}));
     assert!(AlertDraft::from_view(alert.clone()).check().is_ok());
+
     let replace = |list: Value| {
         AlertPatch::from_json(json!({"indicators": list}).to_string().as_bytes())?.into_ops(&alert)
     };
     assert_eq!(replace(json!([stored, {"value": MD5}])).unwrap().len(), 1);
+
     let new = json!({"iid": "b", "type": "ipv4-addr", "value": "203.0.113.999"});
     assert_eq!(
         replace(json!([stored, new])).unwrap_err().field,
@@ -202,23 +205,27 @@ fn stored_invalid_value_stays_visible_and_editable() {
 
 #[test]
 fn indicator_is_actionable_only_if_every_condition_holds() {
-    let (now, later) = ("2026-02-01T00:00:00Z", "2026-02-01T00:00:00.001Z");
+    let now = "2026-02-01T00:00:00Z";
+    let later = "2026-02-01T00:00:00.001Z";
     let is_actionable = |alert: Value, indicator: Value, for_exercise| {
         let indicator = serde_json::from_value(indicator).unwrap();
         view(&alert).is_actionable(&indicator, WallMs::parse(now).unwrap(), for_exercise)
     };
+
     let exercise = json!({"exercise": crate::exercise::Exercise::from_name("X").unwrap()});
     assert!(
         is_actionable(json!({}), json!({}), false)
             && is_actionable(exercise.clone(), json!({}), true)
     );
     assert!(!is_actionable(json!({}), json!({}), true));
+
     let open = json!({"expires": later, "handling": ["pap:green", "chatham-house"]});
     assert!(is_actionable(
         open,
         json!({"valid_from": now, "valid_until": later, "last_seen": now}),
         false
     ));
+
     for indicator in [
         json!({"to_ids": false}),
         json!({"valid_from": later}),
@@ -229,6 +236,7 @@ fn indicator_is_actionable_only_if_every_condition_holds() {
             "{indicator}"
         );
     }
+
     let handling =
         ["no-automated-action", "pap:amber", "pap:red"].map(|word| json!({"handling": [word]}));
     let ended = ["resolved", "superseded", "cancelled"].map(|word| json!({"status": word}));
@@ -266,15 +274,24 @@ proptest! {
     fn normalisation_is_idempotent_and_survives_defanging(text in value_text()) {
         let value = Observable::detect(&text).unwrap();
         prop_assert_eq!(Observable::detect(&value.to_string()), Some(value.clone()));
-        prop_assert_eq!(ValueType::of(value.type_name()).unwrap().parse(&text), Some(value.clone()));
+        prop_assert_eq!(
+            ValueType::of(value.type_name()).unwrap().parse(&text),
+            Some(value.clone())
+        );
         prop_assert_eq!(refang(&defang(&value)).into_owned(), value.to_string());
         prop_assert_eq!(value.host().is_some(), value.value_type() == ValueType::Url);
     }
 
     #[test]
-    fn refang_is_idempotent_and_parsing_never_panics(text in r"([\[\](){}.:/@|]|hxxp|dot|at|ї|1|\PC){0,24}") {
+    fn refang_is_idempotent_and_parsing_never_panics(
+        text in r"([\[\](){}.:/@|]|hxxp|dot|at|ї|1|\PC){0,24}",
+    ) {
         let plain = refang(&text);
         prop_assert_eq!(&refang(&plain), &plain);
-        let _ = Indicator { value: Some(text.clone()), ..Indicator::default() }.normalize();
+        let _ = Indicator {
+            value: Some(text.clone()),
+            ..Indicator::default()
+        }
+        .normalize();
     }
 }

@@ -107,6 +107,7 @@ impl Element for Reference {
                 "provide a url or an id for the reference",
             ));
         }
+
         check::optional(&self.source, |text| check::line("source", text))?;
         check::optional(&self.url, |text| check::url("url", text))?;
         check::optional(&self.id, |text| check::line("id", text))?;
@@ -232,6 +233,7 @@ impl Element for Indicator {
                 "provide a value or a pattern for the indicator",
             ));
         }
+
         check::optional(&self.value, |text| {
             check::text("value", text, PATTERN_BYTES_MAX)
         })?;
@@ -445,10 +447,8 @@ mod tests {
         let json = r#"{"url":"https://a.example","mood":"good"}"#;
         let (reference, newer) =
             read_element::<Reference>(json).expect("the known fields are valid");
-        assert_eq!(
-            (reference.key().as_str(), newer),
-            ("https://a.example", IsNewer::Yes)
-        );
+        assert_eq!(reference.key().as_str(), "https://a.example");
+        assert_eq!(newer, IsNewer::Yes);
         assert_eq!(read_element::<Reference>(r#"{"source":"x"}"#), None);
         assert_eq!(read_element::<Reference>("[1]"), None);
     }
@@ -467,8 +467,10 @@ mod tests {
             let mut fields = T::FIELDS.to_vec();
             fields.sort_unstable();
             assert_eq!(names, fields);
+
             element
         }
+
         assert_fields::<Reference>(r#"{"source":"a","url":"b","id":"c","hash":"d"}"#);
         assert_fields::<Indicator>(
             r#"{"iid":"a","type":"b","value":"c","pattern":"d","valid_from":"2026-01-01T00:00:00Z",

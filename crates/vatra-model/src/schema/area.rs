@@ -116,7 +116,8 @@ fn require(is_valid: bool, text: &str, expected: &str, remedy: &str) -> CheckRes
 
 fn point(text: &str) -> Option<(f64, f64)> {
     let (latitude, longitude) = text.split_once(',')?;
-    let (latitude, longitude) = (decimal(latitude)?, decimal(longitude)?);
+    let latitude = decimal(latitude)?;
+    let longitude = decimal(longitude)?;
     (latitude.abs() <= 90.0 && longitude.abs() <= 180.0).then_some((latitude, longitude))
 }
 
@@ -153,6 +154,7 @@ mod tests {
             draft(&json!([valid])).map(|draft| json!(draft.areas)),
             Ok(json!([valid]))
         );
+
         let long = format!("{}1,1", "1,1 ".repeat(SHAPE_BYTES_MAX / 4));
         for (field, value) in [
             ("codes", "UA"),

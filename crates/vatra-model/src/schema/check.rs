@@ -67,6 +67,7 @@ pub fn line(field: &str, text: &str) -> CheckResult {
     if text.trim().is_empty() {
         return Err(DraftError::new(field, "is empty", "provide a value"));
     }
+
     // A character takes at least one byte, so short strings do not need to be counted.
     let chars = if text.len() <= LINE_CHARS_MAX {
         0
@@ -77,6 +78,7 @@ pub fn line(field: &str, text: &str) -> CheckResult {
         let problem = format!("has {chars} characters, but the maximum is {LINE_CHARS_MAX}");
         return Err(DraftError::new(field, problem, "shorten it"));
     }
+
     if has_control(text, false) {
         return Err(DraftError::new(
             field,
@@ -97,6 +99,7 @@ pub fn text(field: &str, text: &str, bytes_max: usize) -> CheckResult {
             "shorten it or attach it as a file",
         ));
     }
+
     if has_control(text, true) {
         return Err(DraftError::new(
             field,
@@ -137,6 +140,7 @@ pub fn url(field: &str, text: &str) -> CheckResult {
             "use an absolute URL such as https://example.org/a",
         ));
     }
+
     Ok(())
 }
 
@@ -173,6 +177,7 @@ pub fn language(field: &str, text: &str) -> CheckResult {
     if is_well_formed {
         return Ok(());
     }
+
     let problem = format!("is not a language tag: {:?}", truncated(text));
     Err(DraftError::new(
         field,
@@ -205,6 +210,7 @@ pub fn hexadecimal(field: &str, text: &str, chars: usize) -> CheckResult {
     if text.len() == chars && text.bytes().all(hex) {
         return Ok(());
     }
+
     let problem = format!(
         "is not {chars} characters of 0-9 and a-f: {:?}",
         truncated(text)
@@ -300,6 +306,7 @@ mod tests {
             assert_eq!(language("lang", good), Ok(()));
             assert!(language("lang", bad).is_err(), "{bad}");
         }
+
         assert_eq!(url("url", "https://example.org/a?b=c"), Ok(()));
         for bad in ["example.org", "", "https://a b", ":x", "1a:x"] {
             assert!(url("url", bad).is_err(), "{bad}");

@@ -48,6 +48,7 @@ impl Element for Phone {
                 "use a format such as +380 44 281 88 25",
             ));
         }
+
         check::optional(&self.tz, |text| check::id("tz", text))?;
         check::optional(&self.comment, |text| check::line("comment", text))
     }
@@ -197,6 +198,7 @@ impl Element for Hours {
                 "specify at least one day",
             ));
         }
+
         check::count("days", self.days.len(), Day::ALL.len())?;
         time_of_day("from", &self.from)?;
         time_of_day("to", &self.to)
@@ -217,6 +219,7 @@ fn time_of_day(field: &str, text: &str) -> CheckResult {
         )),
         _ => None,
     };
+
     match parts {
         Some((0..=23, _) | (24, 0)) => Ok(()),
         _ => Err(DraftError::new(
@@ -301,6 +304,7 @@ mod tests {
             phone("+380442818825").key()
         );
         assert_eq!(phone("+380 44").check(), Ok(()));
+
         for bad in ["", "12", "call me", "+380\n44"] {
             assert!(phone(bad).check().is_err(), "{bad:?}");
         }
@@ -317,6 +321,7 @@ mod tests {
         for bad in ["24:01", "25:00", "8:00", "08:60", "0800", ""] {
             assert!(hours(bad).check().is_err(), "{bad:?}");
         }
+
         assert!(
             WeekHours(vec![hours("17:00"); HOURS_MAX + 1])
                 .check()

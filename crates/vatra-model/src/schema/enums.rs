@@ -536,6 +536,7 @@ mod tests {
         for sector in Sector::ALL {
             assert_eq!(sector.as_str().parse(), Ok(*sector));
         }
+
         let result = "loud"
             .parse::<Severity>()
             .map_err(|result| result.to_string());

@@ -226,6 +226,7 @@ impl Element for Sighting {
         if let Some(count) = &self.count {
             check::number("count", count, &0, &SIGHTING_COUNT_MAX)?;
         }
+
         if self.kind == Some(SightingKind::NotSeen) && self.count.is_some_and(|count| count > 0) {
             return Err(DraftError::new(
                 "count",
@@ -233,6 +234,7 @@ impl Element for Sighting {
                 "set it to 0 or omit it",
             ));
         }
+
         check_time_order("last_seen", self.first_seen, self.last_seen)
     }
 }

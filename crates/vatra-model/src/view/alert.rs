@@ -257,11 +257,13 @@ impl AlertView {
     #[must_use]
     pub fn all_parts(&self) -> Vec<PartRef> {
         let numbered = |(owner, counts): (&MemberCode, &Vec<Option<u32>>)| {
-            let (owner, counts) = (*owner, counts.clone());
+            let owner = *owner;
+            let counts = counts.clone();
             (1_u16..)
                 .zip(counts)
                 .map(move |(number, indicators)| (owner, number, indicators))
         };
+
         let to_ref = |(owner, number, count): (_, _, Option<u32>)| {
             let id = part_id(
                 PartName {

@@ -143,11 +143,10 @@ impl ContactView {
         contacts: impl Iterator<Item = &'a ContactView>,
         now: WallMs,
     ) -> Option<std::ops::Range<WallMs>> {
-        let (mut shifts, horizon) = (
-            Vec::from_iter(contacts.flat_map(|it| &it.shifts)),
-            now.plus(COVERAGE_MS),
-        );
+        let mut shifts = Vec::from_iter(contacts.flat_map(|it| &it.shifts));
+        let horizon = now.plus(COVERAGE_MS);
         shifts.sort_by_key(|shift| shift.from);
+
         let mut covered = now;
         for shift in &shifts {
             if shift.from > covered {
@@ -155,6 +154,7 @@ impl ContactView {
             }
             covered = covered.max(shift.to);
         }
+
         (covered < horizon && !shifts.is_empty()).then_some(covered..horizon)
     }
 

@@ -119,7 +119,9 @@ mod tests {
 
     proptest! {
         #[test]
-        fn digest_is_order_independent(mut items in proptest::collection::vec(any::<[u8; 32]>(), 0..8)) {
+        fn digest_is_order_independent(
+            mut items in proptest::collection::vec(any::<[u8; 32]>(), 0..8),
+        ) {
             let forwards = sum(&items);
             items.reverse();
             prop_assert_eq!(forwards, sum(&items));

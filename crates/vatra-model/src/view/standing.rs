@@ -33,7 +33,8 @@ impl View {
     /// `term` is the owner's term in which the record was created. The result depends on the charter instead of on the
     /// record's changes, so it does not affect the digest.
     pub fn apply_charter(&mut self, charter: &Charter, term: u16) {
-        let (owner, current) = (self.owner(), charter.current());
+        let owner = self.owner();
+        let current = charter.current();
         let status = if current.member(owner).is_some() {
             OwnerStatus::Observer
         } else {
@@ -43,8 +44,8 @@ impl View {
         match self {
             View::Alert(alert) if alert.status == AlertStatus::Active => {
                 if charter.is_orphaned(owner, term, &alert.writers) {
-                    (alert.status, alert.end_reason) =
-                        (AlertStatus::Cancelled, Some(EndReason::MemberRemoved));
+                    alert.status = AlertStatus::Cancelled;
+                    alert.end_reason = Some(EndReason::MemberRemoved);
                     alert.was_disputed = std::mem::take(&mut alert.cancel_disputed);
                 } else {
                     alert.owner_status = status;
@@ -52,8 +53,8 @@ impl View {
             }
             View::Contact(contact) if contact.status == ContactStatus::Active => {
                 if charter.is_orphaned(owner, term, &contact.writers) {
-                    (contact.status, contact.end_reason) =
-                        (ContactStatus::Left, Some(EndReason::MemberRemoved));
+                    contact.status = ContactStatus::Left;
+                    contact.end_reason = Some(EndReason::MemberRemoved);
                 } else {
                     contact.owner_status = status;
                 }
@@ -67,8 +68,9 @@ impl View {
         match self {
             View::Alert(alert) if alert.end_reason.is_some() || alert.owner_status.is_some() => {
                 let mut alert = alert.clone();
-                (alert.status, alert.end_reason, alert.owner_status) =
-                    (AlertStatus::Active, None, None);
+                alert.status = AlertStatus::Active;
+                alert.end_reason = None;
+                alert.owner_status = None;
                 alert.cancel_disputed |= std::mem::take(&mut alert.was_disputed);
                 Some(View::Alert(alert))
             }
@@ -76,8 +78,9 @@ impl View {
                 if contact.end_reason.is_some() || contact.owner_status.is_some() =>
             {
                 let mut contact = contact.clone();
-                (contact.status, contact.end_reason, contact.owner_status) =
-                    (ContactStatus::Active, None, None);
+                contact.status = ContactStatus::Active;
+                contact.end_reason = None;
+                contact.owner_status = None;
                 Some(View::Contact(contact))
             }
             _ => None,

@@ -214,21 +214,25 @@ impl Summary {
         bytes[0] = ((self.record_kind as u8) << 4) | self.tlp as u8;
         bytes[1] =
             (self.alert_kind.map_or(NO_ALERT_KIND, |kind| kind as u8) << 4) | self.severity as u8;
+
         let disputed = if self.cancel_disputed {
             FLAG_DISPUTED
         } else {
             0
         };
+
         let conflicts = if self.has_conflicts {
             FLAG_CONFLICTS
         } else {
             0
         };
+
         let expired = if self.is_expired { FLAG_EXPIRED } else { 0 };
         let sealed = if self.is_sealed { FLAG_SEALED } else { 0 };
         bytes[2] = ((self.status as u8) << 4) | sealed | disputed | conflicts | expired;
         bytes[3] = self.class.map_or(0, |class| class as u8 + 1)
             | if self.is_exercise { FLAG_EXERCISE } else { 0 };
+
         let Contents {
             has_indicators,
             has_vulnerabilities,
@@ -237,6 +241,7 @@ impl Summary {
             has_responses,
         } = self.contents;
         bytes[2] |= if has_responses { FLAG_RESPONSES } else { 0 };
+
         let contents = [
             has_indicators,
             has_vulnerabilities,
@@ -278,6 +283,7 @@ impl Summary {
             NO_ALERT_KIND => None,
             number => Some(*AlertKind::ALL.get(at(number))?),
         };
+
         let owner_len = owner.iter().position(|b| *b == 0).unwrap_or(owner.len());
         let [
             has_indicators,
@@ -369,6 +375,7 @@ mod tests {
             is_exercise: false,
         };
         assert_eq!(Summary::from_bytes(&summary.to_bytes()), Some(summary));
+
         let contact = Summary {
             record_kind: RecordKind::Contact,
             alert_kind: None,

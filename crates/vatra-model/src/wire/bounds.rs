@@ -103,6 +103,7 @@ fn check_entries(frame: &EntriesFrame) -> Result<(), MessageTooLarge> {
             log.certificate.len(),
         )?;
     }
+
     // Limit runs separately, because empty runs cost the receiver work but do not count as entries.
     check_limit("runs", FRAME_ENTRIES_MAX, frame.runs.len())?;
     check_limit(
@@ -110,6 +111,7 @@ fn check_entries(frame: &EntriesFrame) -> Result<(), MessageTooLarge> {
         FRAME_ENTRIES_MAX,
         frame.runs.iter().map(|run| run.entries.len()).sum(),
     )?;
+
     let entries = frame.runs.iter().flat_map(|run| &run.entries);
     check_limit(
         "changes in one entry",
@@ -163,6 +165,7 @@ mod tests {
             certificate: vec![0; certificate].into(),
             incarnation: Incarnation(1),
         };
+
         let entry = RunEntry {
             hlc: 0,
             class: 0,
@@ -172,12 +175,14 @@ mod tests {
             changes: vec![WireSlot::Erased([0; 32]); changes],
             changes_len: None,
         };
+
         let run = Run {
             log: LogId([0; 16]),
             first: 0,
             prev: EntryHash::ZERO,
             entries: vec![entry; entries],
         };
+
         Message::Entries(EntriesFrame {
             request: None,
             logs: vec![log; logs],
@@ -194,6 +199,7 @@ mod tests {
                 heads: vec![(log, 1, EntryHash::ZERO); logs],
             })
         };
+
         let have = move |logs| Message::Have {
             heights: vec![(log, 1); logs],
         };
@@ -203,6 +209,7 @@ mod tests {
                 signature: [0; 64],
             })
         };
+
         let charter = |bytes| Message::Charter {
             bytes: vec![0; bytes],
         };
@@ -212,6 +219,7 @@ mod tests {
                 certificate: vec![0; certificate].into(),
                 incarnation,
             };
+
             let signed = SignedHeader {
                 header: [0; HEADER_LEN],
                 signature: [0; 64],
@@ -222,8 +230,11 @@ mod tests {
                 second: signed,
             }))
         };
+
         let list = move |strays| {
-            let (trunk, head, items) = (None, EntryHash::ZERO, vec![(1, EntryHash::ZERO); strays]);
+            let trunk = None;
+            let head = EntryHash::ZERO;
+            let items = vec![(1, EntryHash::ZERO); strays];
             Message::StrayList(StrayList {
                 log,
                 fork_point: 0,
@@ -233,12 +244,14 @@ mod tests {
                 items,
             })
         };
+
         let strays = move |strays| Message::WantStrays {
             request: 1,
             log,
             items: vec![(1, EntryHash::ZERO); strays],
         };
         type Case = (&'static str, usize, Box<dyn Fn(usize) -> Message>);
+
         let cases: Vec<Case> = vec![
             (
                 "certificate bytes",

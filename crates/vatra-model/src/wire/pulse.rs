@@ -100,10 +100,13 @@ mod tests {
             heights: vec![(LogId([7; 16]), 8)],
             ahead: vec![(LogId([7; 16]), 10)],
         };
+
         let signed = SignedPulse::sign(&pulse, &secret);
         let key = Public::new(&secret.node_key().0).expect("valid key");
         assert_eq!(signed.node(), Ok(pulse.node));
-        assert_eq!((signed.pulse(), signed.verify(&key)), (Ok(pulse), Ok(())));
+        assert_eq!(signed.pulse(), Ok(pulse));
+        assert_eq!(signed.verify(&key), Ok(()));
+
         let beacon = SignedBeacon {
             body: signed.body.clone(),
             signature: signed.signature,
@@ -112,6 +115,7 @@ mod tests {
             beacon.verify(&key).is_err(),
             "a pulse must not verify as a beacon"
         );
+
         let mut other = signed;
         other.body[0] ^= 1;
         assert!(other.verify(&key).is_err());

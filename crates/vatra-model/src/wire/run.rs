@@ -98,7 +98,9 @@ impl Run {
     pub fn of(entries: &[&Entry]) -> Option<Run> {
         let (first, others) = entries.split_first()?;
         let mut run = Run::from_first(first);
-        others.iter().for_each(|entry| run.push(entry));
+        for entry in others.iter() {
+            run.push(entry);
+        }
         Some(run)
     }
 
@@ -135,6 +137,7 @@ impl Run {
             seq: Seq(self.first),
             prev: self.prev,
         };
+
         let mut entries: Vec<Arc<CheckedEntry>> = Vec::with_capacity(self.entries.len());
         for run_entry in self.entries {
             if let Some(last) = entries.last() {
@@ -142,6 +145,7 @@ impl Run {
                     .after(last.hash())
                     .map_err(|source| (position.seq, source))?;
             }
+
             let reject = |source: EntryError| (position.seq, source);
             let (entry, compressed) = run_entry.rebuild(position, budget_bytes).map_err(reject)?;
             entries.push(Arc::new(
@@ -151,12 +155,14 @@ impl Run {
                     .decoded_from(compressed),
             ));
         }
+
         if !entries.is_empty() {
             position
                 .seq
                 .next()
                 .ok_or((position.seq, EntryError::Length))?;
         }
+
         Ok(entries)
     }
 }
@@ -221,10 +227,12 @@ impl RunEntry {
                 None,
             ),
         };
+
         let (realm, key) = self
             .sealed
             .map_or((Realm::OPS, None), |(realm, key)| (realm, Some(key)));
-        let (hlc, expires_hours) = (Hlc(self.hlc), self.expires_hours);
+        let hlc = Hlc(self.hlc);
+        let expires_hours = self.expires_hours;
         let draft = EntryDraft {
             realm,
             log,
@@ -235,6 +243,7 @@ impl RunEntry {
             expires_hours,
             key,
         };
+
         let header = draft.header_for(&changes);
         let header = EntryHeader {
             changes_len: self.changes_len.unwrap_or(header.changes_len),
@@ -279,6 +288,7 @@ mod tests {
             prev = entry.hash();
             entries.push(entry.into_entry());
         }
+
         entries
     }
 
@@ -327,6 +337,7 @@ mod tests {
             }
             _ => run.log.0[0] ^= 1,
         }
+
         run
     }
 
@@ -352,7 +363,8 @@ mod tests {
             vec![vec![1; 20_000], b"secret".to_vec()],
             vec![vec![2; 20_000], b"secret".to_vec()],
         ]);
-        let (encoded, mut packer) = (entries[0].encode_changes(), crate::pack::Packer::new());
+        let encoded = entries[0].encode_changes();
+        let mut packer = crate::pack::Packer::new();
         let check = |compressed: &CompressedChanges, mut budget_bytes: usize| {
             let mut frame = EntriesFrame {
                 request: None,
@@ -360,12 +372,14 @@ mod tests {
                 runs: vec![Run::from_first(&entries[0])],
             };
             frame.use_compressed(&entries[0], compressed);
+
             let run: Run =
                 codec::decode(&codec::encode(&frame.runs[0]), "a run").expect("valid encoding");
             run.check(&key, &mut budget_bytes)
                 .map(|mut entries| entries.remove(0))
                 .map_err(|(_, error)| error)
         };
+
         let foreign = [
             &[1],
             &zstd::bulk::compress(&encoded, -5).expect("valid level")[..],
@@ -373,19 +387,19 @@ mod tests {
         .concat();
         let compressed = CompressedChanges::from_packed(&foreign).expect("large and compressible");
         let received = check(&compressed, encoded.len()).expect("valid entry");
-        assert_eq!(
-            (received.entry(), received.compressed_changes()),
-            (&entries[0], Some(&compressed))
-        );
+        assert_eq!(received.entry(), &entries[0]);
+        assert_eq!(received.compressed_changes(), Some(&compressed));
         assert_eq!(
             check(&compressed, encoded.len() - 1),
             Err(EntryError::Compression)
         );
+
         let other = CompressedChanges::of(&entries[1]).expect("large and compressible");
         assert!(matches!(
             check(&other, usize::MAX),
             Err(EntryError::Verify(_))
         ));
+
         let skippable_frame = [0x50, 0x2a, 0x4d, 0x18, 0, 0, 0, 0];
         assert_eq!(
             CompressedChanges::from_packed(&[&foreign[..], &skippable_frame].concat()),
@@ -408,13 +422,17 @@ mod tests {
     fn realm_and_key_are_signed_and_validated() {
         let secret = Secret::from_seed(&[1; 32]);
         let public = Public::new(&secret.node_key().0).expect("valid key");
-        let (exercise, id) = (Realm([9; 8]), crate::KeyId([1; 16]));
+        let exercise = Realm([9; 8]);
+        let id = crate::KeyId([1; 16]);
         let run = |realm, announced: Option<u64>| {
             let key = announced.map(|seq| KeyRef {
                 id,
                 announced: Seq(seq),
             });
-            let (log, prev, class) = (LogId([3; 16]), EntryHash([1; 32]), Class::Bulk);
+
+            let log = LogId([3; 16]);
+            let prev = EntryHash([1; 32]);
+            let class = Class::Bulk;
             let draft = EntryDraft {
                 realm,
                 log,
@@ -425,12 +443,14 @@ mod tests {
                 expires_hours: 0,
                 key,
             };
+
             Run::from_first(
                 Entry::sign(&draft, vec![vec![1]], &secret)
                     .expect("small")
                     .entry(),
             )
         };
+
         assert!(
             run(exercise, Some(1)).check(&public, &mut 0).is_ok()
                 && run(exercise, Some(5)).check(&public, &mut 0).is_ok()
@@ -439,12 +459,14 @@ mod tests {
             run(exercise, None).check(&public, &mut 0).is_err(),
             "an exercise entry must be sealed"
         );
+
         for announced in [0, 6] {
             assert_eq!(
                 run(Realm::OPS, Some(announced)).check(&public, &mut 0),
                 Err((Seq(5), EntryError::Key))
             );
         }
+
         let mut moved = run(exercise, Some(1));
         moved.entries[0].sealed = Some((
             Realm::OPS,

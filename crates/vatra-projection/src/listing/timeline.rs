@@ -111,6 +111,7 @@ impl Timeline {
             // The certificate may be younger than the store, because keys are rotated.
             self.not_before = self.not_before.min(at);
         }
+
         self.clock = self.clock.max(at);
         let distance = position.0.saturating_sub(self.position);
         self.position = position.0;
@@ -119,10 +120,12 @@ impl Timeline {
 
     /// Withdraws every date after `now`. Returns the last position whose withdrawn date may have been served, if any.
     pub(super) fn withdraw_after(&mut self, now: WallMs, served: WallMs) -> Option<Position> {
-        self.withdrawn
-            .values_mut()
-            .for_each(|range| range.resume = range.resume.min(now));
-        let (may_have_forgotten, mut served_to) = (self.assigned.len() == RANGES_MAX, None);
+        for range in self.withdrawn.values_mut() {
+            range.resume = range.resume.min(now);
+        }
+
+        let may_have_forgotten = self.assigned.len() == RANGES_MAX;
+        let mut served_to = None;
         while let Some((first, last, position)) = self
             .assigned
             .back()
@@ -138,24 +141,31 @@ impl Timeline {
             if range.first <= served || (may_have_forgotten && self.assigned.is_empty()) {
                 served_to = served_to.or(Some(Position(position)));
             }
+
             if first <= now {
                 self.assigned.push_back((first, now, position));
             }
         }
+
         while self.withdrawn.len() > RANGES_MAX {
             self.withdrawn.pop_first();
         }
+
         if self.corrections.0.len() == CORRECTIONS_MAX {
             self.corrections.0.pop_front();
         }
+
         self.corrections.0.push_back(Correction {
             after: Position(self.position),
             to: now,
             served,
         });
-        (self.clock, self.date) = (now, now);
+        self.clock = now;
+        self.date = now;
+
         // A version that stayed ahead after an earlier correction is in no range of assigned dates any more.
         self.served_to = self.served_to.max(served_to);
+
         if served > now {
             self.served_to
         } else {
@@ -182,9 +192,11 @@ impl Timeline {
         while let Some((last, _)) = self.withdrawn_range(date) {
             date = last.plus(1);
         }
+
         match self.assigned.back_mut() {
             Some((_, last, position)) if date <= last.plus(1) => {
-                (*last, *position) = (date, self.position)
+                *last = date;
+                *position = self.position;
             }
             _ => {
                 if self.assigned.len() == RANGES_MAX {
@@ -193,6 +205,7 @@ impl Timeline {
                 self.assigned.push_back((date, date, self.position));
             }
         }
+
         self.date = date;
         date
     }

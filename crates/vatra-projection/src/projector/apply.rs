@@ -31,18 +31,21 @@ impl Projector {
         if round.is_hidden(&decoded, index) {
             return round.mark_grace_period(&decoded, index, true);
         }
+
         if let Some(create) = prepared.filter(|create| round.is_unaffected(create)) {
             round
                 .out
                 .commit
                 .index
                 .extend(create.follow_up.map(|copy| (copy.key(), Some(Vec::new()))));
+
             let set_view = |state: &mut RecordState, round: &mut Round<'_>| {
                 state.set_rendered_view(round, create.record, create.view)
             };
             create_record(round, entry_index, index, create.record, set_view);
             return Ok(());
         }
+
         let Ok(change) = decoded.change(index) else {
             // The entry is still stored and relayed. Every node that decodes the change quarantines it.
             let reason = if decoded.is_sealed() {
@@ -53,22 +56,26 @@ impl Projector {
             round.quarantine(&decoded, index, reason);
             return Ok(());
         };
+
         if let Change::Tombstone(tombstone) = change {
             round.add_tombstone(&decoded, index, tombstone);
             return Ok(());
         }
+
         let Some(record) = record_of(&change, &decoded) else {
             self.metrics
                 .newer
                 .inc_by(u64::from(matches!(change, Change::Unknown { .. })));
             return Ok(());
         };
+
         inject_faults(&change);
         round
             .out
             .commit
             .index
             .extend(FollowUp::of_copy(record, &change).map(|copy| (copy.key(), Some(Vec::new()))));
+
         match self.apply_or_create(round, entry_index, index, record, &change) {
             Err(error) if !error.is_io() => {
                 // The stored record is corrupt. Defer the change, so that it does not block the rest of the log.
@@ -104,6 +111,7 @@ impl Projector {
                 return Ok(());
             }
         }
+
         self.apply(round, entry_index, index, record, change)
     }
 
@@ -126,6 +134,7 @@ impl Projector {
             section: section_of(change),
             id: decoded.change_id(index),
         };
+
         let result = match record.missing_dependency(authored) {
             Some(dependency) => {
                 state.add_pending(record_id, dependency, pending());
@@ -151,6 +160,7 @@ impl Projector {
                 }
             },
         };
+
         round.records.insert(record_id, state);
         result
     }
@@ -166,12 +176,14 @@ impl Projector {
         pending: PendingChange,
         change: Option<&Change>,
     ) -> Result<()> {
-        (state.is_edited, state.is_changed) = (true, true);
+        state.is_edited = true;
+        state.is_changed = true;
         let Some(mut view) = state.record.as_ref().and_then(Record::view) else {
             state.hide(round);
             state.add_pending(record_id, MissingDependency::Create, pending);
             return Ok(());
         };
+
         let unblocked = if state.may_have_pending() {
             let dependencies = vec![
                 MissingDependency::Change(pending.id),
@@ -181,6 +193,7 @@ impl Projector {
         } else {
             Vec::new()
         };
+
         if !unblocked.is_empty() {
             view = state
                 .record
@@ -188,6 +201,7 @@ impl Projector {
                 .and_then(Record::view)
                 .context("record lost its view after pending changes were applied")?;
         }
+
         let was_visible = state.digest_item.is_some();
         let payload = state.set_view(round, record_id, &view);
         let event_type = match (was_visible, change) {
@@ -202,6 +216,7 @@ impl Projector {
             event_type,
             payload.clone(),
         );
+
         if change.is_none() {
             round.out.positions.remove(&(
                 pending.entry.stored,
@@ -209,6 +224,7 @@ impl Projector {
                 pending.index,
             ));
         }
+
         state.id.latest = position;
         if !was_visible {
             round.out.hidden.retain(|hidden| *hidden != record_id);
@@ -218,6 +234,7 @@ impl Projector {
             }
             increment_count(&mut round.out.state, view.kind());
         }
+
         state.emit_unblocked(
             round,
             record_id,
@@ -252,8 +269,11 @@ fn create_record(
     let kind = payload.now.expect("a new record is visible").record_kind;
     let decoded = round.entries[entry_index].clone();
     let position = round.emit(&decoded, index, record, created_type(kind), payload);
+
     increment_count(&mut round.out.state, kind);
-    (state.id.created, state.id.latest) = (position, position);
-    (state.fresh, state.is_changed) = (Some((entry_index, index)), true);
+    state.id.created = position;
+    state.id.latest = position;
+    state.fresh = Some((entry_index, index));
+    state.is_changed = true;
     round.records.insert(record, state);
 }

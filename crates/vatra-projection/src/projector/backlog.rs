@@ -21,7 +21,8 @@ impl Projector {
         record: RecordId,
         mut dependencies: Vec<MissingDependency>,
     ) -> Result<Vec<UnblockedChange>> {
-        let (at, current_entry) = (self.current_change, round.out.hashes.last().copied());
+        let at = self.current_change;
+        let current_entry = round.out.hashes.last().copied();
         let mut unblocked = Vec::new();
         while let Some(dependency) = dependencies.pop() {
             let capacity = CHUNK_UNBLOCKED_MAX.saturating_sub(round.unblocked);
@@ -32,6 +33,7 @@ impl Projector {
                     has_more = true;
                     break;
                 }
+
                 let Some(pending) = pending.map_or_else(
                     || self.read_pending(round, record, location),
                     |p| Ok(Some(p)),
@@ -39,22 +41,26 @@ impl Projector {
                 else {
                     continue;
                 };
+
                 round.unblocked += 1;
                 if let Some(done) = self.apply_pending(round, state, record, key, pending) {
                     dependencies.push(MissingDependency::Change(done.pending.id));
                     unblocked.push(done);
                 }
             }
+
             // Requeue only after progress or for lack of capacity. Retrying unreadable rows would loop forever.
             if has_more && (capacity == 0 || round.unblocked > before) {
                 round.out.backlog.insert((record, dependency), true);
             }
         }
+
         // Applying pending changes overwrote the crash marker. Point it back at the entry being projected.
         self.current_change = at;
         if let Some(entry) = current_entry {
             self.crash_marker.begin(entry);
         }
+
         unblocked.sort_by_key(|done| (done.pending.entry.entry.header.hlc, done.pending.id));
         Ok(unblocked)
     }
@@ -102,11 +108,13 @@ impl Projector {
         {
             return None;
         }
+
         let change = pending.entry.change(pending.index).ok();
         let (Some(change), false) = (change, round.skipped.contains(&at)) else {
             round.quarantine(&pending.entry, pending.index, Reason::Panicked);
             return None;
         };
+
         self.crash_marker.begin(pending.entry.hash);
         inject_faults(&change);
         let record = state.record.as_mut().expect("record should be loaded");
@@ -115,7 +123,9 @@ impl Projector {
             state.add_pending(record_id, dependency, pending);
             return None;
         }
+
         state.is_edited = true;
+
         match record.apply(authored) {
             ApplyOutcome::Rejected(reason) => {
                 round.quarantine(&pending.entry, pending.index, Reason::Rejected(reason));
@@ -140,6 +150,7 @@ impl Projector {
             if round.unblocked >= CHUNK_UNBLOCKED_MAX {
                 break;
             }
+
             round.out.backlog.insert((record, dependency), false);
             if let Err(error) = self.process_backlog_one(round, record, dependency) {
                 if error.is_io() {
@@ -148,6 +159,7 @@ impl Projector {
                 tracing::error!(%record, error = format!("{error:#}"), "failed to apply pending changes");
             }
         }
+
         self.current_change = None;
         Ok(())
     }
@@ -181,6 +193,7 @@ impl Projector {
                     }
                 }),
         };
+
         round.records.insert(record, state);
         result
     }
@@ -225,6 +238,7 @@ impl RecordState {
             );
             has_more = more;
         }
+
         Ok((rows, has_more))
     }
 }

@@ -48,17 +48,20 @@ impl DepartureScan {
             Err(ReadError::Corrupt(_)) => None,
             done => done?,
         };
+
         let members = charter
             .epochs()
             .iter()
             .flat_map(|signed| &signed.epoch().members)
             .map(|member| member.code);
         let mut owners = BTreeSet::from_iter(members);
+
         // A rival epoch can undo a removal, so all members are examined if the last scan was for such an epoch.
         let is_undone = done
             .as_ref()
             .is_some_and(|done| charter.epochs().iter().all(|epoch| epoch.hash() != **done));
         owners.retain(|member| is_undone || charter.has_ever_left(*member));
+
         let is_due = !owners.is_empty() && done.is_none_or(|done| done != charter.hash());
         Ok(is_due.then(|| DepartureScan {
             epoch: charter.hash(),
@@ -75,8 +78,10 @@ impl Projector {
         let Some(mut scan) = self.removal_work.departures.clone() else {
             return Ok(());
         };
+
         let page = round.snapshot.stream_after(scan.after, ROWS_MAX)?;
-        let (mut examined, mut has_more) = (BTreeSet::new(), page.has_more);
+        let mut examined = BTreeSet::new();
+        let mut has_more = page.has_more;
         let mut last = page.last;
         for row in page
             .rows
@@ -86,6 +91,7 @@ impl Projector {
             let summary =
                 Summary::from_bytes(&row.summary).filter(|_| !crate::sealed::is_masked(&row));
             scan.has_skipped |= summary.is_none();
+
             let is_create = matches!(
                 event_type(row.kind),
                 Some(EventType::AlertCreated | EventType::ContactCreated)
@@ -93,6 +99,7 @@ impl Projector {
             if !is_create || summary.is_none_or(|summary| !scan.owners.contains(&summary.owner)) {
                 continue;
             }
+
             if examined.insert(row.record) {
                 match self.emit_departure_notice(round, &row) {
                     Err(error) if !error.is_io() => {
@@ -103,11 +110,14 @@ impl Projector {
                     result => result?,
                 }
             }
+
             if examined.len() >= RECORDS_MAX || round.is_full() {
-                (last, has_more) = (Some(row.position), true);
+                last = Some(row.position);
+                has_more = true;
                 break;
             }
         }
+
         if !has_more && !scan.has_skipped {
             round
                 .out
@@ -115,6 +125,7 @@ impl Projector {
                 .index
                 .push((DONE_KEY.to_vec(), Some(scan.epoch.to_vec())));
         }
+
         round.out.departures = Some(
             last.filter(|_| has_more)
                 .map(|after| DepartureScan { after, ..scan }),
@@ -128,10 +139,12 @@ impl Projector {
         round: &mut Round<'_>,
         created: &StreamRow,
     ) -> Result<()> {
-        let (snapshot, record) = (&round.snapshot, created.record);
+        let snapshot = &round.snapshot;
+        let record = created.record;
         let Some(view) = self.views.view(snapshot, record)? else {
             return Ok(());
         };
+
         let latest = all_positions(snapshot, record)?
             .pop()
             .unwrap_or(created.position);
@@ -153,12 +166,14 @@ impl Projector {
                 .stream_row(latest)?
                 .with_context(|| format!("stream row {latest} is missing"))?,
         };
+
         let before = Summary::from_bytes(&self.views.origins.unmasked(latest).summary);
         let before = before.context("stream row has a corrupt summary")?;
         let now = expiry::summary(&view, round.watermark);
         if (before.status, before.text_hash) == (now.status, now.text_hash) {
             return Ok(());
         }
+
         let has_ended =
             before.status == AlertStatus::Active && now.status == AlertStatus::Cancelled;
         let event_type = match (now.record_kind, has_ended) {
@@ -167,6 +182,7 @@ impl Projector {
             (_, true) => EventType::AlertCancelled,
             (_, false) => EventType::AlertUpdated,
         };
+
         let row = StreamRow {
             position: round.next,
             kind: event_kind(event_type) | StreamRow::NOTICE,
@@ -178,6 +194,7 @@ impl Projector {
         let Some(event) = self.views.event(snapshot, &row, round.watermark)? else {
             return Ok(());
         };
+
         if noticed.is_some() || self.views.origins.charter_if_left(now.owner).is_some() {
             round
                 .out
@@ -185,6 +202,7 @@ impl Projector {
                 .index
                 .push((key, Some(row.position.0.to_be_bytes().to_vec())));
         }
+
         round.next = Position(round.next.0 + 1);
         round.bytes += event.view.len();
         round.out.events.push(event);

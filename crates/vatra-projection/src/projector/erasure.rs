@@ -94,6 +94,7 @@ impl Projector {
                 if Arc::ptr_eq(previous, current) {
                     continue;
                 }
+
                 let erased = current
                     .erased_from(*log, Seq(0))
                     .filter(|(change, _)| !previous.erased.contains_key(change));
@@ -103,6 +104,7 @@ impl Projector {
                         .enumerate()
                         .map(|(nth, seq)| ErasureStep::Erase(nth, *log, seq)),
                 );
+
                 if current
                     .pruned
                     .ranges_from(*log, 0)
@@ -116,6 +118,7 @@ impl Projector {
                 }
             }
         }
+
         if self.has_removal_work() {
             self.removal_work
                 .erasure
@@ -151,11 +154,13 @@ impl Projector {
         if let Some(ledger) = &projected.erasure_ledger {
             self.apply_statements(ledger.clone());
         }
+
         if let Some(progress) = &projected.deletion_progress {
             self.views.origins.set_deletion_progress(progress.clone());
             // Refetched entries replace incomplete copies.
             self.views.clear_entry_cache();
         }
+
         if let Some((done, next)) = projected.erasure_step {
             self.removal_work.erasure.remove(&done);
             self.removal_work.erasure.extend(next);
@@ -185,7 +190,9 @@ impl Projector {
             .erasure
             .first()
             .context("no erasure or pruning work remains")?;
-        let (batch, skipped) = (Batch::default(), BTreeSet::new());
+
+        let batch = Batch::default();
+        let skipped = BTreeSet::new();
         let mut round = Round::new(
             self.views.clone(),
             self.views.reader.snapshot()?,
@@ -196,8 +203,10 @@ impl Projector {
             &self.state,
             &skipped,
         );
-        (round.now, round.watermark) = (now, self.expiry.watermark);
+        round.now = now;
+        round.watermark = self.expiry.watermark;
         round.ledger = self.views.origins.erasure_ledger();
+
         let mut work = ErasureRound {
             round,
             records: BTreeSet::new(),
@@ -213,6 +222,7 @@ impl Projector {
                 .map(|from| ErasureStep::Prune(log, from)),
             ErasureStep::Sweep(after) => self.sweep(&mut work, after)?.map(ErasureStep::Sweep),
         };
+
         let ErasureRound {
             mut round,
             garbage,
@@ -222,6 +232,7 @@ impl Projector {
         round.parts.retain(|alert, _| !records.contains(alert));
         self.emit_part_notices(&mut round)?;
         round.out.erasure_step = Some((step, rest));
+
         if garbage > 0 {
             let sum = crate::rows::garbage(&self.views.reader)?.saturating_add(garbage);
             round
@@ -230,6 +241,7 @@ impl Projector {
                 .meta
                 .push((MetaKey::GARBAGE, codec::encode(&sum)));
         }
+
         if round.out.commit.is_empty() && round.records.is_empty() {
             Ok(round.out)
         } else {
@@ -269,11 +281,14 @@ impl Projector {
                 }
                 return Ok(None);
             };
+
             if dropped.touches(log, seq) && !self.drop_at(work, log, seq)? {
                 return Ok(Some(seq.0));
             }
+
             from = seq.0.saturating_add(1);
         }
+
         Ok(Some(from))
     }
 
@@ -292,6 +307,7 @@ impl Projector {
             }
             round.out.commit.deleted.entries.push((log, row.seq));
         }
+
         let is_done = !page.has_more || page.rows.is_empty();
         round.out.commit.deleted.logs.extend(is_done.then_some(log));
         Ok(is_done)
@@ -303,6 +319,7 @@ impl Projector {
     fn drop_at(&mut self, work: &mut ErasureRound<'_>, log: LogId, seq: Seq) -> Result<bool> {
         let origin = self.views.origins.get(&log).context("unknown log")?;
         let deleted = work.round.ledger.deleted(origin.member).clone();
+
         // Keep these entries: nodes compare a fork by the headers from the end of its trunk onwards.
         let is_forked = self
             .views
@@ -311,6 +328,7 @@ impl Projector {
             .get(&log)
             .is_some_and(|fork_seq| seq.0.saturating_add(1) >= *fork_seq);
         let mut is_deleted = !is_forked && deleted.pruned.has_entry(log, seq.0);
+
         // If an entry is corrupt, the sweep finds its rows.
         for decoded in self.views.branches(&work.round.snapshot, log, seq)? {
             if decoded.entry.header.is_announcement() {
@@ -318,7 +336,9 @@ impl Projector {
                 is_deleted = false;
                 continue;
             }
-            let (mut entry, mut garbage) = (decoded.entry.clone(), 0_u64);
+
+            let mut entry = decoded.entry.clone();
+            let mut garbage = 0_u64;
             for (index, slot) in (0..)
                 .zip(&mut entry.changes)
                 .filter(|(_, slot)| slot.bytes().is_some())
@@ -330,10 +350,12 @@ impl Projector {
                 if work.records.len() >= STEP_ITEMS_MAX {
                     return Ok(false);
                 }
+
                 let hidden = decoded.change(index).ok();
                 if let Some(Change::Tombstone(tombstone)) = &hidden {
                     work.round.review_tombstones(tombstone.record);
                 }
+
                 if let Some(record) = hidden.and_then(|change| record_of(&change, &decoded)) {
                     let is_erased = work
                         .round
@@ -343,11 +365,13 @@ impl Projector {
                         .contains_key(&change);
                     self.drop_from(work, record, is_erased)?;
                 }
+
                 let is_due = deleted.contains(&change);
                 work.round.mark_grace_period(&decoded, index, !is_due)?;
                 if !is_due {
                     continue;
                 }
+
                 slot.erase();
                 garbage = if deleted.erased.contains_key(&change) {
                     u64::MAX
@@ -355,7 +379,9 @@ impl Projector {
                     garbage.saturating_add(1)
                 };
             }
+
             work.garbage = work.garbage.saturating_add(garbage);
+
             if is_deleted {
                 self.delete_sealing_rows(&mut work.round, &decoded);
             } else if garbage > 0 {
@@ -366,9 +392,11 @@ impl Projector {
                 });
             }
         }
+
         if is_deleted {
             work.round.out.commit.deleted.entries.push((log, seq));
         }
+
         Ok(true)
     }
 
@@ -382,6 +410,7 @@ impl Projector {
         if work.records.contains(&record) {
             return Ok(());
         }
+
         let rebuilt = catch_unwind(AssertUnwindSafe(|| {
             self.rebuild_without_dropped(&work.round.snapshot, &work.round.ledger, record)
         }));
@@ -412,6 +441,7 @@ impl Projector {
                 self.views.reader.report_inconsistency();
             }
         }
+
         Ok(())
     }
 
@@ -420,6 +450,7 @@ impl Projector {
         if !work.residues.insert(alert) {
             return Ok(());
         }
+
         let row = catch_unwind(AssertUnwindSafe(|| {
             self.views.residue_row(&work.round.snapshot, alert)
         }));
@@ -437,6 +468,7 @@ impl Projector {
                 tracing::error!(%alert, error = format!("{error:#}"), "feeds cannot withdraw an erased alert")
             }
         }
+
         Ok(())
     }
 
@@ -450,12 +482,16 @@ impl Projector {
         let Some(id) = snapshot.id(record)? else {
             return Ok(None);
         };
+
         let is_dropped = |entry: &DecodedEntry, index| {
             ledger
                 .for_member(entry.origin.member)
                 .contains(&entry.change_ref(index))
         };
-        let (mut rows, mut dropped_pending, mut has_pending) = (Vec::new(), Vec::new(), false);
+
+        let mut rows = Vec::new();
+        let mut dropped_pending = Vec::new();
+        let mut has_pending = false;
         for position in all_positions(snapshot, record)? {
             let row = snapshot
                 .stream_row(position)?
@@ -466,6 +502,7 @@ impl Projector {
                 .transpose()?;
             rows.push((row, entry, change));
         }
+
         for key in pending::keys(snapshot, record, PENDING_READ_MAX)? {
             let location = pending::parse(&key).context("invalid key of a pending change")?;
             if self.views.is_pruned(&location)
@@ -479,9 +516,11 @@ impl Projector {
                 has_pending = true;
             }
         }
+
         if dropped_pending.is_empty() && rows.iter().all(|(_, _, change)| change.is_some()) {
             return Ok(None);
         }
+
         let (digest_item, before) = if id.flags[0] & FLAG_EDITED == 0 {
             self.views
                 .view(snapshot, record)
@@ -495,6 +534,7 @@ impl Projector {
                     .transpose()?,
             )
         };
+
         let kept = rows.iter().filter_map(|(row, entry, change)| {
             Some((&**entry, row.change_index, change.as_ref()?))
         });
@@ -539,6 +579,7 @@ impl Projector {
                         && matches!(snapshot.entry(row.log, row.seq), Ok(None))
                 }
             };
+
             let is_hidden = || {
                 let hidden = member.map(|member| ledger.for_member(member));
                 hidden
@@ -551,6 +592,7 @@ impl Projector {
                         )
                     })
             };
+
             if row.is_notice() {
                 let is_retraction = event_type(row.kind).is_some_and(EventType::is_retraction);
                 let is_gone = !has_position(snapshot, row.record)?;
@@ -565,6 +607,7 @@ impl Projector {
                 self.views.reader.report_inconsistency();
             }
         }
+
         Ok(page.last.filter(|_| page.has_more))
     }
 }
@@ -572,9 +615,9 @@ impl Projector {
 impl RebuiltRecord {
     fn write(self, projector: &Projector, round: &mut Round<'_>, record: RecordId) -> Result<()> {
         let view = self.after.view();
-        self.digest_item
-            .iter()
-            .for_each(|item| round.digest.remove(item));
+        if let Some(item) = &self.digest_item {
+            round.digest.remove(item);
+        }
         if let Some(before) = &self.before {
             round.update_expiry(Expiry::of(before), None);
             decrement_count(&mut round.out.state, before.kind());
@@ -582,6 +625,7 @@ impl RebuiltRecord {
         if view.is_none() {
             self.emit_removal(projector, round, record)?;
         }
+
         let mut state = RecordState::new(
             IdRow {
                 created: Position(0),
@@ -590,18 +634,24 @@ impl RebuiltRecord {
             },
             Some(self.after),
         );
-        (state.is_edited, state.is_changed) = (true, true);
+        state.is_edited = true;
+        state.is_changed = true;
         state
             .pending_updates
             .extend(self.dropped_pending.into_iter().map(|key| (key, None)));
-        let (deleted, mut latest) = (&mut round.out.commit.deleted, None);
+
+        let deleted = &mut round.out.commit.deleted;
+        let mut latest = None;
         for (row, entry, change) in self.rows {
-            let (index, id) = (row.change_index, entry.change_id(row.change_index));
+            let index = row.change_index;
+            let id = entry.change_id(row.change_index);
             let is_kept = view.is_some() && change.is_some() && !self.missing.contains_key(&id);
+
             // A record's first row has no history row, so delete the history row of the change that becomes first.
             if !is_kept || state.id.created == Position(0) {
                 deleted.history.push((record, row.position));
             }
+
             if is_kept {
                 state.id.latest = row.position;
                 state.id.created = if state.id.created == Position(0) {
@@ -612,7 +662,9 @@ impl RebuiltRecord {
                 latest = Some((row, entry));
                 continue;
             }
+
             deleted.stream.push(row.position);
+
             if let (Some(change), Some(dependency)) = (change, self.missing.get(&id)) {
                 state.add_pending(
                     record,
@@ -626,9 +678,11 @@ impl RebuiltRecord {
                 );
             }
         }
+
         if let Some(view) = &view {
             let payload = state.set_view(round, record, view);
             increment_count(&mut round.out.state, view.kind());
+
             if let Some((row, entry)) = latest.filter(|_| state.digest_item != self.digest_item) {
                 let before = self
                     .before
@@ -652,6 +706,7 @@ impl RebuiltRecord {
             round.out.commit.ids.push((record, IdRow::DELETED));
             return Ok(());
         }
+
         round.records.insert(record, state);
         Ok(())
     }
@@ -671,7 +726,9 @@ impl RebuiltRecord {
         else {
             return Ok(());
         };
-        let (change, member) = (entry.change_ref(first.change_index), entry.origin.member);
+
+        let change = entry.change_ref(first.change_index);
+        let member = entry.origin.member;
         let hidden = round.ledger.for_member(member).clone();
         let mut summary = expiry::summary(before, round.watermark);
         let (is_open, is_active) = match before {
@@ -687,9 +744,11 @@ impl RebuiltRecord {
                 return Ok(());
             }
         };
+
         let is_erased = hidden.erased.contains_key(&change);
         if is_active && !is_erased && !round.ledger.deleted(member).contains(&change) {
-            let (checkpoints, mut signers) = (hidden.checkpoints.iter(), BTreeSet::new());
+            let checkpoints = hidden.checkpoints.iter();
+            let mut signers = BTreeSet::new();
             for (by, _) in checkpoints
                 .filter(|(_, pruned)| pruned.has_change(change.log, change.seq, change.index))
             {
@@ -702,6 +761,7 @@ impl RebuiltRecord {
                     .or_default() += u64::from(is_first);
             }
         }
+
         let is_recent = self
             .rows
             .last()
@@ -710,9 +770,11 @@ impl RebuiltRecord {
             round.out.pruned.push(record);
             return Ok(());
         }
+
         summary.text_hash = 0;
         let view = tombstone_json(record, before.kind());
         round.out.hidden.push(record);
+
         let payload = EventPayload {
             now: None,
             before: None,
@@ -735,6 +797,7 @@ fn emit_notice(
     let Some(summary) = summary.filter(|summary| summary.record_kind != RecordKind::Part) else {
         return Ok(());
     };
+
     let row = StreamRow {
         position: round.next,
         kind: event_kind(event_type) | StreamRow::NOTICE,
@@ -743,6 +806,7 @@ fn emit_notice(
         received: round.now,
         ..*about
     };
+
     round.next.0 += 1;
     round
         .out

@@ -48,6 +48,7 @@ impl Projector {
             self.expiry.watermark = self.expiry.watermark.max(Expiry::last_at(now));
             return Ok(None);
         }
+
         let snapshot = self.views.reader.snapshot()?;
         let mut notices = Notices {
             commit: Commit::default(),
@@ -58,6 +59,7 @@ impl Projector {
             watermark: self.expiry.watermark,
             next: None,
         };
+
         let is_full = |notices: &Notices| {
             notices
                 .events
@@ -74,6 +76,7 @@ impl Projector {
             if !unexpired.is_empty() {
                 tracing::warn!("clock stepped back; reverting the expiry of affected records");
             }
+
             let mut has_more = count == RECORDS_MAX && passed.is_empty();
             notices.next = self.expiry.next;
             for expiry in unexpired {
@@ -81,9 +84,11 @@ impl Projector {
                     has_more = true;
                     break;
                 }
-                (notices.watermark, notices.next) = (expiry.previous(), Some(expiry));
+                notices.watermark = expiry.previous();
+                notices.next = Some(expiry);
                 self.push_notice(&snapshot, expiry, &mut notices)?;
             }
+
             if !has_more {
                 notices.watermark = Expiry::last_at(now);
             }
@@ -94,6 +99,7 @@ impl Projector {
                 .last()
                 .copied()
                 .filter(|_| expiries.len() == RECORDS_MAX);
+
             for expiry in expiries {
                 if expiry.at > now || is_full(&notices) {
                     notices.next = Some(expiry);
@@ -103,9 +109,11 @@ impl Projector {
                 self.push_notice(&snapshot, expiry, &mut notices)?;
             }
         }
+
         if !notices.commit.stream.is_empty() {
             expiry::save_watermark(&mut notices.commit, notices.watermark);
         }
+
         self.views.origins.mask(&mut notices.commit);
         Ok(Some(notices))
     }
@@ -125,7 +133,8 @@ impl Projector {
 
     /// Advances the expiry watermark. Call this once the commit of `notices` is durable.
     pub fn after_notices(&mut self, notices: &Notices) {
-        (self.expiry.watermark, self.expiry.next) = (notices.watermark, notices.next);
+        self.expiry.watermark = notices.watermark;
+        self.expiry.next = notices.next;
     }
 
     /// Adds the notice for a record that expires, or is no longer expired, according to the watermark in `notices`.
@@ -141,26 +150,29 @@ impl Projector {
         let Some(latest) = snapshot.stream_row(id.latest)? else {
             return Ok(());
         };
+
         let summary = match self.views.view(snapshot, expiry.record) {
             Ok(view) => view.map(|view| view.summary()),
             Err(error) if error.is_io() => return Err(error),
             Err(_) => Summary::from_bytes(&self.views.origins.unmasked(latest).summary),
         };
+
         // Only active records expire.
         let Some(summary) = summary.filter(|summary| summary.status == AlertStatus::Active) else {
             return Ok(());
         };
+
         let is_expired = expiry <= notices.watermark;
-        let (before, now) = (
-            Summary {
-                is_expired: !is_expired,
-                ..summary
-            },
-            Summary {
-                is_expired,
-                ..summary
-            },
-        );
+        let before = Summary {
+            is_expired: !is_expired,
+            ..summary
+        };
+
+        let now = Summary {
+            is_expired,
+            ..summary
+        };
+
         let event_type = match (summary.record_kind, is_expired) {
             (RecordKind::Contact, true) => EventType::ContactExpired,
             (RecordKind::Contact, false) => EventType::ContactUpdated,
@@ -175,12 +187,14 @@ impl Projector {
             received: notices.at,
             ..latest
         };
+
         match self.views.event(snapshot, &row, notices.watermark) {
             Ok(event) => notices.events.extend(event),
             Err(error) if error.is_io() => return Err(error),
             // The event is emitted once its entry is repaired.
             Err(_) => {}
         }
+
         notices
             .list_updates
             .push((expiry.record, row.position, now));

@@ -28,6 +28,7 @@ impl Projector {
         if round.parts.is_empty() {
             return Ok(());
         }
+
         let with_event: HashSet<RecordId> =
             round.out.events.iter().map(|event| event.record).collect();
         for (alert, part) in std::mem::take(&mut round.parts) {
@@ -42,6 +43,7 @@ impl Projector {
                 result => result?,
             }
         }
+
         Ok(())
     }
 
@@ -58,9 +60,11 @@ impl Projector {
         else {
             return Ok(());
         };
+
         let Some(view) = self.views.view(&round.snapshot, alert)? else {
             return Ok(());
         };
+
         let references = |part| {
             view.as_alert()
                 .is_some_and(|alert| alert.active_parts().iter().any(|named| named.id == part))
@@ -72,6 +76,7 @@ impl Projector {
         else {
             return Ok(());
         };
+
         let summary = expiry::summary(&view, round.watermark);
         let row = StreamRow {
             position: round.next,
@@ -84,6 +89,7 @@ impl Projector {
         let Some(event) = self.views.event(&round.snapshot, &row, round.watermark)? else {
             return Ok(());
         };
+
         round.next = Position(round.next.0 + 1);
         round.recounts.extend(
             view.as_alert()
@@ -112,9 +118,11 @@ impl Projector {
                 .iter_mut()
                 .filter(|event| event.record == alert && event.summary.is_some())
             {
-                (event.summary, event.view) = (Some(summary), Arc::clone(&json));
+                event.summary = Some(summary);
+                event.view = Arc::clone(&json);
             }
         }
+
         Ok(())
     }
 
@@ -128,6 +136,7 @@ impl Projector {
                 .unwrap_or(view);
             Ok(Some(round.with_charter(&view).unwrap_or(view)))
         };
+
         let read = |record| match round.records.get(&record) {
             Some(RecordState {
                 record: Some(loaded),
@@ -139,10 +148,12 @@ impl Projector {
         let Some(mut view) = read(alert)? else {
             return Ok(None);
         };
+
         recount(&mut view, read)?;
         if self.views.is_forked(&round.snapshot, alert)? {
             view.mark_forked();
         }
+
         Ok(Some(view))
     }
 }

@@ -61,7 +61,8 @@ pub(super) struct RenderedView {
 impl RenderedView {
     /// Renders `view`, as expired if its expiry is at or below `watermark`.
     pub(super) fn of(view: &View, watermark: Expiry) -> RenderedView {
-        let (bytes, summary) = (view.canonical_bytes(), expiry::summary(view, watermark));
+        let bytes = view.canonical_bytes();
+        let summary = expiry::summary(view, watermark);
         RenderedView {
             digest_item: view.digest_item_of(&bytes),
             json: expiry::with_expired_flag(bytes, &summary),
@@ -81,7 +82,8 @@ impl Round<'_> {
     /// Returns whether `create` takes effect as prepared: its record is new and has no tombstone. Read errors count as
     /// `false`, and are reported when the change is applied without preparation.
     pub(super) fn is_unaffected(&self, create: &PreparedCreate) -> bool {
-        let (record, owner) = (create.record, create.view.summary.owner);
+        let record = create.record;
+        let owner = create.view.summary.owner;
         let has_no_tombstone = || {
             !self.tombstones.contains_key(&(record, owner))
                 && self
@@ -102,14 +104,19 @@ impl Projector {
         round: &Round<'_>,
         entries: &[Arc<CheckedEntry>],
     ) -> Result<Vec<PreparedEntry>> {
-        let (mut window, mut changes, mut bytes) = (Vec::new(), 0, 0);
+        let mut window = Vec::new();
+        let mut changes = 0;
+        let mut bytes = 0;
         for checked in entries {
             if changes >= WINDOW_CHANGES || bytes >= WINDOW_BYTES {
                 break;
             }
-            let (header, hash) = (checked.header(), checked.hash());
+
+            let header = checked.header();
+            let hash = checked.hash();
             changes += usize::from(header.change_count);
             bytes += header.changes_len as usize;
+
             let origin = self.views.origins.get(&header.log);
             let origin = origin.context("accepted entry belongs to a log without a descriptor")?;
             let stored = if round.batch.strays.contains(&hash) {
@@ -126,17 +133,17 @@ impl Projector {
             let indexes = self.preparable_changes(round, &decoded);
             window.push((checked, decoded, indexes));
         }
+
         // A crash in this stage counts against the entry, or makes the next process decode entries sequentially.
         let first = window.iter().find(|(_, _, indexes)| !indexes.is_empty());
         if let Some((_, first, _)) = first.filter(|_| !round.batch.is_just_signed) {
             self.crash_marker.begin(first.hash);
             self.crash_marker.begin_group(window.len());
         }
-        let (workers, watermark, rendered_bytes) = (
-            self.workers.for_changes(changes),
-            round.watermark,
-            AtomicUsize::new(0),
-        );
+
+        let workers = self.workers.for_changes(changes);
+        let watermark = round.watermark;
+        let rendered_bytes = AtomicUsize::new(0);
         let prepare = |decoded: &DecodedEntry, index| {
             // A small sealed change may decompress to a large view, so the size of the window does not bound memory.
             if rendered_bytes.load(Ordering::Relaxed) >= CHUNK_BYTES {
@@ -150,6 +157,7 @@ impl Projector {
             rendered_bytes.fetch_add(create.view.json.len(), Ordering::Relaxed);
             Some(create)
         };
+
         Ok(
             workers.map(window, |(checked, decoded, indexes)| PreparedEntry {
                 creates: workers
@@ -175,6 +183,7 @@ impl Projector {
         {
             return Vec::new();
         }
+
         let is_skipped = |index| round.skipped.contains(&(decoded.stored, header.seq, index));
         (0..header.change_count)
             .filter(|index| !round.is_hidden(decoded, *index) && !is_skipped(*index))
@@ -191,11 +200,10 @@ fn prepare_create(decoded: &DecodedEntry, index: u16, watermark: Expiry) -> Opti
     if create.is_republished() {
         return None;
     }
+
     inject_faults(&change);
-    let (record, authored) = (
-        record_id(decoded.origin.member, create),
-        decoded.authored(index, &change),
-    );
+    let record = record_id(decoded.origin.member, create);
+    let authored = decoded.authored(index, &change);
     let view = view_of_create(record, authored.id, authored.author, authored.hlc, create)?;
     Some(PreparedCreate {
         index,

@@ -56,6 +56,7 @@ impl Projector {
             let state = self.load(round, record)?;
             round.records.insert(record, state);
         }
+
         let cached = &round.records[&record];
         if cached.record.is_none() {
             let loaded = round.materialize(&self.views, cached.fresh, record)?;
@@ -65,6 +66,7 @@ impl Projector {
                 .expect("record state was inserted above")
                 .record = Some(loaded);
         }
+
         Ok(round
             .records
             .remove(&record)
@@ -80,6 +82,7 @@ impl Projector {
             };
             return Ok(RecordState::new(id, Some(Record::new(record))));
         };
+
         let mut state = RecordState::new(id, None);
         let view = if id.flags[0] & FLAG_EDITED != 0 {
             let (item, loaded) = self.views.load_edited(&round.snapshot, record)?;
@@ -126,7 +129,8 @@ impl RecordState {
         dependency: MissingDependency,
         pending: PendingChange,
     ) {
-        (self.is_edited, self.is_changed) = (true, true);
+        self.is_edited = true;
+        self.is_changed = true;
         self.pending_updates.insert(
             pending::key(record, dependency, pending.location()),
             Some(pending),
@@ -172,6 +176,7 @@ impl RecordState {
         if let Some(item) = self.digest_item.replace(view.digest_item) {
             round.digest.remove(&item);
         }
+
         round.digest.add(&view.digest_item);
         round
             .parts
@@ -181,6 +186,7 @@ impl RecordState {
             // The size of a compressed sealed change or of an edit does not reflect the size of the event's view.
             round.bytes += view.json.len();
         }
+
         let (before, expiry) = self.visible.replace((view.summary, view.expiry)).unzip();
         round.update_expiry(expiry.flatten(), view.expiry);
         let before = before.filter(|before| *before != view.summary);
@@ -202,10 +208,12 @@ impl RecordState {
         unblocked: Vec<UnblockedChange>,
     ) {
         for UnblockedChange { pending, reason } in unblocked {
-            let (entry, index) = (pending.entry, pending.index);
+            let entry = pending.entry;
+            let index = pending.index;
             if let Some(reason) = reason {
                 round.quarantine(&entry, index, reason);
             }
+
             let event_type = match entry.change(index) {
                 Ok(change) if reason.is_none() => edited_type(&change, view),
                 _ => updated_type(view),
@@ -227,6 +235,7 @@ impl RecordState {
         if !self.has_pending_rows {
             return Ok(false);
         }
+
         let deleted = self.pending_updates.len();
         let keys = pending::keys(&round.snapshot, record, deleted.saturating_add(1))?;
         Ok(keys

@@ -70,13 +70,16 @@ impl Projector {
         let Some(ledger) = &round.batch.removals else {
             return;
         };
-        let (origins, before) = (&self.views.origins, self.views.origins.erasure_ledger());
+
+        let origins = &self.views.origins;
+        let before = self.views.origins.erasure_ledger();
         let mut progress = (*origins.deletion_progress()).clone();
         for (member, previous) in before.iter() {
             let current = ledger.for_member(member);
             if Arc::ptr_eq(before.for_member(member), current) {
                 continue;
             }
+
             let unpruned = previous.pruned.without(&current.pruned);
             let unerased = previous
                 .erased
@@ -93,6 +96,7 @@ impl Projector {
                 }
             }
         }
+
         // A new statement may cover missing entries, so examine them again.
         progress.restoring.merge(&progress.missing);
         if !progress.suspended.is_empty() {
@@ -109,6 +113,7 @@ impl Projector {
         if self.views.origins.deletion_progress().restoring.is_empty() {
             return Ok(());
         }
+
         for _ in 0..ENTRIES_MAX.min(self.crash_marker.chunk_entries_max()) {
             let next = self.progress_mut(round).restoring.entry_ranges().next();
             let Some((log, from, to)) = next.filter(|_| !round.is_full()) else {
@@ -149,6 +154,7 @@ impl Projector {
                 self.restore_entry(round, entry)?;
             }
         }
+
         Ok(())
     }
 
@@ -181,6 +187,7 @@ impl Projector {
         if self.views.is_past_end(&entry) {
             return Ok(());
         }
+
         let header = entry.entry.header;
         for index in 0..header.change_count {
             match (round.is_hidden(&entry, index), entry.is_dropped(index)) {
@@ -195,6 +202,7 @@ impl Projector {
                 (false, false) => round.mark_grace_period(&entry, index, false)?,
             }
         }
+
         // An entry that cannot be decrypted is applied when its key arrives.
         if header.is_announcement()
             || header
@@ -203,6 +211,7 @@ impl Projector {
         {
             return Ok(());
         }
+
         let skip_reason = self.begin_entry(round, &entry);
         round.bytes += header.changes_len as usize;
         round.entries.push(entry);
@@ -219,6 +228,7 @@ impl Projector {
     ) -> Result<()> {
         let count = round.out.events.len();
         self.project_changes(round, skip_reason, Vec::new())?;
+
         let latest = BTreeMap::from_iter(
             round.out.events[count..]
                 .iter()
@@ -235,11 +245,14 @@ impl Projector {
             let (Some(row), Some(summary)) = (row, event.summary) else {
                 continue;
             };
+
             let (event_type, kind) = match summary.record_kind {
                 RecordKind::Contact => (EventType::ContactUpdated, CONTACT_RESTORED),
                 _ => (EventType::AlertUpdated, ALERT_RESTORED),
             };
-            let (position, kind) = (round.next, kind | StreamRow::NOTICE);
+
+            let position = round.next;
+            let kind = kind | StreamRow::NOTICE;
             round.next.0 += 1;
             round.out.commit.stream.push(StreamRow {
                 position,
@@ -256,6 +269,7 @@ impl Projector {
                 ..event
             });
         }
+
         Ok(())
     }
 
@@ -266,8 +280,11 @@ impl Projector {
         round: &mut Round<'_>,
         entry: &CheckedEntry,
     ) -> Result<bool> {
-        let (log, seq, hash) = (entry.header().log, entry.header().seq.0, entry.hash());
+        let log = entry.header().log;
+        let seq = entry.header().seq.0;
+        let hash = entry.hash();
         let is_refetched = round.batch.refetched.contains(&hash);
+
         let is_missing = match &round.out.deletion_progress {
             Some(progress) => progress.missing.has_entry(log, seq),
             None => self
@@ -277,6 +294,7 @@ impl Projector {
                 .missing
                 .has_entry(log, seq),
         };
+
         // A repair only rewrites the row and applies nothing.
         if !is_missing || round.batch.repaired.contains(&hash) {
             return Ok(!is_refetched);
@@ -284,6 +302,7 @@ impl Projector {
         if is_refetched && !self.fits_chain(round, entry)? {
             return Ok(false);
         }
+
         self.progress_mut(round)
             .missing
             .remove_entries(log, seq, seq.saturating_add(1));
@@ -302,6 +321,7 @@ impl Projector {
             else {
                 return Ok(None);
             };
+
             match round
                 .entries
                 .iter()
@@ -314,6 +334,7 @@ impl Projector {
         if let Some(copy) = stored(Some(header.seq.0))? {
             return Ok(copy.hash == entry.hash());
         }
+
         Ok(
             stored(header.seq.0.checked_sub(1))?.is_none_or(|before| before.hash == header.prev)
                 && stored(header.seq.0.checked_add(1))?

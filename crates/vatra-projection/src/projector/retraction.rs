@@ -67,12 +67,14 @@ impl LogScan {
         if let Some(saved) = saved.filter(|saved| saved.end == end && !saved.has_locked) {
             return saved;
         }
+
         let lowest = saved.map(|saved| {
             saved
                 .raised_from
                 .filter(|_| saved.is_unfinished() || saved.has_locked)
                 .unwrap_or(saved.end)
         });
+
         let raised_from = lowest.filter(|lowest| lowest.is_raised_by(Some(end)));
         let first = raised_from
             .unwrap_or(end)
@@ -97,7 +99,8 @@ impl LogScan {
 /// # Errors
 /// Fails if the store cannot be read.
 pub fn revoked_log_ends(snapshot: &Snapshot) -> Result<BTreeMap<LogId, u64>> {
-    let (mut ends, mut after) = (BTreeMap::new(), None);
+    let mut ends = BTreeMap::new();
+    let mut after = None;
     loop {
         let page = snapshot.index_with_prefix(SCAN_PREFIX, after.as_deref(), PAGE_ROWS_MAX)?;
         for (key, row) in &page.rows {
@@ -109,6 +112,7 @@ pub fn revoked_log_ends(snapshot: &Snapshot) -> Result<BTreeMap<LogId, u64>> {
             let scan = codec::decode::<LogScan>(row, "the scan progress of a revoked log").ok();
             ends.extend(log.zip(scan.map(|scan| scan.end.height())));
         }
+
         match page.last {
             Some(last) if page.has_more => after = Some(last),
             _ => return Ok(ends),
@@ -135,7 +139,8 @@ impl RetractionProgress {
 
     /// Restarts the pass over queued records, for example because a repair may have made them readable.
     pub(super) fn retry_records(&mut self) {
-        (self.has_records, self.after) = (true, None);
+        self.has_records = true;
+        self.after = None;
     }
 }
 
@@ -153,12 +158,14 @@ impl Projector {
             .filter_map(|member| charter.sealing_key(member.code))
             .collect();
         self.removal_work.departures = DepartureScan::of(charter, snapshot)?;
+
         let scanned = revoked_log_ends(snapshot)?
             .into_keys()
             .chain(self.removal_work.retraction.scans.keys().copied());
         let mut ends: BTreeMap<LogId, LogEnd> = scanned.map(|log| (log, NO_END)).collect();
         ends.extend(self.views.origins.revoked_logs());
         self.removal_work.retraction.scans.clear();
+
         for (log, end) in ends {
             // Ignore a corrupt row. The log is then scanned again.
             let saved = match snapshot.index(&[SCAN_PREFIX, &log.0].concat()) {
@@ -174,6 +181,7 @@ impl Projector {
                 self.removal_work.retraction.scans.insert(log, scan);
             }
         }
+
         let page = snapshot.index_with_prefix(RETRACT_PREFIX, None, 1)?;
         if !(page.rows.is_empty() && page.corrupt.is_empty()) {
             self.removal_work.retraction.retry_records();
@@ -188,6 +196,7 @@ impl Projector {
         {
             return Ok(());
         }
+
         let mut remaining = self.removal_work.retraction.clone();
         if remaining.has_records {
             let page = round.snapshot.index_with_prefix(
@@ -197,6 +206,7 @@ impl Projector {
             )?;
             remaining.has_records = page.has_more;
             remaining.after = page.last.filter(|_| page.has_more);
+
             // Include rows with a checksum mismatch: the key alone identifies the record.
             let corrupt = page
                 .corrupt
@@ -207,12 +217,14 @@ impl Projector {
                     remaining.retry_records();
                     break;
                 }
+
                 let Some(record) = key
                     .strip_prefix(RETRACT_PREFIX)
                     .and_then(RecordId::from_slice)
                 else {
                     continue;
                 };
+
                 match self.retract_from(round, record)? {
                     RetractionOutcome::Done => round.out.commit.index.push((key, None)),
                     RetractionOutcome::Unfinished => {
@@ -227,15 +239,18 @@ impl Projector {
                 }
             }
         }
+
         for _ in 0..SCAN_LOGS_MAX {
             let Some((log, scan)) = remaining.scans.pop_first() else {
                 break;
             };
+
             let (scan, affected) = self.scan_log(round, log, scan)?;
             let is_idle = affected.is_empty() && scan.raised_from.is_none() && scan.next.is_none();
             if !affected.is_empty() {
                 remaining.retry_records();
             }
+
             for record in affected {
                 let key = [RETRACT_PREFIX, &record.0].concat();
                 // Queue a record again even if it was just rebuilt, because that rebuild did not cover this scan's
@@ -258,11 +273,13 @@ impl Projector {
                     round.out.commit.index.push((key, Some(Vec::new())));
                 }
             }
+
             round
                 .out
                 .commit
                 .index
                 .push(([SCAN_PREFIX, &log.0].concat(), Some(codec::encode(&scan))));
+
             if scan.is_unfinished() {
                 remaining.scans.insert(log, scan);
             }
@@ -270,6 +287,7 @@ impl Projector {
                 break;
             }
         }
+
         round.out.retraction = Some(remaining);
         Ok(())
     }
@@ -281,7 +299,9 @@ impl Projector {
         log: LogId,
         mut scan: LogScan,
     ) -> Result<(LogScan, BTreeSet<RecordId>)> {
-        let (mut scanned, snapshot) = (Vec::new(), &round.snapshot);
+        let mut scanned = Vec::new();
+        let snapshot = &round.snapshot;
+
         // One entry per commit bounds the events of the changes that are applied again.
         let entries_max = if scan.raised_from.is_some() {
             1
@@ -297,6 +317,7 @@ impl Projector {
             for corruption in &page.corrupt {
                 tracing::error!(%log, %corruption, "corrupt entry past the end of a revoked log; its changes cannot be retracted");
             }
+
             scanned.extend(page.rows.iter().map(|row| (log, row.seq)));
             scan.next = page
                 .last
@@ -319,14 +340,17 @@ impl Projector {
                     scanned.push((stray_log(log, stray.hash), stray.seq));
                 }
             }
+
             scan.next_stray = u32::try_from(next)
                 .ok()
                 .filter(|next| (*next as usize) < strays.len());
         }
+
         let mut affected = BTreeSet::new();
         for (stored, seq) in scanned {
             scan.has_locked |= self.scan_entry(round, scan, stored, seq, &mut affected)?;
         }
+
         Ok((scan, affected))
     }
 
@@ -362,6 +386,7 @@ impl Projector {
             Some(KeyState::Unknown) => return Ok(false),
             Some(KeyState::Open(_)) | None => {}
         }
+
         if self.views.is_past_end(&decoded) {
             let changes = (0..decoded.entry.header.change_count)
                 .filter_map(|index| decoded.change(index).ok());
@@ -379,6 +404,7 @@ impl Projector {
             round.entries.push(decoded);
             self.restore_changes(round, skip_reason)?;
         }
+
         Ok(false)
     }
 
@@ -403,9 +429,11 @@ impl Projector {
             Err(error) if error.is_io() => return Err(error),
             Err(error) => return Ok(self.defer_unreadable(record, &error)),
         };
+
         if round.snapshot.id(record)?.is_none() {
             return Ok(RetractionOutcome::Done);
         }
+
         let loaded = catch_unwind(AssertUnwindSafe(|| self.take_record_state(round, record)));
         let mut state = match loaded
             .unwrap_or_else(|_| Err(ProjectionError::corrupt("panic while loading the record")))
@@ -414,8 +442,10 @@ impl Projector {
             Err(error) if error.is_io() => return Err(error),
             Err(error) => return Ok(self.defer_unreadable(record, &error)),
         };
-        (state.is_edited, state.is_changed) = (true, true);
+        state.is_edited = true;
+        state.is_changed = true;
         state.record = Some(rebuilt);
+
         let was_visible = state.digest_item.is_some();
         let view = state.record.as_ref().and_then(Record::view);
         let payload = match &view {
@@ -430,6 +460,7 @@ impl Projector {
                 }
             }
         };
+
         let mut outcome = RetractionOutcome::Done;
         for EmittedChange {
             decoded,
@@ -441,11 +472,9 @@ impl Projector {
         {
             if let Some(dependency) = *dependency {
                 // The change depends on a retracted one. It becomes pending, as on a node that never received that one.
-                let (entry, index, id) = (
-                    decoded.clone(),
-                    row.change_index,
-                    decoded.change_id(row.change_index),
-                );
+                let entry = decoded.clone();
+                let index = row.change_index;
+                let id = decoded.change_id(row.change_index);
                 state.add_pending(
                     record,
                     dependency,
@@ -457,6 +486,7 @@ impl Projector {
                     },
                 );
             }
+
             if *is_retracted || (dependency.is_none() && !self.views.is_past_end(decoded)) {
                 continue;
             }
@@ -464,6 +494,7 @@ impl Projector {
                 outcome = RetractionOutcome::Unfinished;
                 continue;
             }
+
             // Match the retraction against the original summary, so that it reaches the same subscribers even if the
             // remaining record no longer passes their filters.
             let emitted = summary_of(row)?;
@@ -480,12 +511,14 @@ impl Projector {
             );
             round.retracted += 1;
         }
+
         if let (None, Some(alert)) = (
             &view,
             alert_of(emitted.iter().map(|emitted| &emitted.change)),
         ) {
             round.parts.insert(alert, record);
         }
+
         if let (true, None, Some(kind)) = (was_visible, &view, kind) {
             decrement_count(&mut round.out.state, kind);
         }
@@ -496,6 +529,7 @@ impl Projector {
             Some(now) => round.out.list_updates.push((record, state.id.latest, now)),
             None => round.out.hidden.push(record),
         }
+
         tracing::debug!(%record, shown = view.is_some(), "rebuilt record without the changes of a revoked key");
         round.records.insert(record, state);
         Ok(outcome)
@@ -527,6 +561,7 @@ impl Projector {
                 .copied();
             summary_of(&emitted.row)?;
         }
+
         let last = all_positions(snapshot, record)?.last().copied();
         let last = last
             .map(|position| snapshot.stream_row(position))
@@ -576,7 +611,8 @@ impl Projector {
             match indexes.get(&location) {
                 // The latest row wins: a change may be retracted and applied again, in either order.
                 Some(known) => {
-                    (emitted[*known].row, emitted[*known].is_retracted) = (row, is_retracted)
+                    emitted[*known].row = row;
+                    emitted[*known].is_retracted = is_retracted;
                 }
                 None => {
                     let decoded = match self.views.entry(snapshot, row.log, row.seq) {
@@ -591,6 +627,7 @@ impl Projector {
                         }
                         read => read?,
                     };
+
                     let change = decoded.change(row.change_index)?;
                     indexes.insert(location, emitted.len());
                     emitted.push(EmittedChange {
@@ -603,6 +640,7 @@ impl Projector {
                 }
             }
         }
+
         Ok(emitted)
     }
 }

@@ -92,6 +92,7 @@ impl<'b> Round<'b> {
         let changes = batch.entries[from..]
             .iter()
             .map(|entry| usize::from(entry.header().change_count));
+
         // A new incarnation may restart the HLC at a lower value.
         let hlc = if batch.incarnation.is_some() {
             batch.hlc
@@ -153,6 +154,7 @@ impl<'b> Round<'b> {
             view.owner(),
             &self.out.commit.stream,
         );
+
         // A record without a valid stream row is being created by the entry that is being projected.
         let term = term.or_else(|| Some(self.entries.last()?.origin.writer().term));
         let mut view = view.clone();
@@ -168,18 +170,18 @@ impl<'b> Round<'b> {
 
     /// Returns whether a valid statement hides change `index` of `decoded`.
     pub(super) fn is_hidden(&self, decoded: &DecodedEntry, index: u16) -> bool {
-        let (hidden, header) = (
-            self.ledger.for_member(decoded.origin.member),
-            &decoded.entry.header,
-        );
+        let hidden = self.ledger.for_member(decoded.origin.member);
+        let header = &decoded.entry.header;
         hidden.touches(header.log, header.seq) && hidden.contains(&decoded.change_ref(index))
     }
 
     /// Quarantines one change, or the whole entry if `index` is `WHOLE_ENTRY`.
     pub(super) fn quarantine(&mut self, decoded: &DecodedEntry, index: u16, reason: Reason) {
         let header = &decoded.entry.header;
-        let (log, seq) = (decoded.stored, header.seq);
-        let (member, node) = (decoded.origin.member, decoded.origin.node);
+        let log = decoded.stored;
+        let seq = header.seq;
+        let member = decoded.origin.member;
+        let node = decoded.origin.node;
         self.out.quarantined.push(QuarantinedChange {
             log,
             seq,
@@ -208,12 +210,14 @@ impl<'b> Round<'b> {
             pending::key(record, MissingDependency::Create, location),
             Some(Vec::new()),
         ));
+
         if self.repaired_records.contains(&record) {
             // The record is repaired by this same commit, so schedule the change immediately.
             self.out
                 .backlog
                 .insert((record, MissingDependency::Create), true);
         }
+
         let state = match self.records.entry(record) {
             Entry::Occupied(known) => known.into_mut(),
             Entry::Vacant(new) => match self.snapshot.id(record) {
@@ -240,6 +244,7 @@ impl<'b> Round<'b> {
             let Some(record) = record_of(&change, &decoded) else {
                 continue;
             };
+
             self.repaired_records.insert(record);
             let location = ChangeLocation {
                 log: decoded.stored,
@@ -254,6 +259,7 @@ impl<'b> Round<'b> {
                     .flatten()
                     .is_some_and(|row| ChangeLocation::of(&row) == location)
             };
+
             // Re-emit the change's latest event: it may have been retracted or re-emitted before.
             if let Some(last) = all_positions(&self.snapshot, record)?
                 .into_iter()
@@ -265,6 +271,7 @@ impl<'b> Round<'b> {
                     .index
                     .push((reemit::key(last), Some(Vec::new())));
             }
+
             let has_pending = self
                 .records
                 .get(&record)
@@ -276,6 +283,7 @@ impl<'b> Round<'b> {
                     .insert((record, MissingDependency::Create), true);
             }
         }
+
         Ok(())
     }
 
@@ -294,6 +302,7 @@ impl<'b> Round<'b> {
             .expect("event should have a current or a retracted summary");
         let position = self.next;
         self.next = Position(position.0 + 1);
+
         let header = &decoded.entry.header;
         let row = StreamRow {
             position,
@@ -307,12 +316,14 @@ impl<'b> Round<'b> {
             before: payload.before.map(|before| before.to_bytes()),
             key: header.key.map(|key| key.id),
         };
+
         if summary.record_kind != RecordKind::Part {
             let event = decoded
                 .event(&row, payload.now, payload.view)
                 .expect("event kind should be known");
             self.out.events.push(event);
         }
+
         self.out.list_updates.push((record, position, summary));
         self.out.commit.stream.push(row);
         if decoded.origin.node == self.me {
@@ -330,6 +341,7 @@ impl<'b> Round<'b> {
                 },
             );
         }
+
         position
     }
 
@@ -338,6 +350,7 @@ impl<'b> Round<'b> {
         if before == now {
             return;
         }
+
         self.out
             .commit
             .index
@@ -346,6 +359,7 @@ impl<'b> Round<'b> {
             .commit
             .index
             .extend(now.map(|expiry| (expiry.key(), Some(Vec::new()))));
+
         let is_ahead = |expiry: &Expiry| *expiry > self.watermark;
         self.out.next_expiry = self
             .out
@@ -368,6 +382,7 @@ impl<'b> Round<'b> {
                 .record(&self.snapshot, record)?
                 .unwrap_or_else(|| Record::new(record)));
         };
+
         let decoded = &self.entries[entry_index];
         let change = decoded.change(index)?;
         let mut loaded = Record::new(record);

@@ -44,6 +44,7 @@ impl Projector {
                     .into_iter()
                     .map(|(key, row)| (key, row.map(|_| Vec::new()))),
             );
+
             if state.is_edited {
                 state.id.flags[0] |= FLAG_EDITED;
                 let loaded = state
@@ -51,6 +52,7 @@ impl Projector {
                     .as_ref()
                     .expect("edited record should be loaded");
                 near_limit::update(&round.snapshot, &mut out.commit, loaded);
+
                 let mut row = DocumentRow::encode(state.digest_item, loaded);
                 if document_bytes + row.len() > CHUNK_DOCUMENT_BYTES_MAX
                     || (is_sealed && key.is_none())
@@ -59,15 +61,18 @@ impl Projector {
                 } else if let Some(key) = &key {
                     row = seal_document(key, &row);
                 }
+
                 document_bytes += row.len();
                 out.commit.documents.push((record, row));
             }
+
             if state.is_changed {
                 state.id.flags[0] &= !FLAG_PENDING;
                 state.id.flags[0] |= if has_pending { FLAG_PENDING } else { 0 };
                 out.commit.ids.push((record, state.id));
             }
         }
+
         let out = &mut round.out;
         let quarantined = out
             .quarantined
@@ -76,6 +81,7 @@ impl Projector {
         out.commit
             .index
             .extend(quarantined.map(|(key, row)| (key, Some(row))));
+
         let backlog = out.backlog.iter();
         let backlog = backlog.map(|((record, dependency), is_pending)| {
             (
@@ -86,6 +92,7 @@ impl Projector {
         out.commit.index.extend(backlog);
         out.usage = crate::usage::account(&round.snapshot, &self.views.origins, &mut out.commit)?;
         out.state.digest = round.digest.0;
+
         if out.next_entry < round.batch.entries.len() {
             // Log heights are written with the last chunk. Until then, the entries look like entries beyond a gap,
             // which can only be found if their log has a row.
@@ -117,23 +124,28 @@ impl Projector {
                     out.heights.extend(written.map(|height| (*log, height)));
                 }
             }
+
             out.commit
                 .index
                 .extend(round.batch.forks.iter().map(fork_row));
         }
+
         // Write the charter with the first chunk, because the entries were validated against it.
         if let Some(charter) = &round.batch.charter {
             out.commit.meta.push((MetaKey::CHARTER, charter.clone()));
         }
+
         out.commit.meta.extend(
             out.erasure_ledger
                 .as_ref()
                 .map(|ledger| (crate::rows::ERASURE_LEDGER, ledger.encode())),
         );
+
         let progress = out.deletion_progress.as_ref();
         out.commit
             .meta
             .extend(progress.map(|progress| (crate::rows::DELETION_PROGRESS, progress.encode())));
+
         if let Some((incarnation, opened, cause)) = round.batch.incarnation {
             let row = IncarnationRow {
                 number: incarnation,
@@ -143,6 +155,7 @@ impl Projector {
             out.commit
                 .meta
                 .push((MetaKey::INCARNATION, codec::encode(&row)));
+
             let info = IncarnationInfo {
                 number: incarnation,
                 opened,
@@ -154,7 +167,9 @@ impl Projector {
                 info,
             );
         }
+
         out.commit.meta.push((STATE, codec::encode(&out.state)));
+
         // A record that is already expired when emitted needs no later notice, so persist the watermark.
         if out
             .list_updates
@@ -163,6 +178,7 @@ impl Projector {
         {
             expiry::save_watermark(&mut out.commit, round.watermark);
         }
+
         self.views.origins.mask(&mut out.commit);
         Ok(round.out)
     }

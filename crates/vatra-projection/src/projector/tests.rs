@@ -35,6 +35,7 @@ fn unauthorised_change_emits_no_event() {
         fixture.publish(UA, Change::Create(alert)),
         [EventType::AlertCreated]
     );
+
     let before = fixture.alert(record);
     let forged = edit(
         record,
@@ -48,10 +49,8 @@ fn unauthorised_change_emits_no_event() {
         "a cancellation by another member must not emit an event"
     );
     assert_eq!(fixture.alert(record), before);
-    assert_eq!(
-        (fixture.history_len(record), fixture.pending_count(record)),
-        (1, 0)
-    );
+    assert_eq!(fixture.history_len(record), 1);
+    assert_eq!(fixture.pending_count(record), 0);
 }
 
 #[test]
@@ -63,6 +62,7 @@ fn early_response_is_emitted_after_its_alert() {
         fixture.publish(LT, response_edit(record, "seen it coming")),
         []
     );
+
     let forged = edit(
         record,
         SectionId::Core,
@@ -76,10 +76,8 @@ fn early_response_is_emitted_after_its_alert() {
         [EventType::AlertCreated, EventType::AlertResponded]
     );
     assert_eq!(fixture.alert(record).responses.len(), 1);
-    assert_eq!(
-        (fixture.history_len(record), fixture.pending_count(record)),
-        (2, 0)
-    );
+    assert_eq!(fixture.history_len(record), 2);
+    assert_eq!(fixture.pending_count(record), 0);
 }
 
 #[test]
@@ -94,10 +92,8 @@ fn pending_changes_beyond_record_limit_are_applied() {
     assert_eq!(fixture.ingest(early.clone()).0, []);
     let first = fixture.entry(UA, &[Change::Create(alert)]);
     assert_eq!(fixture.ingest(vec![first.clone()]).0.len(), count + 1);
-    assert_eq!(
-        (fixture.history_len(record), fixture.pending_count(record)),
-        (count + 1, 0)
-    );
+    assert_eq!(fixture.history_len(record), count + 1);
+    assert_eq!(fixture.pending_count(record), 0);
 
     // A node that receives the same entries in the opposite order converges on the same state.
     let mut other = ProjectorFixture {
@@ -124,7 +120,8 @@ fn panicking_change_is_quarantined_without_affecting_others() {
         records,
         [1, 3].map(|number| record_id(member(UA), &create(number)))
     );
-    assert_eq!((commits, fixture.projector.metrics.panics.get()), (1, 1));
+    assert_eq!(commits, 1);
+    assert_eq!(fixture.projector.metrics.panics.get(), 1);
     assert_eq!(fixture.quarantined(), [(1, Reason::Panicked)]);
 }
 
@@ -135,6 +132,7 @@ fn corrupt_document_is_rebuilt() {
     let record = record_id(member(UA), &alert);
     fixture.publish(UA, Change::Create(alert));
     fixture.publish(LT, response_edit(record, "first"));
+
     let unknown = edit(
         record,
         SectionId::Response(member(LT)),
@@ -142,10 +140,12 @@ fn corrupt_document_is_rebuilt() {
         text("note", "waits"),
     );
     fixture.publish(LT, unknown);
+
     let before = fixture.alert(record);
     let mut other_version = DocumentRow::encode(None, &Record::new(record));
     other_version.truncate(33);
     other_version.push(99);
+
     for row in [
         DocumentRow::without_record(None),
         other_version,
@@ -160,6 +160,7 @@ fn corrupt_document_is_rebuilt() {
             })
             .expect("commit should succeed");
         assert_eq!(fixture.alert(record), before, "row {row:?}");
+
         let snapshot = fixture
             .store
             .reader()
@@ -177,6 +178,7 @@ fn corrupt_document_is_rebuilt() {
             "the pending change must be preserved"
         );
     }
+
     assert_eq!(
         fixture.publish(LT, response_edit(record, "second")),
         [EventType::AlertResponded]
@@ -242,13 +244,8 @@ fn unreadable_record_does_not_block_log() {
     assert_eq!(fixture.process_backlog(), 1);
     assert_eq!(fixture.pending_count(record), 0);
     assert!(fixture.projector.backlog.is_empty());
-    assert_eq!(
-        (
-            fixture.history_len(record),
-            fixture.alert(record).responses.len()
-        ),
-        (2, 1)
-    );
+    assert_eq!(fixture.history_len(record), 2);
+    assert_eq!(fixture.alert(record).responses.len(), 1);
     assert_eq!(
         fixture.publish(LT, response_edit(record, "again")),
         [EventType::AlertResponded]
@@ -264,6 +261,7 @@ fn different_entry_replacing_corrupt_one_is_applied() {
     fixture.ingest(vec![entry]);
     let key = [&log_of(UA).0[..], &0_u64.to_be_bytes()].concat();
     assert!(disk.flip_bit(vatra_store::Space::Entries, &key, 77));
+
     // The writer equivocates, and no node has the first entry any more.
     let other = ProjectorFixture::new().entry(UA, &[Change::Create(create(8))]);
     let (emitted, _) = fixture.ingest(vec![other]);
@@ -281,6 +279,7 @@ fn change_deferred_in_same_commit_as_repair_is_applied() {
     let entry = fixture.entry(UA, &[Change::Create(alert)]);
     fixture.ingest(vec![entry.clone()]);
     fixture.corrupt_first_ua_entry();
+
     for is_repair_first in [true, false] {
         let response = fixture.entry(LT, &[response_edit(record, "in the same commit")]);
         let entries = if is_repair_first {
@@ -300,6 +299,7 @@ fn change_deferred_in_same_commit_as_repair_is_applied() {
             "repaired first: {is_repair_first}"
         );
         assert_eq!(fixture.pending_count(record), 0);
+
         fixture.corrupt_first_ua_entry();
     }
 }
@@ -313,9 +313,11 @@ fn restored_corrupt_entry_emits_no_duplicate_events() {
     fixture.ingest(vec![entry.clone()]);
     let key = [&log_of(UA).0[..], &0_u64.to_be_bytes()].concat();
     assert!(disk.flip_bit(vatra_store::Space::Entries, &key, 77));
+
     // The entry is above the height in the log row, so the replica treats it as missing rather than corrupt.
     let (emitted, _) = fixture.ingest(vec![entry]);
     assert_eq!(emitted, []);
+
     let reader = fixture.store.reader();
     assert!(
         reader

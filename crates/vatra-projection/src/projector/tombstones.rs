@@ -52,6 +52,7 @@ impl Round<'_> {
         let Some(alert) = view.as_alert().filter(|_| is_active_import(view)) else {
             return Ok(None);
         };
+
         let stored = self
             .views
             .tombstones(&self.snapshot, alert.id, alert.owner)?;
@@ -61,6 +62,7 @@ impl Round<'_> {
             .into_iter()
             .flatten();
         let all = stored.iter().map(|(tombstone, _)| tombstone).chain(new);
+
         // The create of a new record may be the one whose erasure has been undone.
         let all = all.filter(|tombstone| {
             tombstone
@@ -102,11 +104,9 @@ impl Projector {
         next: Position,
         now: WallMs,
     ) -> Result<Option<ProjectedChunk>> {
-        let (snapshot, batch, skipped) = (
-            self.views.reader.snapshot()?,
-            Batch::default(),
-            BTreeSet::new(),
-        );
+        let snapshot = self.views.reader.snapshot()?;
+        let batch = Batch::default();
+        let skipped = BTreeSet::new();
         let created = snapshot
             .id(record)?
             .map(|id| snapshot.stream_row(id.created))
@@ -115,6 +115,7 @@ impl Projector {
         let Some(created) = created.map(|row| self.views.origins.unmasked(row)) else {
             return Ok(None);
         };
+
         let mut round = Round::new(
             self.views.clone(),
             snapshot,
@@ -125,7 +126,8 @@ impl Projector {
             &self.state,
             &skipped,
         );
-        (round.now, round.watermark) = (now, self.expiry.watermark);
+        round.now = now;
+        round.watermark = self.expiry.watermark;
         round.ledger = self.views.origins.erasure_ledger();
         self.emit_departure_notice(&mut round, &created)?;
         (!round.out.commit.stream.is_empty())

@@ -124,7 +124,8 @@ impl Projector {
     /// # Errors
     /// Fails if the store cannot be read.
     pub fn set_keys(&mut self, keys: SealingKeys) -> Result<bool> {
-        let (snapshot, state) = (self.views.reader.snapshot()?, &mut self.unsealing);
+        let snapshot = self.views.reader.snapshot()?;
+        let state = &mut self.unsealing;
         let has_rows = |prefix: &[u8]| {
             snapshot
                 .index_with_prefix(prefix, None, 1)
@@ -136,6 +137,7 @@ impl Projector {
         state.has_stale_trials =
             !state.keys.is_empty() && !state.stale_trials(&snapshot)?.is_empty();
         state.untried.clear();
+
         for (log, origin) in self
             .views
             .origins
@@ -147,6 +149,7 @@ impl Projector {
                 state.untried.insert(*log, origin.node);
             }
         }
+
         if has_reopened {
             let (rows, _) = row_keys(&snapshot, OPENING, None, PAGE_ROWS_MAX)?;
             state.opening.extend(
@@ -156,6 +159,7 @@ impl Projector {
             self.backlog
                 .extend(crate::pending::awaited_dependencies(&snapshot)?);
         }
+
         Ok(has_reopened)
     }
 
@@ -197,6 +201,7 @@ impl Projector {
         let Some(key) = header.key else {
             return Ok(false);
         };
+
         if header.is_announcement() {
             if entry.origin.node == round.me && !self.unsealing.keys.is_empty() {
                 // Unwrap this node's own key immediately, because a client is waiting for the write to complete.
@@ -209,6 +214,7 @@ impl Projector {
             }
             return Ok(true);
         }
+
         let row = closed_key(key.id, header.seq, entry.stored);
         let was_never_applied = is_repair
             && match round.snapshot.index(&row) {
@@ -225,6 +231,7 @@ impl Projector {
                 .push(([OPENING, &key.id.0].concat(), Some(Vec::new()))),
             KeyState::Unknown => {}
         }
+
         round.out.commit.index.push((row, Some(Vec::new())));
         Ok(true)
     }
@@ -237,11 +244,13 @@ impl Projector {
         if !header.is_announcement() {
             return index.push((closed_key(key.id, header.seq, entry.stored), None));
         }
+
         let suffix = announcement_suffix(header.log, header.seq, entry.stored);
         index.extend(
             [UNTRIED, &self.unsealing.tried_prefix()]
                 .map(|prefix| ([prefix, &suffix].concat(), None)),
         );
+
         // Any origin can put another's key ID in a header.
         if entry.key().is_some() {
             index.extend(
@@ -261,9 +270,11 @@ impl Projector {
             }
             return Ok(());
         }
+
         if let Some((log, origin)) = self.unsealing.next_log() {
             self.try_announcements(round, log, origin)?;
         }
+
         let UnsealState { opening, last, .. } = &self.unsealing;
         let unwrapped = round
             .out
@@ -289,11 +300,13 @@ impl Projector {
         let Some(origin) = self.views.origins.get(&log) else {
             return;
         };
+
         round
             .out
             .commit
             .index
             .push(([UNTRIED, suffix].concat(), Some(Vec::new())));
+
         if !self.unsealing.keys.is_empty() {
             round.out.unsealed.untried.insert(log, Some(origin.node));
         }
@@ -317,6 +330,7 @@ impl Projector {
                 has_more = true;
                 break;
             }
+
             // An unreadable announcement is queued again when it is repaired.
             if let Some((inverted, stored)) = parse(&row)
                 && let Some(entry) = self.readable_entry(round, stored, Seq(!inverted))?
@@ -324,8 +338,10 @@ impl Projector {
                 operations += ContentKey::unwrap_cost(&self.unsealing.keys, &entry.entry);
                 self.try_announcement(round, &entry)?;
             }
+
             round.out.commit.index.push((row, None));
         }
+
         self.unsealing.charge(origin, operations);
         self.unsealing.last.0 = Some(log);
         round
@@ -338,14 +354,17 @@ impl Projector {
 
     /// Tries to unwrap the key that `entry` announces, and adds the result to the commit.
     fn try_announcement(&self, round: &mut Round<'_>, entry: &DecodedEntry) -> Result<()> {
-        let (header, writer) = (&entry.entry.header, entry.origin.member);
+        let header = &entry.entry.header;
+        let writer = entry.origin.member;
         match ContentKey::unwrap(&self.unsealing.keys, &entry.entry, writer) {
             Ok(key) => {
-                let (id, index) = (key.reference().id, &mut round.out.commit.index);
+                let id = key.reference().id;
+                let index = &mut round.out.commit.index;
                 index.push((
                     key_ring::row_key(id),
                     self.views.origins.keys.stage(key, writer),
                 ));
+
                 let closed = [CLOSED, &id.0].concat();
                 if index.iter().any(|(row, _)| row.starts_with(&closed))
                     || round
@@ -372,6 +391,7 @@ impl Projector {
                 round.quarantine(entry, WHOLE_ENTRY, Reason::SealingMismatch)
             }
         }
+
         Ok(())
     }
 
@@ -388,6 +408,7 @@ impl Projector {
             round.out.unsealed.opening.insert(id, None);
             return Ok(());
         }
+
         let count = ENTRIES_MAX.min(self.crash_marker.chunk_entries_max());
         let (rows, mut has_more) = row_keys(
             &round.snapshot,
@@ -400,19 +421,23 @@ impl Projector {
                 has_more = true;
                 break;
             }
+
             after = Some(row.clone());
             let Some((seq, stored)) = parse(&row) else {
                 continue;
             };
+
             // The key is queued again when an unreadable entry is repaired.
             let Some(entry) = self.readable_entry(round, stored, Seq(seq))? else {
                 continue;
             };
+
             round.out.commit.index.push((row, None));
             let skip_reason = self.begin_entry(round, &entry);
             round.entries.push(entry);
             self.project_changes(round, skip_reason, Vec::new())?;
         }
+
         round
             .out
             .commit

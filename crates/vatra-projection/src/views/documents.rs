@@ -81,6 +81,7 @@ impl Views {
             Err(error) => return Err(error.into()),
         };
         tracing::warn!(%record, error = format!("{problem:#}"), "rebuilding record from its changes");
+
         let rebuilt = self.rebuild(snapshot, record)?;
         let unretracted = self.unretracted_changes(snapshot, record)?;
         let counted = if unretracted.is_empty() {
@@ -104,6 +105,7 @@ impl Views {
         if !self.origins.has_revocations() {
             return Ok(unretracted);
         }
+
         // Changes that only await their retraction event are already excluded from the digest.
         let applied = AppliedRetraction::of(snapshot, record)?;
         for position in all_positions(snapshot, record)? {
@@ -119,6 +121,7 @@ impl Views {
                 unretracted.insert(location);
             }
         }
+
         Ok(unretracted)
     }
 
@@ -140,6 +143,7 @@ impl Views {
                 .with_context(|| format!("stream row {position} is missing"))?;
             locations.push(ChangeLocation::of(&row));
         }
+
         locations.extend(pending::locations(snapshot, record)?);
         let mut changes = Vec::with_capacity(locations.len());
         for location in locations {
@@ -149,6 +153,7 @@ impl Views {
                 changes.push((decoded, location.index, change));
             }
         }
+
         Ok(Record::from_changes(
             record,
             changes

@@ -84,6 +84,7 @@ impl Residue {
         );
         bytes.push(self.lowest_tlp.map_or(u8::MAX, |tlp| tlp as u8));
         bytes.extend(self.source.unwrap_or_default().into_bytes());
+
         let mut elements = Vec::from_iter(&self.elements);
         elements.sort_by_key(|(_, element)| (element.is_held, element.revision));
         for (uuid, element) in elements.into_iter().rev().take(RESIDUE_ELEMENTS_MAX) {
@@ -93,6 +94,7 @@ impl Residue {
                     .chain([element.kind as u8, element.label as u8]),
             );
         }
+
         bytes
     }
 
@@ -105,10 +107,8 @@ impl Residue {
         let (lowest_tlp, rest) = rest.split_first()?;
         let (source, elements) = rest.split_first_chunk()?;
         let element = |&[uuid @ .., kind, label]: &[u8; 18]| {
-            let (kind, label) = (
-                *ElementKind::ALL.get(usize::from(kind))?,
-                *Tlp::ALL.get(usize::from(label))?,
-            );
+            let kind = *ElementKind::ALL.get(usize::from(kind))?;
+            let label = *Tlp::ALL.get(usize::from(label))?;
             Some((
                 Uuid::from_bytes(uuid),
                 Element {
@@ -119,6 +119,7 @@ impl Residue {
                 },
             ))
         };
+
         Some(Residue {
             first: Position(first),
             last: Position(last),
@@ -160,6 +161,7 @@ fn revision_of(revisions: &[RevisionRow], row: &StreamRow, is_part: bool) -> usi
             .get(index)
             .is_some_and(|revision| revision.received == row.received)
     };
+
     // A part that follows an event of its alert in the same commit gets no notice of its own.
     let is_covered = is_part && next > 0 && is_same_commit(next - 1) && !is_same_commit(next);
     (next - usize::from(is_covered)).min(revisions.len() - 1)
@@ -180,6 +182,7 @@ impl Views {
         let Some(first) = positions.first() else {
             return Ok(None);
         };
+
         let create = stream_row(snapshot, *first)?;
         let listed = view
             .and_then(View::as_alert)
@@ -190,6 +193,7 @@ impl Views {
                 .iter()
                 .map(|part| (part.id, (part.owner, part.number))),
         );
+
         // A revocation can remove parts from the view.
         if positions.len() > 1
             && let Change::Create(created) = self
@@ -207,13 +211,16 @@ impl Views {
                     if snapshot.id(part)?.is_none() {
                         break;
                     }
+
                     parts.insert(part, (*writer, number));
                 }
             }
         }
+
         for part in parts.keys() {
             positions.extend(all_positions(snapshot, *part)?);
         }
+
         positions.sort_unstable();
         let mut rows = vec![create];
         for position in positions
@@ -222,6 +229,7 @@ impl Views {
         {
             rows.push(stream_row(snapshot, position)?);
         }
+
         rows.retain(|row| event_type(row.kind) != Some(EventType::AlertResponded));
         rows.sort_by_key(|row| row.position);
         Ok(Some(ContentRows {
@@ -261,24 +269,29 @@ impl Views {
         let Some(first) = revisions.first() else {
             return Ok(Inventory::default());
         };
+
         let mut groups = vec![Vec::new(); revisions.len()];
         for row in &content.rows {
             groups[revision_of(revisions, row, row.record != content.create.record)].push(row);
         }
+
         let mut replay = Replay::new(
             content.create.record,
             self.salt(snapshot, content)?,
             first.summary,
         );
-        let (mut heads, mut applied) = (BTreeMap::new(), BTreeSet::new());
+        let mut heads = BTreeMap::new();
+        let mut applied = BTreeSet::new();
         for (index, (revision, rows)) in revisions.iter().zip(groups).enumerate() {
             if index > 0 {
                 replay.next_revision(revision.summary);
             }
+
             // A notice without a change ends or restores the record, or repeats what consumers may have missed.
             if rows.is_empty() {
                 replay.reset();
             }
+
             for row in rows {
                 if event_type(row.kind).is_some_and(EventType::is_retraction)
                     || !applied.insert((row.log, row.seq, row.change_index))
@@ -287,6 +300,7 @@ impl Views {
                     replay.reset();
                     continue;
                 }
+
                 let entry = self.entry(snapshot, row.log, row.seq)?;
                 let (deps, ops) = match entry.change(row.change_index)? {
                     Change::Create(create) => (Vec::new(), create.ops),
@@ -304,9 +318,11 @@ impl Views {
                         replay.reset();
                     }
                 }
+
                 replay.apply(content.parts.get(&row.record).copied(), &ops);
             }
         }
+
         Ok(replay.finish(clearance))
     }
 
@@ -325,6 +341,7 @@ impl Views {
         let Some(id) = snapshot.id(record)?.filter(|id| id.created > Position(0)) else {
             return Ok(None);
         };
+
         let row = stream_row(snapshot, id.created)?;
         let Change::Create(create) = self
             .entry(snapshot, row.log, row.seq)?
@@ -332,9 +349,11 @@ impl Views {
         else {
             return Ok(None);
         };
+
         let IdSource::External(external_id) = &create.id_source else {
             return Ok(None);
         };
+
         Ok(misp::source_uuid(external_id).map(|uuid| (id.created, uuid)))
     }
 
@@ -361,6 +380,7 @@ impl Views {
         let Some(content) = self.content_rows(snapshot, alert, view.as_ref())? else {
             return Ok(None);
         };
+
         let revisions = content
             .rows
             .iter()
@@ -373,15 +393,15 @@ impl Views {
                     summary,
                 })
             });
+
         let revisions =
             Vec::from_iter(revisions.filter(|row| row.summary.record_kind == RecordKind::Alert));
-        let (earlier, last) = (
-            self.residue(snapshot, alert)?,
-            content.rows.last().unwrap_or(&content.create).position,
-        );
+        let earlier = self.residue(snapshot, alert)?;
+        let last = content.rows.last().unwrap_or(&content.create).position;
         if revisions.is_empty() || earlier.as_ref().is_some_and(|earlier| earlier.last >= last) {
             return Ok(None);
         }
+
         let mut residue = match earlier {
             Some(earlier) => earlier,
             None => Residue {
@@ -391,6 +411,7 @@ impl Views {
                 ..Residue::default()
             },
         };
+
         let times = content
             .rows
             .iter()
@@ -398,7 +419,9 @@ impl Views {
         let latest = times.fold(residue.next_revision, |previous, at| {
             at.max(previous.plus(1_000))
         });
-        (residue.last, residue.next_revision) = (last, latest.plus(NOTICES_MS));
+
+        residue.last = last;
+        residue.next_revision = latest.plus(NOTICES_MS);
         residue.lowest_tlp = revisions
             .iter()
             .map(|row| row.summary.tlp)
@@ -408,6 +431,7 @@ impl Views {
             self.inventory(snapshot, &content, &revisions, Tlp::Red)?
                 .elements,
         );
+
         Ok(Some(
             match self
                 .entry(snapshot, content.create.log, content.create.seq)?
@@ -436,6 +460,7 @@ mod tests {
             };
             (Uuid::from_u128(!(number as u128)), element)
         };
+
         let mut residue = Residue {
             first: Position(1),
             last: Position(2),

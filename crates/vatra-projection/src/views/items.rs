@@ -111,12 +111,14 @@ impl ItemCache {
             Some((_, before)) => self.bytes -= before.bytes(),
             None => self.records.push(item.record),
         }
+
         while self.bytes > BYTES_MAX && !self.records.is_empty() {
             // A linear congruential generator is sufficient: it only has to spread over all slots.
             self.rng_state = self
                 .rng_state
                 .wrapping_mul(6_364_136_223_846_793_005)
                 .wrapping_add(1_442_695_040_888_963_407);
+
             let slot = usize::try_from(self.rng_state >> 33).unwrap_or(0) % self.records.len();
             let evicted = self.records.swap_remove(slot);
             self.bytes -= self
@@ -186,6 +188,7 @@ impl Views {
         let Some(item) = self.current_item(snapshot, record)?.map(Arc::new) else {
             return Ok(None);
         };
+
         self.items.lock().insert(latest, &item);
         Ok(Some(item))
     }
@@ -200,11 +203,13 @@ impl Views {
         let Some(view) = self.user_view(snapshot, record)? else {
             return Ok(None);
         };
+
         let mut json = view.canonical_bytes();
         let received_at = received_at(snapshot, record)?;
         if let Some(received_at) = received_at {
             json = with_field(json, "received_at", &received_at);
         }
+
         let (statuses, sources) = match &view {
             View::Alert(alert) => (
                 response_statuses(&alert.responses),
@@ -212,7 +217,9 @@ impl Views {
             ),
             _ => (BTreeMap::new(), Vec::new()),
         };
-        let (summary, expires) = (view.summary(), Expiry::of(&view));
+
+        let summary = view.summary();
+        let expires = Expiry::of(&view);
         Ok(Some(ListItem {
             record,
             summary,
@@ -259,10 +266,12 @@ impl Views {
             let Some(row) = snapshot.stream_row(position)? else {
                 continue;
             };
+
             let is_response = event_type(row.kind) == Some(EventType::AlertResponded);
             if is_response || self.is_revoked(snapshot, &row)? {
                 continue;
             }
+
             entries.push(match self.origins.get(&row.log) {
                 Some(origin) => SourceEntry {
                     member: origin.member,
@@ -282,6 +291,7 @@ impl Views {
                 }
             });
         }
+
         Ok(entries)
     }
 }

@@ -24,6 +24,7 @@ impl Views {
         for record in records {
             positions.extend(all_positions(snapshot, record)?);
         }
+
         for position in positions {
             let Some(row) = snapshot.stream_row(position)? else {
                 continue;
@@ -33,6 +34,7 @@ impl Views {
             {
                 continue;
             }
+
             let decoded = self.entry(snapshot, row.log, row.seq)?;
             let ops = match decoded.change(row.change_index)? {
                 // A part without a source state may hold content that local users added.
@@ -50,6 +52,7 @@ impl Views {
                 }) if SourceState::in_ops(&ops).is_some() => ops,
                 _ => continue,
             };
+
             // Unlike timestamps, state numbers follow causality even if a clock was wrong.
             changes.push((
                 (
@@ -59,12 +62,15 @@ impl Views {
                 ops,
             ));
         }
+
         changes.sort_by_key(|(order, _)| *order);
+
         // A disconnected node can import an old version later than another node imports a new one.
         let source_time = |ops: &[Op]| SourceState::in_ops(ops).and_then(|state| state.modified_at);
         if changes.iter().all(|(_, ops)| source_time(ops).is_some()) {
             changes.sort_by_cached_key(|(_, ops)| source_time(ops));
         }
+
         Ok(changes.into_iter().flat_map(|(_, ops)| ops).collect())
     }
 }

@@ -38,6 +38,7 @@ impl Views {
                 .copied(),
         );
         let valid = rows.filter(|row| !matches!(self.is_revoked(snapshot, row), Ok(true)));
+
         // A stray is stored under its own ID, so its origin is known only from the entry.
         let origins = valid.filter_map(|row| {
             self.origins

@@ -64,7 +64,8 @@ pub fn defeating<'t>(
 /// Shows the alert in `view` as ended by `tombstone`. This does not affect the digest.
 pub(crate) fn apply(view: &mut View, tombstone: &Tombstone) {
     if let View::Alert(alert) = view {
-        (alert.status, alert.end_reason) = (tombstone.status, Some(EndReason::Tombstone));
+        alert.status = tombstone.status;
+        alert.end_reason = Some(EndReason::Tombstone);
     }
 }
 
@@ -83,8 +84,10 @@ impl Views {
         if !self.may_have_tombstones.load(Ordering::Acquire) {
             return Ok(tombstones);
         }
+
         let prefix = prefix(record, owner);
         let page = snapshot.index_with_prefix(&prefix, None, TOMBSTONES_MAX)?;
+
         // Include rows with a checksum mismatch, because the key holds all the data.
         let corrupt = page.corrupt.iter().map(|corruption| &corruption.key[..]);
         let keys = page.rows.iter().map(|(key, _)| &key[..]).chain(corrupt);
@@ -96,6 +99,7 @@ impl Views {
                 Err(error) if error.is_io() => return Err(error),
                 _ => continue,
             };
+
             // A statement that hides a tombstone takes effect at once, and not when this node deletes the bytes.
             if let Ok(Change::Tombstone(tombstone)) = entry.change(index)
                 && !self
@@ -107,6 +111,7 @@ impl Views {
                 tombstones.push((tombstone, entry));
             }
         }
+
         // A cut can undo an erasure and keep its tombstone, which must not apply again when the alert is pruned.
         if tombstones
             .iter()
@@ -116,6 +121,7 @@ impl Views {
                 |entry: &DecodedEntry| self.origins.end_of(&entry.entry.header.log).is_some();
             tombstones.retain(|(tombstone, entry)| tombstone.erased.is_none() || !is_cut(entry));
         }
+
         Ok(tombstones)
     }
 
@@ -150,10 +156,11 @@ impl Views {
         if !tombstones.is_empty() {
             let record = self.record(snapshot, view.id())?;
             let tombstones = tombstones.iter().map(|(tombstone, _)| tombstone);
-            defeating(tombstones, record.as_ref())
-                .into_iter()
-                .for_each(|tombstone| apply(&mut view, tombstone));
+            for tombstone in defeating(tombstones, record.as_ref()) {
+                apply(&mut view, tombstone);
+            }
         }
+
         Ok(view)
     }
 

@@ -43,6 +43,7 @@ pub(super) fn view(
             _ => read_register(&mut view, &mut merger, group),
         }
     }
+
     if !view.translations.is_empty() {
         let current = Translation::source_of(&view.title, view.body.as_deref());
         for translation in view.translations.values_mut() {
@@ -52,16 +53,18 @@ pub(super) fn view(
                 .is_some_and(|source| *source != current);
         }
     }
+
     if view.exercise.is_some() {
         let titles = view
             .translations
             .values_mut()
             .map(|translation| &mut translation.title)
             .chain([&mut view.title]);
-        titles
-            .filter(|title| !title.starts_with(TITLE_PREFIX))
-            .for_each(|title| title.insert_str(0, TITLE_PREFIX));
+        for title in titles.filter(|title| !title.starts_with(TITLE_PREFIX)) {
+            title.insert_str(0, TITLE_PREFIX);
+        }
     }
+
     let in_parts = view
         .parts
         .values()
@@ -72,6 +75,7 @@ pub(super) fn view(
     view.needs_recount = !view.parts.is_empty() && !header.core.is_linear;
     view.timeline.sort_by_key(|entry| entry.at);
     view.class = class.unwrap_or(view.severity.class());
+
     if !header.core.merged_status.claims.is_empty() {
         let claims = header
             .core
@@ -88,6 +92,7 @@ pub(super) fn view(
             claims,
         );
     }
+
     view.conflicts = merger.conflicts;
     view.newer_than_node = merger.is_newer
         || header.core.section.is_newer
@@ -96,12 +101,14 @@ pub(super) fn view(
         .into_iter()
         .map(|(member, projected)| (member, projected.view))
         .collect();
+
     for response in view.responses.values_mut() {
         response.outdated = response
             .answered
             .as_ref()
             .is_some_and(|answered| answered.severity < view.severity);
     }
+
     view.version = header.core.section.heads;
     view
 }
@@ -216,6 +223,7 @@ fn read_element(view: &mut AlertView, merger: &mut Merger, group: &[Cell<'_>]) {
     else {
         return;
     };
+
     let id = |key: &str| key.parse::<RecordId>().ok();
     match name {
         "sectors" => view.sectors.extend(merger.parsed_key(group, Sector::find)),
@@ -288,6 +296,7 @@ fn merge_part_counts(merger: &mut Merger, group: &[Cell<'_>]) -> Vec<Option<u32>
             Value::Text(json) => serde_json::from_str::<Vec<Option<u32>>>(json).ok(),
             _ => None,
         };
+
         let is_bounded = |counts: &Vec<Option<u32>>| {
             counts.len() <= PARTS_MAX
                 && counts
@@ -299,12 +308,13 @@ fn merge_part_counts(merger: &mut Merger, group: &[Cell<'_>]) -> Vec<Option<u32>
             merger.is_newer = true;
             continue;
         };
+
         joined.resize(joined.len().max(counts.len()), None);
-        joined
-            .iter_mut()
-            .zip(counts)
-            .for_each(|(merged, count)| *merged = (*merged).max(count));
+        for (merged, count) in joined.iter_mut().zip(counts) {
+            *merged = (*merged).max(count);
+        }
     }
+
     joined
 }
 

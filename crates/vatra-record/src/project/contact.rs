@@ -24,6 +24,7 @@ pub(super) fn view(header: ViewHeader<'_>, cells: &[Cell<'_>]) -> ContactView {
             _ => read_register(&mut view, &mut merger, group),
         }
     }
+
     view.conflicts = merger.conflicts;
     view.newer_than_node = merger.is_newer || header.core.section.is_newer;
     view.version = header.core.section.heads;

@@ -106,10 +106,12 @@ impl Merger {
                 candidates.push(candidate);
             }
         }
+
         if let ([_, _, ..], Some(cell)) = (candidates.as_slice(), group.first()) {
             let scalar = |candidate: &Option<T>| candidate.as_ref().map_or(Scalar::Null(()), &show);
             self.record_conflict(cell.field, candidates.iter().map(scalar).collect());
         }
+
         candidates
     }
 
@@ -140,10 +142,12 @@ impl Merger {
                 |()| Scalar::Bool(true),
             )
             .is_some();
+
         if !check(key) {
             self.is_newer = true;
             return None;
         }
+
         present.then_some(key)
     }
 

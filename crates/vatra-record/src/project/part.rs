@@ -28,6 +28,7 @@ pub(super) fn view(header: ViewHeader<'_>, cells: &[Cell<'_>]) -> Option<PartVie
         newer_than_node: header.core.section.is_newer,
         forked: false,
     };
+
     let mut merger = Merger::default();
     for group in cells.chunk_by(|a, b| a.field == b.field) {
         match group.first().map(|cell| cell.field) {
@@ -44,6 +45,7 @@ pub(super) fn view(header: ViewHeader<'_>, cells: &[Cell<'_>]) -> Option<PartVie
             _ => merger.is_newer = true,
         }
     }
+
     view.conflicts = merger.conflicts;
     view.newer_than_node |= merger.is_newer;
     Some(view)

@@ -25,6 +25,7 @@ pub(super) fn view(cells: &[Cell<'_>], meta: SectionMeta) -> ProjectedResponse {
     for group in cells.chunk_by(|a, b| a.field == b.field) {
         read(&mut view, &mut merger, group);
     }
+
     view.conflicts = merger.conflicts;
     view.modified_at = meta.newest_at;
     view.version = meta.heads;

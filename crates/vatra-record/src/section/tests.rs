@@ -44,11 +44,13 @@ fn panic_quarantines_only_offending_change() {
         section.add(ALERT, id(1), title("one", &[])),
         ApplyOutcome::Applied
     );
+
     // A dependant waits for the failing change, and is then derived on top of that change's predecessor.
     assert_eq!(
         section.add(ALERT, id(3), title("three", &[2])),
         ApplyOutcome::Waiting
     );
+
     let verdict = section.add(ALERT, id(2), title("panic, please", &[1]));
     assert_eq!(
         verdict,

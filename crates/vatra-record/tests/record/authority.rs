@@ -21,6 +21,7 @@ fn core_requires_writer_and_response_requires_its_member() {
             vec![set("note", "x")],
         )
     };
+
     let table = [
         (
             edit(2, "UA", 1, &[1], vec![set("title", "a")]),
@@ -63,12 +64,14 @@ fn create_by_other_author_is_rejected() {
         record.apply(stolen.authored()),
         ApplyOutcome::Rejected(RejectReason::OtherRecord)
     );
+
     // LT is a writer, but the record id also commits to the owner.
     stolen.author = member("LT");
     assert_eq!(
         record.apply(stolen.authored()),
         ApplyOutcome::Rejected(RejectReason::OtherRecord)
     );
+
     let unwritable = Create {
         writers: vec![member("LT")],
         ..joint_create(alert_ops())
@@ -106,14 +109,15 @@ fn edits_wait_for_create_and_are_then_authorised() {
         assert_eq!(record.apply(signed.authored()), ApplyOutcome::Waiting);
         assert_eq!(record.apply(signed.authored()), ApplyOutcome::Duplicate);
     }
-    assert_eq!(
-        (record.view(), record.missing(), record.waiting_count()),
-        (None, vec![id(1)], 3)
-    );
+
+    assert_eq!(record.view(), None);
+    assert_eq!(record.missing(), vec![id(1)]);
+    assert_eq!(record.waiting_count(), 3);
     assert_eq!(
         record.apply(create(1, 0, alert_ops()).authored()),
         ApplyOutcome::Applied
     );
+
     let view = alert(&record);
     assert_eq!(view.title, "Waited");
     assert_eq!(view.responses[&member("PL")].note.as_deref(), Some("Here"));
@@ -156,6 +160,7 @@ fn buffer_is_bounded_and_overflowed_change_can_be_retried() {
                     n as u8,
                 ])
             };
+
             let deps = vec![if n == 0 { id(2) } else { number(n - 1) }];
             let edit = Edit {
                 record: joint_record(),
@@ -166,6 +171,7 @@ fn buffer_is_bounded_and_overflowed_change_can_be_retried() {
                 seen: Seen::default(),
                 audience: None,
             };
+
             TestChange {
                 id: number(n),
                 change: Change::Edit(edit),
@@ -176,6 +182,7 @@ fn buffer_is_bounded_and_overflowed_change_can_be_retried() {
     for signed in &chain[..PENDING_CHANGES_MAX] {
         assert_eq!(record.apply(signed.authored()), ApplyOutcome::Waiting);
     }
+
     let last = &chain[PENDING_CHANGES_MAX];
     assert_eq!(record.apply(last.authored()), ApplyOutcome::Overflow);
     assert_eq!(record.missing(), [id(2)]);
@@ -184,10 +191,9 @@ fn buffer_is_bounded_and_overflowed_change_can_be_retried() {
         ApplyOutcome::Applied
     );
     assert_eq!(record.apply(last.authored()), ApplyOutcome::Applied);
-    assert_eq!(
-        (record.heads(SectionId::Core), record.waiting_count()),
-        (vec![last.id], 0)
-    );
+    assert_eq!(record.heads(SectionId::Core), vec![last.id]);
+    assert_eq!(record.waiting_count(), 0);
+
     // Rebuilding from the changes in the worst order still applies all of them.
     let mut all: Vec<TestChange> = chain.into_iter().rev().collect();
     all.push(edit(2, "UA", 1, &[1], vec![]));
@@ -215,6 +221,7 @@ fn new_edit_depends_on_newest_heads_up_to_limit() {
             .authored(),
         );
     }
+
     assert_eq!(record.heads(SectionId::Core).len(), 38);
     let deps = record.deps_for_edit(SectionId::Core);
     assert_eq!(deps.len(), CHANGE_DEPS_MAX);
@@ -236,12 +243,14 @@ fn oversized_and_unknown_changes_are_rejected() {
         record.apply(many_ops.authored()),
         ApplyOutcome::Rejected(RejectReason::TooMany)
     );
+
     let deps: Vec<u8> = (1..=17).collect();
     let many_deps = edit(2, "UA", 1, &deps, vec![]);
     assert_eq!(
         record.apply(many_deps.authored()),
         ApplyOutcome::Rejected(RejectReason::TooMany)
     );
+
     let unknown = TestChange {
         change: Change::Unknown { kind: 99 },
         ..edit_template()
@@ -259,10 +268,12 @@ fn part_must_identify_its_alert() {
         id_source,
         ..joint_create(Vec::new())
     };
+
     let signed = |create: Create| TestChange {
         change: Change::Create(create),
         ..create_template()
     };
+
     let named = part(
         PartName {
             alert: joint_record(),
@@ -286,6 +297,7 @@ fn part_must_identify_its_alert() {
         record.stored_part().map(|part| part.view.alert),
         Some(joint_record())
     );
+
     let orphan = part(IdSource::External("vatra-test:1".into()));
     let id = vatra_model::record_id(member("UA"), &orphan);
     assert_eq!(

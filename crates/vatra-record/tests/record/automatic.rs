@@ -54,11 +54,11 @@ fn manual_values_win_over_a_later_import_except_for_a_stricter_label() {
             vec![set("tlp", "amber"), set("body", "From the feed")],
         ),
     ]);
-    assert_eq!(
-        (view.title.as_str(), view.severity, view.body),
-        ("Rewritten", Severity::Minor, None)
-    );
-    assert_eq!((view.tlp, view.conflicts.len()), (Tlp::Amber, 0));
+    assert_eq!(view.title.as_str(), "Rewritten");
+    assert_eq!(view.severity, Severity::Minor);
+    assert_eq!(view.body, None);
+    assert_eq!(view.tlp, Tlp::Amber);
+    assert_eq!(view.conflicts.len(), 0);
 }
 
 #[test]
@@ -77,10 +77,9 @@ fn automatic_changes_do_not_dispute_an_ending() {
                 edit(5, "UA", 4, &[1], vec![set("serial", "UA-2026-000001")]),
             ),
         ]);
-        assert_eq!(
-            (view.status, view.cancel_disputed, view.conflicts.len()),
-            (status, false, 0)
-        );
+        assert_eq!(view.status, status);
+        assert!(!view.cancel_disputed);
+        assert_eq!(view.conflicts.len(), 0);
     }
 }
 
@@ -128,6 +127,7 @@ fn latest_source_version_wins_regardless_of_the_time_of_import() {
             add("countries", "LT"),
         ]
     };
+
     let update = edit(
         2,
         "UA",
@@ -145,35 +145,32 @@ fn latest_source_version_wins_regardless_of_the_time_of_import() {
         imported(3, 9, old()),
     ];
     let view = alert_of(&changes);
-    assert_eq!(
-        (view.severity, view.countries.len(), view.conflicts.len()),
-        (Severity::Minor, 0, 0)
-    );
+    assert_eq!(view.severity, Severity::Minor);
+    assert_eq!(view.countries.len(), 0);
+    assert_eq!(view.conflicts.len(), 0);
+
     // The hidden value is not mistaken for a local edit by the next import.
     let next = built(&changes).source_changes(
         &[alert_ops(), vec![set("severity", "moderate")]].concat(),
         false,
     );
-    assert_eq!(
-        (next.ops, next.kept.len()),
-        (vec![set("severity", "moderate")], 0)
-    );
+    assert_eq!(next.ops, vec![set("severity", "moderate")]);
+    assert_eq!(next.kept.len(), 0);
 }
 
 #[test]
 fn first_serial_number_stays() {
     let serial = |number: u8| vec![set("serial", &format!("UA-2026-00000{number}"))];
     let view = alert_of(&[create(1, 0, serial(1)), create(2, 5, serial(2))]);
-    assert_eq!(
-        (view.serial.as_deref(), view.conflicts.len()),
-        (Some("UA-2026-000001"), 0)
-    );
+    assert_eq!(view.serial.as_deref(), Some("UA-2026-000001"));
+    assert_eq!(view.conflicts.len(), 0);
 }
 
 #[test]
 fn second_import_of_a_contact_does_not_undo_edits() {
     let ops = || vec![set("name", "Duty desk"), add("groups", "energy")];
-    let ((record, first), (_, second)) = (contact_create(1, ops()), contact_create(3, ops()));
+    let (record, first) = contact_create(1, ops());
+    let (_, second) = contact_create(3, ops());
     let edit = edit_of(
         record,
         2,
@@ -190,12 +187,8 @@ fn second_import_of_a_contact_does_not_undo_edits() {
     let Some(View::Contact(contact)) = built_of(record, &changes).view() else {
         panic!("not a contact")
     };
-    assert_eq!(
-        (
-            contact.name.as_str(),
-            contact.groups.len(),
-            contact.conflicts.len()
-        ),
-        ("Night desk", 0, 0)
-    );
+
+    assert_eq!(contact.name.as_str(), "Night desk");
+    assert_eq!(contact.groups.len(), 0);
+    assert_eq!(contact.conflicts.len(), 0);
 }

@@ -35,6 +35,7 @@ fn automerge_parses_only_local_snapshots() {
         .copied()
         .collect();
     assert_eq!(calls, ["load_unverified_heads"]);
+
     for (name, source) in SOURCES {
         assert!(
             !source.contains("automerge::"),

@@ -30,17 +30,39 @@ proptest! {
         for (n, (is_owner, is_kept, op)) in (1..).zip(steps) {
             let signed = write(&mut record, if is_owner { "UA" } else { "LT" }, n, vec![op]);
             prop_assert_eq!(&alert(&record).version, &[signed.id]);
-            remaining.extend((is_owner || is_kept).then_some(signed));
+            if is_owner || is_kept {
+                remaining.push(signed);
+            }
         }
-        let ops = vec![set("status", "cancelled"), set("title", "Last"), set("severity", "minor"), remove("countries", "LT")];
+
+        let ops = vec![
+            set("status", "cancelled"),
+            set("title", "Last"),
+            set("severity", "minor"),
+            remove("countries", "LT"),
+        ];
         let last = write(&mut record, "UA", 99, ops);
-        prop_assert_eq!(Change::decode(&last.change.encode()), Ok(last.change.clone()));
+        prop_assert_eq!(
+            Change::decode(&last.change.encode()),
+            Ok(last.change.clone())
+        );
+
         remaining.push(last);
         let mut rebuilt = Record::new(joint_record());
-        order.iter().filter_map(|index| remaining.get(*index)).for_each(|signed| _ = rebuilt.apply(signed.authored()));
+        order
+            .iter()
+            .filter_map(|index| remaining.get(*index))
+            .for_each(|signed| _ = rebuilt.apply(signed.authored()));
+
         let view = alert(&rebuilt);
-        prop_assert_eq!((view.status, view.title.as_str(), view.severity.as_str()), (AlertStatus::Cancelled, "Last", "minor"));
-        prop_assert!(view.countries.is_empty() && view.conflicts.is_empty(), "{:?}", view);
+        prop_assert_eq!(view.status, AlertStatus::Cancelled);
+        prop_assert_eq!(view.title.as_str(), "Last");
+        prop_assert_eq!(view.severity.as_str(), "minor");
+        prop_assert!(
+            view.countries.is_empty() && view.conflicts.is_empty(),
+            "{:?}",
+            view
+        );
     }
 }
 
@@ -56,15 +78,11 @@ fn unseen_edit_of_a_co_writer_still_disputes_and_conflicts() {
         vec![set("status", "cancelled"), set("title", "Mine")],
     );
     owner.apply(write(&mut other, "LT", 3, vec![set("title", "Unseen")]).authored());
+
     let view = alert(&owner);
-    assert_eq!(
-        (
-            view.cancel_disputed,
-            view.conflicts["title"].len(),
-            view.version.len()
-        ),
-        (true, 2, 2)
-    );
+    assert!(view.cancel_disputed);
+    assert_eq!(view.conflicts["title"].len(), 2);
+    assert_eq!(view.version.len(), 2);
 }
 
 #[test]
@@ -80,6 +98,7 @@ fn claim_to_have_seen_future_changes_has_no_lasting_effect() {
     let Change::Edit(edit) = &mut forged.change else {
         panic!("not an edit")
     };
+
     edit.seen.actors = (0..100)
         .map(|series| (ActorId::derive(&origin(member("UA")), series), u32::MAX))
         .collect();
@@ -90,11 +109,11 @@ fn claim_to_have_seen_future_changes_has_no_lasting_effect() {
         1,
         vec![set("title", "Restored"), set("status", "cancelled")],
     );
+
     let view = alert(&record);
-    assert_eq!(
-        (view.title.as_str(), view.status, view.conflicts.len()),
-        ("Restored", AlertStatus::Cancelled, 0)
-    );
+    assert_eq!(view.title.as_str(), "Restored");
+    assert_eq!(view.status, AlertStatus::Cancelled);
+    assert_eq!(view.conflicts.len(), 0);
 }
 
 #[test]
@@ -104,5 +123,6 @@ fn text_keeps_the_label_that_it_was_written_under() {
     write(&mut record, "LT", 1, vec![set("tlp", "red")]);
     let secret = write(&mut record, "UA", 2, vec![set("body", "Secret")]);
     let view = alert(&built(&[first, secret]));
-    assert_eq!((view.tlp, view.body.as_deref()), (Tlp::Red, Some("Secret")));
+    assert_eq!(view.tlp, Tlp::Red);
+    assert_eq!(view.body.as_deref(), Some("Secret"));
 }

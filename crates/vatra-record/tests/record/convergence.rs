@@ -28,6 +28,7 @@ fn op() -> impl Strategy<Value = Op> {
         Just(set("kind", "threat")),
         Just(set("class", "bulk")),
     ];
+
     let numbers = prop_oneof![
         (0_i64..120).prop_map(|percent| set_int("confidence", percent)),
         (-1_i64..3).prop_map(|ms| set_int("expires", ms)),
@@ -35,6 +36,7 @@ fn op() -> impl Strategy<Value = Op> {
         Just(clear("title")),
         Just(set_int("title", 5)),
     ];
+
     let sets = prop_oneof![
         prop_oneof![Just("energy"), Just("water"), Just("magic")]
             .prop_map(|key| add("sectors", key)),
@@ -50,6 +52,7 @@ fn op() -> impl Strategy<Value = Op> {
         Just(remove("countries", "UA")),
         Just(remove("timeline", "x")),
     ];
+
     let strange = prop_oneof![
         Just(Op::Unknown { code: 77 }),
         Just(set("no_such_field", "x")),
@@ -60,6 +63,7 @@ fn op() -> impl Strategy<Value = Op> {
         Just(remove("title", "x")),
         Just(add("sectors", "a/b\u{0}")),
     ];
+
     let response_ops = prop_oneof![
         prop_oneof![Just("affected"), Just("contained")].prop_map(|value| set("assessment", value)),
         (0_u8..3).prop_map(|n| add_json("sightings", "s", &format!(r#"{{"id":"s","count":{n}}}"#))),
@@ -95,6 +99,7 @@ fn changes(steps: Vec<Step>) -> Vec<TestChange> {
     let mut generated = vec![create(1, 3, alert_ops()), create(2, 1, ops)];
     let mut sections: BTreeMap<SectionId, Vec<ChangeId>> = BTreeMap::new();
     sections.insert(SectionId::Core, vec![id(1), id(2)]);
+
     for (number, (choice, picks, at, ops, (source, seen))) in (3_u8..).zip(steps) {
         let (author, section) = match choice {
             0..=2 => ("UA", SectionId::Core),
@@ -113,12 +118,15 @@ fn changes(steps: Vec<Step>) -> Vec<TestChange> {
                     .map(|pick| earlier[earlier.len() - 1 - pick.index(earlier.len().min(4))]),
             );
         }
+
         deps.sort_unstable();
         deps.dedup();
+
         // No change depends on a rejected one.
         if choice < 8 {
             earlier.push(id(number));
         }
+
         let actor_of =
             |is_owner| ActorId::derive(&origin(member(if is_owner { "UA" } else { "LT" })), 0);
         let seen = Seen {
@@ -128,6 +136,7 @@ fn changes(steps: Vec<Step>) -> Vec<TestChange> {
                 .map(|(who, depth)| (actor_of(who), depth))
                 .collect(),
         };
+
         let source = Source::from_number(u64::from(source % 3));
         let edit = Edit {
             record: joint_record(),
@@ -138,6 +147,7 @@ fn changes(steps: Vec<Step>) -> Vec<TestChange> {
             source,
             audience: None,
         };
+
         let hlc = Hlc(hlc(at).0 + u64::from(number % 2));
         generated.push(TestChange {
             id: id(number),
@@ -146,6 +156,7 @@ fn changes(steps: Vec<Step>) -> Vec<TestChange> {
             change: Change::Edit(edit),
         });
     }
+
     generated
 }
 
@@ -192,8 +203,13 @@ proptest! {
         let mut first = Record::new(joint_record());
         for made in &made {
             let verdict = first.apply(made.authored());
-            prop_assert!(matches!(verdict, ApplyOutcome::Applied | REJECTED), "{:?}", verdict);
+            prop_assert!(
+                matches!(verdict, ApplyOutcome::Applied | REJECTED),
+                "{:?}",
+                verdict
+            );
         }
+
         let expected = outcome(&first);
         for (order, saved_at, twice_at) in orders {
             let mut record = Record::new(joint_record());
@@ -201,19 +217,35 @@ proptest! {
             let twice_at = twice_at.index(order.len());
             for (index, number) in order.iter().enumerate() {
                 let verdict = record.apply(made[*number].authored());
-                prop_assert!(matches!(verdict, ApplyOutcome::Applied | ApplyOutcome::Waiting | REJECTED), "{:?}", verdict);
+                prop_assert!(
+                    matches!(
+                        verdict,
+                        ApplyOutcome::Applied | ApplyOutcome::Waiting | REJECTED
+                    ),
+                    "{:?}",
+                    verdict
+                );
+
                 if index == saved_at {
                     record = Record::load(&record.save()).expect("valid snapshot");
                 }
+
                 if index >= twice_at {
                     let verdict = record.apply(made[order[twice_at]].authored());
-                    prop_assert!(matches!(verdict, ApplyOutcome::Duplicate | REJECTED), "{:?}", verdict);
+                    prop_assert!(
+                        matches!(verdict, ApplyOutcome::Duplicate | REJECTED),
+                        "{:?}",
+                        verdict
+                    );
                 }
             }
+
             prop_assert_eq!(record.waiting_count(), 0);
             prop_assert_eq!(&outcome(&record), &expected);
         }
-        let rebuilt = Record::from_changes(joint_record(), made.iter().rev().map(TestChange::authored));
+
+        let rebuilt =
+            Record::from_changes(joint_record(), made.iter().rev().map(TestChange::authored));
         prop_assert_eq!(&outcome(&rebuilt), &expected);
         let loaded = Record::load(&first.save()).expect("valid snapshot");
         prop_assert_eq!(&outcome(&loaded), &expected);
@@ -224,7 +256,8 @@ proptest! {
         let made = changes(steps);
         let record = Record::from_changes(joint_record(), made.iter().map(TestChange::authored));
         let view = record.view().expect("the create was applied");
-        let parsed: vatra_model::view::View = serde_json::from_slice(&view.canonical_bytes()).expect("parses");
+        let parsed: vatra_model::view::View =
+            serde_json::from_slice(&view.canonical_bytes()).expect("parses");
         prop_assert_eq!(parsed, view);
     }
 }
@@ -242,6 +275,7 @@ fn distinct_versions_have_distinct_modified_at() {
     ]));
     assert_eq!(one.modified_at.to_ms(), other.modified_at.to_ms());
     assert_ne!(one.modified_at, other.modified_at);
+
     let responded = alert(&built(&[
         first,
         respond(3, "PL", 9, &[], vec![set("note", "x")]),

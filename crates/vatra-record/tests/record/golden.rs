@@ -35,6 +35,7 @@ fn full_alert_matches_golden_files() {
         include_bytes!("../golden/full-alert.change.cbor"),
         &Change::Create(create).encode(),
     );
+
     let digest = Digest(view.digest_item()).to_string();
     check(
         include_bytes!("../golden/full-alert.digest"),

@@ -31,20 +31,24 @@ fn chained(n: usize, deps: Vec<ChangeId>, ops: Vec<Op>) -> TestChange {
 
 #[test]
 fn section_at_size_limit_can_still_be_cancelled_and_shrunk() {
-    let (text, fitting) = ("x".repeat(60_000), SECTION_BYTES_MAX / 60_020);
+    let text = "x".repeat(60_000);
+    let fitting = SECTION_BYTES_MAX / 60_020;
     let mut changes = vec![create(1, 0, alert_ops())];
     for n in 0..fitting + 2 {
         let ops = vec![add_json("translations", &format!("l{n}"), &text)];
         changes.push(chained(n, vec![changes[n].id], ops));
     }
+
     let mut record = built(&changes[..=fitting]);
     assert!(record.members_near_limit()[&member("UA")] >= 97);
+
     for excess in &changes[fitting + 1..] {
         assert_eq!(
             record.apply(excess.authored()),
             ApplyOutcome::Quarantined(QuarantineReason::SectionFull)
         );
     }
+
     // A replica that receives the changes in reverse order reaches the same verdicts.
     let mut reversed = Record::new(joint_record());
     changes
@@ -76,8 +80,11 @@ fn section_at_size_limit_can_still_be_cancelled_and_shrunk() {
 #[test]
 fn section_at_history_limit_can_still_be_cancelled() {
     let mut record = built(&[create(1, 0, alert_ops())]);
+
     // Removals of absent elements are the cheapest way to fill the history.
-    let (mut left, mut tip, mut n) = (SECTION_HISTORY_MAX - 1 - alert_ops().len(), id(1), 0);
+    let mut left = SECTION_HISTORY_MAX - 1 - alert_ops().len();
+    let mut tip = id(1);
+    let mut n = 0;
     while left > 0 {
         let count = (left - 1).min(CHANGE_OPS_MAX);
         let signed = chained(
@@ -88,8 +95,12 @@ fn section_at_history_limit_can_still_be_cancelled() {
                 .collect(),
         );
         assert_eq!(record.apply(signed.authored()), ApplyOutcome::Applied);
-        (left, tip, n) = (left - 1 - count, signed.id, n + 1);
+
+        left = left - 1 - count;
+        tip = signed.id;
+        n += 1;
     }
+
     assert_eq!(record.members_near_limit()[&member("UA")], 100);
     let more = chained(n, vec![tip], vec![]);
     assert_eq!(
@@ -98,11 +109,11 @@ fn section_at_history_limit_can_still_be_cancelled() {
     );
     let cancel = chained(n + 1, vec![more.id], vec![set("status", "cancelled")]);
     assert_eq!(record.apply(cancel.authored()), ApplyOutcome::Applied);
+
     let view = alert(&record);
-    assert_eq!(
-        (view.status, view.version),
-        (AlertStatus::Cancelled, vec![cancel.id])
-    );
+    assert_eq!(view.status, AlertStatus::Cancelled);
+    assert_eq!(view.version, vec![cancel.id]);
+
     // A concurrent change still fits, because its causal history is small.
     let aside = chained(n + 2, vec![id(1)], vec![set("title", "Aside")]);
     assert_eq!(record.apply(aside.authored()), ApplyOutcome::Applied);
@@ -127,14 +138,9 @@ fn largest_changes_are_applied() {
             vec![set("body", &text), set("title", &text)],
         ),
     ]);
-    assert_eq!(
-        (
-            view.indicators.len(),
-            view.title.as_str(),
-            view.newer_than_node
-        ),
-        (0, "", true)
-    );
+    assert_eq!(view.indicators.len(), 0);
+    assert_eq!(view.title.as_str(), "");
+    assert!(view.newer_than_node);
     assert_eq!(view.body, Some(text));
 }
 
@@ -149,10 +155,9 @@ fn unreadable_tlp_defaults_to_amber_strict() {
             set_int("severity", 7),
         ],
     )]);
-    assert_eq!(
-        (view.tlp, view.kind, view.severity),
-        (Tlp::AmberStrict, AlertKind::Advisory, Severity::Unknown)
-    );
+    assert_eq!(view.tlp, Tlp::AmberStrict);
+    assert_eq!(view.kind, AlertKind::Advisory);
+    assert_eq!(view.severity, Severity::Unknown);
     assert!(view.newer_than_node);
     assert_eq!(alert_of(&[create(1, 0, vec![])]).tlp, Tlp::AmberStrict);
 }
@@ -203,12 +208,14 @@ fn truncated_or_other_version_snapshot_is_rejected() {
             what: "unexpected end of data"
         })
     );
+
     let mut other = saved.clone();
     other[0] = 99;
     assert_eq!(
         Record::load(&other).err(),
         Some(LoadError::OtherVersion { found: 99 })
     );
+
     for len in 0..saved.len() {
         assert!(
             Record::load(&saved[..len]).is_err(),
@@ -240,13 +247,29 @@ proptest! {
 
     #[test]
     fn corrupt_snapshot_never_panics(offset in any::<proptest::sample::Index>(), bit in 0_u8..8) {
-        let changes = [create(1, 0, alert_ops()), edit(2, "UA", 1, &[1], vec![set("title", "a")])];
+        let changes = [
+            create(1, 0, alert_ops()),
+            edit(2, "UA", 1, &[1], vec![set("title", "a")]),
+        ];
         let mut saved = built(&changes).save();
         let offset = offset.index(saved.len());
         saved[offset] ^= 1 << bit;
+
         if let Ok(mut record) = Record::load(&saved) {
             let _ = record.view();
-            record.apply(edit(3, "UA", 2, &[2], vec![Op::Set { field: "title".into(), value: Value::Null }]).authored());
+            record.apply(
+                edit(
+                    3,
+                    "UA",
+                    2,
+                    &[2],
+                    vec![Op::Set {
+                        field: "title".into(),
+                        value: Value::Null,
+                    }],
+                )
+                .authored(),
+            );
         }
     }
 }

@@ -21,6 +21,7 @@ fn body_can_be_updated_5000_times() {
     for n in 1..=5000 {
         write(&mut record, "UA", n, vec![set("body", &text(n))]);
     }
+
     let saved = record.save();
     assert!(
         saved.len() < CONTENT_BYTES_MAX + 5000 * METADATA_BYTES_MAX,
@@ -29,12 +30,12 @@ fn body_can_be_updated_5000_times() {
     );
     let mut record = Record::load(&saved).expect("valid snapshot");
     assert!(record.members_near_limit().is_empty());
+
     write(&mut record, "LT", 5001, vec![set("status", "resolved")]);
     let view = alert(&record);
-    assert_eq!(
-        (view.body, view.status.as_str(), view.version),
-        (Some(text(5000)), "resolved", vec![link(5001)])
-    );
+    assert_eq!(view.body, Some(text(5000)));
+    assert_eq!(view.status.as_str(), "resolved");
+    assert_eq!(view.version, vec![link(5001)]);
 }
 
 #[test]
@@ -50,6 +51,7 @@ fn replaced_response_text_and_removed_elements_do_not_count() {
             n,
             vec![set("note", &text(n))],
         );
+
         let times = r#""from":"2026-01-01T08:00:00Z","to":"2026-01-01T20:00:00Z""#;
         let shift = format!(
             r#"{{"id":"s{n}","person":"Olena",{times},"duty":"primary","note":"{}"}}"#,
@@ -61,6 +63,7 @@ fn replaced_response_text_and_removed_elements_do_not_count() {
         ];
         write(&mut contact, "UA", n, ops);
     }
+
     assert_eq!(
         alert(&record).responses[&member("PL")].note,
         Some(text(300))

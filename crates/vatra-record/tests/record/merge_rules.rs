@@ -26,35 +26,30 @@ fn concurrent_text_uses_last_writer_and_lists_conflict() {
     let view = concurrent(vec![set("title", "Mine")], vec![set("title", "Theirs")]);
     assert_eq!(view.title, "Theirs");
     assert_eq!(view.conflicts["title"], texts(&["Theirs", "Mine"]));
+
     let settled = alert_of(&[
         create(1, 0, alert_ops()),
         edit(2, "UA", 10, &[1], vec![set("title", "Mine")]),
         edit(3, "LT", 20, &[1], vec![set("title", "Theirs")]),
         edit(4, "UA", 30, &[2, 3], vec![set("title", "Theirs")]),
     ]);
-    assert_eq!(
-        (settled.title.as_str(), settled.conflicts.len()),
-        ("Theirs", 0)
-    );
+    assert_eq!(settled.title.as_str(), "Theirs");
+    assert_eq!(settled.conflicts.len(), 0);
 }
 
 #[test]
 fn equal_concurrent_values_do_not_conflict() {
     let view = concurrent(vec![set("title", "Same")], vec![set("title", "Same")]);
-    assert_eq!((view.title.as_str(), view.conflicts.len()), ("Same", 0));
+    assert_eq!(view.title.as_str(), "Same");
+    assert_eq!(view.conflicts.len(), 0);
 }
 
 #[test]
 fn concurrent_edits_of_different_fields_both_apply() {
     let view = concurrent(vec![set("title", "New")], vec![set("body", "Text")]);
-    assert_eq!(
-        (
-            view.title.as_str(),
-            view.body.as_deref(),
-            view.conflicts.len()
-        ),
-        ("New", Some("Text"), 0)
-    );
+    assert_eq!(view.title.as_str(), "New");
+    assert_eq!(view.body.as_deref(), Some("Text"));
+    assert_eq!(view.conflicts.len(), 0);
 }
 
 #[test]
@@ -63,13 +58,12 @@ fn ordered_fields_merge_to_safest_value() {
         vec![set("severity", "extreme")],
         vec![set("severity", "minor")],
     );
-    assert_eq!(
-        (view.severity, view.class),
-        (Severity::Extreme, Class::Flash)
-    );
+    assert_eq!(view.severity, Severity::Extreme);
+    assert_eq!(view.class, Class::Flash);
     assert_eq!(view.conflicts["severity"], texts(&["minor", "extreme"]));
     let view = concurrent(vec![set("tlp", "amber+strict")], vec![set("tlp", "clear")]);
     assert_eq!(view.tlp, Tlp::AmberStrict);
+
     let view = concurrent(
         vec![set_int("confidence", 20)],
         vec![set_int("confidence", 90)],
@@ -79,6 +73,7 @@ fn ordered_fields_merge_to_safest_value() {
         view.conflicts["confidence"],
         [Scalar::Int(90), Scalar::Int(20)]
     );
+
     let view = concurrent(
         vec![set_int("expires", 2000)],
         vec![set_int("expires", 1000)],
@@ -86,6 +81,7 @@ fn ordered_fields_merge_to_safest_value() {
     assert_eq!(view.expires, Some(WallMs(2000)));
     let view = concurrent(vec![set_int("expires", 2000)], vec![clear("expires")]);
     assert_eq!(view.expires, Some(WallMs(2000)));
+
     let view = concurrent(
         vec![set("class", "routine")],
         vec![set("class", "priority")],
@@ -100,6 +96,7 @@ fn reasserted_value_competes_with_concurrent_change() {
         vec![set("severity", "minor")],
     );
     assert_eq!(view.severity, Severity::Severe);
+
     let view = concurrent(
         vec![add("sectors", "energy")],
         vec![remove("sectors", "energy"), add("sectors", "water")],
@@ -114,6 +111,7 @@ fn add_wins_over_concurrent_remove() {
         edit(2, "UA", 1, &[1], vec![remove("sectors", "energy")]),
     ];
     assert_eq!(alert_of(&before).sectors, []);
+
     let view = concurrent(
         vec![remove("sectors", "energy")],
         vec![add("sectors", "energy")],
@@ -130,6 +128,7 @@ fn phone_removal_wins_over_concurrent_add() {
             &format!(r#"{{"number":"+380 44","comment":"{comment}"}}"#),
         )
     };
+
     let (record, first) = contact_create(1, vec![set("name", "Duty"), phone("old")]);
     let gone = edit_of(record, 2, "UA", 1, &[1], vec![remove("phones", "+38044")]);
     let touched = edit_of(record, 3, "UA", 2, &[1], vec![phone("new")]);
@@ -141,6 +140,7 @@ fn phone_removal_wins_over_concurrent_add() {
     assert_eq!(phones(&[first.clone(), gone.clone()]), 0);
     assert_eq!(phones(&[first.clone(), gone.clone(), touched.clone()]), 0);
     assert_eq!(phones(&[first.clone(), touched.clone(), gone.clone()]), 0);
+
     let again = edit_of(record, 4, "UA", 3, &[2, 3], vec![phone("again")]);
     assert_eq!(phones(&[first, gone, touched, again]), 1);
 }
@@ -176,7 +176,9 @@ fn timeline_is_grow_only_and_sorted_by_time() {
         };
         (entry.key(), write_element(&entry))
     };
-    let ((late_key, late), (early_key, early)) = (json(2_000_000), json(1_000));
+
+    let (late_key, late) = json(2_000_000);
+    let (early_key, early) = json(1_000);
     let view = alert_of(&[
         create(1, 0, alert_ops()),
         edit(
@@ -230,6 +232,7 @@ fn cancel_without_concurrent_changes_takes_effect() {
         edit(2, "UA", 1, &[1], vec![set("status", "cancelled")]),
     ];
     assert_eq!(status_of(&cancelled), (AlertStatus::Cancelled, false));
+
     let [first, cancel] = cancelled;
     let seen = edit(3, "LT", 2, &[2], vec![set("title", "After")]);
     assert_eq!(
@@ -246,10 +249,12 @@ fn cancel_concurrent_with_update_is_disputed_until_resolved() {
         edit(3, "LT", 2, &[1], vec![set("severity", "extreme")]),
     ];
     assert_eq!(status_of(&disputed), (AlertStatus::Active, true));
+
     let with = |more: TestChange| [disputed.clone(), vec![more]].concat();
     // A later edit of another field does not resolve the dispute.
     let other = with(edit(4, "LT", 3, &[2, 3], vec![set("title", "Both seen")]));
     assert_eq!(status_of(&other), (AlertStatus::Active, true));
+
     // A status change that causally follows both does.
     let cancelled = with(edit(4, "UA", 3, &[2, 3], vec![set("status", "cancelled")]));
     assert_eq!(status_of(&cancelled), (AlertStatus::Cancelled, false));
@@ -269,6 +274,7 @@ fn concurrent_terminal_statuses_are_not_disputed() {
     assert_eq!(both("cancelled"), (AlertStatus::Cancelled, false));
     assert_eq!(both("resolved"), (AlertStatus::Resolved, false));
     assert_eq!(both("active"), (AlertStatus::Active, true));
+
     let third = status_of(&[
         create(1, 0, alert_ops()),
         edit(2, "UA", 1, &[1], vec![set("status", "cancelled")]),
@@ -296,6 +302,7 @@ fn latest_acknowledgement_wins() {
             &format!(r#"{{"by":"{by}","at":"2026-11-24T02:30:{second:02}.000Z"}}"#),
         )
     };
+
     let view = alert_of(&[
         create(1, 0, alert_ops()),
         respond(
@@ -340,17 +347,15 @@ fn no_edit_lowers_the_label() {
                 let changes =
                     [&raised[..], &[edit(3, author, 2, &[dep], vec![op.clone()])]].concat();
                 let view = alert_of(&changes);
-                assert_eq!(
-                    (view.tlp, view.conflicts.len()),
-                    (Tlp::Red, 0),
-                    "{author} {op:?} {dep}"
-                );
+                assert_eq!(view.tlp, Tlp::Red, "{author} {op:?} {dep}");
+                assert_eq!(view.conflicts.len(), 0, "{author} {op:?} {dep}");
                 let loaded = vatra_record::Record::load(&crate::support::built(&changes).save())
                     .expect("valid snapshot");
                 assert_eq!(crate::support::alert(&loaded).tlp, Tlp::Red);
             }
         }
     }
+
     let unlabelled = [
         create(1, 0, Vec::new()),
         edit(2, "LT", 1, &[1], vec![set("tlp", "clear")]),
@@ -370,6 +375,7 @@ fn concurrent_areas_are_united_and_invalid_ones_are_ignored() {
         "South",
         r#"{"description":"South","codes":["UA-65"]}"#,
     );
+
     let invalid = add_json(
         "areas",
         "West",

@@ -53,6 +53,7 @@ impl TestNode {
             .filter_map(|part| self.records.get(&part.id)?.stored_part());
         alert.inline_parts(parts.map(|part| part.view).collect());
         assert_eq!(alert.indicators_total, alert.indicators.len() as u64);
+
         alert.indicators
     }
 
@@ -87,6 +88,7 @@ impl TestNode {
                 audience: None,
             })
         };
+
         let changes = changes.core.into_iter().map(edit).chain(changes.parts);
         changes
             .zip(from..)
@@ -99,6 +101,7 @@ fn signed_change(author: &str, number: u64, change: Change) -> TestChange {
     assert!(change.encode().len() <= CHANGE_BYTES_MAX);
     let mut bytes = [0; 16];
     bytes[..8].copy_from_slice(&number.to_be_bytes());
+
     TestChange {
         id: vatra_model::ChangeId(bytes),
         author: member(author),
@@ -150,14 +153,16 @@ fn published(count: usize) -> (RecordId, Vec<TestChange>) {
 fn large_indicator_list_arrives_complete_and_in_order() {
     let (id, mut changes) = published(5000);
     let mut node = TestNode::default();
+
     // Deliver in reverse order, so that the parts arrive before the alert.
     changes.reverse();
-    changes.iter().for_each(|change| node.apply(change));
+    for change in changes.iter() {
+        node.apply(change);
+    }
+
     let alert = node.alert(id);
-    assert_eq!(
-        (alert.indicators.len(), alert.indicators_total),
-        (INDICATORS_FIRST, 5000)
-    );
+    assert_eq!(alert.indicators.len(), INDICATORS_FIRST);
+    assert_eq!(alert.indicators_total, 5000);
     assert_eq!(
         changes.len(),
         1 + (5000 - INDICATORS_FIRST).div_ceil(INDICATORS_MAX)
@@ -169,7 +174,9 @@ fn large_indicator_list_arrives_complete_and_in_order() {
 fn small_patch_of_large_list_produces_small_edits() {
     let (id, changes) = published(5000);
     let mut node = TestNode::default();
-    changes.iter().for_each(|signed| node.apply(signed));
+    for signed in changes.iter() {
+        node.apply(signed);
+    }
     let same = SetPatch::Exactly(draft(5000).indicators);
     assert!(
         node.patch("UA", id, same, 100).is_empty(),
@@ -189,7 +196,9 @@ fn small_patch_of_large_list_produces_small_edits() {
         sizes.len() == 2 && sizes.iter().sum::<usize>() < 1000,
         "{sizes:?}"
     );
-    edits.iter().for_each(|signed| node.apply(signed));
+    for signed in edits.iter() {
+        node.apply(signed);
+    }
     assert_eq!(sorted(node.indicators(id)), sorted(desired));
     assert_eq!(node.alert(id).indicators_total, 5000);
 }
@@ -198,7 +207,10 @@ fn small_patch_of_large_list_produces_small_edits() {
 fn replacing_all_indicators_repeatedly_reuses_the_parts() {
     let (id, changes) = published(400);
     let mut node = TestNode::default();
-    changes.iter().for_each(|change| node.apply(change));
+    for change in changes.iter() {
+        node.apply(change);
+    }
+
     let long = "x".repeat(1500);
     for day in 1..=6 {
         let of_day = |number| Indicator {
@@ -212,10 +224,13 @@ fn replacing_all_indicators_repeatedly_reuses_the_parts() {
             SetPatch::Exactly(desired.clone()),
             1000 * day as u64,
         );
-        edits.iter().for_each(|change| node.apply(change));
+        for change in edits.iter() {
+            node.apply(change);
+        }
         assert_eq!(sorted(node.indicators(id)), sorted(desired));
         assert_eq!(node.alert(id).indicators_total, 400);
     }
+
     let alert = node.alert(id);
     assert_eq!(alert.active_parts(), alert.all_parts());
 }
@@ -224,13 +239,17 @@ fn replacing_all_indicators_repeatedly_reuses_the_parts() {
 fn part_with_a_full_history_is_retired() {
     let (id, changes) = published(300);
     let mut node = TestNode::default();
-    changes.iter().for_each(|change| node.apply(change));
+    for change in changes.iter() {
+        node.apply(change);
+    }
+
     let mut stored: Vec<_> = node
         .records
         .values()
         .filter_map(Record::stored_part)
         .collect();
     stored[0].history = SECTION_HISTORY_MAX;
+
     let indicators = SetPatch::Change {
         add: vec![indicator(299, 1)],
         remove: Vec::new(),
@@ -250,7 +269,10 @@ fn part_with_a_full_history_is_retired() {
 fn emptying_a_part_keeps_only_a_concurrent_addition() {
     let (id, changes) = published(300);
     let mut node = TestNode::default();
-    changes.iter().for_each(|change| node.apply(change));
+    for change in changes.iter() {
+        node.apply(change);
+    }
+
     let mut expected = draft(INDICATORS_FIRST).indicators;
     let emptied = node.patch("UA", id, SetPatch::Exactly(expected.clone()), 100);
     let added = node.patch(
@@ -262,10 +284,10 @@ fn emptying_a_part_keeps_only_a_concurrent_addition() {
         },
         200,
     );
-    emptied
-        .iter()
-        .chain(&added)
-        .for_each(|change| node.apply(change));
+    for change in emptied.iter().chain(&added) {
+        node.apply(change);
+    }
+
     expected.push(indicator(900, 0));
     assert!(node.alert(id).needs_recount);
     assert_eq!(node.indicators(id), expected);
@@ -276,6 +298,7 @@ fn removing_indicator_from_missing_part_is_rejected() {
     let (id, changes) = published(600);
     let mut node = TestNode::default();
     node.apply(&changes[0]);
+
     let remove = |iid: &str| AlertPatch {
         indicators: SetPatch::Change {
             add: Vec::new(),
@@ -283,6 +306,7 @@ fn removing_indicator_from_missing_part_is_rejected() {
         },
         ..AlertPatch::default()
     };
+
     let error = remove("i00500")
         .into_changes(member("UA"), &node.alert(id), &[])
         .expect_err("the indicator may be in a missing part");
@@ -301,9 +325,13 @@ fn total_indicator_limit_is_enforced() {
         .check()
         .expect_err("too many");
     assert_eq!(error.field, "indicators");
+
     let (id, changes) = published(INDICATORS_TOTAL_MAX);
     let mut node = TestNode::default();
-    changes.iter().for_each(|change| node.apply(change));
+    for change in changes.iter() {
+        node.apply(change);
+    }
+
     let one_more = SetPatch::Change {
         add: vec![indicator(90_000, 0)],
         remove: Vec::new(),
@@ -312,6 +340,7 @@ fn total_indicator_limit_is_enforced() {
         indicators: one_more,
         ..AlertPatch::default()
     };
+
     let stored: Vec<_> = node
         .records
         .values()
@@ -337,39 +366,73 @@ proptest! {
     ) {
         let (id, first) = published(400);
         let mut nodes = vec![TestNode::default(); NODES.len()];
-        nodes.iter_mut().for_each(|node| first.iter().for_each(|signed| node.apply(signed)));
-        let (mut changes, mut added, mut removed) = (Vec::new(), BTreeSet::new(), BTreeSet::new());
+        for node in &mut nodes {
+            for signed in first.iter() {
+                node.apply(signed);
+            }
+        }
+
+        let mut changes = Vec::new();
+        let mut added = BTreeSet::new();
+        let mut removed = BTreeSet::new();
         for (number, (node, gone, changed, more)) in (1..).zip(steps) {
             // Avoid concurrent adds and removals of the same indicator, which `merge_rules` covers.
-            let (gone, changed) = (gone / 2 * 2, changed / 2 * 2 + 1);
+            let gone = gone / 2 * 2;
+            let changed = changed / 2 * 2 + 1;
             let new = (0..more).map(|offset| indicator(number * 1000 + offset, 0));
             let add: Vec<Indicator> = new.chain([indicator(changed, number)]).collect();
             added.extend(add.iter().map(|indicator| indicator.iid.clone()));
+
             let remove = vec![indicator(gone, 0).iid];
             removed.extend(remove.iter().cloned());
             let patch = SetPatch::Change { add, remove };
             let signed = nodes[node].patch(NODES[node], id, patch, 1000 * number as u64);
-            signed.iter().for_each(|signed| nodes[node].apply(signed));
+            for signed in signed.iter() {
+                nodes[node].apply(signed);
+            }
+
             changes.extend(signed);
         }
+
         let rotation = seed.index(changes.len().max(1));
         changes.rotate_left(rotation);
         for (number, node) in nodes.iter_mut().enumerate() {
             if number == 1 {
                 changes.reverse();
             }
-            changes.iter().for_each(|signed| node.apply(signed));
+            for signed in changes.iter() {
+                node.apply(signed);
+            }
         }
+
         let mut late = TestNode::default();
-        changes.iter().chain(first.iter().rev()).for_each(|signed| late.apply(signed));
-        let views = |node: &TestNode| -> Vec<_> { node.records.values().map(|record| record.view().map(|view| view.canonical_bytes())).collect() };
+        for signed in changes.iter().chain(first.iter().rev()) {
+            late.apply(signed);
+        }
+
+        let views = |node: &TestNode| -> Vec<_> {
+            node.records
+                .values()
+                .map(|record| record.view().map(|view| view.canonical_bytes()))
+                .collect()
+        };
         for node in &nodes {
             prop_assert_eq!(views(node), views(&late));
         }
-        let mut expected: BTreeSet<String> = draft(400).indicators.into_iter().map(|indicator| indicator.iid).collect();
+
+        let mut expected: BTreeSet<String> = draft(400)
+            .indicators
+            .into_iter()
+            .map(|indicator| indicator.iid)
+            .collect();
         expected.extend(added);
         expected.retain(|iid| !removed.contains(iid));
-        let found: BTreeSet<String> = late.indicators(id).into_iter().map(|indicator| indicator.iid).collect();
+
+        let found: BTreeSet<String> = late
+            .indicators(id)
+            .into_iter()
+            .map(|indicator| indicator.iid)
+            .collect();
         prop_assert_eq!(found, expected);
     }
 }

@@ -30,6 +30,7 @@ fn reimport_applies_all_upstream_changes_if_record_has_no_local_edits() {
         add("countries", "PL"),
     ]);
     let changes = record.source_changes(&now, false);
+
     let expected = [
         clear("body"),
         remove("countries", "LT"),
@@ -54,6 +55,7 @@ fn conflicting_local_edits_are_kept_and_reported() {
         create(1, 0, before.clone()),
         edit(2, "UA", 1, &[1], by_hand),
     ]);
+
     // The source, unaware of the local edit, changes the title and the body.
     let now = source_ops(vec![
         set("title", "Their words"),
@@ -80,6 +82,7 @@ fn acknowledgement_is_outdated_after_severity_increase() {
         respond(2, "LT", 1, &[], ops),
     ];
     assert!(!alert(&built(&minor)).responses[&member("LT")].outdated);
+
     let mut raised = minor.to_vec();
     raised.push(edit(3, "UA", 2, &[1], vec![set("severity", "extreme")]));
     let view = alert(&built(&raised));
@@ -93,7 +96,8 @@ fn acknowledgement_is_outdated_after_severity_increase() {
 
 #[test]
 fn explicit_time_overrides_hlc_that_is_ahead() {
-    let (ahead, corrected) = (WallMs(1_900_000_000_000), WallMs(1_800_000_000_000));
+    let ahead = WallMs(1_900_000_000_000);
+    let corrected = WallMs(1_800_000_000_000);
     let mut signed = create(1, 0, alert_ops());
     signed.hlc = Hlc::new(ahead, 1);
     assert_eq!(
@@ -103,10 +107,8 @@ fn explicit_time_overrides_hlc_that_is_ahead() {
     );
     signed.change.set_authored_at(corrected);
     let view = alert(&built(std::slice::from_ref(&signed)));
-    assert_eq!(
-        (view.issued_at, view.modified_at.to_ms()),
-        (corrected, corrected)
-    );
+    assert_eq!(view.issued_at, corrected);
+    assert_eq!(view.modified_at.to_ms(), corrected);
     let Change::Create(new) = &signed.change else {
         panic!("expected a create")
     };
@@ -118,10 +120,8 @@ fn explicit_time_overrides_hlc_that_is_ahead() {
     later.hlc = Hlc::new(ahead, 2);
     later.change.set_authored_at(WallMs(corrected.0 + 5));
     let view = alert(&built(&[signed, later]));
-    assert_eq!(
-        (view.issued_at, view.modified_at.to_ms()),
-        (corrected, WallMs(corrected.0 + 5))
-    );
+    assert_eq!(view.issued_at, corrected);
+    assert_eq!(view.modified_at.to_ms(), WallMs(corrected.0 + 5));
 }
 
 #[test]

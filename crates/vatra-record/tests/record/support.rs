@@ -188,6 +188,7 @@ pub(crate) fn edit_in(
         seen: Seen::default(),
         audience: None,
     };
+
     TestChange {
         id: id(number),
         author: member(author),
@@ -233,6 +234,7 @@ pub(crate) fn write_in(
         ApplyOutcome::Applied,
         "edit {n}"
     );
+
     signed
 }
 

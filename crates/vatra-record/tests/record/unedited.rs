@@ -34,31 +34,24 @@ fn full_alert_matches_draft_on_both_paths() {
         .expect("fits");
     let (fast, full) = both_views(&create);
     assert_eq!(fast, full);
+
     let Some(View::Alert(view)) = fast else {
         panic!("not an alert")
     };
+
     assert!(!view.newer_than_node && view.conflicts.is_empty());
-    assert_eq!(
-        (view.title, view.body, view.expires),
-        (draft.title, draft.body, draft.expires)
-    );
+    assert_eq!(view.title, draft.title);
+    assert_eq!(view.body, draft.body);
+    assert_eq!(view.expires, draft.expires);
     assert_eq!(view.translations, draft.translations);
-    assert_eq!(
-        (view.references, view.indicators),
-        (draft.references, draft.indicators)
-    );
-    assert_eq!(
-        (view.attachments, view.timeline),
-        (draft.attachments, draft.timeline)
-    );
-    assert_eq!(
-        (view.supersedes, view.actions),
-        (draft.supersedes, draft.actions)
-    );
-    assert_eq!(
-        (view.external_id, view.sectors),
-        (draft.external_id, draft.sectors)
-    );
+    assert_eq!(view.references, draft.references);
+    assert_eq!(view.indicators, draft.indicators);
+    assert_eq!(view.attachments, draft.attachments);
+    assert_eq!(view.timeline, draft.timeline);
+    assert_eq!(view.supersedes, draft.supersedes);
+    assert_eq!(view.actions, draft.actions);
+    assert_eq!(view.external_id, draft.external_id);
+    assert_eq!(view.sectors, draft.sectors);
 }
 
 #[test]
@@ -71,22 +64,21 @@ fn full_contact_matches_draft_on_both_paths() {
         .expect("fits");
     let (fast, full) = both_views(&create);
     assert_eq!(fast, full);
+
     let Some(View::Contact(view)) = fast else {
         panic!("not a contact")
     };
+
     assert!(!view.newer_than_node && view.conflicts.is_empty());
-    assert_eq!(
-        (view.name, view.role, view.hours),
-        (draft.name, draft.role, draft.hours)
-    );
-    assert_eq!(
-        (view.phones, view.emails, view.keys),
-        (draft.phones, draft.emails, draft.keys)
-    );
-    assert_eq!(
-        (view.chat, view.shifts, view.languages),
-        (draft.chat, draft.shifts, draft.languages)
-    );
+    assert_eq!(view.name, draft.name);
+    assert_eq!(view.role, draft.role);
+    assert_eq!(view.hours, draft.hours);
+    assert_eq!(view.phones, draft.phones);
+    assert_eq!(view.emails, draft.emails);
+    assert_eq!(view.keys, draft.keys);
+    assert_eq!(view.chat, draft.chat);
+    assert_eq!(view.shifts, draft.shifts);
+    assert_eq!(view.languages, draft.languages);
 }
 
 fn any_value() -> impl Strategy<Value = Value> {
@@ -112,6 +104,7 @@ fn any_value() -> impl Strategy<Value = Value> {
 
 fn any_name() -> impl Strategy<Value = String> {
     use vatra_model::schema::SectionSchema;
+
     let known: Vec<String> = [
         SectionSchema::Alert,
         SectionSchema::Contact,
@@ -152,12 +145,28 @@ proptest! {
         ops in proptest::collection::vec(any_op(), 0..20),
     ) {
         let id_source = match kind {
-            RecordKind::Part => PartName { alert: joint_record(), file: None, number: 1 }.id_source(),
+            RecordKind::Part => PartName {
+                alert: joint_record(),
+                file: None,
+                number: 1,
+            }
+            .id_source(),
             RecordKind::Alert | RecordKind::Contact => IdSource::Nonce([3; 16]),
         };
-        let create = Create { kind, writers: vec![member("UA")], id_source, ops, source: Source::Person, audience: None };
+
+        let create = Create {
+            kind,
+            writers: vec![member("UA")],
+            id_source,
+            ops,
+            source: Source::Person,
+            audience: None,
+        };
         let (fast, full) = both_views(&create);
         prop_assert!(fast.is_some());
-        prop_assert_eq!(fast.map(|view| view.canonical_bytes()), full.map(|view| view.canonical_bytes()));
+        prop_assert_eq!(
+            fast.map(|view| view.canonical_bytes()),
+            full.map(|view| view.canonical_bytes())
+        );
     }
 }

@@ -77,6 +77,7 @@ fn create_and_patch_reject_the_same_values() {
             json!({"translations": {"uk": {"title": text}}}),
         ));
     }
+
     for (field, fields) in table {
         let error = create_error(&fields).unwrap_or_else(|| panic!("create accepted {fields}"));
         assert_eq!(error.field, field);
@@ -101,6 +102,7 @@ fn patch_cannot_remove_last_sector() {
         "sectors: is empty; specify at least one sector"
     );
     assert_eq!(patch(&plain_alert(), &json!({"sectors": null})), Err(error));
+
     for sectors in [
         json!({"remove": ["energy"], "add": ["water"]}),
         json!({"remove": ["water"]}),
@@ -111,6 +113,7 @@ fn patch_cannot_remove_last_sector() {
             "{sectors}"
         );
     }
+
     let readded = patch(
         &plain_alert(),
         &json!({"sectors": {"remove": ["energy"], "add": ["energy"]}}),
@@ -128,13 +131,8 @@ fn patch_cannot_grow_set_beyond_limit() {
     }));
     let error =
         patch(&full, &json!({"vulnerabilities": {"add": ["new"]}})).expect_err("one too many");
-    assert_eq!(
-        (&*error.field, &*error.problem),
-        (
-            "vulnerabilities",
-            "has 201 elements, but the maximum is 200"
-        )
-    );
+    assert_eq!(&*error.field, "vulnerabilities");
+    assert_eq!(&*error.problem, "has 201 elements, but the maximum is 200");
     assert!(patch(&full, &json!({"vulnerabilities": {"add": ["V-1"]}})).is_ok());
     assert!(
         patch(
@@ -159,15 +157,16 @@ fn replicated_alert_that_violates_rules_is_shown_editable_and_cancellable() {
         add_json("references", &url, &json!({"url": url}).to_string())
     });
     ops.extend([set("title", "\u{200b}"), remove("sectors", "energy")]);
+
     let view = alert_with(ops);
-    assert_eq!(
-        (&*view.title, view.sectors.len(), view.references.len()),
-        ("\u{200b}", 0, ELEMENTS_MAX + 5)
-    );
+    assert_eq!(&*view.title, "\u{200b}");
+    assert_eq!(view.sectors.len(), 0);
+    assert_eq!(view.references.len(), ELEMENTS_MAX + 5);
     assert_eq!(
         AlertPatch::status(AlertStatus::Cancelled).into_ops(&view),
         Ok(vec![set("status", "cancelled")])
     );
+
     for fields in [
         json!({"severity": "extreme"}),
         json!({"title": "Readable", "sectors": {"add": ["water"]}}),
@@ -176,6 +175,7 @@ fn replicated_alert_that_violates_rules_is_shown_editable_and_cancellable() {
     ] {
         assert!(patch(&view, &fields).is_ok(), "{fields}");
     }
+
     assert!(
         patch(
             &view,
@@ -196,12 +196,14 @@ fn contact_rules_apply_to_create_and_patch() {
         );
         assert_eq!(ContactPatch::from_json(json.as_bytes()), Err(error));
     }
+
     let mut ops = numbered(ELEMENTS_MAX, |n| add("groups", &format!("group {n}")));
     ops.push(set("name", "\u{3164}"));
     let (record, create) = contact_create(1, ops);
     let Some(View::Contact(view)) = built_of(record, &[create]).view() else {
         panic!("not a contact")
     };
+
     assert_eq!(view.name, "\u{3164}");
     let grow = ContactPatch::from_json(br#"{"groups":{"add":["new"]}}"#).expect("valid by itself");
     assert_eq!(

@@ -126,6 +126,7 @@ impl StrandedEntries {
             let before = self.logs.get(log).copied();
             let same = before.filter(|before| before.counts.is_none_or(|before| before == counts));
             let is_claimed = peers.highest(log).min(state.end()) > counts.0;
+
             // Skip a gap the first time it is seen, because a push or announcement may be in flight. Wait longer if a
             // peer claims that it can fill the gap.
             let is_stranded = match is_claimed {
@@ -135,6 +136,7 @@ impl StrandedEntries {
             if is_stranded {
                 stranded.push(*log);
             }
+
             beyond_gap.insert(
                 *log,
                 GapState {
@@ -143,8 +145,10 @@ impl StrandedEntries {
                 },
             );
         }
+
         self.logs = beyond_gap;
-        let (mut sent_logs, mut is_more) = (0, false);
+        let mut sent_logs = 0;
+        let mut is_more = false;
         for log in stranded {
             if sent_logs >= LOGS_PER_ROUND {
                 is_more = true;
@@ -154,6 +158,7 @@ impl StrandedEntries {
             sent_logs += usize::from(is_sent);
             is_more |= more;
         }
+
         if is_more {
             self.schedule(now.mono.plus(ROUND_MS));
         }
@@ -171,7 +176,9 @@ fn send_log(
     let Some(state) = logs.get(&log) else {
         return (false, false);
     };
-    let (mut is_sent, mut is_more) = (false, false);
+
+    let mut is_sent = false;
+    let mut is_more = false;
     for (key, peer) in peers.iter_mut().filter(|(_, peer)| peer.greeted) {
         let height = state.accepted().height;
         let fresh = StrandedProgress {
@@ -181,6 +188,7 @@ fn send_log(
             resend_ms: RESEND_MS,
         };
         let mut progress = peer.stranded_progress.get(&log).copied().unwrap_or(fresh);
+
         // Include the contiguous height in the count. Otherwise, entries that become contiguous could mask the same
         // number of new arrivals.
         let beyond = state
@@ -199,11 +207,13 @@ fn send_log(
                 ..fresh
             };
         }
+
         let mut seqs = state.ahead_durable().skip_while(|seq| *seq < progress.next);
         let Some(from) = seqs.next() else { continue };
         let others = seqs.by_ref().take(ENTRIES_PER_ROUND - 1);
         let (more, last) = others.fold((1_u64, from), |(count, _), seq| (count + 1, seq));
         is_more |= seqs.next().is_some();
+
         let to = last.saturating_add(1);
         let want = Want {
             request: UNSOLICITED,
@@ -213,12 +223,14 @@ fn send_log(
             classes: WantClasses::All,
             budget: BUDGET_MAX,
         };
+
         // The entries are sent only once, so the peer must be able to accept those whose changes are deleted. Lanes are
         // not ordered relative to each other, so the entries wait for the next round.
         if peer.send_statements(*key, state, &want, ENTRIES_PER_ROUND, effects) {
             is_more = true;
             continue;
         }
+
         // Add only the entries just sent, so that later arrivals below `next` show up as a mismatch.
         peer.stranded_progress.insert(
             log,
@@ -231,5 +243,6 @@ fn send_log(
         effects.push(Effect::Serve { peer: *key, want });
         is_sent = true;
     }
+
     (is_sent, is_more)
 }

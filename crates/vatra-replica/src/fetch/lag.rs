@@ -50,6 +50,7 @@ impl Replica {
             // An unknown log could be ours: its owner is known only once an entry has arrived.
             None => self.fetch.rejected_logs.contains_key(log),
         };
+
         let mut reported = self.peers.iter().flat_map(|(_, peer)| peer.heights.iter());
         self.peers.has_any_frontier() && reported.all(|(log, _)| is_whole(log))
     }
@@ -102,6 +103,7 @@ impl Fetch {
                 *of_member = (of_member.0.saturating_add(entries), of_member.1.max(since));
             }
         }
+
         missing
     }
 }
@@ -118,11 +120,13 @@ impl Fetcher<'_> {
         key: NodeKey,
         heights: impl IntoIterator<Item = (LogId, u64)>,
     ) {
-        let (mut ahead, mut may_repair) = (Vec::new(), false);
+        let mut ahead = Vec::new();
+        let mut may_repair = false;
         let known_logs = self.known_log_count();
         let Some(peer) = self.peers.get_mut(&key) else {
             return;
         };
+
         peer.heights.set_known_logs(known_logs);
         let wait = peer.path.push_wait_ms();
         for (log, height) in heights {
@@ -134,9 +138,11 @@ impl Fetcher<'_> {
                 ahead.push((log, height));
             }
         }
+
         if may_repair {
             self.retry_repairs_with(now, key);
         }
+
         ahead.retain(|(log, _)| !self.fetch.rejected_logs.contains_key(log));
         for (log, height) in ahead {
             self.expect_push(now, log, height, wait);

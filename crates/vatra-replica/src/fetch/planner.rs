@@ -59,7 +59,8 @@ struct GracePeriod {
 impl FetchState {
     /// Queues a sweep for a range whose urgent entries were just requested, omitting long runs of stored entries.
     fn begin_sweep(&mut self, range: SeqRange, state: Option<&LogState>) {
-        let (from, to) = (range.from.max(self.swept_to), range.to);
+        let from = range.from.max(self.swept_to);
+        let to = range.to;
         if from < to {
             match state {
                 Some(state) => self.sweeps.extend(coalesce_gaps(state.gaps(from, to))),
@@ -147,6 +148,7 @@ impl Fetcher<'_> {
         if self.fetch.rejected_logs.contains_key(&log) {
             return;
         }
+
         let fetch = self.fetch.states.entry(log).or_default();
         if height <= fetch.fetch_below {
             self.fetch.is_plan_stale = true;
@@ -166,6 +168,7 @@ impl Fetcher<'_> {
         if self.fetch.rejected_logs.contains_key(&log) {
             return;
         }
+
         let target = self.target(&log);
         let fetch = self.fetch.states.entry(log).or_default();
         fetch.fetch_below = fetch.fetch_below.max(target);
@@ -180,12 +183,14 @@ impl Fetcher<'_> {
         if self.fetch.next_grace_end().is_none_or(|due| due > now.mono) {
             return;
         }
+
         let wait = self.peers.push_wait_ms();
         let mut expired = Vec::new();
         for (log, fetch) in &mut self.fetch.states {
             let Some(grace) = fetch.grace.filter(|grace| grace.due <= now.mono) else {
                 continue;
             };
+
             if now.mono < grace.latest && is_growing(self.logs.get(log), now.mono, wait) {
                 fetch.grace = Some(GracePeriod {
                     due: now.mono.plus(wait).min(grace.latest),
@@ -193,12 +198,14 @@ impl Fetcher<'_> {
                 });
                 continue;
             }
+
             fetch.fetch_below = fetch.fetch_below.max(grace.height);
             fetch.grace = None;
             self.fetch.is_plan_stale = true;
             self.fetch.changed.insert(*log);
             expired.push(*log);
         }
+
         // Heights announced during a grace period get a grace period of their own.
         for log in expired {
             let target = self.target(&log);
@@ -220,9 +227,12 @@ impl Fetcher<'_> {
                 let state = ours
                     .next_if(|(other, _)| *other == log)
                     .map(|(_, state)| state);
-                ahead.extend((*height > accepted_height(state)).then_some(*log));
+                if *height > accepted_height(state) {
+                    ahead.insert(*log);
+                }
             }
         }
+
         for log in ahead {
             let target = self.target(&log);
             if target <= accepted_height(self.logs.get(&log)) {
@@ -234,6 +244,7 @@ impl Fetcher<'_> {
                 self.allow_fetch(log);
             }
         }
+
         self.fetch.is_plan_stale = true;
     }
 
@@ -249,6 +260,7 @@ impl Fetcher<'_> {
         if !takes_writes {
             return;
         }
+
         self.request_unsaved(now, effects);
         let mut left = WANTS_PER_PLAN;
         for urgent in [true, false] {
@@ -256,6 +268,7 @@ impl Fetcher<'_> {
             // claim.
             while left > 0 && self.request_round_robin(now, urgent, &mut left, effects) {}
         }
+
         self.remove_completed();
     }
 
@@ -274,8 +287,10 @@ impl Fetcher<'_> {
             if *left == 0 {
                 break;
             }
+
             if let Some(key) = self.request_range(now, log, urgent, effects) {
-                (is_sent, *left) = (true, *left - 1);
+                is_sent = true;
+                *left -= 1;
                 if !self
                     .peers
                     .get(&key)
@@ -285,6 +300,7 @@ impl Fetcher<'_> {
                 }
             }
         }
+
         is_sent
     }
 
@@ -305,13 +321,17 @@ impl Fetcher<'_> {
                     open.insert((fetch.last_requested, *log));
                 }
             };
+
             // Iterate over the smaller set, so that old logs do not slow down every commit.
             if self.fetch.states.len() < peer.heights.iter().len() {
                 self.fetch.states.keys().for_each(&mut consider);
             } else {
-                peer.heights.iter().for_each(|(log, _)| consider(log));
+                for (log, _) in peer.heights.iter() {
+                    consider(log);
+                }
             }
         }
+
         open.into_iter().map(|(_, log)| log).collect()
     }
 
@@ -354,9 +374,11 @@ impl Fetcher<'_> {
                 peer.path.rtt_ms(),
             )
         };
+
         let free = self.peers.iter().filter(|(_, peer)| is_free(peer));
         let mut free: Vec<_> = free.map(|(key, peer)| (rank(peer), *key, peer)).collect();
         free.sort_unstable_by_key(|(rank, key, _)| (*rank, *key));
+
         let found = free.into_iter().find_map(|(_, key, peer)| {
             let top = fetch_below.min(peer.heights.of(&log));
             let part = if urgent {
@@ -366,6 +388,7 @@ impl Fetcher<'_> {
             };
             part.map(|part| (key, part))
         });
+
         let (key, (range @ SeqRange { from, to }, classes)) = found?;
         let budget = self.peers.get(&key)?.requests.budget();
         self.peers.request(
@@ -381,6 +404,7 @@ impl Fetcher<'_> {
             },
             effects,
         )?;
+
         let fetch = self.fetch.states.entry(log).or_default();
         fetch.last_requested = now.mono;
         match classes {
@@ -390,6 +414,7 @@ impl Fetcher<'_> {
             WantClasses::Rest => fetch.remove_sweep(range),
             WantClasses::Flash | WantClasses::All => {}
         }
+
         Some(key)
     }
 
@@ -415,7 +440,9 @@ impl Fetcher<'_> {
         if self.logs.is_blocked(log) {
             return None;
         }
-        let (state, max_entries) = (self.logs.get(log), peer.requests.entries_per_request());
+
+        let state = self.logs.get(log);
+        let max_entries = peer.requests.entries_per_request();
         let in_flight = self.blocking_requests(log, peer);
         let non_urgent = in_flight.iter().filter(|want| !want.classes.is_urgent());
         let coming: u64 = non_urgent
@@ -426,6 +453,7 @@ impl Fetcher<'_> {
         let is_full = state
             .is_some_and(|state| ahead > 0 && self.logs.is_ahead_quota_reached(state.member()));
         let oldest_first = is_full || expected >= AHEAD_ENTRIES_MAX as u64 / 2;
+
         let lowest = accepted_height(state);
         if expected + max_entries > AHEAD_ENTRIES_MAX as u64
             && in_flight
@@ -435,17 +463,20 @@ impl Fetcher<'_> {
             // The oldest missing entry is in flight. Until it arrives, no more entries fit beyond the gap.
             return None;
         }
+
         let fetch = &self.fetch.states[log];
         if let Some(sweep) =
             fetch.next_sweep(accepted_height(state), top, max_entries, oldest_first)
         {
             return Some((sweep, WantClasses::Rest));
         }
+
         let mut gaps = match state {
             None => vec![SeqRange::new(0, top)],
             Some(state) if oldest_first => state.gaps(0, top).take(GAPS_MAX).collect(),
             Some(state) => state.gaps(0, top).rev().take(GAPS_MAX).collect(),
         };
+
         let excluded = in_flight
             .iter()
             .map(Want::range)
@@ -453,6 +484,7 @@ impl Fetcher<'_> {
         for excluded in excluded {
             gaps = without(gaps, excluded);
         }
+
         let range = if oldest_first {
             oldest(gaps, max_entries)
         } else {
@@ -482,6 +514,7 @@ fn has_free_slot(peer: &Peer, urgent: bool) -> bool {
             .filter(|request| request.want.classes.is_urgent() == urgent)
             .count()
     };
+
     let limit = if urgent {
         URGENT_WANTS_PER_PEER
     } else {

@@ -17,11 +17,13 @@ impl Ranges {
         if range.is_empty() {
             return;
         }
+
         let first = self.0.partition_point(|other| other.to < range.from);
         let end = self.0.partition_point(|other| other.from <= range.to);
         for other in self.0.drain(first..end) {
             range = SeqRange::new(range.from.min(other.from), range.to.max(other.to));
         }
+
         self.0.insert(first, range);
         if self.0.len() > RANGES_MAX {
             // Evicting the oldest range is safe: it is only requested again.
@@ -79,6 +81,7 @@ mod tests {
             newest(vec![range(0, 5_904), range(6_004, 10_000)], 5_000),
             Some(range(6_004, 10_000))
         );
+
         let resumed = newest(vec![range(0, 10), range(20, 30)], 100);
         assert_eq!(
             resumed,
@@ -100,10 +103,10 @@ mod tests {
     #[test]
     fn oldest_range_is_evicted_at_limit() {
         let mut ranges = Ranges::default();
-        (0..=RANGES_MAX as u64).for_each(|nth| ranges.add(SeqRange::new(2 * nth, 2 * nth + 1)));
-        assert_eq!(
-            (ranges.0.len(), ranges.0[0]),
-            (RANGES_MAX, SeqRange::new(2, 3))
-        );
+        for nth in 0..=RANGES_MAX as u64 {
+            ranges.add(SeqRange::new(2 * nth, 2 * nth + 1));
+        }
+        assert_eq!(ranges.0.len(), RANGES_MAX);
+        assert_eq!(ranges.0[0], SeqRange::new(2, 3));
     }
 }

@@ -80,6 +80,7 @@ mod tests {
             None,
             "no entries have arrived yet"
         );
+
         for second in 0..4 {
             paces.record(MonoMs(second * 1_000), member, 100);
         }
@@ -88,6 +89,7 @@ mod tests {
             Some(10_000),
             "rate is 100 entries per second"
         );
+
         // The second window has 10 entries per second, and the first window still contributes.
         for second in 5..9 {
             paces.record(MonoMs(second * 1_000), member, 10);
@@ -98,6 +100,7 @@ mod tests {
             None,
             "no entries arrived in either window"
         );
+
         paces.retain(|_| false);
         assert_eq!(paces.eta_ms(MonoMs(9_000), &member, 440), None);
     }

@@ -31,7 +31,8 @@ pub(crate) struct Refetch {
 impl Refetch {
     /// Returns whether `entry` is missing although its log counts it as stored.
     pub(crate) fn is_wanted(&self, state: &LogState, entry: &CheckedEntry) -> bool {
-        let (log, seq) = (entry.header().log, entry.header().seq.0);
+        let log = entry.header().log;
+        let seq = entry.header().seq.0;
         self.missing.has_entry(log, seq)
             && seq < state.end()
             && state.contains_durable(seq)
@@ -64,6 +65,7 @@ impl Fetcher<'_> {
                 .get(peer)
                 .is_some_and(|peer| peer.requests.get(*id).is_some())
         });
+
         for nth in 0..REQUESTS_PER_PEER {
             let refetch = &mut self.fetch.refetch;
             let Some((log, from, to)) = refetch
@@ -72,6 +74,7 @@ impl Fetcher<'_> {
             else {
                 return;
             };
+
             for peer in self
                 .peers
                 .greeted()
@@ -113,6 +116,7 @@ impl Replica {
         if state.fork.is_some() {
             return u64::MAX;
         }
+
         let stored = state
             .ahead_last()
             .map_or(0, |seq| seq.saturating_add(1))
@@ -132,14 +136,15 @@ impl Replica {
             .logs
             .iter()
             .filter(|(_, state)| state.member() == self.identity.member());
+
         // Entries that this node refuses because of the quota are not lost.
         for (log, state) in own.filter(|(log, _)| !self.logs.is_blocked(log)) {
             let claimed = self.peers.highest_in_frontiers(log).min(state.end());
-            state
-                .gaps(0, claimed)
-                .take(GAPS_MAX)
-                .for_each(|gap| gaps.insert_entries(*log, gap.from, gap.to));
+            for gap in state.gaps(0, claimed).take(GAPS_MAX) {
+                gaps.insert_entries(*log, gap.from, gap.to);
+            }
         }
+
         gaps
     }
 }

@@ -65,6 +65,7 @@ impl Fetcher<'_> {
                     .check_log((writer.member, writer.key))
                     .is_ok()
         };
+
         let admitted = self
             .fetch
             .rejected_logs
@@ -93,6 +94,7 @@ mod tests {
             key: NodeKey([1; 32]),
             term: 0,
         };
+
         let numbered = |number: u64| {
             LogId(
                 [number.to_be_bytes(), [7; 8]]

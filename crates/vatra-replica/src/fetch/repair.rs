@@ -118,6 +118,7 @@ impl Repair {
         if self.corrupt_entries.len() < CORRUPT_ENTRIES_MAX {
             return true;
         }
+
         let below = self.corrupt_entries.range((log, 0)..(log, seq));
         let idle = |corrupt: &CorruptEntry| {
             corrupt.expected.is_none() && corrupt.request.is_none() && !corrupt.is_found
@@ -188,19 +189,21 @@ impl Repair {
             }
             _ => return None,
         }
-        let (mut found, mut next) = (Vec::new(), Some(entry.clone()));
+
+        let mut found = Vec::new();
+        let mut next = Some(entry.clone());
         while let Some(entry) = next {
-            let (log, seq, prev) = (
-                entry.header().log,
-                entry.header().seq.0,
-                entry.header().prev,
-            );
+            let log = entry.header().log;
+            let seq = entry.header().seq.0;
+            let prev = entry.header().prev;
             let Some(corrupt) = self.corrupt_entries.get_mut(&(log, seq)) else {
                 break;
             };
+
             if !std::mem::replace(&mut corrupt.is_found, true) {
                 found.push(entry);
             }
+
             // This entry's `prev` is the expected hash of its predecessor.
             let below = seq
                 .checked_sub(1)
@@ -213,6 +216,7 @@ impl Repair {
                     .filter(|candidate| candidate.hash() == prev)
             });
         }
+
         self.schedule_poll(now);
         Some(found)
     }
@@ -241,6 +245,7 @@ impl Fetcher<'_> {
         let Some(state) = self.logs.get(&log) else {
             return;
         };
+
         for fork_seq in seqs.iter().map(|seq| seq.0) {
             // Skip entries that are not tracked as durable parts of the log. Entries past a gap or fork that were
             // already corrupt at startup count as missing, and ordinary catch-up fetches them.
@@ -255,6 +260,7 @@ impl Fetcher<'_> {
             {
                 continue;
             }
+
             self.fetch
                 .repair
                 .corrupt_entries
@@ -264,6 +270,7 @@ impl Fetcher<'_> {
                 seq: Seq(fork_seq),
             }));
         }
+
         self.fetch.repair.schedule_poll(now.mono);
     }
 
@@ -272,12 +279,14 @@ impl Fetcher<'_> {
         let Some(peer) = self.peers.get(&key) else {
             return;
         };
+
         let retryable = |((log, seq), corrupt): (&(LogId, u64), &CorruptEntry)| {
             let was_claimed = corrupt.tried.get(&key).copied();
             let is_new = was_claimed.is_none()
                 || (peer.heights.of(log) > *seq && was_claimed == Some(false));
             (corrupt.retry_at.is_some() && is_new).then_some((*log, *seq))
         };
+
         let retryable: Vec<(LogId, u64)> = self
             .fetch
             .repair
@@ -295,6 +304,7 @@ impl Fetcher<'_> {
                     corrupt.tried.remove(&key);
                 });
         }
+
         self.fetch.repair.schedule_poll(now.mono);
     }
 
@@ -318,6 +328,7 @@ impl Fetcher<'_> {
         if corrupt.expected.is_some() || corrupt.is_unchained {
             return;
         }
+
         match headers.first().and_then(|signed| signed.header().ok()) {
             Some(header) if header.seq.0 == from => {
                 corrupt.expected = Some(header.prev);
@@ -345,12 +356,14 @@ impl Fetcher<'_> {
             .repair
             .corrupt_entries
             .retain(|(log, seq), _| is_stored(log, *seq));
+
         let is_open = |(peer, request): &(NodeKey, u32)| {
             self.peers
                 .get(peer)
                 .is_some_and(|peer| peer.requests.get(*request).is_some())
         };
         self.fetch.repair.requests.retain(is_open);
+
         for corrupt in self.fetch.repair.corrupt_entries.values_mut() {
             corrupt.request = corrupt
                 .request
@@ -358,6 +371,7 @@ impl Fetcher<'_> {
             if corrupt.request.is_none() {
                 corrupt.candidate = None;
             }
+
             if corrupt
                 .retry_at
                 .is_some_and(|retry_at| retry_at <= now.mono)
@@ -369,10 +383,14 @@ impl Fetcher<'_> {
                 corrupt.tried.clear();
             }
         }
+
         let mut lost = Vec::new();
         for (log, top) in self.run_tops() {
-            lost.extend(self.request_run(now, log, top, effects).then_some(log));
+            if self.request_run(now, log, top, effects) {
+                lost.push(log);
+            }
         }
+
         self.fetch.repair.schedule_poll(now.mono.plus(POLL_MS));
         lost
     }
@@ -407,6 +425,7 @@ impl Fetcher<'_> {
             .logs
             .get(&log)
             .is_some_and(|state| state.is_pruned(top.saturating_add(1)));
+
         if expected.is_none() && !corrupt.is_unchained {
             effects.push(Effect::LoadHeaders {
                 log,
@@ -416,16 +435,19 @@ impl Fetcher<'_> {
             });
             return false;
         }
+
         let tried = corrupt.tried.clone();
         let Some(key) = self.select_repair_peer(&log, top, &tried) else {
             return self.schedule_retry(now, log, top);
         };
+
         let corrupt_entries = &self.fetch.repair.corrupt_entries;
         let is_open = |seq: &u64| {
             corrupt_entries
                 .get(&(log, *seq))
                 .is_some_and(|corrupt| corrupt.request.is_none() && !corrupt.is_found)
         };
+
         // A response starts at the lowest entry and may end before the top, which is needed to verify all the others.
         // Retries therefore request the top alone.
         let others = if corrupt_entries[&(log, top)].is_alone {
@@ -450,6 +472,7 @@ impl Fetcher<'_> {
         let Some(request) = self.peers.request(now, key, want, effects) else {
             return false;
         };
+
         for seq in from..=top {
             let corrupt = self
                 .fetch
@@ -459,6 +482,7 @@ impl Fetcher<'_> {
                 .expect("the run contains only tracked entries");
             corrupt.request = Some((key, request));
         }
+
         let corrupt = self
             .fetch
             .repair
@@ -498,6 +522,7 @@ impl Fetcher<'_> {
                 .count()
                 >= REQUESTS_PER_PEER
         };
+
         let fits = |(key, peer): &(&NodeKey, &Peer)| {
             peer.greeted && peer.requests.backoff_until().is_none() && !tried.contains_key(*key)
         };
@@ -533,12 +558,14 @@ impl Fetcher<'_> {
             // An untried peer is only busy or in backoff.
             return false;
         }
+
         // Do not back off while there are no peers to ask, because one may connect at any time.
         let rounds = if corrupt.tried.is_empty() {
             0
         } else {
             corrupt.rounds
         };
+
         let max_ms = if is_few {
             RETRY_FEW_MS_MAX
         } else {
@@ -553,6 +580,7 @@ impl Fetcher<'_> {
                 .delay_ms(rounds),
             ),
         );
+
         // A peer that never reported a covering height may just be behind, so allow it several rounds.
         let is_exhausted = corrupt.rounds >= ROUNDS_UNTIL_LOST && !corrupt.tried.is_empty();
         is_exhausted || corrupt.tried.values().any(|was_claimed| *was_claimed)

@@ -30,11 +30,14 @@ impl Fetcher<'_> {
             {
                 peer.heights.record_failure(want, false);
             }
+
             dropped.extend(stalled);
         }
+
         for request in &dropped {
             self.clear_behind(&request.want.log);
         }
+
         self.release(&dropped);
     }
 
@@ -76,18 +79,23 @@ impl Fetcher<'_> {
         let Some(peer) = self.peers.get_mut(&key) else {
             return;
         };
-        let (want, log) = (request.want, request.want.log);
+
+        let want = request.want;
+        let log = request.want.log;
         if request.received == 0 && more && !self.fetch.rejected_logs.contains_key(&log) {
             peer.requests.defer(now.mono);
         }
+
         // Entries that we rejected still show that the peer had data.
         let is_of_use = request.received > 0 || request.bytes > 0 || more;
         let repairs = self.fetch.repair.is_repair_request(key, want.request);
+
         // Do not penalise empty responses that are expected: most ranges have no urgent entries, and repair requests
         // also go to peers that never claimed to have the entry.
         if !want.classes.is_urgent() && (is_of_use || !repairs) {
             peer.requests.count_empty(!is_of_use);
         }
+
         peer.requests.back_off_if_empty(now.mono);
         if repairs {
             if !more {
@@ -100,6 +108,7 @@ impl Fetcher<'_> {
         } else {
             self.learn_from_response(&key, &request, more);
         }
+
         self.clear_behind(&log);
         let member = self.trust.member(&key);
         if let Some(state) = self.fetch.states.get_mut(&log) {
@@ -110,10 +119,12 @@ impl Fetcher<'_> {
 
     /// Revises the peer's reported height and credibility after a completed response.
     fn learn_from_response(&mut self, peer: &NodeKey, request: &OpenRequest, more: bool) {
-        let (want, log) = (request.want, request.want.log);
+        let want = request.want;
+        let log = request.want.log;
         let Some(peer) = self.peers.get_mut(peer) else {
             return;
         };
+
         let is_complete = is_range_complete(self.logs, &want);
         if !request.has_delivered && self.logs.get(&log).is_some() {
             let is_at_last = match want.classes {
@@ -127,9 +138,11 @@ impl Fetcher<'_> {
                 peer.heights.record_failure(&want, is_at_last);
             }
         }
+
         if request.received > 0 || more {
             return;
         }
+
         if want.classes == WantClasses::All {
             // The peer overstated its height, or none of its entries are acceptable. For an unknown log, assume that it
             // has nothing. Otherwise halve the distance to the requested range, capped at the number of entries that
@@ -141,6 +154,7 @@ impl Fetcher<'_> {
             peer.heights.lower(&log, left);
             self.fetch.changed.insert(log);
         }
+
         // The sweep returned nothing although the range is still incomplete, so the peer overstated its height. Fall
         // back to requesting the gaps individually, which reveals how much the peer has.
         if want.classes == WantClasses::Rest

@@ -48,7 +48,8 @@ impl UrgentCoverage {
         is_whole: bool,
         by: Option<MemberCode>,
     ) {
-        let (from, to) = (request.want.from, request.want.to);
+        let from = request.want.from;
+        let to = request.want.to;
         let range = SeqRange::new(from, if is_whole { to } else { request.next.min(to) });
         let classes = request.want.classes;
         for class in [Class::Flash, Class::Priority] {
@@ -76,10 +77,12 @@ impl UrgentCoverage {
         for range in confirmed {
             self.ranges(new.class).add(range.intersection(new.range));
         }
+
         if self.unconfirmed.len() >= UNCONFIRMED_MAX {
             let oldest = self.unconfirmed.remove(0);
             self.ranges(oldest.class).add(oldest.range);
         }
+
         self.unconfirmed.push(new);
     }
 
@@ -106,6 +109,7 @@ impl UrgentCoverage {
         } else {
             &self.priority
         };
+
         let claims = self.unconfirmed.iter().filter(|claim| claim.class == class);
         let claims = claims
             .filter(|claim| by == Some(claim.by) || is_last(claim.by))
@@ -133,13 +137,16 @@ impl Fetcher<'_> {
         let Some(key) = entry.key.filter(|_| entry.class.is_urgent()) else {
             return;
         };
-        let (log, seq) = (entry.log, key.announced.0);
+
+        let log = entry.log;
+        let seq = key.announced.0;
         let (Some(state), Some(peer)) = (self.logs.get(&log), self.peers.get(&from)) else {
             return;
         };
         if !state.contains(entry.seq.0) || state.contains(seq) {
             return;
         }
+
         let want = Want {
             request: 0,
             log,
@@ -154,6 +161,7 @@ impl Fetcher<'_> {
                 .map(|request| request.want)
                 .filter(|want| want.classes.is_urgent())
         };
+
         if urgent().count() < ANNOUNCEMENT_WANTS_MAX
             && urgent().all(|other| {
                 Want {
@@ -177,11 +185,10 @@ impl Fetcher<'_> {
         key: &NodeKey,
     ) -> Option<(SeqRange, WantClasses)> {
         let peer = self.peers.get(key)?;
-        let (height, fetch) = (
-            accepted_height(self.logs.get(log)),
-            self.fetch.states.get(log)?,
-        );
+        let height = accepted_height(self.logs.get(log));
+        let fetch = self.fetch.states.get(log)?;
         let mut wants = self.peers.iter().flat_map(|(_, peer)| peer.requests.iter());
+
         // Even a small in-flight request can take long if its entries are large and the link is slow.
         let busy = wants.any(|in_flight| !in_flight.want.classes.is_urgent());
         let min_entries = if busy || self.logs.is_blocked(log) {
@@ -189,6 +196,7 @@ impl Fetcher<'_> {
         } else {
             URGENT_PASS_MIN.min(peer.requests.entries_per_request() + 1)
         };
+
         let in_flight = self.blocking_requests(log, peer);
         let member = self.trust.member(key);
         let is_last = |by: MemberCode| {
@@ -199,6 +207,7 @@ impl Fetcher<'_> {
             };
             !self.peers.iter().any(may_differ)
         };
+
         let open = |class: Class| {
             let in_flight = in_flight.iter().filter(|want| want.classes.include(class));
             let excluded = in_flight
@@ -209,7 +218,9 @@ impl Fetcher<'_> {
                 .filter(|gap| !gap.is_empty() && gap.len() >= min_entries)
                 .max()
         };
-        let (flash, priority) = (open(Class::Flash), open(Class::Priority));
+
+        let flash = open(Class::Flash);
+        let priority = open(Class::Priority);
         let is_backlog = |range: &SeqRange| range.to == top && range.len() >= URGENT_PASS_MIN;
         let flash = flash.map(|range| {
             if is_backlog(&range) {

@@ -98,6 +98,7 @@ impl ForkExchange<'_> {
         {
             return;
         }
+
         let bisection = ForkBisection {
             low: 0,
             high,
@@ -114,8 +115,11 @@ impl ForkExchange<'_> {
         let Some(bisection) = self.forks.bisections.get_mut(&(log, peer)) else {
             return;
         };
+
         bisection.theirs = None;
-        let (low, high) = (bisection.low, bisection.high);
+        let low = bisection.low;
+        let high = bisection.high;
+
         // Probe the midpoint, but skip pruned entries, whose headers no node has.
         let kept = [low + (high - low) / 2, low].map(|seq| {
             self.logs
@@ -123,7 +127,8 @@ impl ForkExchange<'_> {
                 .map_or(seq, |state| state.next_kept(seq))
         });
         let seq = kept.into_iter().find(|seq| *seq < high).unwrap_or(high);
-        (bisection.low, bisection.probed) = (kept[1].min(high), seq);
+        bisection.low = kept[1].min(high);
+        bisection.probed = seq;
         effects.push(Effect::Send {
             peer,
             message: Message::Probe { log, seq },
@@ -146,6 +151,7 @@ impl ForkExchange<'_> {
         else {
             return Ok(());
         };
+
         let Some(signed) = header else {
             self.forks.bisections.remove(&(log, peer));
             return Ok(());
@@ -153,6 +159,7 @@ impl ForkExchange<'_> {
         let Some(state) = self.logs.get(&log) else {
             return Ok(());
         };
+
         let reject = |source| Reject::Entry { log, seq, source };
         let checked = signed.check(&state.checked.public).map_err(reject)?;
         if checked.log != log || checked.seq.0 != seq {
@@ -161,6 +168,7 @@ impl ForkExchange<'_> {
                 detail: format!("sequence number or log does not match the probe for entry {seq}"),
             });
         }
+
         bisection.theirs = Some(signed);
         self.forks.lookups.insert((log, seq, 1, None));
         Ok(())
@@ -182,6 +190,7 @@ impl ForkExchange<'_> {
             self.forks.bisections.remove(&(log, peer));
             return None;
         };
+
         bisection.since = now.mono;
         let prev = |signed: &SignedHeader| signed.header().map(|header| header.prev).ok();
         if ours.hash() == theirs.hash() {
@@ -194,6 +203,7 @@ impl ForkExchange<'_> {
                 bisection.low = seq;
             }
         }
+
         match bisection.found {
             Some((ours, theirs)) if bisection.low >= bisection.high => {
                 let fork_seq = bisection.high;
@@ -208,6 +218,7 @@ impl ForkExchange<'_> {
             _ if bisection.low > bisection.high => drop(self.forks.bisections.remove(&(log, peer))),
             _ => self.probe(log, peer, effects),
         }
+
         None
     }
 }

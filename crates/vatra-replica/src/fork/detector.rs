@@ -131,6 +131,7 @@ impl Forks {
         if self.lookups.is_empty() {
             return;
         }
+
         let busy: BTreeSet<LogId> = writes.entries().map(|entry| entry.header().log).collect();
         self.lookups.retain(|&(log, from, count_max, stray)| {
             let waits = busy.contains(&log)
@@ -143,6 +144,7 @@ impl Forks {
                     stray,
                 });
             }
+
             waits
         });
     }
@@ -166,6 +168,7 @@ impl Replica {
         let Some(state) = self.logs.get(&log) else {
             return;
         };
+
         let open = state
             .fork
             .as_ref()
@@ -175,11 +178,13 @@ impl Replica {
         }) {
             self.finish_fork_scan(now, log, headers, effects);
         }
+
         // A single header is a bisection lookup. It cannot decide a fork check, so leave the suspects for their own
         // lookup.
         if count_max > 1 {
             self.check_for_fork(now, log, from, headers.iter().chain(stray), effects);
         }
+
         let ours = headers
             .first()
             .filter(|header| seq_of(header) == Some(from));
@@ -208,6 +213,7 @@ impl Replica {
             .find(|row| Some(row.seq) == before)
             .map(|row| row.hash);
         let waiting = self.logs.finish_fork_scan(&log, trunk, &rows);
+
         self.forks.check_broken_chain(&log, &mut self.logs);
         self.fetcher().allow_fetch(log);
         self.fetch.invalidate_plan();
@@ -240,6 +246,7 @@ impl Replica {
         effects: &mut Vec<Effect>,
     ) {
         let next = from.saturating_add(1);
+
         // A suspect is checked together with its predecessor, so this lookup decides the suspects at `from` only if
         // `from` is 0.
         let first = if from == 0 { 0 } else { next };
@@ -265,15 +272,18 @@ impl Replica {
                     .insert(signed.hash(), signed);
             }
         }
+
         for (key, _) in &suspects {
             self.forks.suspects.remove(key);
         }
+
         let Some(descriptor) = self.descriptor(&log).cloned() else {
             return;
         };
         let Some((fork_seq, a, b)) = find_conflict(&by_seq, from) else {
             return;
         };
+
         if fork_seq < self.logs.end(&log) {
             let proof = ForkProof::new(descriptor, a, b);
             self.accept_fork(
@@ -285,6 +295,7 @@ impl Replica {
                 effects,
             );
         }
+
         // Suspects at or after the fork point are now strays. Any suspect below it duplicates a stored entry.
         let end = self.logs.end(&log);
         let strays = suspects
@@ -300,12 +311,14 @@ impl Replica {
         if !self.logs.set_fork(&fork.log, fork.seq, fork.proof) {
             return;
         }
+
         self.forks.bisections.retain(|(log, _), _| *log != fork.log);
         effects.push(Effect::Event(Event::Forked {
             log: fork.log,
             seq: fork.seq,
         }));
         self.fetch.invalidate_plan();
+
         if self.is_own(&fork.log) {
             // Another process with this node's key also wrote to the log, so continue in a new one.
             self.begin_incarnation(IncarnationReason::StaleStore, effects);
@@ -343,6 +356,7 @@ impl Replica {
         {
             return Ok(());
         }
+
         let (log, fork) = self.trust.check_fork(proof)?;
         self.handle_fork(log, fork, effects)
     }
@@ -357,6 +371,7 @@ impl Replica {
             {
                 self.forks.queue_fork_scan(fork.log, known);
             }
+
             for (peer, _) in self.peers.greeted() {
                 let message = Message::Fork(Box::new(fork.proof.clone()));
                 effects.push(Effect::Send {
@@ -382,6 +397,7 @@ fn find_conflict(
         let mut headers = at(seq).map(|(_, signed)| *signed);
         Some((seq, headers.next()?, headers.next()?))
     };
+
     let next = from.checked_add(1)?;
     let broken = || {
         let (hash, first) = at(from).next()?;
@@ -390,6 +406,7 @@ fn find_conflict(
         let (_, second) = at(next).find(|(_, signed)| unchained(signed))?;
         Some((from, *first, *second))
     };
+
     // An entry whose `prev` does not match puts the fork at its predecessor, so test that before duplicates at `from +
     // 1`.
     pair(from).or_else(broken).or_else(|| pair(next))

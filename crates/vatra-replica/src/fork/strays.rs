@@ -90,11 +90,10 @@ impl ForkExchange<'_> {
         let Some(fork) = state.fork.as_ref() else {
             return Vec::new();
         };
-        let (fork_seq, trunk, head) = (
-            fork.seq,
-            state.complete_trunk_hash(),
-            fork.set().unwrap_or(EntryHash::ZERO),
-        );
+
+        let fork_seq = fork.seq;
+        let trunk = state.complete_trunk_hash();
+        let head = fork.set().unwrap_or(EntryHash::ZERO);
         let last = items.len().saturating_sub(1) / MESSAGE_STRAYS_MAX;
         let list = |number: usize| {
             let items = items
@@ -127,6 +126,7 @@ impl ForkExchange<'_> {
         let Some(fork) = fork.filter(|fork| fork.is_scanned) else {
             return;
         };
+
         let with_peer = self.forks.strays.peer_state(peer, log);
         if with_peer
             .last_served
@@ -134,6 +134,7 @@ impl ForkExchange<'_> {
         {
             return;
         }
+
         with_peer.last_served = Some(now.mono);
         let items: Vec<Stray> = fork.durable_strays().copied().collect();
         let messages = self
@@ -161,8 +162,11 @@ impl ForkExchange<'_> {
         if !fork.is_saved {
             return;
         }
-        let (fork_seq, proof) = (fork.seq, fork.proof.clone());
+
+        let fork_seq = fork.seq;
+        let proof = fork.proof.clone();
         let with_peer = self.forks.strays.peer_state(peer, log);
+
         // Resend periodically, because the peer may have dropped the proof due to a log quota or a rate limit.
         let is_due =
             |(proved, at): (u64, MonoMs)| proved > fork_seq || now.mono.since(at) >= PROVE_EVERY_MS;
@@ -173,6 +177,7 @@ impl ForkExchange<'_> {
                 message: Message::Fork(Box::new(proof)),
             });
         }
+
         with_peer.want_list(now.mono);
     }
 
@@ -190,6 +195,7 @@ impl ForkExchange<'_> {
                 limit: MESSAGE_STRAYS_MAX,
             });
         }
+
         let log = list.log;
         let Some(fork) = self.logs.get(&log).and_then(|state| state.fork.as_ref()) else {
             return Ok(());
@@ -203,10 +209,10 @@ impl ForkExchange<'_> {
             self.compare_fork(now, peer, log, effects);
             return Ok(());
         }
-        let (ours, trunk) = (
-            fork.set(),
-            self.logs.get(&log).and_then(LogState::complete_trunk_hash),
-        );
+
+        let ours = fork.set();
+        let trunk = self.logs.get(&log).and_then(LogState::complete_trunk_hash);
+
         // A request to a peer with more stalls does not block a request to this peer.
         let stalls = |peer: NodeKey| {
             self.forks
@@ -225,6 +231,7 @@ impl ForkExchange<'_> {
                 .filter(|want| want.log == log);
             wants.any(|want| want.items.contains(stray) && stalls(want.peer) <= as_good)
         };
+
         let covers = |stray: &Stray| {
             self.logs
                 .get(&log)
@@ -238,6 +245,7 @@ impl ForkExchange<'_> {
             .filter(|stray| !is_requested(stray))
             .copied()
             .collect();
+
         self.forks
             .strays
             .peer_state(peer, log)
@@ -245,6 +253,7 @@ impl ForkExchange<'_> {
         for items in free.chunks(WANT_STRAYS_MAX) {
             self.want_strays(now, peer, log, items, effects);
         }
+
         let trunks_differ = list
             .trunk
             .zip(trunk)
@@ -255,6 +264,7 @@ impl ForkExchange<'_> {
         if ours == Some(list.head) || !missing.is_empty() {
             return Ok(());
         }
+
         if list.complete {
             // The peer's set is a subset of ours. An empty list carries our set hash, which prompts it to request the
             // full list.
@@ -266,6 +276,7 @@ impl ForkExchange<'_> {
         } else {
             self.forks.strays.peer_state(peer, log).want_list(now.mono);
         }
+
         Ok(())
     }
 
@@ -287,6 +298,7 @@ impl ForkExchange<'_> {
         if under_way >= WANTS_PER_PEER || !self.is_writable {
             return;
         }
+
         let request = self.peers.next_request_id();
         let want = StrayWant {
             peer,
@@ -320,6 +332,7 @@ impl ForkExchange<'_> {
                 limit: WANT_STRAYS_MAX,
             });
         }
+
         let fork = self
             .logs
             .get(&log)
@@ -347,6 +360,7 @@ impl ForkExchange<'_> {
         {
             return false;
         }
+
         let Some(want) = self.forks.strays.wants.remove(&request) else {
             return false;
         };
@@ -356,6 +370,7 @@ impl ForkExchange<'_> {
         let Some(fork) = state.fork.as_ref() else {
             return true;
         };
+
         let is_served = |stray: &Stray| {
             fork.contains(stray) || stray.0 < fork.seq || !state.covers(stray.0, stray.1)
         };
@@ -366,6 +381,7 @@ impl ForkExchange<'_> {
         } else {
             with_peer.stalls.saturating_add(1)
         };
+
         // More strays may be missing than one request can name. The list is not requested if the sets are equal by
         // then.
         with_peer.want_list(now.mono.plus(ANNOUNCE_MS));
@@ -374,6 +390,7 @@ impl ForkExchange<'_> {
                 .strays
                 .request_from_others(now.mono, peer, want.log);
         }
+
         true
     }
 
@@ -391,6 +408,7 @@ impl ForkExchange<'_> {
         let Some(state) = self.logs.get(&log) else {
             return;
         };
+
         let ours = state.durable();
         match &state.fork {
             Some(fork) if state.advertised_head() == Some(Head { height, head }) => {
@@ -424,6 +442,7 @@ impl ForkExchange<'_> {
             self.forks.strays.announce_at = None;
             self.send_announcements(effects);
         }
+
         let is_over =
             |want: &StrayWant| now.mono.since(want.since) >= timeout_ms(self.peers, &want.peer);
         let over: Vec<u32> = self
@@ -446,6 +465,7 @@ impl ForkExchange<'_> {
                 .strays
                 .request_from_others(now.mono, want.peer, want.log);
         }
+
         for ((peer, log), with_peer) in &mut self.forks.strays.peers {
             if with_peer.request_at.is_some_and(|due| due <= now.mono) {
                 with_peer.request_at = None;
@@ -460,7 +480,8 @@ impl ForkExchange<'_> {
                     } else {
                         0
                     };
-                    (with_peer.last_requested, with_peer.tried) = (Some(now.mono), both);
+                    with_peer.last_requested = Some(now.mono);
+                    with_peer.tried = both;
                     effects.push(Effect::Send {
                         peer: *peer,
                         message: Message::WantStrayList { log: *log },
@@ -500,7 +521,8 @@ impl StraySync {
             .values_mut()
             .filter(|with_peer| with_peer.tries > 0)
         {
-            (with_peer.tried, with_peer.tries) = (None, 0);
+            with_peer.tried = None;
+            with_peer.tries = 0;
             with_peer.request_at = with_peer
                 .last_requested
                 .map(|requested_at| requested_at.plus(LIST_EVERY_MS));
@@ -522,12 +544,11 @@ impl StraySync {
 
     /// Returns whether `peer` is known to have the same strays of `log` as this node.
     pub(crate) fn are_shared(&self, peer: &NodeKey, log: &LogId, logs: &Logs) -> bool {
-        let (ours, theirs) = (
-            logs.stray_set(log),
-            self.peers
-                .get(&(*peer, *log))
-                .and_then(|with_peer| with_peer.set),
-        );
+        let ours = logs.stray_set(log);
+        let theirs = self
+            .peers
+            .get(&(*peer, *log))
+            .and_then(|with_peer| with_peer.set);
         ours.is_some() && ours == theirs
     }
 
@@ -542,7 +563,9 @@ impl StraySync {
             .peers
             .iter_mut()
             .filter(|((other, of), _)| *other != peer && *of == log);
-        others.for_each(|(_, with_peer)| with_peer.want_list_again(now));
+        for (_, with_peer) in others {
+            with_peer.want_list_again(now);
+        }
     }
 }
 
@@ -550,7 +573,8 @@ impl PeerStrayState {
     /// Records the peer's set hash, and resets the backoff if it changed.
     fn update_set(&mut self, set: EntryHash) {
         if self.set.replace(set) != Some(set) {
-            (self.tried, self.tries) = (None, 0);
+            self.tried = None;
+            self.tries = 0;
         }
     }
 
@@ -565,7 +589,8 @@ impl PeerStrayState {
 
     /// Resets the backoff and schedules a list request, because announced strays are still missing.
     fn want_list_again(&mut self, now: MonoMs) {
-        (self.tried, self.tries) = (None, 0);
+        self.tried = None;
+        self.tries = 0;
         self.want_list(now);
     }
 }

@@ -66,12 +66,11 @@ impl KnownBeacon {
             (self.beacon.incarnation.0 ^ self.beacon.boot).wrapping_mul(0x9e37_79b9_7f4a_7c15);
         let mut add = |byte: u8| digest = (digest ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
         for link in &self.beacon.neighbours {
-            link.node
-                .0
-                .iter()
-                .chain([&link.cost])
-                .for_each(|byte| add(*byte));
+            for byte in link.node.0.iter().chain([&link.cost]) {
+                add(*byte);
+            }
         }
+
         for address in self
             .beacon
             .addresses
@@ -80,6 +79,7 @@ impl KnownBeacon {
         {
             address.to_string().bytes().for_each(&mut add);
         }
+
         digest
     }
 
@@ -128,6 +128,7 @@ impl Beacons {
         {
             return false;
         }
+
         let known = self.nodes.get(&beacon.node);
         let same_incarnation =
             known.is_some_and(|known| known.beacon.incarnation == beacon.incarnation);
@@ -141,9 +142,11 @@ impl Beacons {
                 direct || order(&beacon) > order(&known.beacon)
             }
         };
+
         if !is_newer {
             return false;
         }
+
         // A pulse follows the broadcast tree and may overtake the flooded beacon. Keep it if it is newer.
         let overtook = |(pulse, _): &(Pulse, SignedPulse)| {
             pulse.boot == beacon.boot && pulse.counter > beacon.counter
@@ -156,6 +159,7 @@ impl Beacons {
             .filter(|_| same_incarnation)
             .map(|known| known.ahead.clone())
             .unwrap_or_default();
+
         // A new incarnation may have started from an older store, so its predecessor's heights do not carry over.
         let earlier = self
             .nodes
@@ -164,7 +168,8 @@ impl Beacons {
         let (heights, adopted) = earlier
             .map(|known| (known.heights, known.adopted))
             .unwrap_or_default();
-        let (node, advertised) = (beacon.node, beacon.heights.clone());
+        let node = beacon.node;
+        let advertised = beacon.heights.clone();
         let mut latest = KnownBeacon {
             beacon,
             signed,
@@ -174,10 +179,12 @@ impl Beacons {
             ahead,
             last_seen: now,
         };
+
         latest.add_heights(&advertised, self.local_logs);
         if let Some((pulse, _)) = &pulse {
             latest.add_heights(&pulse.heights, self.local_logs);
         }
+
         latest.pulse = pulse;
         self.nodes.insert(node, latest);
         true
@@ -191,10 +198,12 @@ impl Beacons {
         let Some(known) = self.nodes.get(&beacon.node) else {
             return;
         };
+
         let ranks_lower = match known.beacon.incarnation == beacon.incarnation {
             true => (beacon.boot, beacon.counter) < (known.beacon.boot, known.beacon.counter),
             false => beacon.opened < known.beacon.opened,
         };
+
         let is_current = beacon.clock.0.abs_diff(now.wall.0) < CURRENT_MS;
         if ranks_lower && is_current && now.mono.since(known.last_seen) > 2 * CURRENT_MS {
             self.nodes.remove(&beacon.node);
@@ -218,6 +227,7 @@ impl Beacons {
         if same().count() < NODES_PER_MEMBER_MAX && self.nodes.len() < NODES_MAX {
             return true;
         }
+
         let oldest = same()
             .min_by_key(|(key, latest)| (latest.last_seen, **key))
             .map(|(key, _)| *key);
@@ -365,6 +375,7 @@ mod tests {
         for stale in [beacon(10, 1, 1, 3, 9, true), beacon(10, 1, 1, 2, 9, true)] {
             assert!(!accept(&mut beacons, &stale, true));
         }
+
         assert!(
             accept(&mut beacons, &beacon(10, 1, 2, 1, 3, true), false),
             "the counter resets after a restart"
@@ -393,6 +404,7 @@ mod tests {
             };
             (pulse.clone(), SignedPulse::sign(&pulse, &secret()))
         };
+
         let mut beacons = Beacons::default();
         let (early, signed) = pulse(1, 4, 2);
         assert!(
@@ -401,18 +413,20 @@ mod tests {
         );
         assert!(accept(&mut beacons, &beacon(10, 1, 1, 1, 1, true), true));
         assert!(beacons.is_new_pulse(&early));
+
         beacons.accept_pulse(early.clone(), signed, MonoMs(9));
         assert_eq!(heights(&beacons), [(1, 1), (2, 4)]);
+
         let latest = beacons
             .get(&secret().node_key())
             .expect("beacon was accepted");
-        assert_eq!(
-            (latest.writable(), latest.frontier_hash(), latest.last_seen),
-            (false, [1; 32], MonoMs(9))
-        );
+        assert!(!latest.writable());
+        assert_eq!(latest.frontier_hash(), [1; 32]);
+        assert_eq!(latest.last_seen, MonoMs(9));
         for stale in [pulse(1, 4, 9).0, pulse(1, 3, 9).0, pulse(2, 9, 9).0] {
             assert!(!beacons.is_new_pulse(&stale), "{stale:?}");
         }
+
         assert!(
             accept(&mut beacons, &beacon(10, 1, 1, 3, 3, true), true),
             "a beacon overtaken by a pulse still updates the links"
@@ -461,6 +475,7 @@ mod tests {
                 &beacon(u64::MAX, 1, 1, 1, 1, true),
                 false
             ));
+
             let corrected = Beacon {
                 clock,
                 ..beacon(10, 2, 1, 1, 2, true)
@@ -493,11 +508,13 @@ mod tests {
             ..beacon(1, 1, 1, 1, 1, true)
         };
         assert!(!accept(&mut beacons, &oversized, true));
+
         let long = Beacon {
             heights: vec![(LogId([1; 16]), 1); MESSAGE_LOGS_MAX + 1],
             ..beacon(1, 1, 1, 1, 1, true)
         };
         assert!(!accept(&mut beacons, &long, true));
+
         let of = |number: usize| {
             let mut key = [7; 32];
             key[..8].copy_from_slice(&(number as u64).to_le_bytes());
@@ -512,6 +529,7 @@ mod tests {
                 number < NODES_PER_MEMBER_MAX
             );
         }
+
         let other: MemberCode = "LT".parse().expect("valid");
         let lt = |node: &NodeKey| (node.0[0] >= 100).then_some(other);
         let theirs = of(100);
@@ -525,6 +543,7 @@ mod tests {
             "a direct peer evicts another node"
         );
         assert_eq!(beacons.len(), NODES_PER_MEMBER_MAX + 1);
+
         beacons.retain(|node| node.0[0] != 90);
         assert_eq!(
             beacons.live(MonoMs(4 + SILENT_MS)).count(),

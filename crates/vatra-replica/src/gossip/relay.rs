@@ -47,6 +47,7 @@ impl Gossiper<'_> {
         let Some(state) = self.peers.get_mut(&peer) else {
             return;
         };
+
         let metered = state.path.cost() == Cost::Metered;
         let (mut nodes, pulses) = state.outgoing.take_gossip(now.mono);
         let mut left = if metered {
@@ -54,6 +55,7 @@ impl Gossiper<'_> {
         } else {
             usize::MAX
         };
+
         // Send our own beacon first: a link counts in the topology only once both ends report it.
         let ours = nodes.take(&self.identity.key());
         for node in ours.into_iter().chain(nodes) {
@@ -68,6 +70,7 @@ impl Gossiper<'_> {
                 });
             }
         }
+
         let signed = |node: &NodeKey| match self.gossip.beacons.get(node) {
             Some(latest) => latest.pulse.as_ref().map(|(_, signed)| signed.clone()),
             None => self
@@ -98,6 +101,7 @@ impl Gossiper<'_> {
         if node == self.identity.key() {
             return self.gossip.schedule.beacon.clone();
         }
+
         let latest = self.gossip.beacons.get(&node).filter(|_| node != peer)?;
         if latest
             .beacon
@@ -107,12 +111,14 @@ impl Gossiper<'_> {
         {
             return None;
         }
+
         let mark = beacon_version(latest);
         let cache = self.peers.cache.entry(peer, now.mono);
         let known = cache.beacon_version(&node);
         if known.is_some_and(|known| known == mark || (metered && known.links == mark.links)) {
             return None;
         }
+
         cache.record_beacon(node, mark, now.mono);
         Some(latest.signed.clone())
     }
@@ -137,6 +143,7 @@ impl Gossiper<'_> {
         let trust = self.trust;
         let is_direct = node == peer;
         self.gossip.beacons.forget_if_outdated(&checked.beacon, now);
+
         if !self.gossip.beacons.accept(
             checked.beacon,
             checked.signed,
@@ -146,6 +153,7 @@ impl Gossiper<'_> {
         ) {
             return false;
         }
+
         let latest = self
             .gossip
             .beacons
@@ -155,6 +163,7 @@ impl Gossiper<'_> {
         if was_at.unwrap_or_default() != addresses(&latest.beacon) {
             effects.push(Effect::TrustChanged);
         }
+
         let ours = latest
             .beacon
             .neighbours
@@ -165,11 +174,13 @@ impl Gossiper<'_> {
                 .path
                 .set_their_cost(ours.map(|link| Cost::from_u8(link.cost)));
         }
+
         self.peers.cache.entry(peer, now.mono).record_beacon(
             node,
             beacon_version(latest),
             now.mono,
         );
+
         let others: Vec<NodeKey> = self.peers.iter().map(|(key, _)| *key).collect();
         for other in others
             .into_iter()
@@ -180,6 +191,7 @@ impl Gossiper<'_> {
                     peer.outgoing.beacons.insert(node)
                 });
         }
+
         true
     }
 
@@ -195,17 +207,20 @@ impl Gossiper<'_> {
             detail,
         };
         let pulse = signed.pulse().map_err(|e| malformed(e.to_string()))?;
-        let (node, me) = (pulse.node, self.identity.key());
+        let node = pulse.node;
+        let me = self.identity.key();
         if node == me
             || !self.gossip.beacons.is_new_pulse(&pulse)
             || !self.trust.check_pulse(&signed, &node)?
         {
             return Ok(None);
         }
+
         let has_update = !pulse.heights.is_empty() || !pulse.writable;
         self.gossip
             .beacons
             .accept_pulse(pulse.clone(), signed, now.mono);
+
         for child in self
             .gossip
             .topology(me, self.peers)
@@ -219,6 +234,7 @@ impl Gossiper<'_> {
                 wants(peer) && peer.outgoing.pulses.insert(node)
             });
         }
+
         Ok(Some(pulse))
     }
 }
@@ -234,6 +250,7 @@ impl Replica {
         let Some(is_greeted) = self.peers.get(&peer).map(|peer| peer.greeted) else {
             return;
         };
+
         if let Err(reject) = self
             .peers
             .cache
@@ -245,19 +262,23 @@ impl Replica {
                 reject,
             }));
         }
+
         if let Some(certificate) = &checked.certificate
             && self.trust.learn_from_node(certificate) == Ok(true)
         {
             effects.push(Effect::TrustChanged);
         }
+
         let node = checked.beacon.node;
         // The beacon may have been verified under an older charter, so check that its node is still admitted.
         if self.trust.node(&node).is_none() || node == self.identity.key() || !is_greeted {
             return;
         }
+
         if node == peer {
             self.compare_charter(peer, &checked.beacon, effects);
         }
+
         if self.gossiper().accept_beacon(now, peer, checked, effects) {
             let listed = self
                 .gossip
@@ -272,6 +293,7 @@ impl Replica {
                         .chain(latest.pulse.iter().flat_map(|(pulse, _)| &pulse.heights))
                 });
             self.learn_heights(now, node, &listed.copied().collect::<Vec<_>>(), effects);
+
             if node == peer {
                 self.fetch.invalidate_plan();
             }
@@ -291,6 +313,7 @@ impl Replica {
                 limit: PULSES_MAX,
             });
         }
+
         for signed in pulses {
             if let Some(pulse) = self.gossiper().handle_pulse(now, peer, signed)? {
                 self.learn_heights(now, pulse.node, &pulse.heights, effects);
@@ -346,6 +369,7 @@ impl Replica {
                     .or_insert((*rtt_ms, *cost));
             }
         }
+
         links
             .into_iter()
             .map(|((from, to), (rtt_ms, cost))| (from, to, rtt_ms, cost))
@@ -355,7 +379,8 @@ impl Replica {
 
 /// Splits pulses into groups that respect the count and size limits of one message.
 fn chunk_pulses(pulses: Vec<SignedPulse>) -> Vec<Vec<SignedPulse>> {
-    let (mut groups, mut bytes) = (Vec::<Vec<SignedPulse>>::new(), 0);
+    let mut groups = Vec::<Vec<SignedPulse>>::new();
+    let mut bytes = 0;
     for pulse in pulses {
         bytes += pulse.body.len();
         match groups.last_mut() {
@@ -368,6 +393,7 @@ fn chunk_pulses(pulses: Vec<SignedPulse>) -> Vec<Vec<SignedPulse>> {
             }
         }
     }
+
     groups
 }
 

@@ -94,7 +94,8 @@ impl BeaconSchedule {
         // Seed the counter from the wall clock. If a read-only disk could not record a start, the next start reuses its
         // boot number, and peers would discard its beacons as stale if the counter restarted from 0.
         let counter = now.wall.0 / 1000;
-        let (beacon_due, last_pulse) = (now.mono, now.mono);
+        let beacon_due = now.mono;
+        let last_pulse = now.mono;
         let pulse_due = now.mono.plus(PULSE_DELAY_MS);
         BeaconSchedule {
             counter,
@@ -130,7 +131,8 @@ impl BeaconSchedule {
         observed.truncate(BEACON_ADDRESSES_MAX);
         lan.truncate(BEACON_ADDRESSES_MAX);
         if self.addresses != observed || self.lan_addresses != lan {
-            (self.addresses, self.lan_addresses) = (observed, lan);
+            self.addresses = observed;
+            self.lan_addresses = lan;
             self.beacon_changed(now);
         }
     }
@@ -201,9 +203,11 @@ impl Gossiper<'_> {
         if logs.peek().is_none() {
             return;
         }
+
         for log in logs {
             self.gossip.schedule.recent.insert(log, now.mono);
         }
+
         let gap = self.pulse_gap_ms(self.gossip.schedule.recent.len());
         let due = self
             .gossip
@@ -264,15 +268,14 @@ impl Gossiper<'_> {
     /// rotates through all logs.
     fn beacon_heights(&mut self, now: Now, frontier: &Frontier) -> Vec<(LogId, u64)> {
         let is_refresh = now.mono.since(self.gossip.schedule.last_refresh) >= self.refresh_ms();
-        let (window, schedule) = (
-            usize::try_from(self.gossip.window_logs()).unwrap_or(0),
-            &mut self.gossip.schedule,
-        );
+        let window = usize::try_from(self.gossip.window_logs()).unwrap_or(0);
+        let schedule = &mut self.gossip.schedule;
         let height = |(log, head): (&LogId, &vatra_model::Head)| (*log, head.height);
         let all = || frontier.0.iter().map(height);
         let changed =
             all().filter(|(log, height)| schedule.advertised_heights.get(log) != Some(height));
         let mut listed: BTreeMap<LogId, u64> = changed.take(CHANGED_LOGS_MAX).collect();
+
         // Idle nodes have equal frontiers, from which they already know each other's heights.
         let is_idle = listed.is_empty() && frontier.0.len() as u64 > WINDOW_LOGS_MIN;
         let window = if is_idle { IDLE_WINDOW_LOGS } else { window };
@@ -285,11 +288,13 @@ impl Gossiper<'_> {
                 .get_key_value(&self.identity.own_log())
                 .map(height),
         );
+
         if is_refresh {
             (schedule.last_refresh, schedule.window_start) =
                 (now.mono, rotation.next().map(|(log, _)| log));
             schedule.advertised_heights = all().collect();
         }
+
         listed.into_iter().collect()
     }
 
@@ -310,6 +315,7 @@ impl Gossiper<'_> {
                     rtt_ms: *rtt_ms,
                     cost: *cost as u8,
                 });
+
         let charter = self.trust.charter();
         let beacon = Beacon {
             node: self.identity.key(),
@@ -350,9 +356,11 @@ impl Gossiper<'_> {
         if self.gossip.schedule.links.is_empty() {
             return;
         }
+
         let beacon = self.sign_beacon(now);
         let schedule = &mut self.gossip.schedule;
         schedule.beacon = Some(beacon);
+
         // Pace per link: a node that also has fast links must not repeat its beacon over a metered link at their rate.
         let is_repeat = schedule
             .last_over_metered
@@ -360,6 +368,7 @@ impl Gossiper<'_> {
         if !is_repeat {
             schedule.last_over_metered = Some(now.mono);
         }
+
         let me = self.identity.key();
         let recipients = self
             .peers
@@ -387,21 +396,25 @@ impl Gossiper<'_> {
             .recent
             .retain(|_, changed| now.mono.since(*changed) < RECENT_MS);
         self.gossip.schedule.last_pulse = now.mono;
+
         let idle = self
             .idle_gap_ms()
             .max(self.pulse_gap_ms(self.gossip.schedule.recent.len()));
         self.gossip.schedule.pulse_due = now.mono.plus(idle);
+
         let me = self.identity.key();
         let children = self.gossip.topology(me, self.peers).children(&me);
         if self.gossip.schedule.links.is_empty() {
             return;
         }
+
         self.gossip.schedule.counter += 1;
         self.gossip.schedule.ahead.retain(|(log, seq)| {
             self.logs
                 .get(log)
                 .is_some_and(|state| *seq >= state.durable().height && state.contains_durable(*seq))
         });
+
         let mut newest: Vec<(MonoMs, &LogId)> = self
             .gossip
             .schedule
@@ -411,6 +424,7 @@ impl Gossiper<'_> {
             .collect();
         newest.sort_unstable_by_key(|recent| std::cmp::Reverse(*recent));
         newest.truncate(PULSE_HEIGHTS_MAX);
+
         let height = |log: &LogId| Some((*log, self.logs.get(log)?.durable().height));
         let pulse = Pulse {
             node: self.identity.key(),
@@ -428,6 +442,7 @@ impl Gossiper<'_> {
                 .collect(),
             ahead: self.gossip.schedule.ahead.clone(),
         };
+
         self.gossip.schedule.pulse = Some(SignedPulse::sign(&pulse, &self.identity.secret));
         for child in children.iter() {
             self.peers

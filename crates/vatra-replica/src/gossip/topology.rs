@@ -90,20 +90,24 @@ impl Topology {
                 is_same
             });
         }
+
         let silent = reported.get(&me).into_iter().flatten().map(|(to, _)| *to);
         let silent: Vec<NodeKey> = silent.filter(|to| !reported.contains_key(to)).collect();
         self.nodes = reported.keys().copied().chain(silent).collect();
         self.nodes.sort_unstable();
         self.me = self.index_of(&me);
         self.edges = vec![Vec::new(); self.nodes.len()];
+
         for (from, links) in &reported {
             let Some(at) = self.index_of(from) else {
                 continue;
             };
+
             for (to, (rtt, cost)) in links {
                 let Some(other) = self.index_of(to) else {
                     continue;
                 };
+
                 match reported.get(to) {
                     Some(back) => {
                         let Ok(back) = back
@@ -112,6 +116,7 @@ impl Topology {
                         else {
                             continue;
                         };
+
                         let cost = (*cost).max(back.1);
                         self.edges[at].push(Edge {
                             to: other,
@@ -132,6 +137,7 @@ impl Topology {
                 }
             }
         }
+
         let own = self.me.map_or(&[][..], |me| &self.edges[me]);
         self.watched = own
             .iter()
@@ -149,9 +155,11 @@ impl Topology {
         if let Some(children) = self.children.get(origin) {
             return children.clone();
         }
+
         if self.children.len() >= TREES_MAX {
             self.children.clear();
         }
+
         let parents = self
             .index_of(origin)
             .map(|origin| self.parents(origin))
@@ -211,6 +219,7 @@ impl Topology {
         } else {
             others.clamp(WATCHERS_MIN, WATCHERS)
         };
+
         // Break near-ties with a hash of both keys, so that no single node watches the whole mesh.
         let tiebreak = |edge: &Edge| mix(&self.nodes[node], &self.nodes[edge.to]);
         let rank = |edge: &Edge| {
@@ -235,13 +244,16 @@ impl Topology {
         let mut parents: Vec<Option<usize>> = vec![None; self.nodes.len()];
         let mut distances = vec![u64::MAX; self.nodes.len()];
         distances[origin] = 0;
+
         let mut queue = BinaryHeap::from([Reverse((0_u64, origin))]);
         while let Some(Reverse((distance, node))) = queue.pop() {
             if distances[node] < distance {
                 continue;
             }
+
             for edge in &self.edges[node] {
-                let (through, known) = (distance + edge.weight, distances[edge.to]);
+                let through = distance + edge.weight;
+                let known = distances[edge.to];
                 let tie = through == known && parents[edge.to].is_some_and(|parent| node < parent);
                 if through < known || tie {
                     parents[edge.to] = Some(node);
@@ -252,6 +264,7 @@ impl Topology {
                 }
             }
         }
+
         parents
     }
 }
@@ -304,6 +317,7 @@ mod tests {
                 .or_default()
                 .push((key(a), (rtt, Cost::Wan)));
         }
+
         reported
     }
 
@@ -347,6 +361,7 @@ mod tests {
             }
             reported
         };
+
         for (origin, parent) in [(1, 1), (3, 3), (4, 1)] {
             for (known_by_1, known_by_3) in
                 [((600, 5_000), (5_000, 600)), ((5_000, 600), (600, 5_000))]
@@ -368,9 +383,11 @@ mod tests {
             .entry(key(1))
             .or_default()
             .push((key(3), (5, Cost::Wan)));
+
         let mut topology = Topology::default();
         topology.rebuild(key(2), reported.clone());
         assert!(!topology.reachable(&key(1)).contains(&key(3)));
+
         topology.rebuild(key(1), reported);
         assert!(
             topology.reachable(&key(1)).contains(&key(3)),
@@ -388,6 +405,7 @@ mod tests {
         odd.entry(key(1))
             .or_default()
             .insert(0, (key(2), (5_000, Cost::Metered)));
+
         for (origin, of) in [(1, 1), (1, 2), (2, 2), (3, 2)] {
             assert_eq!(
                 children(&odd, origin, of),
@@ -395,6 +413,7 @@ mod tests {
                 "children of {of} in the tree rooted at {origin}"
             );
         }
+
         let mut topology = Topology::default();
         topology.rebuild(
             key(1),
@@ -420,6 +439,7 @@ mod tests {
                 .filter(|node| *node != me && topology.watches(&key(*node)))
                 .count();
             assert!(watched <= 12, "node {me} watches {watched} nodes");
+
             for node in (0..60).filter(|node| *node != me && topology.watches(&key(*node))) {
                 *watchers.entry(node).or_insert(0) += 1;
             }
@@ -428,6 +448,7 @@ mod tests {
                 "every node watches a neighbour that is not in the graph"
             );
         }
+
         assert_eq!(watchers, (0..60).map(|node| (node, WATCHERS)).collect());
     }
 
@@ -443,17 +464,20 @@ mod tests {
             }
             reported
         };
+
         let watches = |me: u8, node: u8, reported: &ReportedLinks| {
             let mut topology = Topology::default();
             topology.rebuild(key(me), reported.clone());
             topology.watches(&key(node))
         };
+
         let one_unmetered = metered(&[(1, 2, 300), (1, 3, 20), (3, 2, 500), (3, 4, 300)]);
         assert!(
             watches(3, 2, &one_unmetered) && watches(1, 2, &one_unmetered),
             "one watcher is not enough: node 3 may be the parent that loses a push"
         );
         assert!(watches(3, 4, &one_unmetered), "node 4 has no other link");
+
         let two_unmetered = metered(&[
             (1, 2, 300),
             (1, 3, 20),
@@ -471,10 +495,13 @@ mod tests {
 
     proptest! {
         #[test]
-        fn reachable_nodes_have_exactly_one_parent(links in prop::collection::vec((0..8_u8, 0..8_u8, 1..100_u32), 0..20)) {
+        fn reachable_nodes_have_exactly_one_parent(
+            links in prop::collection::vec((0..8_u8, 0..8_u8, 1..100_u32), 0..20),
+        ) {
             let reported = map(&links);
             let mut topology = Topology::default();
             topology.rebuild(key(9), reported.clone());
+
             for origin in 0..8 {
                 let mut covered = BTreeMap::new();
                 for parent in 0..8 {
@@ -482,6 +509,7 @@ mod tests {
                         prop_assert_eq!(covered.insert(child, parent), None);
                     }
                 }
+
                 for node in 0..8 {
                     let reachable = topology.reachable(&key(origin)).contains(&key(node));
                     prop_assert_eq!(covered.contains_key(&key(node)), reachable);

@@ -39,12 +39,14 @@ impl Logs {
     /// quota is exceeded.
     pub(crate) fn insert(&mut self, entry: &CheckedEntry) -> Result<InsertOutcome, Reject> {
         let header = entry.header();
-        let (log, seq) = (header.log, header.seq.0);
+        let log = header.log;
+        let seq = header.seq.0;
         let state = self.get_mut(&log).ok_or(Reject::UndescribedLog(log))?;
         let is_observers = state.checked.role == MemberRole::Observer;
         if is_observers || !state.covers(seq, entry.hash()) {
             return Err(Reject::NotEntitled { log, seq });
         }
+
         if !state.removals.permits_omissions(entry) {
             return Err(Reject::Entry {
                 log,
@@ -52,7 +54,10 @@ impl Logs {
                 source: EntryError::Erased,
             });
         }
-        let (height, count) = (state.next_kept(state.accepted.height), state.ahead.len());
+
+        let height = state.next_kept(state.accepted.height);
+        let count = state.ahead.len();
+
         // Check the member's quota only periodically, because the check iterates over all logs.
         if seq > height
             && count >= AHEAD_FREE_MAX
@@ -69,6 +74,7 @@ impl Logs {
                 });
             }
         }
+
         let state = self.get_mut(&log).ok_or(Reject::UndescribedLog(log))?;
         state.insert(entry)
     }
@@ -90,10 +96,12 @@ impl Logs {
         let Some(state) = self.get_mut(log) else {
             return false;
         };
+
         let is_new = fork_seq < state.end();
         if is_new {
             state.set_fork(fork_seq, proof);
         }
+
         is_new
     }
 
@@ -109,6 +117,7 @@ impl Logs {
         let Some(state) = self.get_mut(log) else {
             return Vec::new();
         };
+
         let covered: Vec<AheadRow> = stored
             .iter()
             .copied()
@@ -118,6 +127,7 @@ impl Logs {
         let Some(fork) = &mut state.fork else {
             return Vec::new();
         };
+
         let waiting = fork.finish_scan(&covered);
         let fork_seq = fork.seq;
         for head in [&mut state.accepted, &mut state.durable] {
@@ -130,6 +140,7 @@ impl Logs {
                 });
             }
         }
+
         state.skip_pruned_end();
         state.update_fork_head();
         waiting
@@ -139,7 +150,9 @@ impl Logs {
 impl LogState {
     pub(super) fn insert(&mut self, entry: &CheckedEntry) -> Result<InsertOutcome, Reject> {
         let header = entry.header();
-        let (seq, hash) = (header.seq.0, entry.hash());
+        let seq = header.seq.0;
+        let hash = entry.hash();
+
         if let Some(fork) = &mut self.fork
             && seq >= fork.seq
         {
@@ -151,6 +164,7 @@ impl LogState {
         if self.has_conflict_at(seq) {
             return Ok(InsertOutcome::Suspect);
         }
+
         if seq < self.accepted.height {
             let known = self.recent.iter().find(|(known, _)| *known == seq);
             return Ok(if known.is_some_and(|(_, known)| *known == hash) {
@@ -159,6 +173,7 @@ impl LogState {
                 InsertOutcome::Suspect
             });
         }
+
         if let Some(stored) = self.ahead.get(&seq) {
             return Ok(if stored.hash == hash {
                 InsertOutcome::Duplicate
@@ -166,6 +181,7 @@ impl LogState {
                 InsertOutcome::Suspect
             });
         }
+
         if seq == self.next_kept(self.accepted.height) {
             if !self.follows(seq, header.prev) {
                 return Ok(InsertOutcome::Suspect);
@@ -174,6 +190,7 @@ impl LogState {
             self.close_gap();
             return Ok(InsertOutcome::New);
         }
+
         let fits_reserve =
             || self.ahead.len() < AHEAD_ENTRIES_MAX + AHEAD_RESERVE && is_reserved(entry);
         if seq == u64::MAX || (self.ahead.len() >= AHEAD_ENTRIES_MAX && !fits_reserve()) {
@@ -182,6 +199,7 @@ impl LogState {
                 limit: AHEAD_ENTRIES_MAX,
             });
         }
+
         self.ahead.insert(
             seq,
             Ahead {
@@ -234,13 +252,17 @@ impl LogState {
                 self.broken = Some(seq);
                 return;
             }
-            let (hash, is_durable) = (next.hash, next.durable);
+
+            let hash = next.hash;
+            let is_durable = next.durable;
             self.append(seq, hash);
             self.ahead.remove(&seq);
+
             if is_durable {
                 self.closing.insert(seq);
             }
         }
+
         self.skip_pruned_end();
     }
 
@@ -252,6 +274,7 @@ impl LogState {
         self.closing.retain(|seq| *seq < fork_seq);
         self.broken = self.broken.filter(|broken| *broken < fork_seq);
         self.recent.clear();
+
         for head in [&mut self.accepted, &mut self.durable] {
             if head.height > fork_seq {
                 // Use a placeholder until the scan supplies the hash of the last trunk entry.

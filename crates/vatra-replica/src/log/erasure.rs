@@ -32,7 +32,8 @@ impl LogState {
     ///
     /// No entry will arrive to do so, and the height must match that of nodes which had the entries before pruning.
     pub(super) fn skip_pruned_end(&mut self) {
-        let (height, end) = (self.accepted.height, self.end());
+        let height = self.accepted.height;
+        let end = self.end();
         if self.ends_in_pruned() && height < end && self.next_kept(height) >= end {
             let named = self
                 .revocation
@@ -62,10 +63,12 @@ impl Logs {
     ) -> bool {
         let may_issue =
             |state: &&LogState| state.checked.role == MemberRole::Member && self.covers(entry);
-        let (log, seq) = (entry.header().log, entry.header().seq);
+        let log = entry.header().log;
+        let seq = entry.header().seq;
         let Some(state) = self.logs.get(&log).filter(may_issue) else {
             return false;
         };
+
         let (has_changed, invalid) =
             self.removals
                 .apply_entry(state.checked.writer(), entry, charter);
@@ -76,6 +79,7 @@ impl Logs {
                     .map(|reason| Effect::Event(Event::InvalidStatement { log, seq, reason })),
             );
         }
+
         has_changed
     }
 
@@ -103,6 +107,7 @@ impl Logs {
             state.update_fork_head();
             self.touched.insert(*log);
         }
+
         let is_absent = |change: &ChangeRef| {
             let state = self.logs.get(&change.log);
             state.is_some_and(|state| {
@@ -137,6 +142,7 @@ impl Logs {
                 self.dormant.insert(log, state);
             }
         }
+
         woken
     }
 
@@ -254,6 +260,7 @@ impl Replica {
             self.writes.retain_of(&log, |_| false);
             self.cap_peer_heights(&log, 0);
         }
+
         self.recount_usage();
     }
 
@@ -270,6 +277,7 @@ impl Replica {
             );
             self.fetcher().learn_heights(now, peer, known);
         }
+
         self.announce_logs(now, &Vec::from_iter(self.known_logs()));
     }
 }

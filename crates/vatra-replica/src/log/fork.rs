@@ -80,7 +80,9 @@ impl Fork {
     /// Creates the state for a fork that was read from the store.
     pub(crate) fn restored(fork_seq: u64, proof: ForkProof, strays: &[AheadRow]) -> Fork {
         let strays = strays.iter().take(STRAYS_MAX).map(durable).collect();
-        let (waiting, head, set) = (Vec::new(), None, None);
+        let waiting = Vec::new();
+        let head = None;
+        let set = None;
         Fork {
             seq: fork_seq,
             proof,
@@ -105,9 +107,11 @@ impl Fork {
             }
             return Ok(InsertOutcome::Deferred);
         }
+
         if self.strays.contains_key(&stray) {
             return Ok(InsertOutcome::Duplicate);
         }
+
         // Keep only the first strays, so that a malicious origin cannot fill the disk. A full set is no longer
         // reconciled with peers.
         if self.is_full() {
@@ -116,6 +120,7 @@ impl Fork {
                 limit: STRAYS_MAX,
             });
         }
+
         self.strays.insert(
             stray,
             Stray {
@@ -243,7 +248,8 @@ impl Fork {
     }
 
     fn invalidate_set(&mut self) {
-        (self.head, self.set) = (None, None);
+        self.head = None;
+        self.set = None;
     }
 
     /// Returns the hash to advertise in frontiers, or `None` until the proof is durable and the scan has finished.
@@ -285,6 +291,7 @@ mod tests {
             expires_hours: 0,
             key: None,
         };
+
         Entry::sign(
             &draft,
             vec![b"a stray".to_vec()],
@@ -301,6 +308,7 @@ mod tests {
             certificate: [].into(),
             incarnation,
         };
+
         let stray_row = |number: usize| {
             let mut hash = EntryHash([9; 32]);
             hash.0[..8].copy_from_slice(&(number as u64).to_be_bytes());
@@ -315,12 +323,14 @@ mod tests {
         let mut fork = Fork::restored(5, proof, &rows);
         assert_eq!(fork.insert(&entry(6)), Ok(InsertOutcome::Stray));
         assert_eq!(fork.insert(&entry(6)), Ok(InsertOutcome::Duplicate));
+
         for lower_or_higher in [5, 200] {
             assert!(matches!(
                 fork.insert(&entry(lower_or_higher)),
                 Err(Reject::Full { .. })
             ));
         }
+
         rows.truncate(3);
         let fork = Fork::restored(5, fork.proof, &rows);
         assert_eq!(
@@ -342,6 +352,7 @@ mod tests {
         let proof = ForkProof::new(log, signed, signed);
         let mut fork = Fork::proved(15, proof.clone(), None);
         assert_eq!(fork.scan_count(), STRAYS_MAX + 1);
+
         let row = |seq: u64| AheadRow {
             seq,
             hash: EntryHash([seq as u8; 32]),
@@ -350,12 +361,14 @@ mod tests {
         fork.finish_scan(&[14, 15, 16].map(row));
         let lower = Fork::proved(12, proof.clone(), Some(fork.clone()));
         assert_eq!(lower.scan_count(), 4, "entries 11 to 14");
+
         let lowest = Fork::proved(5, proof.clone(), Some(lower.clone()));
         assert_eq!(
             lowest.scan_count(),
             11,
             "the intermediate fork was never scanned"
         );
+
         let mut scanned = lower;
         scanned.finish_scan(&[11, 12, 13, 14].map(row));
         assert_eq!(

@@ -15,6 +15,7 @@ impl LogState {
                 .next()
                 .map_or(to, |(seq, _)| to.min(*seq))
         };
+
         std::iter::once(from)
             .chain(after_stored)
             .map(move |from| SeqRange::new(from, next_stored(from)))

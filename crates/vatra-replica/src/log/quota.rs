@@ -97,10 +97,8 @@ pub struct QuotaExceeded {
 
 impl std::fmt::Display for QuotaExceeded {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let (member, limit) = (
-            self.member,
-            vatra_model::charter::format_bytes(self.limit_bytes),
-        );
+        let member = self.member;
+        let limit = vatra_model::charter::format_bytes(self.limit_bytes);
         match self.node {
             Some(node) => write!(
                 f,
@@ -140,7 +138,8 @@ impl LogState {
 
     /// Returns whether inserting `entry` would store it.
     fn would_store(&self, entry: &CheckedEntry) -> bool {
-        let (seq, hash) = (entry.header().seq.0, entry.hash());
+        let seq = entry.header().seq.0;
+        let hash = entry.hash();
         let is_new = match &self.fork {
             Some(fork) if seq >= fork.seq => !fork.contains(&(seq, hash)),
             _ => !self.contains(seq) && !self.is_pruned(seq),
@@ -155,15 +154,18 @@ impl Logs {
         if self.logs.contains_key(&checked.id) {
             return Ok(());
         }
+
         let owner = (checked.certificate.member, checked.certificate.key);
         if owner != me {
             self.usage.check_log(owner)?;
         }
+
         if !self.dormant.contains_key(&checked.id) {
             let stored = self.usage.stored.get(&checked.id).copied().unwrap_or(0);
             self.usage
                 .add(owner, signed(self.usage.quota.log_bytes() + stored));
         }
+
         self.touched.insert(checked.id);
         self.logs.insert(
             checked.id,
@@ -177,10 +179,13 @@ impl Logs {
         let Some(state) = self.logs.get(&entry.header().log) else {
             return Ok(());
         };
-        let (owner, bytes) = (state.owner(), entry.entry().charged_bytes());
+
+        let owner = state.owner();
+        let bytes = entry.entry().charged_bytes();
         let Err(full) = self.usage.check(owner, QuotaTier::Receive, bytes) else {
             return Ok(());
         };
+
         let fits_reserve = is_reserved(entry)
             && self
                 .usage
@@ -189,13 +194,15 @@ impl Logs {
         if fits_reserve || !state.would_store(entry) {
             return Ok(());
         }
+
         self.usage.blocked.insert(owner);
         Err(full.into())
     }
 
     /// Counts an entry that has been accepted but is not stored yet.
     pub(crate) fn charge_staged(&mut self, entry: &CheckedEntry) {
-        let (log, bytes) = (entry.header().log, entry.entry().charged_bytes());
+        let log = entry.header().log;
+        let bytes = entry.entry().charged_bytes();
         if let Some(state) = self.logs.get(&log) {
             *self.usage.staged.entry(log).or_default() += bytes;
             self.usage.add(state.owner(), signed(bytes));
@@ -209,7 +216,9 @@ impl Logs {
                 self.usage.add(state.owner(), -signed(bytes));
             }
         }
-        entries.for_each(|entry| self.charge_staged(entry));
+        for entry in entries {
+            self.charge_staged(entry);
+        }
     }
 
     /// Returns whether only the urgent entries of `log` are worth requesting, because its origin is over its quota.
@@ -242,10 +251,12 @@ impl Replica {
         if *stored == 0 {
             self.logs.usage.stored.remove(&log);
         }
+
         let state = self.logs.get(&log).or_else(|| self.logs.dormant.get(&log));
         let Some(owner) = state.filter(|state| !state.is_void()).map(LogState::owner) else {
             return;
         };
+
         self.logs.usage.add(owner, bytes);
         if bytes < 0 {
             self.resume_blocked(|member| member == owner.0);
@@ -262,6 +273,7 @@ impl Replica {
         } = &mut self.logs;
         usage.quota = self.trust.charter().current().quota;
         (usage.nodes, usage.members) = Default::default();
+
         // A fully pruned log counts until its bytes are deleted.
         let is_kept = |(log, _): &(&LogId, &LogState)| {
             !logs.contains_key(log) && usage.stored.contains_key(log)
@@ -278,6 +290,7 @@ impl Replica {
                 .sum();
             usage.add(state.owner(), signed(entries + usage.quota.log_bytes()));
         }
+
         self.resume_blocked(|_| true);
     }
 
@@ -286,11 +299,13 @@ impl Replica {
         let blocked = &mut self.logs.usage.blocked;
         let before = blocked.len();
         blocked.retain(|(member, _)| !has_room(*member));
+
         if blocked.len() < before {
             self.fetch.clear_responses();
             self.fetch.invalidate_plan();
             self.forks.strays.reset_backoff();
         }
+
         self.fetcher().readmit_logs();
     }
 
@@ -300,7 +315,8 @@ impl Replica {
     /// # Errors
     /// Returns [`QuotaExceeded`] if this node's share or its member's quota has no room at `tier`.
     pub fn check_local_quota(&self, tier: QuotaTier, bytes: u64) -> Result<(), QuotaExceeded> {
-        let (usage, me) = (&self.logs.usage, self.identity.owner());
+        let usage = &self.logs.usage;
+        let me = self.identity.owner();
         usage.check(
             me,
             tier,

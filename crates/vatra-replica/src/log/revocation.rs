@@ -21,8 +21,10 @@ impl Replica {
     /// could create any number of them. If a later charter promotes the observer, its logs are fetched again.
     pub(crate) fn register_log(&mut self, mut log: CheckedLog) -> Result<(), Reject> {
         let id = log.id;
-        let (charter, writer) = (self.trust.charter(), log.writer());
+        let charter = self.trust.charter();
+        let writer = log.writer();
         log.role = charter.log_role(log.certificate.member);
+
         let described = match self.logs.get(&id).is_none() && is_void_log(charter, &id, writer) {
             true => Err(Reject::NotEntitled { log: id, seq: 0 }),
             false => self.logs.register(log, self.identity.owner()),
@@ -31,6 +33,7 @@ impl Replica {
             Ok(()) => self.fetch.admit_log(&id),
             Err(_) => self.fetch.reject_log(id, writer),
         }
+
         self.end_log(&id);
         described
     }
@@ -40,15 +43,18 @@ impl Replica {
         let charter = self.trust.charter();
         self.logs.set_roles(|member| charter.log_role(member));
         self.fetch.invalidate_plan();
+
         let reopened = self.logs.reopen(charter);
         for log in self.known_logs().collect::<Vec<_>>() {
             self.end_log(&log);
         }
+
         self.recount_usage();
         for log in &reopened {
             self.forks
                 .queue_reopened_scan(*log, self.logs.durable_height(log));
         }
+
         if !reopened.is_empty() {
             // The heights that peers reported were capped at the old ends.
             for (peer, mut heights) in self.peers.last_frontiers() {
@@ -56,6 +62,7 @@ impl Replica {
                 self.fetcher().learn_heights(now, peer, heights);
             }
         }
+
         // Our truncated log may have had later entries, whose sequence numbers must not be used again.
         if reopened.iter().any(|log| self.is_own(log)) {
             self.begin_incarnation(IncarnationReason::Readmitted, effects);
@@ -65,7 +72,8 @@ impl Replica {
 
     /// Starts a new incarnation if this node may write, but not in the term of its current incarnation.
     pub(crate) fn leave_ended_term(&mut self, effects: &mut Vec<Effect>) {
-        let (charter, certificate) = (self.trust.charter(), &self.identity.certificate);
+        let charter = self.trust.charter();
+        let certificate = &self.identity.certificate;
         let writer = Writer::new(certificate.certificate(), self.identity.incarnation());
         let has_ended = || {
             charter.admit_in_term(certificate, writer.term).is_err()
@@ -87,6 +95,7 @@ impl Replica {
         let Some(lookup) = self.logs.end_at(log, end) else {
             return;
         };
+
         self.writes
             .retain_of(log, |entry| end.covers(entry.header().seq, entry.hash()));
         let is_other_last = |entry: &CheckedEntry| {
@@ -95,6 +104,7 @@ impl Replica {
                 && end.last.is_some_and(|(last, _)| header.seq == last)
                 && !end.covers(header.seq, entry.hash())
         };
+
         // Staged entries were dropped above, but an in-flight batch cannot be cancelled and will reach the disk.
         if self.writes.in_flight().any(|entry| is_other_last(entry)) {
             self.logs
@@ -102,6 +112,7 @@ impl Replica {
                 .into_iter()
                 .for_each(LogState::mark_last_conflicting);
         }
+
         self.forks.end_log(log, &end, lookup);
         self.cap_peer_heights(log, end.height());
     }
@@ -120,6 +131,7 @@ impl Replica {
         if (from, count_max) != (last.0.saturating_sub(1), PAIR) {
             return;
         }
+
         let rows = headers.iter().filter_map(AheadRow::of);
         let stored: Vec<AheadRow> = rows.filter(|row| row.seq <= last.0).collect();
         if stored.iter().all(|row| row.seq != last.0)
@@ -128,10 +140,11 @@ impl Replica {
             // The entry may not have been written when the lookup ran, so repeat the lookup after the write.
             return self.forks.defer_lookup(log);
         }
-        self.logs
-            .get_mut(&log)
-            .into_iter()
-            .for_each(|state| state.resolve_end(&stored));
+
+        if let Some(state) = self.logs.get_mut(&log) {
+            state.resolve_end(&stored);
+        }
+
         let left = self
             .logs
             .get(&log)
@@ -140,6 +153,7 @@ impl Replica {
             // Peers that have the named entry will announce it again.
             self.cap_peer_heights(&log, left);
         }
+
         self.forks.check_broken_chain(&log, &mut self.logs);
     }
 
@@ -150,10 +164,12 @@ impl Replica {
         if count_max != REOPENED_PAGE {
             return;
         }
+
         let stored = Vec::from_iter(headers.iter().filter_map(AheadRow::of));
         self.logs.adopt_stored(&log, &stored);
         self.forks.check_broken_chain(&log, &mut self.logs);
         self.fetch.log_changed(log);
+
         if let Some(last) = stored
             .last()
             .filter(|last| last.seq.saturating_add(1) < self.logs.end(&log))

@@ -25,6 +25,7 @@ fn checked_log() -> CheckedLog {
         not_before: WallMs(0),
         serial: 1,
     };
+
     let descriptor = LogDescriptor {
         certificate: [].into(),
         incarnation: Incarnation(1),
@@ -52,6 +53,7 @@ fn chain(count: u64, label: &str) -> Vec<CheckedEntry> {
             expires_hours: 0,
             key: None,
         };
+
         let entry = Entry::sign(
             &draft,
             vec![format!("{label} {seq}").into_bytes()],
@@ -83,8 +85,10 @@ fn entries_beyond_gap_become_contiguous_when_gap_closes() {
     let chain = chain(8, "a");
     let mut state = empty();
     insert_all(&mut state, &chain, &[0, 3, 4, 6]);
-    assert_eq!((state.accepted().height, state.ahead_count()), (1, 3));
+    assert_eq!(state.accepted().height, 1);
+    assert_eq!(state.ahead_count(), 3);
     assert!(state.contains(4) && !state.contains(5));
+
     let gaps = |from, to| {
         state
             .gaps(from, to)
@@ -94,28 +98,31 @@ fn entries_beyond_gap_become_contiguous_when_gap_closes() {
     assert_eq!(gaps(0, 8), [(1, 3), (5, 6), (7, 8)]);
     assert_eq!(gaps(2, 6), [(2, 3), (5, 6)]);
     assert_eq!(gaps(3, 5), []);
+
     insert_all(&mut state, &chain, &[1, 2]);
     assert_eq!(
-        (state.accepted(), state.ahead_count()),
-        (
-            Head {
-                height: 5,
-                head: chain[4].hash()
-            },
-            1
-        )
+        state.accepted(),
+        Head {
+            height: 5,
+            head: chain[4].hash()
+        }
     );
+    assert_eq!(state.ahead_count(), 1);
+
     insert_all(&mut state, &chain, &[5]);
-    assert_eq!((state.accepted().height, state.ahead_count()), (7, 0));
+    assert_eq!(state.accepted().height, 7);
+    assert_eq!(state.ahead_count(), 0);
     assert_eq!(state.insert(&chain[3]), Ok(InsertOutcome::Duplicate));
     assert_eq!(state.gaps(0, 7).count(), 0);
 }
 
 #[test]
 fn conflicting_entry_is_suspect_and_leaves_log_unchanged() {
-    let (ours, theirs) = (chain(6, "ours"), chain(6, "theirs"));
+    let ours = chain(6, "ours");
+    let theirs = chain(6, "theirs");
     let mut state = empty();
     insert_all(&mut state, &ours, &[0, 1, 2, 4]);
+
     for seq in [0, 2, 3, 4] {
         assert_eq!(
             state.insert(&theirs[seq]),
@@ -123,22 +130,23 @@ fn conflicting_entry_is_suspect_and_leaves_log_unchanged() {
             "entry {seq}"
         );
     }
+
     assert_eq!(state.accepted().head, ours[2].hash());
     insert_all(&mut state, &ours, &[3, 5]);
-    assert_eq!((state.accepted().height, state.take_broken()), (6, None));
+    assert_eq!(state.accepted().height, 6);
+    assert_eq!(state.take_broken(), None);
 }
 
 #[test]
 fn unchained_entry_beyond_gap_stops_contiguous_prefix() {
-    let (ours, theirs) = (chain(4, "ours"), chain(4, "theirs"));
+    let ours = chain(4, "ours");
+    let theirs = chain(4, "theirs");
     let mut state = empty();
     insert_all(&mut state, &ours, &[0]);
     insert_all(&mut state, &theirs, &[2, 3]);
     insert_all(&mut state, &ours, &[1]);
-    assert_eq!(
-        (state.accepted().height, state.take_broken()),
-        (2, Some((2, None)))
-    );
+    assert_eq!(state.accepted().height, 2);
+    assert_eq!(state.take_broken(), Some((2, None)));
 }
 
 #[test]
@@ -154,6 +162,7 @@ fn entries_beyond_gap_are_bounded_per_log() {
             },
         );
     }
+
     let chain = chain(6, "a");
     assert!(matches!(state.insert(&chain[5]), Err(Reject::Full { .. })));
     insert_all(&mut state, &chain, &[0, 1]);
@@ -162,12 +171,14 @@ fn entries_beyond_gap_are_bounded_per_log() {
 #[test]
 fn only_written_entries_become_durable() {
     let chain = chain(5, "a");
-    let (mut logs, log) = (Logs::default(), checked_log().id);
+    let mut logs = Logs::default();
+    let log = checked_log().id;
     logs.register(
         checked_log(),
         (checked_log().certificate.member, NodeKey([9; 32])),
     )
     .expect("log is within quota");
+
     let offer = |logs: &mut Logs, seqs: &[usize]| -> Vec<Arc<CheckedEntry>> {
         insert_all(
             logs.logs.get_mut(&log).expect("log is registered"),
@@ -178,24 +189,29 @@ fn only_written_entries_become_durable() {
             .map(|seq| Arc::new(chain[*seq].clone()))
             .collect()
     };
+
     let entries = offer(&mut logs, &[0, 1, 3]);
     let first = Batch {
         entries,
         logs: logs.unsaved().0,
         ..Batch::default()
     };
+
     // This entry arrives while the first batch is in flight.
     offer(&mut logs, &[2]);
     assert_eq!(logs.frontier(), Frontier::default());
+
     logs.mark_durable(&first);
     let state = logs.get(&log).expect("log is registered");
-    assert_eq!((state.durable().height, state.accepted().height), (2, 4));
+    assert_eq!(state.durable().height, 2);
+    assert_eq!(state.accepted().height, 4);
     assert!(state.contains_durable(1) && !state.contains_durable(2));
     assert_eq!(
         logs.unsaved().0.len(),
         1,
         "the remaining entries are still unwritten"
     );
+
     logs.reset_entries();
     assert_eq!(logs.frontier(), Frontier::default());
     assert!(logs.get(&log).is_some(), "the log stays registered");
@@ -208,8 +224,8 @@ fn logs_count_against_the_quota_except_that_own_logs_always_fit() {
     let me = (template.certificate.member, NodeKey([1; 32]));
     let mut register = |member: &str, key: u8, count: u32| {
         let mut checked = template.clone();
-        (checked.certificate.member, checked.certificate.key) =
-            (member.parse().expect("valid"), NodeKey([key; 32]));
+        checked.certificate.member = member.parse().expect("valid");
+        checked.certificate.key = NodeKey([key; 32]);
         let fits = |number: &u32| {
             checked.id = LogId([key; 16]);
             checked.id.0[..4].copy_from_slice(&number.to_be_bytes());
@@ -217,35 +233,41 @@ fn logs_count_against_the_quota_except_that_own_logs_always_fit() {
         };
         (0..count).take_while(fits).count()
     };
+
     assert_eq!(
         register("UA", 2, 50_000),
         20_480,
         "the share of a node key, with its reserve"
     );
-    assert_eq!(
-        (register("UA", 3, 50_000), register("UA", 4, 1)),
-        (20_480, 0),
-        "the quota of the member"
-    );
-    assert_eq!(
-        (register("LT", 5, 5_000), register("UA", 1, 10)),
-        (5_000, 10)
-    );
+    assert_eq!(register("UA", 3, 50_000), 20_480, "the quota of the member");
+    assert_eq!(register("UA", 4, 1), 0, "the quota of the member");
+    assert_eq!(register("LT", 5, 5_000), 5_000);
+    assert_eq!(register("UA", 1, 10), 10);
 }
 
 proptest! {
     /// The same entries produce the same state in any arrival order.
     #[test]
-    fn log_state_is_independent_of_arrival_order(order in Just((0..12_usize).collect::<Vec<_>>()).prop_shuffle(), kept in 1..12_usize) {
+    fn log_state_is_independent_of_arrival_order(
+        order in Just((0..12_usize).collect::<Vec<_>>()).prop_shuffle(),
+        kept in 1..12_usize,
+    ) {
         let chain = chain(12, "a");
         let accepted: Vec<usize> = order[..kept].to_vec();
         let mut state = empty();
         insert_all(&mut state, &chain, &accepted);
+
         let contiguous = (0..12).take_while(|seq| accepted.contains(seq)).count() as u64;
         prop_assert_eq!(state.accepted().height, contiguous);
         prop_assert_eq!(state.ahead_count() as u64, kept as u64 - contiguous);
+
         let missing: Vec<u64> = state.gaps(0, 12).flat_map(|gap| gap.from..gap.to).collect();
-        prop_assert_eq!(missing, (0..12).filter(|seq| !accepted.contains(&(*seq as usize))).collect::<Vec<_>>());
+        prop_assert_eq!(
+            missing,
+            (0..12)
+                .filter(|seq| !accepted.contains(&(*seq as usize)))
+                .collect::<Vec<_>>()
+        );
     }
 }
 
@@ -258,6 +280,7 @@ fn entries_beyond_gaps_are_bounded_per_member() {
         checked.id = checked.certificate.log(Incarnation(incarnation));
         checked
     };
+
     let entry = |log: LogId, seq: u64| {
         let draft = EntryDraft {
             realm: Realm::OPS,
@@ -271,11 +294,14 @@ fn entries_beyond_gaps_are_bounded_per_member() {
         };
         Entry::sign(&draft, vec![vec![7]], &secret()).expect("entry is within limits")
     };
-    let (mut rejected, mut accepted) = (0, 0);
+
+    let mut rejected = 0;
+    let mut accepted = 0;
     for incarnation in 0..5 {
         let checked = of_incarnation(incarnation);
         let id = checked.id;
         logs.register(checked, me).expect("log is within quota");
+
         for seq in 1..=16_000 {
             match logs.insert(&entry(id, seq)) {
                 Ok(_) => accepted += 1,
@@ -287,17 +313,21 @@ fn entries_beyond_gaps_are_bounded_per_member() {
             }
         }
     }
+
     let limit = MEMBER_AHEAD_MAX + 5 * AHEAD_FREE_MAX;
     assert!(
         (limit..limit + 64).contains(&accepted) && rejected > 10_000,
         "accepted {accepted}, rejected {rejected}"
     );
+
     // Earlier logs keep their entries, and every new log still gets its first `AHEAD_FREE_MAX` entries.
     let first = of_incarnation(0).id;
     assert_eq!(logs.get(&first).map(LogState::ahead_count), Some(16_000));
+
     let other = of_incarnation(9);
     let id = other.id;
     logs.register(other, me).expect("log is within quota");
+
     let admitted = (1..=1_000)
         .filter(|seq| logs.insert(&entry(id, *seq)).is_ok())
         .count();

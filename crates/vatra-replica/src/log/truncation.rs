@@ -34,12 +34,14 @@ impl Logs {
                     .is_raised_by(charter.log_end(state.checked.writer(), log))
             }) {
                 if state.unresolved_end().is_some() {
-                    (state.accepted, state.durable) = (Head::EMPTY, Head::EMPTY);
+                    state.accepted = Head::EMPTY;
+                    state.durable = Head::EMPTY;
                 }
                 state.revocation = None;
                 reopened.insert(*log);
             }
         }
+
         self.touched.extend(&reopened);
         reopened
     }
@@ -49,6 +51,7 @@ impl Logs {
         let Some(state) = self.get_mut(log) else {
             return;
         };
+
         for row in stored {
             let is_valid = row.seq < state.end() && state.covers(row.seq, row.hash);
             if is_valid && !state.contains(row.seq) && !state.is_pruned(row.seq) {
@@ -62,6 +65,7 @@ impl Logs {
                 );
             }
         }
+
         state.close_gap();
     }
 
@@ -102,6 +106,7 @@ impl LogState {
             fork.end_at(&end);
         }
         let last = end.last.map(|(seq, _)| seq.0);
+
         // Only a durable entry can conflict. A staged one is dropped before it reaches the disk.
         let is_other = |(seq, ahead): (&u64, &Ahead)| {
             ahead.durable && Some(*seq) == last && !end.covers(Seq(*seq), ahead.hash)
@@ -111,10 +116,12 @@ impl LogState {
             .retain(|seq, ahead| end.covers(Seq(*seq), ahead.hash));
         self.closing.retain(|seq| *seq < end_seq);
         self.broken = self.broken.filter(|broken| *broken < end_seq);
+
         let named = end.last.map_or(Head::EMPTY, |(_, hash)| Head {
             height: end_seq,
             head: hash,
         });
+
         let mut is_open = false;
         for head in [&mut self.accepted, &mut self.durable] {
             if head.height >= end_seq && *head != named {
@@ -126,9 +133,11 @@ impl LogState {
                 is_open |= end_seq > 0;
             }
         }
+
         if is_open {
             self.recent.clear();
         }
+
         self.revocation = Some(RevokedEnd {
             end,
             is_unresolved: is_open,
@@ -154,10 +163,12 @@ impl LogState {
         else {
             return;
         };
+
         revocation.is_unresolved = false;
         let Some((last, named)) = revocation.end.last else {
             return;
         };
+
         let end_seq = revocation.end.height();
         let at = |seq: Option<u64>| stored.iter().find(|row| Some(row.seq) == seq);
         let left = match (at(Some(last.0)), at(last.0.checked_sub(1))) {
@@ -182,11 +193,13 @@ impl LogState {
             },
             (None, None) => Head::EMPTY,
         };
+
         for head in [&mut self.accepted, &mut self.durable] {
             if head.height == end_seq {
                 *head = left;
             }
         }
+
         // Dropping a staged entry must not leave the accepted head below the durable head.
         if self.durable.height > self.accepted.height {
             self.accepted = self.durable;
@@ -205,7 +218,8 @@ impl LogState {
     /// head.
     pub(super) fn end_at_fork(&mut self) {
         if let Some(revocation) = &mut self.revocation {
-            (revocation.is_unresolved, revocation.is_conflicting) = (false, false);
+            revocation.is_unresolved = false;
+            revocation.is_conflicting = false;
         }
     }
 }

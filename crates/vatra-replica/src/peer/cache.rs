@@ -114,6 +114,7 @@ impl PeerCache {
             self.peers
                 .remove(&oldest.expect("a full cache is not empty"));
         }
+
         let known = self.peers.entry(peer).or_default();
         known.last_used = now;
         known
@@ -200,6 +201,7 @@ mod tests {
             let snapshot = cache.snapshot(frontier(height));
             cache.entry(peer, MonoMs(0)).record_sent(snapshot);
         }
+
         let is_kept = |height| {
             cache
                 .get(&peer)
@@ -222,19 +224,23 @@ mod tests {
                 MonoMs(number as u64),
             );
         }
+
         assert_eq!(cache.peers.len(), LINKS_MAX);
         assert!(cache.get(&NodeKey([0; 32])).is_none() && cache.get(&NodeKey([1; 32])).is_some());
     }
 
     #[test]
     fn rate_limiter_is_dropped_only_after_refill() {
-        let (mut cache, charter) = (PeerCache::default(), Message::Charter { bytes: vec![] });
-        let (flooder, now) = (NodeKey([1; 32]), MonoMs(1_000));
+        let mut cache = PeerCache::default();
+        let charter = Message::Charter { bytes: vec![] };
+        let flooder = NodeKey([1; 32]);
+        let now = MonoMs(1_000);
         while cache
             .rate_limiter(flooder, now)
             .admit(now, &charter)
             .is_ok()
         {}
+
         cache.rate_limiter(NodeKey([2; 32]), now);
         assert!(
             cache
@@ -242,6 +248,7 @@ mod tests {
                 .admit(now, &charter)
                 .is_err()
         );
+
         cache.rate_limiter(NodeKey([3; 32]), now.plus(60_000));
         assert_eq!(cache.rate_limiter_count(), 1);
     }
@@ -249,7 +256,8 @@ mod tests {
     #[test]
     fn equal_frontiers_share_one_snapshot() {
         let mut cache = PeerCache::default();
-        let (a, b) = (cache.snapshot(frontier(1)), cache.snapshot(frontier(1)));
+        let a = cache.snapshot(frontier(1));
+        let b = cache.snapshot(frontier(1));
         assert!(Arc::ptr_eq(&a, &b));
     }
 }

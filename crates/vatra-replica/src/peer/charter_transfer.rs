@@ -25,6 +25,7 @@ impl Replica {
         if bytes.len() <= CHARTER_PART_BYTES_MAX {
             return Message::Charter { bytes };
         }
+
         let from = usize::try_from(offset)
             .ok()
             .filter(|from| *from < bytes.len())
@@ -49,16 +50,19 @@ impl Replica {
         let Some(link) = self.peers.get_mut(&peer) else {
             return Ok(());
         };
+
         let mut partial = std::mem::take(&mut link.partial_charter);
         if part.state == self.trust.charter().state_hash() {
             return Ok(());
         }
+
         if partial.state != part.state {
             partial = PartialCharter {
                 state: part.state,
                 bytes: Vec::new(),
             };
         }
+
         let is_next = part.offset == partial.bytes.len() as u64;
         if is_next {
             if partial.bytes.len() + part.bytes.len() > CHARTER_BYTES_MAX {
@@ -67,6 +71,7 @@ impl Replica {
                     limit: CHARTER_BYTES_MAX,
                 });
             }
+
             partial.bytes.extend(part.bytes);
             if part.is_last {
                 self.handle_charter(now, Some(peer), &partial.bytes, effects);
@@ -74,6 +79,7 @@ impl Replica {
                 return Ok(());
             }
         }
+
         // A repeated first part resumes a transfer that has lost a message. Any other duplicate needs no response.
         if is_next || part.offset == 0 || partial.bytes.is_empty() {
             effects.push(Effect::Send {
@@ -83,6 +89,7 @@ impl Replica {
                 },
             });
         }
+
         link.partial_charter = partial;
         Ok(())
     }

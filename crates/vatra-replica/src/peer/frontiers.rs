@@ -71,7 +71,8 @@ impl Peers {
     pub(super) fn record_equal_frontier(&mut self, now: Now, peer: NodeKey, frontier: Frontier) {
         let snapshot = self.cache.snapshot(frontier);
         let known = self.cache.entry(peer, now.mono);
-        (known.received, known.is_partial) = (Some(snapshot.clone()), false);
+        known.received = Some(snapshot.clone());
+        known.is_partial = false;
         known.record_sent(snapshot);
     }
 
@@ -86,10 +87,12 @@ impl Peers {
         let Some(state) = self.links.get_mut(&peer) else {
             return;
         };
+
         let resume_from = state.resume_from.take();
         let ours = self.cache.snapshot(ours);
         let known = self.cache.entry(peer, now.mono);
         let base = resume_from.and_then(|hash| known.find_sent(&hash));
+
         // A delta cannot express that a log has disappeared, as can happen after a failed write.
         let base = base.filter(|base| {
             base.frontier
@@ -97,6 +100,7 @@ impl Peers {
                 .keys()
                 .all(|log| ours.frontier.0.contains_key(log))
         });
+
         let same = |log, head: &Head| {
             base.as_ref()
                 .is_some_and(|base| base.frontier.0.get(log) == Some(head))
@@ -114,6 +118,7 @@ impl Peers {
             .iter()
             .map(|(log, head)| (*log, head.height, head.head))
             .collect();
+
         if page.len() < FRONTIER_PAGE_LOGS {
             known.record_sent(ours);
         } else {
@@ -124,6 +129,7 @@ impl Peers {
             sent.0.extend(page);
             known.record_sent(super::cache::Snapshot::of(sent));
         }
+
         let digest = FrontierDigest {
             complete: base.is_none(),
             heads,
@@ -161,6 +167,7 @@ impl Replica {
                     },
                 )
             }));
+
         if theirs.0.len() > limit {
             known.received = None;
             return Err(Reject::Full {
@@ -168,14 +175,18 @@ impl Replica {
                 limit,
             });
         }
+
         let wait = self.peers.push_wait_ms();
         let snapshot = self.peers.cache.snapshot(theirs.clone());
         let known = self.peers.cache.entry(peer, now.mono);
-        (known.received, known.is_partial) = (Some(snapshot), is_partial);
+        known.received = Some(snapshot);
+        known.is_partial = is_partial;
+
         // Without room for another page, the periodic poll continues once the unknown logs have been fetched.
         if is_partial && theirs.0.len() + FRONTIER_PAGE_LOGS <= limit {
             self.peers.send_resume(peer, effects);
         }
+
         for (log, head) in &theirs.0 {
             self.fork_exchange()
                 .compare_heads(now, peer, *log, head.height, head.head, effects);
@@ -186,6 +197,7 @@ impl Replica {
                 self.fetcher().allow_fetch(*log);
             }
         }
+
         // A peer that is unaware of a fork at entry 0 may have no head for the log, so the loop above never compared
         // it.
         let forked = self.logs.iter().filter(|(log, state)| {
@@ -194,10 +206,12 @@ impl Replica {
         for log in forked.map(|(log, _)| *log).collect::<Vec<_>>() {
             self.fork_exchange().compare_fork(now, peer, log, effects);
         }
+
         self.fetcher().retry_repairs_with(now, peer);
         if !is_partial || theirs.0.contains_key(&self.own_log()) {
             self.identity.confirm();
         }
+
         self.fetch.invalidate_plan();
         Ok(())
     }
@@ -209,6 +223,7 @@ impl Replica {
         let frontier = self.logs.frontier();
         let ours = frontier.hash();
         self.gossip.adopt_equal_frontiers(&frontier, ours);
+
         let differs = |peer: &NodeKey| {
             self.gossip
                 .beacons()
@@ -221,6 +236,7 @@ impl Replica {
                     .outgoing
                     .frontier_polled
                     .is_some_and(|polled_at| now.mono.since(polled_at) < POLL_METERED_MS);
+
             // If a frontier changes during the handshake, one side may find the hashes equal and send nothing.
             let is_unknown = self
                 .peers
@@ -229,17 +245,20 @@ impl Replica {
                 .is_none_or(|known| known.received.is_none());
             peer.requests.iter().len() == 0 && !is_throttled && (differs(key) || is_unknown)
         });
+
         let mut candidates: Vec<NodeKey> = eligible.map(|(key, _)| *key).collect();
         let begin = candidates
             .iter()
             .position(|key| Some(*key) > self.peers.last_polled)
             .unwrap_or(0);
         candidates.rotate_left(begin);
+
         for peer in candidates.into_iter().take(POLLS_PER_ROUND) {
             self.peers.last_polled = Some(peer);
             if let Some(state) = self.peers.get_mut(&peer) {
                 state.outgoing.frontier_polled = Some(now.mono);
             }
+
             let latest = self
                 .peers
                 .cache

@@ -43,6 +43,7 @@ impl ReportedHeights {
         if self.heights.len() >= self.known_logs + UNKNOWN_LOGS_MAX {
             return false;
         }
+
         self.heights.insert(log, height);
         true
     }

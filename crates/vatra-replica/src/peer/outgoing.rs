@@ -56,7 +56,8 @@ impl Outgoing {
 
     /// Removes and returns the nodes whose beacons are queued and the nodes whose pulses are queued.
     pub(crate) fn take_gossip(&mut self, now: MonoMs) -> (BTreeSet<NodeKey>, BTreeSet<NodeKey>) {
-        (self.gossip_at, self.last_gossip) = (None, Some(now));
+        self.gossip_at = None;
+        self.last_gossip = Some(now);
         (
             std::mem::take(&mut self.beacons),
             std::mem::take(&mut self.pulses),

@@ -71,6 +71,7 @@ impl Path {
         if changed {
             self.advertised_rtt_ms = rtt_ms;
         }
+
         changed
     }
 

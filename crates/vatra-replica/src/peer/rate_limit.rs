@@ -56,6 +56,7 @@ impl RateLimiter {
             burst: MESSAGES_BURST,
             per_second: MESSAGES_PER_S,
         };
+
         let reserve = MESSAGES_BURST.saturating_sub(limit);
         self.messages
             .take_if_available(now, rate, cost, cost + reserve)
@@ -151,10 +152,12 @@ mod tests {
                 .filter(|_| limiter.admit(now, &have).is_ok())
                 .count() as u64
         };
+
         let now = MonoMs(1_000_000);
         assert_eq!(admitted(now), SMALL_MAX / HAVE);
         assert_eq!(admitted(now.plus(1_000)), MESSAGES_PER_S / HAVE);
         assert_eq!(admitted(now.plus(1_000 + REFILL_MS)), SMALL_MAX / HAVE);
+
         let charter = Message::Charter { bytes: Vec::new() };
         assert!(
             limiter.admit(now.plus(1_000 + REFILL_MS), &charter).is_ok(),
@@ -174,7 +177,9 @@ mod tests {
             };
             (0..60_000).filter(is_admitted).count() as u64 * bytes
         };
-        let (alone, shared) = (served_bytes(1), served_bytes(4));
+
+        let alone = served_bytes(1);
+        let shared = served_bytes(4);
         assert!(
             alone <= RESPONSE_BURST_BYTES + 60 * RESPONSE_BYTES_PER_S,
             "{alone}"

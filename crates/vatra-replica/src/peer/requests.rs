@@ -139,6 +139,7 @@ impl Requests {
         if self.open.is_empty() {
             self.sample = (now, 0);
         }
+
         let next = want.from;
         let request = OpenRequest {
             want,
@@ -175,10 +176,11 @@ impl Requests {
         self.update_averages(now, entries, bytes);
         if accepted > 0 {
             // Responses share the bandwidth of a slow link, so progress on one resets the timeouts of all.
-            self.open
-                .values_mut()
-                .for_each(|request| request.progress_at = now);
+            for request in self.open.values_mut() {
+                request.progress_at = now;
+            }
         }
+
         if let Some(request) = self.open.get_mut(&request) {
             request.received += accepted;
             request.bytes = request.bytes.saturating_add(bytes);
@@ -190,9 +192,12 @@ impl Requests {
         if let Some(each) = bytes.checked_div(entries) {
             self.entry_bytes = (3 * self.entry_bytes + each) / 4;
         }
-        let (from, counted) = (self.sample.0, self.sample.1.saturating_add(bytes));
+
+        let from = self.sample.0;
+        let counted = self.sample.1.saturating_add(bytes);
         let ms = now.since(from);
         self.sample.1 = counted;
+
         if ms >= RATE_WINDOW_MS {
             let rate = counted.saturating_mul(1000) / ms;
             self.rate = if self.rate == 0 {
@@ -221,6 +226,7 @@ impl Requests {
         } else if took > SLOW_MS + 4 * rtt_ms {
             self.budget = (self.budget / 2).max(BUDGET_MIN);
         }
+
         self.stalls = self.stalls.saturating_sub(u32::from(request.received > 0));
         Some(request)
     }

@@ -45,6 +45,7 @@ impl Peer {
             };
             effects.push(Effect::Serve { peer: key, want });
         }
+
         effects.len() > effects_before
     }
 }
@@ -68,12 +69,14 @@ impl Replica {
             .logs
             .get(&want.log)
             .map_or(0, |state| state.durable().height.max(last_ahead(state)));
+
         if want.from > want.to {
             return Err(Reject::Malformed {
                 what: "want",
                 detail: format!("range {} to {} is reversed", want.from, want.to),
             });
         }
+
         let to = want.to.min(durable);
         let want = Want {
             from: want.from.min(to),
@@ -81,6 +84,7 @@ impl Replica {
             budget: want.budget.clamp(BUDGET_MIN, BUDGET_MAX),
             ..want
         };
+
         let bytes_max = u64::from(want.budget)
             .min((want.to - want.from).saturating_mul(ENTRY_BYTES_MAX as u64));
         let cache = &mut self.peers.cache;
@@ -109,6 +113,7 @@ impl Replica {
                 }));
             }
         }
+
         Ok(())
     }
 }

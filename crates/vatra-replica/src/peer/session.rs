@@ -27,6 +27,7 @@ impl Replica {
         self.peers.links.insert(peer, Peer::new(cost, now.mono));
         self.gossip.links_changed();
         self.peers.send_resume(peer, effects);
+
         let hello = self
             .identity
             .hello(now, self.trust.charter(), self.frontier().hash());
@@ -40,14 +41,17 @@ impl Replica {
         let Some(closed) = self.peers.links.remove(&peer) else {
             return;
         };
+
         if closed.greeted && self.trust.node(&peer).is_some() {
             self.peers.unlinked.insert(peer, now.mono);
         }
+
         self.fetcher().handle_link_down(&peer, &closed);
         self.forks.end_bisections(&peer);
         self.forks.strays.remove_peer(&peer);
         self.gossip.links_changed();
         self.gossip.schedule.beacon_changed(now.mono);
+
         if closed.greeted && self.peers.cache.get(&peer).is_some() {
             self.peers
                 .cache
@@ -75,6 +79,7 @@ impl Replica {
         let Some(state) = self.peers.links.get_mut(&peer) else {
             return;
         };
+
         if let Err(reject) = self
             .peers
             .cache
@@ -86,6 +91,7 @@ impl Replica {
                 reject,
             }));
         }
+
         let is_awaited = matches!(message, Message::Charter { .. } | Message::CharterPart(_))
             && state.pending_hello.is_some();
         let mut result = Ok(());
@@ -174,6 +180,7 @@ impl Replica {
             Message::Entries(_) => result = Err(Reject::Unexpected("unverified entries")),
             Message::Site { .. } => result = Err(Reject::Unexpected("site message")),
         }
+
         if let Err(reject) = result {
             effects.push(Effect::Event(Event::Rejected {
                 peer: Some(peer),
@@ -195,9 +202,11 @@ impl Replica {
                 max: hello.version,
             });
         }
+
         if hello.founding != self.trust.charter().founding_hash() {
             return Err(Reject::OtherFederation);
         }
+
         let certificate =
             SignedCertificate::decode(&hello.certificate).map_err(AdmitError::Certificate)?;
         if certificate.certificate().key != peer {
@@ -206,6 +215,7 @@ impl Replica {
                 detail: "certificate belongs to a different node".into(),
             });
         }
+
         match self.trust.learn_from_node(&certificate) {
             Ok(is_new) if is_new => effects.push(Effect::TrustChanged),
             Ok(_) => {}
@@ -219,6 +229,7 @@ impl Replica {
                     peer,
                     message: Message::WantCharter { after },
                 });
+
                 let state = self
                     .peers
                     .get_mut(&peer)
@@ -228,6 +239,7 @@ impl Replica {
             }
             Err(error) => return Err(error.into()),
         }
+
         let frontier = self.frontier();
         let epoch = self.trust.charter().current().epoch;
         let ahead_ms = signed_difference(hello.clock, now.wall);
@@ -241,6 +253,7 @@ impl Replica {
         self.fetch.repair.reset_peer(&peer);
         state.clock_ahead_ms = ahead_ms;
         let known = self.peers.cache.entry(peer, now.mono);
+
         // A peer that cannot name a frontier that we sent has restarted, and has lost its beacons too.
         if state
             .resume_from
@@ -248,6 +261,7 @@ impl Replica {
         {
             known.clear_beacons();
         }
+
         if hello.frontier_hash == frontier.hash() {
             state.heights.set_known_logs(frontier.0.len());
             for (log, head) in &frontier.0 {
@@ -259,6 +273,7 @@ impl Replica {
         } else {
             self.peers.send_frontier(now, peer, frontier, effects);
         }
+
         if hello.charter_epoch > epoch {
             effects.push(Effect::Send {
                 peer,
@@ -270,9 +285,11 @@ impl Replica {
             // Either one side is missing a revocation that a member issued on its own, or the charters have diverged.
             self.send_charter(peer, effects);
         }
+
         if ahead_ms.unsigned_abs() > CLOCK_SKEW_FLAG_MS {
             effects.push(Effect::Event(Event::ClockSkew { peer, ahead_ms }));
         }
+
         effects.push(Effect::Event(Event::Joined { peer }));
         self.gossip.links_changed();
         self.gossiper().introduce(now, peer);
@@ -296,6 +313,7 @@ impl Replica {
                 waiting.push((*key, hello));
             }
         }
+
         for (peer, hello) in waiting {
             let greeted = match hello.charter_epoch <= epoch {
                 true => self.handle_hello(now, peer, *hello, effects),
@@ -318,11 +336,13 @@ impl Replica {
         let Some(state) = self.peers.get_mut(&peer).filter(|state| state.greeted) else {
             return;
         };
+
         let times = state
             .charter_sent
             .filter(|(sent, _)| *sent == hash)
             .map_or(0, |(_, times)| times.saturating_add(1));
         state.charter_sent = Some((hash, times));
+
         if times == 0 || (times >= CHARTER_RESEND_AFTER && times.is_power_of_two()) {
             effects.push(Effect::Send {
                 peer,
@@ -343,6 +363,7 @@ impl Replica {
         if beacon.charter_epoch == epoch && charter.short_hash(epoch) == Some(beacon.charter_hash) {
             self.peers.with_other_charter.remove(&peer);
         }
+
         // If the peer has the newer epoch, it sends its charter to us instead.
         if beacon.charter_epoch <= epoch
             && beacon.charter_state != self.trust.charter().short_state_hash()
@@ -373,13 +394,17 @@ impl Replica {
             self.peers.with_other_charter.extend(peer);
             effects.push(rejected(CharterError::Diverged { epoch }.to_string()));
         }
+
         let Some(newer) = merged.charter else {
             if let Some(peer) = peer.filter(|_| merged.peer_is_behind) {
                 self.send_charter(peer, effects);
             }
             return;
         };
-        let (before, epoch) = (ours.current().epoch, newer.current().epoch);
+
+        let before = ours.current().epoch;
+        let epoch = newer.current().epoch;
+
         // Store the merged charter rather than the received bytes, whose already known epochs were not verified.
         let bytes = newer.encode();
         if bytes.len() > CHARTER_BYTES_MAX {
@@ -390,14 +415,17 @@ impl Replica {
                 bytes.len()
             )));
         }
+
         self.trust.install(newer, &self.identity.certificate);
         if epoch > before {
             self.peers.with_other_charter.clear();
         }
+
         self.peers
             .unlinked
             .retain(|node, _| self.trust.node(node).is_some());
         self.gossip.retain_admitted(&self.trust);
+
         let named = &self.trust.charter().current().members;
         self.fetch
             .rates
@@ -407,6 +435,7 @@ impl Replica {
         self.writes.stage_charter(bytes);
         self.gossip.schedule.charter_changed();
         self.gossip.links_changed();
+
         // Send the charter before `TrustChanged` closes the links to nodes that it no longer admits, which may not have
         // it yet.
         let needs_charter = |key: &NodeKey| Some(*key) != peer || merged.peer_is_behind;
@@ -420,6 +449,7 @@ impl Replica {
         {
             self.send_charter(other, effects);
         }
+
         effects.push(Effect::TrustChanged);
         effects.push(Effect::Event(Event::CharterInstalled { epoch }));
     }

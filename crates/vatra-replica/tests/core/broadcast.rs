@@ -66,6 +66,7 @@ fn line_topology() -> (Node, Node) {
     for peer in [1, 2] {
         node.greet(peer, &Frontier::default());
     }
+
     for (of, links) in [(9, &[(1, 5)][..]), (1, &[(9, 5), (0, 5)]), (2, &[(0, 5)])] {
         let Input::Beacon { beacon, .. } = beacon(&node, of, links) else {
             unreachable!("`beacon` returns a beacon")
@@ -75,6 +76,7 @@ fn line_topology() -> (Node, Node) {
             beacon,
         }]);
     }
+
     node.run_for(2_000);
     (node, Node::new(9))
 }
@@ -85,12 +87,14 @@ fn only_urgent_fetched_entries_are_pushed() {
     let (mut node, mut writer) = line_topology();
     let log = writer.replica.own_log();
     writer.publish(Class::Flash, 1);
+
     let urgent = writer.sent(&node, 1, Some(7), &[(log, 0), (log, 1)]);
     assert_eq!(
         pushed_to(&node.act([urgent])),
         [key(2); 2],
         "one push per class"
     );
+
     node.run_for(5_000);
     writer.publish(Class::Routine, 1);
     let routine = writer.sent(&node, 1, Some(8), &[(log, 2)]);
@@ -100,24 +104,26 @@ fn only_urgent_fetched_entries_are_pushed() {
 
 #[test]
 fn flash_announcements_start_promptly_and_repeat_every_250_ms() {
-    let (mut node, mut writer) = (Node::new(0), Node::new(9));
+    let mut node = Node::new(0);
+    let mut writer = Node::new(9);
     let log = writer.replica.own_log();
     writer.publish(Class::Flash, 50);
+
     // The writer is not in the topology and has no tree, so peer 3 gets only announcements.
     for peer in [1, 3] {
         node.greet(peer, &Frontier::default());
     }
+
     let mut announced_at_ms = Vec::new();
     for seq in 0..=50 {
         let pushed = writer.sent(&node, 1, None, &[(log, seq)]);
         let mut effects = node.act([pushed]);
         effects.extend(node.run_for(20));
-        announced_at_ms.extend(
-            announced_to(&effects)
-                .contains(&key(3))
-                .then_some((seq + 1) * 20),
-        );
+        if announced_to(&effects).contains(&key(3)) {
+            announced_at_ms.push((seq + 1) * 20);
+        }
     }
+
     assert_eq!(announced_at_ms, [60, 300, 560, 800]);
     assert!(
         announced_to(&node.run_for(250)).contains(&key(3)),
@@ -135,6 +141,7 @@ fn unchanged_beacon_is_repeated_rarely_on_metered_link() {
     }]);
     node.greet_linked(2, &Frontier::default());
     node.run_for(90_000);
+
     let sent_to = |effects: &[Effect]| {
         [1, 2].map(|to| {
             beacons(effects)
@@ -144,6 +151,7 @@ fn unchanged_beacon_is_repeated_rarely_on_metered_link() {
         })
     };
     assert_eq!(sent_to(&node.run_for(1_200_000)), [20, 2]);
+
     let mut effects = node.greet(3, &Frontier::default());
     effects.extend(node.run_for(59_000));
     assert_eq!(
@@ -160,6 +168,7 @@ fn entries_below_peer_height_are_not_pushed() {
     writer.publish(Class::Routine, 2);
     let first = writer.sent(&node, 1, None, &[(log, 0)]);
     assert_eq!(pushed_to(&node.act([first])), [key(2)]);
+
     node.act([have(2, log, 2)]);
     let rest = writer.sent(&node, 1, None, &[(log, 1), (log, 2)]);
     let effects = node.act([rest]);
@@ -168,6 +177,7 @@ fn entries_below_peer_height_are_not_pushed() {
         [key(2)],
         "only the missing entry is pushed"
     );
+
     let pushed = effects.iter().find_map(|effect| match effect {
         Effect::Push { entries, .. } => Some(
             entries
@@ -188,6 +198,7 @@ fn writer_announces_to_all_neighbours_outside_its_tree() {
     for peer in [1, 2] {
         node.greet(peer, &Frontier::default());
     }
+
     // Nodes 1 to 5 are close to each other. Node 0 is close to node 1, but far from node 2.
     let near = |of: u8| {
         (1..6)
@@ -205,14 +216,17 @@ fn writer_announces_to_all_neighbours_outside_its_tree() {
         let Input::Beacon { beacon, .. } = beacon(&node, of, &links) else {
             unreachable!("`beacon` returns a beacon")
         };
+
         node.act([Input::Beacon {
             peer: key(1),
             beacon,
         }]);
     }
+
     node.run_for(2_000);
     node.publish(Class::Flash, 1);
     node.run_for(5_000);
+
     let effects = node.publish(Class::Routine, 1);
     assert_eq!(
         pushed_to(&effects),
@@ -236,6 +250,7 @@ fn own_beacon_is_sent_first_on_metered_link() {
         let input = beacon(&node, *peer, &[(me, 5)]);
         node.act([input]);
     }
+
     node.run_for(5_000);
     let mut effects = node.act([Input::LinkUp {
         peer: key(others[0]),
@@ -243,6 +258,7 @@ fn own_beacon_is_sent_first_on_metered_link() {
     }]);
     effects.extend(node.greet_linked(others[0], &Frontier::default()));
     effects.extend(node.run_for(2_000));
+
     let relayed = beacons(&effects)
         .into_iter()
         .filter(|(peer, _)| *peer == key(others[0]));
@@ -267,15 +283,18 @@ fn peer_that_closes_gap_is_sent_new_height() {
     let mut writer = Node::new(9);
     let log = writer.replica.own_log();
     writer.publish(Class::Routine, 3);
+
     let mut node = Node::new(0);
     for peer in [1, 2] {
         node.greet(peer, &Frontier::default());
     }
+
     let input = writer.sent(&node, 2, None, &[(log, 1), (log, 2), (log, 3)]);
     node.act([input]);
     let input = writer.sent(&node, 1, None, &[(log, 0)]);
     let mut effects = node.act([input]);
     assert_eq!(node.height(log), 4);
+
     effects.extend(node.run_for(3_000));
     let recipients = effects.iter().filter_map(|effect| match effect {
         Effect::Send {

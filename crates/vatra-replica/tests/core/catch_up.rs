@@ -14,16 +14,19 @@ fn behind(peers: &[u8], height: u64) -> (Node, LogId, Vec<Effect>) {
     let mut writer = Node::new(9);
     let log = writer.replica.own_log();
     writer.publish(Class::Routine, 1);
+
     let mut node = Node::new(0);
     for peer in peers {
         node.greet(*peer, &Frontier::default());
     }
+
     let input = writer.sent(&node, peers[0], None, &[(log, 0)]);
     node.act([input]);
     let mut effects = Vec::new();
     for peer in peers {
         effects.extend(node.act([have(*peer, log, height)]));
     }
+
     effects.extend(node.run_for(1_000));
     (node, log, effects)
 }
@@ -47,6 +50,7 @@ fn requested_ranges_do_not_overlap() {
     let (_, _, effects) = behind(&[1, 2, 3], 20_000);
     let requests = wants(&effects);
     assert!(requests.len() >= 4, "{requests:?}");
+
     let peers: BTreeSet<_> = requests.iter().map(|(peer, _)| *peer).collect();
     assert!(
         peers.len() >= 2,
@@ -57,6 +61,7 @@ fn requested_ranges_do_not_overlap() {
             assert!(!overlaps(first, second), "{first:?} and {second:?}");
         }
     }
+
     let ordinary: u64 = requests
         .iter()
         .filter(|(_, want)| !is_urgent(want))
@@ -66,6 +71,7 @@ fn requested_ranges_do_not_overlap() {
         ordinary <= 16_384,
         "more entries were requested than fit beyond a gap: {ordinary}"
     );
+
     let classes: Vec<_> = requests.iter().map(|(_, want)| want.classes).collect();
     assert_eq!(
         classes[..3],
@@ -81,6 +87,7 @@ fn requested_ranges_do_not_overlap() {
         3,
         "urgent ranges are requested only once"
     );
+
     let newest = requests
         .iter()
         .find(|(_, want)| !is_urgent(want))
@@ -107,6 +114,7 @@ fn request_budget_halves_after_timeout() {
         );
         effects = node.run_for(30_000);
     }
+
     assert!(
         budgets.len() >= 3 && budgets.is_sorted_by(|a, b| a >= b),
         "{budgets:?}"
@@ -124,12 +132,14 @@ fn empty_urgent_response_is_confirmed_by_second_member() {
             .map(|(peer, want)| (*peer, want.from, want.to, want.request))
             .collect()
     };
+
     let (mut node, _, effects) = behind(&[1, 2, 3], 10_000);
     let index = |peer| {
         (1..4)
             .find(|index| key(*index) == peer)
             .expect("request went to a linked peer")
     };
+
     let requests = flash_of(&wants(&effects));
     let ranges: Vec<_> = requests
         .iter()
@@ -140,6 +150,7 @@ fn empty_urgent_response_is_confirmed_by_second_member() {
         [(9_984, 10_000), (1, 9_984)],
         "the newest entries are requested first"
     );
+
     for (peer, from, to, request) in requests {
         let effects = node.act([done(index(peer), request, false)]);
         let second = flash_of(&wants(&effects));
@@ -149,11 +160,9 @@ fn empty_urgent_response_is_confirmed_by_second_member() {
             "an empty response is checked with another member: {second:?}"
         );
         assert_ne!(second[0].0, peer);
-        assert_eq!(
-            (second[0].1, second[0].2),
-            (from, to),
-            "the same range is requested"
-        );
+        assert_eq!(second[0].1, from, "the same range is requested");
+        assert_eq!(second[0].2, to, "the same range is requested");
+
         let effects = node.act([done(index(second[0].0), second[0].3, false)]);
         assert!(
             flash_of(&wants(&effects)).is_empty(),
@@ -175,6 +184,7 @@ fn empty_urgent_response_is_confirmed_by_second_member() {
 fn stalled_requests_move_to_another_peer() {
     let (mut node, log, effects) = behind(&[1], 100);
     assert!(wants(&effects).iter().all(|(peer, _)| *peer == key(1)));
+
     node.greet(2, &Frontier::default());
     node.act([have(2, log, 100)]);
     let effects = node.run_for(7_000);
@@ -195,6 +205,7 @@ fn requests_stop_after_empty_responses() {
         assert!(requests < 200, "requests do not terminate");
         waiting.extend(wants(&node.act([done(1, want.request, false)])));
     }
+
     let quiet = wants(&node.run_for(9_000));
     assert!(
         quiet.len() < 100,
@@ -208,15 +219,18 @@ fn conflicting_responses_do_not_cause_request_loop() {
     let mut writer = Node::new(9);
     let log = writer.replica.own_log();
     writer.publish(Class::Routine, 5);
+
     // A clone of the writer produces a chain that does not continue the stored one.
     let mut twin = Node::new(9);
     twin.publish(Class::Flash, 7);
     let mut node = Node::new(0);
     node.greet(1, &Frontier::default());
+
     let ids: Vec<_> = (0..6).map(|seq| (log, seq)).collect();
     let input = writer.sent(&node, 1, None, &ids);
     node.act([input]);
     node.act([have(1, log, 8)]);
+
     let mut waiting = wants(&node.run_for(1_000));
     let mut requests = 0;
     while let Some((_, want)) = waiting.pop() {
@@ -227,10 +241,11 @@ fn conflicting_responses_do_not_cause_request_loop() {
         let effects = node.act([input, done(1, want.request, false)]);
         waiting.extend(wants(&effects));
     }
+
     assert!(requests > 0);
+    assert_eq!(node.height(log), 5, "the two chains diverge after entry 4");
     assert_eq!(
-        (node.height(log), node.forks[&log].seq),
-        (5, 5),
+        node.forks[&log].seq, 5,
         "the two chains diverge after entry 4"
     );
     assert!(
@@ -246,6 +261,7 @@ fn entry_beyond_gap_does_not_trigger_request() {
     writer.publish(Class::Routine, 60);
     let mut node = Node::new(0);
     node.greet(1, &Frontier::default());
+
     let input = writer.sent(&node, 1, None, &[(log, 60)]);
     node.act([input]);
     assert_eq!(
@@ -253,11 +269,13 @@ fn entry_beyond_gap_does_not_trigger_request() {
         vec![],
         "no peer has claimed the missing entries"
     );
+
     let effects = node.act([have(1, log, 61)]);
     assert!(
         wants(&effects).is_empty(),
         "the entries may still arrive by push"
     );
+
     let later = wants(&node.run_for(1_000));
     assert!(
         later
@@ -272,9 +290,11 @@ fn fetch_waits_while_pushes_arrive() {
     let mut writer = Node::new(9);
     let log = writer.replica.own_log();
     writer.publish(Class::Routine, 50);
+
     let mut node = Node::new(0);
     node.greet(1, &Frontier::default());
     node.act([have(1, log, 51)]);
+
     for seq in 0..51 {
         let input = writer.sent(&node, 1, None, &[(log, seq)]);
         assert_eq!(wants(&node.act([input])), vec![]);
@@ -284,6 +304,7 @@ fn fetch_waits_while_pushes_arrive() {
             "entry {seq} shows that pushes are still arriving"
         );
     }
+
     let mut node = Node::new(0);
     node.greet(1, &Frontier::default());
     node.act([have(1, log, 51)]);
@@ -298,10 +319,12 @@ fn slow_pushes_do_not_defer_fetch_indefinitely() {
     let mut writer = Node::new(9);
     let log = writer.replica.own_log();
     writer.publish(Class::Routine, 100);
+
     let mut node = Node::new(0);
     for peer in [1, 2] {
         node.greet(peer, &Frontier::default());
     }
+
     node.act([have(2, log, 101)]);
     let mut effects = Vec::new();
     for seq in 0..60 {
@@ -324,13 +347,16 @@ fn overstated_height_delays_fetch_by_one_timeout() {
     let log = writer.replica.own_log();
     writer.publish(Class::Routine, 4);
     writer.publish(Class::Flash, 1);
+
     let mut node = Node::new(0);
     for peer in [1, 2] {
         node.greet(peer, &Frontier::default());
     }
+
     let ids: Vec<_> = (0..5).map(|seq| (log, seq)).collect();
     let input = writer.sent(&node, 2, None, &ids);
     node.act([input]);
+
     // The nearer peer claims the maximum height, and the other one really has one more flash entry.
     node.act([
         Input::RoundTrip {
@@ -341,6 +367,7 @@ fn overstated_height_delays_fetch_by_one_timeout() {
     ]);
     node.run_for(2_000);
     node.act([have(2, log, 6)]);
+
     let mut is_delivered = false;
     for _ in 0..100 {
         let requests = wants(&node.run_for(100));
@@ -352,10 +379,12 @@ fn overstated_height_delays_fetch_by_one_timeout() {
             }
             node.act([done(2, want.request, false)]);
         }
+
         if is_delivered {
             break;
         }
     }
+
     assert_eq!(
         node.height(log),
         6,
@@ -376,6 +405,7 @@ fn busy_peer_is_retried_after_backoff() {
         vec![],
         "no request is sent during the backoff"
     );
+
     let retried = wants(&node.run_for(1_100));
     let classes = |requests: &[(vatra_model::NodeKey, Want)]| {
         requests
@@ -410,16 +440,19 @@ fn oversized_announcement_is_rejected_after_many_fake_logs() {
             let heights = (0..100).map(|number| (log(number), 5)).collect();
             node.act([message(1, Message::Have { heights })]);
         }
+
         node.act([Input::LinkDown { peer: key(1) }]);
         node.run_for(30_000);
         node.greet(1, &Frontier::default());
     }
+
     let too_many = node.act([message(
         1,
         Message::Have {
             heights: vec![(LogId([1; 16]), 1); 5_000],
         },
     )]);
+
     let full = |event: &Event| {
         matches!(
             event,
@@ -437,6 +470,7 @@ fn served_range_is_clamped_to_durable_entries() {
     let mut node = Node::new(0);
     node.greet(1, &Frontier::default());
     node.publish(Class::Routine, 3);
+
     let log = node.replica.own_log();
     let want_range = |from, to| Want {
         request: 3,
@@ -446,6 +480,7 @@ fn served_range_is_clamped_to_durable_entries() {
         classes: WantClasses::All,
         budget: 0,
     };
+
     let served = |effects: Vec<Effect>| {
         effects.into_iter().find_map(|effect| match effect {
             Effect::Serve { want, .. } => Some((want.from, want.to, want.budget > 0)),

@@ -24,14 +24,17 @@ fn entries_are_not_sent_or_acknowledged_before_durable() {
     };
     node.replica.handle(node.now, publish, &mut effects);
     node.replica.flush(node.now, &mut effects);
+
     let batch = match effects.as_slice() {
         [Effect::Persist(batch)] => batch.id,
         other => panic!("{other:?}"),
     };
     assert_eq!(node.replica.frontier(), Frontier::default());
+
     let mut second = Vec::new();
     node.replica.flush(node.now, &mut second);
     assert!(second.is_empty(), "only one batch is in flight at a time");
+
     node.replica
         .handle(node.now, Input::Persisted { batch }, &mut second);
     assert!(matches!(second[0], Effect::Published { token: 1, .. }));
@@ -50,8 +53,10 @@ fn failed_write_rejects_publications_and_keeps_descriptors() {
     let mut node = Node::new(0);
     node.greet(1, &Frontier::default());
     node.publish(Class::Routine, 2);
+
     let own = node.replica.own_log();
     node.writes_fail = true;
+
     let input = writer.sent(&node, 1, None, &[(log, 0), (log, 1)]);
     let publish = Input::Publish {
         readers: None,
@@ -60,8 +65,11 @@ fn failed_write_rejects_publications_and_keeps_descriptors() {
         changes: vec![b"x".to_vec()],
     };
     let effects = node.act([input, publish]);
-    assert_eq!((rejected(&effects), published(&effects)), (1, 0));
-    assert_eq!((node.height(own), node.height(log)), (3, 0));
+    assert_eq!(rejected(&effects), 1);
+    assert_eq!(published(&effects), 0);
+    assert_eq!(node.height(own), 3);
+    assert_eq!(node.height(log), 0);
+
     let effects = node.publish(Class::Flash, 1);
     assert_eq!(
         rejected(&effects),
@@ -90,13 +98,16 @@ fn failed_write_rejects_publications_and_keeps_descriptors() {
 
 #[test]
 fn read_only_store_pauses_catch_up_without_spinning() {
-    let (mut node, mut writer) = (Node::new(0), Node::new(9));
+    let mut node = Node::new(0);
+    let mut writer = Node::new(9);
     writer.publish(Class::Routine, 40);
+
     let log = writer.replica.own_log();
     node.greet(1, &Frontier::default());
     node.act([have(1, log, 41)]);
     assert!(!wants(&node.run_for(1_000)).is_empty());
     node.replica.set_writable(false);
+
     // `Node::act` panics if a deadline stays in the past.
     let effects = node.run_for(60_000);
     assert_eq!(
@@ -105,6 +116,7 @@ fn read_only_store_pauses_catch_up_without_spinning() {
         "no entries are requested while the store is read-only"
     );
     assert_eq!(rejected(&node.publish(Class::Flash, 1)), 1);
+
     node.replica.set_writable(true);
     assert!(
         !wants(&node.run_for(15_000)).is_empty(),
@@ -120,6 +132,7 @@ fn restart_restores_heights_and_entries_beyond_gap() {
     let mut node = Node::new(0);
     node.publish(Class::Routine, 2);
     node.greet(1, &Frontier::default());
+
     let input = writer.sent(&node, 1, None, &[(log, 0), (log, 1), (log, 4), (log, 5)]);
     node.act([input]);
     let restored = Restored {
@@ -129,17 +142,18 @@ fn restart_restores_heights_and_entries_beyond_gap() {
         hlc: Hlc::default(),
         logs: node.disk(),
     };
-    let (own, frontier) = (node.replica.own_log(), node.replica.frontier());
+
+    let own = node.replica.own_log();
+    let frontier = node.replica.frontier();
     node.replica = Replica::new(config(0, charter(MEMBERS)), restored, node.now)
         .expect("stored state is valid");
-    assert_eq!(
-        (node.replica.own_log(), node.replica.frontier()),
-        (own, frontier)
-    );
+    assert_eq!(node.replica.own_log(), own);
+    assert_eq!(node.replica.frontier(), frontier);
     assert!(
         node.replica.has_entry(&log, vatra_model::Seq(5)),
         "entries beyond a gap are restored"
     );
+
     node.greet(1, &Frontier::default());
     node.act([have(1, log, 7)]);
     let requests: Vec<(u64, u64)> = wants(&node.run_for(1_000))
@@ -151,6 +165,7 @@ fn restart_restores_heights_and_entries_beyond_gap() {
         [(2, 4), (6, 7)],
         "only missing ranges are requested"
     );
+
     let input = writer.sent(&node, 1, None, &[(log, 2), (log, 3)]);
     node.act([input]);
     assert_eq!(
@@ -158,6 +173,7 @@ fn restart_restores_heights_and_entries_beyond_gap() {
         6,
         "the restored entries become contiguous"
     );
+
     let empty = FrontierDigest {
         complete: true,
         heads: vec![],
@@ -176,15 +192,18 @@ fn partially_written_batch_is_announced() {
     for peer in [1, 2] {
         node.greet(peer, &Frontier::default());
     }
+
     let mut effects = Vec::new();
     let input = writer.sent(&node, 1, None, &[(log, 0), (log, 1)]);
     node.replica.handle(node.now, input, &mut effects);
     node.replica.flush(node.now, &mut effects);
+
     let batch = effects.iter().find_map(|effect| match effect {
         Effect::Persist(batch) => Some(batch.clone()),
         _ => None,
     });
     let batch = batch.expect("flush emitted a batch");
+
     // The first of the two entries reached the disk before the write failed.
     let head = Head {
         height: 1,
@@ -200,6 +219,7 @@ fn partially_written_batch_is_announced() {
             .1
             .clone()
     };
+
     let mut logs = node.disk();
     logs.push(RestoredLog {
         row,
@@ -207,6 +227,7 @@ fn partially_written_batch_is_announced() {
         fork: None,
         strays: vec![],
     });
+
     effects.clear();
     node.replica.handle(
         node.now,
@@ -218,6 +239,7 @@ fn partially_written_batch_is_announced() {
     );
     node.now.mono = node.now.mono.plus(60);
     node.replica.handle(node.now, Input::Tick, &mut effects);
+
     let announced = effects.iter().filter_map(|effect| match effect {
         Effect::Send {
             peer,
@@ -251,8 +273,10 @@ fn false_claim_to_fill_gap_does_not_block_stranded_entries() {
     let mut node = Node::new(0);
     node.greet(1, &Frontier::default());
     node.greet(2, &Frontier::default());
+
     let input = writer.sent(&node, 1, None, &[(log, 3), (log, 4), (log, 9)]);
     node.act([input, have(2, log, 21)]);
+
     // Peer 2 responds to every request without entries, and then repeats its claim.
     let mut effects = Vec::new();
     for _ in 0..60 {
@@ -266,12 +290,14 @@ fn false_claim_to_fill_gap_does_not_block_stranded_entries() {
                 },
             )]);
         }
+
         effects = node.act([have(2, log, 21)]);
         effects.extend(node.run_for(1_000));
         if !unsolicited(&effects).is_empty() {
             break;
         }
     }
+
     assert_eq!(
         unsolicited(&effects),
         [(3, 10), (3, 10)],
@@ -286,17 +312,20 @@ fn stranded_entries_are_sent_once_in_batches() {
     let log = writer.replica.own_log();
     let mut node = Node::new(0);
     node.greet(1, &Frontier::default());
+
     // No node has entry 0.
     let ids: Vec<_> = (1..101).map(|seq| (log, seq)).collect();
     let input = writer.sent(&node, 1, None, &ids);
     node.act([input, Input::LinkDown { peer: key(1) }]);
     node.greet(2, &Frontier::default());
+
     let parts = unsolicited(&node.run_for(60_000));
     assert_eq!(
         parts,
         [(1, 33), (33, 65), (65, 97), (97, 101)],
         "each entry is sent once per link"
     );
+
     let later = writer.sent(&node, 2, Some(UNSOLICITED), &[(log, 101)]);
     node.act([later]);
     assert_eq!(
@@ -314,18 +343,21 @@ fn dropped_unsolicited_entries_are_requested_again() {
     let mut node = Node::new(0);
     node.greet(1, &Frontier::default());
     node.greet(2, &Frontier::default());
+
     let requests = |effects: &[Effect]| -> Vec<_> {
         wants(effects)
             .into_iter()
             .map(|(peer, want)| (peer, want.from, want.to))
             .collect()
     };
+
     // Peer 1 sends while the store is read-only, and peer 2 while a write fails.
     node.replica.set_writable(false);
     let input = writer.sent(&node, 1, Some(UNSOLICITED), &[(log, 5), (log, 7)]);
     node.act([input]);
     node.replica.set_writable(true);
     assert_eq!(requests(&node.run_for(10)), [(key(1), 5, 8)]);
+
     node.writes_fail = true;
     let input = writer.sent(&node, 2, Some(UNSOLICITED), &[(log, 3)]);
     node.act([input]);
@@ -349,6 +381,7 @@ fn charter_and_incarnation_survive_failed_write() {
     node.greet(1, &Frontier::default());
     let own = node.replica.own_log();
     node.writes_fail = true;
+
     // A peer reveals that the store is stale, and a new charter arrives in the same round.
     node.act([
         have(1, own, 9),
@@ -357,6 +390,7 @@ fn charter_and_incarnation_survive_failed_write() {
         },
     ]);
     assert_eq!((node.charter.clone(), node.opened.clone()), (None, vec![]));
+
     node.run_for(5_000);
     node.writes_fail = false;
     node.run_for(5_000);
@@ -373,11 +407,13 @@ fn unknown_own_entry_starts_new_incarnation() {
     let own = node.replica.own_log();
     let mut old = node.restarted(0);
     node.publish(Class::Routine, 2);
+
     let frontier = old.replica.frontier();
     old.greet(1, &frontier);
     let newest = node.sent(&old, 1, None, &[(own, 4)]);
     let effects = old.act([newest]);
     assert_ne!(old.replica.own_log(), own);
+
     let is_new_incarnation = |event: &Event| {
         matches!(
             event,
@@ -394,6 +430,7 @@ fn unknown_own_entry_starts_new_incarnation() {
             .count(),
         1
     );
+
     old.publish(Class::Flash, 1);
     assert!((0..=4).all(|seq| {
         old.entries
@@ -412,9 +449,11 @@ fn incarnation_start_follows_wall_clock_and_increases() {
         node.publish(Class::Routine, 1);
         let before = old.replica.status(old.now).opened;
         old.now.wall = vatra_model::WallMs(old.now.wall.0 + passed - behind);
+
         let newest = node.sent(&old, 1, None, &[(node.replica.own_log(), 3)]);
         old.greet(1, &Frontier::default());
         old.act([newest]);
+
         let opened = old.replica.status(old.now).opened;
         assert!(
             opened > before && (behind > 0 || opened == old.now.wall),
@@ -429,9 +468,11 @@ fn hlc_exceeds_received_timestamps() {
     let mut ahead = Node::new(9);
     ahead.now.wall = vatra_model::WallMs(ahead.now.wall.0 + 20_000);
     ahead.publish(Class::Routine, 1);
+
     let log = ahead.replica.own_log();
     let mut node = Node::new(0);
     node.greet(1, &Frontier::default());
+
     let theirs = ahead.sent(&node, 1, None, &[(log, 0), (log, 1)]);
     node.act([theirs]);
     node.publish(Class::Routine, 1);
@@ -442,22 +483,23 @@ fn hlc_exceeds_received_timestamps() {
 #[test]
 fn stray_is_accepted_again_after_failed_write() {
     let root = chain(0, EntryHash::ZERO, &["root"]);
-    let (a, b) = (
-        chain(1, root[0].hash(), &["a1"]),
-        chain(1, root[0].hash(), &["b1", "b2"]),
-    );
+    let a = chain(1, root[0].hash(), &["a1"]);
+    let b = chain(1, root[0].hash(), &["b1", "b2"]);
     let mut node = fresh();
     for entries in [&root[..], &a, &b[..1]] {
         deliver(&mut node, 1, entries);
     }
+
     node.run_for(500);
     assert!(
         node.forks.contains_key(&log()),
         "two signed entries at one sequence number fork the log"
     );
+
     node.writes_fail = true;
     deliver(&mut node, 1, &b[1..]);
     assert!(!node.stored().contains(&b[1].hash()));
+
     node.writes_fail = false;
     node.run_for(2_000);
     deliver(&mut node, 1, &b[1..]);
@@ -473,6 +515,7 @@ fn newest_charter_is_written_after_failure() {
     });
     let mut node = Node::with_charter(0, charter(3));
     node.greet(1, &Frontier::default());
+
     let mut effects = Vec::new();
     node.replica.handle(
         node.now,
@@ -482,10 +525,12 @@ fn newest_charter_is_written_after_failure() {
         &mut effects,
     );
     node.replica.flush(node.now, &mut effects);
+
     let batch = effects.iter().find_map(|effect| match effect {
         Effect::Persist(batch) => Some(batch.id),
         _ => None,
     });
+
     node.replica.handle(
         node.now,
         Input::Charter {
@@ -493,6 +538,7 @@ fn newest_charter_is_written_after_failure() {
         },
         &mut effects,
     );
+
     let logs = node.disk();
     node.replica.handle(
         node.now,
@@ -514,12 +560,14 @@ fn unadmitted_stored_log_is_skipped_at_startup() {
     });
     let mut writer = Node::with_charter(3, newer.clone());
     writer.publish(Class::Routine, 1);
+
     let log = writer.replica.own_log();
     let mut node = Node::with_charter(0, newer.clone());
     node.greet(1, &Frontier::default());
     node.publish(Class::Routine, 1);
     let [first, second] = [(); 2].map(|()| writer.sent(&node, 1, None, &[(log, 0), (log, 1)]));
     node.act([first]);
+
     let restored = |logs| Restored {
         incarnation: node.replica.incarnation(),
         opened: node.now.wall,
@@ -534,11 +582,11 @@ fn unadmitted_stored_log_is_skipped_at_startup() {
         "{:?}",
         started.skipped_logs()
     );
+
     let own = started.own_log();
-    assert_eq!(
-        (started.head(&log).height, started.head(&own).height),
-        (0, 2)
-    );
+    assert_eq!(started.head(&log).height, 0);
+    assert_eq!(started.head(&own).height, 2);
+
     // The newer charter arrives, followed by the skipped log.
     let mut effects = Vec::new();
     for input in [
@@ -549,6 +597,7 @@ fn unadmitted_stored_log_is_skipped_at_startup() {
     ] {
         started.handle(node.now, input, &mut effects);
     }
+
     started.flush(node.now, &mut effects);
     let staged = effects.iter().filter_map(|effect| match effect {
         Effect::Persist(batch) => Some(batch.entries.len()),

@@ -32,7 +32,9 @@ pub(crate) fn sign_entry(
     prev: EntryHash,
     payload: &str,
 ) -> CheckedEntry {
-    let (hlc, class, seq) = (Hlc(1_000 + seq), Class::Routine, Seq(seq));
+    let hlc = Hlc(1_000 + seq);
+    let class = Class::Routine;
+    let seq = Seq(seq);
     let draft = EntryDraft {
         realm: Realm::OPS,
         log,
@@ -89,6 +91,7 @@ pub(crate) fn permutations(count: usize) -> Vec<Vec<usize>> {
     if count == 0 {
         return vec![vec![]];
     }
+
     let shorter = permutations(count - 1);
     let insert = |order: &Vec<usize>| {
         (0..=order.len())

@@ -24,6 +24,7 @@ fn send_fake_incarnations(node: &mut Node, from: u8, of: u8, count: u64) -> Vec<
     Message::Entries(frame.clone())
         .check()
         .expect("frame is within the message limits");
+
     let mut descriptors = ReceivedDescriptors::default();
     let received = descriptors
         .verify(node.replica.trust(), frame)
@@ -53,6 +54,7 @@ fn fake_incarnations_use_no_log_quota() {
         for peer in [2, 3] {
             reader.greet(peer, &Frontier::default());
         }
+
         for of in honest {
             send_fake_incarnations(&mut reader, 2, *of, 1_024);
         }
@@ -62,14 +64,10 @@ fn fake_incarnations_use_no_log_quota() {
             "descriptors without entries register no log"
         );
         assert_eq!(replicate_three_entries(&mut reader), 3);
+
         let mut reader = reader.restarted(0);
-        assert_eq!(
-            (
-                reader.replica.status(reader.now).logs.len(),
-                replicate_three_entries(&mut reader)
-            ),
-            (1, 3)
-        );
+        assert_eq!(reader.replica.status(reader.now).logs.len(), 1);
+        assert_eq!(replicate_three_entries(&mut reader), 3);
     }
 }
 
@@ -79,7 +77,8 @@ fn fake_incarnations_do_not_block_publishing() {
     node.greet(2, &Frontier::default());
     send_fake_incarnations(&mut node, 2, 1, 4_096);
     let effects = node.publish(Class::Flash, 1);
-    assert_eq!((published(&effects), rejected(&effects)), (1, 0));
+    assert_eq!(published(&effects), 1);
+    assert_eq!(rejected(&effects), 0);
 }
 
 /// The descriptor is passed directly in the input, which bypasses the filtering in `ReceivedDescriptors`.
@@ -87,6 +86,7 @@ fn fake_incarnations_do_not_block_publishing() {
 fn descriptor_without_entries_registers_no_log() {
     let mut node = Node::new(1);
     node.greet(2, &Frontier::default());
+
     let checked = node
         .replica
         .trust()
@@ -108,18 +108,18 @@ fn entries_verified_under_old_charter_use_current_one() {
     let (before, after) = promoted();
     let mut writer = Node::with_charter(2, after.clone());
     writer.publish(Class::Flash, 2);
+
     let log = writer.replica.own_log();
     let mut reader = Node::with_charter(0, before);
     reader.greet(1, &Frontier::default());
+
     let waiting = writer.sent(&reader, 1, None, &[(log, 0), (log, 1), (log, 2)]);
     reader.act([Input::Charter {
         bytes: after.encode(),
     }]);
     reader.act([waiting]);
-    assert_eq!(
-        (reader.height(log), reader.restarted(0).height(log)),
-        (3, 3)
-    );
+    assert_eq!(reader.height(log), 3);
+    assert_eq!(reader.restarted(0).height(log), 3);
 }
 
 /// An attacker can cheaply create a long charter for another federation.
@@ -127,17 +127,20 @@ fn entries_verified_under_old_charter_use_current_one() {
 fn foreign_charter_is_rejected_before_signature_checks() {
     let ours = charter(3);
     let mut forged = next_epoch(&ours, 3, |_| {}).encode();
+
     // Corrupt a signature in the first epoch. The merge would fail if it verified known epochs again.
     let at = forged
         .windows(64)
         .position(|bytes| bytes == first_signature(&ours))
         .expect("charter contains the signature");
     forged[at] ^= 1;
+
     let merged = ours
         .merged(&forged)
         .expect("known epochs are not verified again");
     let continued = merged.charter.expect("received charter has a newer epoch");
     assert_eq!(continued.current().epoch, 2);
+
     let mut foreign = ours.current().clone();
     foreign.federation = "another".into();
     let foreign = Charter::from_first_epoch(signed(foreign, 3)).expect("charter is valid");
@@ -174,8 +177,10 @@ fn foreign_charter_is_rejected_by_first_epoch_hash() {
             ]);
             bytes.extend(signed);
         }
+
         bytes
     };
+
     let rejected = ours.merged(&foreign(&[
         b"neither an epoch nor a key is looked for in here",
         b"nor in here",
@@ -198,10 +203,12 @@ fn forged_signature_in_known_epoch_is_not_stored_or_relayed() {
         .position(|bytes| bytes == first_signature(&ours))
         .expect("charter contains the signature");
     forged[at] ^= 1;
+
     let mut node = Node::with_charter(0, ours);
     for peer in [1, 2] {
         node.greet(peer, &Frontier::default());
     }
+
     let effects = node.act([message(1, Message::Charter { bytes: forged })]);
     let effects: Vec<_> = effects
         .into_iter()
@@ -214,6 +221,7 @@ fn forged_signature_in_known_epoch_is_not_stored_or_relayed() {
         })
         .collect();
     assert_eq!(effects, [(key(2), Ok(next.clone()))]);
+
     let kept = node.charter.expect("newer charter was stored");
     assert_eq!(
         Charter::decode(&kept),
@@ -242,6 +250,7 @@ fn reconnecting_does_not_reset_rate_limit() {
         }
         node.act([Input::LinkDown { peer: key(2) }]);
     }
+
     assert_eq!(processed, 16, "four links get the same limit as one");
     for _ in 0..2 {
         // Links without any message must not reset the limiter either.
@@ -252,11 +261,13 @@ fn reconnecting_does_not_reset_rate_limit() {
             }]);
             node.act([Input::LinkDown { peer: key(2) }]);
         }
+
         node.greet(2, &Frontier::default());
         let effects = events(&node.act([message(2, Message::Charter { bytes: vec![7] })]));
         assert!(!effects.iter().any(is_charter_rejection), "{effects:?}");
         node.act([Input::LinkDown { peer: key(2) }]);
     }
+
     node.greet(3, &Frontier::default());
     let effects = events(&node.act([message(3, Message::Charter { bytes: vec![7] })]));
     assert!(
@@ -286,6 +297,7 @@ fn false_height_claims_cause_few_requests() {
     for peer in [1, 2] {
         node.greet(peer, &Frontier::default());
     }
+
     let made_up = |number: u64| {
         (
             LogId(
@@ -297,6 +309,7 @@ fn false_height_claims_cause_few_requests() {
             1 << 40,
         )
     };
+
     let heights = (0..4_096).map(made_up).collect();
     let mut effects = node.act([message(2, Message::Have { heights })]);
     let mut request_count = 0;
@@ -317,6 +330,7 @@ fn false_height_claims_cause_few_requests() {
         effects = node.act(responses);
         effects.extend(node.run_for(1));
     }
+
     assert!(
         request_count >= 20,
         "the claims are trusted at first: {request_count} requests"
@@ -325,6 +339,7 @@ fn false_height_claims_cause_few_requests() {
         request_count <= 3 * 8 + 6 * (5 + 10),
         "expected three requests of each kind per round, with backoff: {request_count} requests"
     );
+
     effects = node.act([message(
         1,
         Message::Have {
@@ -332,6 +347,7 @@ fn false_height_claims_cause_few_requests() {
         },
     )]);
     effects.extend(node.run_for(3_000));
+
     let honest = wants(&effects)
         .into_iter()
         .filter(|(peer, want)| (*peer, want.log) == (key(1), own))
@@ -349,11 +365,13 @@ fn stranded_entry_resend_backs_off() {
     for peer in [1, 2, 3] {
         node.greet(peer, &Frontier::default());
     }
+
     let deliver = |node: &mut Node, from: u64, to: u64| {
         let ids: Vec<_> = (from..to).map(|seq| (log, seq)).collect();
         let input = writer.sent(node, 1, None, &ids);
         node.act([input]);
     };
+
     let sent = |effects: &[Effect]| {
         let ranges = effects.iter().filter_map(|effect| match effect {
             Effect::Serve { want, .. } if want.request == UNSOLICITED => Some(want.to - want.from),
@@ -361,12 +379,14 @@ fn stranded_entry_resend_backs_off() {
         });
         ranges.sum::<u64>()
     };
+
     deliver(&mut node, 200, 500);
     assert_eq!(
         sent(&node.run_for(60_000)),
         3 * 300,
         "each peer gets each entry once"
     );
+
     let mut resent = 0;
     for number in 0..60 {
         deliver(&mut node, 199 - number, 200 - number);
@@ -385,6 +405,7 @@ fn rejected_entries_do_not_penalise_relaying_peer() {
     let (observing, _) = promoted();
     let mut node = Node::with_charter(0, observing);
     node.greet(1, &Frontier::default());
+
     for incarnation in 0..20 {
         let checked = node
             .replica
@@ -398,6 +419,7 @@ fn rejected_entries_do_not_penalise_relaying_peer() {
             EntryHash::ZERO,
             "refused",
         ));
+
         let mut effects = node.act([message(
             1,
             Message::Have {
@@ -405,14 +427,18 @@ fn rejected_entries_do_not_penalise_relaying_peer() {
             },
         )]);
         effects.extend(node.run_for(3_000));
+
         let requests: Vec<_> = wants(&effects)
             .into_iter()
             .filter(|(_, want)| want.log == checked.id)
             .collect();
         assert!(!requests.is_empty(), "log {incarnation} was not requested");
+
         for (_, want) in requests {
-            let (peer, request) = (Some(key(1)), Some(want.request));
-            let (logs, entries) = (vec![checked.clone()], vec![entry.clone()]);
+            let peer = Some(key(1));
+            let request = Some(want.request);
+            let logs = vec![checked.clone()];
+            let entries = vec![entry.clone()];
             let effects = node.act([Input::Entries {
                 peer,
                 request,
@@ -426,6 +452,7 @@ fn rejected_entries_do_not_penalise_relaying_peer() {
                     ..
                 }]
             ));
+
             node.act([message(
                 1,
                 Message::Done {
@@ -435,6 +462,7 @@ fn rejected_entries_do_not_penalise_relaying_peer() {
             )]);
         }
     }
+
     let other = LogId([9; 16]);
     let initial = node.act([message(
         1,
@@ -455,9 +483,11 @@ fn stranded_entries_are_resent_when_set_changes_but_count_does_not() {
     let mut writer = Node::new(9);
     let log = writer.replica.own_log();
     writer.publish(Class::Routine, 6);
+
     let mut node = Node::new(0);
     node.greet(1, &Frontier::default());
     node.greet(2, &Frontier::default());
+
     let unsolicited = |effects: &[Effect]| {
         let sent = effects.iter().filter_map(|effect| match effect {
             Effect::Serve { peer, want } if *peer == key(2) && want.request == UNSOLICITED => {
@@ -467,6 +497,7 @@ fn stranded_entries_are_resent_when_set_changes_but_count_does_not() {
         });
         sent.collect::<Vec<_>>()
     };
+
     let deliver = |node: &mut Node, ids: &[u64]| {
         let ids: Vec<_> = ids.iter().map(|seq| (log, *seq)).collect();
         let input = writer.sent(node, 1, None, &ids);
@@ -474,6 +505,7 @@ fn stranded_entries_are_resent_when_set_changes_but_count_does_not() {
     };
     deliver(&mut node, &[0, 2, 4, 6]);
     assert_eq!(unsolicited(&node.run_for(60_000)), [(2, 7)]);
+
     deliver(&mut node, &[1, 5]);
     assert_eq!(node.height(log), 3);
     assert_eq!(unsolicited(&node.run_for(60_000)), [(4, 7)]);

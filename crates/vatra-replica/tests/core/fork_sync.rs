@@ -82,6 +82,7 @@ fn stray_sync_backs_off_for_unreadable_stray() {
         1,
         "only the unreadable stray is missing"
     );
+
     pair.listed = 0;
     pair.run(600_000);
     assert!(
@@ -99,7 +100,9 @@ fn stray_received_during_partition_syncs_after_heal() {
         chain(0, EntryHash::ZERO, &["b0"]),
     ]
     .concat();
-    let (whole, incomplete) = (with_trunk(3), without_trunk(3));
+
+    let whole = with_trunk(3);
+    let incomplete = without_trunk(3);
     let late_whole = chain(5, whole[4].hash(), &["late"]);
     let cases = [
         (&whole, late_whole, 5),
@@ -111,10 +114,12 @@ fn stray_received_during_partition_syncs_after_heal() {
         pair.link();
         deliver_to_both(&mut pair, entries);
         assert_eq!(pair.forks(), [Some(fork_point), Some(fork_point)]);
+
         pair.partition();
         deliver(&mut pair.nodes[0], EQUIVOCATOR, &late);
         pair.run(1_000);
         assert!(!pair.has_converged());
+
         pair.link();
         assert!(
             pair.seconds_until(60, Pair::has_converged).is_some(),
@@ -142,15 +147,14 @@ fn late_peer_learns_of_fork_beyond_gap() {
 #[test]
 fn earlier_fork_below_gap_is_found() {
     let root = chain(0, EntryHash::ZERO, &["root"]);
-    let (a, b) = (
-        chain(1, root[0].hash(), &["a1"]),
-        chain(1, root[0].hash(), &["b1"]),
-    );
+    let a = chain(1, root[0].hash(), &["a1"]);
+    let b = chain(1, root[0].hash(), &["b1"]);
     let above = [
         chain(5, UNKNOWN_PREV, &["x"]),
         chain(5, UNKNOWN_PREV, &["y"]),
     ]
     .concat();
+
     let mut pair = Pair::new();
     deliver(
         &mut pair.nodes[0],
@@ -160,6 +164,7 @@ fn earlier_fork_below_gap_is_found() {
     deliver(&mut pair.nodes[1], 3, &[root, b, above].concat());
     pair.run(1_000);
     assert_eq!(pair.forks(), [Some(5), Some(5)]);
+
     pair.link();
     assert!(
         pair.seconds_until(60, |pair| pair.forks() == [Some(1), Some(1)]
@@ -174,17 +179,17 @@ fn earlier_fork_below_gap_is_found() {
 fn misleading_peer_does_not_block_other_bisections() {
     let mut pair = Pair::new();
     pair.probe_delay_ms = Some(47_300);
+
     let trunk = chain(0, EntryHash::ZERO, &["0", "1", "2"]);
-    let (a, b) = (
-        chain(3, trunk[2].hash(), &["a"]),
-        chain(3, trunk[2].hash(), &["b"]),
-    );
+    let a = chain(3, trunk[2].hash(), &["a"]);
+    let b = chain(3, trunk[2].hash(), &["b"]);
     deliver(&mut pair.nodes[0], 3, &[trunk.clone(), a].concat());
     deliver(&mut pair.nodes[1], 3, &[trunk, b].concat());
     for at in 0..2 {
         pair.nodes[at].greet(THIRD, &Frontier::default());
         pair.feed(at, conflicting_head(4));
     }
+
     pair.run(13_700);
     pair.link();
     assert!(
@@ -207,6 +212,7 @@ fn list_requests_for_fake_logs_do_not_block_proofs() {
         );
         pair.feed(0, message(THIRD, Message::WantStrayList { log }));
     }
+
     let entries = with_trunk(3);
     deliver(&mut pair.nodes[0], 3, &entries);
     deliver(&mut pair.nodes[1], 3, &entries[..6]);
@@ -227,12 +233,14 @@ fn withheld_strays_are_requested_from_other_peers() {
     deliver(&mut pair.nodes[0], 3, &entries);
     deliver(&mut pair.nodes[1], 3, &entries);
     pair.run(1_000);
+
     let late: Vec<CheckedEntry> = many("late", 5)
         .iter()
         .flat_map(|payload| chain(5, entries[4].hash(), &[payload.as_str()]))
         .collect();
     deliver(&mut pair.nodes[0], 3, &late);
     pair.nodes[1].greet(THIRD, &Frontier::default());
+
     let items = late.iter().map(|entry| (5, entry.hash())).collect();
     let trunk = Some(entries[4].hash());
     let list = StrayList {
@@ -246,6 +254,7 @@ fn withheld_strays_are_requested_from_other_peers() {
     let announce = |pair: &mut Pair| pair.feed(1, message(THIRD, Message::StrayList(list.clone())));
     announce(&mut pair);
     pair.link();
+
     for _ in 0..120 {
         if pair.has_converged() {
             return;
@@ -253,6 +262,7 @@ fn withheld_strays_are_requested_from_other_peers() {
         announce(&mut pair);
         pair.run(500);
     }
+
     panic!("the strays did not arrive within a minute");
 }
 
@@ -270,8 +280,10 @@ fn late_trunk_lowers_fork_point() {
         for entry in order {
             deliver(&mut node, 1, std::slice::from_ref(entry));
         }
+
         node.run_for(60_000);
         assert_eq!(forked(&node), Some(1));
+
         let mut node = node.restarted(0);
         node.greet(1, &Frontier::default());
         node.run_for(60_000);
@@ -286,6 +298,7 @@ fn bisection_lookup_keeps_pending_suspect() {
     let other = chain(2, trunk[1].hash(), &["other 2"]);
     let mut node = fresh();
     deliver(&mut node, 1, &trunk);
+
     // Restart, so that the hashes of the contiguous prefix are no longer in memory.
     let mut node = node.restarted(0);
     node.greet(1, &Frontier::default());
@@ -293,6 +306,7 @@ fn bisection_lookup_keeps_pending_suspect() {
     node.act([conflicting_head(4)]);
     let header = Some(SignedHeader::of(trunk[1].entry()));
     let mut effects = Vec::new();
+
     // The conflicting entry arrives while the bisection's store lookup is pending.
     node.replica.handle(
         node.now,
@@ -306,6 +320,7 @@ fn bisection_lookup_keeps_pending_suspect() {
         ),
         &mut effects,
     );
+
     let input = pushed(&node, 1, &other);
     node.replica.handle(node.now, input, &mut effects);
     node.drive(effects);
@@ -322,11 +337,13 @@ fn stray_sync_resumes_promptly_when_store_becomes_writable() {
     deliver(&mut pair.nodes[1], 3, &entries);
     pair.run(1_000);
     pair.nodes[1].replica.set_writable(false);
+
     let late = chain(5, entries[4].hash(), &["late"]);
     deliver(&mut pair.nodes[0], 3, &late);
     pair.link();
     pair.run(300_000);
     assert!(!pair.has_converged());
+
     pair.nodes[1].replica.set_writable(true);
     assert!(
         pair.seconds_until(10, Pair::has_converged).is_some(),

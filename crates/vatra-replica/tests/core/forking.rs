@@ -49,6 +49,7 @@ fn check(case: &str, entries: &[CheckedEntry], fork_point: Option<u64>) {
                     node.greet(1, &Frontier::default());
                 }
             }
+
             // Redeliver the entries, because some may have been dropped during a fork check.
             deliver(&mut node, 1, &ordered);
             let found = verdict(&mut node);
@@ -56,6 +57,7 @@ fn check(case: &str, entries: &[CheckedEntry], fork_point: Option<u64>) {
                 found.0, fork_point,
                 "{case}: {order:?} by {step}, restart {restart}"
             );
+
             let expected = first.get_or_insert_with(|| found.clone());
             assert_eq!(
                 found, *expected,
@@ -66,6 +68,7 @@ fn check(case: &str, entries: &[CheckedEntry], fork_point: Option<u64>) {
                 entries.len(),
                 "{case}: {order:?}: all entries are stored"
             );
+
             if !extra.is_empty() {
                 let mut node = node.restarted(0);
                 assert_eq!(
@@ -94,6 +97,7 @@ fn branches_fork_at_divergence_in_any_order() {
         &[root.clone(), a.clone(), b[..1].to_vec()].concat(),
         Some(1),
     );
+
     let c = chain(1, root[0].hash(), &["c1"]);
     check(
         "three branches",
@@ -118,12 +122,14 @@ fn unchained_entry_forks_log_at_its_predecessor() {
         &[trunk.clone(), unchained].concat(),
         Some(2),
     );
+
     let early = chain(1, GARBAGE, &["x1", "x2"]);
     check(
         "unchained entry after entry 0",
         &[trunk[..2].to_vec(), early].concat(),
         Some(0),
     );
+
     let doubled = chain(2, GARBAGE, &["x2"]);
     check(
         "conflicting entry that is also unchained",
@@ -142,30 +148,29 @@ fn fork_proof_ends_log_without_affecting_others() {
     deliver(&mut witness, 1, &[root.clone(), a.clone(), b].concat());
     witness.run_for(1_000);
     assert_eq!(verdict(&mut witness).0, Some(2));
+
     let proof = witness.forks[&log()].proof.clone();
     let mut node = Node::new(2);
     node.greet(1, &Frontier::default());
     deliver(&mut node, 1, &[root, a].concat());
     assert_eq!(node.height(log()), 4);
+
     let effects = node.act([message(1, Message::Fork(Box::new(proof.clone())))]);
     assert!(events(&effects).contains(&Event::Forked { log: log(), seq: 2 }));
-    assert_eq!(
-        (
-            verdict(&mut node).0,
-            node.height(log()),
-            node.stored().len()
-        ),
-        (Some(2), 2, 4)
-    );
+    assert_eq!(verdict(&mut node).0, Some(2));
+    assert_eq!(node.height(log()), 2);
+    assert_eq!(node.stored().len(), 4);
     assert_eq!(
         published(&node.publish(Class::Flash, 1)),
         1,
         "other logs are unaffected"
     );
+
     // A repeated proof and an invalid proof both change nothing.
     let before = verdict(&mut node);
     let mut forged = proof.clone();
     forged.second.signature[5] ^= 1;
+
     let twice = vatra_model::ForkProof {
         second: proof.first,
         ..proof.clone()
@@ -178,9 +183,11 @@ fn fork_proof_ends_log_without_affecting_others() {
                 .any(|event| matches!(event, Event::Forked { .. }))
         );
     }
+
     assert_eq!(verdict(&mut node), before);
     let mut fresh = Node::new(3);
     fresh.greet(1, &Frontier::default());
+
     let effects = fresh.act([message(1, Message::Fork(Box::new(forged)))]);
     assert!(
         events(&effects)
@@ -197,11 +204,13 @@ fn fork_of_own_log_starts_new_incarnation() {
     owner.greet(1, &Frontier::default());
     owner.publish(Class::Routine, 3);
     let old = owner.replica.own_log();
+
     // A clone of the same store writes different entries at the same sequence numbers.
     let mut twin = Node::new(0);
     twin.greet(1, &Frontier::default());
     twin.publish(Class::Priority, 3);
     assert_eq!(twin.replica.own_log(), old);
+
     let input = twin.sent(&owner, 1, None, &[(old, 1), (old, 2), (old, 3)]);
     let effects = owner.act([input]);
     assert!(
@@ -209,9 +218,11 @@ fn fork_of_own_log_starts_new_incarnation() {
             .iter()
             .any(|event| matches!(event, Event::NewIncarnation { .. }))
     );
+
     owner.run_for(500);
     assert_ne!(owner.replica.own_log(), old);
     assert_eq!(published(&owner.publish(Class::Flash, 1)), 1);
+
     let stored = owner.stored();
     assert!(
         twin.stored()
@@ -238,12 +249,14 @@ fn unconfirmed_start_writes_to_new_incarnation() {
         0,
         "the write waits for confirmation"
     );
+
     let effects = alone.run_for(500);
     assert_eq!(
         published(&effects),
         1,
         "the write proceeds after the confirmation timeout"
     );
+
     let is_unconfirmed = |event: &Event| {
         matches!(
             event,
@@ -290,12 +303,14 @@ fn restart_before_first_entry_needs_confirmation() {
         0,
         "the write waits for confirmation"
     );
+
     let effects = alone.run_for(500);
     assert_eq!(
         published(&effects),
         1,
         "the write proceeds after the confirmation timeout"
     );
+
     let is_unconfirmed = |event: &Event| {
         matches!(
             event,
@@ -328,6 +343,7 @@ fn false_height_claims_start_only_one_incarnation() {
     let mut node = Node::new(0);
     node.greet(1, &Frontier::default());
     node.publish(Class::Routine, 1);
+
     let mut incarnations = BTreeSet::from([node.replica.own_log()]);
     for round in 1..20 {
         let own = node.replica.own_log();
@@ -336,6 +352,7 @@ fn false_height_claims_start_only_one_incarnation() {
         node.run_for(1_000);
         incarnations.insert(node.replica.own_log());
     }
+
     assert_eq!(
         incarnations.len(),
         2,
@@ -356,9 +373,14 @@ proptest! {
         for (number, (parent, is_unchained)) in shape.iter().enumerate() {
             let parent = &entries[parent % entries.len()];
             let seq = parent.header().seq.0 + 1;
-            let prev = if *is_unchained && number % 4 == 3 { GARBAGE } else { parent.hash() };
+            let prev = if *is_unchained && number % 4 == 3 {
+                GARBAGE
+            } else {
+                parent.hash()
+            };
             entries.push(entry(seq, prev, &format!("{number}")));
         }
+
         let mut first: Option<Verdict> = None;
         for order in orders {
             let mut shuffled = entries.clone();
@@ -366,11 +388,13 @@ proptest! {
             for end in (1..shuffled.len()).rev() {
                 shuffled.swap(end, rng.below(end as u64 + 1) as usize);
             }
+
             let mut node = fresh();
             let step = 1 + (order % 3) as usize;
             for group in shuffled.chunks(step) {
                 deliver(&mut node, 1, group);
             }
+
             deliver(&mut node, 1, &shuffled);
             let found = verdict(&mut node);
             let expected = first.get_or_insert_with(|| found.clone());
@@ -384,12 +408,14 @@ fn new_incarnation_is_advertised_promptly() {
     let mut node = Node::new(0);
     node.greet(1, &Frontier::default());
     node.run_for(5_000);
+
     let effects = node.act([have(1, node.replica.own_log(), 7)]);
     let opened = events(&effects).into_iter().find_map(|event| match event {
         Event::NewIncarnation { incarnation, .. } => Some(incarnation),
         _ => None,
     });
     let opened = opened.expect("a higher height for our log starts an incarnation");
+
     // Peers ignore the pulses of an incarnation until a beacon has announced it.
     let sent = beacons(&effects)
         .into_iter()
@@ -407,6 +433,7 @@ fn peer_without_forked_log_receives_proof() {
     let mut node = fresh();
     deliver(&mut node, 1, &[a, b].concat());
     assert_eq!(verdict(&mut node).0, Some(0));
+
     let proofs = |effects: &[Effect]| {
         let to = effects.iter().filter_map(|effect| match effect {
             Effect::Send {
@@ -417,6 +444,7 @@ fn peer_without_forked_log_receives_proof() {
         });
         to.collect::<Vec<_>>()
     };
+
     // The peer has no entries of the log, so its frontier does not list it.
     let mut effects = node.greet(2, &Frontier::default());
     let heads = vec![];
@@ -436,6 +464,7 @@ fn heights_of_omits_log_with_conflicting_head() {
     let mut node = Node::new(0);
     let log = node.replica.own_log();
     node.publish(Class::Routine, 2);
+
     let ours = node.replica.head(&log);
     for (peer, head) in [(1, ours.head), (2, GARBAGE)] {
         node.greet(peer, &Frontier::default());
@@ -448,6 +477,7 @@ fn heights_of_omits_log_with_conflicting_head() {
             }),
         )]);
     }
+
     assert_eq!(
         [1, 2].map(|peer| node.replica.heights_of(&key(peer)).get(&log).copied()),
         [Some(3), None]

@@ -17,6 +17,7 @@ fn node_with_ten_logs() -> Node {
         let input = writer.sent(&node, 1, None, &ids);
         node.act([input]);
     }
+
     node.act([Input::LinkDown { peer: key(1) }]);
     node
 }
@@ -49,13 +50,14 @@ fn resumes(effects: &[Effect]) -> Vec<(NodeKey, [u8; 32])> {
 fn frontier_is_sent_as_delta_after_resume() {
     let mut node = node_with_ten_logs();
     let sent = frontiers(&node.greet(1, &Frontier::default()));
-    assert_eq!(
-        (sent.len(), sent[0].complete, sent[0].heads.len()),
-        (1, true, 10)
-    );
+    assert_eq!(sent.len(), 1);
+    assert!(sent[0].complete);
+    assert_eq!(sent[0].heads.len(), 10);
+
     let last_hash = node.replica.frontier().hash();
     node.act([Input::LinkDown { peer: key(1) }]);
     node.publish(Class::Routine, 1);
+
     let own = node.replica.own_log();
     for (resume, expected) in [(last_hash, vec![own]), ([9; 32], vec![])] {
         node.act([Input::LinkUp {
@@ -68,17 +70,24 @@ fn frontier_is_sent_as_delta_after_resume() {
                 last_frontier: resume,
             },
         )]);
+
         let sent = frontiers(&node.greet_linked(1, &Frontier::default()));
         let changed: Vec<LogId> = sent[0].heads.iter().map(|(log, _, _)| *log).collect();
         if expected.is_empty() {
+            assert!(
+                sent[0].complete,
+                "an unknown hash gets the complete frontier"
+            );
             assert_eq!(
-                (sent[0].complete, changed.len()),
-                (true, 11),
+                changed.len(),
+                11,
                 "an unknown hash gets the complete frontier"
             );
         } else {
-            assert_eq!((sent[0].complete, changed), (false, expected));
+            assert!(!sent[0].complete);
+            assert_eq!(changed, expected);
         }
+
         node.act([Input::LinkDown { peer: key(1) }]);
     }
 }
@@ -88,12 +97,14 @@ fn received_frontier_is_cached_and_extended_by_delta() {
     let mut node = Node::new(0);
     let heads = |number: u8, height| (LogId([number; 16]), height, EntryHash([number; 32]));
     node.greet(1, &Frontier::default());
+
     let digest = FrontierDigest {
         complete: true,
         heads: (1..=5).map(|number| heads(number, 3)).collect(),
     };
     node.act([message(1, Message::Frontier(digest))]);
     node.act([Input::LinkDown { peer: key(1) }]);
+
     let effects = node.act([Input::LinkUp {
         peer: key(1),
         cost: vatra_replica::Cost::Wan,
@@ -112,6 +123,7 @@ fn received_frontier_is_cached_and_extended_by_delta() {
         ),
         "`Resume` must precede the hello: {first:?}"
     );
+
     let theirs = Frontier(
         [(
             LogId([3; 16]),
@@ -123,6 +135,7 @@ fn received_frontier_is_cached_and_extended_by_delta() {
         .into(),
     );
     node.greet_linked(1, &theirs);
+
     // The delta lists only the third log, which has one more entry.
     let digest = FrontierDigest {
         complete: false,
@@ -131,6 +144,7 @@ fn received_frontier_is_cached_and_extended_by_delta() {
     let mut effects = node.act([message(1, Message::Frontier(digest))]);
     let responses = respond_empty(&mut node, &effects);
     effects.extend(responses);
+
     let requests: std::collections::BTreeSet<LogId> =
         wants(&effects).iter().map(|(_, want)| want.log).collect();
     assert_eq!(
@@ -143,6 +157,7 @@ fn received_frontier_is_cached_and_extended_by_delta() {
             .iter()
             .any(|(_, want)| want.log == LogId([3; 16]) && want.to == 4)
     );
+
     node.act([Input::LinkDown { peer: key(1) }]);
     let second_hash = resumes(&node.act([Input::LinkUp {
         peer: key(1),
@@ -157,7 +172,8 @@ fn received_frontier_is_cached_and_extended_by_delta() {
 
 /// Sends an empty response to every request until none remain.
 fn respond_empty(node: &mut Node, first: &[Effect]) -> Vec<Effect> {
-    let (mut open, mut output) = (wants(first), Vec::new());
+    let mut open = wants(first);
+    let mut output = Vec::new();
     while let Some((_, want)) = open.pop() {
         let done = message(
             1,
@@ -170,6 +186,7 @@ fn respond_empty(node: &mut Node, first: &[Effect]) -> Vec<Effect> {
         open.extend(wants(&effects));
         output.extend(effects);
     }
+
     output
 }
 
@@ -198,6 +215,7 @@ fn differing_peers_are_polled_round_robin() {
         node.greet(peer, &Frontier::default());
         node.act([silent_beacon(peer)]);
     }
+
     let mut polls = std::collections::BTreeMap::new();
     for _ in 0..5 {
         let round = resumes(&node.run_for(10_000));
@@ -206,11 +224,13 @@ fn differing_peers_are_polled_round_robin() {
             *polls.entry(peer).or_insert(0) += 1;
         }
     }
+
     assert_eq!(
         polls,
         (1..=5).map(|peer| (key(peer), 2)).collect(),
         "all peers are polled equally often"
     );
+
     // Entries that four peers withhold are discovered when the fifth is polled.
     let log = LogId([7; 16]);
     let digest = FrontierDigest {
@@ -232,9 +252,11 @@ fn peer_with_equal_frontier_is_not_polled() {
     let mut node = Node::new(0);
     let ours = node.replica.frontier();
     node.greet(1, &ours);
+
     let Input::Beacon { peer, beacon } = silent_beacon(1) else {
         unreachable!("`silent_beacon` returns a beacon")
     };
+
     let mut beacon = *beacon;
     beacon.beacon.frontier_hash = ours.hash();
     node.act([Input::Beacon {
@@ -253,10 +275,12 @@ fn peer_is_polled_if_our_frontier_changed_during_the_handshake() {
         cost: vatra_replica::Cost::Wan,
     }]);
     node.publish(Class::Routine, 1);
+
     // The peer's frontier equals the one in our hello, so it sends nothing more.
     node.greet_linked(1, &announced);
     assert!(!node.replica.is_caught_up());
     assert_eq!(resumes(&node.run_for(10_000)).len(), 1);
+
     node.act([message(
         1,
         Message::Frontier(FrontierDigest {
@@ -274,6 +298,7 @@ fn beacons_are_resent_only_to_restarted_peer() {
     node.greet(1, &Frontier::default());
     node.greet(2, &Frontier::default());
     node.act([silent_beacon(2)]);
+
     let relayed = |effects: &[Effect]| {
         let to_1 = beacons(effects)
             .into_iter()
@@ -283,6 +308,7 @@ fn beacons_are_resent_only_to_restarted_peer() {
     };
     assert_eq!(relayed(&node.run_for(40_000)), 1);
     node.act([Input::LinkDown { peer: key(1) }]);
+
     // The peer names a frontier that we sent, so it has not restarted.
     node.act([Input::LinkUp {
         peer: key(1),
@@ -294,9 +320,11 @@ fn beacons_are_resent_only_to_restarted_peer() {
             last_frontier: node.replica.frontier().hash(),
         },
     )]);
+
     let mut effects = node.greet_linked(1, &Frontier::default());
     effects.extend(node.run_for(40_000));
     assert_eq!(relayed(&effects), 0);
+
     node.act([Input::LinkDown { peer: key(1) }]);
     let mut effects = node.greet(1, &Frontier::default());
     effects.extend(node.run_for(2_000));
@@ -314,6 +342,7 @@ fn beacon_counter_increases_across_restart() {
             .map(|(_, signed)| signed.beacon().expect("beacon is well-formed").counter)
             .collect()
     };
+
     let mut node = Node::new(0);
     let before = counters(&mut node);
     let after = counters(&mut node.restarted(0));

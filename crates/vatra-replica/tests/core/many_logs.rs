@@ -12,7 +12,8 @@ use crate::support::*;
 
 /// Returns `count` logs of node 5 with one entry each.
 fn logs(node: &Node, count: u64) -> Vec<(CheckedLog, Arc<CheckedEntry>)> {
-    let (certificate, secret) = (certificate(5), secret(5));
+    let certificate = certificate(5);
+    let secret = secret(5);
     let log = |incarnation| {
         let log = node
             .replica
@@ -44,12 +45,15 @@ fn sent(effects: Vec<Effect>) -> impl Iterator<Item = Message> {
 
 #[test]
 fn frontier_and_descriptors_have_no_limit_on_the_number_of_logs() {
-    let (mut ahead, mut behind) = (Node::new(0), Node::new(1));
+    let mut ahead = Node::new(0);
+    let mut behind = Node::new(1);
     let all = logs(&ahead, 4_300);
     import(&mut ahead, &all);
     import(&mut behind, &all[..2_100]);
     behind.greet(0, &ahead.replica.frontier());
-    let (mut effects, mut pages) = (ahead.greet(1, &behind.replica.frontier()), Vec::new());
+
+    let mut effects = ahead.greet(1, &behind.replica.frontier());
+    let mut pages = Vec::new();
     while let Some(Message::Frontier(page)) =
         sent(effects).find(|sent| matches!(sent, Message::Frontier(_)))
     {
@@ -64,7 +68,8 @@ fn frontier_and_descriptors_have_no_limit_on_the_number_of_logs() {
     assert_eq!(pages, [FRONTIER_PAGE_LOGS, FRONTIER_PAGE_LOGS, 204]);
     assert_eq!(behind.replica.heights_of(&key(0)).len(), all.len());
 
-    let (mut sender, mut receiver) = (SentDescriptors::default(), ReceivedDescriptors::default());
+    let mut sender = SentDescriptors::default();
+    let mut receiver = ReceivedDescriptors::default();
     for chunk in all.chunks(700).chain([&all[..10], &all[4_290..]]) {
         let entries = chunk.iter().map(|(_, entry)| entry.entry());
         let frame = sender.frame(None, entries, |log| ahead.replica.descriptor(log).cloned());
@@ -83,6 +88,7 @@ fn idle_beacons_are_small_and_rotate_through_all_logs() {
     import(&mut node, &all);
     node.greet(1, &Frontier::default());
     node.run_for(130_000);
+
     let mut listed = BTreeSet::new();
     for message in sent(node.run_for(14 * 60_000)) {
         if let Message::Beacon(signed) = message {
@@ -91,5 +97,6 @@ fn idle_beacons_are_small_and_rotate_through_all_logs() {
             listed.extend(heights);
         }
     }
+
     assert_eq!(listed.len(), all.len());
 }

@@ -55,6 +55,7 @@ fn entries_outside_member_cut_have_no_effect_in_any_order() {
                 cut,
             }];
         });
+
         for before in 0..=4 {
             let mut reader = linked_reader(charter(3));
             relay(&writer, &mut reader, 0..before);
@@ -67,6 +68,7 @@ fn entries_outside_member_cut_have_no_effect_in_any_order() {
             );
             assert_eq!(reader.restarted(0).height(log), 2);
         }
+
         let mut informed = writer.restarted(2);
         informed.tick_after(1_000);
         install(&mut informed, &next);
@@ -89,14 +91,17 @@ fn extended_cut_adopts_stored_entries_without_any_peer() {
             cut,
         }]
     };
+
     let removed = next_epoch(&charter(3), 3, |epoch| {
         CHANGES[0](epoch);
         epoch.cuts = cut_at(0);
     });
+
     let mut reader = linked_reader(charter(3));
     relay(&writer, &mut reader, 0..4);
     install(&mut reader, &removed);
     assert_eq!(reader.height(log), 1);
+
     install(
         &mut reader,
         &next_epoch(&removed, 2, |epoch| epoch.cuts = cut_at(2)),
@@ -116,12 +121,16 @@ fn readmitted_or_promoted_member_continues_in_new_log() {
         });
         let mut writer = Node::with_charter(2, charter(3));
         assert_eq!(published(&writer.publish(Class::Routine, 1)), 1);
-        let (old, mut reader) = (writer.replica.own_log(), linked_reader(back.clone()));
+
+        let old = writer.replica.own_log();
+        let mut reader = linked_reader(back.clone());
         relay(&writer, &mut reader, 0..2);
         install(&mut writer, &gone);
         assert_eq!(rejected(&writer.publish(Class::Routine, 1)), 1);
+
         install(&mut writer, &back);
         assert_eq!(published(&writer.publish(Class::Routine, 1)), 1);
+
         relay(&writer, &mut reader, 0..2);
         assert_eq!(
             [old, writer.replica.own_log()].map(|log| reader.height(log)),
@@ -140,6 +149,7 @@ fn trusted_node_outlives_root_key_and_its_revocations() {
             cut: Cut::default(),
         }];
     });
+
     let mut forged = charter(3);
     let revocation = Revocation {
         key: key(2),
@@ -150,8 +160,11 @@ fn trusted_node_outlives_root_key_and_its_revocations() {
     forged
         .revoke(OwnRevocation::sign(forged.founding_hash(), code(2), revocation, &root(2)).unwrap())
         .unwrap();
-    let (mut writer, mut reader) = (Node::with_charter(2, charter(3)), linked_reader(charter(3)));
+
+    let mut writer = Node::with_charter(2, charter(3));
+    let mut reader = linked_reader(charter(3));
     writer.publish(Class::Routine, 2);
+
     let log = writer.replica.own_log();
     relay(&writer, &mut reader, 0..3);
     install(&mut reader, &forged);
@@ -162,16 +175,11 @@ fn trusted_node_outlives_root_key_and_its_revocations() {
 
     let mut misled = writer.restarted(2);
     install(&mut writer, &replaced);
-    assert_eq!(
-        (
-            published(&writer.publish(Class::Routine, 1)),
-            writer.replica.own_log()
-        ),
-        (1, log)
-    );
-    [&forged, &replaced]
-        .into_iter()
-        .for_each(|charter| install(&mut misled, charter));
+    assert_eq!(published(&writer.publish(Class::Routine, 1)), 1);
+    assert_eq!(writer.replica.own_log(), log);
+    for charter in [&forged, &replaced] {
+        install(&mut misled, charter);
+    }
     assert_ne!(
         misled.replica.own_log(),
         log,
@@ -191,11 +199,10 @@ fn charter_larger_than_frame_is_transferred_in_parts() {
         cut,
     };
     let large = next_epoch(&charter(3), 3, |epoch| epoch.revocations = vec![revocation]);
-    let (mut sender, mut receiver) = (
-        Node::with_charter(1, large.clone()),
-        linked_reader(charter(3)),
-    );
+    let mut sender = Node::with_charter(1, large.clone());
+    let mut receiver = linked_reader(charter(3));
     sender.greet(0, &Frontier::default());
+
     let sent = |effects: Vec<Effect>| {
         effects.into_iter().find_map(|effect| match effect {
             Effect::Send {
@@ -205,20 +212,25 @@ fn charter_larger_than_frame_is_transferred_in_parts() {
             _ => None,
         })
     };
-    let (mut request, mut offsets) = (Some(Message::WantCharter { after: 1 }), Vec::new());
+
+    let mut request = Some(Message::WantCharter { after: 1 });
+    let mut offsets = Vec::new();
     while let Some(want) = request {
         let part = sent(sender.act([message(0, want)])).expect("every request is answered");
         let Message::CharterPart(content) = &part else {
             panic!("unexpected {part:?}")
         };
+
         assert_eq!(part.check(), Ok(()));
         offsets.push(content.offset / 1024);
+
         // The second part is lost once. The transfer resumes when the sender offers its charter again.
         request = match offsets.len() {
             2 => Some(Message::WantCharter { after: 1 }),
             _ => sent(receiver.act([message(1, part)])),
         };
     }
+
     assert_eq!(offsets, [0, 768, 0, 768, 1536]);
     assert_eq!(receiver.replica.trust().charter().hash(), large.hash());
 }

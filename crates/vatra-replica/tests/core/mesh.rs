@@ -36,6 +36,7 @@ impl Mesh {
                 );
             }
         }
+
         mesh.settle();
         mesh
     }
@@ -62,6 +63,7 @@ impl Mesh {
                     let Ok(Some(beacon)) = trust.check_beacon(signed) else {
                         continue;
                     };
+
                     self.in_flight.push_back((
                         to,
                         Input::Beacon {
@@ -143,6 +145,7 @@ fn shapes(count: u8) -> Vec<(&'static str, Vec<(u8, u8)>)> {
     if count > 2 {
         ring.push((0, count - 1));
     }
+
     let full = (0..count)
         .flat_map(|a| (a + 1..count).map(move |b| (a, b)))
         .collect();
@@ -165,6 +168,7 @@ fn each_node_receives_one_copy_in_every_topology() {
                 let effects = mesh.nodes[usize::from(writer)].publish(Class::Flash, 2);
                 mesh.perform(writer, effects);
                 mesh.settle();
+
                 let written = (mesh.nodes[usize::from(writer)].entries.len() - before) as u64;
                 let expected: BTreeMap<u8, u64> = (0..count)
                     .filter(|n| *n != writer)
@@ -175,6 +179,7 @@ fn each_node_receives_one_copy_in_every_topology() {
                     "{name} of {count}, written by {writer}"
                 );
             }
+
             assert_eq!(mesh.fetched, 0, "{name} of {count}");
             let frontiers: Vec<_> = mesh
                 .nodes
@@ -194,6 +199,7 @@ fn gossip_reaches_all_nodes_without_redundant_relaying() {
     let (_, links) = shapes(6).pop().expect("last shape is the full mesh");
     let mut mesh = Mesh::new(6, &links);
     mesh.in_flight.clear();
+
     for (ms, kind) in [(10_000, "pulse"), (60_000, "beacon")] {
         let effects = mesh.nodes[0].run_for(ms);
         let recipients = announcements(&effects, kind);
@@ -207,6 +213,7 @@ fn gossip_reaches_all_nodes_without_redundant_relaying() {
             "{} {kind}s were sent",
             recipients.len()
         );
+
         mesh.perform(0, effects);
         let arrived: Vec<_> = mesh.in_flight.drain(..).collect();
         for (to, input) in arrived {
@@ -219,6 +226,7 @@ fn gossip_reaches_all_nodes_without_redundant_relaying() {
                     .count()
             };
             assert_eq!(beacon(&relayed), 0, "every node got the beacon directly");
+
             // Advance time, so that any queued relay would be sent.
             relayed.extend(node.tick_after(1_000));
             assert_eq!(
@@ -231,6 +239,7 @@ fn gossip_reaches_all_nodes_without_redundant_relaying() {
             );
         }
     }
+
     let (_, line) = shapes(6).remove(0);
     let mesh = Mesh::new(6, &line);
     let statuses = mesh.nodes[5].replica.status(mesh.nodes[5].now).nodes;

@@ -55,6 +55,7 @@ impl Pair {
                 },
             );
         }
+
         self.run(3_000);
     }
 
@@ -82,7 +83,8 @@ impl Pair {
     }
 
     pub(crate) fn perform(&mut self, at: usize, effects: Vec<Effect>) {
-        let (to, from) = (1 - at, at as u8);
+        let to = 1 - at;
+        let from = at as u8;
         for effect in effects {
             match effect {
                 Effect::Send {
@@ -102,6 +104,7 @@ impl Pair {
                     let Ok(Some(beacon)) = trust.check_beacon(signed) else {
                         continue;
                     };
+
                     self.queue.push_back((
                         to,
                         Input::Beacon {
@@ -143,6 +146,7 @@ impl Pair {
                             })
                             .cloned()
                     };
+
                     let entries = items
                         .iter()
                         .filter(|(_, hash)| Some(*hash) != self.lost)
@@ -189,6 +193,7 @@ impl Pair {
                 .expect("log is registered")
                 .clone()
         };
+
         let logs = of
             .iter()
             .map(|log| {
@@ -216,10 +221,12 @@ impl Pair {
                     self.feed(to, input);
                 }
             }
+
             for at in 0..2 {
                 let effects = self.nodes[at].tick_after(100);
                 self.perform(at, effects);
             }
+
             self.mislead_bisections();
         }
     }
@@ -243,6 +250,7 @@ impl Pair {
         let is_due = |(at, _, due): &(usize, u64, MonoMs)| *due <= self.nodes[*at].now.mono;
         let (due, later): (Vec<_>, Vec<_>) = self.probes.drain(..).partition(is_due);
         self.probes = later;
+
         for (at, seq, _) in due {
             let header = Some(SignedHeader::of(
                 self.nodes[at].entries[&(log(), seq)].entry(),
@@ -258,6 +266,7 @@ impl Pair {
                     },
                 ),
             );
+
             if self.probes.iter().all(|(prober, ..)| *prober != at) {
                 self.feed(at, conflicting_head(4));
             }

@@ -26,6 +26,7 @@ fn changes_are_batched_with_flash_first() {
     let flash = (300..320).map(|token| publication(token, Class::Flash, 1, 100));
     let effects = node.act(routine.chain(flash));
     assert_eq!(published(&effects), 320);
+
     let log = node.replica.own_log();
     let counts: Vec<(Class, usize)> = node
         .entries
@@ -44,6 +45,7 @@ fn changes_are_batched_with_flash_first() {
             (Class::Routine, 44),
         ]
     );
+
     let location_of = |token: u64| {
         effects.iter().find_map(|effect| match effect {
             Effect::Published {
@@ -78,6 +80,7 @@ fn new_reader_key_is_announced_in_same_log() {
             changes: vec![vec![1]],
         }
     };
+
     let published = [(1, 1), (2, 1), (3, 2)].map(|call| {
         node.act([sealed(call)])
             .into_iter()
@@ -86,6 +89,7 @@ fn new_reader_key_is_announced_in_same_log() {
                 _ => None,
             })
     });
+
     // Entry 0 opens the log, and entries 1 and 4 are the announcements.
     assert_eq!(
         published,
@@ -104,11 +108,13 @@ fn large_changes_respect_entry_and_change_limits() {
         1 + 3,
         "two 64 KiB changes fill one entry"
     );
+
     let effects = node.act([
         publication(9, Class::Routine, 1, CHANGE_BYTES_MAX + 1),
         publication(10, Class::Bulk, 0, 0),
     ]);
-    assert_eq!((rejected(&effects), published(&effects)), (1, 1));
+    assert_eq!(rejected(&effects), 1);
+    assert_eq!(published(&effects), 1);
 }
 
 #[test]
@@ -117,6 +123,7 @@ fn higher_reported_own_height_starts_new_log() {
     node.publish(Class::Routine, 2);
     let first = node.replica.own_log();
     node.greet(1, &Frontier::default());
+
     // The claim arrives while a batch is in flight. The acknowledgement must still name the log that the batch was
     // written to.
     let mut effects = Vec::new();
@@ -129,10 +136,12 @@ fn higher_reported_own_height_starts_new_log() {
     node.replica
         .handle(node.now, have(1, first, 50), &mut effects);
     assert_ne!(node.replica.own_log(), first);
+
     let batch = effects.iter().find_map(|effect| match effect {
         Effect::Persist(batch) => Some(batch.id),
         _ => None,
     });
+
     let mut acks = Vec::new();
     node.replica.handle(
         node.now,
@@ -141,6 +150,7 @@ fn higher_reported_own_height_starts_new_log() {
         },
         &mut acks,
     );
+
     let acked_logs: Vec<LogId> = acks
         .iter()
         .filter_map(|effect| match effect {
@@ -156,9 +166,11 @@ fn higher_reported_own_height_starts_new_log() {
             ..
         }
     )));
+
     let next = node.replica.own_log();
     node.publish(Class::Routine, 1);
-    assert_eq!((node.height(next), node.height(first)), (2, 4));
+    assert_eq!(node.height(next), 2);
+    assert_eq!(node.height(first), 4);
 }
 
 #[test]

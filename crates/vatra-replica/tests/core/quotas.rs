@@ -167,7 +167,8 @@ fn not_entitled(effects: &[Effect]) -> usize {
 /// A stolen, revoked key and an observer each create many incarnations.
 #[test]
 fn revoked_and_observer_logs_use_no_quota() {
-    let (thief, observer) = (Writer::new(9, 70), Writer::new(8, 71));
+    let thief = Writer::new(9, 70);
+    let observer = Writer::new(8, 71);
     let revoked = next_epoch(&charter(MEMBERS), MEMBERS, |epoch| {
         epoch.revocations = vec![Revocation {
             name: String::new(),
@@ -179,6 +180,7 @@ fn revoked_and_observer_logs_use_no_quota() {
     let mut node = linked(revoked);
     let (observing, _) = promoted();
     let mut other = linked(observing);
+
     let observer = Writer {
         member: 2,
         ..observer
@@ -191,13 +193,12 @@ fn revoked_and_observer_logs_use_no_quota() {
         node.act([proof(&thief)]);
         other.act([proof(&observer)]);
     }
+
     for node in [node, other] {
         let status = node.replica.status(node.now);
-        assert_eq!(
-            (status.logs.len(), node.rows.len(), node.forks.len()),
-            (0, 0, 0),
-            "no log, row or fork is stored"
-        );
+        assert_eq!(status.logs.len(), 0, "no log, row or fork is stored");
+        assert_eq!(node.rows.len(), 0, "no log, row or fork is stored");
+        assert_eq!(node.forks.len(), 0, "no log, row or fork is stored");
     }
 }
 
@@ -207,10 +208,12 @@ fn rejected_log_is_accepted_after_promotion() {
     let writer = Writer::new(2, 71);
     let mut node = linked(before);
     assert_eq!(writer.write(&mut node, 1), 0);
+
     node.act([Input::Charter {
         bytes: after.encode(),
     }]);
     node.act([have(1, writer.log(1), 1)]);
+
     let requests = wants(&node.run_for(20_000));
     assert!(
         requests.iter().any(|(_, want)| want.log == writer.log(1)),
@@ -234,33 +237,24 @@ fn revoked_log_with_valid_entry_is_registered() {
         }];
     });
     let mut node = linked(ended);
-    assert_eq!(
-        (writer.write(&mut node, 1), writer.write(&mut node, 2)),
-        (1, 0)
-    );
+    assert_eq!(writer.write(&mut node, 1), 1);
+    assert_eq!(writer.write(&mut node, 2), 0);
 }
 
 #[test]
 fn stolen_keys_fill_only_their_share_and_revocation_frees_it() {
     let thieves = [70, 71].map(|seed| Writer::new(9, seed));
-    let (same_member, other_member) = (Writer::new(9, 74), Writer::new(5, 60));
+    let same_member = Writer::new(9, 74);
+    let other_member = Writer::new(5, 60);
     let mut node = linked(small_quota());
     thieves[0].fill(&mut node);
-    assert_eq!(
-        (
-            thieves[0].write(&mut node, 1),
-            same_member.write(&mut node, 1)
-        ),
-        (0, 1)
-    );
+    assert_eq!(thieves[0].write(&mut node, 1), 0);
+    assert_eq!(same_member.write(&mut node, 1), 1);
+
     thieves[1].fill(&mut node);
-    assert_eq!(
-        (
-            same_member.write(&mut node, 2),
-            other_member.write(&mut node, 1)
-        ),
-        (0, 1)
-    );
+    assert_eq!(same_member.write(&mut node, 2), 0);
+    assert_eq!(other_member.write(&mut node, 1), 1);
+
     let of_member = node
         .replica
         .quota_usage()
@@ -270,6 +264,7 @@ fn stolen_keys_fill_only_their_share_and_revocation_frees_it() {
         (2_621_000..=2_621_440).contains(&used),
         "the quota and a reserve of one quarter: {used}"
     );
+
     node.act([Input::Charter {
         bytes: with_revocations(&small_quota(), &thieves).encode(),
     }]);
@@ -279,12 +274,14 @@ fn stolen_keys_fill_only_their_share_and_revocation_frees_it() {
 #[test]
 fn blocked_log_is_searched_only_for_urgent_entries_until_it_has_room() {
     let writer = Writer::new(9, 70);
-    let (log, mut node) = (writer.log(1), linked(small_quota()));
+    let log = writer.log(1);
+    let mut node = linked(small_quota());
     let checked = node
         .replica
         .trust()
         .check_log(writer.descriptor(1))
         .expect("certificate is valid");
+
     let entries = (10..40)
         .map(|seq| Arc::new(writer.entry_at(1, seq, &"x".repeat(60_000))))
         .collect();
@@ -294,6 +291,7 @@ fn blocked_log_is_searched_only_for_urgent_entries_until_it_has_room() {
         logs: vec![checked],
         entries,
     }]);
+
     let is_rejected = |event: &&Event| {
         matches!(
             event,
@@ -303,14 +301,12 @@ fn blocked_log_is_searched_only_for_urgent_entries_until_it_has_room() {
             }
         )
     };
-    assert_eq!(
-        (
-            node.entries.len(),
-            events(&effects).iter().filter(is_rejected).count()
-        ),
-        (20, 10)
-    );
-    let (mut effects, mut classes) = (node.act([have(1, log, 40)]), Vec::new());
+
+    assert_eq!(node.entries.len(), 20);
+    assert_eq!(events(&effects).iter().filter(is_rejected).count(), 10);
+
+    let mut effects = node.act([have(1, log, 40)]);
+    let mut classes = Vec::new();
     for _ in 0..300 {
         effects.extend(node.run_for(200));
         for (_, want) in wants(&std::mem::take(&mut effects)) {
@@ -324,6 +320,7 @@ fn blocked_log_is_searched_only_for_urgent_entries_until_it_has_room() {
             )]));
         }
     }
+
     assert!(
         (2..=4).contains(&classes.len()) && classes.iter().all(|classes| classes.is_urgent()),
         "{classes:?}"
@@ -333,6 +330,7 @@ fn blocked_log_is_searched_only_for_urgent_entries_until_it_has_room() {
         20,
         "the rejected entries are still missing"
     );
+
     node.replica.add_stored_bytes(log, -120_000);
     assert!(
         wants(&node.run_for(100))
@@ -362,7 +360,9 @@ fn respond(node: &mut Node, writer: &Writer, incarnation: u64, effects: &mut Vec
         let entries = ids
             .map(|seq| Arc::new(writer.entry_at(incarnation, seq, "one of many")))
             .collect();
-        let (peer, request) = (Some(key(1)), Some(want.request));
+        let peer = Some(key(1));
+
+        let request = Some(want.request);
         effects.extend(node.act([Input::Entries {
             peer,
             request,
@@ -377,6 +377,7 @@ fn respond(node: &mut Node, writer: &Writer, incarnation: u64, effects: &mut Vec
             },
         )]));
     }
+
     requests.len()
 }
 
@@ -387,9 +388,13 @@ fn log_over_quota_is_not_requested_until_quota_is_freed() {
     let honest = Writer::new(9, 72);
     let first = small_quota();
     let mut node = linked(first.clone());
-    thieves.iter().for_each(|thief| thief.fill(&mut node));
+    for thief in thieves.iter() {
+        thief.fill(&mut node);
+    }
+
     let of_thieves = node.replica.rejected_logs();
-    let (mut request_count, mut effects) = (0, node.act([have(1, honest.log(5), 10_000)]));
+    let mut request_count = 0;
+    let mut effects = node.act([have(1, honest.log(5), 10_000)]);
     for _ in 0..60 {
         for _ in 0..100 {
             effects.extend(node.run_for(100));
@@ -397,15 +402,16 @@ fn log_over_quota_is_not_requested_until_quota_is_freed() {
         }
         effects.extend(node.act([have(1, honest.log(5), 10_000)]));
     }
+
     assert!(
         (1..=12).contains(&request_count),
         "requests stop once the first entry has arrived: {request_count}"
     );
+
     let status = node.replica.status(node.now);
-    assert_eq!(
-        (status.rejected_logs, status.behind[&code(9)].entries),
-        (of_thieves + 1, 0)
-    );
+    assert_eq!(status.rejected_logs, of_thieves + 1);
+    assert_eq!(status.behind[&code(9)].entries, 0);
+
     let other = LogId([9; 16]);
     effects.extend(node.act([have(1, other, 1)]));
     effects.extend(node.run_for(500));
@@ -413,6 +419,7 @@ fn log_over_quota_is_not_requested_until_quota_is_freed() {
         wants(&effects).iter().any(|(_, want)| want.log == other),
         "the peer is not penalised"
     );
+
     let effects = node.act([Input::Charter {
         bytes: with_revocations(&first, &thieves).encode(),
     }]);

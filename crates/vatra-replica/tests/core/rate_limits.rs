@@ -38,7 +38,10 @@ fn request_flood_is_limited_and_other_peers_are_served() {
     for peer in [1, 2] {
         node.greet(peer, &Frontier::default());
     }
-    let (mut served, mut rejected, mut deferred) = (0, 0, 0);
+
+    let mut served = 0;
+    let mut rejected = 0;
+    let mut deferred = 0;
     for request in 1..=20_000 {
         let effects = node.act([message(1, want(request, log))]);
         served += effects
@@ -46,6 +49,7 @@ fn request_flood_is_limited_and_other_peers_are_served() {
             .filter(|effect| matches!(effect, Effect::Serve { .. }))
             .count();
         rejected += rejections(&effects);
+
         let done = |effect: &&Effect| {
             matches!(
                 effect,
@@ -57,12 +61,18 @@ fn request_flood_is_limited_and_other_peers_are_served() {
         };
         deferred += effects.iter().filter(done).count();
     }
+
     assert!(served < 200, "responses to one peer are bounded: {served}");
     assert_eq!(
-        (served + rejected, deferred),
-        (20_000, rejected),
+        served + rejected,
+        20_000,
         "every rejected request gets `Done` with `more`"
     );
+    assert_eq!(
+        deferred, rejected,
+        "every rejected request gets `Done` with `more`"
+    );
+
     let honest = node.act([message(2, want(1, log))]);
     assert!(
         honest
@@ -70,6 +80,7 @@ fn request_flood_is_limited_and_other_peers_are_served() {
             .any(|effect| matches!(effect, Effect::Serve { .. })),
         "{honest:?}"
     );
+
     node.run_for(60_000);
     let later = node.act([message(1, want(1, log))]);
     assert!(
@@ -86,6 +97,7 @@ fn announcement_and_resume_floods_are_limited() {
     for peer in [1, 2] {
         node.greet(peer, &Frontier::default());
     }
+
     let log = LogId([7; 16]);
     let rejected: usize = (0..2_000)
         .map(|height| rejections(&node.act([have(1, log, height)])))
@@ -96,6 +108,7 @@ fn announcement_and_resume_floods_are_limited() {
         0,
         "other peers are unaffected"
     );
+
     let resume = || {
         message(
             2,
@@ -104,6 +117,7 @@ fn announcement_and_resume_floods_are_limited() {
             },
         )
     };
+
     let frontiers = |effect: &&Effect| {
         matches!(
             effect,
@@ -113,6 +127,7 @@ fn announcement_and_resume_floods_are_limited() {
             }
         )
     };
+
     let responses: usize = (0..100)
         .map(|_| node.act([resume()]).iter().filter(frontiers).count())
         .sum();
@@ -133,6 +148,7 @@ fn long_backlog_does_not_starve_other_logs() {
     ];
     let mut effects = node.act([message(1, Message::Have { heights })]);
     effects.extend(node.run_for(1_000));
+
     let requests = wants(&effects);
     for log in [8, 9] {
         assert!(
@@ -149,22 +165,26 @@ fn trickling_peer_loses_its_range() {
     let mut writer = Node::new(9);
     let log = writer.replica.own_log();
     writer.publish(Class::Routine, 40);
+
     let mut node = Node::new(0);
     for peer in [1, 2] {
         node.greet(peer, &Frontier::default());
     }
+
     let input = writer.sent(&node, 1, None, &[(log, 0)]);
     node.act([input, have(1, log, 31)]);
     let mut effects = node.run_for(1_000);
     let (_, first) = wants(&effects)[0];
     node.act([have(2, log, 31)]);
     effects.clear();
+
     // One entry every four seconds avoids the stall timeout, but exceeds the maximum request duration.
     for seq in 1..26 {
         let input = writer.sent(&node, 1, Some(first.request), &[(log, 31 - seq)]);
         node.act([input]);
         effects.extend(node.run_for(4_000));
     }
+
     let requests = wants(&effects);
     assert!(
         requests

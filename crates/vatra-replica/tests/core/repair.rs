@@ -12,15 +12,18 @@ fn replicated(peers: &[u8]) -> (Node, Node, LogId) {
     let mut writer = Node::new(9);
     let log = writer.replica.own_log();
     writer.publish(Class::Routine, 9);
+
     let mut node = Node::new(0);
     let frontier = writer.replica.frontier();
     for peer in peers {
         node.greet(*peer, &frontier);
     }
+
     let all: Vec<(LogId, u64)> = (0..10).map(|seq| (log, seq)).collect();
     let input = writer.sent(&node, peers[0], None, &all);
     node.act([input]);
     assert_eq!(node.height(log), 10);
+
     node.act(peers.iter().map(|peer| have(*peer, log, 10)));
     node.run_for(15_000);
     (node, writer, log)
@@ -76,18 +79,21 @@ fn corrupt_entries_are_repaired_without_broadcast() {
         before,
         "the advertised frontier is unchanged"
     );
+
     let requests = wants(&effects);
     assert_eq!(
         ranges(&requests),
         [(3, 6), (9, 10)],
         "consecutive corrupt entries are requested together"
     );
+
     for (peer, want) in requests {
         let peer = if peer == key(1) { 1 } else { 2 };
         let ids: Vec<_> = (want.from..want.to).map(|seq| (log, seq)).collect();
         let input = writer.sent(&node, peer, Some(want.request), &ids);
         let mut effects = node.act([input]);
         effects.extend(node.act([done(peer, want.request)]));
+
         let found = repaired(&effects);
         assert_eq!(found.len() as u64, want.to - want.from, "{effects:?}");
         let is_outgoing =
@@ -98,14 +104,10 @@ fn corrupt_entries_are_repaired_without_broadcast() {
             "a repair sends nothing to other peers: {effects:?}"
         );
     }
+
     assert_eq!(node.entries.len(), 10);
-    assert_eq!(
-        (
-            node.replica.status(node.now).corrupt,
-            node.replica.frontier()
-        ),
-        (0, before)
-    );
+    assert_eq!(node.replica.status(node.now).corrupt, 0);
+    assert_eq!(node.replica.frontier(), before);
 }
 
 #[test]
@@ -113,6 +115,7 @@ fn replacements_are_buffered_until_hash_is_known() {
     let (mut node, writer, log) = replicated(&[1]);
     let requests = wants(&corrupt(&mut node, log, &[3, 4, 5]));
     let want = requests[0].1;
+
     // The entries arrive in ascending order, but only the hash of the highest is known at first.
     for seq in [3, 4] {
         let input = writer.sent(&node, 1, Some(want.request), &[(log, seq)]);
@@ -122,6 +125,7 @@ fn replacements_are_buffered_until_hash_is_known() {
             "entry {seq}"
         );
     }
+
     let input = writer.sent(&node, 1, Some(want.request), &[(log, 5)]);
     assert_eq!(repaired(&node.act([input])).len(), 3);
 }
@@ -129,16 +133,19 @@ fn replacements_are_buffered_until_hash_is_known() {
 #[test]
 fn conflicting_entry_is_not_accepted_as_repair() {
     let (mut node, writer, log) = replicated(&[1]);
+
     // A clone of the writer signs a different entry with the same sequence number.
     let mut twin = Node::new(9);
     twin.publish(Class::Routine, 3);
     twin.publish(Class::Priority, 1);
     assert_eq!(twin.replica.own_log(), log);
+
     let want = wants(&corrupt(&mut node, log, &[4]))[0].1;
     assert_ne!(
         twin.entries[&(log, 4)].hash(),
         writer.entries[&(log, 4)].hash()
     );
+
     let input = twin.sent(&node, 1, Some(want.request), &[(log, 4)]);
     assert_eq!(repaired(&node.act([input])), Vec::<u64>::new());
     assert_eq!(
@@ -146,6 +153,7 @@ fn conflicting_entry_is_not_accepted_as_repair() {
         1,
         "the entry is still corrupt"
     );
+
     node.act([done(1, want.request)]);
     let retried = wants(&node.run_for(5_000));
     assert_eq!(
@@ -165,6 +173,7 @@ fn repair_tries_each_peer_then_backs_off() {
     let effects = node.act([done(number(first), want.request)]);
     let (second, want) = wants(&effects)[0];
     assert_ne!(first, second);
+
     let effects = node.act([done(number(second), want.request)]);
     assert!(
         wants(&effects).is_empty(),
@@ -173,9 +182,11 @@ fn repair_tries_each_peer_then_backs_off() {
     assert!(wants(&node.run_for(3_000)).is_empty());
     let mut retried = wants(&node.run_for(2_000));
     assert!(!retried.is_empty(), "a new round starts after the backoff");
+
     while let Some((peer, want)) = retried.pop() {
         retried.extend(wants(&node.act([done(number(peer), want.request)])));
     }
+
     // A newly linked peer is asked immediately.
     let effects = node.greet(3, &writer.replica.frontier());
     let requests: Vec<_> = wants(&effects)
@@ -191,11 +202,13 @@ fn repair_is_retried_after_failed_write() {
     let want = wants(&corrupt(&mut node, log, &[4]))[0].1;
     node.writes_fail = true;
     let input = writer.sent(&node, 1, Some(want.request), &[(log, 4)]);
+
     // A real store keeps the log's height when an entry below it is unreadable. Restore the entry temporarily to mimic
     // that.
     node.entries
         .insert((log, 4), writer.entries[&(log, 4)].clone());
     assert_eq!(repaired(&node.act([input])), Vec::<u64>::new());
+
     node.entries.remove(&(log, 4));
     node.writes_fail = false;
     let requests = wants(&node.run_for(4_000));
@@ -208,16 +221,20 @@ fn repair_is_retried_after_failed_write() {
 fn own_corrupt_entry_starts_new_incarnation_only_if_lost() {
     let mut node = Node::new(0);
     node.publish(Class::Routine, 5);
-    let (log, saved) = (node.replica.own_log(), node.entries.clone());
+    let log = node.replica.own_log();
+    let saved = node.entries.clone();
     node.greet(1, &node.replica.frontier());
     node.run_for(15_000);
+
     let want = wants(&corrupt(&mut node, log, &[2]))[0].1;
     let mut other = Node::new(1);
     other.rows.clone_from(&node.rows);
     other.entries = saved;
+
     let input = other.sent(&node, 1, Some(want.request), &[(log, 2)]);
     assert_eq!(repaired(&node.act([input])), [2]);
     assert_eq!(node.replica.own_log(), log);
+
     // No peer has the next corrupt entry. Other nodes would stall at that gap, so the log must not be extended.
     let want = wants(&corrupt(&mut node, log, &[3]))[0].1;
     let effects = node.act([done(1, want.request)]);
@@ -232,6 +249,7 @@ fn own_corrupt_entry_starts_new_incarnation_only_if_lost() {
         "{effects:?}"
     );
     assert_ne!(node.replica.own_log(), log);
+
     let incarnation = node.replica.own_log();
     node.run_for(120_000);
     assert_eq!(
@@ -246,6 +264,7 @@ fn run_is_repaired_from_two_partial_copies() {
     let (mut node, writer, log) = replicated(&[1, 2]);
     let number = |peer| if peer == key(1) { 1 } else { 2 };
     let (first, want) = wants(&corrupt(&mut node, log, &[3, 4, 5]))[0];
+
     // The first peer is missing the top entry, and the second peer has only that one.
     let input = writer.sent(
         &node,
@@ -254,17 +273,21 @@ fn run_is_repaired_from_two_partial_copies() {
         &[(log, 3), (log, 4)],
     );
     node.act([input]);
+
     let effects = node.act([done(number(first), want.request)]);
     let (second, want) = wants(&effects)[0];
     assert_ne!(first, second);
+
     let input = writer.sent(&node, number(second), Some(want.request), &[(log, 5)]);
     let mut requests = wants(&node.act([input]));
     requests.extend(wants(&node.act([done(number(second), want.request)])));
+
     let mut filled = Vec::new();
     for _ in 0..4 {
         let Some((peer, want)) = requests.pop() else {
             break;
         };
+
         let stored: Vec<_> = (want.from..want.to)
             .filter(|seq| peer == first && *seq < 5)
             .map(|seq| (log, seq))
@@ -275,6 +298,7 @@ fn run_is_repaired_from_two_partial_copies() {
         filled.extend(repaired(&effects));
         requests.extend(wants(&effects));
     }
+
     filled.sort_unstable();
     assert_eq!(filled, [3, 4], "the rest is repaired without a backoff");
 }
@@ -287,6 +311,7 @@ fn abandoned_log_receives_no_further_entries() {
     node.writes_fail = true;
     node.publish(Class::Routine, 1);
     node.writes_fail = false;
+
     let mut effects = Vec::new();
     node.replica
         .abandon_own_logs(vatra_replica::IncarnationReason::Corrupt, &mut effects);
@@ -297,6 +322,7 @@ fn abandoned_log_receives_no_further_entries() {
             ..
         }
     )));
+
     node.run_for(2_000);
     assert_eq!(published(&node.publish(Class::Routine, 1)), 1);
     assert_ne!(node.replica.own_log(), log);
@@ -324,7 +350,9 @@ fn corruption_reports_for_unknown_entries_are_ignored() {
     ];
     assert!(wants(&node.act(inputs)).is_empty());
     assert_eq!(node.replica.status(node.now).corrupt, 0);
+
     node.greet(2, &Frontier::default());
+
     // A report with more entries than the tracking limit is harmless.
     let all: Vec<u64> = (0..10).chain(1_000..20_000).collect();
     let effects = node.act([Input::Corrupt {
@@ -340,11 +368,13 @@ fn truncated_run_is_repaired_from_top() {
     let (mut node, writer, log) = replicated(&[1]);
     let mut requests = wants(&corrupt(&mut node, log, &[2, 3, 4, 5]));
     assert_eq!(ranges(&requests), [(2, 6)]);
+
     let mut filled = Vec::new();
     for _ in 0..20 {
         let Some((_, want)) = requests.pop() else {
             break;
         };
+
         // Each response contains only one entry.
         let input = writer.sent(&node, 1, Some(want.request), &[(log, want.from)]);
         let more = want.to > want.from + 1;
@@ -360,6 +390,7 @@ fn truncated_run_is_repaired_from_top() {
         filled.extend(repaired(&effects));
         requests.extend(wants(&effects));
     }
+
     filled.sort_unstable();
     assert_eq!(filled, [2, 3, 4, 5]);
 }
@@ -370,12 +401,14 @@ fn unreadable_successors_are_also_repaired() {
     for seq in [5, 6, 7] {
         node.entries.remove(&(log, seq)).expect("entry is stored");
     }
+
     // Only the lowest of the three is reported.
     let mut requests = wants(&node.act([Input::Corrupt {
         log,
         seqs: vec![Seq(5)],
     }]));
     requests.extend(wants(&node.run_for(10_000)));
+
     let mut filled = Vec::new();
     while let Some((_, want)) = requests.pop() {
         let ids: Vec<_> = (want.from..want.to).map(|seq| (log, seq)).collect();
@@ -383,6 +416,7 @@ fn unreadable_successors_are_also_repaired() {
         filled.extend(repaired(&node.act([input])));
         requests.extend(wants(&node.act([done(1, want.request)])));
     }
+
     filled.sort_unstable();
     assert_eq!(filled, [5, 6, 7]);
 }
@@ -394,6 +428,7 @@ fn lost_link_or_busy_peer_does_not_start_new_incarnation() {
     let log = node.replica.own_log();
     node.greet(1, &node.replica.frontier());
     node.run_for(15_000);
+
     let want = wants(&corrupt(&mut node, log, &[2]))[0].1;
     node.act([message(
         1,
@@ -412,15 +447,18 @@ fn lost_link_or_busy_peer_does_not_start_new_incarnation() {
 #[test]
 fn repair_handles_more_entries_than_tracking_limit() {
     const COUNT: u64 = 4_300;
+
     let mut writer = Node::new(9);
     let log = writer.replica.own_log();
     writer.publish(Class::Routine, COUNT as usize - 1);
     let mut node = Node::new(0);
     node.greet(1, &writer.replica.frontier());
+
     let all: Vec<(LogId, u64)> = (0..COUNT).map(|seq| (log, seq)).collect();
     let input = writer.sent(&node, 1, None, &all);
     node.act([input, have(1, log, COUNT)]);
     assert_eq!(node.height(log), COUNT);
+
     // Only the newest entry is readable, and each scan reports the others in ascending order.
     node.entries.retain(|(_, seq), _| *seq == COUNT - 1);
     for _ in 0..3 {
@@ -436,13 +474,9 @@ fn repair_handles_more_entries_than_tracking_limit() {
             requests.extend(wants(&node.act([done(1, want.request)])));
         }
     }
-    assert_eq!(
-        (
-            node.entries.len() as u64,
-            node.replica.status(node.now).corrupt
-        ),
-        (COUNT, 0)
-    );
+
+    assert_eq!(node.entries.len() as u64, COUNT);
+    assert_eq!(node.replica.status(node.now).corrupt, 0);
 }
 
 /// While the entry that closes a gap is staged, the entries beyond the gap are durable but that entry is not.
@@ -453,9 +487,11 @@ fn corruption_found_while_gap_closes_is_tracked() {
     writer.publish(Class::Routine, 3);
     let mut node = Node::new(0);
     node.greet(1, &writer.replica.frontier());
+
     let input = writer.sent(&node, 1, None, &[(log, 1), (log, 2), (log, 3)]);
     node.act([input]);
     assert_eq!(node.height(log), 0);
+
     let input = writer.sent(&node, 1, None, &[(log, 0)]);
     let mut effects = Vec::new();
     node.replica.handle(node.now, input, &mut effects);
@@ -468,6 +504,7 @@ fn corruption_found_while_gap_closes_is_tracked() {
         },
         &mut effects,
     );
+
     let effects = node.drive(effects);
     let corrupt = events(&effects)
         .into_iter()
@@ -477,12 +514,12 @@ fn corruption_found_while_gap_closes_is_tracked() {
         [Event::Corrupt { log, seq: Seq(2) }],
         "a staged entry cannot be corrupt"
     );
-    assert_eq!(
-        (node.height(log), node.replica.status(node.now).corrupt),
-        (4, 1)
-    );
+    assert_eq!(node.height(log), 4);
+    assert_eq!(node.replica.status(node.now).corrupt, 1);
+
     let mut requests = wants(&effects);
     requests.extend(wants(&node.run_for(5_000)));
+
     let want = requests
         .iter()
         .find(|(_, want)| (want.from, want.to) == (2, 3))
@@ -501,6 +538,7 @@ fn repair_falls_back_to_peers_with_lower_height() {
     let mut incomplete = writer.replica.frontier();
     incomplete.0.clear();
     node.greet(2, &incomplete);
+
     let mut effects = corrupt(&mut node, log, &[5]);
     let first = wants(&effects);
     assert_eq!(
@@ -508,6 +546,7 @@ fn repair_falls_back_to_peers_with_lower_height() {
         [key(1)],
         "the peer whose height covers the entry is asked first"
     );
+
     effects = node.act([done(1, first[0].1.request)]);
     effects.extend(node.run_for(3_000));
     let second: Vec<_> = wants(&effects)
@@ -518,6 +557,7 @@ fn repair_falls_back_to_peers_with_lower_height() {
         second.iter().map(|(peer, _)| *peer).collect::<Vec<_>>(),
         [key(2)]
     );
+
     let input = writer.sent(&node, 2, Some(second[0].1.request), &[(log, 5)]);
     assert_eq!(repaired(&node.act([input])), [5]);
 }
@@ -530,6 +570,7 @@ fn lagging_peer_starts_new_incarnation_only_after_retries() {
     node.publish(Class::Routine, 5);
     let log = node.replica.own_log();
     node.greet(1, &Frontier::default());
+
     let mut effects = corrupt(&mut node, log, &[2]);
     let mut requested_at = Vec::new();
     for second in 0..300 {
@@ -540,10 +581,12 @@ fn lagging_peer_starts_new_incarnation_only_after_retries() {
         requested_at.extend(requests.iter().map(|_| second));
         effects = node.act(requests.into_iter().map(|request| done(1, request)));
         effects.extend(node.run_for(1_000));
+
         if node.replica.own_log() != log {
             break;
         }
     }
+
     assert_ne!(
         node.replica.own_log(),
         log,

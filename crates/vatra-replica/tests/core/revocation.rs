@@ -85,6 +85,7 @@ fn check(
         .collect();
     let mut all: Vec<Delivery<'_>> = entries.iter().map(Delivery::Entry).collect();
     all.push(Delivery::Charter(&charter));
+
     let mut first: Option<Verdict> = None;
     for order in permutations(all.len()) {
         for restart in [false, true] {
@@ -96,14 +97,19 @@ fn check(
                     node.greet(1, &Frontier::default());
                 }
             }
+
             // Redeliver everything, because some entries may have been dropped during a fork check.
             for delivery in &all {
                 apply(&mut node, delivery);
             }
+
             if let Some(proof) = proof {
                 node.act([message(1, Message::Fork(Box::new(proof.clone())))]);
-                all.iter().for_each(|delivery| apply(&mut node, delivery));
+                for delivery in &all {
+                    apply(&mut node, delivery);
+                }
             }
+
             let found = verdict(&mut node, &valid);
             let expected = first.get_or_insert_with(|| found.clone());
             assert_eq!(found, *expected, "{case}: {order:?}, restart {restart}");
@@ -111,6 +117,7 @@ fn check(
                 found.2, valid,
                 "{case}: {order:?}: all valid entries are stored"
             );
+
             if restart {
                 let mut node = node.restarted(0);
                 assert_eq!(
@@ -121,6 +128,7 @@ fn check(
             }
         }
     }
+
     first.expect("there is at least one permutation")
 }
 
@@ -171,8 +179,13 @@ fn fork_below_revocation_keeps_valid_entries_of_both_branches() {
         None,
     );
     assert_eq!(
-        (forked, stored.len()),
-        (Some(1), 4),
+        forked,
+        Some(1),
+        "b2 is invalid, because the revocation names a2"
+    );
+    assert_eq!(
+        stored.len(),
+        4,
         "b2 is invalid, because the revocation names a2"
     );
 }
@@ -193,6 +206,7 @@ fn named_entry_wins_conflict_at_last_valid_seq() {
             .expect("log is registered")
             .clone()
     };
+
     let header = |entry: &CheckedEntry| SignedHeader::of(entry.entry());
     let proof = ForkProof::new(descriptor, header(&a[0]), header(&b[0]));
     let (forked, _, stored) = check(
@@ -201,19 +215,19 @@ fn named_entry_wins_conflict_at_last_valid_seq() {
         Some(&a[0]),
         Some(&proof),
     );
-    assert_eq!((forked, stored.len()), (Some(1), 2));
+    assert_eq!(forked, Some(1));
+    assert_eq!(stored.len(), 2);
 }
 
 #[test]
 fn named_entry_does_not_overwrite_conflicting_entry() {
     let root = chain(0, EntryHash::ZERO, &["root"]);
-    let (a, b) = (
-        chain(1, root[0].hash(), &["a1"]),
-        chain(1, root[0].hash(), &["b1", "b2"]),
-    );
+    let a = chain(1, root[0].hash(), &["a1"]);
+    let b = chain(1, root[0].hash(), &["b1", "b2"]);
     let mut node = fresh();
     deliver(&mut node, 1, &root);
     deliver(&mut node, 1, &b);
+
     let charter = with_revocation(node.replica.trust().charter(), Some(&a[0]));
     node.act([Input::Charter {
         bytes: charter.encode(),
@@ -223,8 +237,10 @@ fn named_entry_does_not_overwrite_conflicting_entry() {
         1,
         "the stored entry 1 is not the one that the revocation names"
     );
+
     deliver(&mut node, 1, &a);
     node.run_for(500);
+
     let stored = node.stored();
     assert!(
         b.iter().all(|entry| stored.contains(&entry.hash())),
@@ -243,9 +259,12 @@ fn fork_past_revocation_is_ignored() {
     let b = chain(2, trunk[1].hash(), &["b2"]);
     let entries = [trunk.clone(), a, b].concat();
     let (forked, frontier, _) = check("fork past the end", &entries, Some(&trunk[0]), None);
-    assert_eq!((forked, frontier), (None, frontier_at(&trunk[0])));
+    assert_eq!(forked, None);
+    assert_eq!(frontier, frontier_at(&trunk[0]));
+
     let (forked, frontier, _) = check("fork at the end", &entries, Some(&trunk[1]), None);
-    assert_eq!((forked, frontier), (None, frontier_at(&trunk[1])));
+    assert_eq!(forked, None);
+    assert_eq!(frontier, frontier_at(&trunk[1]));
 }
 
 /// No node has the named entry. The stored entry at its sequence number has no effect, and the named one is not
@@ -256,6 +275,7 @@ fn missing_named_entry_ends_log_at_its_predecessor() {
     let named = chain(1, entries[0].hash(), &["unseen"]);
     let mut node = fresh();
     deliver(&mut node, 1, &entries);
+
     let charter = with_revocation(node.replica.trust().charter(), Some(&named[0]));
     node.act([Input::Charter {
         bytes: charter.encode(),
@@ -275,6 +295,7 @@ fn entries_past_revocation_are_not_served_or_counted_as_lag() {
     let mut node = fresh();
     deliver(&mut node, 1, &entries);
     node.act([have(1, log(), 9)]);
+
     let charter = with_revocation(node.replica.trust().charter(), Some(&entries[1]));
     let effects = node.act([Input::Charter {
         bytes: charter.encode(),
@@ -284,6 +305,7 @@ fn entries_past_revocation_are_not_served_or_counted_as_lag() {
             .iter()
             .any(|event| matches!(event, Event::Rejected { .. }))
     );
+
     let want = Want {
         request: 7,
         log: log(),
@@ -301,6 +323,7 @@ fn entries_past_revocation_are_not_served_or_counted_as_lag() {
         })
         .collect();
     assert_eq!(served, vec![(0, 2)]);
+
     let lag = node.replica.status(node.now).behind[&code(EQUIVOCATOR)];
     assert_eq!(
         lag.entries, 0,
@@ -312,6 +335,7 @@ fn entries_past_revocation_are_not_served_or_counted_as_lag() {
         4,
         "entries past the end stay on disk as evidence"
     );
+
     // The entries are rejected if they arrive again.
     let redelivered = deliver(&mut node, 1, &entries[2..]);
     let is_rejected = |event: &Event| {
@@ -339,6 +363,7 @@ fn in_flight_entries_past_revocation_are_not_pushed() {
     let entries = chain(0, EntryHash::ZERO, &["open", "one", "two", "three"]);
     let mut node = fresh();
     node.greet(2, &Frontier::default());
+
     let charter = with_revocation(node.replica.trust().charter(), Some(&entries[1]));
     let mut effects = Vec::new();
     node.replica
@@ -353,9 +378,11 @@ fn in_flight_entries_past_revocation_are_not_pushed() {
         },
         &mut effects,
     );
+
     let effects_before = effects.len();
     let effects = node.drive(effects);
     assert!(effects_before > 0);
+
     let pushed: Vec<Seq> = effects
         .iter()
         .filter_map(|effect| match effect {
@@ -365,6 +392,7 @@ fn in_flight_entries_past_revocation_are_not_pushed() {
         .flatten()
         .collect();
     assert!(pushed.iter().all(|seq| seq.0 < 2), "{pushed:?}");
+
     node.run_for(500);
     assert_eq!(node.replica.frontier(), frontier_at(&entries[1]));
     assert_eq!(
@@ -380,6 +408,7 @@ fn later_epoch_can_only_lower_revocation_end() {
     let entries = chain(0, EntryHash::ZERO, &["open", "one", "two", "three"]);
     let mut node = fresh();
     deliver(&mut node, 1, &entries);
+
     let second = with_revocation(node.replica.trust().charter(), Some(&entries[2]));
     let third = with_revocation(&second, Some(&entries[1]));
     let fourth = next_epoch(
@@ -393,16 +422,19 @@ fn later_epoch_can_only_lower_revocation_end() {
         }]);
         assert_eq!(node.replica.frontier(), frontier_at(&entries[end]));
     }
+
     assert!(
         node.replica.trust().node(&key(EQUIVOCATOR)).is_none(),
         "the key stays revoked"
     );
+
     let mut late = fresh();
     late.act([Input::Charter {
         bytes: fourth.encode(),
     }]);
     deliver(&mut late, 1, &entries);
     assert_eq!(late.replica.frontier(), node.replica.frontier());
+
     let unknown = LogId([3; 16]);
     assert_eq!(
         fourth
@@ -428,6 +460,7 @@ fn revocation_in_same_round_keeps_durable_entries() {
     ] {
         let mut node = fresh();
         deliver(&mut node, 1, &root);
+
         let charter = with_revocation(node.replica.trust().charter(), Some(named));
         let input = pushed(&node, 1, pushed_with);
         node.act([
@@ -441,6 +474,7 @@ fn revocation_in_same_round_keeps_durable_entries() {
             node.replica.frontier().head(&log()).height > 0,
             "the remaining entries are advertised"
         );
+
         deliver(&mut node, 1, &a);
         node.run_for(500);
         assert!(node.stored().contains(&named.hash()));
@@ -468,6 +502,7 @@ fn conflicting_entry_beyond_gap_is_kept() {
             node = node.restarted(0);
             node.greet(1, &Frontier::default());
         }
+
         deliver(&mut node, 1, &[root.clone(), a.clone()].concat());
         node.run_for(1_000);
         deliver(&mut node, 1, &a);
@@ -486,11 +521,13 @@ fn corrupt_last_valid_entry_is_refetched() {
     let mut node = fresh();
     deliver(&mut node, 1, &entries);
     node.entries.remove(&(log(), 2));
+
     let charter = with_revocation(node.replica.trust().charter(), Some(&entries[2]));
     node.act([Input::Charter {
         bytes: charter.encode(),
     }]);
     assert_eq!(node.replica.frontier(), frontier_at(&entries[1]));
+
     let emitted = node.act([have(1, log(), 3)]);
     let emitted: Vec<_> = emitted.into_iter().chain(node.run_for(5_000)).collect();
     assert!(
@@ -500,6 +537,7 @@ fn corrupt_last_valid_entry_is_refetched() {
         "{:?}",
         wants(&emitted)
     );
+
     deliver(&mut node, 1, &entries[2..3]);
     assert_eq!(node.replica.frontier(), frontier_at(&entries[2]));
 }
@@ -558,28 +596,52 @@ mod trees {
             let all = [root, a, b, c].concat();
             let mut charters: Vec<Charter> = vec![fresh().replica.trust().charter().clone()];
             for end in ends {
-                charters.push(with_revocation(&charters[charters.len() - 1], end.map(|end| &all[end])));
+                charters.push(with_revocation(
+                    &charters[charters.len() - 1],
+                    end.map(|end| &all[end]),
+                ));
             }
+
             let newest = charters[charters.len() - 1].clone();
             let charters = &charters[1..];
-            let end = newest.log_end(writer_of(EQUIVOCATOR), &log()).expect("key is revoked");
-            let valid: BTreeSet<EntryHash> =
-                all.iter().filter(|e| end.covers(e.header().seq, e.hash())).map(CheckedEntry::hash).collect();
+            let end = newest
+                .log_end(writer_of(EQUIVOCATOR), &log())
+                .expect("key is revoked");
+            let valid: BTreeSet<EntryHash> = all
+                .iter()
+                .filter(|e| end.covers(e.header().seq, e.hash()))
+                .map(CheckedEntry::hash)
+                .collect();
+
             let proof = {
                 let mut node = fresh();
                 deliver(&mut node, 1, &all[..1]);
                 let header = |entry: &CheckedEntry| SignedHeader::of(entry.entry());
-                ForkProof::new(node.replica.descriptor(&log()).expect("log is registered").clone(), header(&all[1]), header(&all[5]))
+                ForkProof::new(
+                    node.replica
+                        .descriptor(&log())
+                        .expect("log is registered")
+                        .clone(),
+                    header(&all[1]),
+                    header(&all[5]),
+                )
             };
+
             let mut first: Option<Verdict> = None;
             for steps in steps {
                 let mut node = fresh();
                 let inputs = |node: &Node, numbers: &[usize]| -> Vec<Input> {
-                    numbers.iter().map(|number| match all.get(*number) {
-                        Some(entry) => pushed(node, 1, std::slice::from_ref(entry)),
-                        None => Input::Charter { bytes: charters[(number - all.len()) % charters.len()].encode() },
-                    }).collect()
+                    numbers
+                        .iter()
+                        .map(|number| match all.get(*number) {
+                            Some(entry) => pushed(node, 1, std::slice::from_ref(entry)),
+                            None => Input::Charter {
+                                bytes: charters[(number - all.len()) % charters.len()].encode(),
+                            },
+                        })
+                        .collect()
                 };
+
                 for step in steps {
                     match step {
                         Step::Round(numbers) => drop(node.act(inputs(&node, &numbers))),
@@ -595,8 +657,12 @@ mod trees {
                         }
                     }
                 }
+
                 // Finally deliver everything several times, because entries may be dropped during fork checks.
-                node.act([Input::Charter { bytes: newest.encode() }]);
+                node.act([Input::Charter {
+                    bytes: newest.encode(),
+                }]);
+
                 for _ in 0..4 {
                     for entry in &all {
                         deliver(&mut node, 1, std::slice::from_ref(entry));
@@ -604,12 +670,18 @@ mod trees {
                     node.act([message(1, Message::Fork(Box::new(proof.clone())))]);
                     node.run_for(500);
                 }
+
                 let found = verdict(&mut node, &valid);
                 prop_assert_eq!(&found.2, &valid, "all valid entries are stored");
                 let expected = first.get_or_insert_with(|| found.clone());
                 prop_assert_eq!(&found, &*expected);
+
                 let mut restarted = node.restarted(0);
-                prop_assert_eq!(verdict(&mut restarted, &valid), found, "the verdict survives a restart");
+                prop_assert_eq!(
+                    verdict(&mut restarted, &valid),
+                    found,
+                    "the verdict survives a restart"
+                );
             }
         }
     }

@@ -10,11 +10,13 @@ use crate::support::*;
 fn member_status_reports_link_state_and_unlink_time() {
     let mut node = Node::new(0);
     let lag = |node: &Node| node.replica.status(node.now).behind[&code(1)];
+    assert!(!lag(&node).linked, "there has been no link yet");
     assert_eq!(
-        (lag(&node).linked, lag(&node).unlinked_since),
-        (false, None),
+        lag(&node).unlinked_since,
+        None,
         "there has been no link yet"
     );
+
     node.greet(1, &Frontier::default());
     node.run_for(5_000);
     assert!(
@@ -22,16 +24,17 @@ fn member_status_reports_link_state_and_unlink_time() {
         "{:?}",
         lag(&node)
     );
+
     node.act([Input::LinkDown { peer: key(1) }]);
     let ended = node.now.mono;
     node.run_for(5_000);
-    assert_eq!(
-        (lag(&node).linked, lag(&node).unlinked_since),
-        (false, Some(ended))
-    );
+    assert!(!lag(&node).linked);
+    assert_eq!(lag(&node).unlinked_since, Some(ended));
     assert_eq!(ended, MonoMs(1_005_000));
+
     node.greet(1, &Frontier::default());
-    assert_eq!((lag(&node).linked, lag(&node).unlinked_since), (true, None));
+    assert!(lag(&node).linked);
+    assert_eq!(lag(&node).unlinked_since, None);
 }
 
 /// When a node fails, the topology keeps paths to it until its other neighbours notice.
@@ -41,6 +44,7 @@ fn unlinked_peer_is_reachable_only_after_relayed_beacon() {
     for peer in [1, 2] {
         node.greet(peer, &Frontier::default());
     }
+
     let relay = |node: &mut Node, peer: u8, of: u8, counter: u64, links: &[u8]| {
         let neighbours = links
             .iter()
@@ -57,6 +61,7 @@ fn unlinked_peer_is_reachable_only_after_relayed_beacon() {
             certificate,
             ..bare_beacon(node.now.wall, of)
         };
+
         let checked = node
             .replica
             .trust()
@@ -68,23 +73,28 @@ fn unlinked_peer_is_reachable_only_after_relayed_beacon() {
         }]);
         node.run_for(1_000);
     };
+
     let is_reachable = |node: &Node| {
         let nodes = node.replica.status(node.now).nodes;
         nodes
             .iter()
             .any(|other| other.node == key(1) && other.reachable)
     };
+
     relay(&mut node, 1, 1, 101, &[0, 2]);
     relay(&mut node, 2, 2, 101, &[0, 1]);
     assert!(is_reachable(&node));
+
     node.act([Input::LinkDown { peer: key(1) }]);
     node.run_for(1_000);
     assert!(
         !is_reachable(&node),
         "no beacon has been relayed since the link ended"
     );
+
     relay(&mut node, 2, 1, 102, &[2]);
     assert!(is_reachable(&node));
+
     relay(&mut node, 2, 2, 102, &[0]);
     assert!(!is_reachable(&node), "the other peer has lost its link too");
 }
@@ -96,6 +106,7 @@ fn lag_reports_catch_up_eta() {
     writer.publish(Class::Routine, 199);
     let mut node = Node::new(0);
     node.greet(1, &Frontier::default());
+
     let lag = |node: &Node| node.replica.status(node.now).behind[&code(9)];
     for second in 0..4 {
         let ids: Vec<_> = (second * 25..second * 25 + 25)
@@ -105,23 +116,21 @@ fn lag_reports_catch_up_eta() {
         node.act([input, have(1, log, 200)]);
         node.run_for(1_000);
     }
+
     // 100 of 200 entries arrived in four seconds.
-    assert_eq!(
-        (lag(&node).entries, lag(&node).eta_ms),
-        (100, Some(4_000)),
-        "{:?}",
-        lag(&node)
-    );
+    assert_eq!(lag(&node).entries, 100, "{:?}", lag(&node));
+    assert_eq!(lag(&node).eta_ms, Some(4_000), "{:?}", lag(&node));
     assert!(lag(&node).behind_ms >= 3_000, "{:?}", lag(&node));
+
     node.run_for(60_000);
     assert_eq!(lag(&node).eta_ms, None, "no entries have arrived recently");
+
     let ids: Vec<_> = (100..200).map(|seq| (log, seq)).collect();
     let input = writer.sent(&node, 1, Some(8), &ids);
     node.act([input]);
-    assert_eq!(
-        (lag(&node).entries, lag(&node).eta_ms, lag(&node).behind_ms),
-        (0, None, 0)
-    );
+    assert_eq!(lag(&node).entries, 0);
+    assert_eq!(lag(&node).eta_ms, None);
+    assert_eq!(lag(&node).behind_ms, 0);
 }
 
 /// Returns a node with four entries of member 1 but no link to it, the writer with two more entries, and the log.
@@ -133,6 +142,7 @@ fn reader() -> (Node, Node, LogId) {
     for peer in [2, 3] {
         node.greet(peer, &Frontier::default());
     }
+
     let stored = writer.sent(&node, 3, None, &[(log, 0), (log, 1), (log, 2), (log, 3)]);
     node.act([stored]);
     writer.publish(Class::Routine, 2);
@@ -170,19 +180,29 @@ fn unserved_height_stops_counting_as_lag() {
         respond_empty(&mut node, 2, effects, 2);
         assert!(lag(&node).behind_ms < 5_000, "{:?}", lag(&node));
     }
+
     let effects = node.act([have(2, log, 1 << 40)]);
     assert_eq!(
-        (lag(&node).entries, lag(&node).behind_ms),
-        (0, 0),
+        lag(&node).entries,
+        0,
         "repeating the claim does not restore its credibility"
     );
+    assert_eq!(
+        lag(&node).behind_ms,
+        0,
+        "repeating the claim does not restore its credibility"
+    );
+
     respond_empty(&mut node, 2, effects, 1);
+
     // An honest peer's height counts immediately, even though no other source confirms it.
     node.act([have(3, log, 6)]);
     assert_eq!(lag(&node).entries, 2);
+
     let rest = writer.sent(&node, 3, None, &[(log, 4), (log, 5)]);
     node.act([rest]);
-    assert_eq!((lag(&node).entries, lag(&node).behind_ms), (0, 0));
+    assert_eq!(lag(&node).entries, 0);
+    assert_eq!(lag(&node).behind_ms, 0);
 }
 
 #[test]
@@ -190,13 +210,16 @@ fn delivery_restores_peer_credibility() {
     let (mut node, mut writer, log) = reader();
     let effects = node.act([have(2, log, 6)]);
     assert_eq!(lag(&node).entries, 2);
+
     respond_empty(&mut node, 2, effects, 5);
     let effects = node.act([have(2, log, 6)]);
     assert_eq!(lag(&node).entries, 0, "the peer failed to serve the log");
+
     respond_empty(&mut node, 2, effects, 5);
     writer.publish(Class::Routine, 40);
     let mut effects = node.act([have(2, log, 46)]);
     effects.extend(node.run_for(3_000));
+
     let want = wants(&effects)
         .into_iter()
         .map(|(_, want)| want)
@@ -214,11 +237,13 @@ fn silent_peer_height_stops_counting_within_minutes() {
     node.act([have(2, log, 1 << 40)]);
     node.run_for(30_000);
     assert!(lag(&node).entries > 0, "the peer's link may just be slow");
+
     for _ in 0..60 {
         node.act([have(2, log, 1 << 40)]);
         node.run_for(10_000);
     }
-    assert_eq!((lag(&node).entries, lag(&node).behind_ms), (0, 0));
+    assert_eq!(lag(&node).entries, 0);
+    assert_eq!(lag(&node).behind_ms, 0);
 }
 
 /// A beacon's signature proves only the heights of its own node's logs.
@@ -230,7 +255,8 @@ fn relayed_beacon_counts_only_for_its_own_logs() {
         certificate: Some(certificate(of).encode()),
         ..bare_beacon(node.now.wall, of)
     };
-    let (others, own) = (beacon(5, vec![(log, 1 << 40)]), beacon(1, vec![(log, 6)]));
+    let others = beacon(5, vec![(log, 1 << 40)]);
+    let own = beacon(1, vec![(log, 6)]);
     let relay = |node: &mut Node, of: u8, beacon: &Beacon| {
         let signed = SignedBeacon::sign(beacon, &secret(of));
         let checked = node
@@ -245,8 +271,12 @@ fn relayed_beacon_counts_only_for_its_own_logs() {
         }]);
         node.run_for(3_000);
     };
+
     relay(&mut node, 5, &others);
-    assert_eq!((lag(&node).entries, lag(&node).behind_ms), (0, 0));
+    assert_eq!(lag(&node).entries, 0);
+    assert_eq!(lag(&node).behind_ms, 0);
+
     relay(&mut node, 1, &own);
-    assert_eq!((lag(&node).entries, lag(&node).behind_ms), (2, 3_000));
+    assert_eq!(lag(&node).entries, 2);
+    assert_eq!(lag(&node).behind_ms, 3_000);
 }

@@ -85,7 +85,8 @@ pub(crate) fn certificate(index: u8) -> SignedCertificate {
 }
 
 pub(crate) fn charter_member(index: u8, role: MemberRole) -> CharterMember {
-    let (name, root) = (format!("Centre {index}"), root(index).root_key());
+    let name = format!("Centre {index}");
+    let root = root(index).root_key();
     CharterMember {
         code: code(index),
         name,
@@ -135,6 +136,7 @@ pub(crate) fn next_epoch(
     epoch.previous = charter.hash();
     epoch.cuts.clear();
     change(&mut epoch);
+
     if epoch.cuts.is_empty() {
         let nothing = |member| vatra_model::charter::MemberCut {
             member,
@@ -147,6 +149,7 @@ pub(crate) fn next_epoch(
             .map(nothing)
             .collect();
     }
+
     next.extend(signed(epoch, members))
         .expect("all members have signed");
     next
@@ -176,6 +179,7 @@ pub(crate) fn promoted() -> (Charter, Charter) {
         grace_seconds: None,
         quota: Default::default(),
     };
+
     let before = Charter::from_first_epoch(signed(epoch, 2)).expect("all full members have signed");
     let after = next_epoch(&before, 2, |epoch| {
         epoch.members[2].role = MemberRole::Member
@@ -222,6 +226,7 @@ impl Node {
             hlc: Hlc::default(),
             logs: vec![],
         };
+
         let replica = Replica::new(config, restored, now).expect("node is a member");
         Node {
             replica,
@@ -254,6 +259,7 @@ impl Node {
                 round < 100,
                 "the replica keeps emitting disk effects: {effects:?}"
             );
+
             self.replica.flush(self.now, &mut effects);
             let mut wrote = false;
             for effect in std::mem::take(&mut effects) {
@@ -276,6 +282,7 @@ impl Node {
                     other => output.push(other),
                 }
             }
+
             if !wrote {
                 assert!(
                     self.replica.deadline() > self.now.mono,
@@ -285,6 +292,7 @@ impl Node {
                 return output;
             }
         }
+
         unreachable!("the loop returns or panics")
     }
 
@@ -295,23 +303,28 @@ impl Node {
                 logs: self.disk(),
             };
         }
+
         self.charter = batch.charter.clone().or(self.charter.take());
         self.opened
             .extend(batch.incarnation.map(|(incarnation, ..)| incarnation));
         self.rows
             .extend(batch.logs.iter().map(|(log, row)| (*log, row.clone())));
+
         for entry in &batch.entries {
-            let (log, seq) = (entry.header().log, entry.header().seq.0);
+            let log = entry.header().log;
+            let seq = entry.header().seq.0;
             if !batch.repaired.contains(&entry.hash()) {
                 self.replica
                     .add_stored_bytes(log, entry.entry().charged_bytes().cast_signed());
             }
+
             if batch.strays.contains(&entry.hash()) {
                 self.strays.insert((log, seq, entry.hash()), entry.clone());
             } else {
                 self.entries.insert((log, seq), entry.clone());
             }
         }
+
         self.forks
             .extend(batch.forks.iter().map(|fork| (fork.log, fork.clone())));
         Input::Persisted { batch: batch.id }
@@ -359,16 +372,22 @@ impl Node {
             hlc: Hlc::default(),
             logs: self.disk(),
         };
+
         let charter = self.replica.trust().charter().clone();
         let config = ReplicaConfig {
             certificates: vec![certificate(1)],
             ..bare(index, charter)
         };
         let replica = Replica::new(config, restored, self.now).expect("node is a member");
-        let (rows, entries) = (self.rows.clone(), self.entries.clone());
-        let (strays, forks) = (self.strays.clone(), self.forks.clone());
-        let (charter, opened) = (self.charter.clone(), self.opened.clone());
-        let (now, next_token) = (self.now, self.next_token);
+        let rows = self.rows.clone();
+        let entries = self.entries.clone();
+        let strays = self.strays.clone();
+
+        let forks = self.forks.clone();
+        let charter = self.charter.clone();
+        let opened = self.opened.clone();
+        let now = self.now;
+        let next_token = self.next_token;
         Node {
             replica,
             now,
@@ -399,6 +418,7 @@ impl Node {
                     .map(|seq| self.entries[&(*log, seq)].hash());
                 head = last.map_or(Head::EMPTY, |head| Head { height: end, head });
             }
+
             let rows = self
                 .entries
                 .range((*log, head.height)..=(*log, u64::MAX))
@@ -436,6 +456,7 @@ impl Node {
             let wait = self.replica.deadline().since(self.now.mono);
             effects.extend(self.tick_after(wait));
         }
+
         let rest = end.since(self.now.mono);
         effects.extend(self.tick_after(rest));
         effects
@@ -455,6 +476,7 @@ impl Node {
                 changes,
             }]));
         }
+
         effects
     }
 

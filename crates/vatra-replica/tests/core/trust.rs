@@ -18,22 +18,24 @@ fn observer_cannot_publish() {
     });
     let mut node = Node::with_charter(2, charter);
     let effects = node.publish(Class::Flash, 2);
-    assert_eq!(
-        (rejected(&effects), published(&effects), node.entries.len()),
-        (2, 0, 0)
-    );
+    assert_eq!(rejected(&effects), 2);
+    assert_eq!(published(&effects), 0);
+    assert_eq!(node.entries.len(), 0);
 }
 
 #[test]
 fn observer_entries_are_rejected_until_promotion() {
     let (observing, promoting) = promoted();
+
     // Give the observer a different charter, under which its own replica lets it write.
     let mut writer = Node::with_charter(2, charter(3));
     writer.publish(Class::Routine, 3);
+
     let log = writer.replica.own_log();
     let ids: Vec<_> = (0..4).map(|seq| (log, seq)).collect();
     let mut reader = Node::with_charter(0, observing);
     reader.greet(1, &Frontier::default());
+
     let all = writer.sent(&reader, 1, None, &ids);
     let rejections = events(&reader.act([all]));
     let rejects_seq = |seq| move |event: &Event| matches!(event, Event::Rejected { reject: Reject::NotEntitled { seq: s, .. }, .. } if *s == seq);
@@ -41,14 +43,13 @@ fn observer_entries_are_rejected_until_promotion() {
         (0..4).all(|seq| rejections.iter().any(rejects_seq(seq))),
         "{rejections:?}"
     );
-    assert_eq!(
-        (reader.height(log), reader.stored().len()),
-        (0, 0),
-        "not even entry 0 is stored"
-    );
+    assert_eq!(reader.height(log), 0, "not even entry 0 is stored");
+    assert_eq!(reader.stored().len(), 0, "not even entry 0 is stored");
+
     reader.act([Input::Charter {
         bytes: promoting.encode(),
     }]);
+
     let all = writer.sent(&reader, 1, None, &ids);
     reader.act([all]);
     assert_eq!(
@@ -72,6 +73,7 @@ fn revoked_node_cannot_publish_and_later_entries_are_rejected() {
             cut: [(log, Seq(2), last)].into_iter().collect(),
         }];
     });
+
     let mut reader = Node::with_charter(0, charter(3));
     reader.greet(2, &Frontier::default());
     let ids: Vec<_> = (0..2).map(|seq| (log, seq)).collect();
@@ -82,6 +84,7 @@ fn revoked_node_cannot_publish_and_later_entries_are_rejected() {
             bytes: revoking.encode(),
         },
     ]);
+
     let rest: Vec<_> = (2..5).map(|seq| (log, seq)).collect();
     let input = writer.sent(&reader, 2, None, &rest);
     let effects = reader.act([input, have(2, log, 5)]);
@@ -90,6 +93,7 @@ fn revoked_node_cannot_publish_and_later_entries_are_rejected() {
         3,
         "entries up to the last valid one are kept"
     );
+
     let rejections = events(&effects);
     assert!(rejections.iter().any(|e| matches!(
         e,
@@ -103,6 +107,7 @@ fn revoked_node_cannot_publish_and_later_entries_are_rejected() {
         vec![],
         "invalid entries are not requested"
     );
+
     let effects = writer.act([Input::Charter {
         bytes: revoking.encode(),
     }]);
@@ -118,6 +123,7 @@ fn beacon_of_revoked_key_is_ignored_and_beacon_of_non_member_is_rejected() {
         key: key(1),
         cut: Default::default(),
     };
+
     let node = Node::with_charter(
         0,
         next_epoch(&charter(3), 3, |epoch| epoch.revocations = vec![revocation]),
@@ -132,6 +138,7 @@ fn beacon_of_revoked_key_is_ignored_and_beacon_of_non_member_is_rejected() {
             .check_beacon(SignedBeacon::sign(&beacon, &secret(of)))
             .map(|checked| checked.is_some())
     };
+
     let results = [1, 2, 3].map(check);
     assert!(
         matches!(results, [Ok(false), Ok(true), Err(Reject::Admit(_))]),
@@ -144,6 +151,7 @@ fn hello_with_wrong_certificate_closes_link() {
     let mut node = Node::new(0);
     let output = node.greet(1, &Frontier::default());
     assert!(events(&output).contains(&Event::Joined { peer: key(1) }));
+
     let link = Input::LinkUp {
         peer: key(3),
         cost: vatra_replica::Cost::Wan,
@@ -156,6 +164,7 @@ fn hello_with_wrong_certificate_closes_link() {
         } => Some(hello.clone()),
         _ => None,
     });
+
     effects = node.act([message(
         3,
         Message::Hello(hello.expect("hello is sent when the link comes up")),
@@ -176,12 +185,14 @@ fn messages_before_hello_are_rejected() {
         peer: key(1),
         cost: vatra_replica::Cost::Wan,
     }]);
+
     let log = node.replica.own_log();
     let effects = node.act([
         have(1, log, 9),
         message(1, Message::WantCharter { after: 0 }),
     ]);
     assert_eq!(node.replica.own_log(), log);
+
     let unexpected = |event: &Event| {
         matches!(
             event,
@@ -216,6 +227,7 @@ fn new_root_entries_are_skipped_until_charter_arrives() {
         (epoch.members[2].root, epoch.members[2].sealing) =
             (root(50).root_key(), SealingPublicKey::new([50; _]))
     });
+
     let renewed = certificate(2)
         .certificate()
         .clone()
@@ -232,6 +244,7 @@ fn assert_skipped_until_charter(mut newcomer: Node, new: Charter) {
     newcomer.publish(Class::Routine, 1);
     let mut known = Node::with_charter(1, new.clone());
     known.publish(Class::Routine, 1);
+
     let mut sent = SentDescriptors::default();
     let mut frame = |nodes: &[&Node], seq: u64| -> EntriesFrame {
         let entries: Vec<_> = nodes
@@ -247,32 +260,31 @@ fn assert_skipped_until_charter(mut newcomer: Node, new: Charter) {
         sent.mark_sent(&frame);
         frame
     };
+
     let mut descriptors = ReceivedDescriptors::default();
     let reader = Node::with_config(0, bare(0, charter(3)));
     let received = descriptors
         .verify(reader.replica.trust(), frame(&[&newcomer, &known], 0))
         .expect("the rest of the frame is valid");
     assert_eq!(
-        (
-            descriptors.logs_of(&received.entries).len(),
-            received.entries.len()
-        ),
-        (1, 1),
+        descriptors.logs_of(&received.entries).len(),
+        1,
+        "the known member's entry is not delayed"
+    );
+    assert_eq!(
+        received.entries.len(),
+        1,
         "the known member's entry is not delayed"
     );
     assert!(received.skipped.is_some());
+
     let reader = Node::with_config(0, bare(0, new));
     let received = descriptors
         .verify(reader.replica.trust(), frame(&[&newcomer], 1))
         .expect("the new charter admits the log");
-    assert_eq!(
-        (
-            descriptors.logs_of(&received.entries).len(),
-            received.entries.len(),
-            received.skipped
-        ),
-        (1, 1, None)
-    );
+    assert_eq!(descriptors.logs_of(&received.entries).len(), 1);
+    assert_eq!(received.entries.len(), 1);
+    assert_eq!(received.skipped, None);
 }
 
 /// Only a newer charter admits our only neighbour, so no other node could provide that charter.
@@ -282,6 +294,7 @@ fn hello_with_newer_epoch_waits_for_charter() {
         (epoch.members[2].root, epoch.members[2].sealing) =
             (root(50).root_key(), SealingPublicKey::new([50; _]))
     });
+
     let renewed = certificate(2)
         .certificate()
         .clone()
@@ -301,11 +314,13 @@ fn hello_with_newer_epoch_waits_for_charter() {
             )
         })
     };
+
     let closes = |effects: &[Effect]| {
         effects
             .iter()
             .any(|effect| matches!(effect, Effect::Close { .. }))
     };
+
     let linked = || {
         let mut node = Node::with_charter(0, charter(3));
         node.act([Input::LinkUp {
@@ -314,6 +329,7 @@ fn hello_with_newer_epoch_waits_for_charter() {
         }]);
         node
     };
+
     let send_hello = |node: &mut Node, charter: &Charter| {
         node.act([message(2, Message::Hello(hello(charter, &renewed)))])
     };
@@ -337,6 +353,7 @@ fn hello_with_newer_epoch_waits_for_charter() {
         ),
         "{too_early:?}"
     );
+
     let output = node.act([message(
         2,
         Message::Charter {
@@ -386,6 +403,7 @@ fn known_charter_is_not_relayed() {
     for peer in [1, 2, 3] {
         node.greet(peer, &Frontier::default());
     }
+
     let charters = |effects: &[Effect]| {
         effects
             .iter()
@@ -400,6 +418,7 @@ fn known_charter_is_not_relayed() {
             })
             .count()
     };
+
     let bytes = newer.encode();
     let first = node.act([message(
         1,
@@ -412,6 +431,7 @@ fn known_charter_is_not_relayed() {
         2,
         "the charter is not sent back to its sender"
     );
+
     let repeated = node.act([message(2, Message::Charter { bytes })]);
     assert_eq!((charters(&repeated), events(&repeated)), (0, vec![]));
 }
@@ -420,7 +440,8 @@ fn known_charter_is_not_relayed() {
 fn higher_certificate_serial_wins_in_any_order() {
     let with_serial = |serial| {
         let mut certificate = certificate(1).certificate().clone();
-        (certificate.serial, certificate.site) = (serial, format!("site-{serial}"));
+        certificate.serial = serial;
+        certificate.site = format!("site-{serial}");
         certificate.sign(&root(1)).expect("names are valid")
     };
     for order in [[1, 2], [2, 1]] {
@@ -442,7 +463,8 @@ fn higher_certificate_serial_wins_in_any_order() {
 /// Builds a certificate in which member 2 claims member 1's node. Issuing it does not require the node's consent.
 fn stolen() -> SignedCertificate {
     let mut stolen = certificate(1).certificate().clone();
-    (stolen.member, stolen.serial) = (code(2), u64::MAX);
+    stolen.member = code(2);
+    stolen.serial = u64::MAX;
     stolen.sign(&root(2)).expect("names are valid")
 }
 
@@ -460,7 +482,9 @@ fn node_consent_decides_its_member() {
         let results: Vec<_> = certificates.iter().map(learn).collect();
         (results, trust.member(&key(1)))
     };
-    let (own, stolen) = (certificate(1), stolen());
+
+    let own = certificate(1);
+    let stolen = stolen();
     let cases = [
         (
             [(false, own.clone()), (false, stolen.clone())],
@@ -492,18 +516,18 @@ fn node_consent_decides_its_member() {
         let expected = (results.map(Ok).to_vec(), Some(code(member)));
         assert_eq!(learning(&certificates), expected, "{certificates:?}");
     }
+
     // A third party's certificate becomes final once the node presents the same one.
     let (results, member) = learning(&[(false, own.clone()), (true, own), (true, stolen)]);
-    assert_eq!(
-        (results, member),
-        (vec![Ok(true), Ok(false), Ok(false)], Some(code(1)))
-    );
+    assert_eq!(results, vec![Ok(true), Ok(false), Ok(false)]);
+    assert_eq!(member, Some(code(1)));
 }
 
 #[test]
 fn member_cannot_claim_node_of_another_member() {
     let mut writer = Node::with_charter(1, charter(3));
     writer.publish(Class::Routine, 2);
+
     let log = writer.replica.own_log();
     let honest = writer
         .replica
@@ -521,12 +545,14 @@ fn member_cannot_claim_node_of_another_member() {
             .retain(|certificate| is_known || certificate.certificate().member != code(1));
         let mut node = Node::with_config(0, config);
         node.greet(2, &Frontier::default());
+
         let forged = node
             .replica
             .trust()
             .check_log(forged.clone())
             .expect("member 2 signed the certificate");
         assert_ne!(forged.id, log, "the log ID depends on the member");
+
         let input = Input::Entries {
             peer: Some(key(2)),
             request: None,
@@ -539,9 +565,12 @@ fn member_cannot_claim_node_of_another_member() {
             is_known.then(|| code(1)),
             "a descriptor without entries does not prove membership"
         );
+
         let entries = writer.sent(&node, 2, None, &[(log, 0), (log, 1)]);
         node.act([entries]);
-        assert_eq!((node.height(log), node.height(forged.id)), (2, 0));
+        assert_eq!(node.height(log), 2);
+        assert_eq!(node.height(forged.id), 0);
+
         let trust = node.replica.trust();
         assert_eq!(
             trust.member(&key(1)),
@@ -565,11 +594,13 @@ fn hello_or_beacon_overrides_configured_certificate() {
     greeted.greet(1, &Frontier::default());
     let mut gossiped = configured();
     gossiped.greet(2, &Frontier::default());
+
     let Input::Beacon { beacon, .. } =
         beacon_with(&gossiped, 1, &[], Some(certificate(1).encode()))
     else {
         unreachable!("`beacon_with` returns a beacon")
     };
+
     gossiped.act([Input::Beacon {
         peer: key(2),
         beacon,

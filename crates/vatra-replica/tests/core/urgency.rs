@@ -23,7 +23,8 @@ struct SlowLink {
 impl SlowLink {
     /// Creates a node that is missing `entries` entries of `class`, each as large as a bulk import makes them.
     fn behind(entries: usize, class: Class) -> SlowLink {
-        let (mut node, mut writer) = (Node::new(0), Node::new(9));
+        let mut node = Node::new(0);
+        let mut writer = Node::new(9);
         let log = writer.replica.own_log();
         for token in 0..entries as u64 {
             let changes = match class {
@@ -37,6 +38,7 @@ impl SlowLink {
                 changes,
             }]);
         }
+
         node.greet(9, &Frontier::default());
         let mut link = SlowLink {
             node,
@@ -67,8 +69,11 @@ impl SlowLink {
             "the link is idle after {} responses",
             self.responses
         );
+
         let want = self.requests.remove(0);
-        let (mut ids, mut bytes, mut more) = (Vec::new(), 0, false);
+        let mut ids = Vec::new();
+        let mut bytes = 0;
+        let mut more = false;
         for ((log, seq), entry) in self
             .writer
             .entries
@@ -83,6 +88,7 @@ impl SlowLink {
                 ids.push((*log, *seq));
             }
         }
+
         let entries = self.writer.sent(&self.node, 9, Some(want.request), &ids);
         let done = message(
             9,
@@ -108,21 +114,26 @@ fn new_flash_entry_overtakes_backlog_of_large_entries() {
         while link.responses < responses_before {
             link.respond();
         }
+
         link.writer.publish(Class::Flash, 1);
         let id = (link.log, link.writer.height(link.log) - 1);
         link.announce();
+
         let before = link.responses;
         while !link.node.entries.contains_key(&id) {
             link.respond();
         }
+
         let waited = link.responses - before;
         assert!(
             waited <= 3,
             "{waited} responses preceded the flash entry, with a backlog of {entries} entries"
         );
+
         while link.node.height(link.log) < link.writer.height(link.log) {
             link.respond();
         }
+
         let fetched = link.responses;
         assert!(
             fetched <= entries + 2,
@@ -160,6 +171,7 @@ fn queueing_delay_does_not_increase_budget() {
         while link.responses < 5 {
             link.respond();
         }
+
         link.requests.iter().map(|want| want.budget).max()
     };
     let budgets = (budget_after(5_000), budget_after(600));

@@ -14,7 +14,9 @@ fn code(text: &str) -> MemberCode {
 
 /// Returns a certificate of UA for the key with the seed `key`, signed by the root key with the seed `signer`.
 fn certificate(key: u8, signer: u8) -> SignedCertificate {
-    let (site, node, key) = ("kyiv".into(), "kyiv-1".into(), root(key).node_key());
+    let site = "kyiv".into();
+    let node = "kyiv-1".into();
+    let key = root(key).node_key();
     let unsigned = NodeCertificate {
         member: code("UA"),
         site,
@@ -136,6 +138,7 @@ fn epoch_must_state_exactly_the_required_cuts() {
             Err(CharterError::Rule { .. })
         )
     };
+
     let changes: [fn(&mut CharterEpoch); 3] = [
         |epoch| drop(epoch.members.pop()),
         |epoch| epoch.members[3].role = MemberRole::Observer,
@@ -150,18 +153,21 @@ fn epoch_must_state_exactly_the_required_cuts() {
                     ..epoch.clone()
                 })
         );
+
         epoch.cuts[0].trusted = vec![certificate(90, 1)];
         assert_eq!(
             is_rejected(epoch.clone()),
             index < 2,
             "only a root key replacement can trust nodes"
         );
+
         epoch.cuts[0].trusted = vec![certificate(90, 2)];
         assert!(
             is_rejected(epoch),
             "a trusted node needs a valid certificate"
         );
     }
+
     assert!(is_rejected(
         next(&charter, |epoch| epoch.cuts = vec![empty_cut("UA")])
     ));
@@ -177,6 +183,7 @@ fn only_a_departure_cut_can_be_extended() {
             }]
         }
     };
+
     let removed = amended(&two_of_three(), |epoch| {
         epoch.members.pop();
         state(cut_at(4))(epoch);
@@ -219,14 +226,17 @@ fn statement_is_valid_only_if_every_cut_lists_it() {
         id: ChangeId([id; 16]),
         key: None,
     };
+
     let keeping = |ids: &[u8]| Cut {
         statements: ids.iter().map(|id| ChangeId([*id; 16])).collect(),
         ..cut_at(4)
     };
+
     let valid = |charter: &Charter| {
         [(1, 1), (2, 2), (3, 3), (5, 4)]
             .map(|(seq, id)| charter.is_statement_valid(writer(90, 0), &statement(seq, id)))
     };
+
     let mut charter = two_of_three();
     assert_eq!(valid(&charter), [true; 4]);
     assert_eq!(
@@ -239,6 +249,7 @@ fn statement_is_valid_only_if_every_cut_lists_it() {
         Ok(false),
         "a cut never grows"
     );
+
     let replaced = amended(&charter, |epoch| {
         replace_root(epoch, 5, vec![], keeping(&[2, 3]))
     })
@@ -265,6 +276,7 @@ fn revocation_by_replaced_root_key_lapses_in_any_order() {
 fn long_cut_is_stated_once() {
     let mut charter = two_of_three();
     charter.revoke(revocation(90, long_cut(10_000))).unwrap();
+
     let size = charter.encode().len();
     let later = amended(&amended(&charter, |_| {}).unwrap(), |_| {}).unwrap();
     let sealing_keys = 2 * later.current().members.len() * 1_216;
@@ -293,7 +305,9 @@ fn unilateral_revocations_of_one_member_are_bounded() {
     );
 
     let mut charter = two_of_three();
-    (0..=u8::MAX).for_each(|key| assert_eq!(charter.revoke(revocation(key, cut_at(4))), Ok(true)));
+    for key in 0..=u8::MAX {
+        assert_eq!(charter.revoke(revocation(key, cut_at(4))), Ok(true));
+    }
     assert!(matches!(
         charter.revoke(revocation(0, long_cut(1))),
         Err(CharterError::Own { .. })
@@ -310,7 +324,8 @@ fn unilateral_revocations_of_one_member_are_bounded() {
 
 #[test]
 fn records_stay_orphaned_after_readmission() {
-    let (ua, lt) = (code("UA"), code("LT"));
+    let ua = code("UA");
+    let lt = code("LT");
     let removed = amended(&two_of_three(), |epoch| drop(epoch.members.pop())).unwrap();
     let back = amended(&removed, |epoch| {
         epoch.members.push(member("UA", 1, MemberRole::Member))
@@ -322,12 +337,14 @@ fn records_stay_orphaned_after_readmission() {
         );
         assert!(!charter.is_orphaned(ua, 0, &[lt, ua]) && !charter.is_orphaned(ua, 1, &[ua]));
     }
+
     assert_eq!(
         [&removed, &back].map(|charter| height(charter, writer(90, 1))),
         [Some(0), None]
     );
     let both_removed = amended(&removed, |epoch| drop(epoch.members.remove(0))).unwrap();
     assert!(both_removed.is_orphaned(ua, 0, &[lt, ua]));
+
     let demoted = amended(&two_of_three(), |epoch| {
         epoch.members[3].role = MemberRole::Observer
     })
@@ -341,7 +358,10 @@ fn records_stay_orphaned_after_readmission() {
 
 proptest! {
     #[test]
-    fn incarnation_names_its_term(random in prop_oneof![any::<u64>(), (u64::MAX << 52)..], term in 0..1024_u16) {
+    fn incarnation_names_its_term(
+        random in prop_oneof![any::<u64>(), (u64::MAX << 52)..],
+        term in 0..1024_u16,
+    ) {
         prop_assert_eq!(Incarnation::in_term(random, term).term(), term);
         prop_assert_eq!(Incarnation::in_term(random, 0).term(), 0);
     }
@@ -352,10 +372,18 @@ proptest! {
     ) {
         let [one, other] = items.map(|items| Cut {
             statements: items.iter().map(|(id, ..)| ChangeId([*id; 16])).collect(),
-            ..items.iter().map(|(log, seq, hash)| (LogId([*log; 16]), Seq(*seq), EntryHash([*hash; 32]))).collect()
+            ..items
+                .iter()
+                .map(|(log, seq, hash)| (LogId([*log; 16]), Seq(*seq), EntryHash([*hash; 32])))
+                .collect()
         });
-        prop_assert_eq!(Cut::decode(&mut minicbor::Decoder::new(&encoded(|e| one.encode(e)))), Ok(one.clone()));
-        let (mut both, mut reversed) = (one.clone(), other.clone());
+        prop_assert_eq!(
+            Cut::decode(&mut minicbor::Decoder::new(&encoded(|e| one.encode(e)))),
+            Ok(one.clone())
+        );
+
+        let mut both = one.clone();
+        let mut reversed = other.clone();
         both.intersect(&other);
         reversed.intersect(&one);
         prop_assert!(both == reversed && both.is_within(&one) && both.is_within(&other));

@@ -23,9 +23,12 @@ fn amended(
     last: &CheckedEntry,
     change: impl FnOnce(&mut CharterEpoch),
 ) -> Charter {
-    let (mut next, mut epoch) = (charter.clone(), founding().current().clone());
-    (epoch.epoch, epoch.previous) = (charter.current().epoch + 1, charter.hash());
+    let mut next = charter.clone();
+    let mut epoch = founding().current().clone();
+    epoch.epoch = charter.current().epoch + 1;
+    epoch.previous = charter.hash();
     change(&mut epoch);
+
     let cut: Cut = [(log_of(UA), last.header().seq, last.hash())]
         .into_iter()
         .collect();
@@ -39,6 +42,7 @@ fn amended(
         .into_iter()
         .map(cut)
         .collect();
+
     next.extend(sign_by_both(epoch))
         .expect("epoch should be valid");
     next
@@ -78,6 +82,7 @@ fn removal_ends_active_alerts_once_and_keeps_digest() {
             text("status", "resolved"),
         )],
     );
+
     let late = fixture.entry(UA, &[Change::Create(create(30))]);
     let removed = amended(&founding(), &resolved, remove_ua);
     fixture.ingest(vec![first.clone(), resolved.clone()]);
@@ -90,7 +95,9 @@ fn removal_ends_active_alerts_once_and_keeps_digest() {
         ..Batch::default()
     });
     for commits in 1..12 {
-        (0..commits).for_each(|_| events.extend(fixture.commit_chunk(&Batch::default())));
+        for _ in 0..commits {
+            events.extend(fixture.commit_chunk(&Batch::default()));
+        }
         fixture.restart(&removed);
     }
     assert!(!fixture.projector.has_work());
@@ -108,19 +115,19 @@ fn removal_ends_active_alerts_once_and_keeps_digest() {
     informed.ingest_charter(&removed);
     informed.heads.clone_from(&fixture.heads);
     informed.ingest(vec![first, resolved.clone(), late]);
+
     let readmitted = amended(&removed, &resolved, |_| {});
     for node in [&mut fixture, &mut informed] {
         let standing = |node: &ProjectorFixture, record| {
-            let (alert, listing) = (
-                node.alert(record),
-                Listing::load(&node.projector.views).unwrap(),
-            );
+            let alert = node.alert(record);
+            let listing = Listing::load(&node.projector.views).unwrap();
             assert_eq!(
                 listing.get(record).map(|row| row.summary.status),
                 Some(alert.status)
             );
             (alert.status, alert.end_reason, alert.owner_status)
         };
+
         assert_eq!(node.projector.state.digest, digest);
         assert_eq!(standing(node, id(0)), (AlertStatus::Resolved, None, None));
         assert_eq!(
@@ -132,12 +139,14 @@ fn removal_ends_active_alerts_once_and_keeps_digest() {
             [(EventType::AlertUpdated, shared_id)]
         );
         assert_eq!(standing(node, shared_id), (AlertStatus::Active, None, None));
+
         node.publish(LT, response_edit(id(1), "seen"));
         assert_eq!(
             standing(node, id(1)),
             (AlertStatus::Cancelled, Some(EndReason::MemberRemoved), None)
         );
     }
+
     assert_eq!(
         fixture.projector.state.digest,
         informed.projector.state.digest
@@ -149,6 +158,7 @@ fn demotion_marks_active_alerts() {
     let mut fixture = ProjectorFixture::new();
     let entry = fixture.entry(UA, &[Change::Create(create(1))]);
     fixture.ingest(vec![entry.clone()]);
+
     let demoted = amended(&founding(), &entry, |epoch| {
         epoch.members[1].role = MemberRole::Observer
     });
@@ -160,6 +170,7 @@ fn demotion_marks_active_alerts() {
         fixture.alert(id(1)).owner_status,
         Some(OwnerStatus::Observer)
     );
+
     let removed = amended(&demoted, &entry, remove_ua);
     assert_eq!(
         types(&fixture.ingest_charter(&removed)),
@@ -198,8 +209,10 @@ fn lapsed_revocation_restores_records_up_to_member_cut() {
         charter: Some(replaced.encode()),
         ..Batch::default()
     });
+
     fixture.restart(&replaced);
     events.extend(fixture.finish());
+
     let created = [1, 2].map(|number| (EventType::AlertCreated, id(number)));
     let restored = [1, 2].map(|number| (EventType::AlertUpdated, id(number)));
     assert_eq!(
@@ -212,11 +225,6 @@ fn lapsed_revocation_restores_records_up_to_member_cut() {
             restored[1]
         ]
     );
-    assert_eq!(
-        (
-            fixture.projector.state.alerts,
-            fixture.projector.state.digest
-        ),
-        (before.alerts, before.digest)
-    );
+    assert_eq!(fixture.projector.state.alerts, before.alerts);
+    assert_eq!(fixture.projector.state.digest, before.digest);
 }

@@ -15,6 +15,7 @@ fn corrupt_stray_does_not_block_retraction() {
     let created = fixture.entry(UA, &[Change::Create(shared)]);
     let responded = fixture.entry(LT, &[response_edit(record, "in time")]);
     fixture.ingest(vec![created.clone(), responded.clone()]);
+
     let before = fixture.visible_state();
     let revoked = fixture.entry(LT, &[title_edit(record, vec![id_of(&created)], "a lie")]);
     let mut twin = ProjectorFixture {
@@ -22,6 +23,7 @@ fn corrupt_stray_does_not_block_retraction() {
         ..ProjectorFixture::new()
     };
     twin.heads.insert(LT, (1, responded.hash()));
+
     let stray = twin.entry(
         LT,
         &[title_edit(record, vec![id_of(&created)], "another lie")],
@@ -33,6 +35,7 @@ fn corrupt_stray_does_not_block_retraction() {
         ..Batch::default()
     });
     assert_ne!(fixture.visible_state(), before);
+
     fixture.corrupt_entry(stray_log(log_of(LT), stray.hash()), &stray);
     let emitted = fixture.ingest_charter(&revoking_charter(LT, Some(&responded)));
     assert_eq!(
@@ -42,6 +45,7 @@ fn corrupt_stray_does_not_block_retraction() {
     );
     assert_eq!(fixture.visible_state(), before);
     assert_eq!(fixture.alert(record).title, "t");
+
     // Once the fork is known, views inspect the entries past it, including the corrupt stray.
     let views = &fixture.projector.views;
     let header = |entry: &CheckedEntry| vatra_model::SignedHeader::of(entry.entry());
@@ -52,6 +56,7 @@ fn corrupt_stray_does_not_block_retraction() {
         seq: 1,
         proof,
     }]);
+
     let snapshot = fixture
         .store
         .reader()
@@ -68,11 +73,13 @@ fn fully_unreadable_revoked_record_is_not_counted_or_listed() {
     let pending = fixture.entry(UA, &[title_edit(record, vec![ChangeId([7; 16])], "never")]);
     fixture.ingest(vec![created.clone(), pending]);
     assert_eq!(fixture.visible_state().1, 1);
+
     fixture.corrupt_entry(log_of(UA), &created);
     let charter = revoking_charter(UA, None);
     fixture.ingest_charter(&charter);
     let nothing = ([0; 32], 0, BTreeSet::new());
     assert_eq!(fixture.visible_state(), nothing);
+
     fixture.restart(&charter);
     assert_eq!(fixture.visible_state(), nothing);
     assert!(!fixture.projector.has_work(), "no work must remain");
@@ -89,6 +96,7 @@ fn record_with_only_corrupt_stray_is_not_listed_after_reload() {
     let record = record_id(member(LT), &lost);
     let first = fixture.entry(LT, &[by_lt(Change::Create(create(3)))]);
     twin.entry(LT, &[by_lt(Change::Create(create(4)))]);
+
     let stray = twin.entry(LT, &[Change::Create(lost)]);
     let pending = fixture.entry(LT, &[title_edit(record, vec![ChangeId([7; 16])], "never")]);
     let kept = fixture.entry(UA, &[Change::Create(create(2))]);
@@ -100,9 +108,11 @@ fn record_with_only_corrupt_stray_is_not_listed_after_reload() {
     });
     fixture.ingest(vec![pending, kept]);
     assert!(fixture.visible_state().2.contains(&record));
+
     fixture.corrupt_entry(stray_log(log_of(LT), stray.hash()), &stray);
     let charter = revoking_charter(LT, Some(&first));
     fixture.ingest_charter(&charter);
+
     let after = fixture.visible_state();
     assert!(!after.2.contains(&record), "{after:?}");
     assert_eq!(after.2.len(), 2, "other records must remain");
@@ -119,6 +129,7 @@ fn each_change_is_retracted_once_despite_corrupt_document() {
         fixture.ingest(vec![created, first.clone()]);
         let before = fixture.visible_state();
         fixture.ingest_forged_responses(record, 4);
+
         let charter = revoking_charter(LT, Some(&first));
         let mut emitted = fixture.commit_chunk(&Batch {
             charter: Some(charter.encode()),
@@ -127,6 +138,7 @@ fn each_change_is_retracted_once_despite_corrupt_document() {
         for _ in 0..chunks {
             emitted.extend(fixture.commit_chunk(&Batch::default()));
         }
+
         let documents = vec![(record, b"short".to_vec())];
         fixture
             .store
@@ -136,6 +148,7 @@ fn each_change_is_retracted_once_despite_corrupt_document() {
             })
             .expect("commit should succeed");
         fixture.restart(&charter);
+
         let is_unfinished = fixture.projector.has_work();
         emitted.extend(fixture.finish());
         assert_eq!(
@@ -148,6 +161,7 @@ fn each_change_is_retracted_once_despite_corrupt_document() {
             before,
             "corrupted after {chunks} chunks"
         );
+
         is_unfinished
     };
     assert!(

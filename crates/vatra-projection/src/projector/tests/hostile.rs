@@ -56,6 +56,7 @@ fn pending_flood_does_not_block_other_members() {
         })
         .collect();
     assert_eq!(fixture.ingest(floods).0, []);
+
     let first = fixture.entry(UA, &[title_edit(record, vec![created], "first")]);
     let second = fixture.entry(UA, &[title_edit(record, vec![id_of(&first)], "second")]);
     assert_eq!(
@@ -65,6 +66,7 @@ fn pending_flood_does_not_block_other_members() {
     );
     assert_eq!(fixture.ingest(vec![first]).0.len(), 2);
     assert_eq!(fixture.alert(record).title, "second");
+
     let loaded = fixture.projector.views.record(
         &fixture
             .store
@@ -106,10 +108,8 @@ fn backlog_resumes_after_restart() {
         rest += fixture.process_backlog();
     }
     assert_eq!(emitted + rest, count + 1);
-    assert_eq!(
-        (fixture.history_len(record), fixture.pending_count(record)),
-        (count + 1, 0)
-    );
+    assert_eq!(fixture.history_len(record), count + 1);
+    assert_eq!(fixture.pending_count(record), 0);
     let mut other = ProjectorFixture {
         heads: fixture.heads.clone(),
         ..ProjectorFixture::new()
@@ -125,6 +125,7 @@ fn poison_entry_is_stored_but_not_applied() {
     let record = record_id(member(UA), &alert);
     let poison = fixture.entry(UA, &[Change::Create(alert)]);
     fixture.projector.crash_marker = Box::new(Poisoned(poison.hash()));
+
     let good = fixture.entry(UA, &[Change::Create(create(2))]);
     let (events, commits) = fixture.ingest(vec![poison.clone(), good]);
     assert_eq!(
@@ -165,6 +166,7 @@ fn origin_with_repeated_crashes_is_quarantined() {
         fixture.projector.crash_marker = Box::new(Poisoned(poison.hash()));
         assert_eq!(fixture.ingest(vec![poison]).0, []);
     }
+
     assert_eq!(
         fixture.publish(LT, by_lt(Change::Create(create(8)))),
         [],
@@ -201,6 +203,7 @@ fn mixed_entries(fixture: &mut ProjectorFixture) -> Vec<Arc<CheckedEntry>> {
             "second",
         )],
     );
+
     let aside = fixture.entry(UA, &[title_edit(record, vec![id_of(&created)], "aside")]);
     let forged = fixture.entry(
         LT,
@@ -209,6 +212,7 @@ fn mixed_entries(fixture: &mut ProjectorFixture) -> Vec<Arc<CheckedEntry>> {
             response_edit(record, "seen"),
         ],
     );
+
     let other = fixture.entry(
         LT,
         &[edit(
@@ -218,6 +222,7 @@ fn mixed_entries(fixture: &mut ProjectorFixture) -> Vec<Arc<CheckedEntry>> {
             text("note", "not mine"),
         )],
     );
+
     let lost = fixture.entry(
         LT,
         &[
@@ -225,6 +230,7 @@ fn mixed_entries(fixture: &mut ProjectorFixture) -> Vec<Arc<CheckedEntry>> {
             response_edit(record, "again"),
         ],
     );
+
     let panics = fixture.entry(
         UA,
         &[Change::Create(Create {
@@ -246,13 +252,26 @@ proptest! {
         let mut fixture = ProjectorFixture::new();
         let entries = mixed_entries(&mut fixture);
         let outcome = |fixture: &ProjectorFixture| {
-            let mut outcome: Vec<_> = fixture.projector.quarantine.newest().iter()
+            let mut outcome: Vec<_> = fixture
+                .projector
+                .quarantine
+                .newest()
+                .iter()
                 .map(|change| (change.log, change.seq, change.index, change.reason.name()))
                 .collect();
             outcome.sort();
-            (fixture.projector.state.digest, fixture.projector.state.alerts, outcome)
+            (
+                fixture.projector.state.digest,
+                fixture.projector.state.alerts,
+                outcome,
+            )
         };
-        let mut shuffled = ProjectorFixture { heads: fixture.heads.clone(), ..ProjectorFixture::new() };
+
+        let mut shuffled = ProjectorFixture {
+            heads: fixture.heads.clone(),
+            ..ProjectorFixture::new()
+        };
+
         fixture.ingest(entries.clone());
         let mut batch = Vec::new();
         for (index, is_split) in order.into_iter().zip(splits) {
@@ -261,10 +280,18 @@ proptest! {
                 shuffled.ingest(std::mem::take(&mut batch));
             }
         }
+
         shuffled.ingest(batch);
         prop_assert_eq!(outcome(&shuffled), outcome(&fixture));
         let rejected = Reason::Rejected(RejectReason::NotWriter).name();
-        prop_assert_eq!(outcome(&fixture).2.iter().filter(|change| change.3 == rejected).count(), 2);
+        prop_assert_eq!(
+            outcome(&fixture)
+                .2
+                .iter()
+                .filter(|change| change.3 == rejected)
+                .count(),
+            2
+        );
         prop_assert_eq!(outcome(&fixture).2.len(), 4);
     }
 }

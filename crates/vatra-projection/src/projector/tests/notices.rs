@@ -43,12 +43,14 @@ impl ProjectorFixture {
             let Some(notices) = notices else {
                 return events;
             };
+
             self.store
                 .commit(&notices.commit)
                 .expect("commit should succeed");
             self.projector.after_notices(&notices);
             events.extend(notices.events);
         }
+
         panic!("notices did not terminate");
     }
 
@@ -77,15 +79,18 @@ fn types_and_records(events: &[StoredEvent]) -> Vec<(EventType, RecordId)> {
 fn expiry_is_emitted_once_across_restarts() {
     let mut fixture = ProjectorFixture::new();
     assert_eq!(fixture.emit_notices(1_000), []);
+
     for (number, at) in [(1, 5_000), (2, 7_000), (3, 500)] {
         fixture.publish(UA, Change::Create(expiring_alert(number, at)));
     }
     assert_eq!(fixture.emit_notices(4_999), []);
+
     let emitted = fixture.emit_notices(5_000);
     assert_eq!(
         types_and_records(&emitted),
         [(EventType::AlertExpired, id(1))]
     );
+
     let now = emitted[0].summary.expect("record should be visible");
     assert!(
         now.is_expired
@@ -93,12 +98,14 @@ fn expiry_is_emitted_once_across_restarts() {
             && emitted[0].is_notice
     );
     assert!(String::from_utf8_lossy(&emitted[0].view).ends_with(",\"expired\":true}"));
+
     fixture.restart_with_watermark();
     assert_eq!(
         types_and_records(&fixture.emit_notices(9_000)),
         [(EventType::AlertExpired, id(2))],
         "a record that expired during downtime must be reported"
     );
+
     fixture.restart_with_watermark();
     assert_eq!(fixture.emit_notices(9_001), []);
     assert_eq!(
@@ -106,6 +113,7 @@ fn expiry_is_emitted_once_across_restarts() {
         1,
         "an expiry must not appear in the history"
     );
+
     // A replay contains the same notices. The third alert was already expired when it arrived.
     let all = fixture
         .projector
@@ -130,6 +138,7 @@ fn extended_alert_becomes_active_and_expires_again() {
     let created = fixture.entry(UA, &[Change::Create(expiring_alert(1, 5_000))]);
     fixture.ingest(vec![created.clone()]);
     fixture.emit_notices(6_000);
+
     let extended = edit(
         id(1),
         SectionId::Core,
@@ -137,6 +146,7 @@ fn extended_alert_becomes_active_and_expires_again() {
         expires(8_000),
     );
     assert_eq!(fixture.publish(UA, extended), [EventType::AlertUpdated]);
+
     let last = fixture
         .projector
         .views
@@ -159,6 +169,7 @@ fn extended_alert_becomes_active_and_expires_again() {
 #[test]
 fn clock_step_back_reverts_expiries() {
     const DAY: u64 = 86_400_000;
+
     let mut fixture = ProjectorFixture::new();
     for number in 0..10 {
         fixture.publish(
@@ -166,7 +177,9 @@ fn clock_step_back_reverts_expiries() {
             Change::Create(expiring_alert(number, DAY + u64::from(number / 4))),
         );
     }
+
     assert_eq!(fixture.emit_notices(400 * DAY).len(), 10);
+
     // An alert that arrives in the meantime is expired from the start.
     fixture.publish(UA, Change::Create(expiring_alert(10, 2 * DAY)));
     assert_eq!(
@@ -174,6 +187,7 @@ fn clock_step_back_reverts_expiries() {
         [],
         "a one-second step must be ignored"
     );
+
     let back = fixture.emit_notices(DAY / 2);
     assert_eq!(back.len(), 11);
     assert!(

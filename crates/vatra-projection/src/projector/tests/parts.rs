@@ -15,10 +15,12 @@ fn large_alert() -> (AlertCreates, RecordId) {
     draft.indicators = (0..600)
         .map(|number| serde_json::from_str(&indicator(number)).expect("indicator should be valid"))
         .collect();
+
     let creates = draft
         .into_creates(member(UA), [7; 16])
         .expect("draft should split into parts");
     assert_eq!(creates.parts.len(), 2);
+
     let id = record_id(member(UA), &creates.alert);
     (creates, id)
 }
@@ -50,14 +52,8 @@ fn alert_with_parts_emits_one_event() {
         .collect();
     assert_eq!(fixture.ingest(entries).0, [(EventType::AlertCreated, id)]);
     assert_eq!(replayed(&fixture), [(EventType::AlertCreated, id)]);
-    assert_eq!(
-        (
-            fixture.projector.state.alerts,
-            fixture.projector.state.contacts
-        ),
-        (1, 0),
-        "parts are not counted"
-    );
+    assert_eq!(fixture.projector.state.alerts, 1, "parts are not counted");
+    assert_eq!(fixture.projector.state.contacts, 0, "parts are not counted");
 }
 
 #[test]
@@ -128,6 +124,7 @@ fn retracted_part_emits_alert_update() {
         .map(|part| fixture.entry(UA, &[Change::Create(part)]))
         .collect();
     fixture.ingest([vec![alert], parts.clone()].concat());
+
     let digest = fixture.projector.state.digest;
     let emitted = fixture.ingest_charter(&revoking_charter(UA, Some(&parts[0])));
     let received: Vec<_> = emitted

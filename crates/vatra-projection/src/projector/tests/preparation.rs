@@ -27,7 +27,9 @@ fn workers_do_not_change_result() {
     let mut digest = vatra_model::view::Digest([0; 32]);
     let views =
         (0..2_500).filter_map(|number| parallel.view(record_id(member(UA), &create(number))));
-    views.for_each(|view| digest.add(&view.digest_item()));
+    for view in views {
+        digest.add(&view.digest_item());
+    }
     assert_eq!(
         parallel.projector.state.digest, digest.0,
         "prepared views must equal those that readers build"

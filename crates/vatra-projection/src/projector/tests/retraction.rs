@@ -66,6 +66,7 @@ fn permutations(count: usize) -> Vec<Vec<usize>> {
     if count == 0 {
         return vec![vec![]];
     }
+
     let insert = |order: Vec<usize>| {
         (0..=order.len()).map(move |at| [&order[..at], &[count - 1], &order[at..]].concat())
     };
@@ -98,6 +99,7 @@ fn record_created_past_end_is_hidden_and_retracted() {
         id_of(&past),
         "the event must identify the retracted change"
     );
+
     let data: serde_json::Value =
         serde_json::from_slice(&emitted[0].view).expect("view should be valid JSON");
     assert_eq!(
@@ -106,6 +108,7 @@ fn record_created_past_end_is_hidden_and_retracted() {
     );
     assert_eq!(fixture.view(record), None);
     assert_eq!(fixture.visible_state(), before);
+
     // A replay from the start contains only the retractions of this record.
     let about: Vec<_> = fixture
         .stream()
@@ -132,7 +135,9 @@ fn edit_past_end_is_retracted() {
     let record = record_id(member(UA), &create(1));
     let first = fixture.entry(LT, &[response_edit(record, "in time")]);
     fixture.ingest(vec![created, first.clone()]);
-    let (before, alert) = (fixture.visible_state(), fixture.alert(record));
+
+    let before = fixture.visible_state();
+    let alert = fixture.alert(record);
     let revoked = fixture.entry(
         LT,
         &[edit(
@@ -144,6 +149,7 @@ fn edit_past_end_is_retracted() {
     );
     fixture.ingest(vec![revoked.clone()]);
     assert_ne!(fixture.visible_state(), before);
+
     let emitted = fixture.ingest_charter(&revoking_charter(LT, Some(&first)));
     assert_eq!(kinds(&emitted), [(EventType::AlertRetracted, record)]);
     assert_eq!(emitted[0].change, id_of(&revoked));
@@ -155,10 +161,8 @@ fn edit_past_end_is_retracted() {
             .canonical_bytes()
             .into()
     );
-    assert_eq!(
-        (fixture.visible_state(), fixture.alert(record)),
-        (before, alert)
-    );
+    assert_eq!(fixture.visible_state(), before);
+    assert_eq!(fixture.alert(record), alert);
     assert!(
         fixture
             .projector
@@ -186,6 +190,7 @@ fn edit_depending_on_revoked_change_becomes_pending() {
     let mut fixture = ProjectorFixture::new();
     let created = fixture.entry(UA, &[Change::Create(shared)]);
     let opened = fixture.entry(LT, &[response_edit(record, "in time")]);
+
     let revoked = fixture.entry(LT, &[title_edit(record, vec![id_of(&created)], "a lie")]);
     let built = fixture.entry(
         UA,
@@ -198,8 +203,10 @@ fn edit_depending_on_revoked_change_becomes_pending() {
         built.clone(),
     ]);
     assert_eq!(fixture.alert(record).title, "built on it");
+
     let emitted = fixture.ingest_charter(&revoking_charter(LT, Some(&opened)));
     assert_eq!(kinds(&emitted), [(EventType::AlertRetracted, record); 2]);
+
     let mut other = ProjectorFixture {
         heads: fixture.heads.clone(),
         ..ProjectorFixture::new()
@@ -207,10 +214,9 @@ fn edit_depending_on_revoked_change_becomes_pending() {
     other.ingest(vec![created.clone(), opened, built]);
     assert_eq!(other.alert(record).title, "t");
     assert_eq!(fixture.visible_state(), other.visible_state());
-    assert_eq!(
-        (fixture.pending_count(record), other.pending_count(record)),
-        (1, 1)
-    );
+    assert_eq!(fixture.pending_count(record), 1);
+    assert_eq!(other.pending_count(record), 1);
+
     // The author repeats the edit on top of a valid change.
     let again = fixture.entry(UA, &[title_edit(record, vec![id_of(&created)], "again")]);
     fixture.ingest(vec![again]);
@@ -227,6 +233,7 @@ fn retraction_is_independent_of_arrival_order() {
     let mut author = ProjectorFixture::new();
     let created = author.entry(UA, &[Change::Create(shared)]);
     let before = author.entry(LT, &[response_edit(record, "before")]);
+
     let revoked = author.entry(
         LT,
         &[
@@ -238,14 +245,14 @@ fn retraction_is_independent_of_arrival_order() {
         UA,
         &[title_edit(record, vec![id_of(&revoked)], "built on it")],
     );
-    let (charter, old) = (
-        revoking_charter(LT, Some(&before)),
-        charter_without_revocations(),
-    );
+
+    let charter = revoking_charter(LT, Some(&before));
+    let old = charter_without_revocations();
     let mut all: Vec<Arrival> = [created, before, revoked, built]
         .map(Arrival::Entry)
         .to_vec();
     all.push(Arrival::Charter(Box::new(charter.clone())));
+
     let mut first = None;
     for order in permutations(all.len()) {
         let mut fixture = ProjectorFixture {
@@ -260,17 +267,12 @@ fn retraction_is_independent_of_arrival_order() {
                 fixture.finish();
             }
         }
+
         let seen = fixture.visible_state();
         let expected = first.get_or_insert_with(|| seen.clone());
         assert_eq!(seen, *expected, "{order:?}");
-        assert_eq!(
-            (
-                fixture.alert(record).title.as_str(),
-                fixture.alert(record).responses.len()
-            ),
-            ("t", 1),
-            "{order:?}"
-        );
+        assert_eq!(fixture.alert(record).title.as_str(), "t", "{order:?}");
+        assert_eq!(fixture.alert(record).responses.len(), 1, "{order:?}");
         assert_eq!(
             fixture.view(record_id(member(LT), &create(7))),
             None,
@@ -291,16 +293,19 @@ fn large_retraction_survives_restarts_between_chunks() {
     let mut fixture = ProjectorFixture::new();
     let kept = fixture.entry(LT, &[by_lt(Change::Create(create(1)))]);
     fixture.ingest(vec![kept.clone()]);
+
     let before = fixture.visible_state();
     let past: Vec<_> = (2..30)
         .map(|n| fixture.entry(LT, &[by_lt(Change::Create(create(n)))]))
         .collect();
     fixture.ingest(past);
+
     let charter = revoking_charter(LT, Some(&kept));
     fixture.commit_chunk(&Batch {
         charter: Some(charter.encode()),
         ..Batch::default()
     });
+
     let mut chunks = 0;
     while fixture.projector.has_work() {
         fixture.commit_chunk(&Batch::default());
@@ -309,6 +314,7 @@ fn large_retraction_survives_restarts_between_chunks() {
     }
     assert!(chunks > 5, "{chunks}");
     assert_eq!(fixture.visible_state(), before);
+
     let emitted = fixture.stream();
     let retracted = emitted
         .iter()
@@ -333,9 +339,12 @@ fn lower_end_retracts_more_changes() {
     fixture.ingest(entries.clone());
     let second = revoking_charter(LT, Some(&entries[2]));
     assert_eq!(fixture.ingest_charter(&second).len(), 1);
+
     let mut third = second.current().clone();
-    (third.epoch, third.previous) = (2, second.hash());
+    third.epoch = 2;
+    third.previous = second.hash();
     third.revocations[0].cut.logs.clear();
+
     let mut charter = second.clone();
     charter
         .extend(sign_by_both(third))
@@ -362,9 +371,12 @@ fn valid_create_in_another_log_restores_record() {
     let record = record_id(member(UA), &named);
     let past = fixture.entry(UA, &[Change::Create(named.clone())]);
     fixture.ingest(vec![past]);
+
     let charter = revoking_charter(UA, None);
     assert_eq!(fixture.ingest_charter(&charter).len(), 1);
-    assert_eq!((fixture.view(record), fixture.visible_state().1), (None, 0));
+    assert_eq!(fixture.view(record), None);
+    assert_eq!(fixture.visible_state().1, 0);
+
     let batch = batch_from_another_node(named);
     assert_eq!(
         kinds(&fixture.commit_chunk(&batch)),
@@ -387,11 +399,17 @@ fn retraction_of_one_record_spans_commits() {
     fixture.ingest(vec![created, first.clone()]);
     let before = fixture.visible_state();
     fixture.ingest_forged_responses(record, 3);
+
     let emitted = fixture.ingest_charter(&revoking_charter(LT, Some(&first)));
     let changes: BTreeSet<ChangeId> = emitted.iter().map(|event| event.change).collect();
     assert_eq!(
-        (emitted.len(), changes.len()),
-        (3 * RETRACTED_MAX, 3 * RETRACTED_MAX),
+        emitted.len(),
+        3 * RETRACTED_MAX,
+        "each change must be retracted once"
+    );
+    assert_eq!(
+        changes.len(),
+        3 * RETRACTED_MAX,
         "each change must be retracted once"
     );
     assert_eq!(fixture.visible_state(), before);
@@ -415,6 +433,7 @@ fn unreadable_record_is_retracted_after_repair() {
     let kept = fixture.entry(LT, &[response_edit(records[0], "in time")]);
     let ids = [id_of(&first), id_of(&second)];
     fixture.ingest(vec![first.clone(), second, kept.clone()]);
+
     let before = fixture.visible_state();
     let forged = [0, 1].map(|n| title_edit(records[n], vec![ids[n]], "a lie"));
     let forged = fixture.entry(LT, &forged);
@@ -427,16 +446,12 @@ fn unreadable_record_is_retracted_after_repair() {
         "the readable record must be retracted"
     );
     assert_ne!(fixture.visible_state().0, before.0);
+
     let repaired = BTreeSet::from([first.hash()]);
     fixture.ingest_with_repairs(vec![first], repaired);
     fixture.finish();
-    assert_eq!(
-        (
-            fixture.visible_state(),
-            fixture.alert(records[0]).title.as_str()
-        ),
-        (before, "t")
-    );
+    assert_eq!(fixture.visible_state(), before);
+    assert_eq!(fixture.alert(records[0]).title.as_str(), "t");
 }
 
 /// A subscriber whose filter matched a change also receives its retraction.
@@ -450,6 +465,7 @@ fn retraction_matches_filters_of_original_event() {
     let record = record_id(member(UA), &shared);
     let created = fixture.entry(UA, &[Change::Create(shared)]);
     let kept = fixture.entry(LT, &[response_edit(record, "in time")]);
+
     let raised = edit(
         record,
         SectionId::Core,
@@ -458,6 +474,7 @@ fn retraction_matches_filters_of_original_event() {
     );
     let raised = fixture.entry(LT, &[raised]);
     fixture.ingest(vec![created, kept.clone(), raised]);
+
     let emitted = fixture
         .stream()
         .pop()
@@ -465,6 +482,7 @@ fn retraction_matches_filters_of_original_event() {
         .summary
         .expect("record should be visible")
         .severity;
+
     let before = fixture.alert(record).severity;
     let retraction = fixture
         .ingest_charter(&revoking_charter(LT, Some(&kept)))
@@ -486,11 +504,12 @@ fn retraction_matches_filters_of_original_event() {
         fixture.alert(record).severity,
         "the retraction must revert the severity"
     );
+
     let read = fixture.stream().pop().expect("stream should not be empty");
-    assert_eq!(
-        (read.summary, read.earlier, read.view),
-        (retraction.summary, retraction.earlier, retraction.view)
-    );
+    assert_eq!(read.summary, retraction.summary);
+    assert_eq!(read.earlier, retraction.earlier);
+    assert_eq!(read.view, retraction.view);
+
     let listed = Listing::load(&fixture.projector.views)
         .expect("store should be readable")
         .oldest_first(None)
@@ -514,9 +533,11 @@ fn retraction_updates_digest_when_document_is_corrupt() {
     let mine = fixture.entry(LT, &[by_lt(Change::Create(create(2)))]);
     let edited = fixture.entry(UA, &[response_from_ua(record_id(member(LT), &create(2)))]);
     fixture.ingest(vec![created, first.clone()]);
+
     let before = fixture.visible_state();
     let revoked = fixture.entry(LT, &[response_edit(record, "a lie")]);
     fixture.ingest(vec![mine, edited.clone(), revoked]);
+
     for record in [record, record_id(member(LT), &create(2))] {
         let documents = vec![(record, b"short".to_vec())];
         fixture
@@ -527,16 +548,15 @@ fn retraction_updates_digest_when_document_is_corrupt() {
             })
             .expect("commit should succeed");
     }
+
     fixture.ingest_charter(&revoking_charter(LT, Some(&first)));
     let mut other = ProjectorFixture {
         heads: fixture.heads.clone(),
         ..ProjectorFixture::new()
     };
     other.ingest(vec![edited]);
-    assert_eq!(
-        (fixture.visible_state().0, fixture.visible_state().1),
-        (before.0, before.1)
-    );
+    assert_eq!(fixture.visible_state().0, before.0);
+    assert_eq!(fixture.visible_state().1, before.1);
     assert_eq!(other.visible_state().1, 0);
 }
 
@@ -555,14 +575,17 @@ fn retraction_is_not_recorded_before_charter_is_durable() {
     let mut fixture = ProjectorFixture::new();
     let kept = fixture.entry(LT, &[by_lt(Change::Create(create(1)))]);
     fixture.ingest(vec![kept.clone()]);
+
     let before = fixture.visible_state();
     let past = fixture.entry(LT, &[by_lt(Change::Create(create(2)))]);
     fixture.ingest(vec![past]);
+
     let charter = revoking_charter(LT, Some(&kept));
     let batch = Batch {
         charter: Some(charter.encode()),
         ..Batch::default()
     };
+
     // The charter's batch is never committed, and another batch is written before the retry.
     drop(
         fixture
@@ -580,6 +603,7 @@ fn retraction_is_not_recorded_before_charter_is_durable() {
         !fixture.projector.has_work(),
         "no work must be reported until the charter is durable"
     );
+
     fixture.commit_chunk(&Batch::default());
     fixture.restart(&charter_without_revocations());
     assert_ne!(fixture.visible_state(), before);
@@ -595,6 +619,7 @@ fn fully_unreadable_record_does_not_block_commits() {
     let record = record_id(member(UA), &create(1));
     fixture.ingest(vec![created]);
     fixture.corrupt_first_ua_entry();
+
     let edited = fixture.entry(UA, &[title_edit(record, Vec::new(), "a lie")]);
     fixture.ingest(vec![edited]);
     fixture.ingest_charter(&revoking_charter(UA, None));
@@ -604,6 +629,7 @@ fn fully_unreadable_record_does_not_block_commits() {
         [EventType::AlertCreated],
         "other changes must be applied"
     );
+
     fixture.restart(&revoking_charter(UA, None));
     fixture.finish();
 }

@@ -4,10 +4,12 @@ use super::*;
 
 #[test]
 fn panic_in_stray_quarantines_only_the_stray_and_survives_restart() {
-    let (mut fixture, mut twin) = (ProjectorFixture::new(), ProjectorFixture::new());
+    let mut fixture = ProjectorFixture::new();
+    let mut twin = ProjectorFixture::new();
     let first = fixture.entry(UA, &[Change::Create(create(1))]);
     twin.heads = fixture.heads.clone();
     fixture.ingest(vec![first]);
+
     let harmless = fixture.entry(UA, &[Change::Create(create(2))]);
     let poison = Create {
         ops: vec![text("title", "panic in the projector, please")],
@@ -26,13 +28,10 @@ fn panic_in_stray_quarantines_only_the_stray_and_survives_restart() {
             .map(|event| event.record),
     );
     assert_eq!(created, [record_id(member(UA), &create(2))]);
-    let (snapshot, origins) = (
-        fixture.store.reader().snapshot().expect("readable"),
-        &fixture.projector.views.origins,
-    );
+
+    let snapshot = fixture.store.reader().snapshot().expect("readable");
+    let origins = &fixture.projector.views.origins;
     let reloaded = Quarantine::load(&snapshot, origins).expect("readable");
-    assert_eq!(
-        (reloaded.newest().len(), reloaded.newest()),
-        (1, fixture.projector.quarantine.newest())
-    );
+    assert_eq!(reloaded.newest().len(), 1);
+    assert_eq!(reloaded.newest(), fixture.projector.quarantine.newest());
 }
