@@ -92,14 +92,15 @@ impl Audience {
     ) -> Result<Option<Audience>, DraftError> {
         let Some(codes) = codes else { return Ok(None) };
         let members: Option<Vec<MemberCode>> = codes.iter().map(|code| code.parse().ok()).collect();
-        let audience = members.and_then(|members| Audience::try_from(members).ok());
-        let audience = audience.ok_or_else(|| {
-            DraftError::new(
-                FIELD,
-                "is not a valid list of member codes",
-                AUDIENCE_REMEDY,
-            )
-        })?;
+        let audience = members
+            .and_then(|members| Audience::try_from(members).ok())
+            .ok_or_else(|| {
+                DraftError::new(
+                    FIELD,
+                    "is not a valid list of member codes",
+                    AUDIENCE_REMEDY,
+                )
+            })?;
 
         match writers.iter().find(|writer| !audience.contains(**writer)) {
             Some(writer) => {

@@ -157,12 +157,11 @@ impl Charter {
             });
         }
 
-        let (revoked, terms) = Default::default();
         let mut charter = Charter {
             epochs: Vec::new(),
             own: Vec::new(),
-            revoked,
-            terms,
+            revoked: Default::default(),
+            terms: Default::default(),
             rekeys: Vec::new(),
         };
         charter.push(first);

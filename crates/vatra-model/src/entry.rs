@@ -569,10 +569,12 @@ impl CheckedEntry {
             compressed: CompressionCache::default(),
             ..self.clone()
         };
-        (0..)
-            .zip(&mut stripped.entry.changes)
-            .filter(|(index, _)| is_dropped(*index))
-            .for_each(|(_, slot)| slot.erase());
+        for (index, slot) in (0..).zip(&mut stripped.entry.changes) {
+            if is_dropped(index) {
+                slot.erase();
+            }
+        }
+
         stripped
     }
 

@@ -325,12 +325,12 @@ fn domain(text: &str) -> Option<String> {
 
 /// Parses an address, which may be in brackets, or a domain name.
 fn host(text: &str) -> Option<Observable> {
-    match text
+    let address = text
         .strip_prefix('[')
         .and_then(|text| text.strip_suffix(']'))
         .unwrap_or(text)
-        .parse::<IpAddr>()
-    {
+        .parse::<IpAddr>();
+    match address {
         Ok(address) => Some(Observable::Address(address.to_canonical())),
         Err(_) => domain(text).map(Observable::Domain),
     }

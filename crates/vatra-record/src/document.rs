@@ -147,7 +147,8 @@ fn at_time_zero() -> CommitOptions {
     CommitOptions::default().with_time(0)
 }
 
-fn to_key((field, writer): Slot<'_>) -> String {
+fn to_key(slot: Slot<'_>) -> String {
+    let (field, writer) = slot;
     format!("{}{SEPARATOR}{writer}", field.to_key())
 }
 

@@ -128,8 +128,8 @@ fn section_meta(section: &Section, cells: &[Cell<'_>]) -> SectionMeta {
 pub(crate) fn authored_at(hlc: Hlc, cells: &[Cell<'_>]) -> WallMs {
     let explicit = cells
         .iter()
-        .filter(|cell| cell.hlc == hlc && cell.field.element.is_none());
-    let explicit = explicit.filter(|cell| matches!(cell.field.name, ISSUED_AT | MODIFIED_AT));
+        .filter(|cell| cell.hlc == hlc && cell.field.element.is_none())
+        .filter(|cell| matches!(cell.field.name, ISSUED_AT | MODIFIED_AT));
     explicit
         .filter_map(|cell| wall_time(cell.value))
         .max()

@@ -374,11 +374,11 @@ impl Record {
     pub fn members_near_limit(&self) -> BTreeMap<MemberCode, u8> {
         let mut members = BTreeMap::new();
         for graph in self.sections.values().map(|section| &section.graph) {
-            for head in graph
+            let heads = graph
                 .member_heads()
                 .into_iter()
-                .map(|head| &graph.nodes[head])
-            {
+                .map(|head| &graph.nodes[head]);
+            for head in heads {
                 if head.usage.percent() >= SECTION_WARNING_PERCENT {
                     let percent: &mut u8 = members.entry(head.author).or_default();
                     *percent = u8::try_from(head.usage.percent())

@@ -176,9 +176,11 @@ impl Section {
         for op in &change.ops {
             match effect_of(schema, change.kind, op) {
                 Effect::Put(field, value) => {
-                    drop(assignments.insert(field.hash(), (field, Some(value))))
+                    assignments.insert(field.hash(), (field, Some(value)));
                 }
-                Effect::Delete(field) => drop(assignments.insert(field.hash(), (field, None))),
+                Effect::Delete(field) => {
+                    assignments.insert(field.hash(), (field, None));
+                }
                 Effect::Ignored => {}
                 Effect::Newer => is_newer = true,
             }

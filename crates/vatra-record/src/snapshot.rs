@@ -312,24 +312,8 @@ fn read_node(r: &mut Reader<'_>, graph: &Graph) -> Result<Node, LoadError> {
     let id = ChangeId(r.array()?);
     let hlc = Hlc(r.u64()?);
     let source = Source::from_number(r.u8()?.into());
-    let status = match r.u8()? {
-        UNSET => None,
-        number => Some(
-            *AlertStatus::ALL
-                .get(usize::from(number))
-                .ok_or(corrupt("invalid status"))?,
-        ),
-    };
-
-    let label = match r.u8()? {
-        UNSET => None,
-        number => Some(
-            *Tlp::ALL
-                .get(usize::from(number))
-                .ok_or(corrupt("invalid label"))?,
-        ),
-    };
-
+    let status = read_variant(r, AlertStatus::ALL, "invalid status")?;
+    let label = read_variant(r, Tlp::ALL, "invalid label")?;
     let usage = Usage {
         bytes: r.count()?,
         history: r.count()?,
@@ -357,9 +341,14 @@ fn read_node(r: &mut Reader<'_>, graph: &Graph) -> Result<Node, LoadError> {
         })
     })?;
 
-    let quarantine = is_full
-        .then_some(QuarantineReason::SectionFull)
-        .or(is_underivable.then_some(QuarantineReason::Underivable));
+    let quarantine = if is_full {
+        Some(QuarantineReason::SectionFull)
+    } else if is_underivable {
+        Some(QuarantineReason::Underivable)
+    } else {
+        None
+    };
+
     let depth = graph.depth_after(&deps);
     Ok(Node {
         id,
@@ -380,6 +369,21 @@ fn read_node(r: &mut Reader<'_>, graph: &Graph) -> Result<Node, LoadError> {
         label,
         quarantine,
     })
+}
+
+/// Reads an optional enum value that is stored as its index in `variants`.
+fn read_variant<T: Copy>(
+    r: &mut Reader<'_>,
+    variants: &[T],
+    problem: &'static str,
+) -> Result<Option<T>, LoadError> {
+    let number = r.u8()?;
+    if number == UNSET {
+        return Ok(None);
+    }
+
+    let variant = variants.get(usize::from(number)).ok_or(corrupt(problem))?;
+    Ok(Some(*variant))
 }
 
 /// Writes a buffered change as an encoded edit. Creates have no dependencies and are never buffered.

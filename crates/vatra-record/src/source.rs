@@ -61,12 +61,9 @@ impl Record {
         }
 
         let mut before: BTreeMap<KeyHash, Option<u64>> = BTreeMap::new();
-        before.extend(
-            imports
-                .iter()
-                .flat_map(|node| &node.writes)
-                .map(|write| (write.key, write.digest)),
-        );
+        for write in imports.iter().flat_map(|node| &node.writes) {
+            before.insert(write.key, write.digest);
+        }
 
         let now = state(schema, now);
         let owned = core.document.cells();
@@ -76,10 +73,10 @@ impl Record {
             .map(|group| (group[0].field, group))
             .collect();
         let fields: BTreeSet<FieldKey<'_>> = local.keys().chain(now.keys()).copied().collect();
-        for field in fields
+        let controlled = fields
             .into_iter()
-            .filter(|field| is_source_controlled(schema, field))
-        {
+            .filter(|field| is_source_controlled(schema, field));
+        for field in controlled {
             let values = local.get(&field).copied().unwrap_or_default();
             let value = now.get(&field).copied();
             let old = match values {

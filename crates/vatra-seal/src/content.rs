@@ -214,10 +214,11 @@ impl ContentKey {
             .iter()
             .zip(repeat(0))
             .chain(repeat(&decoy).zip(0..=u8::MAX));
-        let wraps = recipients
+        let wraps: BTreeSet<Vec<u8>> = recipients
             .take(self.readers.wrap_count())
-            .map(|(key, copy)| self.wrap(key, copy));
-        let wraps: BTreeSet<Vec<u8>> = wraps.collect::<Option<_>>()?;
+            .map(|(key, copy)| self.wrap(key, copy))
+            .collect::<Option<_>>()?;
+
         let head = self.changes.seal(&self.readers.encode_head());
         Some(KeyAnnouncement {
             wraps: [SUITE]

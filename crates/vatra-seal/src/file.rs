@@ -111,9 +111,8 @@ impl<R: Read> SealedReader<R> {
         let head = read_up_to(&mut source, SEALED_MAGIC.len() + 1 + ENC_BYTES)?;
         let enc = head
             .strip_prefix(&SEALED_MAGIC)
-            .and_then(|rest| rest.strip_prefix(&[VERSION]));
-        let enc =
-            enc.ok_or_else(|| invalid("the file is not a sealed file of a supported version"))?;
+            .and_then(|rest| rest.strip_prefix(&[VERSION]))
+            .ok_or_else(|| invalid("the file is not a sealed file of a supported version"))?;
         let contexts = keys.receivers(enc, &info(founding)).collect();
         let ahead = read_up_to(&mut source, CHUNK_BYTES)?;
         let mut reader = SealedReader {
@@ -134,17 +133,17 @@ impl<R: Read> SealedReader<R> {
                 .open(&self.ahead, &[u8::from(next.is_empty())])
                 .ok()?;
             let (length, rest) = plain.split_first_chunk()?;
-            Some((
-                rest.get(..usize::try_from(u32::from_le_bytes(*length)).ok()?)?
-                    .to_vec(),
-                context,
-            ))
+            let length = usize::try_from(u32::from_le_bytes(*length)).ok()?;
+            Some((rest.get(..length)?.to_vec(), context))
         };
 
         let opened = self.contexts.drain(..).find_map(open);
         let (data, context) = opened
             .ok_or_else(|| invalid("the file is sealed for another key, corrupt or truncated"))?;
-        (self.contexts, self.ahead, self.opened) = (vec![context], next, io::Cursor::new(data));
+
+        self.contexts = vec![context];
+        self.ahead = next;
+        self.opened = io::Cursor::new(data);
         Ok(())
     }
 }

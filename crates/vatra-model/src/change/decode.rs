@@ -83,9 +83,9 @@ impl RawChange {
             KEY_OPS => self.ops = Some(read_ops(d)?),
             KEY_RECORD => self.record = Some(RecordId(cbor::fixed(d, "record")?)),
             KEY_SECTION => {
-                let member = cbor::text(d, "section", 8)?.parse();
-                let member =
-                    member.map_err(|_: ParseIdError| ChangeError::Malformed { what: "section" })?;
+                let member = cbor::text(d, "section", 8)?
+                    .parse()
+                    .map_err(|_: ParseIdError| ChangeError::Malformed { what: "section" })?;
                 self.section = Some(SectionId::Response(member));
             }
             KEY_DEPS => self.deps = Some(read_deps(d)?),

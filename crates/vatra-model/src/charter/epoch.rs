@@ -129,65 +129,13 @@ impl CharterEpoch {
             })
         };
 
-        let is_valid_name = |name: &str| {
-            !name.is_empty()
-                && name.len() <= CHARTER_NAME_BYTES_MAX
-                && !name.chars().any(char::is_control)
-        };
         if !is_valid_name(&self.federation) {
             return rule(format!(
                 "the federation name must be 1 to {CHARTER_NAME_BYTES_MAX} bytes of printable text"
             ));
         }
 
-        if self.members.is_empty() || self.members.len() > MEMBERS_MAX {
-            return rule(format!(
-                "the epoch has {} members, but must have 1 to {MEMBERS_MAX}",
-                self.members.len()
-            ));
-        }
-
-        if !self.members.is_sorted_by(|a, b| a.code < b.code) {
-            return rule("members must be sorted by code and free of duplicates".into());
-        }
-
-        for (index, member) in self.members.iter().enumerate() {
-            if !is_valid_name(&member.name) {
-                return rule(format!(
-                    "the name of {} must be 1 to {CHARTER_NAME_BYTES_MAX} bytes of printable text",
-                    member.code
-                ));
-            }
-
-            if Public::new(&member.root.0).is_err() {
-                return rule(format!(
-                    "the root key of {} is not a valid Ed25519 key",
-                    member.code
-                ));
-            }
-
-            if self.members[..index]
-                .iter()
-                .any(|other| other.root == member.root)
-            {
-                return rule(format!(
-                    "the root key of {} is also used by another member",
-                    member.code
-                ));
-            }
-
-            let long = member.addresses.iter().any(|address| address.len() > 256);
-            if member.addresses.len() > MEMBER_ADDRESSES_MAX || long {
-                return rule(format!(
-                    "{} may have at most {MEMBER_ADDRESSES_MAX} addresses of up to 256 bytes each",
-                    member.code
-                ));
-            }
-        }
-
-        if self.full_members().next().is_none() {
-            return rule("the epoch must have at least one full member".into());
-        }
+        self.check_members().or_else(rule)?;
         if !self.revocations.is_sorted_by(|a, b| a.scope() < b.scope()) {
             return rule(
                 "revocations must be sorted by key and member, and free of duplicates".into(),
@@ -258,6 +206,59 @@ impl CharterEpoch {
             }
         }
 
+        Ok(())
+    }
+
+    /// Checks the number and order of the members, and the name, root key and addresses of each.
+    fn check_members(&self) -> Result<(), String> {
+        if self.members.is_empty() || self.members.len() > MEMBERS_MAX {
+            return Err(format!(
+                "the epoch has {} members, but must have 1 to {MEMBERS_MAX}",
+                self.members.len()
+            ));
+        }
+
+        if !self.members.is_sorted_by(|a, b| a.code < b.code) {
+            return Err("members must be sorted by code and free of duplicates".into());
+        }
+
+        for (index, member) in self.members.iter().enumerate() {
+            if !is_valid_name(&member.name) {
+                return Err(format!(
+                    "the name of {} must be 1 to {CHARTER_NAME_BYTES_MAX} bytes of printable text",
+                    member.code
+                ));
+            }
+
+            if Public::new(&member.root.0).is_err() {
+                return Err(format!(
+                    "the root key of {} is not a valid Ed25519 key",
+                    member.code
+                ));
+            }
+
+            if self.members[..index]
+                .iter()
+                .any(|other| other.root == member.root)
+            {
+                return Err(format!(
+                    "the root key of {} is also used by another member",
+                    member.code
+                ));
+            }
+
+            let long = member.addresses.iter().any(|address| address.len() > 256);
+            if member.addresses.len() > MEMBER_ADDRESSES_MAX || long {
+                return Err(format!(
+                    "{} may have at most {MEMBER_ADDRESSES_MAX} addresses of up to 256 bytes each",
+                    member.code
+                ));
+            }
+        }
+
+        if self.full_members().next().is_none() {
+            return Err("the epoch must have at least one full member".into());
+        }
         Ok(())
     }
 
@@ -728,4 +729,8 @@ impl SignedEpoch {
             signatures,
         })
     }
+}
+
+fn is_valid_name(name: &str) -> bool {
+    !name.is_empty() && name.len() <= CHARTER_NAME_BYTES_MAX && !name.chars().any(char::is_control)
 }

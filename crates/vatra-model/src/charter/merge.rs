@@ -52,11 +52,13 @@ impl Charter {
             .next()
             .ok_or(CharterError::Malformed { what: "no epoch" })?;
         let mut charter = Charter::from_first_epoch(SignedEpoch::decode(first)?)?;
-        epochs.try_for_each(|next| charter.extend(SignedEpoch::decode(next)?))?;
+
+        for next in epochs {
+            charter.extend(SignedEpoch::decode(next)?)?;
+        }
         for rekey in parts.rekeys {
             charter.add_rekey(rekey)?;
         }
-
         for own in parts.own {
             charter.revoke(own)?;
         }
@@ -134,10 +136,9 @@ impl Charter {
             Some(epoch) => return Ok((self.clone(), Some(epoch))),
         };
         let known = charter.epochs.len();
-        theirs
-            .iter()
-            .skip(known)
-            .try_for_each(|next| charter.extend(SignedEpoch::decode(next)?))?;
+        for next in theirs.iter().skip(known) {
+            charter.extend(SignedEpoch::decode(next)?)?;
+        }
 
         if differing.is_some() {
             // The voters of our newest epoch must have signed the successor of the rival epoch. A founder may be the
@@ -160,12 +161,14 @@ impl Charter {
     /// Returns the charter's epochs without the newest one.
     fn without_newest(&self) -> Result<Charter, CharterError> {
         let mut epochs = self.epochs[..self.epochs.len() - 1].iter().cloned();
-        let mut charter = Charter::from_first_epoch(
-            epochs
-                .next()
-                .ok_or(CharterError::Malformed { what: "no epoch" })?,
-        )?;
-        epochs.try_for_each(|epoch| charter.extend(epoch))?;
+        let first = epochs
+            .next()
+            .ok_or(CharterError::Malformed { what: "no epoch" })?;
+
+        let mut charter = Charter::from_first_epoch(first)?;
+        for epoch in epochs {
+            charter.extend(epoch)?;
+        }
         Ok(charter)
     }
 
@@ -200,11 +203,9 @@ fn split(bytes: &[u8]) -> Result<RawCharter<'_>, CharterError> {
         own: Vec::new(),
         rekeys: Vec::new(),
     };
-    for _ in 0..cbor::array(
-        &mut d,
-        "epochs",
-        CHARTER_EPOCHS_MAX + MEMBERS_MAX * (OWN_REVOCATIONS_MAX + REKEYS_MAX),
-    )? {
+
+    let items_max = CHARTER_EPOCHS_MAX + MEMBERS_MAX * (OWN_REVOCATIONS_MAX + REKEYS_MAX);
+    for _ in 0..cbor::array(&mut d, "epochs", items_max)? {
         match d.datatype() {
             Ok(Type::Bytes) if parts.own.is_empty() && parts.rekeys.is_empty() => {
                 parts.epochs.push(

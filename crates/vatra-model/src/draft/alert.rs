@@ -415,14 +415,11 @@ impl AlertDraft {
         ops.text("lang", self.lang);
 
         for (lang, translation) in self.translations {
-            ops.element(
-                "translations",
-                lang,
-                &Translation {
-                    outdated: false,
-                    ..translation
-                },
-            );
+            let translation = Translation {
+                outdated: false,
+                ..translation
+            };
+            ops.element("translations", lang, &translation);
         }
 
         ops.enum_value("urgency", self.urgency.map(Urgency::as_str));
@@ -459,18 +456,15 @@ impl AlertDraft {
             .external_id
             .map_or(IdSource::Nonce(nonce), IdSource::External);
         let source = id_source.source();
-        let ops = ops.into_all();
-        split_create(
-            owner,
-            Create {
-                kind: RecordKind::Alert,
-                writers,
-                id_source,
-                ops,
-                source,
-                audience,
-            },
-        )
+        let create = Create {
+            kind: RecordKind::Alert,
+            writers,
+            id_source,
+            ops: ops.into_all(),
+            source,
+            audience,
+        };
+        split_create(owner, create)
     }
 }
 

@@ -341,13 +341,9 @@ impl AlertPatch {
 
         let mut ops = Ops::default();
         ops.patched("title", self.title, Value::Text);
-        ops.patched("severity", self.severity.clone(), |value| {
-            Value::Text(value.to_string())
-        });
-        ops.patched("tlp", self.tlp, |value| Value::Text(value.to_string()));
-        ops.patched("status", self.status, |value| {
-            Value::Text(value.to_string())
-        });
+        ops.patched("severity", self.severity.clone(), enum_value);
+        ops.patched("tlp", self.tlp, enum_value);
+        ops.patched("status", self.status, enum_value);
 
         // When a person raises the severity of an imported alert, it must reach the desks like any other.
         let is_escalated = view.class == Class::Bulk
@@ -360,7 +356,8 @@ impl AlertPatch {
         } else {
             self.class
         };
-        ops.patched("class", class, |value| Value::Text(value.to_string()));
+        ops.patched("class", class, enum_value);
+
         ops.patched("body", self.body, Value::Text);
         ops.patched("instruction", self.instruction, Value::Text);
         ops.patched("lang", self.lang, Value::Text);
@@ -375,12 +372,8 @@ impl AlertPatch {
         }
 
         ops.check_resize("translations", view.translations.keys().cloned())?;
-        ops.patched("urgency", self.urgency, |value| {
-            Value::Text(value.to_string())
-        });
-        ops.patched("certainty", self.certainty, |value| {
-            Value::Text(value.to_string())
-        });
+        ops.patched("urgency", self.urgency, enum_value);
+        ops.patched("certainty", self.certainty, enum_value);
         ops.patched("confidence", self.confidence, Value::Int);
         ops.patched("effective", self.effective, time_value);
         ops.patched("onset", self.onset, time_value);
@@ -434,4 +427,8 @@ fn texts_of<T: ToString>(patch: &SetPatch<T>) -> SetPatch<String> {
             remove: remove.clone(),
         },
     }
+}
+
+fn enum_value(value: impl ToString) -> Value {
+    Value::Text(value.to_string())
 }

@@ -116,10 +116,10 @@ fn describe_problem(message: &str, bounds: &str) -> String {
         return "must be an object, not an array".to_owned();
     }
 
-    match ["invalid type: ", "invalid value: "]
+    let description = ["invalid type: ", "invalid value: "]
         .iter()
-        .find_map(|prefix| found.strip_prefix(prefix))
-    {
+        .find_map(|prefix| found.strip_prefix(prefix));
+    match description {
         Some(found) if !expected.is_empty() => {
             format!(
                 "must be {}{bounds}, not {}",

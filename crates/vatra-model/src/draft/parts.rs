@@ -292,27 +292,17 @@ pub(super) fn patch_indicators(
     let referenced = alert.active_parts();
     let mut shards = vec![Shard::new(None, &alert.indicators)];
     for part in &referenced {
-        let found = stored.iter().find(|stored| stored.view.id == part.id);
-        let is_writable = part.owner == member || part.owner == alert.owner;
-        let shard = found.map(|stored| Shard::new(Some((*part, stored)), &stored.view.indicators));
-        shards.extend(shard.map(|shard| Shard {
-            is_writable,
-            ..shard
-        }));
+        let Some(found) = stored.iter().find(|stored| stored.view.id == part.id) else {
+            continue;
+        };
+        shards.push(Shard {
+            is_writable: part.owner == member || part.owner == alert.owner,
+            ..Shard::new(Some((*part, found)), &found.view.indicators)
+        });
     }
 
     if let SetPatch::Exactly(all) = patch {
-        let is_stored = |item: &Indicator| {
-            shards
-                .iter()
-                .any(|shard| shard.indicators.get(&*item.iid) == Some(&item))
-        };
-        let check_new = |item: &Indicator| {
-            item.clone()
-                .normalize()
-                .or_else(|error| is_stored(item).then_some(()).ok_or(error))
-        };
-        check::each_up_to(INDICATORS, all, INDICATORS_TOTAL_MAX, check_new)?;
+        check_replacement(&shards, all)?;
     }
 
     let mut counts = alert.parts.clone();
@@ -321,11 +311,10 @@ pub(super) fn patch_indicators(
         check_missing(alert, &shards, patch)?;
         if matches!(patch, SetPatch::Exactly(_)) {
             // The patch replaces the whole list, so retire the parts that have not arrived.
-            for part in referenced
-                .iter()
-                .filter(|part| stored.iter().all(|stored| stored.view.id != part.id))
-            {
-                retire(&mut counts, &mut touched, part);
+            for part in &referenced {
+                if stored.iter().all(|stored| stored.view.id != part.id) {
+                    retire(&mut counts, &mut touched, part);
+                }
             }
         }
     }
@@ -352,10 +341,11 @@ pub(super) fn patch_indicators(
     check::count(INDICATORS, total + rest.len(), INDICATORS_TOTAL_MAX)?;
 
     let mut changes = Vec::new();
-    for shard in shards
-        .into_iter()
-        .filter(|shard| !shard.is_retired && !shard.ops.is_empty())
-    {
+    for shard in shards {
+        if shard.is_retired || shard.ops.is_empty() {
+            continue;
+        }
+
         let count = count_of(shard.indicators.len());
         let Some((part, stored)) = shard.part else {
             core.extend(shard.ops);
@@ -370,25 +360,7 @@ pub(super) fn patch_indicators(
         }
 
         touched.insert(part.owner);
-        let deps: Vec<_> = stored
-            .view
-            .version
-            .iter()
-            .copied()
-            .take(CHANGE_DEPS_MAX)
-            .collect();
-        let edit = |ops| {
-            Change::Edit(Edit {
-                record: part.id,
-                section: SectionId::Core,
-                deps: deps.clone(),
-                ops,
-                source: Source::Person,
-                seen: Seen::default(),
-                audience: alert.audience.clone(),
-            })
-        };
-        changes.extend(split_batches(shard.ops, OPS_MAX).into_iter().map(edit));
+        changes.extend(edits_of_part(alert, part.id, stored, shard.ops));
     }
 
     if !rest.is_empty() {
@@ -410,6 +382,49 @@ pub(super) fn patch_indicators(
         .filter_map(|owner| Some(part_counts_op(*owner, counts.get(owner)?)));
     core.splice(0..0, names);
     Ok(changes)
+}
+
+/// Checks a list that replaces all indicators. An indicator that is already stored unchanged is always accepted.
+fn check_replacement(shards: &[Shard<'_>], all: &[Indicator]) -> Result<(), DraftError> {
+    let is_stored = |item: &Indicator| {
+        shards
+            .iter()
+            .any(|shard| shard.indicators.get(&*item.iid) == Some(&item))
+    };
+    let check_new = |item: &Indicator| match item.clone().normalize() {
+        Err(_) if is_stored(item) => Ok(()),
+        result => result,
+    };
+    check::each_up_to(INDICATORS, all, INDICATORS_TOTAL_MAX, check_new)?;
+    Ok(())
+}
+
+/// Returns the edits that apply `ops` to the part `id` of `alert`.
+fn edits_of_part(
+    alert: &AlertView,
+    id: RecordId,
+    stored: &StoredPart,
+    ops: Vec<Op>,
+) -> impl Iterator<Item = Change> {
+    let deps: Vec<_> = stored
+        .view
+        .version
+        .iter()
+        .copied()
+        .take(CHANGE_DEPS_MAX)
+        .collect();
+    let edit = move |ops| {
+        Change::Edit(Edit {
+            record: id,
+            section: SectionId::Core,
+            deps: deps.clone(),
+            ops,
+            source: Source::Person,
+            seen: Seen::default(),
+            audience: alert.audience.clone(),
+        })
+    };
+    split_batches(ops, OPS_MAX).into_iter().map(edit)
 }
 
 /// Retires a part by clearing its count, after which readers ignore it.

@@ -149,11 +149,11 @@ impl ResponseDraft {
     ) -> Result<Vec<Op>, DraftError> {
         let cleared = |topic: &str| alert.responses.get(&member)?.cleared.get(topic);
         let mut ops = Ops::default();
-        for (topic, value) in self
+        let changed = self
             .cleared
             .iter()
-            .filter(|(topic, value)| cleared(topic) != Some(value))
-        {
+            .filter(|(topic, value)| cleared(topic) != Some(value));
+        for (topic, value) in changed {
             ops.element("cleared", topic.clone(), value);
         }
 

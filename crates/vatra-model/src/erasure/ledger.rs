@@ -189,10 +189,10 @@ fn fits(
 /// Returns the combined effect of the statements that `is_included` selects.
 fn effect(statements: &Statements, is_included: impl Fn(&HeldStatement) -> bool) -> DroppedChanges {
     let mut dropped = DroppedChanges::default();
-    for (by, held) in statements
+    let active = statements
         .iter()
-        .filter(|(_, held)| !held.is_inactive && is_included(held))
-    {
+        .filter(|(_, held)| !held.is_inactive && is_included(held));
+    for (by, held) in active {
         match &*held.statement {
             Statement::Erase { changes, .. } => {
                 dropped
@@ -324,11 +324,7 @@ impl ErasureLedger {
     /// Returns whether the ledger changed, and the reason for each new statement that has no effect.
     pub fn apply_entry(
         &mut self,
-        Writer {
-            member,
-            key: signer,
-            term,
-        }: Writer,
+        writer: Writer,
         entry: &CheckedEntry,
         charter: &Charter,
     ) -> (bool, Vec<InvalidStatement>) {
@@ -336,6 +332,8 @@ impl ErasureLedger {
             return (false, Vec::new());
         }
 
+        let member = writer.member;
+        let signer = writer.key;
         let mut updated = None;
         let mut invalid = Vec::new();
         for (index, slot) in (0..).zip(&entry.entry().changes) {
@@ -358,12 +356,11 @@ impl ErasureLedger {
                 *reason = String::new();
             }
 
-            let statement = Arc::new(statement);
             let held = HeldStatement {
                 signer,
-                term,
+                term: writer.term,
                 entry: entry.hash(),
-                statement,
+                statement: Arc::new(statement),
                 is_due: false,
                 is_inactive: false,
             };
@@ -371,37 +368,35 @@ impl ErasureLedger {
             let statements: &mut Statements =
                 updated.get_or_insert_with(|| self.of(member).statements.clone());
             let size = weight(&held.statement);
-            let limit = || {
-                fits(statements, signer, false, size, 4)
-                    .then_some(())
-                    .ok_or(InvalidStatement::Limit)
-            };
-            let verdict = held.verdict(member, &by, charter).and_then(|()| limit());
+            let mut verdict = held.verdict(member, &by, charter);
+            if verdict.is_ok() && !fits(statements, signer, false, size, 4) {
+                verdict = Err(InvalidStatement::Limit);
+            }
 
             // An authorisation lapses with its root key, which is no sign of misbehaviour.
             let has_lapsed = verdict == Err(InvalidStatement::Unauthorised)
                 && super::was_deletion_authorised(charter, member, &held.statement);
-            invalid.extend(verdict.err().filter(|_| !has_lapsed));
+            if let Err(reason) = verdict
+                && !has_lapsed
+            {
+                invalid.push(reason);
+            }
 
             let is_final = matches!(
                 verdict,
                 Err(InvalidStatement::Malformed | InvalidStatement::NoRetention)
             );
             if verdict.is_ok() || (!is_final && fits(statements, signer, true, size, 4)) {
-                statements.insert(
-                    by,
-                    HeldStatement {
-                        is_inactive: verdict.is_err(),
-                        ..held
-                    },
-                );
+                let held = HeldStatement {
+                    is_inactive: verdict.is_err(),
+                    ..held
+                };
+                statements.insert(by, held);
             }
         }
 
-        (
-            updated.is_some_and(|statements| self.set(member, statements)),
-            invalid,
-        )
+        let has_changed = updated.is_some_and(|statements| self.set(member, statements));
+        (has_changed, invalid)
     }
 
     /// Checks all statements against `charter`, which can make them void or valid. Returns whether the ledger changed.

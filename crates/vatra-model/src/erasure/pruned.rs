@@ -69,8 +69,12 @@ impl Pruned {
                 .filter(|(_, end)| **end > from)
         {
             self.0.remove(&key);
-            self.0.extend((key.1 < from).then_some((key, from)));
-            self.0.extend((to < end).then_some(((log, to), end)));
+            if key.1 < from {
+                self.0.insert(key, from);
+            }
+            if to < end {
+                self.0.insert((log, to), end);
+            }
         }
     }
 
@@ -190,11 +194,11 @@ impl Pruned {
         let gone = self
             .ranges_from(log, from)
             .map(|(from, to)| (from.div_ceil(POINTS), to / POINTS));
-        for (begin, end) in gone
+        let gaps = gone
             .take_while(|(begin, _)| *begin < to)
             .filter(|(begin, end)| begin < end)
-            .chain([(to, to)])
-        {
+            .chain([(to, to)]);
+        for (begin, end) in gaps {
             if from < begin {
                 kept.push(SeqRange::new(from, begin));
             }

@@ -31,10 +31,10 @@ impl Shape {
     fn of(name: &str) -> Option<Shape> {
         let mut folded = [0; TYPE_BYTES_MAX];
         let mut length = 0;
-        for byte in name
+        let significant = name
             .bytes()
-            .filter(|byte| !matches!(byte, b' ' | b'-' | b'_'))
-        {
+            .filter(|byte| !matches!(byte, b' ' | b'-' | b'_'));
+        for byte in significant {
             *folded.get_mut(length)? = byte.to_ascii_lowercase();
             length += 1;
         }

@@ -44,25 +44,9 @@ pub(super) fn view(
         }
     }
 
-    if !view.translations.is_empty() {
-        let current = Translation::source_of(&view.title, view.body.as_deref());
-        for translation in view.translations.values_mut() {
-            translation.outdated = translation
-                .source
-                .as_ref()
-                .is_some_and(|source| *source != current);
-        }
-    }
-
+    mark_outdated_translations(&mut view);
     if view.exercise.is_some() {
-        let titles = view
-            .translations
-            .values_mut()
-            .map(|translation| &mut translation.title)
-            .chain([&mut view.title]);
-        for title in titles.filter(|title| !title.starts_with(TITLE_PREFIX)) {
-            title.insert_str(0, TITLE_PREFIX);
-        }
+        prefix_titles(&mut view);
     }
 
     let in_parts = view
@@ -84,13 +68,11 @@ pub(super) fn view(
             .iter()
             .map(as_text)
             .collect();
-        merger.record_conflict(
-            FieldKey {
-                name: "status",
-                element: None,
-            },
-            claims,
-        );
+        let field = FieldKey {
+            name: "status",
+            element: None,
+        };
+        merger.record_conflict(field, claims);
     }
 
     view.conflicts = merger.conflicts;
@@ -111,6 +93,33 @@ pub(super) fn view(
 
     view.version = header.core.section.heads;
     view
+}
+
+/// Marks the translations that were made from an earlier title or body.
+fn mark_outdated_translations(view: &mut AlertView) {
+    if view.translations.is_empty() {
+        return;
+    }
+
+    let current = Translation::source_of(&view.title, view.body.as_deref());
+    for translation in view.translations.values_mut() {
+        translation.outdated = translation
+            .source
+            .as_ref()
+            .is_some_and(|source| *source != current);
+    }
+}
+
+/// Prefixes the title of an exercise alert in every language.
+fn prefix_titles(view: &mut AlertView) {
+    let titles = view
+        .translations
+        .values_mut()
+        .map(|translation| &mut translation.title)
+        .chain([&mut view.title]);
+    for title in titles.filter(|title| !title.starts_with(TITLE_PREFIX)) {
+        title.insert_str(0, TITLE_PREFIX);
+    }
 }
 
 /// Returns the initial view. Required fields default to their least harmful value in case they are missing.

@@ -49,10 +49,9 @@ proptest! {
 
         remaining.push(last);
         let mut rebuilt = Record::new(joint_record());
-        order
-            .iter()
-            .filter_map(|index| remaining.get(*index))
-            .for_each(|signed| _ = rebuilt.apply(signed.authored()));
+        for signed in order.iter().filter_map(|index| remaining.get(*index)) {
+            _ = rebuilt.apply(signed.authored());
+        }
 
         let view = alert(&rebuilt);
         prop_assert_eq!(view.status, AlertStatus::Cancelled);

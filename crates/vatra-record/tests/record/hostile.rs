@@ -51,10 +51,9 @@ fn section_at_size_limit_can_still_be_cancelled_and_shrunk() {
 
     // A replica that receives the changes in reverse order reaches the same verdicts.
     let mut reversed = Record::new(joint_record());
-    changes
-        .iter()
-        .rev()
-        .for_each(|change| _ = reversed.apply(change.authored()));
+    for change in changes.iter().rev() {
+        _ = reversed.apply(change.authored());
+    }
     assert_eq!(reversed.applied_changes(), record.applied_changes());
 
     write(&mut record, "LT", 100, vec![set("body", &text)]);
