@@ -49,11 +49,11 @@ impl Replica {
         sources: &[EntrySource],
         effects: &mut Vec<Effect>,
     ) {
-        for (entry, _) in entries
+        let received = entries
             .iter()
             .zip(sources)
-            .filter(|(_, sources)| **sources != EntrySource::Local)
-        {
+            .filter(|(_, sources)| **sources != EntrySource::Local);
+        for (entry, _) in received {
             if let Some(state) = self.logs.get(&entry.header().log) {
                 self.fetch.rates.record(now.mono, state.member(), 1);
             }
@@ -67,11 +67,11 @@ impl Replica {
         }
         .broadcast(now, entries, sources, effects);
 
-        for header in entries
+        let flash_headers = entries
             .iter()
             .map(|entry| entry.header())
-            .filter(|header| header.class == Class::Flash)
-        {
+            .filter(|header| header.class == Class::Flash);
+        for header in flash_headers {
             if header.seq.0 >= self.logs.durable_height(&header.log) {
                 self.gossip.schedule.record_ahead(header.log, header.seq.0);
             }
@@ -97,11 +97,12 @@ impl Replica {
             return;
         };
 
-        let missing = self
+        let missing: Vec<LogId> = self
             .logs
             .iter()
-            .filter(|(log, state)| peer.heights.of(log) < state.durable().height);
-        let missing: Vec<LogId> = missing.map(|(log, _)| *log).collect();
+            .filter(|(log, state)| peer.heights.of(log) < state.durable().height)
+            .map(|(log, _)| *log)
+            .collect();
         let due = announcement_due(now, Class::Routine, peer);
         self.peers
             .announce(&missing, |other, _| (*other == key).then_some(due));

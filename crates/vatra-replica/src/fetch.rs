@@ -108,9 +108,9 @@ impl Fetch {
 
     /// Discards the record of which ranges were already served, so that they can be requested again.
     pub(crate) fn clear_responses(&mut self) {
-        self.states
-            .values_mut()
-            .for_each(FetchState::clear_responses);
+        for state in self.states.values_mut() {
+            state.clear_responses();
+        }
     }
 
     /// Returns the number of logs being fetched and the number of ranges tracked for them.

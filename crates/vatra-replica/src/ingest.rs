@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use vatra_model::certificate::SignedCertificate;
+use vatra_model::wire::Want;
 use vatra_model::{CheckedEntry, LogId, NodeKey};
 
 use crate::fetch::accepted_height;
@@ -16,6 +17,24 @@ use crate::writes::{EntrySource, Placement};
 /// Approximate size of an entry in a frame excluding its changes (signature and compacted header), in bytes.
 const ENTRY_OVERHEAD_BYTES: u64 = 100;
 
+/// The outcome of ingesting entries that arrived together.
+#[derive(Default)]
+struct Tally {
+    /// Number of entries that this node did not have.
+    new: u64,
+    /// Number of entries that count as delivered by the file or the request.
+    counted: u64,
+    /// The sequence number after the highest counted entry.
+    next: u64,
+}
+
+impl Tally {
+    fn count(&mut self, entry: &CheckedEntry) {
+        self.counted += 1;
+        self.next = self.next.max(entry.header().seq.0.saturating_add(1));
+    }
+}
+
 impl Replica {
     pub(crate) fn handle_entries(
         &mut self,
@@ -26,18 +45,16 @@ impl Replica {
         entries: Vec<Arc<CheckedEntry>>,
         effects: &mut Vec<Effect>,
     ) {
-        let reject = |reject| Effect::Event(Event::Rejected { peer, reject });
         let received = entries.len() as u64;
         let received_bytes = entries.iter().map(|entry| entry_bytes(entry)).sum();
         let (entries, pruned) = self.register_logs(peer, logs, entries, effects);
         if !self.writes.can_write() {
             // The entries cannot be stored now. They are requested again once writes succeed.
-            for (peer, entry) in peer
-                .iter()
-                .flat_map(|peer| entries.iter().map(move |entry| (*peer, entry)))
-            {
-                self.fetcher()
-                    .record_unsaved(peer, entry.header().log, entry.header().seq.0);
+            if let Some(peer) = peer {
+                for entry in &entries {
+                    self.fetcher()
+                        .record_unsaved(peer, entry.header().log, entry.header().seq.0);
+                }
             }
             return;
         }
@@ -53,23 +70,54 @@ impl Replica {
         let requested = peer
             .and_then(|peer| self.peers.get(&peer)?.requests.get(request?))
             .map(|requested| requested.want);
-        let mut counted = if peer.is_none() { pruned } else { 0 };
-        let mut new = 0;
-        let mut next = 0;
-
-        let is_requested = |entry: &CheckedEntry| {
-            let header = entry.header();
-            requested.is_some_and(|want| {
-                want.log == header.log && (want.from..want.to).contains(&header.seq.0)
-            })
-        };
         if let (Some(peer), Some(request)) = (peer, request)
-            && entries.iter().any(|entry| is_requested(entry))
+            && entries.iter().any(|entry| is_requested(requested, entry))
         {
             self.fetcher().record_delivery(now, &peer, request);
         }
 
-        for entry in &entries {
+        let tally = self.ingest_entries(now, &entries, source, requested, effects);
+
+        if let Some(peer) = peer {
+            for entry in &entries {
+                self.fetcher()
+                    .request_announcement(now, peer, entry.header(), effects);
+            }
+        }
+
+        match (peer, request) {
+            (None, _) => effects.push(Effect::Event(Event::FileImported {
+                new: tally.new,
+                duplicates: pruned + tally.counted - tally.new,
+            })),
+            (Some(peer), Some(request)) => {
+                if let Some(peer) = self.peers.get_mut(&peer) {
+                    peer.requests.record_progress(
+                        now.mono,
+                        request,
+                        tally.counted,
+                        tally.next,
+                        received,
+                        received_bytes,
+                    );
+                }
+            }
+            (Some(_), None) => {}
+        }
+    }
+
+    /// Ingests entries that arrived together. `requested` is the open request that they answer, if any.
+    fn ingest_entries(
+        &mut self,
+        now: Now,
+        entries: &[Arc<CheckedEntry>],
+        source: EntrySource,
+        requested: Option<Want>,
+        effects: &mut Vec<Effect>,
+    ) -> Tally {
+        let peer = source.peer();
+        let mut tally = Tally::default();
+        for entry in entries {
             let header = *entry.header();
             if let Some(state) = peer.and_then(|peer| self.peers.get_mut(&peer)) {
                 state.heights.record_entry(header.log, header.seq.0);
@@ -84,53 +132,25 @@ impl Replica {
                 // The entry is not stored and may have been dropped, so do not count it: the file must be imported
                 // again.
                 Ok(InsertOutcome::Deferred) if peer.is_none() => {}
-                Ok(accepted) => {
-                    new += u64::from(matches!(
-                        accepted,
-                        InsertOutcome::New | InsertOutcome::Stray
-                    ));
-                    if peer.is_none() || is_requested(entry) {
-                        counted += 1;
-                        next = next.max(header.seq.0.saturating_add(1));
+                Ok(outcome) => {
+                    if matches!(outcome, InsertOutcome::New | InsertOutcome::Stray) {
+                        tally.new += 1;
+                    }
+                    if peer.is_none() || is_requested(requested, entry) {
+                        tally.count(entry);
                     }
                 }
-                Err(rejection) => {
+                Err(reject) => {
                     // The peer did deliver the entry, so the request must not be repeated from the same point.
-                    if matches!(rejection, Reject::Quota(_)) && is_requested(entry) {
-                        counted += 1;
-                        next = next.max(header.seq.0.saturating_add(1));
+                    if matches!(reject, Reject::Quota(_)) && is_requested(requested, entry) {
+                        tally.count(entry);
                     }
-                    effects.push(reject(rejection));
+                    effects.push(Effect::Event(Event::Rejected { peer, reject }));
                 }
             }
         }
 
-        if let Some(peer) = peer {
-            for entry in entries.iter() {
-                self.fetcher()
-                    .request_announcement(now, peer, entry.header(), effects);
-            }
-        }
-
-        match (peer, request) {
-            (None, _) => effects.push(Effect::Event(Event::FileImported {
-                new,
-                duplicates: counted - new,
-            })),
-            (Some(peer), Some(request)) => {
-                if let Some(peer) = self.peers.get_mut(&peer) {
-                    peer.requests.record_progress(
-                        now.mono,
-                        request,
-                        counted,
-                        next,
-                        received,
-                        received_bytes,
-                    );
-                }
-            }
-            (Some(_), None) => {}
-        }
+        tally
     }
 
     /// Registers the logs that `entries` belong to, if they are new.
@@ -167,10 +187,11 @@ impl Replica {
         let mut may_write_nothing = BTreeSet::new();
 
         // Descriptors are unsigned and any node can forge them, so register only logs that come with a signed entry.
-        for log in logs
-            .into_iter()
-            .filter(|log| with_entries.contains(&log.id))
-        {
+        for log in logs {
+            if !with_entries.contains(&log.id) {
+                continue;
+            }
+
             let id = log.id;
             let certificate = log.descriptor.certificate.clone();
             match self.register_log(log) {
@@ -178,7 +199,9 @@ impl Replica {
                     effects.push(Effect::TrustChanged)
                 }
                 Ok(()) => {}
-                Err(Reject::NotEntitled { .. }) => drop(may_write_nothing.insert(id)),
+                Err(Reject::NotEntitled { .. }) => {
+                    may_write_nothing.insert(id);
+                }
                 Err(rejection) => {
                     // Report the rejection once per log rather than per entry.
                     effects.push(reject(rejection));
@@ -331,6 +354,13 @@ impl Replica {
             self.begin_incarnation(IncarnationReason::StaleStore, effects);
         }
     }
+}
+
+/// Returns whether `entry` lies in the range that `requested` asks for.
+fn is_requested(requested: Option<Want>, entry: &CheckedEntry) -> bool {
+    let header = entry.header();
+    requested
+        .is_some_and(|want| want.log == header.log && (want.from..want.to).contains(&header.seq.0))
 }
 
 /// Returns the approximate number of bytes that an entry uses of a request's budget.

@@ -402,31 +402,28 @@ impl Logs {
     pub(crate) fn mark_durable(&mut self, batch: &Batch) -> Vec<(LogId, (u64, EntryHash))> {
         let mut forked = BTreeSet::new();
         for (log, row) in &batch.logs {
-            if let Some(state) = self.logs.get_mut(log) {
-                if state.fork.is_some() {
-                    forked.insert(*log);
-                }
-                state.unsaved = false;
+            let Some(state) = self.logs.get_mut(log) else {
+                continue;
+            };
+            if state.fork.is_some() {
+                forked.insert(*log);
+            }
+            state.unsaved = false;
 
-                // Ignore a head beyond `accepted`: the log may have been cut back to its trunk while the batch was in
-                // flight.
-                if row.head.height > state.durable.height
-                    && row.head.height <= state.accepted.height
-                {
-                    state.durable = row.head;
-                    state.closing = state.closing.split_off(&row.head.height);
-                    if let Some(fork) = &mut state.fork {
-                        fork.invalidate_head();
-                    }
+            // Ignore a head beyond `accepted`: the log may have been cut back to its trunk while the batch was in flight.
+            let height = row.head.height;
+            if height > state.durable.height && height <= state.accepted.height {
+                state.durable = row.head;
+                state.closing = state.closing.split_off(&height);
+                if let Some(fork) = &mut state.fork {
+                    fork.invalidate_head();
                 }
             }
         }
 
         for fork in &batch.forks {
-            if let Some(known) = self
-                .logs
-                .get_mut(&fork.log)
-                .and_then(|state| state.fork.as_mut())
+            if let Some(state) = self.logs.get_mut(&fork.log)
+                && let Some(known) = &mut state.fork
             {
                 known.is_saved |= known.seq == fork.seq;
                 forked.insert(fork.log);
@@ -442,18 +439,14 @@ impl Logs {
 
             let stray = (header.seq.0, entry.hash());
             if batch.strays.contains(&entry.hash()) {
-                if state
-                    .fork
-                    .as_mut()
-                    .is_some_and(|fork| fork.mark_durable(stray))
+                if let Some(fork) = &mut state.fork
+                    && fork.mark_durable(stray)
                 {
                     strays.push((header.log, stray));
                     forked.insert(header.log);
                 }
-            } else if let Some(ahead) = state
-                .ahead
-                .get_mut(&header.seq.0)
-                .filter(|ahead| ahead.hash == stray.1)
+            } else if let Some(ahead) = state.ahead.get_mut(&header.seq.0)
+                && ahead.hash == stray.1
             {
                 ahead.durable = true;
             } else if (state.durable.height..state.accepted.height).contains(&header.seq.0) {

@@ -239,43 +239,40 @@ impl Replica {
         let mut waiting = Vec::new();
         for call in std::mem::take(&mut self.writes.outbox.waiting) {
             // Seal only now, when the incarnation and therefore the log are final.
-            waiting.push((
-                call.readers
-                    .as_ref()
-                    .map(|readers| self.key_for(now, readers)),
-                call,
-            ));
+            let readers = call.readers.as_ref();
+            let key = readers.map(|readers| self.key_for(now, readers));
+            waiting.push((key, call));
         }
 
-        let sealed = waiting
-            .iter_mut()
-            .filter_map(|(key, call)| Some((key.as_deref()?, &mut call.changes)));
-        let sealed =
-            sealed.flat_map(|(key, changes)| changes.iter_mut().map(move |change| (key, change)));
-        self.identity.sealer.seal(sealed.collect());
+        let mut to_seal = Vec::new();
+        for (key, call) in &mut waiting {
+            if let Some(key) = key.as_deref() {
+                to_seal.extend(call.changes.iter_mut().map(|change| (key, change)));
+            }
+        }
+        self.identity.sealer.seal(to_seal);
+
         waiting.sort_by_key(|(key, call)| {
-            (
-                call.class,
-                key.as_ref().map(|key| key.reference().announced),
-            )
+            let announced = key.as_ref().map(|key| key.reference().announced);
+            (call.class, announced)
         });
 
-        let signed = waiting.iter().map(|(_, waiting)| SignedPublication {
-            token: waiting.token,
-            log: self.own_log(),
-            locations: vec![(Seq(0), 0); waiting.changes.len()],
-        });
-        let mut signed: Vec<SignedPublication> = signed.collect();
+        let mut signed: Vec<SignedPublication> = waiting
+            .iter()
+            .map(|(_, waiting)| SignedPublication {
+                token: waiting.token,
+                log: self.own_log(),
+                locations: vec![(Seq(0), 0); waiting.changes.len()],
+            })
+            .collect();
+
         let mut group = Group::new(Class::Flash, None);
         for (call, (key, PendingPublication { class, changes, .. })) in
             waiting.into_iter().enumerate()
         {
             for (index, change) in changes.into_iter().enumerate() {
-                if !group.can_add(
-                    class,
-                    key.as_deref().map(ContentKey::reference),
-                    change.len(),
-                ) {
+                let reference = key.as_deref().map(ContentKey::reference);
+                if !group.can_add(class, reference, change.len()) {
                     let full = std::mem::replace(&mut group, Group::new(class, key.clone()));
                     self.sign_group(now, full, &mut signed);
                 }

@@ -339,12 +339,13 @@ impl Replica {
             .peers
             .iter()
             .map(|(node, peer)| (*node, peer.heights.of(log)));
-        let mut heights = BTreeMap::new();
-        for (node, height) in own
+        let reports = own
             .into_iter()
             .chain(announced)
-            .chain(linked.filter(|(_, height)| *height > 0))
-        {
+            .chain(linked.filter(|(_, height)| *height > 0));
+
+        let mut heights = BTreeMap::new();
+        for (node, height) in reports {
             let highest = heights.entry(node).or_insert(height);
             *highest = height.max(*highest);
         }
@@ -379,12 +380,12 @@ impl Replica {
             .get(node)
             .map(|latest| latest.heights.clone())
             .unwrap_or_default();
-        for (log, known) in self
+        let peer_heights = self
             .peers
             .get(node)
             .into_iter()
-            .flat_map(|peer| peer.heights.iter())
-        {
+            .flat_map(|peer| peer.heights.iter());
+        for (log, known) in peer_heights {
             let height = heights.entry(*log).or_insert(0);
             *height = (*height).max(*known);
         }

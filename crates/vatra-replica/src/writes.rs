@@ -162,20 +162,31 @@ impl Replica {
             return self.writes.outbox.reject_all(effects);
         }
 
+        let publications = self.stage_publications(now, effects);
+        self.begin_batch(publications, effects);
+    }
+
+    /// Signs the waiting publications and stages their entries.
+    fn stage_publications(
+        &mut self,
+        now: Now,
+        effects: &mut Vec<Effect>,
+    ) -> Vec<SignedPublication> {
         let of_others = self.writes.staged.len();
-        let tokens = self.sign_outbox(now, effects);
-        let own = Vec::from_iter(
-            self.writes
-                .staged
-                .iter()
-                .skip(of_others)
-                .map(|staged| staged.entry.clone()),
-        );
+        let publications = self.sign_outbox(now, effects);
+
+        let signed = self.writes.staged.iter().skip(of_others);
+        let own: Vec<_> = signed.map(|staged| staged.entry.clone()).collect();
         for entry in &own {
             self.logs.charge_staged(entry);
         }
-
         self.learn_statements(&own, effects);
+
+        publications
+    }
+
+    /// Moves everything that is staged into a batch and asks the driver to write it. Does nothing if nothing is staged.
+    fn begin_batch(&mut self, publications: Vec<SignedPublication>, effects: &mut Vec<Effect>) {
         let removals = self.logs.take_removals();
         let (logs, forks) = self.logs.unsaved();
         let writes = &mut self.writes;
@@ -211,12 +222,10 @@ impl Replica {
             .into_iter()
             .map(|staged| (staged.source, self.logs.stripped(staged.entry)))
             .unzip();
-        writes.last_batch += 1;
 
-        let id = writes.last_batch;
-        let hlc = identity.latest_hlc();
+        writes.last_batch += 1;
         let batch = Arc::new(Batch {
-            id,
+            id: writes.last_batch,
             entries,
             is_just_signed,
             strays,
@@ -227,14 +236,14 @@ impl Replica {
             charter,
             removals,
             incarnation,
-            hlc,
+            hlc: identity.latest_hlc(),
         });
 
         effects.push(Effect::Persist(batch.clone()));
         writes.in_flight = Some(InFlight {
             batch,
             source,
-            publications: tokens,
+            publications,
         });
     }
 
@@ -265,23 +274,7 @@ impl Replica {
         self.handle_forks_saved(&done.batch, effects);
         self.forks.queue_deferred_lookups(&self.logs);
 
-        let forked = |log: &LogId| {
-            self.logs
-                .get(log)
-                .is_some_and(|state| state.complete_trunk_hash().is_some())
-        };
-        for log in done
-            .batch
-            .logs
-            .iter()
-            .map(|(log, _)| *log)
-            .filter(forked)
-            .collect::<Vec<_>>()
-        {
-            // The trunk may have just become complete, so check that the strays at the fork point chain to it.
-            self.forks.strays.announce(now, log, None);
-            self.forks.check_broken_chain(&log, &mut self.logs);
-        }
+        self.check_completed_trunks(now, &done.batch);
 
         for publication in done.publications {
             effects.push(Effect::Published {
@@ -291,36 +284,12 @@ impl Replica {
             });
         }
 
-        let is_apart = |hash| {
-            [
-                &done.batch.strays,
-                &done.batch.repaired,
-                &done.batch.refetched,
-            ]
-            .iter()
-            .any(|set| set.contains(&hash))
-        };
+        self.broadcast_batch(now, &done.batch, &done.source, effects);
 
-        // A revocation that arrived during the write may have invalidated the entry.
-        let is_spread = |entry: &CheckedEntry| !is_apart(entry.hash()) && self.logs.covers(entry);
-        let spread = done
-            .batch
-            .entries
-            .iter()
-            .zip(&done.source)
-            .filter(|(entry, _)| is_spread(entry));
-        let (entries, source): (Vec<_>, Vec<_>) = spread
-            .map(|(entry, source)| (entry.clone(), *source))
-            .unzip();
-        self.broadcast(now, &entries, &source, effects);
-
-        for entry in done
-            .batch
-            .entries
-            .iter()
-            .filter(|entry| done.batch.repaired.contains(&entry.hash()))
-        {
-            self.finish_repair(now, entry, effects);
+        for entry in &done.batch.entries {
+            if done.batch.repaired.contains(&entry.hash()) {
+                self.finish_repair(now, entry, effects);
+            }
         }
 
         let mut fetcher = self.fetcher();
@@ -332,6 +301,48 @@ impl Replica {
             self.handle_statements_saved(now);
         }
         self.fetch.invalidate_plan();
+    }
+
+    /// Checks that the strays at the fork point chain to the trunk, in each log whose trunk `batch` may have completed.
+    fn check_completed_trunks(&mut self, now: Now, batch: &Batch) {
+        let is_complete = |log: &LogId| {
+            self.logs
+                .get(log)
+                .is_some_and(|state| state.complete_trunk_hash().is_some())
+        };
+        let logs = batch.logs.iter().map(|(log, _)| *log);
+        let forked: Vec<LogId> = logs.filter(is_complete).collect();
+
+        for log in forked {
+            self.forks.strays.announce(now, log, None);
+            self.forks.check_broken_chain(&log, &mut self.logs);
+        }
+    }
+
+    /// Broadcasts the entries of a durable batch that extend their logs. `sources` has one item for each entry.
+    fn broadcast_batch(
+        &mut self,
+        now: Now,
+        batch: &Batch,
+        sources: &[EntrySource],
+        effects: &mut Vec<Effect>,
+    ) {
+        let mut entries = Vec::new();
+        let mut entry_sources = Vec::new();
+        for (entry, source) in batch.entries.iter().zip(sources) {
+            let hash = entry.hash();
+            let is_apart = batch.strays.contains(&hash)
+                || batch.repaired.contains(&hash)
+                || batch.refetched.contains(&hash);
+
+            // A revocation that arrived during the write may have invalidated the entry.
+            if !is_apart && self.logs.covers(entry) {
+                entries.push(entry.clone());
+                entry_sources.push(*source);
+            }
+        }
+
+        self.broadcast(now, &entries, &entry_sources, effects);
     }
 
     /// Completes the repair of an entry whose replacement is now durable.
@@ -381,25 +392,21 @@ impl Replica {
             "only one batch is in flight at a time"
         );
 
-        effects.extend(
-            failed
-                .publications
-                .iter()
-                .map(|publication| Effect::PublishRejected {
-                    token: publication.token,
-                }),
-        );
+        for publication in &failed.publications {
+            effects.push(Effect::PublishRejected {
+                token: publication.token,
+            });
+        }
         self.writes.outbox.reject_all(effects);
-        self.writes.charter = self
-            .writes
-            .charter
-            .take()
-            .or_else(|| failed.batch.charter.clone());
 
-        self.writes.incarnation = self
-            .writes
-            .incarnation
-            .or(failed.batch.incarnation.map(|(_, _, reason)| reason));
+        // Stage the charter and the incarnation again, unless newer ones are already staged.
+        if self.writes.charter.is_none() {
+            self.writes.charter = failed.batch.charter.clone();
+        }
+        if self.writes.incarnation.is_none() {
+            self.writes.incarnation = failed.batch.incarnation.map(|(_, _, reason)| reason);
+        }
+
         self.writes.staged.clear();
         self.identity.sealer.clear();
         self.logs.reset_staged(std::iter::empty());
@@ -414,11 +421,12 @@ impl Replica {
         }
 
         // Announce any part of the batch that did reach the disk. It is no longer pushed.
-        let grown = self
+        let grown: Vec<LogId> = self
             .logs
             .durable_heights()
-            .filter(|(log, height)| *height > before.get(log).copied().unwrap_or(0));
-        let grown: Vec<LogId> = grown.map(|(log, _)| log).collect();
+            .filter(|(log, height)| *height > before.get(log).copied().unwrap_or(0))
+            .map(|(log, _)| log)
+            .collect();
         self.announce_logs(now, &grown);
 
         for (entry, source) in failed.batch.entries.iter().zip(failed.source) {

@@ -11,7 +11,7 @@ use vatra_model::wire::{Want, WantClasses};
 use vatra_model::{CheckedEntry, LogId, MonoMs};
 
 use crate::input::{Effect, Now};
-use crate::log::Logs;
+use crate::log::{LogState, Logs};
 use crate::peer::{BUDGET_MAX, Peers};
 
 /// The request ID of an unsolicited response. Real request IDs are never 0.
@@ -82,11 +82,8 @@ impl StrandedEntries {
         entries: &[Arc<CheckedEntry>],
     ) {
         if request == Some(UNSOLICITED) {
-            for log in entries
-                .iter()
-                .map(|entry| entry.header().log)
-                .collect::<BTreeSet<_>>()
-            {
+            let logs: BTreeSet<_> = entries.iter().map(|entry| entry.header().log).collect();
+            for log in logs {
                 self.logs.insert(log, GapState::STRANDED);
             }
             self.schedule(now.mono.plus(ROUND_MS));
@@ -180,34 +177,8 @@ fn send_log(
     let mut is_sent = false;
     let mut is_more = false;
     for (key, peer) in peers.iter_mut().filter(|(_, peer)| peer.greeted) {
-        let height = state.accepted().height;
-        let fresh = StrandedProgress {
-            next: 0,
-            count: height,
-            started: now.mono,
-            resend_ms: RESEND_MS,
-        };
-        let mut progress = peer.stranded_progress.get(&log).copied().unwrap_or(fresh);
-
-        // Include the contiguous height in the count. Otherwise, entries that become contiguous could mask the same
-        // number of new arrivals.
-        let beyond = state
-            .ahead_durable()
-            .take_while(|seq| *seq < progress.next)
-            .count() as u64;
-        let below = height.min(progress.next) + beyond;
-        if below != progress.count && now.mono.since(progress.started) >= progress.resend_ms {
-            let longest = if state.ahead_count() <= FEW_ENTRIES {
-                RESEND_MS
-            } else {
-                RESEND_MS_MAX
-            };
-            progress = StrandedProgress {
-                resend_ms: progress.resend_ms.saturating_mul(2).min(longest),
-                ..fresh
-            };
-        }
-
+        let known = peer.stranded_progress.get(&log).copied();
+        let progress = resume_from(now, state, known);
         let mut seqs = state.ahead_durable().skip_while(|seq| *seq < progress.next);
         let Some(from) = seqs.next() else { continue };
         let others = seqs.by_ref().take(ENTRIES_PER_ROUND - 1);
@@ -232,17 +203,49 @@ fn send_log(
         }
 
         // Add only the entries just sent, so that later arrivals below `next` show up as a mismatch.
-        peer.stranded_progress.insert(
-            log,
-            StrandedProgress {
-                next: to,
-                count: progress.count + more,
-                ..progress
-            },
-        );
+        let progress = StrandedProgress {
+            next: to,
+            count: progress.count + more,
+            ..progress
+        };
+        peer.stranded_progress.insert(log, progress);
         effects.push(Effect::Serve { peer: *key, want });
         is_sent = true;
     }
 
     (is_sent, is_more)
+}
+
+/// Returns the progress from which to continue sending to a peer. It restarts, with backoff, if entries have arrived
+/// below the point that `known` has reached.
+fn resume_from(now: Now, state: &LogState, known: Option<StrandedProgress>) -> StrandedProgress {
+    let height = state.accepted().height;
+    let fresh = StrandedProgress {
+        next: 0,
+        count: height,
+        started: now.mono,
+        resend_ms: RESEND_MS,
+    };
+    let progress = known.unwrap_or(fresh);
+
+    // Include the contiguous height in the count. Otherwise, entries that become contiguous could mask the same
+    // number of new arrivals.
+    let beyond = state
+        .ahead_durable()
+        .take_while(|seq| *seq < progress.next)
+        .count() as u64;
+    let below = height.min(progress.next) + beyond;
+    if below == progress.count || now.mono.since(progress.started) < progress.resend_ms {
+        return progress;
+    }
+
+    let longest = if state.ahead_count() <= FEW_ENTRIES {
+        RESEND_MS
+    } else {
+        RESEND_MS_MAX
+    };
+    StrandedProgress {
+        resend_ms: progress.resend_ms.saturating_mul(2).min(longest),
+        ..fresh
+    }
 }

@@ -307,12 +307,11 @@ impl Fetcher<'_> {
     /// Returns the logs on which a peer with a free request slot is ahead, least recently requested first.
     fn lagging_logs(&self, urgent: bool) -> Vec<LogId> {
         let mut open = BTreeSet::new();
-        for peer in self
-            .peers
-            .iter()
-            .map(|(_, peer)| peer)
-            .filter(|peer| has_free_slot(peer, urgent))
-        {
+        for (_, peer) in self.peers.iter() {
+            if !has_free_slot(peer, urgent) {
+                continue;
+            }
+
             let mut consider = |log: &LogId| {
                 if let Some(fetch) = self.fetch.states.get(log)
                     && fetch.fetch_below.min(peer.heights.of(log))
@@ -324,7 +323,9 @@ impl Fetcher<'_> {
 
             // Iterate over the smaller set, so that old logs do not slow down every commit.
             if self.fetch.states.len() < peer.heights.iter().len() {
-                self.fetch.states.keys().for_each(&mut consider);
+                for log in self.fetch.states.keys() {
+                    consider(log);
+                }
             } else {
                 for (log, _) in peer.heights.iter() {
                     consider(log);
@@ -375,8 +376,12 @@ impl Fetcher<'_> {
             )
         };
 
-        let free = self.peers.iter().filter(|(_, peer)| is_free(peer));
-        let mut free: Vec<_> = free.map(|(key, peer)| (rank(peer), *key, peer)).collect();
+        let mut free: Vec<_> = self
+            .peers
+            .iter()
+            .filter(|(_, peer)| is_free(peer))
+            .map(|(key, peer)| (rank(peer), *key, peer))
+            .collect();
         free.sort_unstable_by_key(|(rank, key, _)| (*rank, *key));
 
         let found = free.into_iter().find_map(|(_, key, peer)| {
@@ -423,8 +428,11 @@ impl Fetcher<'_> {
     /// Requests to peers with more stalls than `peer` are excluded. A peer that claims entries and never serves them
     /// therefore delays the others by only one timeout.
     pub(crate) fn blocking_requests(&self, log: &LogId, peer: &Peer) -> Vec<Want> {
-        let others = self.peers.iter().map(|(_, other)| &other.requests);
-        let others = others.filter(|other| other.stalls() <= peer.requests.stalls());
+        let others = self
+            .peers
+            .iter()
+            .map(|(_, other)| &other.requests)
+            .filter(|other| other.stalls() <= peer.requests.stalls());
         others
             .flat_map(|other| other.iter())
             .map(|request| request.want)

@@ -75,12 +75,8 @@ impl Fetcher<'_> {
                 return;
             };
 
-            for peer in self
-                .peers
-                .greeted()
-                .map(|(key, _)| *key)
-                .collect::<Vec<NodeKey>>()
-            {
+            let greeted: Vec<NodeKey> = self.peers.greeted().map(|(key, _)| *key).collect();
+            for peer in greeted {
                 if requests.range((peer, 0)..=(peer, u32::MAX)).count() < REQUESTS_PER_PEER {
                     let want = Want {
                         request: 0,

@@ -85,6 +85,13 @@ impl Repair {
             .is_some()
     }
 
+    /// Returns the state of a corrupt entry that is known to be tracked.
+    fn tracked_mut(&mut self, log: LogId, seq: u64) -> &mut CorruptEntry {
+        self.corrupt_entries
+            .get_mut(&(log, seq))
+            .expect("the corrupt entry is tracked")
+    }
+
     /// Returns the received entries that cannot be verified yet.
     pub(crate) fn candidates(&self) -> impl Iterator<Item = &Arc<CheckedEntry>> {
         self.corrupt_entries
@@ -137,11 +144,11 @@ impl Repair {
         request: u32,
         height: impl Fn(&LogId) -> u64,
     ) {
-        for ((log, seq), corrupt) in self
+        let requested = self
             .corrupt_entries
             .iter_mut()
-            .filter(|(_, corrupt)| corrupt.request == Some((peer, request)))
-        {
+            .filter(|(_, corrupt)| corrupt.request == Some((peer, request)));
+        for ((log, seq), corrupt) in requested {
             // An unverified candidate counts as delivered, so that the peer can be asked for it again.
             if !corrupt.is_found && corrupt.candidate.is_none() {
                 corrupt.tried.insert(peer, height(log) > *seq);
@@ -158,11 +165,11 @@ impl Repair {
 
     /// Requests the staged replacements again after their batch failed to be written.
     pub(crate) fn handle_write_failure(&mut self, now: MonoMs) {
-        for corrupt in self
+        let found = self
             .corrupt_entries
             .values_mut()
-            .filter(|corrupt| corrupt.is_found)
-        {
+            .filter(|corrupt| corrupt.is_found);
+        for corrupt in found {
             corrupt.is_found = false;
             corrupt.tried.clear();
         }
@@ -414,12 +421,7 @@ impl Fetcher<'_> {
         let expected = self.fetch.repair.corrupt_entries[&(log, top)]
             .expected
             .or_else(|| self.hash_from_log_state(&log, top));
-        let corrupt = self
-            .fetch
-            .repair
-            .corrupt_entries
-            .get_mut(&(log, top))
-            .expect("`top` is a tracked corrupt entry");
+        let corrupt = self.fetch.repair.tracked_mut(log, top);
         corrupt.expected = expected;
         corrupt.is_unchained = self
             .logs
@@ -474,22 +476,10 @@ impl Fetcher<'_> {
         };
 
         for seq in from..=top {
-            let corrupt = self
-                .fetch
-                .repair
-                .corrupt_entries
-                .get_mut(&(log, seq))
-                .expect("the run contains only tracked entries");
-            corrupt.request = Some((key, request));
+            self.fetch.repair.tracked_mut(log, seq).request = Some((key, request));
         }
 
-        let corrupt = self
-            .fetch
-            .repair
-            .corrupt_entries
-            .get_mut(&(log, top))
-            .expect("`top` is a tracked corrupt entry");
-        corrupt.is_alone = true;
+        self.fetch.repair.tracked_mut(log, top).is_alone = true;
         self.fetch.repair.requests.insert((key, request));
         false
     }

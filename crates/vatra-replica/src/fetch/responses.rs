@@ -24,10 +24,10 @@ impl Fetcher<'_> {
             let logs: BTreeMap<LogId, Want> = unanswered
                 .map(|request| (request.want.log, request.want))
                 .collect();
-            for want in logs
+            let known = logs
                 .values()
-                .filter(|want| self.logs.get(&want.log).is_some())
-            {
+                .filter(|want| self.logs.get(&want.log).is_some());
+            for want in known {
                 peer.heights.record_failure(want, false);
             }
 

@@ -110,8 +110,10 @@ impl UrgentCoverage {
             &self.priority
         };
 
-        let claims = self.unconfirmed.iter().filter(|claim| claim.class == class);
-        let claims = claims
+        let claims = self
+            .unconfirmed
+            .iter()
+            .filter(|claim| claim.class == class)
             .filter(|claim| by == Some(claim.by) || is_last(claim.by))
             .map(|claim| claim.range);
         served.0.iter().copied().chain(claims).collect()
@@ -222,14 +224,15 @@ impl Fetcher<'_> {
         let flash = open(Class::Flash);
         let priority = open(Class::Priority);
         let is_backlog = |range: &SeqRange| range.to == top && range.len() >= URGENT_PASS_MIN;
-        let flash = flash.map(|range| {
-            if is_backlog(&range) {
-                SeqRange::new(top - FRESH_ENTRIES, top)
-            } else {
-                range
-            }
-        });
-        let flash = flash.map(|range| (range, WantClasses::Flash));
+        let flash = flash
+            .map(|range| {
+                if is_backlog(&range) {
+                    SeqRange::new(top - FRESH_ENTRIES, top)
+                } else {
+                    range
+                }
+            })
+            .map(|range| (range, WantClasses::Flash));
         flash.or_else(|| priority.map(|range| (range, WantClasses::Priority)))
     }
 }

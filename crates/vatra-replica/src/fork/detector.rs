@@ -250,26 +250,23 @@ impl Replica {
         // A suspect is checked together with its predecessor, so this lookup decides the suspects at `from` only if
         // `from` is 0.
         let first = if from == 0 { 0 } else { next };
-        let suspects =
-            (log, first, EntryHash::ZERO)..(log, next.saturating_add(1), EntryHash::ZERO);
-        let suspects = self
+        let keys = (log, first, EntryHash::ZERO)..(log, next.saturating_add(1), EntryHash::ZERO);
+        let suspects: Vec<_> = self
             .forks
             .suspects
-            .range(suspects)
-            .map(|(key, entry)| (*key, entry.clone()));
-        let suspects: Vec<_> = suspects.collect();
+            .range(keys)
+            .map(|(key, entry)| (*key, entry.clone()))
+            .collect();
+
         let suspected = suspects
             .iter()
             .map(|(_, entry)| SignedHeader::of(entry.entry()));
         let mut by_seq: BTreeMap<u64, BTreeMap<EntryHash, SignedHeader>> = BTreeMap::new();
         for signed in headers.copied().chain(suspected) {
-            if let Some(fork_seq) =
-                seq_of(&signed).filter(|fork_seq| (from..=next).contains(fork_seq))
+            if let Some(seq) = seq_of(&signed)
+                && (from..=next).contains(&seq)
             {
-                by_seq
-                    .entry(fork_seq)
-                    .or_default()
-                    .insert(signed.hash(), signed);
+                by_seq.entry(seq).or_default().insert(signed.hash(), signed);
             }
         }
 
@@ -286,14 +283,12 @@ impl Replica {
 
         if fork_seq < self.logs.end(&log) {
             let proof = ForkProof::new(descriptor, a, b);
-            self.accept_fork(
-                CheckedFork {
-                    log,
-                    seq: fork_seq,
-                    proof,
-                },
-                effects,
-            );
+            let fork = CheckedFork {
+                log,
+                seq: fork_seq,
+                proof,
+            };
+            self.accept_fork(fork, effects);
         }
 
         // Suspects at or after the fork point are now strays. Any suspect below it duplicates a stored entry.

@@ -213,25 +213,6 @@ impl ForkExchange<'_> {
         let ours = fork.set();
         let trunk = self.logs.get(&log).and_then(LogState::complete_trunk_hash);
 
-        // A request to a peer with more stalls does not block a request to this peer.
-        let stalls = |peer: NodeKey| {
-            self.forks
-                .strays
-                .peers
-                .get(&(peer, log))
-                .map_or(0, |with_peer| with_peer.stalls)
-        };
-        let as_good = stalls(peer);
-        let is_requested = |stray: &Stray| {
-            let mut wants = self
-                .forks
-                .strays
-                .wants
-                .values()
-                .filter(|want| want.log == log);
-            wants.any(|want| want.items.contains(stray) && stalls(want.peer) <= as_good)
-        };
-
         let covers = |stray: &Stray| {
             self.logs
                 .get(&log)
@@ -240,11 +221,7 @@ impl ForkExchange<'_> {
         let is_missing =
             |stray: &&Stray| stray.0 >= fork.seq && !fork.contains(stray) && covers(stray);
         let missing: Vec<Stray> = list.items.iter().filter(is_missing).copied().collect();
-        let free: Vec<Stray> = missing
-            .iter()
-            .filter(|stray| !is_requested(stray))
-            .copied()
-            .collect();
+        let free = self.unrequested(peer, log, &missing);
 
         self.forks
             .strays
@@ -258,7 +235,7 @@ impl ForkExchange<'_> {
             .trunk
             .zip(trunk)
             .is_some_and(|(theirs, ours)| theirs != ours);
-        if let Some(high) = list.fork_point.checked_sub(1).filter(|_| trunks_differ) {
+        if trunks_differ && let Some(high) = list.fork_point.checked_sub(1) {
             self.bisect(now, peer, log, high, effects);
         }
         if ours == Some(list.head) || !missing.is_empty() {
@@ -268,16 +245,40 @@ impl ForkExchange<'_> {
         if list.complete {
             // The peer's set is a subset of ours. An empty list carries our set hash, which prompts it to request the
             // full list.
-            let messages = self
-                .lists(&log, false, &[])
-                .into_iter()
-                .map(Message::StrayList);
-            effects.extend(messages.map(|message| Effect::Send { peer, message }));
+            for list in self.lists(&log, false, &[]) {
+                let message = Message::StrayList(list);
+                effects.push(Effect::Send { peer, message });
+            }
         } else {
             self.forks.strays.peer_state(peer, log).want_list(now.mono);
         }
 
         Ok(())
+    }
+
+    /// Returns the strays in `missing` that may be requested from `peer`.
+    ///
+    /// An open request for a stray blocks another, unless it went to a peer with more stalls.
+    fn unrequested(&self, peer: NodeKey, log: LogId, missing: &[Stray]) -> Vec<Stray> {
+        let strays = &self.forks.strays;
+        let stalls = |peer: NodeKey| {
+            strays
+                .peers
+                .get(&(peer, log))
+                .map_or(0, |with_peer| with_peer.stalls)
+        };
+        let stalls_max = stalls(peer);
+        let is_requested = |stray: &Stray| {
+            strays.wants.values().any(|want| {
+                want.log == log && want.items.contains(stray) && stalls(want.peer) <= stalls_max
+            })
+        };
+
+        missing
+            .iter()
+            .filter(|stray| !is_requested(stray))
+            .copied()
+            .collect()
     }
 
     fn want_strays(
@@ -453,11 +454,11 @@ impl ForkExchange<'_> {
             .filter(|(_, want)| is_over(want))
             .map(|(request, _)| *request)
             .collect();
-        for want in over
+        let ended: Vec<_> = over
             .into_iter()
             .filter_map(|request| self.forks.strays.wants.remove(&request))
-            .collect::<Vec<_>>()
-        {
+            .collect();
+        for want in ended {
             let with_peer = self.forks.strays.peer_state(want.peer, want.log);
             with_peer.stalls = with_peer.stalls.saturating_add(1);
             with_peer.want_list(now.mono);
@@ -516,11 +517,11 @@ impl StraySync {
 
     /// Resets the backoff once the store accepts writes again, so that dropped strays are requested promptly.
     pub(crate) fn reset_backoff(&mut self) {
-        for with_peer in self
+        let tried = self
             .peers
             .values_mut()
-            .filter(|with_peer| with_peer.tries > 0)
-        {
+            .filter(|with_peer| with_peer.tries > 0);
+        for with_peer in tried {
             with_peer.tried = None;
             with_peer.tries = 0;
             with_peer.request_at = with_peer

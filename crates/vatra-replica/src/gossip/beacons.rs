@@ -71,13 +71,11 @@ impl KnownBeacon {
             }
         }
 
-        for address in self
-            .beacon
-            .addresses
-            .iter()
-            .chain(&self.beacon.lan_addresses)
-        {
-            address.to_string().bytes().for_each(&mut add);
+        let beacon = &self.beacon;
+        for address in beacon.addresses.iter().chain(&beacon.lan_addresses) {
+            for byte in address.to_string().bytes() {
+                add(byte);
+            }
         }
 
         digest
@@ -151,12 +149,11 @@ impl Beacons {
         let overtook = |(pulse, _): &(Pulse, SignedPulse)| {
             pulse.boot == beacon.boot && pulse.counter > beacon.counter
         };
-        let pulse = known
-            .filter(|_| same_incarnation)
+        let previous = known.filter(|_| same_incarnation);
+        let pulse = previous
             .and_then(|known| known.pulse.clone())
             .filter(overtook);
-        let ahead = known
-            .filter(|_| same_incarnation)
+        let ahead = previous
             .map(|known| known.ahead.clone())
             .unwrap_or_default();
 
@@ -263,11 +260,11 @@ impl Beacons {
     /// so this is how the heights of old logs become known without waiting for a full rotation.
     pub(crate) fn adopt_equal_frontiers(&mut self, frontier: &Frontier, hash: [u8; 32]) {
         self.local_logs = frontier.0.len();
-        for known in self
+        let matching = self
             .nodes
             .values_mut()
-            .filter(|known| known.frontier_hash() == hash)
-        {
+            .filter(|known| known.frontier_hash() == hash);
+        for known in matching {
             if known.adopted.replace(hash) != Some(hash) {
                 known.heights = frontier
                     .0

@@ -144,13 +144,14 @@ impl Gossiper<'_> {
         let is_direct = node == peer;
         self.gossip.beacons.forget_if_outdated(&checked.beacon, now);
 
-        if !self.gossip.beacons.accept(
+        let is_accepted = self.gossip.beacons.accept(
             checked.beacon,
             checked.signed,
             is_direct,
             now.mono,
             |node| trust.member(node),
-        ) {
+        );
+        if !is_accepted {
             return false;
         }
 
@@ -182,10 +183,10 @@ impl Gossiper<'_> {
         );
 
         let others: Vec<NodeKey> = self.peers.iter().map(|(key, _)| *key).collect();
-        for other in others
-            .into_iter()
-            .filter(|other| *other != peer && *other != node)
-        {
+        for other in others {
+            if other == peer || other == node {
+                continue;
+            }
             self.peers
                 .queue_gossip(now, &other, BEACON_HOLD_MS, |peer| {
                     peer.outgoing.beacons.insert(node)
@@ -221,13 +222,8 @@ impl Gossiper<'_> {
             .beacons
             .accept_pulse(pulse.clone(), signed, now.mono);
 
-        for child in self
-            .gossip
-            .topology(me, self.peers)
-            .children(&node)
-            .iter()
-            .filter(|child| **child != peer)
-        {
+        let children = self.gossip.topology(me, self.peers).children(&node);
+        for child in children.iter().filter(|child| **child != peer) {
             // Do not spend metered bandwidth on idle pulses.
             let wants = |peer: &Peer| has_update || peer.path.cost() != Cost::Metered;
             self.peers.queue_gossip(now, child, PULSE_HOLD_MS, |peer| {

@@ -282,16 +282,15 @@ impl Gossiper<'_> {
         let start = schedule.window_start.unwrap_or(LogId([0; 16]));
         let mut rotation = frontier.0.range(start..).map(height).chain(all());
         listed.extend(rotation.by_ref().take(window));
-        listed.extend(
-            frontier
-                .0
-                .get_key_value(&self.identity.own_log())
-                .map(height),
-        );
+
+        let own = self.identity.own_log();
+        if let Some(head) = frontier.0.get(&own) {
+            listed.insert(own, head.height);
+        }
 
         if is_refresh {
-            (schedule.last_refresh, schedule.window_start) =
-                (now.mono, rotation.next().map(|(log, _)| log));
+            schedule.last_refresh = now.mono;
+            schedule.window_start = rotation.next().map(|(log, _)| log);
             schedule.advertised_heights = all().collect();
         }
 

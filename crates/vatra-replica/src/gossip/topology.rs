@@ -91,14 +91,31 @@ impl Topology {
             });
         }
 
-        let silent = reported.get(&me).into_iter().flatten().map(|(to, _)| *to);
-        let silent: Vec<NodeKey> = silent.filter(|to| !reported.contains_key(to)).collect();
+        let silent: Vec<NodeKey> = reported
+            .get(&me)
+            .into_iter()
+            .flatten()
+            .map(|(to, _)| *to)
+            .filter(|to| !reported.contains_key(to))
+            .collect();
         self.nodes = reported.keys().copied().chain(silent).collect();
         self.nodes.sort_unstable();
         self.me = self.index_of(&me);
         self.edges = vec![Vec::new(); self.nodes.len()];
 
-        for (from, links) in &reported {
+        self.add_edges(me, &reported);
+
+        let own = self.me.map_or(&[][..], |me| &self.edges[me]);
+        self.watched = own
+            .iter()
+            .map(|edge| edge.to)
+            .filter(|to| self.watchers(*to).any(|w| Some(w) == self.me))
+            .collect();
+    }
+
+    /// Adds an edge for each link that both ends report, and for each link of `me` to a node that reports none.
+    fn add_edges(&mut self, me: NodeKey, reported: &ReportedLinks) {
+        for (from, links) in reported {
             let Some(at) = self.index_of(from) else {
                 continue;
             };
@@ -110,17 +127,15 @@ impl Topology {
 
                 match reported.get(to) {
                     Some(back) => {
-                        let Ok(back) = back
-                            .binary_search_by_key(from, |(to, _)| *to)
-                            .map(|found| back[found].1)
-                        else {
+                        let Ok(found) = back.binary_search_by_key(from, |(to, _)| *to) else {
                             continue;
                         };
 
-                        let cost = (*cost).max(back.1);
+                        let (back_rtt, back_cost) = back[found].1;
+                        let cost = (*cost).max(back_cost);
                         self.edges[at].push(Edge {
                             to: other,
-                            weight: weight((*rtt).max(back.0), cost),
+                            weight: weight((*rtt).max(back_rtt), cost),
                             cost,
                         });
                     }
@@ -137,13 +152,6 @@ impl Topology {
                 }
             }
         }
-
-        let own = self.me.map_or(&[][..], |me| &self.edges[me]);
-        self.watched = own
-            .iter()
-            .map(|edge| edge.to)
-            .filter(|to| self.watchers(*to).any(|w| Some(w) == self.me))
-            .collect();
     }
 
     fn index_of(&self, node: &NodeKey) -> Option<usize> {

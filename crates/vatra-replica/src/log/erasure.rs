@@ -10,7 +10,7 @@ use vatra_model::charter::{Charter, MemberRole};
 use vatra_model::erasure::{ChangeRef, ERASED_MAX, ErasureLedger};
 use vatra_model::{ChangeId, CheckedEntry, EntryHash, Head, LogId};
 
-use super::{Fork, LogState, Logs};
+use super::{LogState, Logs};
 use crate::input::{Effect, Event, IncarnationReason, Now};
 use crate::replica::Replica;
 
@@ -103,7 +103,10 @@ impl Logs {
                 .ahead
                 .retain(|seq, _| !state.removals.pruned.has_entry(*log, *seq));
             state.close_gap();
-            state.fork.iter_mut().for_each(Fork::invalidate_head);
+            if let Some(fork) = &mut state.fork {
+                fork.invalidate_head();
+            }
+
             state.update_fork_head();
             self.touched.insert(*log);
         }

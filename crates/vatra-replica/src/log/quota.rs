@@ -272,18 +272,19 @@ impl Replica {
             ..
         } = &mut self.logs;
         usage.quota = self.trust.charter().current().quota;
-        (usage.nodes, usage.members) = Default::default();
+        usage.nodes.clear();
+        usage.members.clear();
 
         // A fully pruned log counts until its bytes are deleted.
         let is_kept = |(log, _): &(&LogId, &LogState)| {
             !logs.contains_key(log) && usage.stored.contains_key(log)
         };
         let kept = Vec::from_iter(dormant.iter().filter(is_kept));
-        for (log, state) in logs
-            .iter()
-            .chain(kept)
-            .filter(|(_, state)| !state.is_void())
-        {
+        for (log, state) in logs.iter().chain(kept) {
+            if state.is_void() {
+                continue;
+            }
+
             let entries: u64 = [&usage.stored, &usage.staged]
                 .iter()
                 .filter_map(|bytes| bytes.get(log))

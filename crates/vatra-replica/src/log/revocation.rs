@@ -106,11 +106,10 @@ impl Replica {
         };
 
         // Staged entries were dropped above, but an in-flight batch cannot be cancelled and will reach the disk.
-        if self.writes.in_flight().any(|entry| is_other_last(entry)) {
-            self.logs
-                .get_mut(log)
-                .into_iter()
-                .for_each(LogState::mark_last_conflicting);
+        if self.writes.in_flight().any(|entry| is_other_last(entry))
+            && let Some(state) = self.logs.get_mut(log)
+        {
+            state.mark_last_conflicting();
         }
 
         self.forks.end_log(log, &end, lookup);

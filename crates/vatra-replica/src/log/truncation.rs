@@ -75,7 +75,10 @@ impl Logs {
     /// look up in the store, if a lookup is needed to determine the new head.
     pub(crate) fn end_at(&mut self, log: &LogId, end: LogEnd) -> Option<Option<Seq>> {
         let known = self.get(log)?.revocation.map(|revocation| revocation.end);
-        (known != Some(end)).then_some(())?;
+        if known == Some(end) {
+            return None;
+        }
+
         let state = self.get_mut(log)?;
         state.end_at(end);
         Some(state.unresolved_end())

@@ -156,17 +156,9 @@ impl Replica {
             Some(received) if !digest.complete => received.frontier.clone(),
             _ => Frontier::default(),
         };
-        theirs
-            .0
-            .extend(digest.heads.iter().map(|(log, height, head)| {
-                (
-                    *log,
-                    Head {
-                        height: *height,
-                        head: *head,
-                    },
-                )
-            }));
+        for &(log, height, head) in &digest.heads {
+            theirs.0.insert(log, Head { height, head });
+        }
 
         if theirs.0.len() > limit {
             known.received = None;

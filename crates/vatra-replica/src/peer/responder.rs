@@ -89,31 +89,28 @@ impl Replica {
             .min((want.to - want.from).saturating_mul(ENTRY_BYTES_MAX as u64));
         let cache = &mut self.peers.cache;
         let requesters = cache.requester_count(now.mono, REQUESTER_WINDOW_MS);
-        match cache
+        let admission = cache
             .rate_limiter(peer, now.mono)
-            .admit_response(now.mono, bytes_max, requesters)
-        {
-            Ok(()) => {
-                if let (Some(state), Some(requester)) =
-                    (self.logs.get(&want.log), self.peers.get_mut(&peer))
-                {
-                    requester.send_statements(peer, state, &want, STATEMENTS_AHEAD_MAX, effects);
-                }
-                effects.push(Effect::Serve { peer, want });
-            }
-            Err(reject) => {
-                let message = Message::Done {
-                    request: want.request,
-                    more: true,
-                };
-                effects.push(Effect::Send { peer, message });
-                effects.push(Effect::Event(Event::Rejected {
-                    peer: Some(peer),
-                    reject,
-                }));
-            }
+            .admit_response(now.mono, bytes_max, requesters);
+        if let Err(reject) = admission {
+            let message = Message::Done {
+                request: want.request,
+                more: true,
+            };
+            effects.push(Effect::Send { peer, message });
+            effects.push(Effect::Event(Event::Rejected {
+                peer: Some(peer),
+                reject,
+            }));
+            return Ok(());
         }
 
+        if let Some(state) = self.logs.get(&want.log)
+            && let Some(requester) = self.peers.get_mut(&peer)
+        {
+            requester.send_statements(peer, state, &want, STATEMENTS_AHEAD_MAX, effects);
+        }
+        effects.push(Effect::Serve { peer, want });
         Ok(())
     }
 }

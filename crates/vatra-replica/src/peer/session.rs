@@ -1,7 +1,7 @@
 //! Link lifecycle: the hello handshake, control message dispatch and charter exchange.
 
 use vatra_model::certificate::SignedCertificate;
-use vatra_model::charter::{AdmitError, CHARTER_BYTES_MAX, CharterError};
+use vatra_model::charter::{AdmitError, CHARTER_BYTES_MAX, Charter, CharterError};
 use vatra_model::limits::CLOCK_SKEW_FLAG_MS;
 use vatra_model::wire::{Beacon, Hello, MESSAGE_LOGS_MAX, Message, PROTOCOL_VERSION};
 use vatra_model::{NodeKey, WallMs};
@@ -76,27 +76,32 @@ impl Replica {
         message: Message,
         effects: &mut Vec<Effect>,
     ) {
-        let Some(state) = self.peers.links.get_mut(&peer) else {
-            return;
-        };
-
-        if let Err(reject) = self
-            .peers
-            .cache
-            .rate_limiter(peer, now.mono)
-            .admit(now.mono, &message)
-        {
-            return effects.push(Effect::Event(Event::Rejected {
+        if let Err(reject) = self.dispatch(now, peer, message, effects) {
+            effects.push(Effect::Event(Event::Rejected {
                 peer: Some(peer),
                 reject,
             }));
         }
+    }
+
+    /// Applies the peer's rate limit to `message` and passes it to its handler.
+    fn dispatch(
+        &mut self,
+        now: Now,
+        peer: NodeKey,
+        message: Message,
+        effects: &mut Vec<Effect>,
+    ) -> Result<(), Reject> {
+        let Some(state) = self.peers.links.get_mut(&peer) else {
+            return Ok(());
+        };
+        let limiter = self.peers.cache.rate_limiter(peer, now.mono);
+        limiter.admit(now.mono, &message)?;
 
         let is_awaited = matches!(message, Message::Charter { .. } | Message::CharterPart(_))
             && state.pending_hello.is_some();
-        let mut result = Ok(());
         match message {
-            Message::Hello(_) if state.greeted => result = Err(Reject::Unexpected("second hello")),
+            Message::Hello(_) if state.greeted => return Err(Reject::Unexpected("second hello")),
             Message::Hello(hello) => {
                 if let Err(reason) = self.handle_hello(now, peer, hello, effects) {
                     effects.push(Effect::Close { peer, reason });
@@ -116,7 +121,7 @@ impl Replica {
                 effects.push(Effect::Event(Event::RejectedByPeer { peer, reason }));
             }
             _ if !state.greeted && !is_awaited => {
-                result = Err(Reject::Unexpected("message before hello"))
+                return Err(Reject::Unexpected("message before hello"));
             }
             Message::WantCharter { after } => {
                 if self.trust.charter().current().epoch > after {
@@ -133,60 +138,53 @@ impl Replica {
                 });
             }
             Message::CharterPart(part) => {
-                result = self.handle_charter_part(now, peer, part, effects)
+                self.handle_charter_part(now, peer, part, effects)?;
             }
             Message::Charter { bytes } => {
                 self.handle_charter(now, Some(peer), &bytes, effects);
                 self.retry_pending_hellos(now, Some(peer), effects);
             }
-            Message::Frontier(digest) => result = self.handle_frontier(now, peer, &digest, effects),
+            Message::Frontier(digest) => self.handle_frontier(now, peer, &digest, effects)?,
             Message::Have { heights } if heights.len() > MESSAGE_LOGS_MAX => {
-                result = Err(Reject::Full {
+                return Err(Reject::Full {
                     what: "logs in an announcement",
                     limit: MESSAGE_LOGS_MAX,
                 });
             }
             Message::Have { heights } => self.learn_peer_heights(now, peer, heights, effects),
-            Message::Want(want) => result = self.serve(now, peer, want, effects),
+            Message::Want(want) => self.serve(now, peer, want, effects)?,
             Message::Done { request, more } => {
                 if !self.fork_exchange().finish_request(now, peer, request) {
                     self.fetcher().finish_request(now, peer, request, more);
                 }
             }
-            Message::Fork(proof) => result = self.handle_proof(*proof, effects),
+            Message::Fork(proof) => self.handle_proof(*proof, effects)?,
             Message::Probe { log, seq } => effects.push(Effect::ServeHeader { peer, log, seq }),
             Message::Header { log, seq, header } => {
-                result = self.fork_exchange().handle_header(peer, log, seq, header);
+                self.fork_exchange().handle_header(peer, log, seq, header)?;
             }
             Message::WantStrayList { log } => {
                 self.fork_exchange().serve_list(now, peer, log, effects)
             }
             Message::StrayList(list) => {
-                result = self
-                    .fork_exchange()
-                    .handle_stray_list(now, peer, &list, effects)
+                self.fork_exchange()
+                    .handle_stray_list(now, peer, &list, effects)?;
             }
             Message::WantStrays {
                 request,
                 log,
                 items,
             } => {
-                result = self
-                    .fork_exchange()
-                    .handle_want_strays(peer, request, log, items, effects);
+                self.fork_exchange()
+                    .handle_want_strays(peer, request, log, items, effects)?;
             }
-            Message::Pulses { pulses } => result = self.handle_pulses(now, peer, pulses, effects),
-            Message::Beacon(_) => result = Err(Reject::Unexpected("unverified beacon")),
-            Message::Entries(_) => result = Err(Reject::Unexpected("unverified entries")),
-            Message::Site { .. } => result = Err(Reject::Unexpected("site message")),
+            Message::Pulses { pulses } => self.handle_pulses(now, peer, pulses, effects)?,
+            Message::Beacon(_) => return Err(Reject::Unexpected("unverified beacon")),
+            Message::Entries(_) => return Err(Reject::Unexpected("unverified entries")),
+            Message::Site { .. } => return Err(Reject::Unexpected("site message")),
         }
 
-        if let Err(reject) = result {
-            effects.push(Effect::Event(Event::Rejected {
-                peer: Some(peer),
-                reject,
-            }));
-        }
+        Ok(())
     }
 
     fn handle_hello(
@@ -196,29 +194,11 @@ impl Replica {
         hello: Hello,
         effects: &mut Vec<Effect>,
     ) -> Result<(), Reject> {
-        if !(hello.version_min..=hello.version).contains(&PROTOCOL_VERSION) {
-            return Err(Reject::Version {
-                min: hello.version_min,
-                max: hello.version,
-            });
-        }
-
-        if hello.founding != self.trust.charter().founding_hash() {
-            return Err(Reject::OtherFederation);
-        }
-
-        let certificate =
-            SignedCertificate::decode(&hello.certificate).map_err(AdmitError::Certificate)?;
-        if certificate.certificate().key != peer {
-            return Err(Reject::Malformed {
-                what: "hello",
-                detail: "certificate belongs to a different node".into(),
-            });
-        }
+        let certificate = self.check_hello(peer, &hello)?;
 
         match self.trust.learn_from_node(&certificate) {
-            Ok(is_new) if is_new => effects.push(Effect::TrustChanged),
-            Ok(_) => {}
+            Ok(true) => effects.push(Effect::TrustChanged),
+            Ok(false) => {}
             // A newer charter may list the peer's member or its new root key. This peer may be the only source of that
             // charter, so request it before deciding.
             Err(AdmitError::UnknownMember(_) | AdmitError::Certificate(_))
@@ -240,9 +220,55 @@ impl Replica {
             Err(error) => return Err(error.into()),
         }
 
-        let frontier = self.frontier();
-        let epoch = self.trust.charter().current().epoch;
         let ahead_ms = signed_difference(hello.clock, now.wall);
+        self.greet(now, peer, &hello, ahead_ms, effects);
+        self.reconcile_charters(peer, &hello, effects);
+
+        if ahead_ms.unsigned_abs() > CLOCK_SKEW_FLAG_MS {
+            effects.push(Effect::Event(Event::ClockSkew { peer, ahead_ms }));
+        }
+
+        effects.push(Effect::Event(Event::Joined { peer }));
+        self.gossip.links_changed();
+        self.gossiper().introduce(now, peer);
+        Ok(())
+    }
+
+    /// Checks that `hello` is compatible with this node and belongs to `peer`. Returns its unverified certificate.
+    fn check_hello(&self, peer: NodeKey, hello: &Hello) -> Result<SignedCertificate, Reject> {
+        if !(hello.version_min..=hello.version).contains(&PROTOCOL_VERSION) {
+            return Err(Reject::Version {
+                min: hello.version_min,
+                max: hello.version,
+            });
+        }
+
+        if hello.founding != self.trust.charter().founding_hash() {
+            return Err(Reject::OtherFederation);
+        }
+
+        let certificate =
+            SignedCertificate::decode(&hello.certificate).map_err(AdmitError::Certificate)?;
+        if certificate.certificate().key != peer {
+            return Err(Reject::Malformed {
+                what: "hello",
+                detail: "certificate belongs to a different node".into(),
+            });
+        }
+
+        Ok(certificate)
+    }
+
+    /// Marks an admitted peer as greeted, and sends our frontier unless its `hello` shows that it has the same one.
+    fn greet(
+        &mut self,
+        now: Now,
+        peer: NodeKey,
+        hello: &Hello,
+        ahead_ms: i64,
+        effects: &mut Vec<Effect>,
+    ) {
+        let frontier = self.frontier();
         let state = self
             .peers
             .links
@@ -273,7 +299,11 @@ impl Replica {
         } else {
             self.peers.send_frontier(now, peer, frontier, effects);
         }
+    }
 
+    /// Requests the peer's charter if its `hello` names a newer epoch, or sends ours if they differ within one epoch.
+    fn reconcile_charters(&mut self, peer: NodeKey, hello: &Hello, effects: &mut Vec<Effect>) {
+        let epoch = self.trust.charter().current().epoch;
         if hello.charter_epoch > epoch {
             effects.push(Effect::Send {
                 peer,
@@ -285,15 +315,6 @@ impl Replica {
             // Either one side is missing a revocation that a member issued on its own, or the charters have diverged.
             self.send_charter(peer, effects);
         }
-
-        if ahead_ms.unsigned_abs() > CLOCK_SKEW_FLAG_MS {
-            effects.push(Effect::Event(Event::ClockSkew { peer, ahead_ms }));
-        }
-
-        effects.push(Effect::Event(Event::Joined { peer }));
-        self.gossip.links_changed();
-        self.gossiper().introduce(now, peer);
-        Ok(())
     }
 
     /// Retries pending hellos once the charter epoch that they name is installed.
@@ -315,11 +336,12 @@ impl Replica {
         }
 
         for (peer, hello) in waiting {
-            let greeted = match hello.charter_epoch <= epoch {
-                true => self.handle_hello(now, peer, *hello, effects),
-                false => Err(Reject::Charter(
+            let greeted = if hello.charter_epoch <= epoch {
+                self.handle_hello(now, peer, *hello, effects)
+            } else {
+                Err(Reject::Charter(
                     "peer did not provide the charter epoch named in its hello".into(),
-                )),
+                ))
             };
             if let Err(reason) = greeted {
                 effects.push(Effect::Close { peer, reason });
@@ -402,7 +424,6 @@ impl Replica {
             return;
         };
 
-        let before = ours.current().epoch;
         let epoch = newer.current().epoch;
 
         // Store the merged charter rather than the received bytes, whose already known epochs were not verified.
@@ -416,8 +437,32 @@ impl Replica {
             )));
         }
 
-        self.trust.install(newer, &self.identity.certificate);
-        if epoch > before {
+        self.install_charter(now, newer, bytes, effects);
+
+        // Send the charter before `TrustChanged` closes the links to nodes that it no longer admits, which may not have
+        // it yet.
+        let needs_charter = |key: &NodeKey| Some(*key) != peer || merged.peer_is_behind;
+        let linked = self.peers.links.keys().copied();
+        let others: Vec<NodeKey> = linked.filter(needs_charter).collect();
+        for other in others {
+            self.send_charter(other, effects);
+        }
+
+        effects.push(Effect::TrustChanged);
+        effects.push(Effect::Event(Event::CharterInstalled { epoch }));
+    }
+
+    /// Makes `charter`, whose encoding is `bytes`, the current charter, and drops the state that it no longer admits.
+    fn install_charter(
+        &mut self,
+        now: Now,
+        charter: Charter,
+        bytes: Vec<u8>,
+        effects: &mut Vec<Effect>,
+    ) {
+        let is_new_epoch = charter.current().epoch > self.trust.charter().current().epoch;
+        self.trust.install(charter, &self.identity.certificate);
+        if is_new_epoch {
             self.peers.with_other_charter.clear();
         }
 
@@ -430,28 +475,12 @@ impl Replica {
         self.fetch
             .rates
             .retain(|member| named.iter().any(|named| named.code == *member));
+
         self.apply_charter_to_statements(effects);
         self.apply_charter_to_logs(now, effects);
         self.writes.stage_charter(bytes);
         self.gossip.schedule.charter_changed();
         self.gossip.links_changed();
-
-        // Send the charter before `TrustChanged` closes the links to nodes that it no longer admits, which may not have
-        // it yet.
-        let needs_charter = |key: &NodeKey| Some(*key) != peer || merged.peer_is_behind;
-        for other in self
-            .peers
-            .links
-            .keys()
-            .copied()
-            .filter(needs_charter)
-            .collect::<Vec<_>>()
-        {
-            self.send_charter(other, effects);
-        }
-
-        effects.push(Effect::TrustChanged);
-        effects.push(Effect::Event(Event::CharterInstalled { epoch }));
     }
 }
 

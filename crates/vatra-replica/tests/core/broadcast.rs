@@ -259,10 +259,9 @@ fn own_beacon_is_sent_first_on_metered_link() {
     effects.extend(node.greet_linked(others[0], &Frontier::default()));
     effects.extend(node.run_for(2_000));
 
-    let relayed = beacons(&effects)
+    let relayed: Vec<NodeKey> = beacons(&effects)
         .into_iter()
-        .filter(|(peer, _)| *peer == key(others[0]));
-    let relayed: Vec<NodeKey> = relayed
+        .filter(|(peer, _)| *peer == key(others[0]))
         .map(|(_, signed)| signed.beacon().expect("beacon is well-formed").node)
         .collect();
     assert_eq!(

@@ -198,11 +198,13 @@ fn partially_written_batch_is_announced() {
     node.replica.handle(node.now, input, &mut effects);
     node.replica.flush(node.now, &mut effects);
 
-    let batch = effects.iter().find_map(|effect| match effect {
-        Effect::Persist(batch) => Some(batch.clone()),
-        _ => None,
-    });
-    let batch = batch.expect("flush emitted a batch");
+    let batch = effects
+        .iter()
+        .find_map(|effect| match effect {
+            Effect::Persist(batch) => Some(batch.clone()),
+            _ => None,
+        })
+        .expect("flush emitted a batch");
 
     // The first of the two entries reached the disk before the write failed.
     let head = Head {

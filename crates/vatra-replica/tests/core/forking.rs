@@ -410,11 +410,13 @@ fn new_incarnation_is_advertised_promptly() {
     node.run_for(5_000);
 
     let effects = node.act([have(1, node.replica.own_log(), 7)]);
-    let opened = events(&effects).into_iter().find_map(|event| match event {
-        Event::NewIncarnation { incarnation, .. } => Some(incarnation),
-        _ => None,
-    });
-    let opened = opened.expect("a higher height for our log starts an incarnation");
+    let opened = events(&effects)
+        .into_iter()
+        .find_map(|event| match event {
+            Event::NewIncarnation { incarnation, .. } => Some(incarnation),
+            _ => None,
+        })
+        .expect("a higher height for our log starts an incarnation");
 
     // Peers ignore the pulses of an incarnation until a beacon has announced it.
     let sent = beacons(&effects)

@@ -14,8 +14,8 @@ const CHANGES: [fn(&mut CharterEpoch); 3] = [
     |epoch| drop(epoch.members.remove(2)),
     |epoch| epoch.members[2].role = MemberRole::Observer,
     |epoch| {
-        (epoch.members[2].root, epoch.members[2].sealing) =
-            (root(50).root_key(), SealingPublicKey::new([50; _]))
+        epoch.members[2].root = root(50).root_key();
+        epoch.members[2].sealing = SealingPublicKey::new([50; _]);
     },
 ];
 

@@ -224,8 +224,8 @@ fn new_member_entries_are_skipped_until_charter_arrives() {
 #[test]
 fn new_root_entries_are_skipped_until_charter_arrives() {
     let new = next_epoch(&charter(3), 3, |epoch| {
-        (epoch.members[2].root, epoch.members[2].sealing) =
-            (root(50).root_key(), SealingPublicKey::new([50; _]))
+        epoch.members[2].root = root(50).root_key();
+        epoch.members[2].sealing = SealingPublicKey::new([50; _]);
     });
 
     let renewed = certificate(2)
@@ -291,8 +291,8 @@ fn assert_skipped_until_charter(mut newcomer: Node, new: Charter) {
 #[test]
 fn hello_with_newer_epoch_waits_for_charter() {
     let renewed_root = next_epoch(&charter(3), 3, |epoch| {
-        (epoch.members[2].root, epoch.members[2].sealing) =
-            (root(50).root_key(), SealingPublicKey::new([50; _]))
+        epoch.members[2].root = root(50).root_key();
+        epoch.members[2].sealing = SealingPublicKey::new([50; _]);
     });
 
     let renewed = certificate(2)
