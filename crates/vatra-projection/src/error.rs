@@ -2,6 +2,7 @@
 
 use std::error::Error;
 use std::fmt;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use vatra_model::change::ChangeError;
 use vatra_model::codec::DecodeError;
@@ -113,4 +114,9 @@ impl<T, E: Error + Send + Sync + 'static> Context<T> for Result<T, E> {
             cause: Some(Box::new(error)),
         })
     }
+}
+
+/// Runs `read`, and reports a panic in it as corruption with the description `problem`.
+pub(crate) fn catch_panic<T>(problem: &'static str, read: impl FnOnce() -> Result<T>) -> Result<T> {
+    catch_unwind(AssertUnwindSafe(read)).unwrap_or_else(|_| Err(ProjectionError::corrupt(problem)))
 }

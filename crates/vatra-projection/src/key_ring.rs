@@ -101,14 +101,14 @@ impl KeyRing {
                 .chain(&state.cached)
                 .map(|(id, _)| *id)
                 .next();
-            for id in evicted.iter() {
-                state.cached.remove(id);
+            if let Some(evicted) = evicted {
+                state.cached.remove(&evicted);
             }
         }
 
-        state
-            .own_audiences
-            .extend((*is_own == 1).then(|| key.readers().audience().clone()));
+        if *is_own == 1 {
+            state.own_audiences.insert(key.readers().audience().clone());
+        }
         state.cached.insert(id, key.clone());
         Ok(KeyState::Open(key))
     }
@@ -121,9 +121,10 @@ impl KeyRing {
             .key_of(writer)
             .is_some_and(|public| state.sealing_keys.contains(public));
         let row = [vec![u8::from(is_own)], key.save(&state.sealing_keys)?].concat();
-        state
-            .own_audiences
-            .extend(is_own.then(|| key.readers().audience().clone()));
+
+        if is_own {
+            state.own_audiences.insert(key.readers().audience().clone());
+        }
         state.staged.insert(key.reference().id, Arc::new(key));
         Some(row)
     }

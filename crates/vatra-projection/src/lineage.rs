@@ -57,10 +57,10 @@ impl Lineage {
         let all = views.origins.all();
         let ledger = views.origins.erasure_ledger();
         let mut lineage = Lineage::default();
-        for (log, origin) in all
+        let origins = all
             .iter()
-            .filter(|(_, origin)| member.is_none_or(|member| member == origin.member))
-        {
+            .filter(|(_, origin)| member.is_none_or(|member| member == origin.member));
+        for (log, origin) in origins {
             let predecessors = read_predecessors(views, snapshot, *log, origin);
             let pruned = &ledger.for_member(origin.member).pruned;
             let named = predecessors.iter().flat_map(|named| named.iter());
@@ -105,11 +105,11 @@ impl Lineage {
         let named = self.named(heights);
         let mut own = Vec::new();
         let mut others = Vec::new();
-        for (log, descent) in self
+        let of_member = self
             .logs
             .iter()
-            .filter(|(_, descent)| descent.member == member)
-        {
+            .filter(|(_, descent)| descent.member == member);
+        for (log, descent) in of_member {
             let height = height_of(heights, log);
             if descent.node == node && height > height_of(&named.by_own_key, log) {
                 own.push((*log, height));
@@ -174,11 +174,11 @@ impl Lineage {
         let previous = newest()
             .flat_map(|(log, _)| self.edges(log))
             .filter_map(|(log, _)| heights.get_key_value(log));
-        for item in newest()
+        let kept = newest()
             .chain(previous)
             .map(|(log, height)| (*log, *height))
-            .filter(is_kept)
-        {
+            .filter(is_kept);
+        for item in kept {
             if listed.len() < REDUNDANT_ITEMS_MAX.min(items_max) {
                 listed.insert(item.0, item.1);
             }
@@ -239,11 +239,11 @@ impl Lineage {
 
     fn named(&self, heights: &Heights) -> Named {
         let mut named = Named::default();
-        for (log, descent) in self
+        let started = self
             .logs
             .iter()
-            .filter(|(log, _)| height_of(heights, log) > 0)
-        {
+            .filter(|(log, _)| height_of(heights, log) > 0);
+        for (log, descent) in started {
             for (earlier, height) in self.edges(log) {
                 raise(
                     named
@@ -309,10 +309,10 @@ impl Lineage {
                 .map(|(log, _)| *log),
         );
         while let Some(log) = open.pop() {
-            for (earlier, height) in self
+            let unlisted = self
                 .edges(&log)
-                .filter(|(log, height)| *height > 0 && !listed.contains_key(log))
-            {
+                .filter(|(log, height)| *height > 0 && !listed.contains_key(log));
+            for (earlier, height) in unlisted {
                 let Some(descent) = self
                     .logs
                     .get(earlier)
@@ -477,7 +477,9 @@ mod tests {
                     add(lineage, number, key, (state > 1).then(|| named.clone()));
                 }
 
-                heights.extend((states[0] > 0).then_some((log(number), height)));
+                if states[0] > 0 {
+                    heights.insert(log(number), height);
+                }
             }
 
             let compressed = nodes[0].compress(&heights, items_max);

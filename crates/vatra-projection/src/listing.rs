@@ -12,14 +12,14 @@ use hashbrown::{DefaultHashBuilder, HashMap, HashTable};
 use vatra_model::schema::enums::Tlp;
 use vatra_model::view::Summary;
 use vatra_model::{LogId, Position, RecordId, RecordKind, WallMs};
-use vatra_store::PAGE_ROWS_MAX;
+use vatra_store::{PAGE_ROWS_MAX, Snapshot, StreamRow};
 use vatra_stream::EventType;
 
 use self::timeline::Timeline;
 pub use self::timeline::{ClockBounds, Corrections};
 use crate::Result;
 use crate::error::Context;
-use crate::expiry;
+use crate::expiry::{self, Expiry};
 use crate::projector::revoked_log_ends;
 use crate::sealed::is_masked;
 use crate::views::{DocumentRow, Views, event_type};
@@ -145,19 +145,8 @@ impl Listing {
                 let summary = Summary::from_bytes(&row.summary)
                     .context("stream row has a corrupt summary")?;
                 if row.is_notice() && listing.get(row.record).is_none() {
-                    // The record no longer exists. Keep a hidden row if it was erased, so that feeds still report the
-                    // erasure.
                     if event_type(row.kind).is_some_and(EventType::is_retraction) {
-                        listing.upsert(row.record, row.position, row.received, summary);
-                        listing.hide(&row.record);
-                        // Consumers that fetched the alert before its label was raised need the stub too.
-                        let lowest = views
-                            .residue(&snapshot, row.record)?
-                            .and_then(|residue| residue.lowest_tlp);
-                        if let Some((slot, lowest)) = listing.slot(&row.record).zip(lowest) {
-                            listing.rows[slot].lowest_tlp =
-                                lowest.min(listing.rows[slot].lowest_tlp);
-                        }
+                        listing.load_erased(views, &snapshot, &row, summary)?;
                     }
                     continue;
                 }
@@ -183,31 +172,62 @@ impl Listing {
         }
 
         for record in retracted {
-            // If the document is unreadable, keep the summary of the record's latest event.
-            let document = snapshot.document(record).ok().flatten();
-            let Some(row) = document.and_then(|row| {
-                DocumentRow::decode(&views.origins.open_document(&row).ok()??).ok()
-            }) else {
-                continue;
-            };
-
-            match (
-                row.digest_item,
-                row.record.ok().and_then(|record| record.view()),
-            ) {
-                (None, _) => listing.hide(&record),
-                (Some(_), Some(view)) => {
-                    let view = views.with_tombstone(&snapshot, view)?;
-                    listing.set_summary(
-                        &record,
-                        expiry::summary(&views.with_charter(&snapshot, view), watermark),
-                    )
-                }
-                (Some(_), None) => {}
-            }
+            listing.load_retracted(views, &snapshot, record, watermark)?;
         }
 
         Ok(listing)
+    }
+
+    /// Adds a hidden row for a record that no longer exists, so that feeds still report its erasure.
+    fn load_erased(
+        &mut self,
+        views: &Views,
+        snapshot: &Snapshot,
+        notice: &StreamRow,
+        summary: Summary,
+    ) -> Result<()> {
+        self.upsert(notice.record, notice.position, notice.received, summary);
+        self.hide(&notice.record);
+
+        // Consumers that fetched the alert before its label was raised need the stub too.
+        if let Some(residue) = views.residue(snapshot, notice.record)?
+            && let Some(lowest) = residue.lowest_tlp
+            && let Some(slot) = self.slot(&notice.record)
+        {
+            let row = &mut self.rows[slot];
+            row.lowest_tlp = lowest.min(row.lowest_tlp);
+        }
+        Ok(())
+    }
+
+    /// Corrects the row of a record that may have lost changes, using the record's document.
+    fn load_retracted(
+        &mut self,
+        views: &Views,
+        snapshot: &Snapshot,
+        record: RecordId,
+        watermark: Expiry,
+    ) -> Result<()> {
+        // If the document is unreadable, keep the summary of the record's latest event.
+        let Ok(Some(stored)) = snapshot.document(record) else {
+            return Ok(());
+        };
+        let Ok(Some(opened)) = views.origins.open_document(&stored) else {
+            return Ok(());
+        };
+        let Ok(document) = DocumentRow::decode(&opened) else {
+            return Ok(());
+        };
+
+        let view = document.record.ok().and_then(|record| record.view());
+        if document.digest_item.is_none() {
+            self.hide(&record);
+        } else if let Some(view) = view {
+            let view = views.with_tombstone(snapshot, view)?;
+            let view = views.with_charter(snapshot, view);
+            self.set_summary(&record, expiry::summary(&view, watermark));
+        }
+        Ok(())
     }
 
     fn empty(bounds: ClockBounds) -> Listing {
@@ -251,13 +271,8 @@ impl Listing {
                 row.modified.max(row.added)
             };
 
-            for revision in self
-                .revisions
-                .get_mut(&row.record)
-                .into_iter()
-                .flatten()
-                .filter(|it| it.added > now)
-            {
+            let revisions = self.revisions.get_mut(&row.record).into_iter().flatten();
+            for revision in revisions.filter(|revision| revision.added > now) {
                 revision.added = row.added;
                 revision.modified = if is_unserved {
                     row.modified
@@ -344,10 +359,11 @@ impl Listing {
 
         if self.slots.len() < self.rows.len() / 4 {
             self.slots = HashTable::with_capacity(self.slots.len());
-            std::mem::take(&mut self.rows)
-                .into_iter()
-                .filter(|row| !row.is_pruned)
-                .for_each(|row| self.push(row));
+            for row in std::mem::take(&mut self.rows) {
+                if !row.is_pruned {
+                    self.push(row);
+                }
+            }
         }
     }
 

@@ -96,11 +96,10 @@ impl Origins {
     /// Without the mask, a relay could guess the record's subject from its ID.
     pub fn masked_record(&self, change: &ChangeRef, mut record: RecordId) -> RecordId {
         if let Some(key) = change.key.and_then(|id| self.keys.get(id)) {
-            record
-                .0
-                .iter_mut()
-                .zip(key.mask(&[&b"erased"[..], &change.id.0].concat()))
-                .for_each(|(byte, mask)| *byte ^= mask);
+            let mask = key.mask(&[&b"erased"[..], &change.id.0].concat());
+            for (byte, mask) in record.0.iter_mut().zip(mask) {
+                *byte ^= mask;
+            }
         }
         record
     }

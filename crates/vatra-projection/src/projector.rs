@@ -367,19 +367,30 @@ impl Projector {
             }
         }
 
-        let end = batch
-            .entries
-            .len()
-            .min(from.saturating_add(self.crash_marker.chunk_entries_max()));
+        self.project_entries(&mut round, from)?;
+
+        self.current_change = None;
+        self.emit_part_notices(&mut round)?;
+        self.recount_events(&mut round)?;
+        self.crash_marker.begin_group(round.entries.len());
+        self.finish(round)
+    }
+
+    /// Projects the entries of the round's batch, starting at index `from`, until the chunk is full.
+    fn project_entries(&mut self, round: &mut Round<'_>, from: usize) -> Result<()> {
+        let entries = &round.batch.entries;
+        let entries_max = self.crash_marker.chunk_entries_max();
+        let end = entries.len().min(from.saturating_add(entries_max));
+
         while round.out.next_entry < end && !round.is_full() {
-            for prepared in self.prepare(&round, &batch.entries[round.out.next_entry..end])? {
+            for prepared in self.prepare(round, &entries[round.out.next_entry..end])? {
                 if round.is_full() {
                     break;
                 }
 
                 let started = Instant::now();
-                let checked = &batch.entries[round.out.next_entry];
-                self.project_entry(&mut round, checked, prepared)?;
+                let checked = &entries[round.out.next_entry];
+                self.project_entry(round, checked, prepared)?;
                 if started.elapsed() > SLOW_ENTRY_THRESHOLD {
                     self.metrics.slow_entries.inc();
                 }
@@ -387,11 +398,7 @@ impl Projector {
             }
         }
 
-        self.current_change = None;
-        self.emit_part_notices(&mut round)?;
-        self.recount_events(&mut round)?;
-        self.crash_marker.begin_group(round.entries.len());
-        self.finish(round)
+        Ok(())
     }
 
     /// Updates the projector's state. Call this once the commit of `projected` is durable.
@@ -507,11 +514,8 @@ impl Projector {
                 && was_applied(round, &decoded));
 
         if round.batch.strays.contains(&hash) {
-            round
-                .out
-                .commit
-                .strays
-                .push(stray_row(header.log, header.seq, hash, header.prev));
+            let row = stray_row(header.log, header.seq, hash, header.prev);
+            round.out.commit.strays.push(row);
         }
 
         round.entries.push(decoded.clone());

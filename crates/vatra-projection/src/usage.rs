@@ -38,11 +38,11 @@ pub fn load(snapshot: &Snapshot, origins: &Origins) -> Result<BTreeMap<LogId, u6
             .rows
             .iter()
             .map(|(key, value)| (key, parse_value(value)));
-        for (key, bytes) in rows.chain(
-            page.corrupt
-                .iter()
-                .map(|corruption| (&corruption.key, None)),
-        ) {
+        let corrupt = page
+            .corrupt
+            .iter()
+            .map(|corruption| (&corruption.key, None));
+        for (key, bytes) in rows.chain(corrupt) {
             let Some((log, first)) = parse_key(key) else {
                 continue;
             };
@@ -132,10 +132,10 @@ fn count(snapshot: &Snapshot, log: LogId, mut from: u64, to: u64) -> Result<u64>
     let charged = |bytes: &[u8]| measure(bytes).map_or(0, |(_, bytes)| bytes);
     let mut total = 0;
     let strays = snapshot.strays(log, PageLimits::rows(STRAYS_MAX))?.rows;
-    for stray in strays
+    let in_range = strays
         .iter()
-        .filter(|stray| (from..to).contains(&stray.seq.0))
-    {
+        .filter(|stray| (from..to).contains(&stray.seq.0));
+    for stray in in_range {
         match snapshot.entry(stray_log(log, stray.hash), stray.seq) {
             Ok(bytes) => total += bytes.as_deref().map_or(0, charged),
             Err(ReadError::Corrupt(_)) => {}

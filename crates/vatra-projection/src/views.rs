@@ -144,12 +144,13 @@ impl Views {
 
     /// Returns the view of `record`, or `None` if the record is unknown or its create has not arrived.
     pub fn view(&self, snapshot: &Snapshot, record: RecordId) -> Result<Option<View>> {
-        let view = self.read_view(snapshot, record);
-        let view = view.and_then(|view| {
-            view.map(|view| self.with_tombstone(snapshot, view))
-                .transpose()
-        });
-        let view = view.map(|view| view.map(|view| self.with_charter(snapshot, view)));
+        let view = self
+            .read_view(snapshot, record)
+            .and_then(|view| {
+                view.map(|view| self.with_tombstone(snapshot, view))
+                    .transpose()
+            })
+            .map(|view| view.map(|view| self.with_charter(snapshot, view)));
         view.or_else(|error| {
             // If the sealing key was removed, treat the record as unknown, as a relay does.
             for position in all_positions(snapshot, record)? {
@@ -328,8 +329,9 @@ impl Views {
         let bytes = snapshot
             .entry(log, seq)?
             .with_context(|| format!("entry {seq} of log {log} is missing"))?;
-        let entry = UNPACKER.with_borrow_mut(|packer| unpack_entry(packer, &bytes));
-        let entry = entry.with_context(|| format!("failed to decode entry {seq} of log {log}"))?;
+        let entry = UNPACKER
+            .with_borrow_mut(|packer| unpack_entry(packer, &bytes))
+            .with_context(|| format!("failed to decode entry {seq} of log {log}"))?;
         let log_id = entry.header.log;
         let origin = self
             .origins

@@ -33,11 +33,9 @@ impl Projector {
         }
 
         if let Some(create) = prepared.filter(|create| round.is_unaffected(create)) {
-            round
-                .out
-                .commit
-                .index
-                .extend(create.follow_up.map(|copy| (copy.key(), Some(Vec::new()))));
+            if let Some(copy) = create.follow_up {
+                round.out.commit.index.push((copy.key(), Some(Vec::new())));
+            }
 
             let set_view = |state: &mut RecordState, round: &mut Round<'_>| {
                 state.set_rendered_view(round, create.record, create.view)
@@ -63,18 +61,16 @@ impl Projector {
         }
 
         let Some(record) = record_of(&change, &decoded) else {
-            self.metrics
-                .newer
-                .inc_by(u64::from(matches!(change, Change::Unknown { .. })));
+            if matches!(change, Change::Unknown { .. }) {
+                self.metrics.newer.inc();
+            }
             return Ok(());
         };
 
         inject_faults(&change);
-        round
-            .out
-            .commit
-            .index
-            .extend(FollowUp::of_copy(record, &change).map(|copy| (copy.key(), Some(Vec::new()))));
+        if let Some(copy) = FollowUp::of_copy(record, &change) {
+            round.out.commit.index.push((copy.key(), Some(Vec::new())));
+        }
 
         match self.apply_or_create(round, entry_index, index, record, &change) {
             Err(error) if !error.is_io() => {
@@ -218,11 +214,9 @@ impl Projector {
         );
 
         if change.is_none() {
-            round.out.positions.remove(&(
-                pending.entry.stored,
-                pending.entry.entry.header.seq,
-                pending.index,
-            ));
+            let entry = &pending.entry;
+            let address = (entry.stored, entry.entry.header.seq, pending.index);
+            round.out.positions.remove(&address);
         }
 
         state.id.latest = position;
@@ -235,16 +229,11 @@ impl Projector {
             increment_count(&mut round.out.state, view.kind());
         }
 
-        state.emit_unblocked(
-            round,
-            record_id,
-            &view,
-            EventPayload {
-                before: None,
-                ..payload
-            },
-            unblocked,
-        );
+        let payload = EventPayload {
+            before: None,
+            ..payload
+        };
+        state.emit_unblocked(round, record_id, &view, payload, unblocked);
         Ok(())
     }
 }
@@ -257,14 +246,12 @@ fn create_record(
     record: RecordId,
     set_view: impl FnOnce(&mut RecordState, &mut Round<'_>) -> EventPayload,
 ) {
-    let mut state = RecordState::new(
-        IdRow {
-            created: Position(0),
-            latest: Position(0),
-            flags: [0; 8],
-        },
-        None,
-    );
+    let id = IdRow {
+        created: Position(0),
+        latest: Position(0),
+        flags: [0; 8],
+    };
+    let mut state = RecordState::new(id, None);
     let payload = set_view(&mut state, round);
     let kind = payload.now.expect("a new record is visible").record_kind;
     let decoded = round.entries[entry_index].clone();

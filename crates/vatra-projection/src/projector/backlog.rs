@@ -110,7 +110,7 @@ impl Projector {
         }
 
         let change = pending.entry.change(pending.index).ok();
-        let (Some(change), false) = (change, round.skipped.contains(&at)) else {
+        let Some(change) = change.filter(|_| !round.skipped.contains(&at)) else {
             round.quarantine(&pending.entry, pending.index, Reason::Panicked);
             return None;
         };
@@ -175,27 +175,33 @@ impl Projector {
             MissingDependency::Change(id) => record.has_change(&id),
             MissingDependency::Create => true,
         };
-        let result = match state
-            .record
-            .as_ref()
-            .filter(has_dependency)
-            .and_then(Record::view)
-        {
+        let loaded = state.record.as_ref().filter(has_dependency);
+        let result = match loaded.and_then(Record::view) {
             // The dependency was retracted by a revocation after it arrived.
             None => Ok(()),
-            Some(_) => self
-                .unblock(round, &mut state, record, vec![dependency])
-                .map(|unblocked| {
-                    let view = state.record.as_ref().and_then(Record::view);
-                    if let Some(view) = view.filter(|_| !unblocked.is_empty()) {
-                        let payload = state.set_view(round, record, &view);
-                        state.emit_unblocked(round, record, &view, payload, unblocked);
-                    }
-                }),
+            Some(_) => self.unblock_and_emit(round, &mut state, record, dependency),
         };
 
         round.records.insert(record, state);
         result
+    }
+
+    /// Applies the pending changes that wait for `dependency`, and emits their events.
+    fn unblock_and_emit(
+        &mut self,
+        round: &mut Round<'_>,
+        state: &mut RecordState,
+        record: RecordId,
+        dependency: MissingDependency,
+    ) -> Result<()> {
+        let unblocked = self.unblock(round, state, record, vec![dependency])?;
+        if let Some(view) = state.record.as_ref().and_then(Record::view)
+            && !unblocked.is_empty()
+        {
+            let payload = state.set_view(round, record, &view);
+            state.emit_unblocked(round, record, &view, payload, unblocked);
+        }
+        Ok(())
     }
 }
 
@@ -215,8 +221,8 @@ impl RecordState {
         let fresh = self
             .pending_updates
             .range(prefix.clone()..)
-            .take_while(|(key, _)| key.starts_with(&prefix));
-        let fresh = fresh.filter_map(|(key, pending)| Some((key.clone(), pending.clone()?)));
+            .take_while(|(key, _)| key.starts_with(&prefix))
+            .filter_map(|(key, pending)| Some((key.clone(), pending.clone()?)));
         let mut rows: Vec<_> = fresh
             .map(|(key, pending)| (key, pending.location(), Some(pending)))
             .collect();

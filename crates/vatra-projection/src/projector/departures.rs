@@ -83,11 +83,8 @@ impl Projector {
         let mut examined = BTreeSet::new();
         let mut has_more = page.has_more;
         let mut last = page.last;
-        for row in page
-            .rows
-            .iter()
-            .map(|row| self.views.origins.unmasked(*row))
-        {
+        for row in &page.rows {
+            let row = self.views.origins.unmasked(*row);
             let summary =
                 Summary::from_bytes(&row.summary).filter(|_| !crate::sealed::is_masked(&row));
             scan.has_skipped |= summary.is_none();
@@ -119,17 +116,15 @@ impl Projector {
         }
 
         if !has_more && !scan.has_skipped {
-            round
-                .out
-                .commit
-                .index
-                .push((DONE_KEY.to_vec(), Some(scan.epoch.to_vec())));
+            let row = (DONE_KEY.to_vec(), Some(scan.epoch.to_vec()));
+            round.out.commit.index.push(row);
         }
 
-        round.out.departures = Some(
-            last.filter(|_| has_more)
-                .map(|after| DepartureScan { after, ..scan }),
-        );
+        let rest = match last {
+            Some(after) if has_more => Some(DepartureScan { after, ..scan }),
+            _ => None,
+        };
+        round.out.departures = Some(rest);
         Ok(())
     }
 
@@ -145,27 +140,12 @@ impl Projector {
             return Ok(());
         };
 
-        let latest = all_positions(snapshot, record)?
+        let key = [NOTICE_PREFIX, &record.0].concat();
+        let last_change = all_positions(snapshot, record)?
             .pop()
             .unwrap_or(created.position);
-        let key = [NOTICE_PREFIX, &record.0].concat();
-        let saved = match snapshot.index(&key) {
-            Err(ReadError::Corrupt(_)) => None,
-            saved => saved?,
-        };
-        let noticed = saved
-            .and_then(|row| row.try_into().ok())
-            .map(u64::from_be_bytes)
-            .map(Position);
-        let notice = noticed
-            .filter(|noticed| *noticed > latest)
-            .map(|noticed| snapshot.stream_row(noticed));
-        let latest = match notice.transpose()?.flatten() {
-            Some(notice) => notice,
-            None => snapshot
-                .stream_row(latest)?
-                .with_context(|| format!("stream row {latest} is missing"))?,
-        };
+        let noticed = notice_position(snapshot, &key)?;
+        let latest = latest_row(snapshot, last_change, noticed)?;
 
         let before = Summary::from_bytes(&self.views.origins.unmasked(latest).summary);
         let before = before.context("stream row has a corrupt summary")?;
@@ -196,11 +176,8 @@ impl Projector {
         };
 
         if noticed.is_some() || self.views.origins.charter_if_left(now.owner).is_some() {
-            round
-                .out
-                .commit
-                .index
-                .push((key, Some(row.position.0.to_be_bytes().to_vec())));
+            let position = row.position.0.to_be_bytes().to_vec();
+            round.out.commit.index.push((key, Some(position)));
         }
 
         round.next = Position(round.next.0 + 1);
@@ -210,4 +187,32 @@ impl Projector {
         round.out.commit.stream.push(row);
         Ok(())
     }
+}
+
+/// Returns the position stored in the notice row `key`, or `None` if the row is missing or corrupt.
+fn notice_position(snapshot: &Snapshot, key: &[u8]) -> Result<Option<Position>> {
+    let saved = match snapshot.index(key) {
+        Err(ReadError::Corrupt(_)) => None,
+        saved => saved?,
+    };
+    let bytes = saved.and_then(|row| row.try_into().ok());
+    Ok(bytes.map(|bytes| Position(u64::from_be_bytes(bytes))))
+}
+
+/// Returns the stream row of a record's latest event: its notice, if that is later and still stored, or its last change.
+fn latest_row(
+    snapshot: &Snapshot,
+    last_change: Position,
+    noticed: Option<Position>,
+) -> Result<StreamRow> {
+    if let Some(noticed) = noticed
+        && noticed > last_change
+        && let Some(notice) = snapshot.stream_row(noticed)?
+    {
+        return Ok(notice);
+    }
+
+    snapshot
+        .stream_row(last_change)?
+        .with_context(|| format!("stream row {last_change} is missing"))
 }

@@ -5,14 +5,15 @@
 //! the entries. The stored entries and rows therefore show which work remains, and it resumes after a restart.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
 use vatra_model::entry::CompressedChanges;
 use vatra_model::erasure::ErasureLedger;
 use vatra_model::schema::enums::AlertStatus;
 use vatra_model::view::View;
-use vatra_model::{Change, LogId, NodeKey, Position, RecordId, RecordKind, Seq, WallMs, codec};
+use vatra_model::{
+    Change, LogId, MemberCode, NodeKey, Position, RecordId, RecordKind, Seq, WallMs, codec,
+};
 use vatra_record::{MissingDependency, Record};
 use vatra_replica::Batch;
 use vatra_store::{EntryRow, IdRow, MetaKey, PageLimits, Snapshot, StreamRow};
@@ -25,7 +26,7 @@ use super::round::{
 };
 use super::{ProjectedChunk, Projector};
 use crate::entry_codec::pack_entry;
-use crate::error::{Context, ProjectionError, Result};
+use crate::error::{Context, Result, catch_panic};
 use crate::expiry::{self, Expiry};
 use crate::pending::{self, PENDING_READ_MAX, PendingChange, section_of};
 use crate::views::exports::Residue;
@@ -98,19 +99,14 @@ impl Projector {
                 let erased = current
                     .erased_from(*log, Seq(0))
                     .filter(|(change, _)| !previous.erased.contains_key(change));
-                self.removal_work.erasure.extend(
-                    BTreeSet::from_iter(erased.map(|(change, _)| change.seq.0))
-                        .into_iter()
-                        .enumerate()
-                        .map(|(nth, seq)| ErasureStep::Erase(nth, *log, seq)),
-                );
+                let seqs = BTreeSet::from_iter(erased.map(|(change, _)| change.seq.0));
+                let queue = &mut self.removal_work.erasure;
+                for (rank, seq) in seqs.into_iter().enumerate() {
+                    queue.insert(ErasureStep::Erase(rank, *log, seq));
+                }
 
-                if current
-                    .pruned
-                    .ranges_from(*log, 0)
-                    .ne(previous.pruned.ranges_from(*log, 0))
-                {
-                    let queue = &mut self.removal_work.erasure;
+                let pruned = current.pruned.ranges_from(*log, 0);
+                if pruned.ne(previous.pruned.ranges_from(*log, 0)) {
                     queue.retain(
                         |step| !matches!(step, ErasureStep::Prune(other, _) if other == log),
                     );
@@ -120,12 +116,9 @@ impl Projector {
         }
 
         if self.has_removal_work() {
-            self.removal_work
-                .erasure
-                .retain(|step| !matches!(step, ErasureStep::Sweep(_)));
-            self.removal_work
-                .erasure
-                .insert(ErasureStep::Sweep(Position(0)));
+            let queue = &mut self.removal_work.erasure;
+            queue.retain(|step| !matches!(step, ErasureStep::Sweep(_)));
+            queue.insert(ErasureStep::Sweep(Position(0)));
         }
     }
 
@@ -215,7 +208,8 @@ impl Projector {
         };
         let rest = match step {
             ErasureStep::Erase(_, log, seq) => {
-                (!self.drop_at(&mut work, log, Seq(seq))?).then_some(step)
+                let is_done = self.drop_at(&mut work, log, Seq(seq))?;
+                if is_done { None } else { Some(step) }
             }
             ErasureStep::Prune(log, from) => self
                 .prune(&mut work, log, from)?
@@ -235,11 +229,8 @@ impl Projector {
 
         if garbage > 0 {
             let sum = crate::rows::garbage(&self.views.reader)?.saturating_add(garbage);
-            round
-                .out
-                .commit
-                .meta
-                .push((MetaKey::GARBAGE, codec::encode(&sum)));
+            let row = codec::encode(&sum);
+            round.out.commit.meta.push((MetaKey::GARBAGE, row));
         }
 
         if round.out.commit.is_empty() && round.records.is_empty() {
@@ -265,19 +256,18 @@ impl Projector {
                 .map(|page| page.last)
         };
         for _ in 0..STEP_ITEMS_MAX {
-            let Some(seq) = dropped
-                .pruned
-                .next_touched(log, from)
-                .map(|from| next_stored(work, from))
-                .transpose()?
-                .flatten()
-            else {
+            let next = match dropped.pruned.next_touched(log, from) {
+                Some(touched) => next_stored(work, touched)?,
+                None => None,
+            };
+            let Some(seq) = next else {
                 let kept = work.round.ledger.deleted(member).pruned.next_kept(log, 0);
                 if kept > 0
                     && next_stored(work, kept)?.is_none()
                     && !self.views.origins.forks().contains_key(&log)
                 {
-                    return Ok((!self.delete_log(&mut work.round, log)?).then_some(from));
+                    let is_deleted = self.delete_log(&mut work.round, log)?;
+                    return Ok(if is_deleted { None } else { Some(from) });
                 }
                 return Ok(None);
             };
@@ -294,10 +284,8 @@ impl Projector {
 
     /// Deletes some key announcements of a fully pruned log, or the log itself. Returns whether it deleted the log.
     fn delete_log(&self, round: &mut Round<'_>, log: LogId) -> Result<bool> {
-        let page =
-            round
-                .snapshot
-                .entries(log, Seq(0), Seq(u64::MAX), PageLimits::rows(STEP_ITEMS_MAX))?;
+        let limits = PageLimits::rows(STEP_ITEMS_MAX);
+        let page = round.snapshot.entries(log, Seq(0), Seq(u64::MAX), limits)?;
         for row in &page.rows {
             if round.out.commit.deleted.entries.contains(&(log, row.seq)) {
                 continue;
@@ -309,7 +297,9 @@ impl Projector {
         }
 
         let is_done = !page.has_more || page.rows.is_empty();
-        round.out.commit.deleted.logs.extend(is_done.then_some(log));
+        if is_done {
+            round.out.commit.deleted.logs.push(log);
+        }
         Ok(is_done)
     }
 
@@ -339,33 +329,17 @@ impl Projector {
 
             let mut entry = decoded.entry.clone();
             let mut garbage = 0_u64;
-            for (index, slot) in (0..)
-                .zip(&mut entry.changes)
-                .filter(|(_, slot)| slot.bytes().is_some())
-            {
-                let change = decoded.change_ref(index);
-                if !work.round.is_hidden(&decoded, index) {
+            for (index, slot) in (0..).zip(&mut entry.changes) {
+                if slot.bytes().is_none() || !work.round.is_hidden(&decoded, index) {
                     continue;
                 }
                 if work.records.len() >= STEP_ITEMS_MAX {
                     return Ok(false);
                 }
 
-                let hidden = decoded.change(index).ok();
-                if let Some(Change::Tombstone(tombstone)) = &hidden {
-                    work.round.review_tombstones(tombstone.record);
-                }
+                self.hide_change(work, &decoded, index, origin.member)?;
 
-                if let Some(record) = hidden.and_then(|change| record_of(&change, &decoded)) {
-                    let is_erased = work
-                        .round
-                        .ledger
-                        .for_member(origin.member)
-                        .erased
-                        .contains_key(&change);
-                    self.drop_from(work, record, is_erased)?;
-                }
-
+                let change = decoded.change_ref(index);
                 let is_due = deleted.contains(&change);
                 work.round.mark_grace_period(&decoded, index, !is_due)?;
                 if !is_due {
@@ -400,6 +374,29 @@ impl Projector {
         Ok(true)
     }
 
+    /// Removes the effect of change `index` of `decoded`, which `member` wrote, from its record.
+    fn hide_change(
+        &self,
+        work: &mut ErasureRound<'_>,
+        decoded: &DecodedEntry,
+        index: u16,
+        member: MemberCode,
+    ) -> Result<()> {
+        let Ok(change) = decoded.change(index) else {
+            return Ok(());
+        };
+        if let Change::Tombstone(tombstone) = &change {
+            work.round.review_tombstones(tombstone.record);
+        }
+
+        let Some(record) = record_of(&change, decoded) else {
+            return Ok(());
+        };
+        let erased = &work.round.ledger.for_member(member).erased;
+        let is_erased = erased.contains_key(&decoded.change_ref(index));
+        self.drop_from(work, record, is_erased)
+    }
+
     /// Rebuilds `record` without the changes that the erasure ledger lists as erased or pruned.
     fn drop_from(
         &self,
@@ -411,14 +408,10 @@ impl Projector {
             return Ok(());
         }
 
-        let rebuilt = catch_unwind(AssertUnwindSafe(|| {
+        let rebuilt = catch_panic("panic while rebuilding the record", || {
             self.rebuild_without_dropped(&work.round.snapshot, &work.round.ledger, record)
-        }));
-        match rebuilt.unwrap_or_else(|_| {
-            Err(ProjectionError::corrupt(
-                "panic while rebuilding the record",
-            ))
-        }) {
+        });
+        match rebuilt {
             Ok(None) => {}
             Ok(Some(rebuilt)) => {
                 work.records.insert(record);
@@ -451,17 +444,15 @@ impl Projector {
             return Ok(());
         }
 
-        let row = catch_unwind(AssertUnwindSafe(|| {
+        let row = catch_panic("panic while reading the alert", || {
             self.views.residue_row(&work.round.snapshot, alert)
-        }));
-        match row.unwrap_or_else(|_| Err(ProjectionError::corrupt("panic while reading the alert")))
-        {
-            Ok(row) => work
-                .round
-                .out
-                .commit
-                .index
-                .extend(row.map(|row| (Residue::key(alert), Some(row)))),
+        });
+        match row {
+            Ok(Some(row)) => {
+                let key = Residue::key(alert);
+                work.round.out.commit.index.push((key, Some(row)));
+            }
+            Ok(None) => {}
             Err(error) if error.is_io() => return Err(error),
             // The erasure matters more than the withdrawal.
             Err(error) => {
@@ -490,19 +481,21 @@ impl Projector {
         };
 
         let mut rows = Vec::new();
-        let mut dropped_pending = Vec::new();
-        let mut has_pending = false;
         for position in all_positions(snapshot, record)? {
             let row = snapshot
                 .stream_row(position)?
                 .with_context(|| format!("stream row {position} is missing"))?;
             let entry = self.views.entry(snapshot, row.log, row.seq)?;
-            let change = (!is_dropped(&entry, row.change_index))
-                .then(|| entry.change(row.change_index))
-                .transpose()?;
+            let change = if is_dropped(&entry, row.change_index) {
+                None
+            } else {
+                Some(entry.change(row.change_index)?)
+            };
             rows.push((row, entry, change));
         }
 
+        let mut dropped_pending = Vec::new();
+        let mut has_pending = false;
         for key in pending::keys(snapshot, record, PENDING_READ_MAX)? {
             let location = pending::parse(&key).context("invalid key of a pending change")?;
             if self.views.is_pruned(&location)
@@ -522,17 +515,15 @@ impl Projector {
         }
 
         let (digest_item, before) = if id.flags[0] & FLAG_EDITED == 0 {
-            self.views
-                .view(snapshot, record)
-                .map(|view| (view.as_ref().map(View::digest_item), view))?
+            let view = self.views.view(snapshot, record)?;
+            (view.as_ref().map(View::digest_item), view)
         } else {
             let (digest_item, loaded) = self.views.load_edited(snapshot, record)?;
-            let view = digest_item.and_then(|_| loaded.view());
-            (
-                digest_item,
-                view.map(|view| self.views.with_tombstone(snapshot, view))
-                    .transpose()?,
-            )
+            let view = match digest_item.and_then(|_| loaded.view()) {
+                Some(view) => Some(self.views.with_tombstone(snapshot, view)?),
+                None => None,
+            };
+            (digest_item, view)
         };
 
         let kept = rows.iter().filter_map(|(row, entry, change)| {
@@ -581,16 +572,18 @@ impl Projector {
             };
 
             let is_hidden = || {
-                let hidden = member.map(|member| ledger.for_member(member));
-                hidden
-                    .filter(|hidden| hidden.touches(row.log, row.seq))
-                    .is_some_and(|hidden| {
-                        let entry = self.views.entry(snapshot, row.log, row.seq);
-                        entry.map_or_else(
-                            |error| !error.is_io(),
-                            |entry| hidden.contains(&entry.change_ref(row.change_index)),
-                        )
-                    })
+                let Some(member) = member else {
+                    return false;
+                };
+                let hidden = ledger.for_member(member);
+                if !hidden.touches(row.log, row.seq) {
+                    return false;
+                }
+
+                match self.views.entry(snapshot, row.log, row.seq) {
+                    Ok(entry) => hidden.contains(&entry.change_ref(row.change_index)),
+                    Err(error) => !error.is_io(),
+                }
             };
 
             if row.is_notice() {
@@ -626,19 +619,17 @@ impl RebuiltRecord {
             self.emit_removal(projector, round, record)?;
         }
 
-        let mut state = RecordState::new(
-            IdRow {
-                created: Position(0),
-                latest: Position(0),
-                ..self.id
-            },
-            Some(self.after),
-        );
+        let id = IdRow {
+            created: Position(0),
+            latest: Position(0),
+            ..self.id
+        };
+        let mut state = RecordState::new(id, Some(self.after));
         state.is_edited = true;
         state.is_changed = true;
-        state
-            .pending_updates
-            .extend(self.dropped_pending.into_iter().map(|key| (key, None)));
+        for key in self.dropped_pending {
+            state.pending_updates.insert(key, None);
+        }
 
         let deleted = &mut round.out.commit.deleted;
         let mut latest = None;
@@ -654,11 +645,9 @@ impl RebuiltRecord {
 
             if is_kept {
                 state.id.latest = row.position;
-                state.id.created = if state.id.created == Position(0) {
-                    row.position
-                } else {
-                    state.id.created
-                };
+                if state.id.created == Position(0) {
+                    state.id.created = row.position;
+                }
                 latest = Some((row, entry));
                 continue;
             }
@@ -666,16 +655,13 @@ impl RebuiltRecord {
             deleted.stream.push(row.position);
 
             if let (Some(change), Some(dependency)) = (change, self.missing.get(&id)) {
-                state.add_pending(
-                    record,
-                    *dependency,
-                    PendingChange {
-                        entry,
-                        index,
-                        section: section_of(&change),
-                        id,
-                    },
-                );
+                let pending = PendingChange {
+                    entry,
+                    index,
+                    section: section_of(&change),
+                    id,
+                };
+                state.add_pending(record, *dependency, pending);
             }
         }
 
@@ -683,26 +669,21 @@ impl RebuiltRecord {
             let payload = state.set_view(round, record, view);
             increment_count(&mut round.out.state, view.kind());
 
-            if let Some((row, entry)) = latest.filter(|_| state.digest_item != self.digest_item) {
+            if let Some((row, entry)) = latest
+                && state.digest_item != self.digest_item
+            {
                 let before = self
                     .before
                     .as_ref()
-                    .map(|before| expiry::summary(before, round.watermark));
-                let before = before.filter(|before| Some(*before) != payload.now);
-                emit_notice(
-                    round,
-                    &entry,
-                    &row,
-                    updated_type(view),
-                    EventPayload { before, ..payload },
-                )?;
+                    .map(|before| expiry::summary(before, round.watermark))
+                    .filter(|before| Some(*before) != payload.now);
+                let payload = EventPayload { before, ..payload };
+                emit_notice(round, &entry, &row, updated_type(view), payload)?;
             }
         } else if !self.has_pending && state.pending_updates.values().all(Option::is_none) {
-            round
-                .out
-                .commit
-                .index
-                .extend(state.pending_updates.into_keys().map(|key| (key, None)));
+            for key in state.pending_updates.into_keys() {
+                round.out.commit.index.push((key, None));
+            }
             round.out.commit.ids.push((record, IdRow::DELETED));
             return Ok(());
         }
@@ -747,18 +728,16 @@ impl RebuiltRecord {
 
         let is_erased = hidden.erased.contains_key(&change);
         if is_active && !is_erased && !round.ledger.deleted(member).contains(&change) {
-            let checkpoints = hidden.checkpoints.iter();
             let mut signers = BTreeSet::new();
-            for (by, _) in checkpoints
-                .filter(|(_, pruned)| pruned.has_change(change.log, change.seq, change.index))
-            {
+            for (by, pruned) in &hidden.checkpoints {
+                if !pruned.has_change(change.log, change.seq, change.index) {
+                    continue;
+                }
+
                 // A later checkpoint may repeat an earlier one.
                 let is_first = signers.insert(round.ledger.signer_of(member, by));
-                *projector
-                    .progress_mut(round)
-                    .suspended
-                    .entry(by.id)
-                    .or_default() += u64::from(is_first);
+                let suspended = &mut projector.progress_mut(round).suspended;
+                *suspended.entry(by.id).or_default() += u64::from(is_first);
             }
         }
 

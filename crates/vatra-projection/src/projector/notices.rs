@@ -33,6 +33,13 @@ pub struct Notices {
     next: Option<Expiry>,
 }
 
+impl Notices {
+    fn is_full(&self) -> bool {
+        let bytes: usize = self.events.iter().map(|event| event.view.len()).sum();
+        bytes >= BYTES_MAX
+    }
+}
+
 impl Projector {
     /// Builds the notices that are due at `now`, with stream positions starting at `first`.
     ///
@@ -60,54 +67,10 @@ impl Projector {
             next: None,
         };
 
-        let is_full = |notices: &Notices| {
-            notices
-                .events
-                .iter()
-                .map(|event| event.view.len())
-                .sum::<usize>()
-                >= BYTES_MAX
-        };
         if has_stepped_back {
-            let expiries = expiry::up_to(&snapshot, self.expiry.watermark, RECORDS_MAX)?;
-            let count = expiries.len();
-            let (unexpired, passed): (Vec<_>, Vec<_>) =
-                expiries.into_iter().partition(|expiry| expiry.at > now);
-            if !unexpired.is_empty() {
-                tracing::warn!("clock stepped back; reverting the expiry of affected records");
-            }
-
-            let mut has_more = count == RECORDS_MAX && passed.is_empty();
-            notices.next = self.expiry.next;
-            for expiry in unexpired {
-                if is_full(&notices) {
-                    has_more = true;
-                    break;
-                }
-                notices.watermark = expiry.previous();
-                notices.next = Some(expiry);
-                self.push_notice(&snapshot, expiry, &mut notices)?;
-            }
-
-            if !has_more {
-                notices.watermark = Expiry::last_at(now);
-            }
+            self.revert_expiries(&snapshot, now, &mut notices)?;
         } else {
-            let expiries = expiry::after(&snapshot, self.expiry.watermark, RECORDS_MAX)?;
-            // After a full page, more records may be due immediately.
-            notices.next = expiries
-                .last()
-                .copied()
-                .filter(|_| expiries.len() == RECORDS_MAX);
-
-            for expiry in expiries {
-                if expiry.at > now || is_full(&notices) {
-                    notices.next = Some(expiry);
-                    break;
-                }
-                notices.watermark = expiry;
-                self.push_notice(&snapshot, expiry, &mut notices)?;
-            }
+            self.report_expiries(&snapshot, now, &mut notices)?;
         }
 
         if !notices.commit.stream.is_empty() {
@@ -116,6 +79,65 @@ impl Projector {
 
         self.views.origins.mask(&mut notices.commit);
         Ok(Some(notices))
+    }
+
+    /// Adds notices for the next records that have expired by `now`.
+    fn report_expiries(
+        &self,
+        snapshot: &Snapshot,
+        now: WallMs,
+        notices: &mut Notices,
+    ) -> Result<()> {
+        let expiries = expiry::after(snapshot, self.expiry.watermark, RECORDS_MAX)?;
+        // After a full page, more records may be due immediately.
+        notices.next = expiries
+            .last()
+            .copied()
+            .filter(|_| expiries.len() == RECORDS_MAX);
+
+        for expiry in expiries {
+            if expiry.at > now || notices.is_full() {
+                notices.next = Some(expiry);
+                break;
+            }
+            notices.watermark = expiry;
+            self.push_notice(snapshot, expiry, notices)?;
+        }
+
+        Ok(())
+    }
+
+    /// Adds notices for the next records that were reported as expired, but expire after `now`.
+    fn revert_expiries(
+        &self,
+        snapshot: &Snapshot,
+        now: WallMs,
+        notices: &mut Notices,
+    ) -> Result<()> {
+        let expiries = expiry::up_to(snapshot, self.expiry.watermark, RECORDS_MAX)?;
+        let count = expiries.len();
+        let (unexpired, passed): (Vec<_>, Vec<_>) =
+            expiries.into_iter().partition(|expiry| expiry.at > now);
+        if !unexpired.is_empty() {
+            tracing::warn!("clock stepped back; reverting the expiry of affected records");
+        }
+
+        let mut has_more = count == RECORDS_MAX && passed.is_empty();
+        notices.next = self.expiry.next;
+        for expiry in unexpired {
+            if notices.is_full() {
+                has_more = true;
+                break;
+            }
+            notices.watermark = expiry.previous();
+            notices.next = Some(expiry);
+            self.push_notice(snapshot, expiry, notices)?;
+        }
+
+        if !has_more {
+            notices.watermark = Expiry::last_at(now);
+        }
+        Ok(())
     }
 
     /// Returns the time at which the next known notice is due, which is never earlier than `now`.

@@ -112,12 +112,13 @@ impl Projector {
             };
             let summary = expiry::summary(&view, round.watermark);
             let json: Arc<[u8]> = expiry::with_expired_flag(view.canonical_bytes(), &summary);
-            for event in round
+
+            let events = round
                 .out
                 .events
                 .iter_mut()
-                .filter(|event| event.record == alert && event.summary.is_some())
-            {
+                .filter(|event| event.record == alert && event.summary.is_some());
+            for event in events {
                 event.summary = Some(summary);
                 event.view = Arc::clone(&json);
             }

@@ -117,8 +117,11 @@ impl Projector {
             changes += usize::from(header.change_count);
             bytes += header.changes_len as usize;
 
-            let origin = self.views.origins.get(&header.log);
-            let origin = origin.context("accepted entry belongs to a log without a descriptor")?;
+            let origin = self
+                .views
+                .origins
+                .get(&header.log)
+                .context("accepted entry belongs to a log without a descriptor")?;
             let stored = if round.batch.strays.contains(&hash) {
                 stray_log(header.log, hash)
             } else {
@@ -158,17 +161,15 @@ impl Projector {
             Some(create)
         };
 
-        Ok(
-            workers.map(window, |(checked, decoded, indexes)| PreparedEntry {
-                creates: workers
-                    .map(indexes, |index| prepare(&decoded, index))
-                    .into_iter()
-                    .flatten()
-                    .collect(),
+        let prepared = workers.map(window, |(checked, decoded, indexes)| {
+            let creates = workers.map(indexes, |index| prepare(&decoded, index));
+            PreparedEntry {
+                creates: creates.into_iter().flatten().collect(),
                 packed: pack_entry(checked.entry(), checked.compressed_changes()),
                 decoded,
-            }),
-        )
+            }
+        });
+        Ok(prepared)
     }
 
     /// Returns the indexes of the changes that are worth decoding and may be decoded.

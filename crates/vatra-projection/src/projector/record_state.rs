@@ -88,8 +88,8 @@ impl Projector {
             let (item, loaded) = self.views.load_edited(&round.snapshot, record)?;
             round.bytes += loaded.weight();
             state.digest_item = item;
-            let view = item.and_then(|_| loaded.view());
-            let view = view
+            let view = item
+                .and_then(|_| loaded.view())
                 .map(|view| self.views.with_tombstone(&round.snapshot, view))
                 .transpose()?;
             state.record = Some(loaded);
@@ -176,12 +176,14 @@ impl RecordState {
         if let Some(item) = self.digest_item.replace(view.digest_item) {
             round.digest.remove(&item);
         }
-
         round.digest.add(&view.digest_item);
-        round
-            .parts
-            .extend(view.part_of.map(|alert| (alert, record)));
-        round.recounts.extend(view.needs_recount.then_some(record));
+
+        if let Some(alert) = view.part_of {
+            round.parts.insert(alert, record);
+        }
+        if view.needs_recount {
+            round.recounts.insert(record);
+        }
         if view.summary.is_sealed || self.record.is_some() {
             // The size of a compressed sealed change or of an edit does not reflect the size of the event's view.
             round.bytes += view.json.len();

@@ -84,9 +84,8 @@ impl Projector {
             let unerased = previous
                 .erased
                 .keys()
-                .filter(|change| !current.contains(change));
-            let unerased =
-                unerased.map(|change| (change.log, change.seq.0, change.seq.0.saturating_add(1)));
+                .filter(|change| !current.contains(change))
+                .map(|change| (change.log, change.seq.0, change.seq.0.saturating_add(1)));
             for (log, from, to) in unpruned.entry_ranges().chain(unerased) {
                 if origins
                     .get(&log)
@@ -140,12 +139,8 @@ impl Projector {
                 .chain(origins.forks().get(&log).copied());
             let absent_to = ends.fold(if entries.is_empty() { done } else { done - 1 }, u64::min);
             let absent = SeqRange::new(from, absent_to);
-            for SeqRange { from, to } in round
-                .ledger
-                .for_member(origin.member)
-                .pruned
-                .kept(log, absent)
-            {
+            let pruned = &round.ledger.for_member(origin.member).pruned;
+            for SeqRange { from, to } in pruned.kept(log, absent) {
                 self.progress_mut(round)
                     .missing
                     .insert_entries(log, from, to);
@@ -322,11 +317,11 @@ impl Projector {
                 return Ok(None);
             };
 
-            match round
+            let fresh = round
                 .entries
                 .iter()
-                .find(|fresh| (fresh.stored, fresh.entry.header.seq) == (header.log, seq))
-            {
+                .find(|fresh| (fresh.stored, fresh.entry.header.seq) == (header.log, seq));
+            match fresh {
                 Some(fresh) => Ok(Some(fresh.clone())),
                 None => Ok(self.views.branches(&round.snapshot, header.log, seq)?.pop()),
             }

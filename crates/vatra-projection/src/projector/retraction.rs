@@ -20,8 +20,9 @@ use vatra_stream::EventType;
 use super::Projector;
 use super::departures::DepartureScan;
 use super::parts::alert_of;
+use super::record_state::RecordState;
 use super::round::{EventPayload, Round, decrement_count, increment_count, record_of};
-use crate::error::Context;
+use crate::error::{Context, catch_panic};
 use crate::key_ring::KeyState;
 use crate::pending::{ChangeLocation, PendingChange, section_of};
 use crate::views::{
@@ -191,55 +192,68 @@ impl Projector {
 
     /// Performs the next increment of retraction work.
     pub(super) fn retract(&mut self, round: &mut Round<'_>) -> Result<()> {
-        if !self.removal_work.retraction.has_work()
-            || (self.removal_work.retraction.awaits_charter && round.batch.charter.is_none())
-        {
+        let work = &self.removal_work.retraction;
+        if !work.has_work() || (work.awaits_charter && round.batch.charter.is_none()) {
             return Ok(());
         }
 
-        let mut remaining = self.removal_work.retraction.clone();
+        let mut remaining = work.clone();
         if remaining.has_records {
-            let page = round.snapshot.index_with_prefix(
-                RETRACT_PREFIX,
-                remaining.after.as_deref(),
-                RECORDS_MAX,
-            )?;
-            remaining.has_records = page.has_more;
-            remaining.after = page.last.filter(|_| page.has_more);
+            self.retract_queued_records(round, &mut remaining)?;
+        }
+        self.continue_scans(round, &mut remaining)?;
 
-            // Include rows with a checksum mismatch: the key alone identifies the record.
-            let corrupt = page
-                .corrupt
-                .iter()
-                .map(|corruption| corruption.key.to_vec());
-            for key in page.rows.into_iter().map(|(key, _)| key).chain(corrupt) {
-                if round.retracted >= RETRACTED_MAX {
+        round.out.retraction = Some(remaining);
+        Ok(())
+    }
+
+    /// Rebuilds the next page of the records that the scans have queued.
+    fn retract_queued_records(
+        &mut self,
+        round: &mut Round<'_>,
+        remaining: &mut RetractionProgress,
+    ) -> Result<()> {
+        let after = remaining.after.as_deref();
+        let page = round
+            .snapshot
+            .index_with_prefix(RETRACT_PREFIX, after, RECORDS_MAX)?;
+        remaining.has_records = page.has_more;
+        remaining.after = page.last.filter(|_| page.has_more);
+
+        // Include rows with a checksum mismatch: the key alone identifies the record.
+        let intact = page.rows.into_iter().map(|(key, _)| key);
+        let corrupt = page.corrupt.iter().map(|row| row.key.to_vec());
+        for key in intact.chain(corrupt) {
+            if round.retracted >= RETRACTED_MAX {
+                remaining.retry_records();
+                break;
+            }
+
+            let id = key.strip_prefix(RETRACT_PREFIX);
+            let Some(record) = id.and_then(RecordId::from_slice) else {
+                continue;
+            };
+            match self.retract_from(round, record)? {
+                RetractionOutcome::Done => round.out.commit.index.push((key, None)),
+                RetractionOutcome::Unfinished => {
+                    let row = AppliedRetraction::row(self.views.origins.revoked_logs());
+                    round.out.commit.index.push((key, Some(row)));
                     remaining.retry_records();
-                    break;
                 }
-
-                let Some(record) = key
-                    .strip_prefix(RETRACT_PREFIX)
-                    .and_then(RecordId::from_slice)
-                else {
-                    continue;
-                };
-
-                match self.retract_from(round, record)? {
-                    RetractionOutcome::Done => round.out.commit.index.push((key, None)),
-                    RetractionOutcome::Unfinished => {
-                        round.out.commit.index.push((
-                            key,
-                            Some(AppliedRetraction::row(self.views.origins.revoked_logs())),
-                        ));
-                        remaining.retry_records();
-                    }
-                    // Retried after the next repair, and at the next start.
-                    RetractionOutcome::Unreadable => {}
-                }
+                // Retried after the next repair, and at the next start.
+                RetractionOutcome::Unreadable => {}
             }
         }
 
+        Ok(())
+    }
+
+    /// Advances the scans of ended logs until one of them finds work, and queues the records that it affects.
+    fn continue_scans(
+        &mut self,
+        round: &mut Round<'_>,
+        remaining: &mut RetractionProgress,
+    ) -> Result<()> {
         for _ in 0..SCAN_LOGS_MAX {
             let Some((log, scan)) = remaining.scans.pop_first() else {
                 break;
@@ -250,45 +264,22 @@ impl Projector {
             if !affected.is_empty() {
                 remaining.retry_records();
             }
-
             for record in affected {
-                let key = [RETRACT_PREFIX, &record.0].concat();
-                // Queue a record again even if it was just rebuilt, because that rebuild did not cover this scan's
-                // results. A record that is still queued keeps the value of its row.
-                let staged = round
-                    .out
-                    .commit
-                    .index
-                    .iter()
-                    .rev()
-                    .find(|(changed, _)| *changed == key);
-                let is_queued = match staged {
-                    Some((_, row)) => row.is_some(),
-                    None => matches!(
-                        round.snapshot.index(&key),
-                        Ok(Some(_)) | Err(ReadError::Corrupt(_))
-                    ),
-                };
-                if !is_queued {
-                    round.out.commit.index.push((key, Some(Vec::new())));
-                }
+                queue_record(round, record);
             }
 
-            round
-                .out
-                .commit
-                .index
-                .push(([SCAN_PREFIX, &log.0].concat(), Some(codec::encode(&scan))));
-
+            let key = [SCAN_PREFIX, &log.0].concat();
+            let row = codec::encode(&scan);
+            round.out.commit.index.push((key, Some(row)));
             if scan.is_unfinished() {
                 remaining.scans.insert(log, scan);
             }
+
             if !is_idle {
                 break;
             }
         }
 
-        round.out.retraction = Some(remaining);
         Ok(())
     }
 
@@ -332,11 +323,8 @@ impl Projector {
             let strays = snapshot.strays(log, limits)?.rows;
             let next = number as usize + entries_max;
             for stray in strays.iter().take(next).skip(number as usize) {
-                if !scan
-                    .raised_from
-                    .unwrap_or(scan.end)
-                    .covers(stray.seq, stray.hash)
-                {
+                let end = scan.raised_from.unwrap_or(scan.end);
+                if !end.covers(stray.seq, stray.hash) {
                     scanned.push((stray_log(log, stray.hash), stray.seq));
                 }
             }
@@ -374,12 +362,10 @@ impl Projector {
                 return Ok(false);
             }
         };
+
         let header = &decoded.entry.header;
-        match header
-            .key
-            .map(|key| self.views.origins.keys.state_of(key.id))
-            .transpose()?
-        {
+        let keys = &self.views.origins.keys;
+        match header.key.map(|key| keys.state_of(key.id)).transpose()? {
             _ if header.is_announcement() => return Ok(false),
             Some(KeyState::Locked) => return Ok(true),
             // The entry has had no effect, and is applied when its key is unwrapped.
@@ -434,10 +420,10 @@ impl Projector {
             return Ok(RetractionOutcome::Done);
         }
 
-        let loaded = catch_unwind(AssertUnwindSafe(|| self.take_record_state(round, record)));
-        let mut state = match loaded
-            .unwrap_or_else(|_| Err(ProjectionError::corrupt("panic while loading the record")))
-        {
+        let loaded = catch_panic("panic while loading the record", || {
+            self.take_record_state(round, record)
+        });
+        let mut state = match loaded {
             Ok(state) => state,
             Err(error) if error.is_io() => return Err(error),
             Err(error) => return Ok(self.defer_unreadable(record, &error)),
@@ -461,68 +447,22 @@ impl Projector {
             }
         };
 
-        let mut outcome = RetractionOutcome::Done;
-        for EmittedChange {
-            decoded,
-            change,
-            row,
-            is_retracted,
-            dependency,
-        } in &emitted
+        let outcome = self.emit_retractions(round, &mut state, record, &emitted, &payload)?;
+
+        let changes = emitted.iter().map(|emitted| &emitted.change);
+        if view.is_none()
+            && let Some(alert) = alert_of(changes)
         {
-            if let Some(dependency) = *dependency {
-                // The change depends on a retracted one. It becomes pending, as on a node that never received that one.
-                let entry = decoded.clone();
-                let index = row.change_index;
-                let id = decoded.change_id(row.change_index);
-                state.add_pending(
-                    record,
-                    dependency,
-                    PendingChange {
-                        entry,
-                        index,
-                        section: section_of(change),
-                        id,
-                    },
-                );
-            }
-
-            if *is_retracted || (dependency.is_none() && !self.views.is_past_end(decoded)) {
-                continue;
-            }
-            if round.retracted >= RETRACTED_MAX {
-                outcome = RetractionOutcome::Unfinished;
-                continue;
-            }
-
-            // Match the retraction against the original summary, so that it reaches the same subscribers even if the
-            // remaining record no longer passes their filters.
-            let emitted = summary_of(row)?;
-            let payload = EventPayload {
-                retracted: Some(emitted),
-                ..payload.clone()
-            };
-            state.id.latest = round.emit(
-                decoded,
-                row.change_index,
-                record,
-                retraction_of(&emitted),
-                payload,
-            );
-            round.retracted += 1;
-        }
-
-        if let (None, Some(alert)) = (
-            &view,
-            alert_of(emitted.iter().map(|emitted| &emitted.change)),
-        ) {
             round.parts.insert(alert, record);
         }
 
-        if let (true, None, Some(kind)) = (was_visible, &view, kind) {
+        if was_visible
+            && view.is_none()
+            && let Some(kind) = kind
+        {
             decrement_count(&mut round.out.state, kind);
         }
-        if let (false, Some(view)) = (was_visible, &view) {
+        if !was_visible && let Some(view) = &view {
             increment_count(&mut round.out.state, view.kind());
         }
         match payload.now {
@@ -532,6 +472,54 @@ impl Projector {
 
         tracing::debug!(%record, shown = view.is_some(), "rebuilt record without the changes of a revoked key");
         round.records.insert(record, state);
+        Ok(outcome)
+    }
+
+    /// Emits a retraction for each change in `emitted` that is past the end of its log or depends on one that is.
+    fn emit_retractions(
+        &self,
+        round: &mut Round<'_>,
+        state: &mut RecordState,
+        record: RecordId,
+        emitted: &[EmittedChange],
+        payload: &EventPayload,
+    ) -> Result<RetractionOutcome> {
+        let mut outcome = RetractionOutcome::Done;
+        for earlier in emitted {
+            let entry = &earlier.decoded;
+            let index = earlier.row.change_index;
+            if let Some(dependency) = earlier.dependency {
+                // The change depends on a retracted one. It becomes pending, as on a node that never received that one.
+                let pending = PendingChange {
+                    entry: entry.clone(),
+                    index,
+                    section: section_of(&earlier.change),
+                    id: entry.change_id(index),
+                };
+                state.add_pending(record, dependency, pending);
+            }
+
+            if earlier.is_retracted
+                || (earlier.dependency.is_none() && !self.views.is_past_end(entry))
+            {
+                continue;
+            }
+            if round.retracted >= RETRACTED_MAX {
+                outcome = RetractionOutcome::Unfinished;
+                continue;
+            }
+
+            // Match the retraction against the original summary, so that it reaches the same subscribers even if the
+            // remaining record no longer passes their filters.
+            let summary = summary_of(&earlier.row)?;
+            let payload = EventPayload {
+                retracted: Some(summary),
+                ..payload.clone()
+            };
+            state.id.latest = round.emit(entry, index, record, retraction_of(&summary), payload);
+            round.retracted += 1;
+        }
+
         Ok(outcome)
     }
 
@@ -562,15 +550,13 @@ impl Projector {
             summary_of(&emitted.row)?;
         }
 
-        let last = all_positions(snapshot, record)?.last().copied();
-        let last = last
-            .map(|position| snapshot.stream_row(position))
-            .transpose()?
-            .flatten();
-        let kind = last
-            .map(|row| summary_of(&self.views.origins.unmasked(row)))
-            .transpose()?
-            .map(|summary| summary.record_kind);
+        let mut kind = None;
+        if let Some(position) = all_positions(snapshot, record)?.pop()
+            && let Some(row) = snapshot.stream_row(position)?
+        {
+            kind = Some(summary_of(&self.views.origins.unmasked(row))?.record_kind);
+        }
+
         Ok((emitted, rebuilt, kind))
     }
 
@@ -584,17 +570,14 @@ impl Projector {
         changes: impl Iterator<Item = (&'c DecodedEntry, u16, &'c Change)>,
     ) -> (Record, BTreeMap<ChangeId, MissingDependency>) {
         let valid = changes.filter(|(entry, _, _)| !self.views.is_past_end(entry));
-        let (rebuilt, missing) = Record::from_applicable(
-            record,
-            valid.map(|(entry, index, change)| entry.authored(index, change)),
-        );
-        (
-            rebuilt,
-            missing
-                .into_iter()
-                .map(|(change, dependency)| (change.id, dependency))
-                .collect(),
-        )
+        let authored = valid.map(|(entry, index, change)| entry.authored(index, change));
+        let (rebuilt, unapplied) = Record::from_applicable(record, authored);
+
+        let missing = unapplied
+            .into_iter()
+            .map(|(change, dependency)| (change.id, dependency))
+            .collect();
+        (rebuilt, missing)
     }
 
     /// Returns the changes of `record` that had events, without duplicates, in order of their first event.
@@ -608,40 +591,58 @@ impl Projector {
             let row = self.views.origins.unmasked(row);
             let is_retracted = event_type(row.kind).is_some_and(EventType::is_retraction);
             let location = ChangeLocation::of(&row);
-            match indexes.get(&location) {
-                // The latest row wins: a change may be retracted and applied again, in either order.
-                Some(known) => {
-                    emitted[*known].row = row;
-                    emitted[*known].is_retracted = is_retracted;
-                }
-                None => {
-                    let decoded = match self.views.entry(snapshot, row.log, row.seq) {
-                        // The rebuild drops the change anyway, but no retraction event can be emitted for it.
-                        Err(error)
-                            if !error.is_io()
-                                && self.views.is_unreadable_past_end(snapshot, &row)? =>
-                        {
-                            tracing::error!(log = %row.log, seq = row.seq.0, error = format!("{error:#}"),
-                                "unreadable entry past the end of a revoked log; no retraction event emitted");
-                            continue;
-                        }
-                        read => read?,
-                    };
 
-                    let change = decoded.change(row.change_index)?;
-                    indexes.insert(location, emitted.len());
-                    emitted.push(EmittedChange {
-                        decoded,
-                        change,
-                        row,
-                        is_retracted,
-                        dependency: None,
-                    });
-                }
+            // The latest row wins: a change may be retracted and applied again, in either order.
+            if let Some(known) = indexes.get(&location) {
+                emitted[*known].row = row;
+                emitted[*known].is_retracted = is_retracted;
+                continue;
             }
+
+            let decoded = match self.views.entry(snapshot, row.log, row.seq) {
+                // The rebuild drops the change anyway, but no retraction event can be emitted for it.
+                Err(error)
+                    if !error.is_io() && self.views.is_unreadable_past_end(snapshot, &row)? =>
+                {
+                    tracing::error!(log = %row.log, seq = row.seq.0, error = format!("{error:#}"),
+                                "unreadable entry past the end of a revoked log; no retraction event emitted");
+                    continue;
+                }
+                read => read?,
+            };
+
+            let change = decoded.change(row.change_index)?;
+            indexes.insert(location, emitted.len());
+            emitted.push(EmittedChange {
+                decoded,
+                change,
+                row,
+                is_retracted,
+                dependency: None,
+            });
         }
 
         Ok(emitted)
+    }
+}
+
+/// Queues `record` for a rebuild.
+///
+/// A record is queued again even if it was just rebuilt, because that rebuild did not cover the latest scan. A record
+/// that is still queued keeps the value of its row.
+fn queue_record(round: &mut Round<'_>, record: RecordId) {
+    let key = [RETRACT_PREFIX, &record.0].concat();
+    let index = &mut round.out.commit.index;
+    let is_queued = match index.iter().rfind(|(staged, _)| *staged == key) {
+        Some((_, row)) => row.is_some(),
+        None => matches!(
+            round.snapshot.index(&key),
+            Ok(Some(_)) | Err(ReadError::Corrupt(_))
+        ),
+    };
+
+    if !is_queued {
+        index.push((key, Some(Vec::new())));
     }
 }
 

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use vatra_model::{Head, Position, codec};
+use vatra_model::{Head, LogId, Position, codec};
 use vatra_replica::LogRow;
 use vatra_seal::ContentKey;
-use vatra_store::MetaKey;
+use vatra_store::{MetaKey, Snapshot};
 
 use super::round::Round;
 use super::{CHUNK_DOCUMENT_BYTES_MAX, ProjectedChunk, Projector};
@@ -14,7 +14,7 @@ use crate::expiry;
 use crate::incarnations::{self, IncarnationInfo};
 use crate::near_limit;
 use crate::pending;
-use crate::rows::{IncarnationRow, STATE};
+use crate::rows::{DELETION_PROGRESS, ERASURE_LEDGER, IncarnationRow, STATE};
 use crate::sealed::seal_document;
 use crate::strays::fork_row;
 use crate::views::{DocumentRow, FLAG_EDITED, FLAG_PENDING};
@@ -27,23 +27,50 @@ const LOG_ROW_INTERVAL: u64 = 256;
 impl Projector {
     /// Adds the record, index, log and meta rows to the round's commit.
     pub(super) fn finish(&self, mut round: Round<'_>) -> Result<ProjectedChunk> {
+        self.add_record_rows(&mut round)?;
+        self.add_index_rows(&mut round.out);
+
+        let out = &mut round.out;
+        out.usage = crate::usage::account(&round.snapshot, &self.views.origins, &mut out.commit)?;
+        out.state.digest = round.digest.0;
+
+        if out.next_entry < round.batch.entries.len() {
+            add_new_log_rows(&mut round)?;
+        } else {
+            self.add_log_rows(&mut round)?;
+        }
+        self.add_meta_rows(&mut round)?;
+
+        // A record that is already expired when emitted needs no later notice, so persist the watermark.
+        let out = &mut round.out;
+        let mut updates = out.list_updates.iter();
+        if updates.any(|(_, _, summary)| summary.is_expired) {
+            expiry::save_watermark(&mut out.commit, round.watermark);
+        }
+
+        self.views.origins.mask(&mut out.commit);
+        Ok(round.out)
+    }
+
+    /// Adds the ID row, the document and the rows of the pending changes of each record that the round touched.
+    fn add_record_rows(&self, round: &mut Round<'_>) -> Result<()> {
         let mut document_bytes = 0;
         for (record, mut state) in std::mem::take(&mut round.records) {
-            let has_pending = state.is_changed && state.has_pending_after_commit(&round, record)?;
+            let has_pending = state.is_changed && state.has_pending_after_commit(round, record)?;
             let is_sealed = state
                 .record
                 .as_ref()
                 .is_some_and(|record| record.audience().is_some());
-            let key = is_sealed
-                .then(|| self.key_at(&round, state.id.latest))
-                .flatten();
-            let out = &mut round.out;
-            let waiting = std::mem::take(&mut state.pending_updates);
-            out.commit.index.extend(
-                waiting
-                    .into_iter()
-                    .map(|(key, row)| (key, row.map(|_| Vec::new()))),
-            );
+            let key = if is_sealed {
+                self.key_at(round, state.id.latest)
+            } else {
+                None
+            };
+
+            let commit = &mut round.out.commit;
+            for (key, row) in std::mem::take(&mut state.pending_updates) {
+                commit.index.push((key, row.map(|_| Vec::new())));
+            }
 
             if state.is_edited {
                 state.id.flags[0] |= FLAG_EDITED;
@@ -51,136 +78,108 @@ impl Projector {
                     .record
                     .as_ref()
                     .expect("edited record should be loaded");
-                near_limit::update(&round.snapshot, &mut out.commit, loaded);
+                near_limit::update(&round.snapshot, commit, loaded);
 
                 let mut row = DocumentRow::encode(state.digest_item, loaded);
-                if document_bytes + row.len() > CHUNK_DOCUMENT_BYTES_MAX
-                    || (is_sealed && key.is_none())
-                {
+                let is_too_large = document_bytes + row.len() > CHUNK_DOCUMENT_BYTES_MAX;
+                if is_too_large || (is_sealed && key.is_none()) {
                     row = DocumentRow::without_record(state.digest_item);
                 } else if let Some(key) = &key {
                     row = seal_document(key, &row);
                 }
 
                 document_bytes += row.len();
-                out.commit.documents.push((record, row));
+                commit.documents.push((record, row));
             }
 
             if state.is_changed {
                 state.id.flags[0] &= !FLAG_PENDING;
-                state.id.flags[0] |= if has_pending { FLAG_PENDING } else { 0 };
-                out.commit.ids.push((record, state.id));
+                if has_pending {
+                    state.id.flags[0] |= FLAG_PENDING;
+                }
+                commit.ids.push((record, state.id));
             }
         }
 
-        let out = &mut round.out;
-        let quarantined = out
-            .quarantined
-            .iter()
-            .filter_map(|change| self.quarantine.row(change));
-        out.commit
-            .index
-            .extend(quarantined.map(|(key, row)| (key, Some(row))));
+        Ok(())
+    }
 
-        let backlog = out.backlog.iter();
-        let backlog = backlog.map(|((record, dependency), is_pending)| {
-            (
-                pending::backlog_key(*record, *dependency),
-                is_pending.then(Vec::new),
-            )
-        });
-        out.commit.index.extend(backlog);
-        out.usage = crate::usage::account(&round.snapshot, &self.views.origins, &mut out.commit)?;
-        out.state.digest = round.digest.0;
-
-        if out.next_entry < round.batch.entries.len() {
-            // Log heights are written with the last chunk. Until then, the entries look like entries beyond a gap,
-            // which can only be found if their log has a row.
-            for (log, row) in &round.batch.logs {
-                if round.snapshot.log_row(*log)?.is_none() {
-                    let row = LogRow {
-                        descriptor: row.descriptor.clone(),
-                        head: Head::EMPTY,
-                    };
-                    out.commit.logs.push((*log, codec::encode(&row)));
-                }
+    /// Adds the index rows of the quarantined changes and of the backlog.
+    fn add_index_rows(&self, out: &mut ProjectedChunk) {
+        for change in &out.quarantined {
+            if let Some((key, row)) = self.quarantine.row(change) {
+                out.commit.index.push((key, Some(row)));
             }
-        } else {
-            for (log, row) in &round.batch.logs {
-                let written = match self.heights.get(log) {
-                    Some(height) => Some(*height),
-                    None => round
-                        .snapshot
-                        .log_row(*log)?
-                        .map(|row| written_height(&row))
-                        .transpose()?,
-                };
-                if written
-                    .is_none_or(|height| row.head.height >= height.saturating_add(LOG_ROW_INTERVAL))
-                {
+        }
+
+        for ((record, dependency), is_pending) in &out.backlog {
+            let key = pending::backlog_key(*record, *dependency);
+            out.commit.index.push((key, is_pending.then(Vec::new)));
+        }
+    }
+
+    /// Adds the log and fork rows of the batch. They belong to its last chunk.
+    fn add_log_rows(&self, round: &mut Round<'_>) -> Result<()> {
+        let out = &mut round.out;
+        for (log, row) in &round.batch.logs {
+            let written = match self.heights.get(log) {
+                Some(height) => Some(*height),
+                None => written_height(&round.snapshot, *log)?,
+            };
+
+            match written {
+                Some(height) if row.head.height < height.saturating_add(LOG_ROW_INTERVAL) => {
+                    out.heights.push((*log, height));
+                }
+                _ => {
                     out.commit.logs.push((*log, codec::encode(row)));
                     out.heights.push((*log, row.head.height));
-                } else {
-                    out.heights.extend(written.map(|height| (*log, height)));
                 }
             }
-
-            out.commit
-                .index
-                .extend(round.batch.forks.iter().map(fork_row));
         }
+
+        let forks = round.batch.forks.iter().map(fork_row);
+        out.commit.index.extend(forks);
+        Ok(())
+    }
+
+    /// Adds the charter, the erasure state, the incarnation and the projector's own state.
+    fn add_meta_rows(&self, round: &mut Round<'_>) -> Result<()> {
+        let out = &mut round.out;
+        let commit = &mut out.commit;
 
         // Write the charter with the first chunk, because the entries were validated against it.
         if let Some(charter) = &round.batch.charter {
-            out.commit.meta.push((MetaKey::CHARTER, charter.clone()));
+            commit.meta.push((MetaKey::CHARTER, charter.clone()));
+        }
+        if let Some(ledger) = &out.erasure_ledger {
+            commit.meta.push((ERASURE_LEDGER, ledger.encode()));
+        }
+        if let Some(progress) = &out.deletion_progress {
+            commit.meta.push((DELETION_PROGRESS, progress.encode()));
         }
 
-        out.commit.meta.extend(
-            out.erasure_ledger
-                .as_ref()
-                .map(|ledger| (crate::rows::ERASURE_LEDGER, ledger.encode())),
-        );
-
-        let progress = out.deletion_progress.as_ref();
-        out.commit
-            .meta
-            .extend(progress.map(|progress| (crate::rows::DELETION_PROGRESS, progress.encode())));
-
-        if let Some((incarnation, opened, cause)) = round.batch.incarnation {
+        if let Some((number, opened, reason)) = round.batch.incarnation {
             let row = IncarnationRow {
-                number: incarnation,
+                number,
                 opened,
                 boot: self.incarnation.boot,
             };
-            out.commit
+            commit
                 .meta
                 .push((MetaKey::INCARNATION, codec::encode(&row)));
 
             let info = IncarnationInfo {
-                number: incarnation,
+                number,
                 opened,
-                reason: Some(incarnations::describe_reason(cause).to_owned()),
+                reason: Some(incarnations::describe_reason(reason).to_owned()),
             };
-            incarnations::append(
-                &mut out.commit,
-                incarnations::read(&self.views.reader)?,
-                info,
-            );
+            let earlier = incarnations::read(&self.views.reader)?;
+            incarnations::append(commit, earlier, info);
         }
 
-        out.commit.meta.push((STATE, codec::encode(&out.state)));
-
-        // A record that is already expired when emitted needs no later notice, so persist the watermark.
-        if out
-            .list_updates
-            .iter()
-            .any(|(_, _, summary)| summary.is_expired)
-        {
-            expiry::save_watermark(&mut out.commit, round.watermark);
-        }
-
-        self.views.origins.mask(&mut out.commit);
-        Ok(round.out)
+        commit.meta.push((STATE, codec::encode(&out.state)));
+        Ok(())
     }
 
     /// Returns the content key of the sealed change at `position`.
@@ -201,7 +200,28 @@ impl Projector {
     }
 }
 
-/// Returns the log height recorded in a stored log row.
-fn written_height(row: &[u8]) -> Result<u64> {
-    Ok(codec::decode::<LogRow>(row, "a log row")?.head.height)
+/// Adds an empty row for each log of the batch that has no row yet.
+///
+/// Log heights are written with the last chunk. Until then, the entries look like entries beyond a gap, which can only
+/// be found if their log has a row.
+fn add_new_log_rows(round: &mut Round<'_>) -> Result<()> {
+    for (log, row) in &round.batch.logs {
+        if round.snapshot.log_row(*log)?.is_none() {
+            let row = LogRow {
+                descriptor: row.descriptor.clone(),
+                head: Head::EMPTY,
+            };
+            round.out.commit.logs.push((*log, codec::encode(&row)));
+        }
+    }
+    Ok(())
+}
+
+/// Returns the height recorded in the stored row of `log`, if it has one.
+fn written_height(snapshot: &Snapshot, log: LogId) -> Result<Option<u64>> {
+    let Some(row) = snapshot.log_row(log)? else {
+        return Ok(None);
+    };
+    let row: LogRow = codec::decode(&row, "a log row")?;
+    Ok(Some(row.head.height))
 }

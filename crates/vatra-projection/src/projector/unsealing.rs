@@ -224,11 +224,10 @@ impl Projector {
         match self.views.origins.keys.state_of(key.id)? {
             KeyState::Open(_) if !was_never_applied => return Ok(false),
             KeyState::Open(_) => queue_opening(round, key.id),
-            KeyState::Locked => round
-                .out
-                .commit
-                .index
-                .push(([OPENING, &key.id.0].concat(), Some(Vec::new()))),
+            KeyState::Locked => {
+                let opening = [OPENING, &key.id.0].concat();
+                round.out.commit.index.push((opening, Some(Vec::new())));
+            }
             KeyState::Unknown => {}
         }
 
@@ -301,11 +300,8 @@ impl Projector {
             return;
         };
 
-        round
-            .out
-            .commit
-            .index
-            .push(([UNTRIED, suffix].concat(), Some(Vec::new())));
+        let untried = [UNTRIED, suffix].concat();
+        round.out.commit.index.push((untried, Some(Vec::new())));
 
         if !self.unsealing.keys.is_empty() {
             round.out.unsealed.untried.insert(log, Some(origin.node));
@@ -381,11 +377,8 @@ impl Projector {
                     self.unsealing.tried_prefix(),
                     announcement_suffix(header.log, header.seq, entry.stored),
                 ];
-                round
-                    .out
-                    .commit
-                    .index
-                    .push((row.concat(), Some(Vec::new())));
+                let index = &mut round.out.commit.index;
+                index.push((row.concat(), Some(Vec::new())));
             }
             Err(UnwrapError::Inconsistent) => {
                 round.quarantine(entry, WHOLE_ENTRY, Reason::SealingMismatch)
@@ -438,16 +431,13 @@ impl Projector {
             self.project_changes(round, skip_reason, Vec::new())?;
         }
 
-        round
-            .out
-            .commit
-            .index
-            .extend((!has_more).then(|| ([OPENING, &id.0].concat(), None)));
-        round
-            .out
-            .unsealed
-            .opening
-            .insert(id, has_more.then_some(after));
+        if has_more {
+            round.out.unsealed.opening.insert(id, Some(after));
+        } else {
+            let key = [OPENING, &id.0].concat();
+            round.out.commit.index.push((key, None));
+            round.out.unsealed.opening.insert(id, None);
+        }
         Ok(())
     }
 
@@ -465,11 +455,8 @@ impl Projector {
 }
 
 fn queue_opening(round: &mut Round<'_>, id: KeyId) {
-    round
-        .out
-        .commit
-        .index
-        .push(([OPENING, &id.0].concat(), Some(Vec::new())));
+    let opening = [OPENING, &id.0].concat();
+    round.out.commit.index.push((opening, Some(Vec::new())));
     round.out.unsealed.opening.insert(id, Some(None));
 }
 

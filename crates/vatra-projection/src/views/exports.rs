@@ -223,10 +223,10 @@ impl Views {
 
         positions.sort_unstable();
         let mut rows = vec![create];
-        for position in positions
+        let edits = positions
             .into_iter()
-            .filter(|position| *position != create.position)
-        {
+            .filter(|position| *position != create.position);
+        for position in edits {
             rows.push(stream_row(snapshot, position)?);
         }
 
@@ -427,20 +427,15 @@ impl Views {
             .map(|row| row.summary.tlp)
             .chain(residue.lowest_tlp)
             .min();
-        residue.elements.extend(
-            self.inventory(snapshot, &content, &revisions, Tlp::Red)?
-                .elements,
-        );
+        let inventory = self.inventory(snapshot, &content, &revisions, Tlp::Red)?;
+        residue.elements.extend(inventory.elements);
 
-        Ok(Some(
-            match self
-                .entry(snapshot, content.create.log, content.create.seq)?
-                .key()
-            {
-                Some(key) => seal_document(&key, &residue.encode()),
-                None => residue.encode(),
-            },
-        ))
+        let create = self.entry(snapshot, content.create.log, content.create.seq)?;
+        let row = match create.key() {
+            Some(key) => seal_document(&key, &residue.encode()),
+            None => residue.encode(),
+        };
+        Ok(Some(row))
     }
 }
 

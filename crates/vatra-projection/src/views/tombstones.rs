@@ -156,7 +156,7 @@ impl Views {
         if !tombstones.is_empty() {
             let record = self.record(snapshot, view.id())?;
             let tombstones = tombstones.iter().map(|(tombstone, _)| tombstone);
-            for tombstone in defeating(tombstones, record.as_ref()) {
+            if let Some(tombstone) = defeating(tombstones, record.as_ref()) {
                 apply(&mut view, tombstone);
             }
         }

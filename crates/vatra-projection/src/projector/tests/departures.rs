@@ -202,8 +202,8 @@ fn lapsed_revocation_restores_records_up_to_member_cut() {
     assert_eq!(fixture.projector.state.alerts, 0);
 
     let replaced = amended(&founding(), &entries[1], |epoch| {
-        (epoch.members[1].root, epoch.members[1].sealing) =
-            (root(9).root_key(), SealingPublicKey::new([9; _]));
+        epoch.members[1].root = root(9).root_key();
+        epoch.members[1].sealing = SealingPublicKey::new([9; _]);
     });
     let mut events = fixture.commit_chunk(&Batch {
         charter: Some(replaced.encode()),
