@@ -58,7 +58,7 @@ SEEDS_COMPARED := 25
 # that tests enable, so that nothing is compiled twice.
 SIMULATOR := --locked --workspace $(FEATURES) --bin vatra-chaos --example publish
 
-.PHONY: book reference bench-forgetting help setup demo test chaos sim sim-years sim-builds sim-injected-bugs bench bench-compare bench-peers watch-check fuzz check fix audit install dist image image-check clean lints docs policy deny-tool client-tools console-check console-tools python-check python-tools
+.PHONY: book reference bench-retention help setup demo test chaos sim sim-years sim-builds sim-injected-bugs bench bench-compare bench-peers watch-check fuzz check fix audit install dist image image-check clean lints docs policy deny-tool client-tools console-check console-tools python-check python-tools
 
 help: ## Show this help.
 	@$(SCRIPTS)/help.sh demo setup check fix test sim reference book install clean
@@ -106,7 +106,7 @@ sim: setup ## Run the simulator: regression seeds, the scenario library and SIM_
 sim-years: setup ## Simulate three years of 13 members: audiences, rekeys, exercises and 1,000 isolated restarts.
 	SIM_YEARS_FULL=1 $(CARGO) test --locked --workspace $(FEATURES) --test sim years:: -- --nocapture
 
-bench-forgetting: setup ## Benchmark pruning: flash alert latency during pruning, disk usage, ten simulated years.
+bench-retention: setup ## Benchmark pruning: flash alert latency during pruning, disk usage, ten simulated years.
 	$(CARGO) build --release --locked -p vatra -p chaos-tests
 	$(OUT)/release/vatra-chaos bench --scenario retention
 

@@ -128,7 +128,11 @@ fn exit_codes_reflect_verdict() {
         stdout(&failed)
     );
 
-    let void = file(dir.path(), "void.toml", "[must_bite]\nkills = \">= 100\"\n");
+    let void = file(
+        dir.path(),
+        "void.toml",
+        "[required_effects]\nkills = \">= 100\"\n",
+    );
     let nothing = chaos(&["run", text(&void)]);
     assert_eq!(nothing.status.code(), Some(3), "{}", stdout(&nothing));
     assert!(
@@ -139,8 +143,8 @@ fn exit_codes_reflect_verdict() {
 
     for (more, expected) in [
         (
-            "[must_bite]\nkils = \">= 1\"\n",
-            "must_bite.kils: unknown counter \"kils\"; did you mean \"kills\"?",
+            "[required_effects]\nkils = \">= 1\"\n",
+            "required_effects.kils: unknown counter \"kils\"; did you mean \"kills\"?",
         ),
         (
             "[[step]]\nat = \"1s\"\ndo = \"cpu\"\nnode = \"ee\"\nshare = \"5%\"\n",
@@ -347,7 +351,7 @@ fn conditional_step_waits_for_fork_proof() {
     let forked = small.replace("\"lt\"]", "\"lt\", \"pl\"]\nbyzantine = [\"pl\"]");
     let steps = "[[step]]\nat = \"1s\"\ndo = \"byz\"\nnode = \"pl\"\nact = \"equivocate\"\n\n\
                  [[step]]\nwhen = \"lv.fork_proofs >= 1\"\ndo = \"revoke\"\nkey = \"pl\"\n\n\
-                 [must_bite]\nrevoked = \"== 1\"\nfork_proofs = \">= 3\"\n";
+                 [required_effects]\nrevoked = \"== 1\"\nfork_proofs = \">= 3\"\n";
     fs::write(&path, format!("{forked}{steps}")).expect("the file is writable");
     let run = chaos(&["run", text(&path)]);
     assert_eq!(

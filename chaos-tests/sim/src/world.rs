@@ -402,7 +402,7 @@ impl World {
     pub(crate) fn record_replica_event(&mut self, node: usize, event: ReplicaEvent) {
         match event {
             ReplicaEvent::Corrupt { .. } => self.tally.count_fault("flips_found"),
-            ReplicaEvent::Repaired { .. } => self.tally.count_fault("flips_mended"),
+            ReplicaEvent::Repaired { .. } => self.tally.count_fault("flips_repaired"),
             _ => {}
         }
         if self.replica_events.len() < RECORDED_MAX {

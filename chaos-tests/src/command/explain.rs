@@ -197,9 +197,10 @@ const KEYS: &[(&str, &str)] = &[
     ),
     ("expect.metric", "required final values of counters"),
     (
-        "must_bite",
+        "required_effects",
         "counter values that prove that the steps took effect; otherwise the run is void",
     ),
+    ("must_bite", "former name of `required_effects`"),
 ];
 
 /// Returns all descriptions of a term of the scenario format, or `None` if the term is unknown.
@@ -254,7 +255,7 @@ fn meaning(word: &str) -> Option<String> {
     }
     if let Some(counter) = COUNTERS.iter().find(|counter| counter.name == word) {
         return Some(format!(
-            "{word}: {}. Usable in [must_bite], [expect.metric] and \"when\".\n",
+            "{word}: {}. Usable in [required_effects], [expect.metric] and \"when\".\n",
             counter.about
         ));
     }
@@ -406,7 +407,7 @@ pub(super) fn scenario(scenario: &Scenario) -> String {
             scenario.settle
         );
     }
-    for (name, is) in &scenario.must_bite {
+    for (name, is) in &scenario.required_effects {
         let _ = writeln!(text, "  void unless {name} {is}");
     }
     text

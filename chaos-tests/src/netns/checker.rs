@@ -61,10 +61,10 @@ pub const CHECKED: &[(&str, &str)] = &[
 /// Scenario counters that the harness maintains. Nodes provide those in `METRICS`; all others exist only in the
 /// simulator.
 const COUNTED: &str = "cuts kills restarts pauses power_losses clock_changes hostile_acts limited bad_readers lies upgrades joined \
-    left revoked replaced_roots clones restored_disks wiped_disks flips index_flips index_repairs imports imports_again checks \
+    left revoked replaced_roots clones restored_disks wiped_disks flips index_flips index_repairs imports duplicate_imports checks \
     writes acknowledged refused_writes full_disks sealed replayed polls lost_sectors lost_batches torn_writes write_errors \
     slow_syncs dropped_by_cut dropped_by_filter dropped_by_queue black_holes lost_packets burst_losses corrupt_packets \
-    reordered duplicates flips_found flips_mended";
+    reordered duplicates flips_found flips_repaired";
 const LIMITATIONS: [&str; 4] = [
     "determinism: the seed fixes the steps and the network's random choices, but not thread timing",
     "separate hosts: all nodes share one kernel and its CPUs with the clients and the network emulator",
@@ -169,16 +169,19 @@ pub fn check_history(history: &str) -> anyhow::Result<(Outcome, Scenario)> {
             is_counted
         };
     scenario.expect.metrics.retain(|(name, _)| is_counted(name));
-    let bites = scenario
-        .must_bite
+    let effects = scenario
+        .required_effects
         .iter()
         .filter(|(name, _)| is_counted(name));
-    outcome.effects = bites
+    outcome.effects = effects
         .map(|(name, wanted)| {
             EffectCheck::new(name, wanted, step_counters.get(name).copied().unwrap_or(0))
         })
         .collect();
-    if let (true, Some((name, wanted))) = (outcome.effects.is_empty(), scenario.must_bite.first()) {
+    if let (true, Some((name, wanted))) = (
+        outcome.effects.is_empty(),
+        scenario.required_effects.first(),
+    ) {
         outcome.effects.push(EffectCheck {
             holds: false,
             ..EffectCheck::new(name, wanted, 0)

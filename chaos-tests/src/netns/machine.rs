@@ -541,7 +541,10 @@ impl Machine {
             .flatten();
         [
             ("flips_found", found),
-            ("flips_mended", found.saturating_sub(left.unwrap_or(found))),
+            (
+                "flips_repaired",
+                found.saturating_sub(left.unwrap_or(found)),
+            ),
         ]
     }
 

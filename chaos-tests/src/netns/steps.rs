@@ -294,7 +294,14 @@ impl Machine {
         let last: serde_json::Value =
             serde_json::from_str(response.text.lines().last().unwrap_or("null"))?;
         match last["result"]["new"].as_u64() {
-            Some(new) => run.count(if new > 0 { "imports" } else { "imports_again" }, 1),
+            Some(new) => run.count(
+                if new > 0 {
+                    "imports"
+                } else {
+                    "duplicate_imports"
+                },
+                1,
+            ),
             None => run.note(format!("{} rejected the bundle", self.name)),
         }
         Ok(())

@@ -66,7 +66,7 @@ fn partition_and_restore_pass_and_tampered_history_fails() {
             { at = "2s", do = "backup", node = "ua" },
             { at = "5s", do = "restore", node = "ua", restart_after = "1s" },
         ]
-        must_bite = { dropped_by_cut = ">= 1", restored_disks = "== 1" }
+        required_effects = { dropped_by_cut = ">= 1", restored_disks = "== 1" }
     "#;
     let Some(run) = scenario(dir.path(), &[], steps) else {
         return;
@@ -99,7 +99,7 @@ fn ext4_power_loss_and_clock_jump_lose_no_data() {
             { at = "1s", do = "clock", node = "lt", jump = "-2h" },
             { from = "2s", to = "7s", every = "2s", do = "power_loss", node = "ua", restart_after = "0.1s" },
         ]
-        must_bite = { power_losses = ">= 2", clock_changes = "== 1" }
+        required_effects = { power_losses = ">= 2", clock_changes = "== 1" }
     "#;
     let Some(run) = scenario(dir.path(), &[Injector::Disks, Injector::Clocks], steps) else {
         return;

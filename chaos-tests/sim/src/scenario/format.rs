@@ -13,6 +13,7 @@ pub mod step;
 pub mod text;
 pub mod verbs;
 
+mod renamed;
 mod validate;
 
 use std::fmt;
@@ -87,8 +88,13 @@ pub struct Scenario {
     #[serde(default, skip_serializing_if = "is_default")]
     pub expect: Expect,
     /// Counter conditions that prove that the faults took effect. The run is void unless all of them hold.
-    #[serde(default, with = "in_order", skip_serializing_if = "Vec::is_empty")]
-    pub must_bite: Vec<(String, Comparison<u64>)>,
+    #[serde(
+        alias = "must_bite",
+        default,
+        with = "in_order",
+        skip_serializing_if = "Vec::is_empty"
+    )]
+    pub required_effects: Vec<(String, Comparison<u64>)>,
 }
 
 fn default_seed() -> u64 {
@@ -247,6 +253,7 @@ impl Scenario {
             .links
             .iter_mut()
             .for_each(|(_, line)| *line = line.resolved());
+        renamed::update_counters(&mut scenario);
         scenario.validate()?;
         Ok(scenario)
     }

@@ -61,9 +61,9 @@ pub fn shrink(
 ) -> Result<Minimised, ShrinkError> {
     let deadline = Instant::now() + budget;
     let fixed = Plan::new(scenario, seed).fixed(scenario, seed);
-    // Drop `must_bite`: a failure is just as useful if fewer faults take effect.
+    // Drop `required_effects`: a failure is just as useful if fewer faults take effect.
     let fixed = Scenario {
-        must_bite: Vec::new(),
+        required_effects: Vec::new(),
         ..fixed
     };
     let mut outcome = simulated::run(&fixed, seed)?;
@@ -71,7 +71,7 @@ pub fn shrink(
     if !fails(&outcome) {
         // The failure may depend on the random streams of the original steps, so retry with those.
         best = Scenario {
-            must_bite: Vec::new(),
+            required_effects: Vec::new(),
             seed,
             ..scenario.clone()
         };

@@ -138,7 +138,7 @@ fn outcome(simulation: &Simulation, convergence: &Convergence, wall_s: f64) -> O
             .unwrap_or_else(|| counters::value(simulation, name))
     };
     let effects = scenario
-        .must_bite
+        .required_effects
         .iter()
         .map(|(name, expected)| EffectCheck::new(name, expected, actual(name)))
         .collect();

@@ -349,7 +349,7 @@ pub fn scenario(seed: u64) -> Scenario {
         }),
         core: Core::default(),
         expect: Expect::default(),
-        must_bite: Vec::new(),
+        required_effects: Vec::new(),
     }
 }
 

@@ -80,7 +80,7 @@ impl Verdict {
 /// Exit code for a failure of the harness itself, such as an invalid file, an unknown key or a panic.
 pub const HARNESS_EXIT_CODE: u8 = 4;
 
-/// The result of one `[must_bite]` condition, which shows whether the faults took effect.
+/// The result of one `[required_effects]` condition, which shows whether the faults took effect.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EffectCheck {
     /// Name of the counter.
@@ -129,7 +129,7 @@ pub struct Outcome {
     pub wall_s: f64,
     /// Violations of invariants and expectations.
     pub violations: Vec<Violation>,
-    /// Results of the `[must_bite]` conditions.
+    /// Results of the `[required_effects]` conditions.
     pub effects: Vec<EffectCheck>,
     /// Final values of the non-zero counters.
     pub counters: BTreeMap<String, u64>,

@@ -152,7 +152,7 @@ impl World {
             });
         }
         let corrupt_reads = reader.corrupt_count() - corrupt_before;
-        self.tally.count_faults("flips_met", corrupt_reads);
+        self.tally.count_faults("flips_read", corrupt_reads);
         if corrupt_reads > 0 {
             // The core collects the corrupt entries from the store in its next round.
             self.inbox.push_back((index, Input::Tick));

@@ -152,7 +152,7 @@ impl World {
             Ok(Ok(forged)) => forged
                 .into_iter()
                 .for_each(|violation| self.violation(violation)),
-            Ok(Err(_)) => self.tally.count_fault("refused_damage"),
+            Ok(Err(_)) => self.tally.count_fault("rejected_frames"),
             Err(panic) => {
                 self.violation(o4_no_panic::describe(to, "a corrupt frame", panic.as_ref()))
             }

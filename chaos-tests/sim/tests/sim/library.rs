@@ -34,7 +34,7 @@ fn library_is_complete_and_scenarios_declare_required_faults() {
         );
         assert_eq!(scenario.name, *name);
         assert!(
-            !scenario.why.is_empty() && !scenario.must_bite.is_empty(),
+            !scenario.why.is_empty() && !scenario.required_effects.is_empty(),
             "{name}"
         );
         let printed = scenario.to_string();

@@ -107,7 +107,7 @@ fn corrupt_rows_are_detected_and_refetched() {
         );
         let (detected, repaired) = (
             fault_count(&world, "flips_found"),
-            fault_count(&world, "flips_mended"),
+            fault_count(&world, "flips_repaired"),
         );
         assert_eq!(
             (detected, repaired),

@@ -48,7 +48,7 @@ fn fault_counts(more: &str, counters: &[&str]) -> Vec<u64> {
         .iter()
         .map(|counter| format!("{counter} = \">= 0\"\n"))
         .collect();
-    let outcome = run(&scenario(&format!("{more}[must_bite]\n{wanted}")));
+    let outcome = run(&scenario(&format!("{more}[required_effects]\n{wanted}")));
     assert_eq!(outcome.verdict, Verdict::Pass, "{:?}", outcome.violations);
     outcome
         .effects
@@ -104,7 +104,7 @@ fn cable_cut_without_partition_is_void() {
 
 #[test]
 fn bundle_import_counter_increments_only_when_entries_are_ingested() {
-    let counters = ["imports", "imports_again"];
+    let counters = ["imports", "duplicate_imports"];
     let isolate = step("1s", "do = \"isolate\"\nnode = \"c\"\nfor = \"14s\"");
     let pack = step("8s", "do = \"bundle\"\nnode = \"d\"");
     let read = |at: &str, node: &str, more: &str| {

@@ -90,7 +90,7 @@ fn full_example_parses_and_round_trips() {
         converge_after_heal = "<= 5s"
         local_write_p99 = "<= 50ms"
         metric."vatra_panics_total" = "== 0"
-        [must_bite]
+        [required_effects]
         dropped_by_cut = ">= 100"
         kills = ">= 5"
         "#,
@@ -142,7 +142,7 @@ fn full_example_parses_and_round_trips() {
     );
     assert_eq!(scenario.expect.metrics[0].0, "vatra_panics_total");
     assert_eq!(
-        scenario.must_bite[0],
+        scenario.required_effects[0],
         (
             "dropped_by_cut".to_owned(),
             ">= 100".parse().expect("valid comparison")
@@ -506,12 +506,12 @@ fn errors_name_location_cause_and_alternatives() {
             "",
         ),
         (
-            "[must_bite]\nkills = 5",
-            "must_bite.kills: invalid type: integer `5`, expected a comparison",
+            "[required_effects]\nkills = 5",
+            "required_effects.kills: invalid type: integer `5`, expected a comparison",
             "",
         ),
         (
-            "[must_bite]\nkills = \">= 0.5\"",
+            "[required_effects]\nkills = \">= 0.5\"",
             "invalid operand",
             "an integer",
         ),

@@ -218,7 +218,7 @@ pub fn html(outcome: &Outcome, scenario: &str) -> String {
     })
 }
 
-/// Renders the JUnit report, with one test case per invariant, one for `[expect]` and one for `[must_bite]`.
+/// Renders the JUnit report, with one test case per invariant, one for `[expect]` and one for `[required_effects]`.
 ///
 /// A void run therefore counts as a failure.
 #[must_use]

@@ -1,4 +1,4 @@
-//! The counters available to `[must_bite]`, `[expect.metric]` and `when`.
+//! The counters available to `[required_effects]`, `[expect.metric]` and `when`.
 
 use vatra_replica::Event as ReplicaEvent;
 
@@ -29,7 +29,7 @@ macro_rules! own {
     };
 }
 
-macro_rules! bites {
+macro_rules! fault {
     ($name:literal, $about:literal) => {
         Counter {
             name: $name,
@@ -48,11 +48,11 @@ macro_rules! bites {
 
 /// All counters of the whole mesh.
 pub const COUNTERS: &[Counter] = &[
-    bites!(
+    fault!(
         "dropped_by_cut",
         "frames that were blocked by a cut link or lost with its connection"
     ),
-    bites!(
+    fault!(
         "dropped_by_kill",
         "frames that were lost because a process ended"
     ),
@@ -69,81 +69,84 @@ pub const COUNTERS: &[Counter] = &[
         "bundle imports that added entries to a running node"
     ),
     own!(
-        "imports_again",
+        "duplicate_imports",
         "bundle imports that added no entries to a running node"
     ),
-    bites!(
+    fault!(
         "torn_writes",
         "batches that a power loss left partially written"
     ),
-    bites!(
+    fault!(
         "torn_writes_found",
         "partially written batches that were detected and discarded at startup"
     ),
-    bites!("full_disks", "writes that failed because the disk was full"),
-    bites!("slow_syncs", "writes that were delayed by a slow disk"),
-    bites!("write_errors", "writes that failed with an I/O error"),
-    bites!(
+    fault!("full_disks", "writes that failed because the disk was full"),
+    fault!("slow_syncs", "writes that were delayed by a slow disk"),
+    fault!("write_errors", "writes that failed with an I/O error"),
+    fault!(
         "lies",
         "disks that started to report unsynced writes as durable"
     ),
-    bites!(
+    fault!(
         "lied_entries",
         "entries lost by disks that had reported them as durable"
     ),
-    bites!("index_flips", "index rows that were corrupted"),
-    bites!(
+    fault!("index_flips", "index rows that were corrupted"),
+    fault!(
         "index_repairs",
         "stores that were rebuilt because of corrupt index rows"
     ),
-    bites!("flips", "stored entries that were corrupted"),
-    bites!("flips_found", "corrupt entries that were detected"),
-    bites!("flips_mended", "corrupt entries that were repaired"),
-    bites!("flips_met", "corrupt entries that a node tried to send"),
-    bites!("pauses", "processes that were suspended"),
-    bites!("clones", "nodes that were cloned and ran twice"),
-    bites!("lost_packets", "packets lost independently of others"),
-    bites!("burst_losses", "packets lost in bursts"),
-    bites!("corrupt_packets", "corrupt packets that were dropped"),
-    bites!("corrupt_frames", "corrupt frames that reached the decoder"),
-    bites!("refused_damage", "corrupt frames that the decoder rejected"),
-    bites!("reordered", "frames that were reordered"),
-    bites!("black_holes", "drops of packets that exceeded the MTU"),
-    bites!("retracted", "stored entries that a revocation retracted"),
-    bites!("equivocate", "occurrences of this Byzantine act"),
-    bites!("fork_chain", "occurrences of this Byzantine act"),
-    bites!("malformed", "occurrences of this Byzantine act"),
-    bites!("oversized", "occurrences of this Byzantine act"),
-    bites!("seq_jump", "occurrences of this Byzantine act"),
-    bites!("never_filled_gap", "occurrences of this Byzantine act"),
-    bites!("missing_deps", "occurrences of this Byzantine act"),
-    bites!("clock_lies", "occurrences of this Byzantine act"),
-    bites!("replay", "occurrences of this Byzantine act"),
-    bites!("claim_nothing", "occurrences of this Byzantine act"),
-    bites!("claim_everything", "occurrences of this Byzantine act"),
-    bites!("huge_ranges", "occurrences of this Byzantine act"),
-    bites!("invent_heads", "occurrences of this Byzantine act"),
-    bites!("never_answer", "occurrences of this Byzantine act"),
-    bites!("flood", "occurrences of this Byzantine act"),
-    bites!("write_others", "occurrences of this Byzantine act"),
-    bites!("withhold", "occurrences of this Byzantine act"),
-    bites!(
+    fault!("flips", "stored entries that were corrupted"),
+    fault!("flips_found", "corrupt entries that were detected"),
+    fault!("flips_repaired", "corrupt entries that were repaired"),
+    fault!("flips_read", "corrupt entries that a node tried to send"),
+    fault!("pauses", "processes that were suspended"),
+    fault!("clones", "nodes that were cloned and ran twice"),
+    fault!("lost_packets", "packets lost independently of others"),
+    fault!("burst_losses", "packets lost in bursts"),
+    fault!("corrupt_packets", "corrupt packets that were dropped"),
+    fault!("corrupt_frames", "corrupt frames that reached the decoder"),
+    fault!(
+        "rejected_frames",
+        "corrupt frames that the decoder rejected"
+    ),
+    fault!("reordered", "frames that were reordered"),
+    fault!("black_holes", "drops of packets that exceeded the MTU"),
+    fault!("retracted", "stored entries that a revocation retracted"),
+    fault!("equivocate", "occurrences of this Byzantine act"),
+    fault!("fork_chain", "occurrences of this Byzantine act"),
+    fault!("malformed", "occurrences of this Byzantine act"),
+    fault!("oversized", "occurrences of this Byzantine act"),
+    fault!("seq_jump", "occurrences of this Byzantine act"),
+    fault!("never_filled_gap", "occurrences of this Byzantine act"),
+    fault!("missing_deps", "occurrences of this Byzantine act"),
+    fault!("clock_lies", "occurrences of this Byzantine act"),
+    fault!("replay", "occurrences of this Byzantine act"),
+    fault!("claim_nothing", "occurrences of this Byzantine act"),
+    fault!("claim_everything", "occurrences of this Byzantine act"),
+    fault!("huge_ranges", "occurrences of this Byzantine act"),
+    fault!("invent_heads", "occurrences of this Byzantine act"),
+    fault!("never_answer", "occurrences of this Byzantine act"),
+    fault!("flood", "occurrences of this Byzantine act"),
+    fault!("write_others", "occurrences of this Byzantine act"),
+    fault!("withhold", "occurrences of this Byzantine act"),
+    fault!(
         "hollow_out",
         "entries of other members that a Byzantine member relayed without their changes"
     ),
-    bites!("stale_beacons", "occurrences of this Byzantine act"),
-    bites!("wrong_certificates", "occurrences of this Byzantine act"),
-    bites!(
+    fault!("stale_beacons", "occurrences of this Byzantine act"),
+    fault!("wrong_certificates", "occurrences of this Byzantine act"),
+    fault!(
         "claim_nodes",
         "logs of other members that a Byzantine member claimed as its own"
     ),
-    bites!("write_on", "occurrences of this Byzantine act"),
-    bites!("forge_erasure", "occurrences of this Byzantine act"),
-    bites!("forge_checkpoint", "occurrences of this Byzantine act"),
-    bites!("certify_node", "occurrences of this Byzantine act"),
-    bites!("replaced_roots", "root keys that an epoch replaced"),
-    bites!("rotated_keys", "node keys that were rotated"),
-    bites!("rekeys", "sealing keys that were rotated"),
+    fault!("write_on", "occurrences of this Byzantine act"),
+    fault!("forge_erasure", "occurrences of this Byzantine act"),
+    fault!("forge_checkpoint", "occurrences of this Byzantine act"),
+    fault!("certify_node", "occurrences of this Byzantine act"),
+    fault!("replaced_roots", "root keys that an epoch replaced"),
+    fault!("rotated_keys", "node keys that were rotated"),
+    fault!("rekeys", "sealing keys that were rotated"),
     own!(
         "source_items",
         "source items that were submitted for import"

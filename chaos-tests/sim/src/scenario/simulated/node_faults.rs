@@ -126,7 +126,7 @@ impl Simulation {
                 if read.len() > before {
                     "imports"
                 } else {
-                    "imports_again"
+                    "duplicate_imports"
                 },
                 1,
             );

@@ -68,12 +68,12 @@ impl Simulation {
         }
     }
 
-    /// Captures the `must_bite` counters now, because the faults of later phases come from the harness, not from the
+    /// Captures the `required_effects` counters now, because the faults of later phases come from the harness, not from the
     /// scenario.
     fn capture_step_counters(&mut self) {
         let names: Vec<String> = self
             .scenario
-            .must_bite
+            .required_effects
             .iter()
             .map(|(name, _)| name.clone())
             .collect();

@@ -37,7 +37,7 @@ pub struct Simulation {
     pub network_faults: NetworkFaults,
     /// Counters maintained by the scenario runner rather than by the world.
     pub counted: BTreeMap<&'static str, u64>,
-    /// Values of the `must_bite` counters at the end of the safety phase.
+    /// Values of the `required_effects` counters at the end of the safety phase.
     pub(super) step_counters: BTreeMap<String, u64>,
     /// Violations detected by the scenario runner rather than by the world.
     pub violations: Vec<Violation>,

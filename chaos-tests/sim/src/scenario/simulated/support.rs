@@ -193,8 +193,8 @@ pub fn counters(scenario: &Scenario) -> Result<(), FileError> {
             Err(FileError::unknown(key, name, "counter", known))
         }
     };
-    for (name, _) in &scenario.must_bite {
-        exists(format!("must_bite.{name}"), name, &all)?;
+    for (name, _) in &scenario.required_effects {
+        exists(format!("required_effects.{name}"), name, &all)?;
     }
     for (name, _) in &scenario.expect.metrics {
         exists(format!("expect.metric.{name}"), name, &all)?;
