@@ -445,12 +445,12 @@ impl<'h> Checker<'h> {
                 node,
                 alerts,
                 readers,
-                damaged,
+                corrupt_rows,
             } => {
                 self.check_final_state(at, *node, alerts, readers);
-                if *damaged > 0 || self.count("flips") + self.count("index_flips") > 0 {
-                    self.require("O1", at, *damaged == 0, || {
-                        format!("node {node} still has {damaged} corrupt rows")
+                if *corrupt_rows > 0 || self.count("flips") + self.count("index_flips") > 0 {
+                    self.require("O1", at, *corrupt_rows == 0, || {
+                        format!("node {node} still has {corrupt_rows} corrupt rows")
                     });
                 }
             }

@@ -703,7 +703,7 @@ impl Director {
                     last.is_none_or(|mark| machine.state().alerts.contains_key(&mark))
                 });
                 let corrupt_rows = || {
-                    machine.client.status().unwrap_or_default()["store"]["damaged"]
+                    machine.client.status().unwrap_or_default()["store"]["corrupt_rows"]
                         .as_u64()
                         .unwrap_or(0)
                 };
@@ -729,7 +729,7 @@ impl Director {
                     node: machine.index,
                     alerts,
                     readers,
-                    damaged: corrupt_rows(),
+                    corrupt_rows: corrupt_rows(),
                 });
                 Ok(())
             });

@@ -90,7 +90,7 @@ pub enum Event {
         node: usize,
         alerts: Vec<Alert>,
         readers: Vec<Reader>,
-        damaged: u64,
+        corrupt_rows: u64,
     },
     /// A file contains the plaintext of a sealed alert.
     Leak { file: String },

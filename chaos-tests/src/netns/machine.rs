@@ -537,7 +537,7 @@ impl Machine {
         });
         let found = BTreeSet::from_iter(rows).len() as u64;
         let left = (found > 0)
-            .then(|| self.client.status().ok()?["store"]["damaged"].as_u64())
+            .then(|| self.client.status().ok()?["store"]["corrupt_rows"].as_u64())
             .flatten();
         [
             ("flips_found", found),

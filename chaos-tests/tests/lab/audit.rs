@@ -507,7 +507,7 @@ fn verify_fails_if_any_lines_were_removed() -> Result<()> {
         let verified = verified
             .expect_code(i32::from(!removed.is_empty()))
             .with_context(|| format!("{removed:?}"))?;
-        assert_eq!(verified.json()?["holds"], removed.is_empty());
+        assert_eq!(verified.json()?["valid"], removed.is_empty());
     }
     Ok(())
 }

@@ -342,7 +342,7 @@ fn signing_at_terminal_requires_confirmation_of_unchanged_draft() -> anyhow::Res
     ensure!(code == Some(0), "{screen}");
     let scripted =
         vatra(&lab, "charter sign @draft --member @members/pl --json")?.expect_code(0)?;
-    ensure!(scripted.json()?["have"] == 3, "{}", scripted.stdout);
+    ensure!(scripted.json()?["signatures"] == 3, "{}", scripted.stdout);
     ensure_contains(
         &scripted.stderr,
         &["PL leaves", &text(&scripted.json()?, "hash")],

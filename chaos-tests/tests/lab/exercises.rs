@@ -159,7 +159,7 @@ fn exercise_script_runs_and_report_scores_targets() -> Result<()> {
         )
     };
     lab.wait_until(30, "response", || {
-        Ok(report()?["injects"][0]["members"]["LT"]["said"] == json!(["Ours too"]))
+        Ok(report()?["injects"][0]["members"]["LT"]["comments"] == json!(["Ours too"]))
     })?;
     let (report, page) = (report()?, std::fs::read_to_string(&page)?);
     assert_eq!(
@@ -176,8 +176,8 @@ fn exercise_script_runs_and_report_scores_targets() -> Result<()> {
             && page.contains("EXERCISE Grid &#60;down&#62;")
     );
     assert_eq!(
-        report["made"]["time"],
-        vatra(&lab, UA, "exercise report lantern")?["made"]["time"],
+        report["generated"]["time"],
+        vatra(&lab, UA, "exercise report lantern")?["generated"]["time"],
         "the exercise clock is paused"
     );
     Ok(())

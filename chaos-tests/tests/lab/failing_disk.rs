@@ -98,7 +98,7 @@ fn node_with_unwritable_disk_keeps_serving_across_restarts() -> anyhow::Result<(
         check_read_only(&lab, &corpus, &first.id, 507)?;
         lab.wait_until(SECONDS_MAX, "status update from the restarted node", || {
             let now = peer_status(&lab, "UA")?;
-            Ok(now["writable"] == false && now["heard_at"] != last_seen["heard_at"])
+            Ok(now["writable"] == false && now["last_seen_at"] != last_seen["last_seen_at"])
         })?;
         let second = lab.cli(0).run(["fsck"])?;
         ensure!(

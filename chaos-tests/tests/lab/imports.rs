@@ -83,8 +83,8 @@ fn reimport_updates_alerts_and_preserves_manual_edits() -> anyhow::Result<()> {
             summary["new"],
             summary["updated"],
             summary["unchanged"],
-            summary["refused"],
-            summary["left"]
+            summary["rejected"],
+            summary["delisted"]
         ]))
     };
     let (one, two, three) = ("CVE-2026-99901", "CVE-2026-99902", "CVE-2026-99903");

@@ -24,7 +24,9 @@ fn site() -> anyhow::Result<(Lab, [usize; 3])> {
         let members = status["site_group"]["members"]
             .as_array()
             .context("the status has no members")?;
-        leader = members.iter().position(|member| member["leads"] == true);
+        leader = members
+            .iter()
+            .position(|member| member["is_leader"] == true);
         Ok(leader.is_some()
             && members
                 .iter()

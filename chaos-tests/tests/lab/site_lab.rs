@@ -76,7 +76,9 @@ impl SiteLab {
                 .iter()
                 .filter(|member| member["votes"] == true)
                 .count();
-            leader = members.iter().position(|member| member["leads"] == true);
+            leader = members
+                .iter()
+                .position(|member| member["is_leader"] == true);
             let is_complete =
                 members.len() == self.size && voters == self.size - (self.size + 1) % 2;
             Ok(leader.is_some() && is_complete && groups.iter().all(|group| *group == groups[0]))

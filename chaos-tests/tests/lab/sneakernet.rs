@@ -135,7 +135,7 @@ fn bundles_sync_disconnected_nodes_and_replicate_onwards() -> anyhow::Result<()>
     let (there, exported) = export(&lab, UA, "ua.bundle", &[])?;
     let imported = import(&lab, LT, &there)?;
     assert_eq!(
-        (&imported["new"], &imported["refused"]),
+        (&imported["new"], &imported["rejected"]),
         (&exported["entries"], &0.into()),
         "{imported}"
     );
@@ -166,11 +166,11 @@ fn bundles_sync_disconnected_nodes_and_replicate_onwards() -> anyhow::Result<()>
     ])?;
     let inspected = inspected.expect_code(0)?.json()?;
     assert_eq!(
-        (&inspected["kind"], &inspected["giver"]["member"]),
+        (&inspected["kind"], &inspected["issuer"]["member"]),
         (&"receipt".into(), &"LT".into())
     );
     assert_eq!(
-        (&inspected["intake"]["bundle"], &inspected["intake"]["new"]),
+        (&inspected["import"]["bundle"], &inspected["import"]["new"]),
         (&exported["bundle"], &imported["new"])
     );
 
@@ -190,7 +190,7 @@ fn bundles_sync_disconnected_nodes_and_replicate_onwards() -> anyhow::Result<()>
     );
     let imported = import(&lab, UA, &back)?;
     assert_eq!(
-        (&imported["new"], &imported["held"]),
+        (&imported["new"], &imported["duplicate"]),
         (&exported_back["entries"], &0.into()),
         "{imported}"
     );
@@ -220,7 +220,7 @@ fn bundle_import_is_idempotent() -> anyhow::Result<()> {
     let before = state(&lab, LT)?;
     let again = import(&lab, LT, &path)?;
     assert_eq!(
-        (&again["new"], &again["held"]),
+        (&again["new"], &again["duplicate"]),
         (&0.into(), &exported["entries"]),
         "{again}"
     );
@@ -389,7 +389,7 @@ fn bundle_import_can_be_repeated_after_kill() -> anyhow::Result<()> {
     let imported = import(&lab, LT, &path)?;
     let sum = imported["new"]
         .as_u64()
-        .zip(imported["held"].as_u64())
+        .zip(imported["duplicate"].as_u64())
         .map(|(new, existing)| new + existing);
     assert_eq!(sum, exported["entries"].as_u64(), "{imported}");
     ensure!(

@@ -150,7 +150,7 @@ fn node_rebuilds_store_after_metadata_corruption() -> anyhow::Result<()> {
             Ok(saved_store()?.is_some() && lab.client(1).digest().is_ok_and(|now| now == digest))
         };
         lab.wait_until(SECONDS_MAX, "rebuilt store", is_repaired)?;
-        assert_eq!(lab.client(1).status()?["store"]["damaged"], 0);
+        assert_eq!(lab.client(1).status()?["store"]["corrupt_rows"], 0);
         fs::remove_dir_all(saved_store()?.expect("the saved store exists"))?;
     }
     Ok(())

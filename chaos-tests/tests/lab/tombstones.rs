@@ -44,7 +44,7 @@ fn import_skips_ended_and_erased_items_until_they_are_republished() -> Result<()
     let import = format!("alert import {} --to LT", feed.display());
     let summary = vatra(&lab, 0, &import)?;
     assert_eq!(
-        [&summary["new"], &summary["skipped"], &summary["refused"]],
+        [&summary["new"], &summary["skipped"], &summary["rejected"]],
         [0, 2, 0],
         "{summary}"
     );

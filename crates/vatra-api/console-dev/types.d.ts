@@ -165,7 +165,7 @@ declare global {
     transports: Api<'LinkTransport'>[];
     relays: Peer[];
     /** Number of entries that the peer has not received. */
-    lacks: number | null;
+    missingEntries: number | null;
     isUp: boolean;
     isCut: boolean;
     isUnreachable: boolean;

@@ -47,7 +47,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         println!(
             "{}: {}",
             member.member,
-            if member.holds {
+            if member.delivered {
                 "delivered"
             } else {
                 "not yet delivered"

@@ -208,8 +208,8 @@ impl World {
         };
         let is_stray =
             |(log, seq): &(LogId, u64)| self.nodes[node].disk.durable().is_stray(log, *seq);
-        let damaged = self.nodes[node].disk.corrupt.iter().copied();
-        let lost: BTreeSet<_> = damaged
+        let corrupt = self.nodes[node].disk.corrupt.iter().copied();
+        let lost: BTreeSet<_> = corrupt
             .filter(|slot| is_stray(slot) || !is_elsewhere(slot))
             .collect();
         if lost.is_empty() {

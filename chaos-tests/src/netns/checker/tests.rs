@@ -57,7 +57,7 @@ fn violated_invariants(injected: Vec<Event>, more: &[Alert]) -> Vec<String> {
         node,
         alerts: [&[alert(1, &[2], true)], more].concat(),
         readers: vec![Reader::Subscriber(0)],
-        damaged: 0,
+        corrupt_rows: 0,
     }));
     events.push(Event::Ended {
         bitten: BTreeMap::new(),

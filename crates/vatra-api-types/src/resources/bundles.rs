@@ -58,7 +58,7 @@ pub struct BundleImportResult {
     /// Bundle id, in hexadecimal.
     pub bundle: String,
     /// The node that created the bundle.
-    pub maker: BundleCreator,
+    pub creator: BundleCreator,
     /// Creation time, by the clock of the node that created the bundle.
     pub created: WallMs,
     /// Epoch of the current charter after the import.
@@ -70,9 +70,9 @@ pub struct BundleImportResult {
     /// Number of entries that were new to this node.
     pub new: u64,
     /// Number of entries that this node already had.
-    pub held: u64,
+    pub duplicate: u64,
     /// Number of entries that were rejected.
-    pub refused: u64,
+    pub rejected: u64,
     /// Rejected entries, grouped by reason.
     pub reasons: Vec<BundleRejection>,
     /// Receipt file to return to the sender.

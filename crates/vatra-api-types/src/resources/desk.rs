@@ -121,9 +121,9 @@ pub struct MeshNode {
     /// Whether this is the local node.
     pub own: bool,
     /// Time at which the node was last seen.
-    pub heard_at: Option<WallMs>,
+    pub last_seen_at: Option<WallMs>,
     /// Number of entries stored locally that the node was missing at its last report. Null if it has never reported.
-    pub lacks: Option<u64>,
+    pub missing_entries: Option<u64>,
 }
 
 /// A live link between two nodes.

@@ -106,7 +106,7 @@ pub struct ExerciseStatus {
     /// Whether the exercise accepts new alerts.
     pub running: bool,
     /// The controller's commands, in chronological order.
-    pub orders: Vec<(WallMs, ControlCommand)>,
+    pub commands: Vec<(WallMs, ControlCommand)>,
 }
 
 impl ExerciseStatus {
@@ -118,7 +118,7 @@ impl ExerciseStatus {
             return None;
         }
 
-        let mut orders = Vec::from_iter(
+        let mut commands = Vec::from_iter(
             alert
                 .timeline
                 .iter()
@@ -127,11 +127,11 @@ impl ExerciseStatus {
 
         // The announcement was closed like an ordinary alert, which implies a stop command.
         if alert.status != AlertStatus::Active
-            && orders
+            && commands
                 .iter()
-                .all(|(_, order)| *order != ControlCommand::Stop {})
+                .all(|(_, command)| *command != ControlCommand::Stop {})
         {
-            orders.push((alert.modified_at.to_ms(), ControlCommand::Stop {}));
+            commands.push((alert.modified_at.to_ms(), ControlCommand::Stop {}));
         }
 
         Some(ExerciseStatus {
@@ -142,7 +142,7 @@ impl ExerciseStatus {
             since: alert.issued_at,
             until: alert.expires?,
             running: alert.status == AlertStatus::Active && !alert.expired_at(now),
-            orders,
+            commands,
         })
     }
 
@@ -176,7 +176,7 @@ impl ExerciseStatus {
     /// Returns the time of the first stop command or the scheduled end, whichever is earlier.
     #[must_use]
     pub fn end(&self) -> WallMs {
-        self.orders
+        self.commands
             .iter()
             .filter(|(_, order)| *order == ControlCommand::Stop {})
             .map(|(at, _)| *at)
@@ -193,7 +193,7 @@ impl ExerciseStatus {
         let elapsed = |from: WallMs, to: WallMs, speed: u32| {
             to.0.saturating_sub(from.0).saturating_mul(speed.into())
         };
-        for (time, command) in self.orders.iter().take_while(|(time, _)| *time <= at) {
+        for (time, command) in self.commands.iter().take_while(|(time, _)| *time <= at) {
             clock_ms = clock_ms.saturating_add(elapsed(since, *time, speed));
             since = *time;
             speed = match command {

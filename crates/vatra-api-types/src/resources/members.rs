@@ -51,7 +51,7 @@ pub struct MemberStatus {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
     /// Time at which any of the member's nodes was last seen.
-    pub heard_at: Option<WallMs>,
+    pub last_seen_at: Option<WallMs>,
     /// Replication lag of this node behind the member's logs.
     pub behind: ReplicationLag,
     /// Number of the member's logs that are forked.
@@ -81,7 +81,7 @@ pub struct NodeStatus {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
     /// Time at which the node's last announcement was received.
-    pub heard_at: Option<WallMs>,
+    pub last_seen_at: Option<WallMs>,
     /// Whether the node reports that its store accepts writes. Null if it has not been seen.
     pub writable: Option<bool>,
     /// The node's clock minus the local clock, in milliseconds, if measured on a link.
@@ -157,13 +157,13 @@ pub struct MemberReach {
     /// Member code.
     pub member: MemberCode,
     /// Whether the member can read the record, as opposed to only relaying it. Readers are listed first.
-    pub reads: bool,
+    pub can_read: bool,
     /// Whether at least one of the member's nodes reports having every change of the record that this node has.
-    pub holds: bool,
+    pub delivered: bool,
     /// The member's nodes that report having the record.
     pub nodes: Vec<NodeKey>,
     /// Time at which the member was last seen.
-    pub heard_at: Option<WallMs>,
+    pub last_seen_at: Option<WallMs>,
     /// Delivery state at each known node of the member, sorted by key.
     pub delivery: Vec<NodeReach>,
 }
@@ -185,7 +185,7 @@ pub struct NodeReach {
     /// Start of the current reachability state. Null if the node has not been seen since the process started.
     pub since: Option<WallMs>,
     /// Time at which the node's last announcement was received.
-    pub heard_at: Option<WallMs>,
+    pub last_seen_at: Option<WallMs>,
 }
 
 /// Whether a record has been delivered to a node.
@@ -193,7 +193,7 @@ pub struct NodeReach {
 #[serde(rename_all = "lowercase")]
 pub enum Delivery {
     /// The node reports having every change of the record that this node has.
-    Holds,
+    Delivered,
     /// The node was seen recently, but has not yet reported having the record.
     Behind,
     /// The node has not been seen recently, so it may or may not have the record.

@@ -152,7 +152,7 @@ pub struct RosterPage {
     /// Member code.
     pub member: MemberCode,
     /// Time at which this node last saw the member. Null if never.
-    pub heard_at: Option<WallMs>,
+    pub last_seen_at: Option<WallMs>,
     #[serde(flatten)]
     pub page: PageResponse<Stored<ContactView>>,
 }

@@ -31,7 +31,7 @@ pub struct StreamsStatus {
     /// Number of subscribers disconnected for reading too slowly.
     pub lagged: u64,
     /// Number of subscribers rejected because the subscriber limit was reached.
-    pub refused: u64,
+    pub rejected: u64,
 }
 
 /// Status of a node.
@@ -112,7 +112,7 @@ pub struct SiteMember {
     /// Whether the node is a voter, as opposed to a learner.
     pub votes: bool,
     /// Whether the node is the leader.
-    pub leads: bool,
+    pub is_leader: bool,
 }
 
 /// Status of a link to a peer.
@@ -218,7 +218,7 @@ pub struct StoreStatus {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
     /// Number of rows found corrupt since the process started and not yet repaired.
-    pub damaged: u64,
+    pub corrupt_rows: u64,
 }
 
 /// Availability of a store.

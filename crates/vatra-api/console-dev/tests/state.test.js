@@ -152,9 +152,9 @@ test('a relayed peer is placed behind its relay', () => {
   const {
     peers: [lt, pl, ee],
     remoteLinks,
-  } = peersOf({ links, nodes: [{ key: 'LT-key', lacks: 3 }] });
+  } = peersOf({ links, nodes: [{ key: 'LT-key', missing_entries: 3 }] });
   assert.deepEqual(
-    [lt.isUp, lt.rtt, lt.transports, lt.cost, lt.lacks],
+    [lt.isUp, lt.rtt, lt.transports, lt.cost, lt.missingEntries],
     [true, 20, ['quic'], 'metered', 3],
   );
   assert.deepEqual(

@@ -177,13 +177,13 @@ async fn run_import(api: &Api, caller: &Caller, upload: BundleUpload, lines: &mp
     };
     let last = match outcome {
         Ok(imported) => {
-            let (new, held, refused) = (imported.new, imported.held, imported.refused);
+            let (new, duplicate, rejected) = (imported.new, imported.duplicate, imported.rejected);
             tracing::info!(
                 caller = caller.name(),
                 bundle = imported.bundle,
                 new,
-                held,
-                refused,
+                duplicate,
+                rejected,
                 "imported bundle"
             );
             encode_line(&BundleLine {

@@ -98,8 +98,8 @@ pub(crate) async fn roster(
         .roster(&call.caller, member, query.clone())
         .await?;
     let start = format!(
-        "{{\"member\":\"{member}\",\"heard_at\":{},",
-        json!(roster.heard_at)
+        "{{\"member\":\"{member}\",\"last_seen_at\":{},",
+        json!(roster.last_seen_at)
     );
     let first = to_chunk(roster.page);
     let (limit, more) = (

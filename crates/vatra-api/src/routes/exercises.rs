@@ -84,7 +84,7 @@ pub(crate) async fn control(
     let now = wall();
     // Keep command times strictly increasing, even if this node's clock is behind the previous command.
     let at = exercise
-        .orders
+        .commands
         .last()
         .map_or(now, |(last, _)| now.max(last.plus(1)));
     let mut patch = if command == (ControlCommand::Stop {}) {

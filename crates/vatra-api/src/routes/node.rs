@@ -26,7 +26,7 @@ pub(crate) async fn status(call: Call, _: ReadStatus) -> Handled<StatusResponse>
     let streams = StreamsStatus {
         subscribers: hub.subscribers,
         lagged: hub.lagged_count,
-        refused: hub.rejected_count,
+        rejected: hub.rejected_count,
     };
     Ok(Reply::json(&StatusResponse { status, streams }))
 }

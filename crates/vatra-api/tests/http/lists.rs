@@ -124,7 +124,7 @@ fn removed_contacts_are_listed_only_with_status_filter() {
         (&roster["member"], &roster["items"][0]["agency"]),
         (&json!("UA"), &json!("CERT"))
     );
-    assert!(roster["heard_at"].is_string());
+    assert!(roster["last_seen_at"].is_string());
     assert_eq!(client.send("DELETE", &path, &[], b"").status, 200);
     assert_eq!(client.get("/api/v1/contacts").json()["total"], 0);
     assert_eq!(
@@ -181,8 +181,8 @@ fn alert_view_history_and_reach_are_served() {
         (1, &Value::Null)
     );
     let reach = client.get(&format!("{path}/reach")).json();
-    assert_eq!(of_member(&reach["members"], "UA")["holds"], true);
-    assert_eq!(of_member(&reach["members"], "LT")["holds"], false);
+    assert_eq!(of_member(&reach["members"], "UA")["delivered"], true);
+    assert_eq!(of_member(&reach["members"], "LT")["delivered"], false);
 }
 
 #[test]

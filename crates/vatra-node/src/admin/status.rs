@@ -140,7 +140,7 @@ impl Admin {
                 Health::Writable => None,
                 Health::ReadOnly { reason, .. } => Some(reason.to_string()),
             },
-            damaged: reader.corrupt_count(),
+            corrupt_rows: reader.corrupt_count(),
         }
     }
 
@@ -152,7 +152,7 @@ impl Admin {
                 .node(&key)
                 .map_or_else(|| key.short(), |node| node.node.clone()),
             votes,
-            leads: group.leader == Some(key),
+            is_leader: group.leader == Some(key),
         });
         let mut members: Vec<SiteMember> = members.collect();
         members.sort_by(|a, b| a.name.cmp(&b.name));

@@ -117,9 +117,11 @@ impl Bundles {
         match &result {
             Ok(intake) => {
                 self.shared.metrics.bundles_imported.inc();
-                self.shared
-                    .metrics
-                    .count_bundle_entries(intake.new, intake.held, intake.refused);
+                self.shared.metrics.count_bundle_entries(
+                    intake.new,
+                    intake.duplicate,
+                    intake.rejected,
+                );
             }
             Err(_) => {
                 self.shared.metrics.bundles_rejected.inc();
@@ -160,11 +162,11 @@ impl Bundles {
         let tally = self.apply(&spool, &verified, progress)?;
         let new = tally.new;
         let rejected = tally.rejected_count();
-        let held = verified.entries.saturating_sub(new + rejected);
+        let duplicate = verified.entries.saturating_sub(new + rejected);
         let receipt = self.receipt(Some(ImportCounts {
             bundle: verified.id,
             new,
-            duplicate: held,
+            duplicate,
             rejected,
         }))?;
 
@@ -174,7 +176,7 @@ impl Bundles {
 
         Ok(BundleImportResult {
             bundle: verified.id.to_string(),
-            maker: BundleCreator {
+            creator: BundleCreator {
                 member: verified.exporter.member,
                 name: verified.exporter.node,
                 node: verified.exporter.key,
@@ -184,8 +186,8 @@ impl Bundles {
             charter_advanced: verified.newer_charter.is_some(),
             entries: verified.entries,
             new,
-            held,
-            refused: rejected,
+            duplicate,
+            rejected,
             reasons: tally
                 .rejected
                 .into_iter()

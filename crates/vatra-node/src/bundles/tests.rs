@@ -341,8 +341,8 @@ async fn import_retries_entries_over_gap_limit_after_gap_closes() {
     let file = bundle_of_lt(&fixture.lt, &descriptor, &order);
     let intake = fixture.import(file).await.expect("bundle is valid");
     assert_eq!(intake.new, count as u64, "{:?}", intake.reasons);
-    assert_eq!(intake.held, 0, "{:?}", intake.reasons);
-    assert_eq!(intake.refused, 0, "{:?}", intake.reasons);
+    assert_eq!(intake.duplicate, 0, "{:?}", intake.reasons);
+    assert_eq!(intake.rejected, 0, "{:?}", intake.reasons);
 
     let receipt = SignedReceipt::open(&intake.receipt).expect("receipt is valid");
     let head = Head {
@@ -438,12 +438,12 @@ async fn export_includes_both_fork_branches_and_proof() {
     // independently.
     let intake = fixture.import(file(&other)).await.expect("bundle is valid");
     assert_eq!(intake.entries, 5, "{:?}", intake.reasons);
-    assert_eq!(intake.refused, 0, "{:?}", intake.reasons);
+    assert_eq!(intake.rejected, 0, "{:?}", intake.reasons);
 
     let again = fixture.import(file(&other)).await.expect("bundle is valid");
     assert_eq!(again.new, 0, "{:?}", again.reasons);
-    assert_eq!(again.held, 5, "{:?}", again.reasons);
-    assert_eq!(again.refused, 0, "{:?}", again.reasons);
+    assert_eq!(again.duplicate, 5, "{:?}", again.reasons);
+    assert_eq!(again.rejected, 0, "{:?}", again.reasons);
 
     let (entries, forks) = fixture.export_all(None).await;
     let hashes = |entries: &mut dyn Iterator<Item = &Entry>| {

@@ -24,7 +24,7 @@ pub struct Roster {
     /// Contacts of this page.
     pub page: Page<ViewJson>,
     /// Time at which any node of the member was last seen. `None` if never.
-    pub heard_at: Option<WallMs>,
+    pub last_seen_at: Option<WallMs>,
 }
 
 impl Desk {
@@ -56,7 +56,7 @@ impl Desk {
 
         Ok(Roster {
             page,
-            heard_at: self.mesh.last_seen(&replica, member),
+            last_seen_at: self.mesh.last_seen(&replica, member),
         })
     }
 }

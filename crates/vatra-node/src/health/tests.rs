@@ -42,7 +42,7 @@ fn node(name: &str, key: NodeKey, reachability: Reachability) -> NodeStatus {
         reachability,
         since: Some(ago(90_000)),
         reason: None,
-        heard_at: Some(ago(100)),
+        last_seen_at: Some(ago(100)),
         writable: Some(true),
         clock_ahead_ms: (reachability == Reachability::Linked).then_some(12),
     }
@@ -54,7 +54,7 @@ fn member(member: &str, node: NodeStatus) -> MemberStatus {
         reachability: node.reachability,
         since: node.since,
         reason: None,
-        heard_at: node.heard_at,
+        last_seen_at: node.last_seen_at,
         behind: ReplicationLag::default(),
         forks: 0,
         strays: 0,

@@ -116,8 +116,8 @@ impl MeshView {
                 member: certificate.member,
                 site: certificate.site.clone(),
                 own: key == replica.node,
-                heard_at: last_seen.map(|at| self.context.clock.wall_of(at)),
-                lacks: missing_entries,
+                last_seen_at: last_seen.map(|at| self.context.clock.wall_of(at)),
+                missing_entries: missing_entries,
             });
         }
         nodes.sort_by_key(|node| node.key);

@@ -141,7 +141,7 @@ impl MeshView {
             } else {
                 self.link_down_reason(node, disconnect)
             },
-            heard_at: if is_own { Some(wall()) } else { last_seen },
+            last_seen_at: if is_own { Some(wall()) } else { last_seen },
             writable: gossip
                 .filter(|gossip| gossip.last_seen.is_some())
                 .map(|gossip| gossip.writable),
@@ -244,7 +244,7 @@ fn member_status<'a>(
             .max_by_key(|node| node.since)
             .and_then(|node| node.reason.clone()),
     };
-    let last_seen: Option<WallMs> = nodes.iter().filter_map(|node| node.heard_at).max();
+    let last_seen: Option<WallMs> = nodes.iter().filter_map(|node| node.last_seen_at).max();
     let (forks, strays) = forks.fold((0, 0), |(forks, strays), fork| {
         (forks + 1, strays + fork.strays)
     });
@@ -253,7 +253,7 @@ fn member_status<'a>(
         reachability,
         since,
         reason,
-        heard_at: last_seen,
+        last_seen_at: last_seen,
         behind,
         forks,
         strays,
@@ -274,7 +274,7 @@ mod tests {
             reachability,
             since: since.map(WallMs),
             reason: reason.map(str::to_owned),
-            heard_at: since.map(WallMs),
+            last_seen_at: since.map(WallMs),
             writable: None,
             clock_ahead_ms: None,
         }

@@ -36,7 +36,9 @@ impl MeshView {
             let of_member = nodes.iter().filter(|(code, _)| *code == member.code);
             let delivery: Vec<NodeReach> =
                 of_member.map(|(_, node)| delivery(node, &logs)).collect();
-            let holders = delivery.iter().filter(|node| node.state == Delivery::Holds);
+            let holders = delivery
+                .iter()
+                .filter(|node| node.state == Delivery::Delivered);
             let holders: Vec<NodeKey> = holders.map(|node| node.node).collect();
             let is_addressed = key
                 .as_ref()
@@ -44,15 +46,15 @@ impl MeshView {
 
             members.push(MemberReach {
                 member: member.code,
-                reads: is_addressed && !without_key.contains(&member.code),
-                holds: !holders.is_empty(),
+                can_read: is_addressed && !without_key.contains(&member.code),
+                delivered: !holders.is_empty(),
                 nodes: holders,
-                heard_at: self.last_seen(&replica, member.code),
+                last_seen_at: self.last_seen(&replica, member.code),
                 delivery,
             });
         }
 
-        members.sort_by_key(|member| !member.reads);
+        members.sort_by_key(|member| !member.can_read);
         Ok(Reach {
             id: record,
             members,
@@ -91,12 +93,12 @@ fn delivery(node: &NodeStatus, logs: &[(Seq, LogReach)]) -> NodeReach {
             (seq.0 + 1).saturating_sub(height).max(1)
         }
     };
-    let was_seen = node.heard_at.is_some()
+    let was_seen = node.last_seen_at.is_some()
         || logs
             .iter()
             .any(|(_, reach)| reach.heights.contains_key(&node.node));
     let state = match node.reachability {
-        _ if logs.iter().all(|(_, reach)| has_entries(reach)) => Delivery::Holds,
+        _ if logs.iter().all(|(_, reach)| has_entries(reach)) => Delivery::Delivered,
         Reachability::Unreachable => Delivery::Unknown,
         _ => Delivery::Behind,
     };
@@ -107,7 +109,7 @@ fn delivery(node: &NodeStatus, logs: &[(Seq, LogReach)]) -> NodeReach {
         missing: was_seen.then(|| logs.iter().map(missing_count).sum()),
         reachability: node.reachability,
         since: node.since,
-        heard_at: node.heard_at,
+        last_seen_at: node.last_seen_at,
     }
 }
 
@@ -127,7 +129,7 @@ mod tests {
             reachability,
             since: None,
             reason: None,
-            heard_at: last_seen.map(WallMs),
+            last_seen_at: last_seen.map(WallMs),
             writable: None,
             clock_ahead_ms: None,
         }
@@ -160,7 +162,7 @@ mod tests {
         let linked = || node(Reachability::Linked, Some(5));
         assert_eq!(
             state(linked(), &[log(3, Some(4)), log(0, Some(9))]),
-            (Delivery::Holds, Some(0))
+            (Delivery::Delivered, Some(0))
         );
         assert_eq!(
             state(linked(), &[log(3, Some(4)), log(7, Some(5))]),
@@ -174,7 +176,7 @@ mod tests {
         let gone = || node(Reachability::Unreachable, Some(5));
         assert_eq!(
             state(gone(), &[log(3, Some(4))]),
-            (Delivery::Holds, Some(0)),
+            (Delivery::Delivered, Some(0)),
             "an unreachable node keeps the entries that it had"
         );
         assert_eq!(

@@ -102,7 +102,7 @@ impl Records {
 fn confirmation(member: MemberCode, nodes: Vec<NodeReach>) -> ErasureReceipt {
     let unconfirmed = nodes
         .iter()
-        .filter(|node| node.state != Delivery::Holds)
+        .filter(|node| node.state != Delivery::Delivered)
         .min_by_key(|node| node.reachability);
 
     let text = match unconfirmed {

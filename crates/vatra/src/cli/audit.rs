@@ -97,7 +97,7 @@ fn verify(
     let first = first.map(|line| line.n);
     let (last, head) = last.map(|line| (line.n, line.hash)).unzip();
     if out.is_json() {
-        out.json(&json!({"holds": faults.is_empty(), "first": first, "last": last, "head": head, "faults": faults}))?;
+        out.json(&json!({"valid": faults.is_empty(), "first": first, "last": last, "head": head, "faults": faults}))?;
     } else if let (Some(first), Some(last), Some(head), []) = (first, last, head, &faults[..]) {
         out.line(&format!("lines {first} to {last} verified\nhead {head}"))?;
     }

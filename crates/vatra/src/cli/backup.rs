@@ -148,7 +148,7 @@ pub(crate) fn backup(
 
     if out.is_json() {
         out.json(&json!({
-            "file": file, "node": node, "name": name, "member": member, "federation": federation, "made_at": made_at,
+            "file": file, "node": node, "name": name, "member": member, "federation": federation, "created_at": made_at,
             "verified_entries": entries, "deleted": deleted,
         }))?;
         return Ok(Exit::Success);
@@ -278,7 +278,7 @@ pub(crate) fn restore(args: &RestoreArgs, out: &mut Printer) -> anyhow::Result<E
     if out.is_json() {
         out.json(&json!({
             "store": restored.store, "entries": restored.entries, "kept": restored.kept, "installed": restored.installed,
-            "omitted_tokens": restored.omitted_tokens, "made_at": restored.manifest.map(|manifest| manifest.made_at),
+            "omitted_tokens": restored.omitted_tokens, "created_at": restored.manifest.map(|manifest| manifest.made_at),
         }))?;
         return Ok(Exit::Success);
     }

@@ -284,7 +284,7 @@ fn verify(args: &VerifyArgs, target: &Target, out: &mut Printer) -> anyhow::Resu
     let current = charter.current();
     if out.is_json() {
         out.json(
-            &json!({"epoch": current.epoch, "federation": current.federation, "holds": true}),
+            &json!({"epoch": current.epoch, "federation": current.federation, "valid": true}),
         )?;
     } else {
         let name = escape(&current.federation);
@@ -333,7 +333,7 @@ fn verify_draft(args: &VerifyArgs, target: &Target, out: &mut Printer) -> anyhow
     }
 
     if out.is_json() {
-        out.json(&json!({"epoch": draft.epoch_number(), "have": votes.have, "need": votes.need, "holds": true}))?;
+        out.json(&json!({"epoch": draft.epoch_number(), "signatures": votes.have, "signatures_required": votes.need, "valid": true}))?;
     } else {
         out.line(&format!("epoch {} is valid: {votes}", draft.epoch_number()))?;
     }
@@ -484,7 +484,7 @@ fn print_draft(draft: &CharterDraft, target: &Target, out: &mut Printer) -> anyh
             "revoked": revoked_json(draft.revocations(), &review.certificates),
             "cuts": cuts_json(&draft.epoch().cuts), "voided": review.voided,
             "changes": review.changes, "warnings": review.warnings,
-            "have": votes.map(|votes| votes.have), "need": votes.map(|votes| votes.need),
+            "signatures": votes.map(|votes| votes.have), "signatures_required": votes.map(|votes| votes.need),
         }))?;
     } else {
         out.line(&describe_draft(draft, &review)?)?;

@@ -137,7 +137,7 @@ impl ExerciseState {
     }
 
     fn is_skipped(&self, step: &Step) -> bool {
-        self.exercise.orders.iter().any(
+        self.exercise.commands.iter().any(
             |(_, command)| matches!(command, ControlCommand::Skip { step: id } if *id == step.id),
         )
     }
@@ -195,7 +195,7 @@ fn control(api: &Api, name: &str, command: ControlCommand) -> Result<ExerciseSta
 
 /// Returns the speed at which the clock last ran, or `None` if it has never been started.
 fn last_speed(exercise: &ExerciseStatus) -> Option<u32> {
-    exercise.orders.iter().rev().find_map(|(_, command)| {
+    exercise.commands.iter().rev().find_map(|(_, command)| {
         if let ControlCommand::Run { speed } = command {
             Some(*speed)
         } else {

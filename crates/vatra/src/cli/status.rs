@@ -241,7 +241,7 @@ fn details(status: &Status) -> Vec<(&'static str, String)> {
         engine,
         format,
         reason,
-        damaged,
+        corrupt_rows,
     } = &status.store;
     let reason = reason
         .as_ref()
@@ -264,7 +264,7 @@ fn details(status: &Status) -> Vec<(&'static str, String)> {
         (
             "store",
             format!(
-                "damaged {damaged}, engine {engine}, format {format}, {reason}state {}",
+                "corrupt rows {corrupt_rows}, engine {engine}, format {format}, {reason}state {}",
                 state.as_str()
             ),
         ),
@@ -272,7 +272,7 @@ fn details(status: &Status) -> Vec<(&'static str, String)> {
 
     let nodes = &status.site_group.members;
     if nodes.len() > 1 {
-        let describe = |node: &SiteMember| match (node.leads, node.votes) {
+        let describe = |node: &SiteMember| match (node.is_leader, node.votes) {
             (true, _) => format!("{} leader", node.name),
             (false, true) => format!("{} voter", node.name),
             (false, false) => format!("{} learner", node.name),
@@ -355,7 +355,7 @@ mod tests {
             "incarnation": "00000000000000ff", "version": "1", "started_at": TIME, "digest": hash, "alerts": 3,
             "contacts": 0, "position": 7, "links": [link], "behind": {}, "members": [member("UA", "own"), member("LT", "linked")],
             "incarnations": [], "forks": [], "quarantined": 0, "quarantine": [], "charter_epoch": 1, "charter_hash": hash,
-            "store": {"state": "ok", "engine": "journal", "format": 1, "damaged": 0}, "cuts": [], "state": "running",
+            "store": {"state": "ok", "engine": "journal", "format": 1, "corrupt_rows": 0}, "cuts": [], "state": "running",
             "healthy": true, "issues": [], "frontier": {"logs": 0, "entries": 0, "hash": hash},
         });
         serde_json::from_value(status).unwrap()
@@ -379,7 +379,7 @@ mod tests {
             details.last(),
             Some(&(
                 "store",
-                "damaged 0, engine journal, format 1, state ok".to_owned()
+                "corrupt rows 0, engine journal, format 1, state ok".to_owned()
             ))
         );
         assert_eq!(

@@ -257,7 +257,7 @@ fn large_import_is_split_into_batches() {
     );
     let summary: Value = serde_json::from_str(&stdout(&output)).unwrap();
     assert_eq!(&summary["new"], &json!(2_500));
-    assert_eq!(&summary["refused"], &json!(0));
+    assert_eq!(&summary["rejected"], &json!(0));
 
     let sizes: Vec<usize> = node
         .requests()

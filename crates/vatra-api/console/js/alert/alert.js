@@ -404,7 +404,7 @@ export function openAlert(main, { id = '', parameters }) {
     if ([...changes.alerts].some(isLinked)) refreshRelated();
 
     const isDelivering = reach?.members.some(
-      ({ member, holds }) => !holds && !isUnreachable(member),
+      ({ member, delivered }) => !delivered && !isUnreachable(member),
     );
     const needsRetry = changes.isStatus && (hasFailed || isDelivering);
     if (

@@ -32,13 +32,13 @@ export function deliverySection(alert, reach) {
   const reachOf = member => reach.members.find(item => item.member === member);
 
   /** @param {string} member */
-  const canRead = member => reachOf(member)?.reads;
+  const canRead = member => reachOf(member)?.can_read;
   const recipients = otherMembers().filter(canRead);
   const blocked = (alert.audience ?? []).filter(member => !canRead(member));
   const relays = members().filter(
     member => !canRead(member) && !blocked.includes(member),
   );
-  const undelivered = recipients.filter(member => !reachOf(member)?.holds);
+  const undelivered = recipients.filter(member => !reachOf(member)?.delivered);
   const pending = undelivered.filter(member => !isUnreachable(member));
   const delivered = recipients.length - undelivered.length;
 

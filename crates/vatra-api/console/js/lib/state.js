@@ -212,9 +212,9 @@ export const statusOf = ({ status, expired }) =>
  */
 export const marksOf = reach =>
   Object.fromEntries(
-    reach.members.map(({ member, holds, reads }) => [
+    reach.members.map(({ member, delivered, can_read }) => [
       member,
-      { mark: holds && reads ? 'received' : 'missing' },
+      { mark: delivered && can_read ? 'received' : 'missing' },
     ]),
   );
 

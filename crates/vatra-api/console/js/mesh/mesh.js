@@ -121,7 +121,12 @@ function peerRow(peer) {
       'td',
       isOff ? backlog(null) : backlog(behind.entries, behind.eta_seconds),
     ),
-    h('td', isOff ? backlog(peer.lacks || null) : backlog(peer.lacks)),
+    h(
+      'td',
+      isOff
+        ? backlog(peer.missingEntries || null)
+        : backlog(peer.missingEntries),
+    ),
   );
 }
 

@@ -69,10 +69,10 @@ export function peersOf(mesh) {
       relays: [],
       distance: rtt ?? DEFAULT_RTT_MS,
       cost: ownLink?.cost ?? null,
-      lacks: minimum(
+      missingEntries: minimum(
         mesh.nodes
           .filter(node => peer.keys.includes(node.key))
-          .map(node => node.lacks),
+          .map(node => node.missing_entries),
       ),
     };
   });

@@ -27,8 +27,9 @@ pub(crate) fn reach(args: &ReachArgs, target: &Target, out: &mut Printer) -> any
         return Ok(Exit::Success);
     }
 
-    let (members, relays): (Vec<_>, Vec<_>) = reach.members.iter().partition(|member| member.reads);
-    let delivered = members.iter().filter(|member| member.holds).count();
+    let (members, relays): (Vec<_>, Vec<_>) =
+        reach.members.iter().partition(|member| member.can_read);
+    let delivered = members.iter().filter(|member| member.delivered).count();
     let heading = format!("delivered to {delivered} of {} members", members.len());
     out.line(&health(delivered == members.len(), &heading))?;
     out.table(
@@ -54,13 +55,17 @@ pub(crate) fn reach(args: &ReachArgs, target: &Target, out: &mut Printer) -> any
 fn rows(member: &MemberReach) -> Vec<Vec<String>> {
     let code = member.member.to_string();
     if member.delivery.is_empty() {
-        let state = if member.holds { "delivered" } else { "unknown" };
+        let state = if member.delivered {
+            "delivered"
+        } else {
+            "unknown"
+        };
         return vec![vec![
             code,
             "no known node".into(),
             state.into(),
             "-".into(),
-            last_seen(member.heard_at),
+            last_seen(member.last_seen_at),
         ]];
     }
 
@@ -70,7 +75,7 @@ fn rows(member: &MemberReach) -> Vec<Vec<String>> {
             node.name.clone(),
             delivery_state(node),
             reachability(node),
-            last_seen(node.heard_at),
+            last_seen(node.last_seen_at),
         ]
     };
     member.delivery.iter().map(row).collect()
@@ -84,7 +89,7 @@ fn delivery_state(node: &NodeReach) -> String {
         Some(missing) => format!(": {missing} entries missing"),
     };
     match node.state {
-        Delivery::Holds => "delivered".to_owned(),
+        Delivery::Delivered => "delivered".to_owned(),
         Delivery::Behind => format!("pending{missing}"),
         Delivery::Unknown if missing.is_empty() => "unknown".to_owned(),
         Delivery::Unknown => format!("not delivered when last seen{missing}"),
@@ -103,8 +108,8 @@ fn reachability(node: &NodeReach) -> String {
     }
 }
 
-fn last_seen(heard_at: Option<WallMs>) -> String {
-    heard_at.map_or_else(|| "never".to_owned(), format_time)
+fn last_seen(last_seen_at: Option<WallMs>) -> String {
+    last_seen_at.map_or_else(|| "never".to_owned(), format_time)
 }
 
 #[cfg(test)]
@@ -123,21 +128,21 @@ mod tests {
             missing,
             reachability,
             since: at,
-            heard_at: at,
+            last_seen_at: at,
         };
 
         let delivery = vec![
-            node(Delivery::Holds, Some(0), Reachability::Own, at),
+            node(Delivery::Delivered, Some(0), Reachability::Own, at),
             node(Delivery::Behind, Some(1), Reachability::Relayed, at),
             node(Delivery::Unknown, Some(3), Reachability::Unreachable, at),
             node(Delivery::Unknown, None, Reachability::Unreachable, None),
         ];
         let member = MemberReach {
             member: "LT".parse().unwrap(),
-            reads: true,
-            holds: true,
+            can_read: true,
+            delivered: true,
             nodes: Vec::new(),
-            heard_at: None,
+            last_seen_at: None,
             delivery,
         };
 
@@ -158,7 +163,7 @@ mod tests {
 
         let unknown = MemberReach {
             member: "PL".parse().unwrap(),
-            holds: false,
+            delivered: false,
             delivery: Vec::new(),
             ..member
         };

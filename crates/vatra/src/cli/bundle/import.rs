@@ -74,7 +74,7 @@ pub(super) fn run(args: &ImportArgs, target: &Target, out: &mut Printer) -> anyh
         return Ok(Exit::Partial);
     }
 
-    match result.refused {
+    match result.rejected {
         0 => Ok(Exit::Success),
         rejected if rejected == result.entries => Ok(Exit::Failure),
         _ => Ok(Exit::Partial),
@@ -160,14 +160,14 @@ fn print_result(
 
     let BundleImportResult {
         new,
-        held,
-        refused,
-        maker,
+        duplicate,
+        rejected,
+        creator,
         ..
     } = result;
     out.line(&format!(
-        "{new} new, {held} already stored, {refused} rejected; created by {} of {}",
-        maker.name, maker.member
+        "{new} new, {duplicate} already stored, {rejected} rejected; created by {} of {}",
+        creator.name, creator.member
     ))?;
 
     if result.charter_advanced {

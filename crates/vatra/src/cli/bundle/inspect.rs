@@ -48,7 +48,7 @@ pub(super) fn run(args: &InspectArgs, out: &mut Printer) -> anyhow::Result<Exit>
         Err(error) => {
             if out.is_json() {
                 let problem = error.to_string();
-                out.json(&json!({"kind": "bundle", "whole": false, "problem": problem, "charter": against}))?;
+                out.json(&json!({"kind": "bundle", "complete": false, "problem": problem, "charter": against}))?;
             }
             print_error(&error);
             Ok(Exit::Failure)
@@ -104,8 +104,8 @@ fn print_bundle_text(
     ))?;
     out.line(&print::sanitize(&format!(
         "creator   {} of {} at {}, with {}",
-        text("/maker/name"),
-        text("/maker/member"),
+        text("/creator/name"),
+        text("/creator/member"),
         text("/created"),
         text("/software")
     )))?;
@@ -169,7 +169,7 @@ pub(super) fn show_receipt(
     if out.is_json() {
         let intake = receipt.import.map(|intake| {
             json!({
-                "bundle": intake.bundle.to_string(), "new": intake.new, "held": intake.duplicate, "refused": intake.rejected,
+                "bundle": intake.bundle.to_string(), "new": intake.new, "duplicate": intake.duplicate, "rejected": intake.rejected,
             })
         });
 
@@ -180,8 +180,8 @@ pub(super) fn show_receipt(
             .map(|(log, head)| json!({"log": log, "height": head.height, "head": head.head}))
             .collect();
         out.json(&json!({
-            "kind": kind, "given": receipt.issued, "founding": hex::encode(receipt.founding), "intake": intake,
-            "giver": {"member": certificate.member, "name": certificate.node, "node": certificate.key},
+            "kind": kind, "issued_at": receipt.issued, "founding": hex::encode(receipt.founding), "import": intake,
+            "issuer": {"member": certificate.member, "name": certificate.node, "node": certificate.key},
             "charter": charter.map(|(_, against)| against), "frontier": logs,
         }))?;
         return Ok(Exit::Success);

@@ -125,7 +125,7 @@ impl Summary {
                 })
             });
 
-        json["whole"] = self.is_complete().into();
+        json["complete"] = self.is_complete().into();
         json["problem"] = self.problem.as_ref().map(ToString::to_string).into();
         json["bytes"] = self.bytes.into();
         json["entries"] = self.entries.into();
@@ -180,11 +180,11 @@ impl Summary {
 /// Returns the bundle's ID, creator and manifest as JSON.
 fn header_json<R: Read>(reader: &BundleReader<R>) -> Value {
     let manifest = reader.manifest();
-    let maker = reader.exporter();
+    let creator = reader.exporter();
     json!({
         "kind": "bundle",
         "bundle": reader.id().to_string(),
-        "maker": {"member": maker.member, "site": maker.site, "name": maker.node, "node": maker.key},
+        "creator": {"member": creator.member, "site": creator.site, "name": creator.node, "node": creator.key},
         "created": manifest.created,
         "software": manifest.software,
         "receiver": manifest.receiver,

@@ -77,7 +77,7 @@ pub(super) fn run(args: &SignArgs, target: &Target, out: &mut Printer) -> anyhow
     draft.replace(&args.draft)?;
     if out.is_json() {
         out.json(&json!({
-            "epoch": epoch, "hash": hex::encode(displayed.hash()), "have": votes.have, "need": votes.need,
+            "epoch": epoch, "hash": hex::encode(displayed.hash()), "signatures": votes.have, "signatures_required": votes.need,
             "changes": review.changes, "warnings": review.warnings,
         }))?;
     } else {

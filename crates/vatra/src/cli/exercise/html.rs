@@ -32,7 +32,7 @@ pub(super) fn page(report: &Report) -> String {
         exercise, injects, ..
     } = report;
     let verdicts = injects.iter().flat_map(|inject| &inject.targets);
-    let commands = exercise.orders.iter().map(|(at, command)| {
+    let commands = exercise.commands.iter().map(|(at, command)| {
         (
             EventTime {
                 at: *at,
@@ -128,7 +128,7 @@ fn lane(report: &Report, axis: &Axis, member: &MemberCode, y: usize) -> String {
     let mut svg = format!("<text x='22' y='{y}'>{member}</text>");
     for cut in &report.cuts {
         if cut.member == *member {
-            svg += &bar("cut", cut.from, cut.to.unwrap_or(report.made));
+            svg += &bar("cut", cut.from, cut.to.unwrap_or(report.generated));
         }
     }
 

@@ -29,7 +29,7 @@ pub(super) struct Report {
     pub(super) title: String,
     /// Most restrictive TLP label of the exercise's alerts and of the script's steps, and at least TLP:GREEN.
     pub(super) tlp: Tlp,
-    pub(super) made: EventTime,
+    pub(super) generated: EventTime,
     pub(super) node: String,
     /// Members whose responses may be missing, because they are unreachable or this node has not caught up with them.
     pub(super) incomplete: Vec<MemberCode>,
@@ -77,7 +77,7 @@ pub(super) struct Reaction {
     pub(super) by: Option<String>,
     pub(super) assessment: Option<Assessment>,
     /// Comments, including those that were later overwritten.
-    pub(super) said: Vec<String>,
+    pub(super) comments: Vec<String>,
 }
 
 #[derive(Serialize)]
@@ -149,7 +149,7 @@ impl ExerciseState {
                     let first = reaction.stages.entry(stage).or_insert(moment);
                     *first = std::cmp::min_by_key(*first, moment, |moment| moment.at);
                 } else if field == "note" || field == "assistance_text" {
-                    reaction.said.push(match value.as_str() {
+                    reaction.comments.push(match value.as_str() {
                         Some(text) => text.to_owned(),
                         None => value.to_string(),
                     });
@@ -165,7 +165,7 @@ impl ExerciseState {
         if let Some(impact) = &response.impact
             && let Some(text) = &impact.text
         {
-            reaction.said.push(text.clone());
+            reaction.comments.push(text.clone());
         }
 
         reaction
@@ -290,7 +290,7 @@ fn build_report(api: &Api, progress: &ExerciseState, script: &Script) -> anyhow:
         from: progress.event_time(alert.issued_at),
         to: alert.timeline.last().map(|end| progress.event_time(end.at)),
     };
-    let made = progress.event_time(input::now());
+    let generated = progress.event_time(input::now());
 
     let mut injects = Vec::new();
     for alert in inject_alerts {
@@ -311,7 +311,7 @@ fn build_report(api: &Api, progress: &ExerciseState, script: &Script) -> anyhow:
         exercise: progress.exercise.clone(),
         title: script.title.clone(),
         tlp,
-        made,
+        generated,
         node: status.name.clone(),
         incomplete: responders
             .iter()

@@ -155,7 +155,7 @@ impl Tally {
 
         if self.problems.len() < LISTED_MAX {
             self.problems
-                .push(json!({"place": location, "external_id": id, "problem": problem}));
+                .push(json!({"location": location, "external_id": id, "problem": problem}));
         }
     }
 
@@ -166,7 +166,7 @@ impl Tally {
     pub(super) fn as_json(&self, dry_run: bool) -> Value {
         json!({
             "new": self.new, "updated": self.updated, "withdrawn": self.withdrawn, "unchanged": self.unchanged,
-            "refused": self.rejected, "kept": self.kept, "left": self.delisted.iter().take(LISTED_MAX).collect::<Vec<_>>(),
+            "rejected": self.rejected, "kept": self.kept, "delisted": self.delisted.iter().take(LISTED_MAX).collect::<Vec<_>>(),
             "unpublished": self.unpublished, "skipped": self.skipped + self.returned,
             "left_out": self.unmapped, "problems": self.problems, "dry_run": dry_run,
         })
