@@ -2,7 +2,7 @@
 
 Each system has three sites. For latency, one client publishes sequentially at the first site and waits for each
 acknowledgement, while another subscribes at the second. NATS runs with `sync_interval: always`, the only setting under which
-acknowledged messages survive a power cut. Its sites are leaf nodes, each with its own stream, which the others source.
+acknowledged messages survive a power loss. Its sites are leaf nodes, each with its own stream, which the others source.
 
 For throughput, all three sites import in bulk concurrently until each stores every alert. Here NATS runs with its default
 setting, which acknowledges without an fsync. Vatra has no such setting.

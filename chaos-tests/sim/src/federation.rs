@@ -2,8 +2,8 @@
 
 use vatra_model::certificate::{NodeCertificate, SignedCertificate};
 use vatra_model::charter::{
-    Charter, CharterEpoch, CharterMember, Cut, MemberCut, MemberRole, OwnRevocation, Revocation,
-    SignedEpoch,
+    Charter, CharterEpoch, CharterMember, Cutoff, MemberCutoff, MemberRole, OwnRevocation,
+    Revocation, SignedEpoch,
 };
 use vatra_model::{EntryHash, LogId, MemberCode, NodeKey, Secret, Seq, WallMs};
 use vatra_seal::{SealingKeys, public_key};
@@ -57,7 +57,7 @@ impl Federation {
             federation: name.to_owned(),
             members: founding_members,
             revocations: Vec::new(),
-            cuts: Vec::new(),
+            cutoffs: Vec::new(),
             groups: Default::default(),
             retention: None,
             grace_seconds: None,
@@ -92,22 +92,22 @@ impl Federation {
 
     /// Appends an epoch, edited by `change` and signed by all members, and returns the new charter.
     ///
-    /// If `change` states no member cuts, each one that the epoch requires keeps nothing.
+    /// If `change` states no member cutoffs, each one that the epoch requires keeps nothing.
     pub fn next_epoch(&mut self, change: impl FnOnce(&mut CharterEpoch)) -> &Charter {
         let mut epoch = self.charter.current().clone();
         epoch.epoch += 1;
         epoch.previous = self.charter.hash();
         epoch.revocations = self.charter.own_revocations_for_epoch();
-        epoch.cuts.clear();
+        epoch.cutoffs.clear();
         change(&mut epoch);
-        if epoch.cuts.is_empty() {
-            let nothing = |member| MemberCut {
+        if epoch.cutoffs.is_empty() {
+            let nothing = |member| MemberCutoff {
                 member,
                 trusted: Vec::new(),
-                cut: Cut::default(),
+                cutoff: Cutoff::default(),
             };
-            epoch.cuts = epoch
-                .members_to_cut(self.charter.current())
+            epoch.cutoffs = epoch
+                .members_to_cut_off(self.charter.current())
                 .into_iter()
                 .map(nothing)
                 .collect();
@@ -174,27 +174,27 @@ impl Federation {
     }
 
     /// Appends an epoch that gives a member a new root key and a new sealing key, and returns the sealing secret.
-    pub(crate) fn replace_root(&mut self, cut: MemberCut) -> [u8; 32] {
+    pub(crate) fn replace_root(&mut self, cutoff: MemberCutoff) -> [u8; 32] {
         let purpose = format!(
             "{} {} after epoch {}",
             self.name,
-            cut.member,
+            cutoff.member,
             self.charter.current().epoch
         );
         let [root, sealing] = ["root", "sealing"]
             .map(|key| rng::derive_bytes(self.seed, &format!("{purpose} {key}")));
-        let index = self.index_of(cut.member);
+        let index = self.index_of(cutoff.member);
         self.roots[index] = Secret::from_seed(&root);
         let keys = (self.roots[index].root_key(), public_key(&sealing));
         self.next_epoch(|epoch| {
             for listed in epoch
                 .members
                 .iter_mut()
-                .filter(|listed| listed.code == cut.member)
+                .filter(|listed| listed.code == cutoff.member)
             {
                 (listed.root, listed.sealing) = keys.clone();
             }
-            epoch.cuts = vec![cut];
+            epoch.cutoffs = vec![cutoff];
         });
         sealing
     }
@@ -227,12 +227,12 @@ impl Federation {
         self.revoke_key_of(member, key, last_valid.into_iter().collect());
     }
 
-    pub(crate) fn revoke_key_of(&mut self, member: MemberCode, key: NodeKey, cut: Cut) {
+    pub(crate) fn revoke_key_of(&mut self, member: MemberCode, key: NodeKey, cutoff: Cutoff) {
         let revocation = Revocation {
             name: String::new(),
             only_of: None,
             key,
-            cut,
+            cutoff,
         };
         let own = OwnRevocation::sign(
             self.charter.founding_hash(),

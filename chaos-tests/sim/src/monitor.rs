@@ -27,8 +27,8 @@ pub struct Monitor {
     pub sessions: Vec<s6_session::Session>,
     /// S11: entries past the end of a revoked log, which must be kept as evidence.
     pub evidence: Vec<BTreeSet<EntryKey>>,
-    /// S11: the cuts that removals and root key replacements were meant to make.
-    pub cuts: Vec<s11_revocation::IntendedCut>,
+    /// S11: the cutoffs that removals and root key replacements were meant to make.
+    pub cutoffs: Vec<s11_revocation::IntendedCutoff>,
     /// S13: what clients requested and nodes acknowledged.
     pub intents: s13_deletion::Intents,
     /// S8: one subscriber per node.

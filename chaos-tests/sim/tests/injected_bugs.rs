@@ -315,7 +315,7 @@ fn retroactive_revocation(setup: Setup) -> Vec<String> {
             name: String::new(),
             only_of: None,
             key,
-            cut: last_valid.into_iter().collect(),
+            cutoff: last_valid.into_iter().collect(),
         }]
     });
     world.install_charter(0);

@@ -14,7 +14,7 @@ mod clients;
 mod clock_faults;
 mod clocks;
 mod concurrent_edits;
-mod cuts;
+mod cutoffs;
 mod deletion;
 mod deployment;
 mod erasure;

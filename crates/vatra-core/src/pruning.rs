@@ -72,7 +72,7 @@ struct PruneScan {
     views: Arc<Views>,
     member: MemberCode,
     /// Alerts that ended before this time are pruned.
-    cutoff: WallMs,
+    horizon: WallMs,
     /// The local times of arrival that count as recent. Later times come from a clock that has since been corrected.
     recent: Range<WallMs>,
     /// For each log, the height that every member is known to have replicated.
@@ -201,7 +201,7 @@ impl NodeCore {
         PruneScan {
             views: self.views().clone(),
             member,
-            cutoff: WallMs(today.0.saturating_sub(period_ms)),
+            horizon: WallMs(today.0.saturating_sub(period_ms)),
             recent: WallMs(today.0.saturating_sub(recent_ms))..now.wall.plus(CLOCK_SKEW_FLAG_MS),
             replicated_heights: self.replicated_heights(&status, retention),
             behind: status
@@ -419,7 +419,7 @@ impl PruneScan {
             .iter()
             .flatten()
             .any(|at| self.recent.contains(at));
-        Ok(!is_recent && received.map_or(authored, |at| authored.min(at)) < self.cutoff)
+        Ok(!is_recent && received.map_or(authored, |at| authored.min(at)) < self.horizon)
     }
 
     fn scan_next_change(&mut self, snapshot: &Snapshot) {
@@ -435,7 +435,7 @@ impl PruneScan {
             return self.remaining.push((log, seq + 1, 0));
         };
         // HLC timestamps increase along a log, so all later entries are also too recent.
-        if entry.entry.header.hlc.wall() >= self.cutoff {
+        if entry.entry.header.hlc.wall() >= self.horizon {
             return;
         }
         if entry.entry.header.is_announcement() {
@@ -553,7 +553,7 @@ impl PruneScan {
             let left = self.views.changes_of(snapshot, record)?;
             if left
                 .iter()
-                .any(|(entry, _)| entry.entry.header.hlc.wall() >= self.cutoff)
+                .any(|(entry, _)| entry.entry.header.hlc.wall() >= self.horizon)
             {
                 return Ok(Vec::new());
             }
@@ -582,7 +582,7 @@ impl PruneScan {
     ) -> Result<bool, CoreError> {
         let has_ended = alert.status != AlertStatus::Active && !alert.cancel_disputed;
         let is_old =
-            (has_ended || alert.expired_at(self.cutoff)) && self.is_settled(snapshot, alert)?;
+            (has_ended || alert.expired_at(self.horizon)) && self.is_settled(snapshot, alert)?;
 
         let is_writer_behind = alert
             .writers

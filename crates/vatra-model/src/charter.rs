@@ -2,10 +2,10 @@
 //!
 //! Epoch 1 must be signed by a majority of its own full members, and each later epoch by a majority of the full members
 //! of the previous epoch. Signatures are collected offline, in any order. Between epochs, a member can unilaterally
-//! revoke its own nodes ([`OwnRevocation`]) or rotate its sealing key. Whatever ends a right to write states a [`Cut`].
+//! revoke its own nodes ([`OwnRevocation`]) or rotate its sealing key. Whatever ends a right to write states a [`Cutoff`].
 //! See `docs/reference/protocol.md`, section 5.
 
-mod cut;
+mod cutoff;
 mod epoch;
 mod merge;
 mod own_revocation;
@@ -24,7 +24,7 @@ use crate::certificate::{CertificateError, SignedCertificate};
 use crate::change::ChangeError;
 use crate::ids::{MemberCode, NodeKey};
 
-pub use cut::{Cut, LogEnd, MemberCut};
+pub use cutoff::{Cutoff, LogEnd, MemberCutoff};
 pub use epoch::{CharterEpoch, CharterMember, MemberRole, Retention, Revocation, SignedEpoch};
 pub use merge::MergeOutcome;
 pub use own_revocation::OwnRevocation;
@@ -64,7 +64,7 @@ pub struct Charter {
     own: Vec<OwnRevocation>,
     /// Combined effect of the revocations in `epochs`.
     revoked: revoked::RevokedKeys,
-    /// Combined effect of the member lists and member cuts in `epochs`.
+    /// Combined effect of the member lists and member cutoffs in `epochs`.
     terms: terms::Terms,
     /// Unilateral sealing key rotations, sorted.
     rekeys: Vec<rekey::Rekey>,
@@ -150,7 +150,7 @@ impl Charter {
         }
 
         check_votes(&first, &first.epoch)?;
-        if !first.epoch.cuts.is_empty() {
+        if !first.epoch.cutoffs.is_empty() {
             return Err(CharterError::Rule {
                 epoch: 1,
                 problem: "the first epoch cannot cut a member".into(),
@@ -172,7 +172,7 @@ impl Charter {
     ///
     /// # Errors
     /// Returns a [`CharterError`] if `next` does not extend the chain, is not signed by a majority of the current full
-    /// members, replaces only one of a member's two keys, or does not state exactly the required cuts.
+    /// members, replaces only one of a member's two keys, or does not state exactly the required cutoffs.
     pub fn extend(&mut self, next: SignedEpoch) -> Result<(), CharterError> {
         let last = self.last();
         let chain = CharterError::Chain {
@@ -216,7 +216,7 @@ impl Charter {
             });
         }
 
-        self.check_cuts(&next.epoch)?;
+        self.check_cutoffs(&next.epoch)?;
 
         // A unilateral revocation lapses with the root key that signed it. Otherwise the former holder of that key could
         // still retract entries at any node that receives its revocation before this epoch.
@@ -389,7 +389,7 @@ impl Charter {
 
     /// Checks that a certificate was signed by a member of any epoch, and returns the role that applies to its logs.
     ///
-    /// This keeps the logs of former members, revoked nodes and members that became observers readable. Cuts
+    /// This keeps the logs of former members, revoked nodes and members that became observers readable. Cutoffs
     /// determine where each log ends. A particular log must also pass [`Charter::admit_in_term`].
     ///
     /// # Errors
@@ -437,7 +437,7 @@ impl Charter {
         }
     }
 
-    /// Returns whether the charter contains any cut: of a node key, or of a member.
+    /// Returns whether the charter contains any cutoff: of a node key, or of a member.
     #[must_use]
     pub fn has_revocations(&self) -> bool {
         !self.revoked.is_empty()
@@ -448,11 +448,15 @@ impl Charter {
     /// Returns whether a node key is revoked, by an epoch or unilaterally by `member`.
     #[must_use]
     pub fn is_revoked(&self, member: MemberCode, key: &NodeKey) -> bool {
-        self.revocation_cuts(member, *key).next().is_some()
+        self.revocation_cutoffs(member, *key).next().is_some()
     }
 
-    /// Returns the cuts of the revocations that apply to a member's key.
-    fn revocation_cuts(&self, member: MemberCode, key: NodeKey) -> impl Iterator<Item = &Cut> {
+    /// Returns the cutoffs of the revocations that apply to a member's key.
+    fn revocation_cutoffs(
+        &self,
+        member: MemberCode,
+        key: NodeKey,
+    ) -> impl Iterator<Item = &Cutoff> {
         let first = self
             .own
             .partition_point(|own| (own.member, own.revocation.key) < (member, key));
@@ -460,8 +464,8 @@ impl Charter {
             .iter()
             .take_while(move |own| (own.member, own.revocation.key) == (member, key));
         self.revoked
-            .cuts(key, Some(member))
-            .chain(own.map(|own| &own.revocation.cut))
+            .cutoffs(key, Some(member))
+            .chain(own.map(|own| &own.revocation.cutoff))
     }
 
     /// Encodes the charter as CBOR: `[signed epoch bytes, .., own revocation, .., new sealing key, ..]`.
@@ -485,7 +489,7 @@ fn merged_by_scope(revocations: impl Iterator<Item = Revocation>) -> Vec<Revocat
     let mut all: Vec<Revocation> = Vec::new();
     for revocation in revocations {
         match all.binary_search_by_key(&revocation.scope(), Revocation::scope) {
-            Ok(existing) => all[existing].cut.intersect(&revocation.cut),
+            Ok(existing) => all[existing].cutoff.intersect(&revocation.cutoff),
             Err(index) => all.insert(index, revocation),
         }
     }

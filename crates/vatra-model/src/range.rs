@@ -42,11 +42,11 @@ impl SeqRange {
         SeqRange::new(self.from, self.to.min(self.from.saturating_add(count_max)))
     }
 
-    /// Returns the non-empty parts of the range before and after `cut`.
-    pub fn without(self, cut: SeqRange) -> impl Iterator<Item = SeqRange> {
+    /// Returns the non-empty parts of the range before and after `excluded`.
+    pub fn without(self, excluded: SeqRange) -> impl Iterator<Item = SeqRange> {
         let parts = [
-            SeqRange::new(self.from, self.to.min(cut.from)),
-            SeqRange::new(self.from.max(cut.to), self.to),
+            SeqRange::new(self.from, self.to.min(excluded.from)),
+            SeqRange::new(self.from.max(excluded.to), self.to),
         ];
         parts.into_iter().filter(|part| !part.is_empty())
     }

@@ -60,7 +60,7 @@ pub(crate) fn lab(
         federation: "lab".into(),
         members: (0..codes.len()).map(member).collect(),
         revocations: Vec::new(),
-        cuts: Vec::new(),
+        cutoffs: Vec::new(),
         groups: Default::default(),
         retention: None,
         grace_seconds: None,

@@ -32,7 +32,7 @@ pub struct OriginInfo {
 }
 
 impl OriginInfo {
-    /// Returns the writer, which determines the cuts that apply to the log.
+    /// Returns the writer, which determines the cutoffs that apply to the log.
     #[must_use]
     pub fn writer(&self) -> Writer {
         Writer {
@@ -51,7 +51,7 @@ pub struct Origins {
     logs: RwLock<Arc<BTreeMap<LogId, Arc<OriginInfo>>>>,
     /// The sequence number at which each forked log forks.
     forks: RwLock<Arc<BTreeMap<LogId, u64>>>,
-    /// The current charter, if it contains any cut.
+    /// The current charter, if it contains any cutoff.
     revoking_charter: RwLock<Option<Arc<Charter>>>,
     erasure_ledger: RwLock<ErasureLedger>,
     deletion_progress: RwLock<Arc<DeletionProgress>>,
@@ -155,7 +155,7 @@ impl Origins {
         self.forks.read().clone()
     }
 
-    /// Applies the cuts of `charter`.
+    /// Applies the cutoffs of `charter`.
     pub fn apply_charter(&self, charter: &Charter) {
         if charter.has_revocations() || self.has_revocations() {
             *self.revoking_charter.write() = Some(Arc::new(charter.clone()));
@@ -171,18 +171,18 @@ impl Origins {
             .cloned()
     }
 
-    /// Returns whether the charter contains any cut, and so may end a log.
+    /// Returns whether the charter contains any cutoff, and so may end a log.
     pub fn has_revocations(&self) -> bool {
         self.revoking_charter.read().is_some()
     }
 
-    /// Returns the point at which a cut ends `log`, or `None` if no cut applies to it.
+    /// Returns the point at which a cutoff ends `log`, or `None` if no cutoff applies to it.
     pub fn end_of(&self, log: &LogId) -> Option<LogEnd> {
         let charter = self.revoking_charter.read().clone()?;
         charter.log_end(self.get(log)?.writer(), log)
     }
 
-    /// Returns every log that a cut applies to, with its end.
+    /// Returns every log that a cutoff applies to, with its end.
     pub fn revoked_logs(&self) -> Vec<(LogId, LogEnd)> {
         if !self.has_revocations() {
             return Vec::new();

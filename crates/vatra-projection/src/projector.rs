@@ -195,7 +195,7 @@ pub struct Projector {
 /// Outstanding work that removes changes from the views.
 #[derive(Default)]
 struct RemovalWork {
-    /// Work caused by cuts.
+    /// Work caused by cutoffs.
     retraction: RetractionProgress,
     /// Work caused by the removal or demotion of a member.
     departures: Option<DepartureScan>,

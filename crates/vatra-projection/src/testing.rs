@@ -442,7 +442,7 @@ pub fn revoking_charter(writer: u8, last: Option<&CheckedEntry>) -> Charter {
         name: String::new(),
         only_of: None,
         key: secret(writer).node_key(),
-        cut: last_valid.into_iter().collect(),
+        cutoff: last_valid.into_iter().collect(),
     }])
 }
 
@@ -461,7 +461,7 @@ fn charter_with(revocations: Vec<Revocation>) -> Charter {
         federation: "test".into(),
         members: vec![listed(LT), listed(UA)],
         revocations,
-        cuts: Vec::new(),
+        cutoffs: Vec::new(),
         groups: Default::default(),
         retention: None,
         grace_seconds: None,

@@ -207,7 +207,7 @@ pub enum IncarnationReason {
     Pruned,
     /// An entry of this node's log is corrupt, and no peer has a copy.
     Corrupt,
-    /// A cut ended this node's log, and the charter has since restored the node's right to write.
+    /// A cutoff ended this node's log, and the charter has since restored the node's right to write.
     Readmitted,
     /// The clock was set back. Timestamps increase along a log, so only a new log can use the corrected time.
     ClockSetBack,

@@ -62,7 +62,7 @@
 //!     federation: "example".into(),
 //!     members: vec![member],
 //!     revocations: vec![],
-//!     cuts: Vec::new(),
+//!     cutoffs: Vec::new(),
 //!     groups: Default::default(),
 //!     retention: None,
 //!     grace_seconds: None,

@@ -410,7 +410,7 @@ impl Logs {
             }
             state.unsaved = false;
 
-            // Ignore a head beyond `accepted`: the log may have been cut back to its trunk while the batch was in flight.
+            // Ignore a head beyond `accepted`: the log may have been truncated to its trunk while the batch was in flight.
             let height = row.head.height;
             if height > state.durable.height && height <= state.accepted.height {
                 state.durable = row.head;

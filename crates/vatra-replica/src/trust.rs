@@ -56,7 +56,7 @@ pub struct CheckedLog {
 }
 
 impl CheckedLog {
-    /// Returns the writer, which determines the cuts that apply to the log.
+    /// Returns the writer, which determines the cutoffs that apply to the log.
     #[must_use]
     pub fn writer(&self) -> Writer {
         Writer::new(&self.certificate, self.descriptor.incarnation)

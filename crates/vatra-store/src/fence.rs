@@ -372,10 +372,10 @@ mod tests {
         let intact = render(MARK).into_bytes();
         assert_eq!(parse(&intact), FenceState::Valid(MARK));
 
-        for cut in 0..intact.len() {
+        for length in 0..intact.len() {
             assert!(
-                matches!(parse(&intact[..cut]), FenceState::Corrupt { .. }),
-                "cut at {cut}"
+                matches!(parse(&intact[..length]), FenceState::Corrupt { .. }),
+                "truncated to {length}"
             );
         }
 

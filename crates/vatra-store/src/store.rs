@@ -352,7 +352,7 @@ fn open_engine(
 }
 
 #[cfg(test)]
-mod power_cut_tests;
+mod power_loss_tests;
 #[cfg(test)]
 mod process_tests;
 #[cfg(test)]

@@ -381,11 +381,11 @@ mod tests {
     #[test]
     fn truncated_frame_is_detected() {
         let whole = written(&[Bytes::from_static(b"abc")]);
-        for cut in 1..whole.len() {
-            let error = read_all(&whole[..cut], 100).expect_err("frame is truncated");
+        for length in 1..whole.len() {
+            let error = read_all(&whole[..length], 100).expect_err("frame is truncated");
             assert!(
                 matches!(error, FrameError::Truncated),
-                "cut at {cut}: {error}"
+                "truncated to {length}: {error}"
             );
         }
     }

@@ -1,5 +1,5 @@
 //! S11: entries that a revoked key signed after its last valid entry have no effect on any node that knows the
-//! revocation, regardless of how and when they arrived. The same holds for the entries of a member outside the cut of
+//! revocation, regardless of how and when they arrived. The same holds for the entries of a member outside the cutoff of
 //! its removal or of its root key replacement.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,38 +12,43 @@ use crate::world::World;
 
 /// The end of a member's right to write, as the signers of an epoch intended it.
 #[derive(Debug)]
-pub struct IntendedCut {
+pub struct IntendedCutoff {
     /// The epoch that removes the member or replaces its root key.
     pub epoch: u64,
     /// The affected member.
     pub member: MemberCode,
-    /// The keys of the member's nodes at that time. Keys that a thief certifies later are cut too.
+    /// The keys of the member's nodes at that time. Keys that a thief certifies later are covered too.
     pub keys: BTreeSet<NodeKey>,
     /// The number of entries that stay valid in each log.
     pub heights: BTreeMap<LogId, u64>,
 }
 
-/// Reports entries outside an intended cut that a node treats as valid, although it has the epoch.
-fn check_intended_cuts(world: &World) -> Vec<String> {
+/// Reports entries outside an intended cutoff that a node treats as valid, although it has the epoch.
+fn check_intended_cutoffs(world: &World) -> Vec<String> {
     let mut violations = Vec::new();
     for (index, node) in running(world).filter(|(_, node)| node.outputs.is_none()) {
         let epoch = node
             .replica()
             .map_or(0, |replica| replica.trust().charter().current().epoch);
         let disk = node.disk.durable();
-        for cut in world.monitor.cuts.iter().filter(|cut| cut.epoch <= epoch) {
-            let is_cut = |(member, key): (MemberCode, NodeKey)| {
-                member == cut.member
-                    && (cut.keys.contains(&key) || world.stolen_root_keys.contains(&key))
+        for cutoff in world
+            .monitor
+            .cutoffs
+            .iter()
+            .filter(|cutoff| cutoff.epoch <= epoch)
+        {
+            let is_cut_off = |(member, key): (MemberCode, NodeKey)| {
+                member == cutoff.member
+                    && (cutoff.keys.contains(&key) || world.stolen_root_keys.contains(&key))
             };
             let is_outside = |(log, seq, _): &(LogId, u64, _)| {
-                disk.origin(log).is_some_and(is_cut)
-                    && *seq >= cut.heights.get(log).copied().unwrap_or(0)
+                disk.origin(log).is_some_and(is_cut_off)
+                    && *seq >= cutoff.heights.get(log).copied().unwrap_or(0)
             };
             if let Some((log, seq, _)) = disk.entry_keys().into_iter().find(is_outside) {
                 violations.push(format!(
                     "node {index} applies {log}/{seq}, which is outside the cut of {} (S11)",
-                    cut.member
+                    cutoff.member
                 ));
             }
         }
@@ -54,7 +59,7 @@ fn check_intended_cuts(world: &World) -> Vec<String> {
 /// Reports changes past the end of a revoked log that are still applied, and evidence that is no longer on disk.
 #[must_use]
 pub fn check(world: &World) -> Vec<String> {
-    let mut violations = check_intended_cuts(world);
+    let mut violations = check_intended_cutoffs(world);
     for (index, (node, evidence)) in world.nodes.iter().zip(&world.monitor.evidence).enumerate() {
         let lost = evidence
             .iter()

@@ -179,7 +179,7 @@ pub fn check(world: &World) -> Vec<String> {
 /// Checks, after convergence, that no node shows an erased alert, or shows a cancelled import as active.
 #[must_use]
 pub fn everywhere(world: &World) -> Vec<String> {
-    // A cut voids the statements of a Byzantine key, including those that a client requested.
+    // A cutoff voids the statements of a Byzantine key, including those that a client requested.
     let hostile: Vec<MemberCode> = world
         .hostile
         .keys()

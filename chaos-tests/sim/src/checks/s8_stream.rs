@@ -131,7 +131,8 @@ pub fn check(world: &World) -> Vec<String> {
             ));
         }
     }
-    for (index, ..) in idle(world).filter(|(_, node, _)| node.disk.durable().has_removals_or_cuts())
+    for (index, ..) in
+        idle(world).filter(|(_, node, _)| node.disk.durable().has_removals_or_cutoffs())
     {
         let is_gone = |record: &&RecordId| {
             world

@@ -66,7 +66,7 @@ impl Image {
 
     /// Returns whether records may have disappeared, through a statement or because a right to write has ended.
     #[must_use]
-    pub fn has_removals_or_cuts(&self) -> bool {
+    pub fn has_removals_or_cutoffs(&self) -> bool {
         self.has_removals() || self.revoking_charter.is_some()
     }
 

@@ -77,7 +77,7 @@ pub(super) fn charter(epochs: u64) -> Charter {
         federation: "a federation".into(),
         members: vec![member],
         revocations: Vec::new(),
-        cuts: Vec::new(),
+        cutoffs: Vec::new(),
         groups: Default::default(),
         retention: None,
         grace_seconds: None,
@@ -95,7 +95,7 @@ pub(super) fn charter(epochs: u64) -> Charter {
             name: String::new(),
             only_of: None,
             key: NodeKey([9; 32]),
-            cut: last_valid.into_iter().collect(),
+            cutoff: last_valid.into_iter().collect(),
         }];
         (epoch.epoch, epoch.previous) = (number, charter.hash());
         charter

@@ -1,16 +1,16 @@
 //! Charter operations: retention, sealing key and node key rotation, revocation, root key replacement and the removal of
 //! a member.
 //!
-//! An operation that ends a right to write takes its cut from the disk of the node `via`, as an operator does with that
+//! An operation that ends a right to write takes its cutoff from the disk of the node `via`, as an operator does with that
 //! node's directory, and installs the new charter there. The charter replicates from that node.
 
 use vatra_core::CoreInput;
-use vatra_model::charter::{CharterEpoch, Cut, MemberCut, Retention, Revocation};
+use vatra_model::charter::{CharterEpoch, Cutoff, MemberCutoff, Retention, Revocation};
 use vatra_model::erasure::Statement;
 use vatra_model::{EntryHash, LogId, MemberCode, NodeKey, Seq};
 use vatra_replica::Input;
 
-use crate::checks::s11_revocation::IntendedCut;
+use crate::checks::s11_revocation::IntendedCutoff;
 use crate::disk::Keep;
 use crate::world::World;
 
@@ -79,16 +79,16 @@ impl World {
     /// With an odd seed, the node's own member revokes the key without a new epoch.
     pub fn revoke_key(&mut self, node: usize, via: usize) {
         let (member, key) = (self.nodes[node].site.member, self.nodes[node].key());
-        let cut = self.cut_of(via, |_, origin| origin == key);
+        let cutoff = self.cutoff_of(via, |_, origin| origin == key);
         if self.setup.seed % 2 == 1 {
-            self.federation.revoke_key_of(member, key, cut);
+            self.federation.revoke_key_of(member, key, cutoff);
         } else {
             self.federation.next_epoch(|epoch| {
                 epoch.revocations.push(Revocation {
                     name: String::new(),
                     only_of: None,
                     key,
-                    cut,
+                    cutoff,
                 });
                 epoch.revocations.sort_by_key(|revocation| revocation.key);
             });
@@ -97,7 +97,7 @@ impl World {
     }
 
     /// Replaces the root key and the sealing key of the member of `node`. The keys of its honest nodes remain trusted, and
-    /// its other logs are cut.
+    /// its other logs end.
     ///
     /// The honest nodes restart with the new charter. With an odd seed, they also get new keys under the new root key.
     pub fn replace_root(&mut self, node: usize, via: usize) {
@@ -114,14 +114,14 @@ impl World {
                 .iter()
                 .any(|certificate| certificate.certificate().key == key)
         };
-        let cut = self.cut_of(via, |owner, key| owner == member && !is_trusted(key));
-        let cut = MemberCut {
+        let cutoff = self.cutoff_of(via, |owner, key| owner == member && !is_trusted(key));
+        let cutoff = MemberCutoff {
             member,
             trusted,
-            cut,
+            cutoff,
         };
-        self.intend_cut(node, &cut);
-        let sealing = self.federation.replace_root(cut);
+        self.intend_cutoff(node, &cutoff);
+        let sealing = self.federation.replace_root(cutoff);
         self.tally.count_fault("replaced_roots");
         for sibling in self.nodes_of_member(node) {
             if !self.is_honest(sibling) || self.nodes[sibling].is_retired {
@@ -144,23 +144,23 @@ impl World {
     /// Removes the member of `node` from the charter. Its honest nodes stop for good; Byzantine nodes keep running.
     pub fn remove_member(&mut self, node: usize, via: usize) {
         let member = self.nodes[node].site.member;
-        let cut = MemberCut {
+        let cutoff = MemberCutoff {
             member,
             trusted: Vec::new(),
-            cut: self.cut_of(via, |owner, _| owner == member),
+            cutoff: self.cutoff_of(via, |owner, _| owner == member),
         };
-        self.intend_cut(node, &cut);
+        self.intend_cutoff(node, &cutoff);
         self.federation.next_epoch(|epoch| {
             epoch.members.retain(|listed| listed.code != member);
-            epoch.cuts = vec![cut];
+            epoch.cutoffs = vec![cutoff];
         });
         self.expel(&self.nodes_of_member(node), via);
     }
 
-    /// Tells the S11 checker that the next epoch states `cut` for the member of `node`.
-    fn intend_cut(&mut self, node: usize, cut: &MemberCut) {
-        let heights = cut
-            .cut
+    /// Tells the S11 checker that the next epoch states `cutoff` for the member of `node`.
+    fn intend_cutoff(&mut self, node: usize, cutoff: &MemberCutoff) {
+        let heights = cutoff
+            .cutoff
             .logs
             .iter()
             .map(|(log, (last, _))| (*log, last.0 + 1))
@@ -171,15 +171,16 @@ impl World {
             .map(|node| self.nodes[node].key());
         let keys = keys
             .filter(|key| {
-                cut.trusted
+                cutoff
+                    .trusted
                     .iter()
                     .all(|trusted| trusted.certificate().key != *key)
             })
             .collect();
         let epoch = self.federation.charter().current().epoch + 1;
-        self.monitor.cuts.push(IntendedCut {
+        self.monitor.cutoffs.push(IntendedCutoff {
             epoch,
-            member: cut.member,
+            member: cutoff.member,
             keys,
             heights,
         });
@@ -196,8 +197,8 @@ impl World {
         self.drop_unrecoverable();
     }
 
-    /// Returns a cut after the last contiguous entry that `via` stores of each log whose origin is selected.
-    fn cut_of(&self, via: usize, is_selected: impl Fn(MemberCode, NodeKey) -> bool) -> Cut {
+    /// Returns a cutoff after the last contiguous entry that `via` stores of each log whose origin is selected.
+    fn cutoff_of(&self, via: usize, is_selected: impl Fn(MemberCode, NodeKey) -> bool) -> Cutoff {
         let disk = self.nodes[via].disk.durable();
         let logs = disk.logs.keys().filter(|log| {
             disk.origin(log)
@@ -212,31 +213,31 @@ impl World {
         )
     }
 
-    /// Returns a cut that keeps the logs up to `ends`, and the statements that `via` stores in them.
+    /// Returns a cutoff that keeps the logs up to `ends`, and the statements that `via` stores in them.
     ///
     /// The signers review the list and void all statements of Byzantine keys.
     fn with_statements(
         &self,
         via: usize,
         ends: impl Iterator<Item = (LogId, Seq, EntryHash)>,
-    ) -> Cut {
-        let (mut cut, disk) = (Cut::from_iter(ends), self.nodes[via].disk.durable());
+    ) -> Cutoff {
+        let (mut cutoff, disk) = (Cutoff::from_iter(ends), self.nodes[via].disk.durable());
         let hostile = self.hostile_logs();
         for (log, seq, hash) in disk
             .entry_keys()
             .into_iter()
             .filter(|(log, ..)| !hostile.contains(log))
         {
-            let is_kept = cut.logs.get(&log).is_some_and(|(last, _)| seq <= last.0);
+            let is_kept = cutoff.logs.get(&log).is_some_and(|(last, _)| seq <= last.0);
             let Some(entry) = disk.entry(log, seq, hash).filter(|_| is_kept) else {
                 continue;
             };
             let statements = entry
                 .changes()
                 .filter(|(_, _, bytes)| bytes.and_then(Statement::decode).is_some());
-            cut.statements.extend(statements.map(|(id, ..)| id));
+            cutoff.statements.extend(statements.map(|(id, ..)| id));
         }
-        cut
+        cutoff
     }
 
     /// Returns all nodes of the member of `node`, including that node.

@@ -2,7 +2,7 @@
 
 use serde_json::json;
 use vatra_core::local::LocalOp;
-use vatra_model::charter::{Cut, Retention, Revocation};
+use vatra_model::charter::{Cutoff, Retention, Revocation};
 use vatra_model::draft::{AlertPatch, ResponseDraft};
 use vatra_model::erasure::{ChangeRef, Statement};
 use vatra_model::schema::enums::AlertStatus;
@@ -148,7 +148,7 @@ impl Fixture {
             name: String::new(),
             only_of,
             key,
-            cut: Cut::default(),
+            cutoff: Cutoff::default(),
         };
         self.world
             .amend_charter(OWNER, |epoch| epoch.revocations.push(revocation));

@@ -441,7 +441,7 @@ fn undone_erasure_leaves_an_ordinary_import() {
         Err(LocalError::Erased(record))
     );
 
-    // The cut keeps the entry with the tombstone, but not the erasure.
+    // The cutoff keeps the entry with the tombstone, but not the erasure.
     world.revoke_key(SIBLING, OWNER);
     world.run_for(5_000);
     assert_eq!(

@@ -117,7 +117,7 @@ fn revocation_retracts_parts() {
             name: String::new(),
             only_of: None,
             key: world.nodes[3].key(),
-            cut: [(log, Seq(head.height - 1), head.head)]
+            cutoff: [(log, Seq(head.height - 1), head.head)]
                 .into_iter()
                 .collect(),
         };

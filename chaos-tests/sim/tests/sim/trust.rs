@@ -82,7 +82,7 @@ fn revoked_node_is_disconnected_and_keeps_earlier_entries() {
                 name: String::new(),
                 only_of: None,
                 key: revoked,
-                cut: [(log, Seq(head.height - 1), head.head)]
+                cutoff: [(log, Seq(head.height - 1), head.head)]
                     .into_iter()
                     .collect(),
             }];
@@ -166,7 +166,7 @@ fn revocation_converges_in_every_arrival_order() {
                 name: String::new(),
                 only_of: None,
                 key,
-                cut: last_valid.into_iter().collect(),
+                cutoff: last_valid.into_iter().collect(),
             };
             world
                 .federation

@@ -1,4 +1,4 @@
-//! Log heads, from which cuts are drafted.
+//! Log heads, from which cutoffs are drafted.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -25,16 +25,16 @@ pub struct LogHead {
     pub entries: u64,
     /// The last contiguous entry, or the requested entry. Null if the log has no entries.
     pub last: Option<LogEntry>,
-    /// Sequence number from which a cut has ended the log.
+    /// Sequence number from which a cutoff has ended the log.
     pub ended: Option<u64>,
     /// For a forked or ended log, the last entry that is stored beyond that point without a gap.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub last_stray: Option<LogEntry>,
     /// The valid erasures and checkpoints in the log.
     pub statements: Vec<LogStatement>,
-    /// The erasures and checkpoints in the log that have no effect, usually because a cut has voided them.
+    /// The erasures and checkpoints in the log that have no effect, usually because a cutoff has voided them.
     pub void_statements: Vec<LogStatement>,
-    /// The changes that a cut before the entry `from` would void. Present only if `from` was given.
+    /// The changes that a cutoff before the entry `from` would void. Present only if `from` was given.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub contents: Option<LogContents>,
 }
@@ -42,7 +42,7 @@ pub struct LogHead {
 /// An erasure or checkpoint in a log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct LogStatement {
-    /// Change id, by which a cut lists the statement.
+    /// Change id, by which a cutoff lists the statement.
     pub id: ChangeId,
     /// Sequence number of the entry that contains it.
     pub seq: Seq,

@@ -65,7 +65,7 @@ impl Federation {
             federation: "test".into(),
             members: members.iter().map(Member::charter_entry).collect(),
             revocations: Vec::new(),
-            cuts: Vec::new(),
+            cutoffs: Vec::new(),
             groups: Default::default(),
             retention: None,
             grace_seconds: None,

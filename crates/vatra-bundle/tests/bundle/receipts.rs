@@ -95,11 +95,11 @@ proptest! {
     fn corrupt_receipt_is_rejected(
         offset in any::<prop::sample::Index>(),
         bit in 0..8_u32,
-        cut in any::<bool>(),
+        is_truncated in any::<bool>(),
     ) {
         let mut bytes = receipt(4, None).sign(&node(1));
         let offset = offset.index(bytes.len());
-        if cut {
+        if is_truncated {
             bytes.truncate(offset);
         } else {
             bytes[offset] ^= 1 << bit;

@@ -146,7 +146,7 @@ fn revoked_exporter_is_rejected_but_revoked_origin_is_accepted() {
                 name: String::new(),
                 only_of: None,
                 key: node(member).node_key(),
-                cut: Default::default(),
+                cutoff: Default::default(),
             }];
         })
     };

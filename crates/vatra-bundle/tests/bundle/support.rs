@@ -66,7 +66,7 @@ fn epoch(number: u64, previous: [u8; 32], members: u8) -> CharterEpoch {
         federation: "test".into(),
         members,
         revocations: vec![],
-        cuts: Vec::new(),
+        cutoffs: Vec::new(),
         groups: Default::default(),
         retention: None,
         grace_seconds: None,

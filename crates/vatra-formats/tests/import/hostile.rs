@@ -170,11 +170,11 @@ proptest! {
     }
 
     #[test]
-    fn truncated_file_yields_prefix_of_items(which in 0..EXTRACTS.len(), cut in any::<Index>()) {
+    fn truncated_file_yields_prefix_of_items(which in 0..EXTRACTS.len(), length in any::<Index>()) {
         let (bytes, format) = EXTRACTS[which];
         let whole = all(bytes, format, &unlabelled_is_clear());
         let part = all(
-            &bytes[..cut.index(bytes.len())],
+            &bytes[..length.index(bytes.len())],
             format,
             &unlabelled_is_clear(),
         );

@@ -178,8 +178,8 @@ fn catalogue_metadata_requires_complete_file() {
 
 #[test]
 fn truncated_catalogue_yields_preceding_entries() {
-    let cut = &KEV[..KEV.len() / 2];
-    let imported = all(cut, Format::Kev, &ImportDefaults::default());
+    let truncated = &KEV[..KEV.len() / 2];
+    let imported = all(truncated, Format::Kev, &ImportDefaults::default());
     let (last, whole) = imported.split_last().expect("has items");
     assert!(whole.len() > 20 && whole.iter().all(|item| item.result.is_ok()));
     assert_eq!(last.location, ItemLocation::Item(whole.len() + 1));

@@ -237,13 +237,14 @@ fn large_event_keeps_indicators_up_to_limit() {
     );
     assert!(whole.body.is_some_and(|body| !body.contains("indicators")));
 
-    let cut = draft(
+    let truncated = draft(
         &event(json!({"Attribute": attributes(20_100)})),
         &ImportDefaults::default(),
     );
-    assert_eq!(cut.indicators.len(), 20_000);
+    assert_eq!(truncated.indicators.len(), 20_000);
     assert!(
-        cut.body
+        truncated
+            .body
             .is_some_and(|body| body.contains("20000 of 20100 indicators are here"))
     );
 }

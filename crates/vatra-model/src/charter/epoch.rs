@@ -7,8 +7,8 @@ use minicbor::{Decoder, Encoder};
 use sha2::{Digest, Sha256};
 
 use super::{
-    CHARTER_BYTES_MAX, CHARTER_NAME_BYTES_MAX, CharterError, Cut, GROUP_NAME_BYTES_MAX, GROUPS_MAX,
-    MEMBER_ADDRESSES_MAX, MemberCut, Quota, SealingPublicKey, TRUSTED_NODES_MAX,
+    CHARTER_BYTES_MAX, CHARTER_NAME_BYTES_MAX, CharterError, Cutoff, GROUP_NAME_BYTES_MAX,
+    GROUPS_MAX, MEMBER_ADDRESSES_MAX, MemberCutoff, Quota, SealingPublicKey, TRUSTED_NODES_MAX,
 };
 use crate::audience::Audience;
 use crate::cbor;
@@ -54,7 +54,7 @@ pub struct CharterMember {
     pub addresses: Vec<String>,
 }
 
-/// Revocation of a node key. Entries outside its cut are no longer trusted.
+/// Revocation of a node key. Entries outside its cutoff are no longer trusted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Revocation {
     /// The revoked key.
@@ -66,7 +66,7 @@ pub struct Revocation {
     /// A unilateral revocation is limited to its author's logs, because other members may have certified the same key.
     pub only_of: Option<MemberCode>,
     /// The entries and statements of the key that remain valid.
-    pub cut: Cut,
+    pub cutoff: Cutoff,
 }
 
 /// The content of one charter epoch.
@@ -82,9 +82,9 @@ pub struct CharterEpoch {
     pub members: Vec<CharterMember>,
     /// Node keys that this epoch revokes, sorted by key and member. Revocations from earlier epochs remain in force.
     pub revocations: Vec<Revocation>,
-    /// One cut for each of the [members to cut](Self::members_to_cut), and any extensions of
-    /// [departure cuts](super::Charter::departure_cut), sorted by code. Other earlier cuts remain in force.
-    pub cuts: Vec<MemberCut>,
+    /// One cutoff for each of the [members to cut off](Self::members_to_cut_off), and any extensions of
+    /// [departure cutoffs](super::Charter::departure_cutoff), sorted by code. Other earlier cutoffs remain in force.
+    pub cutoffs: Vec<MemberCutoff>,
     /// Named sets of members, which an audience can refer to as `@name`.
     pub groups: BTreeMap<String, Audience>,
     /// Retention policy. If `None`, alerts are never pruned.
@@ -142,14 +142,14 @@ impl CharterEpoch {
             );
         }
 
-        if let Some(cut) = self
-            .cuts
+        if let Some(cutoff) = self
+            .cutoffs
             .iter()
-            .find(|cut| cut.trusted.len() > TRUSTED_NODES_MAX)
+            .find(|cutoff| cutoff.trusted.len() > TRUSTED_NODES_MAX)
         {
             return rule(format!(
                 "at most {TRUSTED_NODES_MAX} nodes of {} can remain trusted",
-                cut.member
+                cutoff.member
             ));
         }
 
@@ -313,13 +313,13 @@ impl CharterEpoch {
                 }
             }
 
-            e.array((self.revocations.len() + self.cuts.len()) as u64)?;
+            e.array((self.revocations.len() + self.cutoffs.len()) as u64)?;
             for revocation in &self.revocations {
                 revocation.encode(&mut e)?;
             }
 
-            for cut in &self.cuts {
-                cut.encode(&mut e)?;
+            for cutoff in &self.cutoffs {
+                cutoff.encode(&mut e)?;
             }
 
             if has_groups {
@@ -371,12 +371,12 @@ impl CharterEpoch {
         }
 
         let mut revocations = Vec::new();
-        let mut cuts = Vec::new();
+        let mut cutoffs = Vec::new();
         for _ in 0..cbor::array(&mut d, "revocations", CHARTER_BYTES_MAX)? {
-            if cuts.is_empty() && !MemberCut::is_next(&d) {
+            if cutoffs.is_empty() && !MemberCutoff::is_next(&d) {
                 revocations.push(Revocation::decode(&mut d)?);
             } else {
-                cuts.push(MemberCut::decode(&mut d)?);
+                cutoffs.push(MemberCutoff::decode(&mut d)?);
             }
         }
 
@@ -417,7 +417,7 @@ impl CharterEpoch {
             federation,
             members,
             revocations,
-            cuts,
+            cutoffs,
             groups,
             retention,
             grace_seconds,
@@ -535,7 +535,7 @@ impl Revocation {
         (self.key, self.only_of)
     }
 
-    /// Encodes `[key, cut, name, member]`, omitting the last two items from the end if they are absent.
+    /// Encodes `[key, cutoff, name, member]`, omitting the last two items from the end if they are absent.
     pub(super) fn encode<W: Write>(
         &self,
         e: &mut Encoder<W>,
@@ -543,7 +543,7 @@ impl Revocation {
         let has_name = !self.name.is_empty() || self.only_of.is_some();
         e.array(2 + u64::from(has_name) + u64::from(self.only_of.is_some()))?
             .bytes(&self.key.0)?;
-        self.cut.encode(e)?;
+        self.cutoff.encode(e)?;
         if has_name {
             e.str(&self.name)?;
         }
@@ -556,7 +556,7 @@ impl Revocation {
     pub(super) fn decode(d: &mut Decoder<'_>) -> Result<Revocation, CharterError> {
         let fields = cbor::array(d, "revocation", 4)?;
         let key = NodeKey(cbor::fixed(d, "revoked key")?);
-        let cut = Cut::decode(d)?;
+        let cutoff = Cutoff::decode(d)?;
         if fields < 2 {
             return Err(CharterError::Malformed { what: "revocation" });
         }
@@ -581,7 +581,7 @@ impl Revocation {
             key,
             name,
             only_of,
-            cut,
+            cutoff,
         })
     }
 }

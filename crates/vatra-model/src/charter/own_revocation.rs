@@ -16,12 +16,12 @@ use crate::cbor;
 use crate::ids::MemberCode;
 use crate::keys::{LABEL_REVOCATION, Public, Secret, SignatureBytes};
 
-/// A member's signed revocation of one of its own node keys. Entries outside its cut are no longer trusted.
+/// A member's signed revocation of one of its own node keys. Entries outside its cutoff are no longer trusted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OwnRevocation {
     /// The revoking member. If other members have certified the same key, their logs are unaffected.
     pub member: MemberCode,
-    /// The revoked key and its cut.
+    /// The revoked key and its cutoff.
     pub revocation: Revocation,
     signature: SignatureBytes,
     /// SHA-256 hash of the encoding, which may be large.
@@ -98,8 +98,8 @@ impl OwnRevocation {
     fn is_covered_by(&self, other: &OwnRevocation) -> bool {
         let is_same_key =
             (self.member, self.revocation.key) == (other.member, other.revocation.key);
-        let ours = &self.revocation.cut;
-        let theirs = &other.revocation.cut;
+        let ours = &self.revocation.cutoff;
+        let theirs = &other.revocation.cutoff;
         is_same_key
             && theirs.is_within(ours)
             && (!ours.is_within(theirs) || other.order(self).is_lt())

@@ -1,35 +1,38 @@
-//! Index of revoked node keys and their cuts.
+//! Index of revoked node keys and their cutoffs.
 
 use std::collections::BTreeMap;
 
-use super::{Cut, Revocation};
+use super::{Cutoff, Revocation};
 use crate::ids::{MemberCode, NodeKey};
 
-/// The intersection of all cuts per revocation scope: a key, and optionally the one member whose logs are affected.
+/// The intersection of all cutoffs per revocation scope: a key, and optionally the one member whose logs are affected.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct RevokedKeys(BTreeMap<(NodeKey, Option<MemberCode>), Cut>);
+pub(super) struct RevokedKeys(BTreeMap<(NodeKey, Option<MemberCode>), Cutoff>);
 
 impl RevokedKeys {
-    /// Adds the revocations of an epoch. A revoked key stays revoked, and its cut can only become smaller.
+    /// Adds the revocations of an epoch. A revoked key stays revoked, and its cutoff can only become smaller.
     pub(super) fn add(&mut self, revocations: &[Revocation]) {
         for Revocation {
-            key, only_of, cut, ..
+            key,
+            only_of,
+            cutoff,
+            ..
         } in revocations
         {
             let known = self
                 .0
                 .entry((*key, *only_of))
-                .or_insert_with(|| cut.clone());
+                .or_insert_with(|| cutoff.clone());
 
             // If two epochs give different hashes for the same sequence number, the earlier epoch wins.
             known.logs.retain(|log, end| {
-                let Some(listed) = cut.logs.get(log) else {
+                let Some(listed) = cutoff.logs.get(log) else {
                     return false;
                 };
                 *end = if listed.0 < end.0 { *listed } else { *end };
                 true
             });
-            known.statements.retain(|id| cut.statements.contains(id));
+            known.statements.retain(|id| cutoff.statements.contains(id));
         }
     }
 
@@ -37,12 +40,12 @@ impl RevokedKeys {
         self.0.is_empty()
     }
 
-    /// Returns the cuts of `key` that apply to all members or to `member`.
-    pub(super) fn cuts(
+    /// Returns the cutoffs of `key` that apply to all members or to `member`.
+    pub(super) fn cutoffs(
         &self,
         key: NodeKey,
         member: Option<MemberCode>,
-    ) -> impl Iterator<Item = &Cut> {
+    ) -> impl Iterator<Item = &Cutoff> {
         [None, member]
             .into_iter()
             .filter_map(move |scope| self.0.get(&(key, scope)))
@@ -51,7 +54,7 @@ impl RevokedKeys {
     /// Returns whether an epoch already keeps no more of the key than `revocation` does, either for all members or for
     /// `member`.
     pub(super) fn covers(&self, revocation: &Revocation, member: Option<MemberCode>) -> bool {
-        self.cuts(revocation.key, member)
-            .any(|cut| cut.is_within(&revocation.cut))
+        self.cutoffs(revocation.key, member)
+            .any(|cutoff| cutoff.is_within(&revocation.cutoff))
     }
 }

@@ -1,11 +1,13 @@
-//! Terms of membership, and the validity of logs and statements under the charter's cuts (ADR 0070).
+//! Terms of membership, and the validity of logs and statements under the charter's cutoffs (ADR 0070).
 //!
-//! Each [`MemberCut`] ends a term of its member and starts the next one. A log belongs to the term that its incarnation
+//! Each [`MemberCutoff`] ends a term of its member and starts the next one. A log belongs to the term that its incarnation
 //! names. The log id covers the incarnation, so a relay cannot move a log to another term.
 
 use std::collections::BTreeMap;
 
-use super::{AdmitError, Charter, CharterEpoch, CharterError, Cut, LogEnd, MemberCut, MemberRole};
+use super::{
+    AdmitError, Charter, CharterEpoch, CharterError, Cutoff, LogEnd, MemberCutoff, MemberRole,
+};
 use crate::certificate::{NodeCertificate, SignedCertificate};
 use crate::erasure::ChangeRef;
 use crate::ids::{Incarnation, LogId, MemberCode, NodeKey, RootKey};
@@ -19,7 +21,7 @@ const TERM_MARKER: u64 = 0xfff;
 
 const _: () = assert!(super::CHARTER_EPOCHS_MAX <= 1 << TERM_BITS);
 
-/// The writer of a log, as far as it determines which cuts apply.
+/// The writer of a log, as far as it determines which cutoffs apply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Writer {
     /// Member that certified the node.
@@ -33,7 +35,7 @@ pub struct Writer {
 /// The terms of every member that any epoch lists, oldest first.
 pub(super) type Terms = BTreeMap<MemberCode, Vec<Term>>;
 
-/// The epochs between two cuts of a member.
+/// The epochs between two cutoffs of a member.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Term {
     /// The member's root key, or `None` if no epoch of the term lists the member.
@@ -42,9 +44,9 @@ pub(super) struct Term {
     trusted: Vec<SignedCertificate>,
     /// Whether any epoch of the term lists the member as a full member.
     is_full_member: bool,
-    /// Index of the epoch whose cut ends the term.
+    /// Index of the epoch whose cutoff ends the term.
     ended_by: Option<usize>,
-    /// Index of the last epoch that extends that cut.
+    /// Index of the last epoch that extends that cutoff.
     extended_by: Option<usize>,
 }
 
@@ -83,18 +85,18 @@ impl Writer {
 }
 
 impl CharterEpoch {
-    /// Returns the members for which this epoch must state a cut, in code order: those that it removes, demotes to
+    /// Returns the members for which this epoch must state a cutoff, in code order: those that it removes, demotes to
     /// observer or gives a new root key.
     #[must_use]
-    pub fn members_to_cut(&self, previous: &CharterEpoch) -> Vec<MemberCode> {
-        let cut = previous.members.iter().filter(|old| {
+    pub fn members_to_cut_off(&self, previous: &CharterEpoch) -> Vec<MemberCode> {
+        let cutoff = previous.members.iter().filter(|old| {
             self.member(old.code).is_none_or(|new| new.root != old.root)
                 || self.demotes(previous, old.code)
         });
-        cut.map(|member| member.code).collect()
+        cutoff.map(|member| member.code).collect()
     }
 
-    /// Returns whether this epoch's cut of `member` may list trusted nodes, because it only replaces the root key.
+    /// Returns whether this epoch's cutoff of `member` may list trusted nodes, because it only replaces the root key.
     #[must_use]
     pub fn may_trust_nodes(&self, previous: &CharterEpoch, member: MemberCode) -> bool {
         self.member(member).is_some() && !self.demotes(previous, member)
@@ -113,7 +115,7 @@ impl CharterEpoch {
 }
 
 impl Charter {
-    /// Returns the current term of `member`, which is the number of its cuts so far.
+    /// Returns the current term of `member`, which is the number of its cutoffs so far.
     #[must_use]
     pub fn term(&self, member: MemberCode) -> u16 {
         u16::try_from(self.terms_of(member).len().saturating_sub(1))
@@ -139,25 +141,26 @@ impl Charter {
         }
     }
 
-    /// Returns the member cut that ends the logs of `writer`: the first since their term that does not trust its key.
+    /// Returns the member cutoff that ends the logs of `writer`: the first since their term that does not trust its key.
     #[must_use]
-    pub fn member_cut(&self, writer: Writer) -> Option<&MemberCut> {
+    pub fn member_cutoff(&self, writer: Writer) -> Option<&MemberCutoff> {
         let terms = self.terms_of(writer.member).iter().skip(writer.term.into());
         terms
-            .filter_map(|term| self.cut_of_term(writer.member, term))
-            .find(|cut| {
-                cut.trusted
+            .filter_map(|term| self.cutoff_of_term(writer.member, term))
+            .find(|cutoff| {
+                cutoff
+                    .trusted
                     .iter()
                     .all(|node| node.certificate().key != writer.key)
             })
     }
 
-    /// Returns the cut with which `member` last lost its right to write, unless it is a full member again.
+    /// Returns the cutoff with which `member` last lost its right to write, unless it is a full member again.
     ///
-    /// The next epoch may extend this cut (ADR 0077).
+    /// The next epoch may extend this cutoff (ADR 0077).
     #[must_use]
-    pub fn departure_cut(&self, member: MemberCode) -> Option<&MemberCut> {
-        self.cut_of_term(
+    pub fn departure_cutoff(&self, member: MemberCode) -> Option<&MemberCutoff> {
+        self.cutoff_of_term(
             member,
             self.terms_of(member)
                 .iter()
@@ -165,31 +168,31 @@ impl Charter {
         )
     }
 
-    fn cut_of_term(&self, member: MemberCode, term: &Term) -> Option<&MemberCut> {
+    fn cutoff_of_term(&self, member: MemberCode, term: &Term) -> Option<&MemberCutoff> {
         self.epochs[term.extended_by.or(term.ended_by)?]
             .epoch
-            .cuts
+            .cutoffs
             .iter()
-            .find(|cut| cut.member == member)
+            .find(|cutoff| cutoff.member == member)
     }
 
-    /// Returns the end of a log of `writer`: the lowest end in any cut that applies, or `None` if none does.
+    /// Returns the end of a log of `writer`: the lowest end in any cutoff that applies, or `None` if none does.
     #[must_use]
     pub fn log_end(&self, writer: Writer, log: &LogId) -> Option<LogEnd> {
-        self.cuts_of(writer)
-            .map(|cut| cut.logs.get(log).copied())
+        self.cutoffs_of(writer)
+            .map(|cutoff| cutoff.logs.get(log).copied())
             .min()
             .map(|last| LogEnd { last })
     }
 
     /// Returns whether the erasure or checkpoint at `statement`, in a log of `writer`, is valid.
     ///
-    /// It is valid if every cut that applies to the log reaches its entry and lists its id.
+    /// It is valid if every cutoff that applies to the log reaches its entry and lists its id.
     #[must_use]
     pub fn is_statement_valid(&self, writer: Writer, statement: &ChangeRef) -> bool {
-        self.cuts_of(writer).all(|cut| {
-            cut.statements.contains(&statement.id)
-                && cut
+        self.cutoffs_of(writer).all(|cutoff| {
+            cutoff.statements.contains(&statement.id)
+                && cutoff
                     .logs
                     .get(&statement.log)
                     .is_some_and(|(last, _)| statement.seq <= *last)
@@ -231,9 +234,9 @@ impl Charter {
         self.terms.get(&member).map_or(&[], Vec::as_slice)
     }
 
-    /// Returns every cut that applies to the logs of `writer`.
-    fn cuts_of(&self, writer: Writer) -> impl Iterator<Item = &Cut> {
-        static NOTHING: Cut = Cut {
+    /// Returns every cutoff that applies to the logs of `writer`.
+    fn cutoffs_of(&self, writer: Writer) -> impl Iterator<Item = &Cutoff> {
+        static NOTHING: Cutoff = Cutoff {
             logs: BTreeMap::new(),
             statements: std::collections::BTreeSet::new(),
         };
@@ -241,14 +244,14 @@ impl Charter {
         // A demoted member must not write in the term that its demotion starts. `log_role` covers the first term.
         let term = self.terms_of(writer.member).get(usize::from(writer.term));
         let is_observer = writer.term > 0 && term.is_none_or(|term| !term.is_full_member);
-        self.revocation_cuts(writer.member, writer.key)
-            .chain(self.member_cut(writer).map(|cut| &cut.cut))
+        self.revocation_cutoffs(writer.member, writer.key)
+            .chain(self.member_cutoff(writer).map(|cutoff| &cutoff.cutoff))
             .chain(is_observer.then_some(&NOTHING))
     }
 
-    /// Checks that `next` states the cuts that its changes require, that any other cut extends a departure cut, and that
+    /// Checks that `next` states the cutoffs that its changes require, that any other cutoff extends a departure cutoff, and that
     /// only admitted nodes are trusted.
-    pub(super) fn check_cuts(&self, next: &CharterEpoch) -> Result<(), CharterError> {
+    pub(super) fn check_cutoffs(&self, next: &CharterEpoch) -> Result<(), CharterError> {
         let rule = |problem: String| {
             Err(CharterError::Rule {
                 epoch: next.epoch,
@@ -256,28 +259,30 @@ impl Charter {
             })
         };
 
-        let required = next.members_to_cut(self.current());
-        let is_stated = |member: &MemberCode| next.cuts.iter().any(|cut| cut.member == *member);
-        if !required.iter().all(is_stated) || !next.cuts.is_sorted_by(|a, b| a.member < b.member) {
+        let required = next.members_to_cut_off(self.current());
+        let is_stated =
+            |member: &MemberCode| next.cutoffs.iter().any(|cutoff| cutoff.member == *member);
+        if !required.iter().all(is_stated) || !next.cutoffs.is_sorted_by(|a, b| a.member < b.member)
+        {
             return rule(
                 "there must be one cut, in code order, for each member that is removed, demoted or given a new root key"
                     .into(),
             );
         }
 
-        for MemberCut {
+        for MemberCutoff {
             member,
             trusted,
-            cut,
+            cutoff,
         } in next
-            .cuts
+            .cutoffs
             .iter()
-            .filter(|cut| !required.contains(&cut.member))
+            .filter(|cutoff| !required.contains(&cutoff.member))
         {
             if !trusted.is_empty()
                 || self
-                    .departure_cut(*member)
-                    .is_none_or(|earlier| !earlier.cut.is_within(cut))
+                    .departure_cutoff(*member)
+                    .is_none_or(|earlier| !earlier.cutoff.is_within(cutoff))
             {
                 return rule(format!(
                     "the cut of {member} does not extend a cut that removed or demoted it"
@@ -285,9 +290,9 @@ impl Charter {
             }
         }
 
-        for MemberCut {
+        for MemberCutoff {
             member, trusted, ..
-        } in &next.cuts
+        } in &next.cutoffs
         {
             if !trusted.is_empty() && !next.may_trust_nodes(self.current(), *member) {
                 return rule(format!(
@@ -315,18 +320,18 @@ impl Charter {
         let epoch = &self.epochs[index].epoch;
         let ended = index
             .checked_sub(1)
-            .map(|previous| epoch.members_to_cut(&self.epochs[previous].epoch));
-        for cut in &epoch.cuts {
-            let terms = self.terms.entry(cut.member).or_default();
+            .map(|previous| epoch.members_to_cut_off(&self.epochs[previous].epoch));
+        for cutoff in &epoch.cutoffs {
+            let terms = self.terms.entry(cutoff.member).or_default();
             if ended
                 .as_ref()
-                .is_some_and(|ended| ended.contains(&cut.member))
+                .is_some_and(|ended| ended.contains(&cutoff.member))
             {
                 if let Some(term) = terms.last_mut() {
                     term.ended_by = Some(index);
                 }
                 terms.push(Term {
-                    trusted: cut.trusted.clone(),
+                    trusted: cutoff.trusted.clone(),
                     ..Term::default()
                 });
             } else if let Some(term) = terms.iter_mut().rfind(|term| term.is_full_member) {

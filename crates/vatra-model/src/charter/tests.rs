@@ -1,4 +1,4 @@
-mod cuts;
+mod cutoffs;
 
 use super::*;
 use crate::certificate::NodeCertificate;
@@ -33,7 +33,7 @@ fn founding() -> CharterEpoch {
             member("UA", 1, MemberRole::Member),
         ],
         revocations: vec![],
-        cuts: Vec::new(),
+        cutoffs: Vec::new(),
         groups: Default::default(),
         retention: None,
         grace_seconds: None,
@@ -84,7 +84,7 @@ fn next_epoch_requires_majority_of_current_members() {
             member("EE", 7, MemberRole::Member),
             member("UA", 1, MemberRole::Member),
         ],
-        cuts: ["LT", "NATO", "PL"].map(empty_cut).into(),
+        cutoffs: ["LT", "NATO", "PL"].map(empty_cutoff).into(),
         ..founding()
     };
     assert!(
@@ -199,7 +199,7 @@ fn only_unrevoked_member_nodes_are_admitted() {
             name: String::new(),
             only_of: None,
             key: root(99).node_key(),
-            cut: [(LogId([1; 16]), Seq(4), EntryHash([2; 32]))]
+            cutoff: [(LogId([1; 16]), Seq(4), EntryHash([2; 32]))]
                 .into_iter()
                 .collect(),
         }],
@@ -227,7 +227,7 @@ fn only_unrevoked_member_nodes_are_admitted() {
             .into_iter()
             .filter(|member| member.code.as_str() != "PL")
             .collect(),
-        cuts: vec![empty_cut("PL")],
+        cutoffs: vec![empty_cutoff("PL")],
         ..founding()
     };
 
@@ -247,11 +247,11 @@ fn only_unrevoked_member_nodes_are_admitted() {
     assert_eq!(Charter::decode(&charter.encode()), Ok(charter));
 }
 
-fn empty_cut(code: &str) -> MemberCut {
-    MemberCut {
+fn empty_cutoff(code: &str) -> MemberCutoff {
+    MemberCutoff {
         member: code.parse().expect("valid member code"),
         trusted: vec![],
-        cut: Cut::default(),
+        cutoff: Cutoff::default(),
     }
 }
 
@@ -264,16 +264,16 @@ fn next(charter: &Charter, change: impl FnOnce(&mut CharterEpoch)) -> CharterEpo
         epoch: charter.current().epoch + 1,
         previous: charter.hash(),
         revocations: charter.own_revocations_for_epoch(),
-        cuts: vec![],
+        cutoffs: vec![],
         ..charter.current().clone()
     };
     change(&mut epoch);
 
-    if epoch.cuts.is_empty() {
-        epoch.cuts = epoch
-            .members_to_cut(charter.current())
+    if epoch.cutoffs.is_empty() {
+        epoch.cutoffs = epoch
+            .members_to_cut_off(charter.current())
             .iter()
-            .map(|code| empty_cut(code.as_str()))
+            .map(|code| empty_cutoff(code.as_str()))
             .collect();
     }
 
@@ -291,7 +291,7 @@ fn own(root_seed: u8, log: u8, last: Option<u64>) -> OwnRevocation {
         key: root(99).node_key(),
         name: "kyiv-2 of UA".into(),
         only_of: None,
-        cut: last_valid.into_iter().collect(),
+        cutoff: last_valid.into_iter().collect(),
     };
 
     let founding = two_of_three().founding_hash();
@@ -564,7 +564,7 @@ fn newest_sealing_key_applies_until_root_key_is_replaced() {
         ..founding()
     };
     third.members[0] = member("LT", 5, MemberRole::Member);
-    third.cuts = vec![empty_cut("LT")];
+    third.cutoffs = vec![empty_cutoff("LT")];
     both.extend(signed(third, &[1, 3])).unwrap();
     assert_eq!(
         (

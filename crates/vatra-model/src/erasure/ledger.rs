@@ -25,7 +25,7 @@ pub enum InvalidStatement {
     /// The statement cannot be decoded, is empty, or prunes itself.
     #[error("the statement is malformed")]
     Malformed,
-    /// A cut that applies to the signer does not keep the statement.
+    /// A cutoff that applies to the signer does not keep the statement.
     #[error("the signer's key is revoked")]
     Revoked,
     /// The checkpoint names an epoch without a retention policy.
@@ -98,7 +98,7 @@ impl HeldStatement {
             term: self.term,
         };
 
-        // A cut does not list immediate deletions, which carry their own authorisation.
+        // A cutoff does not list immediate deletions, which carry their own authorisation.
         let is_kept = matches!(*self.statement, Statement::DeleteNow { .. })
             || charter.is_statement_valid(writer, by);
         if !is_kept

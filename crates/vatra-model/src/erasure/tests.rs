@@ -40,7 +40,7 @@ fn charter(epochs: u64) -> Charter {
             federation: "test".into(),
             members: vec![member],
             revocations: vec![],
-            cuts: vec![],
+            cutoffs: vec![],
             groups: BTreeMap::new(),
             retention: (epoch == 2).then_some(Retention {
                 seconds: 60,
@@ -70,7 +70,7 @@ fn revoke(charter: &mut Charter, key: NodeKey) {
         name: String::new(),
         only_of: None,
         key,
-        cut: Default::default(),
+        cutoff: Default::default(),
     };
     let own = OwnRevocation::sign(charter.founding_hash(), ua(), revocation, &secret(0))
         .expect("valid revocation");

@@ -49,7 +49,7 @@ impl Admin {
                     .or(query.count_from)
                     .is_none_or(|(log, _)| log == status.log)
         };
-        // A cut must list a hidden log too, or voiding the checkpoint would not restore it.
+        // A cutoff must list a hidden log too, or voiding the checkpoint would not restore it.
         let requested: Vec<LogStatus> = replica
             .logs
             .into_iter()
@@ -126,7 +126,7 @@ fn head(views: &Views, status: &LogStatus, query: LogsQuery) -> anyhow::Result<O
         Ok(LogEntry { seq, hash })
     });
     let last = last.transpose()?;
-    // A member cut needs the entries past the end too, in case it makes a unilateral revocation lapse.
+    // A member cutoff needs the entries past the end too, in case it makes a unilateral revocation lapse.
     let ended = views.origins.end_of(&status.log).map(|end| end.height());
     let reached_fork = status
         .forked

@@ -492,7 +492,7 @@ fn charter_revoking_lt(config: &NodeConfig, lab: &Path, last: &Entry) -> Vec<u8>
         name: String::new(),
         only_of: None,
         key: config.key.secret().node_key(),
-        cut: last_valid.into_iter().collect(),
+        cutoff: last_valid.into_iter().collect(),
     }];
 
     let mut signed = SignedEpoch::draft(epoch).expect("epoch is valid");

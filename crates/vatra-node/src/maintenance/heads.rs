@@ -1,4 +1,4 @@
-//! The log heads and statements of a store, from which cuts are drafted (ADR 0070).
+//! The log heads and statements of a store, from which cutoffs are drafted (ADR 0070).
 
 use std::collections::BTreeMap;
 
@@ -6,7 +6,7 @@ use anyhow::Context;
 use vatra_api_types::{LogStatement, StatementKind};
 use vatra_core::boot::{restore_logs, rows_from};
 use vatra_model::certificate::SignedCertificate;
-use vatra_model::charter::Cut;
+use vatra_model::charter::Cutoff;
 use vatra_model::erasure::{ChangeRef, HeldStatement, Statement};
 use vatra_model::{EntryHash, Incarnation, LogId, Seq};
 use vatra_projection::rows::stored_erasure_ledger;
@@ -24,8 +24,8 @@ pub struct StoredHead {
     pub certificate: SignedCertificate,
     /// Incarnation in which the log was written.
     pub incarnation: Incarnation,
-    /// A cut that keeps the log up to its first gap, and keeps all its valid statements.
-    pub cut: Cut,
+    /// A cutoff that keeps the log up to its first gap, and keeps all its valid statements.
+    pub cutoff: Cutoff,
 }
 
 /// Returns the head of every log in the store of a stopped node, or `None` if the node has no store.
@@ -57,14 +57,14 @@ pub fn stored_heads(config: &NodeConfig) -> anyhow::Result<Option<Vec<StoredHead
         let last = last.or(head.height.checked_sub(1).map(|seq| (Seq(seq), head.head)));
 
         let kept = statements_by_log(ledger.statements(member)).remove(&log);
-        let cut = Cut {
+        let cutoff = Cutoff {
             logs: last.map(|last| (log, last)).into_iter().collect(),
             statements: kept.into_iter().flatten().map(|kept| kept.id).collect(),
         };
         heads.push(StoredHead {
             certificate,
             incarnation: descriptor.incarnation,
-            cut,
+            cutoff,
         });
     }
 
@@ -106,7 +106,7 @@ pub(crate) fn last_stray(
 
 /// Follows `rows` from the sequence number `from`, and returns the last entry before the first gap.
 ///
-/// A cut must not end beyond a gap: a hostile writer could later fill the gap with any entries.
+/// A cutoff must not end beyond a gap: a hostile writer could later fill the gap with any entries.
 fn last_before_gap<'r>(
     from: u64,
     rows: impl Iterator<Item = &'r AheadRow>,

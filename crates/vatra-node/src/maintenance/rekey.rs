@@ -2,7 +2,7 @@
 
 use anyhow::{Context, ensure};
 use vatra_model::certificate::SignedCertificate;
-use vatra_model::charter::Cut;
+use vatra_model::charter::Cutoff;
 use vatra_model::{EntryHash, Incarnation, LogId, Seq, codec};
 use vatra_projection::rows::stored_erasure_ledger;
 use vatra_replica::RestoredLog;
@@ -35,14 +35,14 @@ pub(crate) fn are_own_logs_complete(reader: &Reader) -> anyhow::Result<bool> {
         .is_some_and(|incarnation| confirmed == Some(incarnation.number)))
 }
 
-/// Prepares a stopped node for key rotation: requests a new incarnation and returns a cut that keeps all entries and
+/// Prepares a stopped node for key rotation: requests a new incarnation and returns a cutoff that keeps all entries and
 /// statements of the current key.
 ///
 /// # Errors
 ///
 /// Fails if the node is running. Unless `is_forced` is set, also fails if peers may have entries of this node that its
 /// store is missing, because revoking the key would retract them.
-pub fn retire_key(config: &NodeConfig, is_forced: bool) -> anyhow::Result<Cut> {
+pub fn retire_key(config: &NodeConfig, is_forced: bool) -> anyhow::Result<Cutoff> {
     let remedy = "peers may have alerts from this node that are missing from its store, and rotating the key would retract \
          them on all nodes. Start the node, wait until it links with a peer, then stop it and run this command \
          again; or use --force if it has published no other alerts";
@@ -53,7 +53,7 @@ pub fn retire_key(config: &NodeConfig, is_forced: bool) -> anyhow::Result<Cut> {
         .is_none()
     {
         ensure!(is_forced, "this node has no store: {remedy}");
-        return Ok(Cut::default());
+        return Ok(Cutoff::default());
     }
 
     let mut store = startup::open_store(config)?;
@@ -67,7 +67,7 @@ pub fn retire_key(config: &NodeConfig, is_forced: bool) -> anyhow::Result<Cut> {
     IncarnationRequest::Rekeyed.save(&mut commit);
     store.commit(&commit)?;
 
-    let mut cut: Cut = logs
+    let mut cutoff: Cutoff = logs
         .iter()
         .filter_map(|log| last_entry(config, log))
         .collect();
@@ -76,10 +76,10 @@ pub fn retire_key(config: &NodeConfig, is_forced: bool) -> anyhow::Result<Cut> {
     );
     let own = statements
         .iter()
-        .filter(|(log, _)| cut.logs.contains_key(log))
+        .filter(|(log, _)| cutoff.logs.contains_key(log))
         .flat_map(|(_, statements)| statements);
-    cut.statements = own.map(|statement| statement.id).collect();
-    Ok(cut)
+    cutoff.statements = own.map(|statement| statement.id).collect();
+    Ok(cutoff)
 }
 
 /// Returns the highest entry of `log` if it belongs to this node's key.

@@ -25,7 +25,7 @@ fn charter_revoking(key: NodeKey, last_valid: Vec<(LogId, Seq, EntryHash)>) -> C
         name: String::new(),
         only_of: None,
         key,
-        cut: last_valid.into_iter().collect(),
+        cutoff: last_valid.into_iter().collect(),
     }];
     let epoch = CharterEpoch {
         epoch: 1,
@@ -33,7 +33,7 @@ fn charter_revoking(key: NodeKey, last_valid: Vec<(LogId, Seq, EntryHash)>) -> C
         federation: "test".into(),
         members: vec![member],
         revocations,
-        cuts: Vec::new(),
+        cutoffs: Vec::new(),
         groups: Default::default(),
         retention: None,
         grace_seconds: None,

@@ -1,4 +1,4 @@
-//! Retraction of changes that lie past the point at which a cut ends their log (ADR 0031, ADR 0070).
+//! Retraction of changes that lie past the point at which a cutoff ends their log (ADR 0031, ADR 0070).
 //!
 //! When a charter ends a log, the log is scanned from that point, and every record with a change past the end is
 //! rebuilt without it. Both steps run incrementally and record their progress in index rows, so that commits stay small
@@ -34,7 +34,7 @@ use crate::{ProjectionError, Result};
 const SCAN_PREFIX: &[u8] = b"ended/";
 /// Maximum number of entries that one commit scans.
 const SCAN_ENTRIES_MAX: usize = 64;
-/// Maximum number of scan steps in one commit, if they find nothing. A cut can end thousands of logs.
+/// Maximum number of scan steps in one commit, if they find nothing. A cutoff can end thousands of logs.
 const SCAN_LOGS_MAX: usize = 128;
 /// Maximum number of entry bytes that one commit scans.
 const SCAN_BYTES_MAX: usize = 4 << 20;
@@ -57,7 +57,7 @@ pub(super) struct LogScan {
     has_locked: bool,
 }
 
-/// The end of a log whose cut has lapsed.
+/// The end of a log whose cutoff has lapsed.
 const NO_END: LogEnd = LogEnd {
     last: Some((Seq(u64::MAX), EntryHash::ZERO)),
 };

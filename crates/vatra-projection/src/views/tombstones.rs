@@ -112,14 +112,15 @@ impl Views {
             }
         }
 
-        // A cut can undo an erasure and keep its tombstone, which must not apply again when the alert is pruned.
+        // A cutoff can undo an erasure and keep its tombstone, which must not apply again when the alert is pruned.
         if tombstones
             .iter()
             .any(|(tombstone, _)| tombstone.erased.is_none())
         {
-            let is_cut =
+            let is_cut_off =
                 |entry: &DecodedEntry| self.origins.end_of(&entry.entry.header.log).is_some();
-            tombstones.retain(|(tombstone, entry)| tombstone.erased.is_none() || !is_cut(entry));
+            tombstones
+                .retain(|(tombstone, entry)| tombstone.erased.is_none() || !is_cut_off(entry));
         }
 
         Ok(tombstones)

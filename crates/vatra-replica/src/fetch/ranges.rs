@@ -58,11 +58,11 @@ pub(crate) fn newest(mut ranges: Vec<SeqRange>, max_entries: u64) -> Option<SeqR
     Some(first.intersection(window).truncated(max_entries))
 }
 
-/// Removes `cut` from each range.
-pub(crate) fn without(ranges: Vec<SeqRange>, cut: SeqRange) -> Vec<SeqRange> {
+/// Removes `excluded` from each range.
+pub(crate) fn without(ranges: Vec<SeqRange>, excluded: SeqRange) -> Vec<SeqRange> {
     ranges
         .into_iter()
-        .flat_map(|range| range.without(cut))
+        .flat_map(|range| range.without(excluded))
         .collect()
 }
 

@@ -18,7 +18,7 @@ const REJECTED_MAX: usize = 16 * UNKNOWN_LOGS_MAX;
 /// The rejected logs and their writers.
 pub(super) type RejectedLogs = BTreeMap<LogId, Writer>;
 
-/// Returns whether the charter allows no entries in a log: its member is an observer, or a cut keeps none of them.
+/// Returns whether the charter allows no entries in a log: its member is an observer, or a cutoff keeps none of them.
 pub(crate) fn is_void_log(charter: &Charter, log: &LogId, writer: Writer) -> bool {
     charter.log_role(writer.member) == MemberRole::Observer
         || charter

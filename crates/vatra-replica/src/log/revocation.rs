@@ -1,6 +1,6 @@
-//! Application of the charter to logs: admission, member roles and cuts (ADR 0031, ADR 0070).
+//! Application of the charter to logs: admission, member roles and cutoffs (ADR 0031, ADR 0070).
 //!
-//! A log that a cut applies to ends after the last entry that the charter declares valid, regardless of when or how later
+//! A log that a cutoff applies to ends after the last entry that the charter declares valid, regardless of when or how later
 //! entries arrived. The end is a function of the charter, just as a fork point is a function of its proof, so all nodes
 //! with that charter converge. Stored entries past the end are kept but not served.
 
@@ -84,7 +84,7 @@ impl Replica {
         }
     }
 
-    /// Truncates a log at the end that the charter sets, if a cut applies to it.
+    /// Truncates a log at the end that the charter sets, if a cutoff applies to it.
     pub(crate) fn end_log(&mut self, log: &LogId) {
         let Some(writer) = self.logs.get(log).map(|state| state.checked.writer()) else {
             return;
@@ -158,7 +158,7 @@ impl Replica {
 
     /// Extends a reopened log with stored entries, if `headers` are a page of its scan.
     ///
-    /// Peers may be unable to serve these entries, because the same cut has ended their copies of the log.
+    /// Peers may be unable to serve these entries, because the same cutoff has ended their copies of the log.
     pub(crate) fn adopt_stored(&mut self, log: LogId, count_max: usize, headers: &[SignedHeader]) {
         if count_max != REOPENED_PAGE {
             return;

@@ -1,4 +1,4 @@
-//! Logical truncation of a log at the end set by a cut.
+//! Logical truncation of a log at the end set by a cutoff.
 //!
 //! Stored entries past the end remain as evidence but are no longer part of the log (S11 in
 //! docs/concepts/guarantees.md).

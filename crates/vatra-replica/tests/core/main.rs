@@ -11,7 +11,7 @@ mod fork_sync;
 mod forking;
 mod frontiers;
 mod many_logs;
-mod member_cuts;
+mod member_cutoffs;
 mod mesh;
 mod pair;
 mod publication;

@@ -130,7 +130,7 @@ fn with_revocations(charter: &Charter, writers: &[Writer]) -> Charter {
                 name: String::new(),
                 only_of: None,
                 key: *key,
-                cut: Default::default(),
+                cutoff: Default::default(),
             })
             .collect();
     })
@@ -174,7 +174,7 @@ fn revoked_and_observer_logs_use_no_quota() {
             name: String::new(),
             only_of: None,
             key: thief.secret.node_key(),
-            cut: Default::default(),
+            cutoff: Default::default(),
         }];
     });
     let mut node = linked(revoked);
@@ -233,7 +233,7 @@ fn revoked_log_with_valid_entry_is_registered() {
             name: String::new(),
             only_of: None,
             key: writer.secret.node_key(),
-            cut: [valid].into_iter().collect(),
+            cutoff: [valid].into_iter().collect(),
         }];
     });
     let mut node = linked(ended);

@@ -23,7 +23,7 @@ fn with_revocation(charter: &Charter, last: Option<&CheckedEntry>) -> Charter {
             name: String::new(),
             only_of: None,
             key: key(EQUIVOCATOR),
-            cut: last_valid.into_iter().collect(),
+            cutoff: last_valid.into_iter().collect(),
         }]
     })
 }

@@ -107,7 +107,7 @@ pub(crate) fn charter(members: u8) -> Charter {
             .map(|index| charter_member(index, MemberRole::Member))
             .collect(),
         revocations: vec![],
-        cuts: Vec::new(),
+        cutoffs: Vec::new(),
         groups: Default::default(),
         retention: None,
         grace_seconds: None,
@@ -124,7 +124,7 @@ pub(crate) fn signed(epoch: CharterEpoch, members: u8) -> SignedEpoch {
     signed
 }
 
-/// Returns `charter` extended by one epoch, modified by `change`. Unless that states member cuts, they keep nothing.
+/// Returns `charter` extended by one epoch, modified by `change`. Unless that states member cutoffs, they keep nothing.
 pub(crate) fn next_epoch(
     charter: &Charter,
     members: u8,
@@ -134,17 +134,17 @@ pub(crate) fn next_epoch(
     let mut epoch = charter.current().clone();
     epoch.epoch += 1;
     epoch.previous = charter.hash();
-    epoch.cuts.clear();
+    epoch.cutoffs.clear();
     change(&mut epoch);
 
-    if epoch.cuts.is_empty() {
-        let nothing = |member| vatra_model::charter::MemberCut {
+    if epoch.cutoffs.is_empty() {
+        let nothing = |member| vatra_model::charter::MemberCutoff {
             member,
             trusted: vec![],
-            cut: Default::default(),
+            cutoff: Default::default(),
         };
-        epoch.cuts = epoch
-            .members_to_cut(charter.current())
+        epoch.cutoffs = epoch
+            .members_to_cut_off(charter.current())
             .into_iter()
             .map(nothing)
             .collect();
@@ -173,7 +173,7 @@ pub(crate) fn promoted() -> (Charter, Charter) {
             .map(|index| charter_member(index, role(index)))
             .collect(),
         revocations: vec![],
-        cuts: Vec::new(),
+        cutoffs: Vec::new(),
         groups: Default::default(),
         retention: None,
         grace_seconds: None,

@@ -70,7 +70,7 @@ fn revoked_node_cannot_publish_and_later_entries_are_rejected() {
             name: String::new(),
             only_of: None,
             key: key(1),
-            cut: [(log, Seq(2), last)].into_iter().collect(),
+            cutoff: [(log, Seq(2), last)].into_iter().collect(),
         }];
     });
 
@@ -121,7 +121,7 @@ fn beacon_of_revoked_key_is_ignored_and_beacon_of_non_member_is_rejected() {
         name: String::new(),
         only_of: None,
         key: key(1),
-        cut: Default::default(),
+        cutoff: Default::default(),
     };
 
     let node = Node::with_charter(

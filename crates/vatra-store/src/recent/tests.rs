@@ -156,10 +156,10 @@ fn malformed_stage_rows_are_rejected() {
     .encode();
     assert!(StageRow::decode(&good).is_some());
 
-    for cut in 0..good.len() {
+    for length in 0..good.len() {
         assert!(
-            StageRow::decode(&good[..cut]).is_none() || cut == 12,
-            "cut at {cut}"
+            StageRow::decode(&good[..length]).is_none() || length == 12,
+            "truncated to {length}"
         );
     }
 

@@ -16,11 +16,11 @@ use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 use vatra_model::certificate::NodeCertificate;
 use vatra_model::charter::{
-    Charter, CharterMember, Cut, MemberCut, MemberRole, Retention, Revocation, SignedEpoch,
+    Charter, CharterMember, Cutoff, MemberCutoff, MemberRole, Retention, Revocation, SignedEpoch,
 };
 use vatra_model::{Audience, MemberCode};
 
-use self::heads::{extended_cut, record_heads};
+use self::heads::{extended_cutoff, record_heads};
 use self::review::{Review, Witness};
 use super::exit::{Exit, usage};
 use super::input::read_charter;
@@ -28,7 +28,7 @@ use super::print::{self, Printer};
 use super::reload;
 use super::target::Target;
 use crate::founding::charter_changes::{
-    describe_cuts, describe_grace, describe_quota, describe_retention, describe_revocation,
+    describe_cutoffs, describe_grace, describe_quota, describe_retention, describe_revocation,
     revoked_nodes,
 };
 use crate::founding::{
@@ -174,7 +174,7 @@ pub(crate) fn run(
         CharterCommand::Revoke(args) => revoke::run(&args, target, out),
         CharterCommand::ExtendCut { draft: path, code } => {
             let mut draft = CharterDraft::read(&path)?;
-            draft.extend_cut(extended_cut(&draft, code, target)?)?;
+            draft.extend_cutoff(extended_cutoff(&draft, code, target)?)?;
             draft.replace(&path)?;
             print_draft(&draft, target, out)
         }
@@ -375,16 +375,16 @@ fn show(args: &ShowArgs, target: &Target, out: &mut Printer) -> anyhow::Result<E
     }
 
     if out.is_json() {
-        let cuts: Vec<MemberCut> = charter
+        let cutoffs: Vec<MemberCutoff> = charter
             .epochs()
             .iter()
-            .flat_map(|signed| signed.epoch().cuts.clone())
+            .flat_map(|signed| signed.epoch().cutoffs.clone())
             .collect();
         out.json(&json!({
             "federation": current.federation, "epoch": current.epoch, "draft": false,
             "hash": hex::encode(charter.hash()), "founding_hash": hex::encode(charter.founding_hash()),
             "members": members_json(&current.members), "revoked": revoked_json(&revocations, &certificates),
-            "cuts": cuts_json(&cuts), "groups": current.groups, "retention": current.retention,
+            "cutoffs": cutoffs_json(&cutoffs), "groups": current.groups, "retention": current.retention,
             "grace_seconds": current.grace_ms() / 1_000,
             "quota": current.quota,
         }))?;
@@ -395,7 +395,7 @@ fn show(args: &ShowArgs, target: &Target, out: &mut Printer) -> anyhow::Result<E
     Ok(Exit::Success)
 }
 
-/// Prints the current epoch, then the cuts of each epoch and the revocations. `certificates` must have been verified.
+/// Prints the current epoch, then the cutoffs of each epoch and the revocations. `certificates` must have been verified.
 fn print_charter(
     charter: &Charter,
     certificates: &[NodeCertificate],
@@ -420,7 +420,7 @@ fn print_charter(
 
     let epochs = charter.epochs().iter().map(SignedEpoch::epoch);
     for (before, epoch) in epochs.clone().zip(epochs.skip(1)) {
-        for line in describe_cuts(before, epoch) {
+        for line in describe_cutoffs(before, epoch) {
             out.line(&format!("epoch {}: {line}", epoch.epoch))?;
         }
     }
@@ -482,7 +482,7 @@ fn print_draft(draft: &CharterDraft, target: &Target, out: &mut Printer) -> anyh
             "previous_hash": draft.previous().map(|previous| hex::encode(previous.hash())),
             "members": members_json(draft.members()),
             "revoked": revoked_json(draft.revocations(), &review.certificates),
-            "cuts": cuts_json(&draft.epoch().cuts), "voided": review.voided,
+            "cutoffs": cutoffs_json(&draft.epoch().cutoffs), "voided": review.voided,
             "changes": review.changes, "warnings": review.warnings,
             "signatures": votes.map(|votes| votes.have), "signatures_required": votes.map(|votes| votes.need),
         }))?;
@@ -582,29 +582,30 @@ fn revoked_json(revocations: &[Revocation], certificates: &[NodeCertificate]) ->
         let node = if names.is_empty() { None } else { Some(names) };
         json!({
             "key": revocation.key, "node": node, "only_of": revocation.only_of,
-            "last_valid": last_valid_json(&revocation.cut), "statements": revocation.cut.statements,
+            "last_valid": last_valid_json(&revocation.cutoff), "statements": revocation.cutoff.statements,
         })
     };
     revocations.iter().map(revoked).collect()
 }
 
-fn cuts_json(cuts: &[MemberCut]) -> Vec<Value> {
-    let cut = |MemberCut {
-                   member,
-                   trusted,
-                   cut,
-               }: &MemberCut| {
+fn cutoffs_json(cutoffs: &[MemberCutoff]) -> Vec<Value> {
+    let cutoff = |MemberCutoff {
+                      member,
+                      trusted,
+                      cutoff,
+                  }: &MemberCutoff| {
         let nodes = trusted.iter().map(|signed| signed.certificate());
         let trusted: Vec<Value> = nodes
             .map(|node| json!({"node": node.node, "key": node.key}))
             .collect();
-        json!({"member": member, "trusted": trusted, "last_valid": last_valid_json(cut), "statements": cut.statements})
+        json!({"member": member, "trusted": trusted, "last_valid": last_valid_json(cutoff), "statements": cutoff.statements})
     };
-    cuts.iter().map(cut).collect()
+    cutoffs.iter().map(cutoff).collect()
 }
 
-fn last_valid_json(cut: &Cut) -> Vec<Value> {
-    cut.logs
+fn last_valid_json(cutoff: &Cutoff) -> Vec<Value> {
+    cutoff
+        .logs
         .iter()
         .map(|(log, (seq, hash))| json!({"log": log, "seq": seq, "hash": hash}))
         .collect()

@@ -137,7 +137,7 @@ fn request_rotation(
 fn retire_key(config: &NodeConfig, force: bool) -> anyhow::Result<Option<Revocation>> {
     let old = config.certificate.certificate();
     let is_revoked = config.charter.is_revoked(config.member, &old.key);
-    let cut = maintenance::retire_key(config, force || is_revoked)?;
+    let cutoff = maintenance::retire_key(config, force || is_revoked)?;
     if is_revoked {
         return Ok(None);
     }
@@ -146,7 +146,7 @@ fn retire_key(config: &NodeConfig, force: bool) -> anyhow::Result<Option<Revocat
         key: old.key,
         name: format!("{} of {}, before key rotation", old.node, old.member),
         only_of: None,
-        cut,
+        cutoff,
     }))
 }
 
@@ -206,7 +206,7 @@ pub(super) fn revoke(
 
     let exit = reload::apply(target)?;
     if out.is_json() {
-        out.json(&json!({"key": key, "node": plan.revocation.name, "member": code, "statements": plan.revocation.cut.statements}))?;
+        out.json(&json!({"key": key, "node": plan.revocation.name, "member": code, "statements": plan.revocation.cutoff.statements}))?;
     } else {
         plan.print(&plan.revocation, out)?;
         print::hint(&format!(

@@ -270,8 +270,8 @@ fn describe(
         let node = own.map_or("AN UNVERIFIED NODE".to_owned(), |signed| {
             format!("node {}", signed.certificate().node)
         });
-        let logs = revocation.cut.logs.len();
-        let statements = revocation.cut.statements.len();
+        let logs = revocation.cutoff.logs.len();
+        let statements = revocation.cutoff.statements.len();
         effects.push(format!(
             "permanently revokes key {} of {node}; it keeps entries in {logs} logs and {statements} erasures or \
              checkpoints, and retracts everything else",
@@ -493,10 +493,10 @@ fn rotate_key(
         return Ok(());
     }
 
-    let cut = maintenance::retire_key(&config, true)?;
+    let cutoff = maintenance::retire_key(&config, true)?;
     if let Some(revocation) = request.revoke.as_ref().map(|draft| draft.to_charter()) {
         ensure!(
-            cut == revocation.cut,
+            cutoff == revocation.cutoff,
             "the node has run since the request was written, and the revocation would retract its newer entries; \
              destroy the signed file, and run `vatra node rotate-key --request` again"
         );
@@ -504,7 +504,7 @@ fn rotate_key(
         let is_signed = charter
             .own_revocations()
             .iter()
-            .any(|own| (own.revocation.key, &own.revocation.cut) == (revocation.key, &cut));
+            .any(|own| (own.revocation.key, &own.revocation.cutoff) == (revocation.key, &cutoff));
         ensure!(
             is_signed,
             "the signed file does not contain the revocation that this node requested"

@@ -5,12 +5,12 @@
 
 use vatra_model::certificate::NodeCertificate;
 use vatra_model::charter::{
-    CharterEpoch, CharterMember, Cut, MemberCut, Quota, Retention, Revocation, format_bytes,
+    CharterEpoch, CharterMember, Cutoff, MemberCutoff, Quota, Retention, Revocation, format_bytes,
 };
 
 use super::fingerprint_of;
 
-/// Maximum number of logs or statements that a description of a cut names. `--json` lists all of them.
+/// Maximum number of logs or statements that a description of a cutoff names. `--json` lists all of them.
 const ITEMS_SHOWN_MAX: usize = 16;
 
 /// Returns one line per change from `before` to `after`, starting with member changes in code order.
@@ -28,7 +28,7 @@ pub(crate) fn changes(
         federation,
         members: _,
         revocations,
-        cuts: _,
+        cutoffs: _,
         groups: _,
         retention,
         grace_seconds,
@@ -72,7 +72,7 @@ pub(crate) fn changes(
         changes.push(describe_revocation(revocation, certificates));
     }
     if let Some(before) = before {
-        changes.extend(describe_cuts(before, after));
+        changes.extend(describe_cutoffs(before, after));
     }
 
     changes
@@ -245,7 +245,7 @@ pub(crate) fn describe_revocation(
         key,
         name: _,
         only_of,
-        cut,
+        cutoff,
     } = revocation;
     let nodes = revoked_nodes(revocation, certificates).join(" and ");
     let subject = match (only_of, nodes.is_empty()) {
@@ -260,34 +260,34 @@ pub(crate) fn describe_revocation(
             format!("an UNKNOWN node, which may belong to ANY MEMBER (key {key}), is revoked")
         }
     };
-    format!("{subject}: {}", describe_cut("its entries", cut))
+    format!("{subject}: {}", describe_cutoff("its entries", cutoff))
 }
 
-/// Describes the member cuts of `after`, which is the epoch that follows `before`.
-pub(crate) fn describe_cuts(before: &CharterEpoch, after: &CharterEpoch) -> Vec<String> {
-    let ended = after.members_to_cut(before);
-    let describe = |cut: &MemberCut| {
-        if ended.contains(&cut.member) {
-            return describe_member_cut(cut);
+/// Describes the member cutoffs of `after`, which is the epoch that follows `before`.
+pub(crate) fn describe_cutoffs(before: &CharterEpoch, after: &CharterEpoch) -> Vec<String> {
+    let ended = after.members_to_cut_off(before);
+    let describe = |cutoff: &MemberCutoff| {
+        if ended.contains(&cutoff.member) {
+            return describe_member_cutoff(cutoff);
         }
         vec![format!(
             "THE CUT OF {} IS EXTENDED: {}",
-            cut.member,
-            describe_cut("its entries", &cut.cut)
+            cutoff.member,
+            describe_cutoff("its entries", &cutoff.cutoff)
         )]
     };
-    after.cuts.iter().flat_map(describe).collect()
+    after.cutoffs.iter().flat_map(describe).collect()
 }
 
 /// Describes which nodes of a member remain trusted, and what remains valid of its other nodes.
 ///
 /// The certificates of the trusted nodes must have been verified.
-fn describe_member_cut(member_cut: &MemberCut) -> Vec<String> {
-    let MemberCut {
+fn describe_member_cutoff(member_cutoff: &MemberCutoff) -> Vec<String> {
+    let MemberCutoff {
         member,
         trusted,
-        cut,
-    } = member_cut;
+        cutoff,
+    } = member_cutoff;
     let nodes = trusted.iter().map(|signed| signed.certificate());
     let mut lines: Vec<String> = nodes
         .map(|node| {
@@ -305,13 +305,13 @@ fn describe_member_cut(member_cut: &MemberCut) -> Vec<String> {
     };
     lines.push(format!(
         "{subject} of {member} loses its right to write: {}",
-        describe_cut("their entries", cut)
+        describe_cutoff("their entries", cutoff)
     ));
     lines
 }
 
-fn describe_cut(entries: &str, cut: &Cut) -> String {
-    let Cut { logs, statements } = cut;
+fn describe_cutoff(entries: &str, cutoff: &Cutoff) -> String {
+    let Cutoff { logs, statements } = cutoff;
     let mut text = format!("all of {entries} are retracted");
     if !logs.is_empty() {
         let kept = abbreviate(

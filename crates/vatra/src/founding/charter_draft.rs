@@ -2,7 +2,7 @@
 //!
 //! Signatures cover the epoch built from the file's plain-text fields. They are stored in the same file, and editing
 //! any of those fields invalidates them. The file also contains the certificates of the revoked keys, which carry their
-//! own signatures, and the log heads from which member cuts are derived.
+//! own signatures, and the log heads from which member cutoffs are derived.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -13,7 +13,7 @@ use base64::prelude::BASE64_STANDARD;
 use serde::{Deserialize, Serialize};
 use vatra_model::certificate::{NodeCertificate, SignedCertificate};
 use vatra_model::charter::{
-    CHARTER_BYTES_MAX, Charter, CharterEpoch, CharterMember, MemberCut, MemberRole, Quota,
+    CHARTER_BYTES_MAX, Charter, CharterEpoch, CharterMember, MemberCutoff, MemberRole, Quota,
     Retention, Revocation, SignedEpoch,
 };
 use vatra_model::{Audience, MemberCode, NodeKey};
@@ -23,7 +23,7 @@ use vatra_node::privileges::as_owner;
 
 use super::charter_changes::changes;
 use super::charter_file::encode_within_limit;
-use super::charter_heads::{DraftNode, NodeHeads, member_cuts};
+use super::charter_heads::{DraftNode, NodeHeads, member_cutoffs};
 use super::draft_sections::{DraftExtension, DraftMember, DraftRevocation};
 use super::{MemberKeys, PublicMember, fingerprint_of, read_named, replace_file, write_public};
 
@@ -42,8 +42,8 @@ pub(crate) struct CharterDraft {
     certificates: Vec<SignedCertificate>,
     /// Verified nodes and their log heads. Empty if no node was selected when the draft was made.
     nodes: Vec<NodeHeads>,
-    /// Extended cuts of members that an earlier epoch has removed or demoted.
-    extensions: Vec<MemberCut>,
+    /// Extended cutoffs of members that an earlier epoch has removed or demoted.
+    extensions: Vec<MemberCutoff>,
     groups: BTreeMap<String, Audience>,
     retention: Option<Retention>,
     grace_seconds: Option<u32>,
@@ -238,11 +238,12 @@ impl CharterDraft {
         !self.nodes.is_empty()
     }
 
-    /// Replaces the cut of a member that an earlier epoch has removed or demoted. Fails unless `cut` extends it.
-    pub(crate) fn extend_cut(&mut self, cut: MemberCut) -> anyhow::Result<()> {
+    /// Replaces the cutoff of a member that an earlier epoch has removed or demoted. Fails unless `cutoff` extends it.
+    pub(crate) fn extend_cutoff(&mut self, cutoff: MemberCutoff) -> anyhow::Result<()> {
         self.ensure_unsigned()?;
-        self.extensions.retain(|other| other.member != cut.member);
-        self.extensions.push(cut);
+        self.extensions
+            .retain(|other| other.member != cutoff.member);
+        self.extensions.push(cutoff);
 
         let next = self.to_sign()?;
         Ok(self
@@ -263,7 +264,7 @@ impl CharterDraft {
         &self.revocations
     }
 
-    /// Revokes a node key. If the key is already revoked, its cut can only become smaller.
+    /// Revokes a node key. If the key is already revoked, its cutoff can only become smaller.
     ///
     /// Those of `certificates` that are valid for the key are included in the draft.
     pub(crate) fn revoke(
@@ -285,9 +286,9 @@ impl CharterDraft {
             .or_else(|| earlier.iter().find(is_same_key))
         {
             // Intersect with the earlier revocation, so that entries already invalidated cannot become valid again.
-            revocation.cut.intersect(&before.cut);
+            revocation.cutoff.intersect(&before.cutoff);
             anyhow::ensure!(
-                revocation.cut != before.cut,
+                revocation.cutoff != before.cutoff,
                 "node key {} is already revoked, and this revocation would not shorten any of its logs or void a statement",
                 revocation.key
             );
@@ -510,7 +511,7 @@ impl CharterDraft {
         self.previous.as_ref().map_or(own, Charter::current)
     }
 
-    /// Returns the content of the proposed epoch, including the member cuts that follow from it.
+    /// Returns the content of the proposed epoch, including the member cutoffs that follow from it.
     pub(crate) fn epoch(&self) -> CharterEpoch {
         let mut epoch = CharterEpoch {
             epoch: self.epoch_number(),
@@ -518,20 +519,20 @@ impl CharterDraft {
             federation: self.federation.clone(),
             members: self.members.clone(),
             revocations: self.revocations.clone(),
-            cuts: Vec::new(),
+            cutoffs: Vec::new(),
             groups: self.groups.clone(),
             retention: self.retention.clone(),
             grace_seconds: self.grace_seconds,
             quota: self.quota,
         };
 
-        epoch.cuts = self
+        epoch.cutoffs = self
             .previous
             .iter()
-            .flat_map(|previous| member_cuts(previous, &epoch, &self.nodes))
+            .flat_map(|previous| member_cutoffs(previous, &epoch, &self.nodes))
             .collect();
-        epoch.cuts.extend(self.extensions.iter().cloned());
-        epoch.cuts.sort_by_key(|cut| cut.member);
+        epoch.cutoffs.extend(self.extensions.iter().cloned());
+        epoch.cutoffs.sort_by_key(|cutoff| cutoff.member);
         epoch
     }
 

@@ -1,4 +1,4 @@
-//! Log heads recorded in a charter draft, from which the cuts of removed members and replaced root keys are derived.
+//! Log heads recorded in a charter draft, from which the cutoffs of removed members and replaced root keys are derived.
 //!
 //! The heads are not signed. They let `vatra charter remove` and `vatra charter add` work without a node.
 
@@ -8,7 +8,7 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use serde::{Deserialize, Serialize};
 use vatra_model::certificate::SignedCertificate;
-use vatra_model::charter::{Charter, CharterEpoch, Cut, MemberCut, Revocation, Writer};
+use vatra_model::charter::{Charter, CharterEpoch, Cutoff, MemberCutoff, Revocation, Writer};
 use vatra_model::{ChangeId, EntryHash, LogId, MemberCode, Seq};
 use vatra_node::config::decode_certificate;
 use vatra_node::maintenance::StoredHead;
@@ -17,7 +17,7 @@ use vatra_node::maintenance::StoredHead;
 #[derive(Clone, Debug)]
 pub(super) struct NodeHeads {
     pub(super) certificate: SignedCertificate,
-    cut: Cut,
+    cutoff: Cutoff,
 }
 
 /// The form of [`NodeHeads`] in a draft file.
@@ -42,8 +42,9 @@ pub(super) struct DraftEntry {
 }
 
 impl DraftEntry {
-    pub(super) fn list(cut: &Cut) -> Vec<DraftEntry> {
-        cut.logs
+    pub(super) fn list(cutoff: &Cutoff) -> Vec<DraftEntry> {
+        cutoff
+            .logs
             .iter()
             .map(|(log, (seq, hash))| DraftEntry {
                 log: *log,
@@ -53,12 +54,12 @@ impl DraftEntry {
             .collect()
     }
 
-    pub(super) fn to_cut(entries: &[DraftEntry], statements: &BTreeSet<ChangeId>) -> Cut {
+    pub(super) fn to_cutoff(entries: &[DraftEntry], statements: &BTreeSet<ChangeId>) -> Cutoff {
         let logs = entries
             .iter()
             .map(|last| (last.log, (last.seq, last.hash)))
             .collect();
-        Cut {
+        Cutoff {
             logs,
             statements: statements.clone(),
         }
@@ -68,7 +69,7 @@ impl DraftEntry {
 impl NodeHeads {
     /// Groups `heads` by node, and adds the nodes in `certificates` that have no logs.
     ///
-    /// Omits nodes that `charter` has never admitted, and logs that one of its member cuts has already ended.
+    /// Omits nodes that `charter` has never admitted, and logs that one of its member cutoffs has already ended.
     pub(super) fn group(
         charter: &Charter,
         certificates: &[SignedCertificate],
@@ -77,31 +78,31 @@ impl NodeHeads {
         let mut nodes = BTreeMap::new();
         let is_open = |head: &&StoredHead| {
             charter
-                .member_cut(Writer::new(
+                .member_cutoff(Writer::new(
                     head.certificate.certificate(),
                     head.incarnation,
                 ))
                 .is_none()
         };
 
-        let nothing = Cut::default();
+        let nothing = Cutoff::default();
         let open = heads.iter().filter(is_open);
         let without_logs = certificates
             .iter()
             .map(|certificate| (certificate, &nothing));
-        for (certificate, cut) in open
-            .map(|head| (&head.certificate, &head.cut))
+        for (certificate, cutoff) in open
+            .map(|head| (&head.certificate, &head.cutoff))
             .chain(without_logs)
         {
             let node = || NodeHeads {
                 certificate: certificate.clone(),
-                cut: Cut::default(),
+                cutoff: Cutoff::default(),
             };
             nodes
                 .entry(certificate.encode())
                 .or_insert_with(node)
-                .cut
-                .append(cut);
+                .cutoff
+                .append(cutoff);
         }
 
         nodes
@@ -115,57 +116,57 @@ impl NodeHeads {
             .map_err(|problem| anyhow::anyhow!("{problem}"))?;
         Ok(NodeHeads {
             certificate,
-            cut: DraftEntry::to_cut(&node.last_valid, &node.statements),
+            cutoff: DraftEntry::to_cutoff(&node.last_valid, &node.statements),
         })
     }
 
     pub(super) fn to_file(&self) -> DraftNode {
         DraftNode {
             certificate: BASE64_STANDARD.encode(self.certificate.encode()),
-            statements: self.cut.statements.clone(),
-            last_valid: DraftEntry::list(&self.cut),
+            statements: self.cutoff.statements.clone(),
+            last_valid: DraftEntry::list(&self.cutoff),
         }
     }
 }
 
-/// Returns the member cuts that `next` requires. Each keeps everything that `nodes` records of the member.
+/// Returns the member cutoffs that `next` requires. Each keeps everything that `nodes` records of the member.
 ///
 /// If only a member's root key is replaced, its certified nodes remain trusted, unless an epoch or `next` revokes them.
 /// Unilateral revocations that `next` omits are ignored, because they lapse with the root key.
-pub(super) fn member_cuts(
+pub(super) fn member_cutoffs(
     previous: &Charter,
     next: &CharterEpoch,
     nodes: &[NodeHeads],
-) -> Vec<MemberCut> {
+) -> Vec<MemberCutoff> {
     let earlier = previous
         .epochs()
         .iter()
         .flat_map(|signed| &signed.epoch().revocations);
     let revocations: Vec<&Revocation> = earlier.chain(&next.revocations).collect();
 
-    next.members_to_cut(previous.current())
+    next.members_to_cut_off(previous.current())
         .into_iter()
-        .map(|member| member_cut(member, previous, next, nodes, &revocations))
+        .map(|member| member_cutoff(member, previous, next, nodes, &revocations))
         .collect()
 }
 
-/// Returns the cut of one member: its nodes that remain trusted, and what `revocations` keep of the other nodes' logs.
-fn member_cut(
+/// Returns the cutoff of one member: its nodes that remain trusted, and what `revocations` keep of the other nodes' logs.
+fn member_cutoff(
     member: MemberCode,
     previous: &Charter,
     next: &CharterEpoch,
     nodes: &[NodeHeads],
     revocations: &[&Revocation],
-) -> MemberCut {
+) -> MemberCutoff {
     let nodes = nodes
         .iter()
         .filter(|node| node.certificate.certificate().member == member);
-    let cuts_of = |signed: &SignedCertificate| {
+    let cutoffs_of = |signed: &SignedCertificate| {
         let scopes = [None, Some(member)].map(|only_of| (signed.certificate().key, only_of));
         revocations
             .iter()
             .filter(|revoked| scopes.contains(&revoked.scope()))
-            .map(|revoked| &revoked.cut)
+            .map(|revoked| &revoked.cutoff)
             .collect::<Vec<_>>()
     };
 
@@ -176,29 +177,29 @@ fn member_cut(
             && previous
                 .admit_in_term(signed, previous.term(member))
                 .is_ok()
-            && cuts_of(signed).is_empty();
+            && cutoffs_of(signed).is_empty();
         if is_trusted {
             trusted.push(signed.clone());
         }
     }
 
-    let mut cut = Cut::default();
+    let mut cutoff = Cutoff::default();
     for node in nodes {
         let key = node.certificate.certificate().key;
         if trusted.iter().any(|signed| signed.certificate().key == key) {
             continue;
         }
 
-        let mut kept = node.cut.clone();
-        for revoked in cuts_of(&node.certificate) {
+        let mut kept = node.cutoff.clone();
+        for revoked in cutoffs_of(&node.certificate) {
             kept.intersect(revoked);
         }
-        cut.append(&kept);
+        cutoff.append(&kept);
     }
 
-    MemberCut {
+    MemberCutoff {
         member,
         trusted,
-        cut,
+        cutoff,
     }
 }

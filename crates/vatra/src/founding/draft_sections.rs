@@ -1,4 +1,4 @@
-//! The TOML sections of a charter draft that describe members, revocations and extended cuts.
+//! The TOML sections of a charter draft that describe members, revocations and extended cutoffs.
 
 use std::collections::BTreeSet;
 
@@ -6,7 +6,7 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use serde::{Deserialize, Serialize};
 use vatra_model::certificate::SignedCertificate;
-use vatra_model::charter::{CharterMember, MemberCut, MemberRole, Revocation, SealingPublicKey};
+use vatra_model::charter::{CharterMember, MemberCutoff, MemberRole, Revocation, SealingPublicKey};
 use vatra_model::{ChangeId, MemberCode, NodeKey, RootKey};
 
 use super::charter_heads::DraftEntry;
@@ -59,21 +59,21 @@ enum DraftRole {
 }
 
 impl DraftExtension {
-    pub(super) fn new(member_cut: &MemberCut) -> DraftExtension {
-        let MemberCut { member, cut, .. } = member_cut;
+    pub(super) fn new(member_cutoff: &MemberCutoff) -> DraftExtension {
+        let MemberCutoff { member, cutoff, .. } = member_cutoff;
         DraftExtension {
             member: *member,
-            statements: cut.statements.clone(),
-            last_valid: DraftEntry::list(cut),
+            statements: cutoff.statements.clone(),
+            last_valid: DraftEntry::list(cutoff),
         }
     }
 
-    pub(super) fn to_charter(&self) -> MemberCut {
-        let cut = DraftEntry::to_cut(&self.last_valid, &self.statements);
-        MemberCut {
+    pub(super) fn to_charter(&self) -> MemberCutoff {
+        let cutoff = DraftEntry::to_cutoff(&self.last_valid, &self.statements);
+        MemberCutoff {
             member: self.member,
             trusted: Vec::new(),
-            cut,
+            cutoff,
         }
     }
 }
@@ -94,18 +94,18 @@ impl DraftRevocation {
             node: revocation.name.clone(),
             only_of: revocation.only_of,
             certificates,
-            statements: revocation.cut.statements.clone(),
-            last_valid: DraftEntry::list(&revocation.cut),
+            statements: revocation.cutoff.statements.clone(),
+            last_valid: DraftEntry::list(&revocation.cutoff),
         }
     }
 
     pub(crate) fn to_charter(&self) -> Revocation {
-        let cut = DraftEntry::to_cut(&self.last_valid, &self.statements);
+        let cutoff = DraftEntry::to_cutoff(&self.last_valid, &self.statements);
         Revocation {
             key: self.key,
             name: self.node.clone(),
             only_of: self.only_of,
-            cut,
+            cutoff,
         }
     }
 }

@@ -30,7 +30,10 @@ impl Simulation {
         (self.members[node], self.world.nodes[node].is_retired) = (true, false);
         self.count("joined", 1);
         let code = self.world.nodes[node].site.member;
-        self.world.monitor.cuts.retain(|cut| cut.member != code);
+        self.world
+            .monitor
+            .cutoffs
+            .retain(|cutoff| cutoff.member != code);
         let member = self.world.federation.listing(node);
         self.world.federation.next_epoch(|epoch| {
             if !epoch.members.iter().any(|other| other.code == member.code) {

@@ -36,7 +36,7 @@ pub(super) fn untested(
         ("S9", counted("sealed") == 0, "no alert was sealed"),
         (
             "S11",
-            counted("revoked") == 0 && world.monitor.cuts.is_empty(),
+            counted("revoked") == 0 && world.monitor.cutoffs.is_empty(),
             "no key was revoked",
         ),
         (

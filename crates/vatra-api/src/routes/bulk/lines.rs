@@ -160,15 +160,15 @@ mod tests {
         #[test]
         fn splitting_is_independent_of_chunk_boundaries(
             text in "[a-c\n]{0,60}",
-            cuts in prop::collection::vec(0..60_usize, 0..8),
+            boundaries in prop::collection::vec(0..60_usize, 0..8),
         ) {
-            let mut cuts: Vec<usize> = cuts.into_iter().map(|cut| cut.min(text.len())).collect();
-            cuts.sort_unstable();
+            let mut boundaries: Vec<usize> = boundaries.into_iter().map(|boundary| boundary.min(text.len())).collect();
+            boundaries.sort_unstable();
             let mut pieces = Vec::new();
             let mut from = 0;
-            for cut in cuts {
-                pieces.push(&text.as_bytes()[from..cut]);
-                from = cut;
+            for boundary in boundaries {
+                pieces.push(&text.as_bytes()[from..boundary]);
+                from = boundary;
             }
             pieces.push(&text.as_bytes()[from..]);
             let expected: Vec<(u64, Line)> = (1..)

@@ -30,7 +30,7 @@ fn ingest() -> Ingest {
         federation: "test".into(),
         members: vec![member],
         revocations: Vec::new(),
-        cuts: Vec::new(),
+        cutoffs: Vec::new(),
         groups: Default::default(),
         retention: None,
         grace_seconds: None,

@@ -1,7 +1,7 @@
 //! Records of removed and demoted members, and entries whose revocation lapses.
 
 use vatra_model::charter::{
-    CharterEpoch, Cut, MemberCut, MemberRole, OwnRevocation, Revocation, SealingPublicKey,
+    CharterEpoch, Cutoff, MemberCutoff, MemberRole, OwnRevocation, Revocation, SealingPublicKey,
 };
 use vatra_model::schema::enums::AlertStatus;
 use vatra_model::view::{EndReason, OwnerStatus};
@@ -17,7 +17,7 @@ fn founding() -> Charter {
     Charter::from_first_epoch(sign_by_both(epoch)).expect("both members should have signed")
 }
 
-/// Returns `charter` with an epoch that applies `change`. If UA is cut, it keeps its entries up to `last`.
+/// Returns `charter` with an epoch that applies `change`. If UA has a cutoff, it keeps its entries up to `last`.
 fn amended(
     charter: &Charter,
     last: &CheckedEntry,
@@ -29,18 +29,18 @@ fn amended(
     epoch.previous = charter.hash();
     change(&mut epoch);
 
-    let cut: Cut = [(log_of(UA), last.header().seq, last.hash())]
+    let cutoff: Cutoff = [(log_of(UA), last.header().seq, last.hash())]
         .into_iter()
         .collect();
-    let cut = |member| MemberCut {
+    let cutoff = |member| MemberCutoff {
         member,
         trusted: Vec::new(),
-        cut: cut.clone(),
+        cutoff: cutoff.clone(),
     };
-    epoch.cuts = epoch
-        .members_to_cut(charter.current())
+    epoch.cutoffs = epoch
+        .members_to_cut_off(charter.current())
         .into_iter()
-        .map(cut)
+        .map(cutoff)
         .collect();
 
     next.extend(sign_by_both(epoch))
@@ -179,7 +179,7 @@ fn demotion_marks_active_alerts() {
 }
 
 #[test]
-fn lapsed_revocation_restores_records_up_to_member_cut() {
+fn lapsed_revocation_restores_records_up_to_member_cutoff() {
     let mut fixture = ProjectorFixture::new();
     let entries = [1, 2, 3].map(|number| fixture.entry(UA, &[Change::Create(create(number))]));
     fixture.ingest(entries[..2].to_vec());
@@ -191,7 +191,7 @@ fn lapsed_revocation_restores_records_up_to_member_cut() {
         key: secret(UA).node_key(),
         name: String::new(),
         only_of: None,
-        cut: Cut::default(),
+        cutoff: Cutoff::default(),
     };
     forged
         .revoke(

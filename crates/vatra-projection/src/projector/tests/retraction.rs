@@ -343,7 +343,7 @@ fn lower_end_retracts_more_changes() {
     let mut third = second.current().clone();
     third.epoch = 2;
     third.previous = second.hash();
-    third.revocations[0].cut.logs.clear();
+    third.revocations[0].cutoff.logs.clear();
 
     let mut charter = second.clone();
     charter

@@ -49,7 +49,7 @@ impl FaultDisk {
     }
 
     /// Returns the disk after a power failure: all synced data and a random subset of the unsynced sectors.
-    fn after_power_cut(&self, rng: &mut Random) -> FaultDisk {
+    fn after_power_loss(&self, rng: &mut Random) -> FaultDisk {
         let state = self.state();
         let mut image = state.durable.clone();
         let keep = [0, 30, 70, 100][rng.below(4)];
@@ -229,7 +229,7 @@ fn power_failure_preserves_acknowledged_commits_and_atomicity() {
             acknowledged += 1;
         }
 
-        let image = disk.after_power_cut(&mut rng);
+        let image = disk.after_power_loss(&mut rng);
         drop(engine);
         let count = count_complete_batches(&image.engine().unwrap());
         assert!(

@@ -1,10 +1,10 @@
-//! The logs that the selected node stores, from which cuts are drafted and against which they are reviewed.
+//! The logs that the selected node stores, from which cutoffs are drafted and against which they are reviewed.
 
 use anyhow::Context;
 use vatra_api_types::routes::ListLogs;
 use vatra_api_types::{LogContents, LogEntry, LogHead};
 use vatra_model::certificate::SignedCertificate;
-use vatra_model::charter::{Cut, MemberCut, Writer};
+use vatra_model::charter::{Cutoff, MemberCutoff, Writer};
 use vatra_model::{LogId, MemberCode, Seq};
 use vatra_node::config::{NodeConfig, decode_certificate};
 use vatra_node::maintenance::{StoredHead, stored_heads};
@@ -52,7 +52,7 @@ impl ListedLog {
     }
 
     fn to_head(&self) -> StoredHead {
-        let cut = Cut {
+        let cutoff = Cutoff {
             logs: self
                 .highest()
                 .map(|last| (self.head.log, (last.seq, last.hash)))
@@ -68,7 +68,7 @@ impl ListedLog {
         StoredHead {
             certificate: self.certificate.clone(),
             incarnation: self.head.incarnation,
-            cut,
+            cutoff,
         }
     }
 }
@@ -104,25 +104,25 @@ pub(super) fn contents_from(api: &Api, log: LogId, from: u64) -> anyhow::Result<
         .context("response is missing the contents of a log")
 }
 
-/// Returns the cut that removed or demoted `member`, extended to the later entries and statements that the selected
+/// Returns the cutoff that removed or demoted `member`, extended to the later entries and statements that the selected
 /// node stores.
 ///
-/// A statement that the cut reaches but does not list was voided on purpose, and stays void.
-pub(super) fn extended_cut(
+/// A statement that the cutoff reaches but does not list was voided on purpose, and stays void.
+pub(super) fn extended_cutoff(
     draft: &CharterDraft,
     member: MemberCode,
     target: &Target,
-) -> anyhow::Result<MemberCut> {
+) -> anyhow::Result<MemberCutoff> {
     let departure = draft
         .previous()
-        .and_then(|charter| Some((charter, charter.departure_cut(member)?)));
+        .and_then(|charter| Some((charter, charter.departure_cutoff(member)?)));
     let (charter, earlier) = departure.with_context(|| {
         format!("{member} has not been removed or demoted; a full member confirms deletions with `vatra erase confirm`")
     })?;
     let mut extended = earlier.clone();
     for log in ListedLog::list(&target.connect()?)? {
-        let end = earlier.cut.logs.get(&log.head.log).map(|(seq, _)| *seq);
-        if charter.member_cut(log.writer()) != Some(earlier) {
+        let end = earlier.cutoff.logs.get(&log.head.log).map(|(seq, _)| *seq);
+        if charter.member_cutoff(log.writer()) != Some(earlier) {
             continue;
         }
         let last = match log.highest() {
@@ -131,12 +131,12 @@ pub(super) fn extended_cut(
         };
 
         extended
-            .cut
+            .cutoff
             .logs
             .insert(log.head.log, (last.seq, last.hash));
         for statement in &log.head.void_statements {
             if Some(statement.seq) > end && statement.seq <= last.seq {
-                extended.cut.statements.insert(statement.id);
+                extended.cutoff.statements.insert(statement.id);
             }
         }
     }

@@ -10,7 +10,7 @@ use serde::Serialize;
 use vatra_api_types::routes::ReadStatus;
 use vatra_api_types::{LogContents, LogEntry, LogStatement, ReplicationLag, Status};
 use vatra_model::certificate::{NodeCertificate, SignedCertificate};
-use vatra_model::charter::{Charter, CharterEpoch, Cut, Revocation};
+use vatra_model::charter::{Charter, CharterEpoch, Cutoff, Revocation};
 use vatra_model::erasure::ChangeRef;
 use vatra_model::{MemberCode, NodeKey};
 use vatra_node::config::{ConfigFile, decode_certificate};
@@ -26,9 +26,9 @@ pub(super) struct Review {
     /// Verified certificates from the draft and from the selected node.
     pub(super) certificates: Vec<NodeCertificate>,
     pub(super) changes: Vec<String>,
-    /// Descriptions of the selected node's erasures and checkpoints that the draft's cuts keep.
+    /// Descriptions of the selected node's erasures and checkpoints that the draft's cutoffs keep.
     pub(super) statements: Vec<String>,
-    /// What the draft's cuts void on the selected node, if it has responded.
+    /// What the draft's cutoffs void on the selected node, if it has responded.
     pub(super) voided: Option<Voided>,
     pub(super) warnings: Vec<String>,
 }
@@ -83,15 +83,15 @@ impl Review {
     /// Reviews `draft`. A node that cannot be queried results in a warning.
     pub(super) fn of(draft: &CharterDraft, target: &Target) -> Review {
         let epoch = draft.epoch();
-        let has_cuts = !(epoch.revocations.is_empty() && epoch.cuts.is_empty());
-        let witness = if has_cuts {
+        let has_cutoffs = !(epoch.revocations.is_empty() && epoch.cutoffs.is_empty());
+        let witness = if has_cutoffs {
             Witness::query(target)
         } else {
             Witness::default()
         };
         let certificates = draft.verified_certificates(&witness.certificates);
         let mut warnings = Vec::from_iter(compare_previous(draft, target));
-        warnings.extend(check_member_cuts(draft, &epoch, target));
+        warnings.extend(check_member_cutoffs(draft, &epoch, target));
         warnings.extend(
             epoch
                 .revocations
@@ -163,7 +163,7 @@ impl Witness {
         Ok(())
     }
 
-    /// Adds to `review` what the draft's cuts keep and void of the node's logs.
+    /// Adds to `review` what the draft's cutoffs keep and void of the node's logs.
     fn compare(&self, draft: &CharterDraft, review: &mut Review) -> anyhow::Result<()> {
         let (Some(api), Some(previous)) = (&self.api, draft.previous()) else {
             return Ok(());
@@ -180,8 +180,11 @@ impl Witness {
                 .revocations
                 .iter()
                 .any(|revocation| revocation.key == writer.key);
-            let is_affected =
-                is_revoked || epoch.cuts.iter().any(|cut| cut.member == writer.member);
+            let is_affected = is_revoked
+                || epoch
+                    .cutoffs
+                    .iter()
+                    .any(|cutoff| cutoff.member == writer.member);
             if !is_affected {
                 continue;
             }
@@ -209,28 +212,28 @@ impl Witness {
         self.review_cut_ends(api, epoch, review)
     }
 
-    /// Warns about each cut in `epoch` whose last valid entries the selected node cannot confirm.
+    /// Warns about each cutoff in `epoch` whose last valid entries the selected node cannot confirm.
     fn review_cut_ends(
         &self,
         api: &Api,
         epoch: &CharterEpoch,
         review: &mut Review,
     ) -> anyhow::Result<()> {
-        for Revocation { key, cut, .. } in &epoch.revocations {
-            let warning = self.check_ends(api, cut, &format!("key {key}"))?;
+        for Revocation { key, cutoff, .. } in &epoch.revocations {
+            let warning = self.check_ends(api, cutoff, &format!("key {key}"))?;
             review.warnings.extend(warning);
         }
 
-        for cut in &epoch.cuts {
-            let warning = self.check_ends(api, &cut.cut, cut.member.as_str())?;
+        for cutoff in &epoch.cutoffs {
+            let warning = self.check_ends(api, &cutoff.cutoff, cutoff.member.as_str())?;
             review.warnings.extend(warning);
 
-            if let Some(lag) = self.behind.get(&cut.member)
+            if let Some(lag) = self.behind.get(&cutoff.member)
                 && lag.entries > 0
             {
                 review.warnings.push(format!(
                     "the selected node is missing entries of {}, which the draft may retract; wait until it has caught up",
-                    cut.member
+                    cutoff.member
                 ));
             }
         }
@@ -238,8 +241,13 @@ impl Witness {
         Ok(())
     }
 
-    /// Returns a warning if the node does not store all the last valid entries of `cut`, the cut of `subject`.
-    fn check_ends(&self, api: &Api, cut: &Cut, subject: &str) -> anyhow::Result<Option<String>> {
+    /// Returns a warning if the node does not store all the last valid entries of `cutoff`, the cutoff of `subject`.
+    fn check_ends(
+        &self,
+        api: &Api,
+        cutoff: &Cutoff,
+        subject: &str,
+    ) -> anyhow::Result<Option<String>> {
         let stored: BTreeMap<_, _> = self
             .logs
             .iter()
@@ -247,7 +255,7 @@ impl Witness {
             .collect();
 
         let mut unknown = Vec::new();
-        for (log, (seq, hash)) in &cut.logs {
+        for (log, (seq, hash)) in &cutoff.logs {
             let named = Some(LogEntry {
                 seq: *seq,
                 hash: *hash,
@@ -324,18 +332,22 @@ fn review_statements(log: &ListedLog, next: &Charter, review: &mut Review) {
     }
 }
 
-/// Returns warnings about member cuts that keep nothing for lack of log heads, or that make a revocation lapse.
-fn check_member_cuts(draft: &CharterDraft, epoch: &CharterEpoch, target: &Target) -> Vec<String> {
+/// Returns warnings about member cutoffs that keep nothing for lack of log heads, or that make a revocation lapse.
+fn check_member_cutoffs(
+    draft: &CharterDraft,
+    epoch: &CharterEpoch,
+    target: &Target,
+) -> Vec<String> {
     let Some(previous) = draft.previous() else {
         return Vec::new();
     };
-    if epoch.cuts.is_empty() {
+    if epoch.cutoffs.is_empty() {
         return Vec::new();
     }
 
     let mut warnings = Vec::new();
     if !draft.has_heads() {
-        for member in epoch.members_to_cut(previous.current()) {
+        for member in epoch.members_to_cut_off(previous.current()) {
             warnings.push(format!(
                 "ALL RECORDS OF {member} ARE RETRACTED, because the draft records no log heads; to keep them, do not sign it, \
                  and create a new draft with `vatra charter new --dir DIR`"

@@ -10,7 +10,7 @@ use clap::Args;
 use vatra_api_types::routes::ReadStatus;
 use vatra_api_types::{LogEntry, LogStatement, Status};
 use vatra_model::certificate::SignedCertificate;
-use vatra_model::charter::{Cut, Revocation};
+use vatra_model::charter::{Cutoff, Revocation};
 use vatra_model::{ChangeId, LogId, MemberCode, NodeKey, Seq};
 
 use super::heads::{ListedLog, entry_at};
@@ -91,15 +91,15 @@ pub(in crate::cli) struct RevocationPlan {
     pub(in crate::cli) member: Option<MemberCode>,
     /// Certificates for the key that the queried node knows.
     pub(in crate::cli) certificates: Vec<SignedCertificate>,
-    logs: Vec<LogCutoff>,
+    logs: Vec<PlannedLog>,
 }
 
 /// One log of the revoked key, with the last entry that remains valid.
-struct LogCutoff {
+struct PlannedLog {
     log: LogId,
     last: Option<LogEntry>,
     statements: Vec<LogStatement>,
-    /// Whether an earlier cut has ended the log, and so has kept `statements` deliberately.
+    /// Whether an earlier cutoff has ended the log, and so has kept `statements` deliberately.
     is_ended: bool,
 }
 
@@ -142,7 +142,7 @@ pub(in crate::cli) fn plan_revocation(
     let api = target.connect()?;
     let mut plan = resolve_node(&api, &args.node)?;
     for (log, seq) in &args.keep {
-        let Some(entry) = plan.logs.iter_mut().find(|cutoff| cutoff.log == *log) else {
+        let Some(entry) = plan.logs.iter_mut().find(|planned| planned.log == *log) else {
             return Err(usage(format!(
                 "--keep {log}: the queried node has no such log written by {}",
                 args.node
@@ -163,16 +163,16 @@ pub(in crate::cli) fn plan_revocation(
         check_statement_exists(&plan, "--void-statement", id, &args.node)?;
     }
 
-    for cutoff in &plan.logs {
-        let Some(LogEntry { seq, hash }) = cutoff.last else {
+    for planned in &plan.logs {
+        let Some(LogEntry { seq, hash }) = planned.last else {
             continue;
         };
 
-        let cut = &mut plan.revocation.cut;
-        cut.logs.insert(cutoff.log, (seq, hash));
-        for statement in &cutoff.statements {
-            if statement.seq <= seq && is_statement_kept(args, statement, cutoff.is_ended) {
-                cut.statements.insert(statement.id);
+        let cutoff = &mut plan.revocation.cutoff;
+        cutoff.logs.insert(planned.log, (seq, hash));
+        for statement in &planned.statements {
+            if statement.seq <= seq && is_statement_kept(args, statement, planned.is_ended) {
+                cutoff.statements.insert(statement.id);
             }
         }
     }
@@ -187,7 +187,7 @@ fn check_statement_exists(
     id: &ChangeId,
     node: &str,
 ) -> anyhow::Result<()> {
-    let mut statements = plan.logs.iter().flat_map(|cutoff| &cutoff.statements);
+    let mut statements = plan.logs.iter().flat_map(|planned| &planned.statements);
     if statements.any(|statement| statement.id == *id) {
         return Ok(());
     }
@@ -223,12 +223,12 @@ impl RevocationPlan {
             "if the node had a sealing key, its member must also rotate that key with `vatra member rekey`",
         );
 
-        let rows = self.logs.iter().map(|cutoff| {
-            let kept = match written.cut.logs.get(&cutoff.log) {
+        let rows = self.logs.iter().map(|planned| {
+            let kept = match written.cutoff.logs.get(&planned.log) {
                 Some((seq, _)) => format!("0 to {seq}"),
                 None => "none".to_owned(),
             };
-            vec![cutoff.log.to_string(), kept]
+            vec![planned.log.to_string(), kept]
         });
 
         out.line(&format!(
@@ -237,9 +237,9 @@ impl RevocationPlan {
         ))?;
         out.table(&["log", "entries"], rows.collect())?;
 
-        let statements = self.logs.iter().flat_map(|cutoff| &cutoff.statements);
+        let statements = self.logs.iter().flat_map(|planned| &planned.statements);
         let rows = Vec::from_iter(statements.map(|statement| {
-            let verdict = if written.cut.statements.contains(&statement.id) {
+            let verdict = if written.cutoff.statements.contains(&statement.id) {
                 "valid"
             } else {
                 "void"
@@ -303,7 +303,7 @@ fn resolve_node(api: &Api, node: &str) -> anyhow::Result<RevocationPlan> {
     for log in &logs {
         if log.writer().key == key {
             let head = &log.head;
-            cutoffs.push(LogCutoff {
+            cutoffs.push(PlannedLog {
                 log: head.log,
                 last: head.last,
                 is_ended: head.ended.is_some(),
@@ -316,7 +316,7 @@ fn resolve_node(api: &Api, node: &str) -> anyhow::Result<RevocationPlan> {
         key,
         name,
         only_of: None,
-        cut: Cut::default(),
+        cutoff: Cutoff::default(),
     };
     Ok(RevocationPlan {
         revocation,

@@ -1,4 +1,4 @@
-/* LD_PRELOAD shim for the power cut tests. Records a process's file operations under one directory.
+/* LD_PRELOAD shim for the power loss tests. Records a process's file operations under one directory.
    RECORD_PREFIX is the directory to trace; RECORD_LOG is the output file. Each event is: kind (one character),
    path length (u32), path, offset (u64), data length (u32), data; in native byte order. Kinds: O opened for writing
    (non-empty data means O_TRUNC), W written, T truncated to a length, S synced, R renamed (data = new path),

@@ -72,7 +72,7 @@ struct Event {
 fn record_trace(dir: &Path, engine: EngineKind) -> Vec<Event> {
     let source = dir.join("record.c");
     let library = dir.join("record.so");
-    std::fs::write(&source, include_str!("power_cut_tests/record.c")).unwrap();
+    std::fs::write(&source, include_str!("power_loss_tests/record.c")).unwrap();
 
     let built = Command::new("cc")
         .args(["-shared", "-fPIC", "-O1", "-o"])
@@ -92,7 +92,7 @@ fn record_trace(dir: &Path, engine: EngineKind) -> Vec<Event> {
     let status = Command::new(std::env::current_exe().unwrap())
         .args([
             "--exact",
-            "store::power_cut_tests::child_process_records_commits",
+            "store::power_loss_tests::child_process_records_commits",
             "--test-threads=1",
         ])
         .env(CHILD_DIR, &watched)
@@ -252,7 +252,7 @@ fn write_crash_image(dir: &Path, files: BTreeMap<PathBuf, FileState>, rng: &mut 
 /// Simulates a power failure after `events`, opens the store and verifies it.
 ///
 /// Verification runs in a child process, because an engine can abort on the files of a disk that ignores fsync.
-fn check_power_cut(
+fn check_power_loss(
     events: &[Event],
     engine: EngineKind,
     rng: &mut Random,
@@ -265,7 +265,7 @@ fn check_power_cut(
     let output = Command::new(std::env::current_exe().unwrap())
         .args([
             "--exact",
-            "store::power_cut_tests::child_process_verifies_image",
+            "store::power_loss_tests::child_process_verifies_image",
             "--nocapture",
         ])
         .env(CHILD_DIR, dir.path())
@@ -286,7 +286,7 @@ fn check_power_cut(
 
 #[test]
 fn power_failure_preserves_acknowledged_commits() {
-    const CUTS: usize = 80;
+    const LOSSES: usize = 80;
 
     for engine in engines() {
         let temp = tempfile::tempdir().unwrap();
@@ -300,17 +300,17 @@ fn power_failure_preserves_acknowledged_commits() {
         assert_eq!(spilled, engine == EngineKind::Sled);
 
         let mut rng = Random(0x1234_5678_9abc_def1);
-        for cut in 0..CUTS {
+        for loss in 0..LOSSES {
             // A quarter of the failures target the creation of the store.
-            let range = if cut % 4 == 0 {
+            let range = if loss % 4 == 0 {
                 events.len() / 10
             } else {
                 events.len()
             };
             let at = rng.below(range) + 1;
-            if let Err(error) = check_power_cut(&events[..at], engine, &mut rng, |_| true) {
+            if let Err(error) = check_power_loss(&events[..at], engine, &mut rng, |_| true) {
                 panic!(
-                    "{engine}: cut {cut} after event {at} of {}: {error}",
+                    "{engine}: power loss {loss} after event {at} of {}: {error}",
                     events.len()
                 );
             }
@@ -335,7 +335,7 @@ fn ignored_fsync_is_detected() {
         let bad = (0..20)
             .filter(|_| {
                 let at = events.len() / 2 + rng.below(events.len() / 2);
-                check_power_cut(&events[..at], engine, &mut rng, is_sync_obeyed).is_err()
+                check_power_loss(&events[..at], engine, &mut rng, is_sync_obeyed).is_err()
             })
             .count();
         assert!(

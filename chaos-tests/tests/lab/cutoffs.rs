@@ -1,4 +1,4 @@
-//! Cuts: replacement of a root key, removal and readmission of a member, and revocation of a key with many logs.
+//! Cutoffs: replacement of a root key, removal and readmission of a member, and revocation of a key with many logs.
 
 use std::fs::File;
 
@@ -121,7 +121,7 @@ fn replaced_root_key_has_no_effect_through_lagging_node() -> anyhow::Result<()> 
         .context("the draft omits the revocation")?;
     std::fs::write(&path, second.to_string())?;
     let trusted =
-        vatra(&lab, "charter show @second --json")?.json()?["cuts"][0]["trusted"].to_string();
+        vatra(&lab, "charter show @second --json")?.json()?["cutoffs"][0]["trusted"].to_string();
     ensure!(trusted.contains("ua-1"), "{trusted}");
     vatra(&lab, "bundle export @forged.bundle --dir @ua-9")?;
 
@@ -303,7 +303,7 @@ fn removal_ends_alerts_and_contacts_and_readmission_does_not_revive_them() -> an
 }
 
 #[test]
-fn extended_cut_closes_gap_left_by_deletion_during_removal() -> anyhow::Result<()> {
+fn extended_cutoff_closes_gap_left_by_deletion_during_removal() -> anyhow::Result<()> {
     let mut lab = Lab::running(&LabConfig::of(&["UA", "LT", "PL"]))?;
     let (deleted, erased, kept) = (
         publish(&lab, PL, &["PL"])?,
@@ -468,13 +468,13 @@ fn key_with_many_logs_is_rotated_and_revoked_without_loss() -> anyhow::Result<()
     let charter = vatra(&lab, "charter show --dir @lt-1 --json")?.json()?;
     let length = |list: &Value| list.as_array().map_or(0, |list| list.len() as u64);
     let revoked = charter["revoked"].as_array().context("no revocations")?;
-    let mut cuts = Vec::from_iter(
+    let mut cutoffs = Vec::from_iter(
         revoked
             .iter()
-            .map(|cut| (length(&cut["last_valid"]), length(&cut["statements"]))),
+            .map(|cutoff| (length(&cutoff["last_valid"]), length(&cutoff["statements"]))),
     );
-    cuts.sort_unstable();
-    ensure!(cuts == [(LOGS, 0), (LOGS + 1, 1)], "{cuts:?}");
+    cutoffs.sort_unstable();
+    ensure!(cutoffs == [(LOGS, 0), (LOGS + 1, 1)], "{cutoffs:?}");
     lab.wait_converged(&[UA, LT], SECONDS_MAX)?;
     ensure!(lab.client(LT).alert_count()? == 2 * LOGS + 1 && !lab.client(LT).has_alert(&erased)?);
     Ok(())

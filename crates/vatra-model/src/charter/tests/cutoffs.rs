@@ -1,4 +1,4 @@
-//! Cuts of node keys and members, and terms of membership.
+//! Cutoffs of node keys and members, and terms of membership.
 
 use proptest::prelude::*;
 
@@ -36,11 +36,11 @@ fn writer(key: u8, term: u16) -> Writer {
     }
 }
 
-fn cut_at(seq: u64) -> Cut {
+fn cutoff_at(seq: u64) -> Cutoff {
     [(LOG, Seq(seq), EntryHash([2; 32]))].into_iter().collect()
 }
 
-fn long_cut(logs: u32) -> Cut {
+fn long_cutoff(logs: u32) -> Cutoff {
     (0..logs)
         .map(|log| {
             (
@@ -67,21 +67,26 @@ fn amended(
     Ok(longer)
 }
 
-fn replace_root(epoch: &mut CharterEpoch, seed: u8, trusted: Vec<SignedCertificate>, cut: Cut) {
+fn replace_root(
+    epoch: &mut CharterEpoch,
+    seed: u8,
+    trusted: Vec<SignedCertificate>,
+    cutoff: Cutoff,
+) {
     epoch.members[3] = member("UA", seed, MemberRole::Member);
-    epoch.cuts = vec![MemberCut {
+    epoch.cutoffs = vec![MemberCutoff {
         member: code("UA"),
         trusted,
-        cut,
+        cutoff,
     }];
 }
 
-fn revocation(key: u8, cut: Cut) -> OwnRevocation {
+fn revocation(key: u8, cutoff: Cutoff) -> OwnRevocation {
     let revocation = Revocation {
         key: root(key).node_key(),
         name: String::new(),
         only_of: None,
-        cut,
+        cutoff,
     };
     OwnRevocation::sign(
         two_of_three().founding_hash(),
@@ -95,7 +100,7 @@ fn revocation(key: u8, cut: Cut) -> OwnRevocation {
 #[test]
 fn replaced_root_key_certifies_nothing_new() {
     let second = amended(&two_of_three(), |epoch| {
-        replace_root(epoch, 5, vec![certificate(90, 1)], cut_at(4))
+        replace_root(epoch, 5, vec![certificate(90, 1)], cutoff_at(4))
     })
     .unwrap();
     assert_eq!(
@@ -120,8 +125,11 @@ fn replaced_root_key_certifies_nothing_new() {
         "the term does not exist yet"
     );
 
-    // The next cut applies to the trusted node, and need not repeat the logs that the first cut has ended.
-    let third = amended(&second, |epoch| replace_root(epoch, 6, vec![], cut_at(1))).unwrap();
+    // The next cutoff applies to the trusted node, and need not repeat the logs that the first cutoff has ended.
+    let third = amended(&second, |epoch| {
+        replace_root(epoch, 6, vec![], cutoff_at(1))
+    })
+    .unwrap();
     assert_eq!(
         [writer(90, 0), writer(91, 0), writer(92, 1)].map(|of| height(&third, of)),
         [Some(2), Some(5), Some(2)]
@@ -130,7 +138,7 @@ fn replaced_root_key_certifies_nothing_new() {
 }
 
 #[test]
-fn epoch_must_state_exactly_the_required_cuts() {
+fn epoch_must_state_exactly_the_required_cutoffs() {
     let charter = two_of_three();
     let is_rejected = |epoch| {
         matches!(
@@ -149,19 +157,19 @@ fn epoch_must_state_exactly_the_required_cuts() {
         assert!(
             !is_rejected(epoch.clone())
                 && is_rejected(CharterEpoch {
-                    cuts: vec![],
+                    cutoffs: vec![],
                     ..epoch.clone()
                 })
         );
 
-        epoch.cuts[0].trusted = vec![certificate(90, 1)];
+        epoch.cutoffs[0].trusted = vec![certificate(90, 1)];
         assert_eq!(
             is_rejected(epoch.clone()),
             index < 2,
             "only a root key replacement can trust nodes"
         );
 
-        epoch.cuts[0].trusted = vec![certificate(90, 2)];
+        epoch.cutoffs[0].trusted = vec![certificate(90, 2)];
         assert!(
             is_rejected(epoch),
             "a trusted node needs a valid certificate"
@@ -169,27 +177,27 @@ fn epoch_must_state_exactly_the_required_cuts() {
     }
 
     assert!(is_rejected(
-        next(&charter, |epoch| epoch.cuts = vec![empty_cut("UA")])
+        next(&charter, |epoch| epoch.cutoffs = vec![empty_cutoff("UA")])
     ));
 }
 
 #[test]
-fn only_a_departure_cut_can_be_extended() {
-    let state = |cut| {
+fn only_a_departure_cutoff_can_be_extended() {
+    let state = |cutoff| {
         move |epoch: &mut CharterEpoch| {
-            epoch.cuts = vec![MemberCut {
-                cut,
-                ..empty_cut("UA")
+            epoch.cutoffs = vec![MemberCutoff {
+                cutoff,
+                ..empty_cutoff("UA")
             }]
         }
     };
 
     let removed = amended(&two_of_three(), |epoch| {
         epoch.members.pop();
-        state(cut_at(4))(epoch);
+        state(cutoff_at(4))(epoch);
     });
     let removed = removed.unwrap();
-    let extended = amended(&removed, state(cut_at(7))).unwrap();
+    let extended = amended(&removed, state(cutoff_at(7))).unwrap();
     assert_eq!(
         [&removed, &extended].map(|charter| height(charter, writer(90, 0))),
         [Some(5), Some(8)]
@@ -197,7 +205,7 @@ fn only_a_departure_cut_can_be_extended() {
     assert_eq!(extended.term(code("UA")), 1, "an extension starts no term");
     assert!(extended.is_orphaned(code("UA"), 0, &[code("UA")]));
     assert!(
-        amended(&extended, state(cut_at(6))).is_err(),
+        amended(&extended, state(cutoff_at(6))).is_err(),
         "an extension keeps everything that is valid"
     );
 
@@ -207,18 +215,18 @@ fn only_a_departure_cut_can_be_extended() {
     .unwrap();
     assert_eq!(height(&readmitted, writer(90, 0)), Some(8));
     let replaced = amended(&two_of_three(), |epoch| {
-        replace_root(epoch, 5, vec![], cut_at(4))
+        replace_root(epoch, 5, vec![], cutoff_at(4))
     })
     .unwrap();
     assert!(
         [readmitted, replaced]
             .iter()
-            .all(|charter| amended(charter, state(cut_at(9))).is_err())
+            .all(|charter| amended(charter, state(cutoff_at(9))).is_err())
     );
 }
 
 #[test]
-fn statement_is_valid_only_if_every_cut_lists_it() {
+fn statement_is_valid_only_if_every_cutoff_lists_it() {
     let statement = |seq, id| ChangeRef {
         log: LOG,
         seq: Seq(seq),
@@ -227,9 +235,9 @@ fn statement_is_valid_only_if_every_cut_lists_it() {
         key: None,
     };
 
-    let keeping = |ids: &[u8]| Cut {
+    let keeping = |ids: &[u8]| Cutoff {
         statements: ids.iter().map(|id| ChangeId([*id; 16])).collect(),
-        ..cut_at(4)
+        ..cutoff_at(4)
     };
 
     let valid = |charter: &Charter| {
@@ -260,11 +268,11 @@ fn statement_is_valid_only_if_every_cut_lists_it() {
 #[test]
 fn revocation_by_replaced_root_key_lapses_in_any_order() {
     let replaced = amended(&two_of_three(), |epoch| {
-        replace_root(epoch, 5, vec![certificate(90, 1)], cut_at(4))
+        replace_root(epoch, 5, vec![certificate(90, 1)], cutoff_at(4))
     })
     .unwrap();
     let mut lagging = two_of_three();
-    lagging.revoke(revocation(90, Cut::default())).unwrap();
+    lagging.revoke(revocation(90, Cutoff::default())).unwrap();
     assert_eq!(replaced.merged(&lagging.encode()).unwrap().charter, None);
     assert_eq!(
         lagging.merged(&replaced.encode()).unwrap().charter,
@@ -273,9 +281,9 @@ fn revocation_by_replaced_root_key_lapses_in_any_order() {
 }
 
 #[test]
-fn long_cut_is_stated_once() {
+fn long_cutoff_is_stated_once() {
     let mut charter = two_of_three();
-    charter.revoke(revocation(90, long_cut(10_000))).unwrap();
+    charter.revoke(revocation(90, long_cutoff(10_000))).unwrap();
 
     let size = charter.encode().len();
     let later = amended(&amended(&charter, |_| {}).unwrap(), |_| {}).unwrap();
@@ -292,24 +300,24 @@ fn long_cut_is_stated_once() {
 #[test]
 fn unilateral_revocations_of_one_member_are_bounded() {
     let mut charter = two_of_three();
-    charter.revoke(revocation(90, long_cut(10_000))).unwrap();
+    charter.revoke(revocation(90, long_cutoff(10_000))).unwrap();
     assert!(matches!(
-        charter.revoke(revocation(91, long_cut(10_000))),
+        charter.revoke(revocation(91, long_cutoff(10_000))),
         Err(CharterError::Own { .. })
     ));
     let mut charter = amended(&charter, |_| {}).unwrap();
     assert_eq!(
-        charter.revoke(revocation(91, long_cut(10_000))),
+        charter.revoke(revocation(91, long_cutoff(10_000))),
         Ok(true),
         "an epoch frees the budget"
     );
 
     let mut charter = two_of_three();
     for key in 0..=u8::MAX {
-        assert_eq!(charter.revoke(revocation(key, cut_at(4))), Ok(true));
+        assert_eq!(charter.revoke(revocation(key, cutoff_at(4))), Ok(true));
     }
     assert!(matches!(
-        charter.revoke(revocation(0, long_cut(1))),
+        charter.revoke(revocation(0, long_cutoff(1))),
         Err(CharterError::Own { .. })
     ));
     assert_eq!(
@@ -367,10 +375,10 @@ proptest! {
     }
 
     #[test]
-    fn cut_round_trips_and_intersection_keeps_less(
+    fn cutoff_round_trips_and_intersection_keeps_less(
         items in prop::array::uniform2(prop::collection::vec((0..8_u8, 0..4_u64, 0..2_u8), 0..8)),
     ) {
-        let [one, other] = items.map(|items| Cut {
+        let [one, other] = items.map(|items| Cutoff {
             statements: items.iter().map(|(id, ..)| ChangeId([*id; 16])).collect(),
             ..items
                 .iter()
@@ -378,7 +386,7 @@ proptest! {
                 .collect()
         });
         prop_assert_eq!(
-            Cut::decode(&mut minicbor::Decoder::new(&encoded(|e| one.encode(e)))),
+            Cutoff::decode(&mut minicbor::Decoder::new(&encoded(|e| one.encode(e)))),
             Ok(one.clone())
         );
 

@@ -1,4 +1,4 @@
-//! Cuts: what remains valid when a right to write ends (ADR 0070).
+//! Cutoffs: what remains valid when a right to write ends (ADR 0070).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,25 +13,25 @@ use crate::ids::{ChangeId, EntryHash, LogId, MemberCode, Seq};
 
 /// The entries and statements that remain valid when a right to write ends. The default keeps nothing.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Cut {
+pub struct Cutoff {
     /// Sequence number and hash of the last valid entry of each log. Logs that are not listed have no valid entries.
     pub logs: BTreeMap<LogId, (Seq, EntryHash)>,
     /// Change ids of the erasures and checkpoints that remain valid. All others are void, even in a valid entry.
     pub statements: BTreeSet<ChangeId>,
 }
 
-/// The cut of a member that an epoch removes, demotes to observer or gives a new root key.
+/// The cutoff of a member that an epoch removes, demotes to observer or gives a new root key.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct MemberCut {
+pub struct MemberCutoff {
     /// The affected member.
     pub member: MemberCode,
-    /// Nodes that remain admitted under the new root key, and whose logs are not cut. At most [`TRUSTED_NODES_MAX`].
+    /// Nodes that remain admitted under the new root key, and whose logs remain valid. At most [`TRUSTED_NODES_MAX`].
     pub trusted: Vec<SignedCertificate>,
-    /// What remains valid of the member's other logs, except those that an earlier member cut has ended.
-    pub cut: Cut,
+    /// What remains valid of the member's other logs, except those that an earlier member cutoff has ended.
+    pub cutoff: Cutoff,
 }
 
-/// The end of a log that a cut applies to.
+/// The end of a log that a cutoff applies to.
 ///
 /// Entries up to the last valid entry remain valid. Later entries have no effect, and neither does a different entry
 /// with the same sequence number (guarantee S11 in `docs/concepts/guarantees.md`).
@@ -57,29 +57,29 @@ impl LogEnd {
 
     /// Returns whether `next`, the end under a later charter, makes entries valid that are past this end.
     ///
-    /// This happens if a unilateral revocation lapses, an epoch extends a cut, or a rival epoch replaces the newest one.
+    /// This happens if a unilateral revocation lapses, an epoch extends a cutoff, or a rival epoch replaces the newest one.
     #[must_use]
     pub fn is_raised_by(&self, next: Option<LogEnd>) -> bool {
         next.is_none_or(|next| next.height() > self.height())
     }
 }
 
-impl FromIterator<(LogId, Seq, EntryHash)> for Cut {
-    /// Builds a cut that keeps each log up to the given entry, and keeps no statements.
-    fn from_iter<I: IntoIterator<Item = (LogId, Seq, EntryHash)>>(logs: I) -> Cut {
-        Cut {
+impl FromIterator<(LogId, Seq, EntryHash)> for Cutoff {
+    /// Builds a cutoff that keeps each log up to the given entry, and keeps no statements.
+    fn from_iter<I: IntoIterator<Item = (LogId, Seq, EntryHash)>>(logs: I) -> Cutoff {
+        Cutoff {
             logs: logs
                 .into_iter()
                 .map(|(log, seq, hash)| (log, (seq, hash)))
                 .collect(),
-            ..Cut::default()
+            ..Cutoff::default()
         }
     }
 }
 
-impl Cut {
+impl Cutoff {
     /// Removes everything that `other` does not keep. Ends are compared by sequence number, and then by hash.
-    pub fn intersect(&mut self, other: &Cut) {
+    pub fn intersect(&mut self, other: &Cutoff) {
         self.logs.retain(|log, end| {
             other
                 .logs
@@ -90,14 +90,14 @@ impl Cut {
         self.statements.retain(|id| other.statements.contains(id));
     }
 
-    /// Adds the logs and statements of `other`, which must be a cut of different logs.
-    pub fn append(&mut self, other: &Cut) {
+    /// Adds the logs and statements of `other`, which must be a cutoff of different logs.
+    pub fn append(&mut self, other: &Cutoff) {
         self.logs.extend(&other.logs);
         self.statements.extend(&other.statements);
     }
 
-    /// Returns whether `other` keeps everything that this cut keeps.
-    pub(super) fn is_within(&self, other: &Cut) -> bool {
+    /// Returns whether `other` keeps everything that this cutoff keeps.
+    pub(super) fn is_within(&self, other: &Cutoff) -> bool {
         self.logs
             .iter()
             .all(|(log, end)| other.logs.get(log).is_some_and(|other| end <= other))
@@ -121,18 +121,18 @@ impl Cut {
         Ok(())
     }
 
-    /// Decodes a cut. Its length is bounded only by the size of the input.
-    pub(super) fn decode(d: &mut Decoder<'_>) -> Result<Cut, CharterError> {
+    /// Decodes a cutoff. Its length is bounded only by the size of the input.
+    pub(super) fn decode(d: &mut Decoder<'_>) -> Result<Cutoff, CharterError> {
         let unsorted = CharterError::Malformed {
             what: "a cut must be sorted and free of duplicates",
         };
         expect_array(d, "cut", 2)?;
 
-        let mut cut = Cut::default();
+        let mut cutoff = Cutoff::default();
         for _ in 0..cbor::array(d, "logs of a cut", CHARTER_BYTES_MAX)? {
             expect_array(d, "log of a cut", 3)?;
             let log = LogId(cbor::fixed(d, "log of a cut")?);
-            if cut
+            if cutoff
                 .logs
                 .last_key_value()
                 .is_some_and(|(last, _)| *last >= log)
@@ -141,24 +141,25 @@ impl Cut {
             }
 
             let seq = Seq(cbor::unsigned(d, "last valid seq")?);
-            cut.logs
+            cutoff
+                .logs
                 .insert(log, (seq, EntryHash(cbor::fixed(d, "last valid hash")?)));
         }
 
         for _ in 0..cbor::array(d, "statements of a cut", CHARTER_BYTES_MAX)? {
             let id = ChangeId(cbor::fixed(d, "statement of a cut")?);
-            if cut.statements.last().is_some_and(|last| *last >= id) {
+            if cutoff.statements.last().is_some_and(|last| *last >= id) {
                 return Err(unsorted);
             }
-            cut.statements.insert(id);
+            cutoff.statements.insert(id);
         }
 
-        Ok(cut)
+        Ok(cutoff)
     }
 }
 
-impl MemberCut {
-    /// Encodes `[member, [certificate, ..], cut]`.
+impl MemberCutoff {
+    /// Encodes `[member, [certificate, ..], cutoff]`.
     pub(super) fn encode<W: Write>(
         &self,
         e: &mut Encoder<W>,
@@ -169,16 +170,16 @@ impl MemberCut {
         for certificate in &self.trusted {
             e.bytes(&certificate.encode())?;
         }
-        self.cut.encode(e)
+        self.cutoff.encode(e)
     }
 
-    /// Returns whether the next item is a member cut. A revocation starts with a byte string instead of a text.
+    /// Returns whether the next item is a member cutoff. A revocation starts with a byte string instead of a text.
     pub(super) fn is_next(d: &Decoder<'_>) -> bool {
         let mut probe = d.clone();
         probe.array().is_ok() && probe.str().is_ok()
     }
 
-    pub(super) fn decode(d: &mut Decoder<'_>) -> Result<MemberCut, CharterError> {
+    pub(super) fn decode(d: &mut Decoder<'_>) -> Result<MemberCutoff, CharterError> {
         expect_array(d, "member cut", 3)?;
         let member = decode_code(d)?;
         let mut trusted = Vec::new();
@@ -192,10 +193,10 @@ impl MemberCut {
             })?);
         }
 
-        Ok(MemberCut {
+        Ok(MemberCutoff {
             member,
             trusted,
-            cut: Cut::decode(d)?,
+            cutoff: Cutoff::decode(d)?,
         })
     }
 }

@@ -1,7 +1,8 @@
-//! Cuts of members that are removed, demoted or given a new root key, and the transfer of large charters.
+//! Cutoffs of members that are removed, demoted or given a new root key, and the transfer of large charters.
 
 use vatra_model::charter::{
-    Charter, CharterEpoch, Cut, MemberCut, MemberRole, OwnRevocation, Revocation, SealingPublicKey,
+    Charter, CharterEpoch, Cutoff, MemberCutoff, MemberRole, OwnRevocation, Revocation,
+    SealingPublicKey,
 };
 use vatra_model::wire::Message;
 use vatra_model::{Class, EntryHash, Frontier, LogId, Seq};
@@ -39,20 +40,20 @@ fn linked_reader(charter: Charter) -> Node {
 }
 
 #[test]
-fn entries_outside_member_cut_have_no_effect_in_any_order() {
+fn entries_outside_member_cutoff_have_no_effect_in_any_order() {
     let mut writer = Node::with_charter(2, charter(3));
     writer.publish(Class::Routine, 3);
     let log = writer.replica.own_log();
     for change in CHANGES {
         let next = next_epoch(&charter(3), 3, |epoch| {
             change(epoch);
-            let cut = [(log, Seq(1), writer.entries[&(log, 1)].hash())]
+            let cutoff = [(log, Seq(1), writer.entries[&(log, 1)].hash())]
                 .into_iter()
                 .collect();
-            epoch.cuts = vec![MemberCut {
+            epoch.cutoffs = vec![MemberCutoff {
                 member: code(2),
                 trusted: vec![],
-                cut,
+                cutoff,
             }];
         });
 
@@ -77,24 +78,24 @@ fn entries_outside_member_cut_have_no_effect_in_any_order() {
 }
 
 #[test]
-fn extended_cut_adopts_stored_entries_without_any_peer() {
+fn extended_cutoff_adopts_stored_entries_without_any_peer() {
     let mut writer = Node::with_charter(2, charter(3));
     writer.publish(Class::Routine, 3);
     let log = writer.replica.own_log();
-    let cut_at = |seq| {
-        let cut = [(log, Seq(seq), writer.entries[&(log, seq)].hash())]
+    let cutoff_at = |seq| {
+        let cutoff = [(log, Seq(seq), writer.entries[&(log, seq)].hash())]
             .into_iter()
             .collect();
-        vec![MemberCut {
+        vec![MemberCutoff {
             member: code(2),
             trusted: vec![],
-            cut,
+            cutoff,
         }]
     };
 
     let removed = next_epoch(&charter(3), 3, |epoch| {
         CHANGES[0](epoch);
-        epoch.cuts = cut_at(0);
+        epoch.cutoffs = cutoff_at(0);
     });
 
     let mut reader = linked_reader(charter(3));
@@ -104,7 +105,7 @@ fn extended_cut_adopts_stored_entries_without_any_peer() {
 
     install(
         &mut reader,
-        &next_epoch(&removed, 2, |epoch| epoch.cuts = cut_at(2)),
+        &next_epoch(&removed, 2, |epoch| epoch.cutoffs = cutoff_at(2)),
     );
     assert_eq!(
         [reader.height(log), reader.restarted(0).height(log)],
@@ -143,10 +144,10 @@ fn readmitted_or_promoted_member_continues_in_new_log() {
 fn trusted_node_outlives_root_key_and_its_revocations() {
     let replaced = next_epoch(&charter(3), 3, |epoch| {
         CHANGES[2](epoch);
-        epoch.cuts = vec![MemberCut {
+        epoch.cutoffs = vec![MemberCutoff {
             member: code(2),
             trusted: vec![certificate(2)],
-            cut: Cut::default(),
+            cutoff: Cutoff::default(),
         }];
     });
 
@@ -155,7 +156,7 @@ fn trusted_node_outlives_root_key_and_its_revocations() {
         key: key(2),
         name: String::new(),
         only_of: None,
-        cut: Cut::default(),
+        cutoff: Cutoff::default(),
     };
     forged
         .revoke(OwnRevocation::sign(forged.founding_hash(), code(2), revocation, &root(2)).unwrap())
@@ -189,14 +190,14 @@ fn trusted_node_outlives_root_key_and_its_revocations() {
 
 #[test]
 fn charter_larger_than_frame_is_transferred_in_parts() {
-    let cut = (0..35_000_u128)
+    let cutoff = (0..35_000_u128)
         .map(|log| (LogId(log.to_be_bytes()), Seq(1), EntryHash::ZERO))
         .collect();
     let revocation = Revocation {
         key: key(2),
         name: String::new(),
         only_of: None,
-        cut,
+        cutoff,
     };
     let large = next_epoch(&charter(3), 3, |epoch| epoch.revocations = vec![revocation]);
     let mut sender = Node::with_charter(1, large.clone());
