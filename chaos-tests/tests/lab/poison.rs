@@ -1,6 +1,6 @@
 //! Poison entries. An alert that crashes every node it reaches must not take down the federation.
 //!
-//! Each node quarantines the alert after its second crash and keeps processing all other alerts.
+//! Each node suppresses the alert after its second crash and keeps processing all other alerts.
 
 use std::time::{Duration, Instant};
 
@@ -50,7 +50,7 @@ fn keep_running(
     }
 }
 
-fn quarantined(lab: &Lab, index: usize) -> anyhow::Result<bool> {
+fn suppressed(lab: &Lab, index: usize) -> anyhow::Result<bool> {
     let metrics = lab.client(index).get("/metrics")?;
     Ok(metrics
         .text
@@ -58,7 +58,7 @@ fn quarantined(lab: &Lab, index: usize) -> anyhow::Result<bool> {
 }
 
 #[test]
-fn poison_alert_is_quarantined_after_two_crashes() -> anyhow::Result<()> {
+fn poison_alert_is_suppressed_after_two_crashes() -> anyhow::Result<()> {
     let corpus = Corpus::load()?;
     let mut lab = Lab::new(&LabConfig::of(&["UA", "LT", "PL"]))?;
     // Only the receiving nodes crash on the alert, not the publisher.
@@ -72,7 +72,7 @@ fn poison_alert_is_quarantined_after_two_crashes() -> anyhow::Result<()> {
     lab.client(0).publish(&poison)?;
     let mut crashes = [0; 3];
     keep_running(&mut lab, &mut crashes, |lab| {
-        Ok(quarantined(lab, 1)? && quarantined(lab, 2)?)
+        Ok(suppressed(lab, 1)? && suppressed(lab, 2)?)
     })?;
     assert_eq!(
         crashes,

@@ -340,7 +340,7 @@ fn edit_beyond_size_limit_writes_nothing() -> anyhow::Result<()> {
         let response = client.json(Method::PATCH, &format!("/api/v1/alerts/{id}"), &add)?;
         if response.status == 409 {
             assert_eq!(position()?, before, "nothing was written");
-            assert_eq!(client.status()?["quarantined"], json!(0));
+            assert_eq!(client.status()?["suppressed"], json!(0));
             return Ok(());
         }
         response.expect_status(200)?;

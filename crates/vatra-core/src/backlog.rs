@@ -1,6 +1,6 @@
 //! Background work that runs between rounds.
 //!
-//! The backlog covers erasure and pruning, retries of entries that another software version quarantined, pending
+//! The backlog covers erasure and pruning, retries of entries that another software version suppressed, pending
 //! changes whose dependencies have arrived, follow-up changes, re-emission of events for repaired entries and released
 //! origins, and expiry events.
 
@@ -10,7 +10,7 @@ use vatra_model::pack::Packer;
 use vatra_model::{CheckedEntry, MonoMs, Position, Public};
 use vatra_projection::entry_codec::unpack_entry;
 use vatra_projection::pending::ChangeLocation;
-use vatra_projection::quarantine;
+use vatra_projection::suppression;
 use vatra_replica::{Batch, Now};
 
 use crate::deletion::DeletionState;
@@ -75,7 +75,7 @@ impl NodeCore {
             ("end grace periods", NodeCore::end_grace_periods),
             ("refetch deleted entries", NodeCore::refetch_missing),
             ("scan for alerts to prune", NodeCore::continue_pruning),
-            ("retry quarantined entries", NodeCore::retry_quarantined),
+            ("retry quarantined entries", NodeCore::retry_suppressed),
             ("apply pending changes", NodeCore::continue_projection),
             ("write follow-up changes", NodeCore::continue_follow_ups),
             ("re-emit events", NodeCore::reemit_events),
@@ -117,9 +117,9 @@ impl NodeCore {
         Some(self.backlog.retry_at.map_or(due, |until| due.max(until)))
     }
 
-    /// Retries, once, the entries that another software version quarantined.
-    fn retry_quarantined(&mut self, now: Now) -> Result<(), CoreError> {
-        let locations = self.projector.quarantine.take_retries();
+    /// Retries, once, the entries that another software version suppressed.
+    fn retry_suppressed(&mut self, now: Now) -> Result<(), CoreError> {
+        let locations = self.projector.suppressions.take_retries();
         if locations.is_empty() {
             return Ok(());
         }
@@ -143,7 +143,7 @@ impl NodeCore {
         location: ChangeLocation,
     ) -> Result<(), CoreError> {
         let entry = self.stored_entry(packer, location)?;
-        let row = quarantine::key(location.log, location.seq, location.index);
+        let row = suppression::key(location.log, location.seq, location.index);
         self.project_more(now, vec![Arc::new(entry)], Some(row))
     }
 
@@ -176,20 +176,20 @@ impl NodeCore {
         }
     }
 
-    /// Projects and commits `entries` without involving the replica. If `quarantine_key` is given, the same commit
-    /// removes that quarantine row.
+    /// Projects and commits `entries` without involving the replica. If `suppression_key` is given, the same commit
+    /// removes that suppression row.
     fn project_more(
         &mut self,
         now: Now,
         entries: Vec<Arc<CheckedEntry>>,
-        quarantine_key: Option<Vec<u8>>,
+        suppression_key: Option<Vec<u8>>,
     ) -> Result<(), CoreError> {
         let batch = Batch {
             entries,
             hlc: self.projector.state.hlc,
             ..Batch::default()
         };
-        let projected = self.project_and_commit(now, &batch, 0, quarantine_key)?;
+        let projected = self.project_and_commit(now, &batch, 0, suppression_key)?;
         self.publish(projected);
         Ok(())
     }

@@ -87,8 +87,8 @@ use vatra_model::{
 use vatra_projection::lineage::Lineage;
 use vatra_projection::pending;
 use vatra_projection::projector::Projector;
-use vatra_projection::quarantine::Quarantine;
 use vatra_projection::rows::{IncarnationRow, StateRow};
+use vatra_projection::suppression::Suppressions;
 use vatra_projection::views::Views;
 use vatra_replica::{Batch, CheckedLog, Effect, Event, Input, Now, Reject, Replica, Workers};
 use vatra_store::{Commit, CommitError, Health, ReadError};
@@ -398,10 +398,10 @@ impl NodeCore {
         self.disk.health()
     }
 
-    /// Returns the quarantine of changes that could not be applied.
+    /// Returns the changes that could not be applied.
     #[must_use]
-    pub fn quarantine(&self) -> &Arc<Quarantine> {
-        &self.projector.quarantine
+    pub fn suppressions(&self) -> &Arc<Suppressions> {
+        &self.projector.suppressions
     }
 
     /// Returns the end of the stream and the log heights that it covers.

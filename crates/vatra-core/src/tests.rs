@@ -240,26 +240,26 @@ fn operations_on_one_record_are_serialised_in_order() {
 }
 
 #[test]
-fn entry_quarantined_by_other_version_is_retried() {
+fn entry_suppressed_by_other_version_is_retried() {
     let mut fixture = Fixture::new();
     let results = fixture
         .round(vec![draft("one"), draft("two")])
         .expect("call completes");
     let receipt = results[0].as_ref().expect("operation succeeds");
-    // Build a quarantine row as written by an earlier version that crashed on the entry.
-    let quarantine_row = |reason: &str, version: &str| {
+    // Build a suppression row as written by an earlier version that crashed on the entry.
+    let suppression_row = |reason: &str, version: &str| {
         let (mut row, at) = (vec![u8::try_from(reason.len()).expect("short")], WallMs(1));
         row.extend_from_slice(reason.as_bytes());
         row.extend_from_slice(&vatra_model::codec::encode(&at));
         row.extend_from_slice(&vatra_model::codec::encode(&version.to_owned()));
         row
     };
-    let key = vatra_projection::quarantine::key(
+    let key = vatra_projection::suppression::key(
         receipt.log,
         receipt.seq,
-        vatra_projection::quarantine::WHOLE_ENTRY,
+        vatra_projection::suppression::WHOLE_ENTRY,
     );
-    let index = vec![(key.clone(), Some(quarantine_row("crashed", "0.0.0")))];
+    let index = vec![(key.clone(), Some(suppression_row("crashed", "0.0.0")))];
     fixture
         .core
         .disk
@@ -276,14 +276,14 @@ fn entry_quarantined_by_other_version_is_retried() {
         .reader
         .snapshot()
         .expect("readable");
-    let quarantine =
-        Quarantine::load(&snapshot, &fixture.core.projector.views.origins).expect("readable");
+    let suppressions =
+        Suppressions::load(&snapshot, &fixture.core.projector.views.origins).expect("readable");
     let location = vatra_projection::pending::ChangeLocation {
         log: receipt.log,
         seq: receipt.seq,
         index: u16::MAX,
     };
-    assert_eq!(quarantine.take_retries(), [location]);
+    assert_eq!(suppressions.take_retries(), [location]);
 
     let before = (
         fixture.core.projector.state,

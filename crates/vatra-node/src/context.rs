@@ -11,7 +11,7 @@ use vatra_core::StreamPoint;
 use vatra_core::local::{CallOptions, LocalOp, LocalResult};
 use vatra_model::{MemberCode, NodeKey, Position};
 use vatra_projection::origins::Origins;
-use vatra_projection::quarantine::Quarantine;
+use vatra_projection::suppression::Suppressions;
 use vatra_replica::{Now, Replica, ReplicaStatus, Trust};
 use vatra_seal::Readers;
 use vatra_site::{Command, NoMajority, Outcome, Site};
@@ -98,8 +98,8 @@ impl Context {
     }
 
     /// Returns the changes that could not be applied.
-    pub(crate) fn quarantined_changes(&self) -> &Quarantine {
-        &self.driver.quarantine
+    pub(crate) fn suppressed_changes(&self) -> &Suppressions {
+        &self.driver.suppressions
     }
 
     /// Returns the flag that is set while the sinks of a node that was rolled back have not been paused.

@@ -2,7 +2,7 @@
 //!
 //! The replicated logs are the source of truth. This crate derives the read model from them: it merges each change into
 //! its record (a CRDT), assigns it a local stream position and builds the event for subscribers. It also handles
-//! pending changes, quarantine, expiry, retraction after a key revocation, erasure and pruning. It starts no threads.
+//! pending changes, suppression, expiry, retraction after a key revocation, erasure and pruning. It starts no threads.
 //!
 //! # Main types
 //!
@@ -10,7 +10,7 @@
 //! - [`views::Views`] reads records and events back from the store.
 //! - [`listing::Listing`] is the in-memory index behind list queries.
 //! - [`origins::Origins`] maps each log to its writer, sealing key, fork and revocation.
-//! - [`quarantine::Quarantine`] tracks the changes that have no effect.
+//! - [`suppression::Suppressions`] tracks the changes that have no effect.
 //!
 //! # Call sequence
 //!
@@ -70,11 +70,11 @@ mod offline;
 pub mod origins;
 pub mod pending;
 pub mod projector;
-pub mod quarantine;
 pub mod reemit;
 pub mod rows;
 pub mod sealed;
 pub mod strays;
+pub mod suppression;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
 pub mod usage;

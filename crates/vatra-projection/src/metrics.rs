@@ -9,15 +9,15 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 use vatra_model::MemberCode;
 
-use crate::quarantine::Reason;
+use crate::suppression::Reason;
 
-/// Label set: the reason a change was quarantined.
+/// Label set: the reason a change was suppressed.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 pub struct ByReason {
     reason: &'static str,
 }
 
-/// Label set: the member whose changes were quarantined.
+/// Label set: the member whose changes were suppressed.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 pub struct ByMember {
     member: String,
@@ -28,10 +28,10 @@ pub struct ByMember {
 pub struct ProjectorMetrics {
     /// Entries that exceeded the per-entry time budget.
     pub slow_entries: Counter,
-    /// Changes quarantined since startup, by reason.
-    pub quarantined: Family<ByReason, Counter>,
-    /// Changes in quarantine, by member, including those from before startup.
-    pub quarantine: Family<ByMember, Gauge>,
+    /// Changes suppressed since startup, by reason.
+    pub suppressed: Family<ByReason, Counter>,
+    /// Suppressed changes, by member, including those from before startup.
+    pub suppressions: Family<ByMember, Gauge>,
     /// Changes deferred until their record is repaired.
     pub deferred: Counter,
     /// Changes in a format newer than this node supports.
@@ -49,7 +49,7 @@ impl ProjectorMetrics {
     /// series that did not exist before.
     pub fn register(&self, registry: &mut Registry) {
         for reason in Reason::ALL {
-            self.quarantined
+            self.suppressed
                 .get_or_create(&ByReason {
                     reason: reason.name(),
                 })
@@ -64,13 +64,13 @@ impl ProjectorMetrics {
         registry.register(
             "vatra_changes_quarantined",
             "Changes quarantined, by reason",
-            self.quarantined.clone(),
+            self.suppressed.clone(),
         );
 
         registry.register(
             "vatra_quarantine",
             "Changes in quarantine, by member",
-            self.quarantine.clone(),
+            self.suppressions.clone(),
         );
         registry.register(
             "vatra_changes_deferred",
@@ -91,21 +91,21 @@ impl ProjectorMetrics {
         registry.register("vatra_panics", "Panics caught", self.panics.clone());
     }
 
-    /// Sets the quarantine gauge of each member.
-    pub fn set_quarantine_counts(&self, by_member: BTreeMap<MemberCode, u64>) {
+    /// Sets the suppression gauge of each member.
+    pub fn set_suppression_counts(&self, by_member: BTreeMap<MemberCode, u64>) {
         for (member, count) in by_member {
             let label = ByMember {
                 member: member.to_string(),
             };
-            self.quarantine
+            self.suppressions
                 .get_or_create(&label)
                 .set(i64::try_from(count).unwrap_or(i64::MAX));
         }
     }
 
-    /// Counts one quarantined change.
-    pub fn count_quarantined(&self, reason: Reason) {
-        self.quarantined
+    /// Counts one suppressed change.
+    pub fn count_suppressed(&self, reason: Reason) {
+        self.suppressed
             .get_or_create(&ByReason {
                 reason: reason.name(),
             })

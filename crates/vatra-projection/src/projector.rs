@@ -47,9 +47,9 @@ use crate::expiry::{self, Expiry};
 use crate::metrics::ProjectorMetrics;
 use crate::origins::Origins;
 use crate::pending;
-use crate::quarantine::{Quarantine, QuarantinedChange, Reason, WHOLE_ENTRY};
 use crate::rows::{IncarnationRow, StateRow, stored_state};
 use crate::strays::{self, stray_row};
+use crate::suppression::{Reason, SuppressedChange, Suppressions, WHOLE_ENTRY};
 use crate::views::{DecodedEntry, Views};
 
 pub use restoration::is_in_grace_period;
@@ -97,8 +97,8 @@ pub struct ProjectedChunk {
     pub events: Vec<StoredEvent>,
     /// Listing updates for the records that changed.
     pub list_updates: Vec<(RecordId, Position, Summary)>,
-    /// The changes that were quarantined.
-    pub quarantined: Vec<QuarantinedChange>,
+    /// The changes that were suppressed.
+    pub suppressed: Vec<SuppressedChange>,
     /// The store state after this chunk.
     pub state: StateRow,
     /// The change in the bytes that each log uses of its origin's quota.
@@ -172,7 +172,7 @@ pub struct Projector {
     /// The projector's metrics.
     pub metrics: ProjectorMetrics,
     /// The changes that have no effect.
-    pub quarantine: Arc<Quarantine>,
+    pub suppressions: Arc<Suppressions>,
     /// Records the entry being processed, for poison-entry detection.
     pub crash_marker: Box<dyn CrashMarker>,
     /// The change being applied: log, sequence number and index in the entry. It remains set after a panic.
@@ -218,14 +218,14 @@ impl Projector {
         let origins = Arc::new(Origins::load(&snapshot)?);
         origins.set_forks(strays::forks(reader)?.values());
 
-        let quarantine = Arc::new(Quarantine::load(&snapshot, &origins)?);
+        let suppressions = Arc::new(Suppressions::load(&snapshot, &origins)?);
         let views = Arc::new(Views::new(reader.clone(), origins));
         views.check_for_tombstones(&snapshot)?;
 
         let mut projector = Projector::new(
             views,
             metrics,
-            quarantine,
+            suppressions,
             stored_state(reader)?,
             incarnation,
         );
@@ -244,15 +244,15 @@ impl Projector {
     pub fn new(
         views: Arc<Views>,
         metrics: ProjectorMetrics,
-        quarantine: Arc<Quarantine>,
+        suppressions: Arc<Suppressions>,
         state: StateRow,
         incarnation: IncarnationRow,
     ) -> Projector {
-        metrics.set_quarantine_counts(quarantine.by_member());
+        metrics.set_suppression_counts(suppressions.by_member());
         Projector {
             views,
             metrics,
-            quarantine,
+            suppressions,
             crash_marker: Box::default(),
             current_change: None,
             workers: Workers::default(),
@@ -273,7 +273,7 @@ impl Projector {
     ///
     /// `me` is this node's key, `next` is the store's next stream position and `now` is the local time. The result is
     /// not recorded in the projector until [`Projector::after_commit`] is called. A change that causes a panic is
-    /// quarantined, so that it cannot block the rest of its log.
+    /// suppressed, so that it cannot block the rest of its log.
     ///
     /// # Errors
     /// Fails if the store cannot be read.
@@ -449,14 +449,14 @@ impl Projector {
             .count();
         self.metrics.retracted.inc_by(retracted as u64);
         self.crash_marker.mark_stored(&projected.hashes);
-        self.quarantine.add(&projected.quarantined);
-        for change in &projected.quarantined {
-            self.metrics.count_quarantined(change.reason);
+        self.suppressions.add(&projected.suppressed);
+        for change in &projected.suppressed {
+            self.metrics.count_suppressed(change.reason);
         }
 
-        if !projected.quarantined.is_empty() {
+        if !projected.suppressed.is_empty() {
             self.metrics
-                .set_quarantine_counts(self.quarantine.by_member());
+                .set_suppression_counts(self.suppressions.by_member());
         }
     }
 
@@ -532,7 +532,7 @@ impl Projector {
         self.project_changes(round, skip_reason, creates)
     }
 
-    /// Records the entry in the crash marker. Returns a quarantine reason instead if the entry may crash the process.
+    /// Records the entry in the crash marker. Returns a suppression reason instead if the entry may crash the process.
     fn begin_entry(&mut self, round: &mut Round<'_>, decoded: &DecodedEntry) -> Option<Reason> {
         round.out.hashes.push(decoded.hash);
         let skip_reason = self.skip_reason(round, decoded);
@@ -543,17 +543,17 @@ impl Projector {
         skip_reason
     }
 
-    /// Returns the reason to quarantine an entry without decoding it, if it may crash the process.
+    /// Returns the reason to suppress an entry without decoding it, if it may crash the process.
     fn skip_reason(&self, round: &Round<'_>, decoded: &DecodedEntry) -> Option<Reason> {
         if self.crash_marker.is_poison(&decoded.hash) {
             return Some(Reason::Crashed);
         }
         let origin = decoded.origin.node;
-        (origin != round.me && self.quarantine.is_origin_blocked(&origin))
+        (origin != round.me && self.suppressions.is_origin_blocked(&origin))
             .then_some(Reason::OriginBlocked)
     }
 
-    /// Applies the changes of the round's last entry, or quarantines the whole entry if `skip_reason` is set.
+    /// Applies the changes of the round's last entry, or suppresses the whole entry if `skip_reason` is set.
     fn project_changes(
         &mut self,
         round: &mut Round<'_>,
@@ -571,7 +571,7 @@ impl Projector {
             let decoded = round.entries[entry_index].clone();
             tracing::error!(log = %header.log, seq = header.seq.0, member = %decoded.origin.member,
                 reason = reason.name(), "entry stored but not applied because it may crash the process");
-            round.quarantine(&decoded, WHOLE_ENTRY, reason);
+            round.suppress(&decoded, WHOLE_ENTRY, reason);
             return Ok(());
         }
 
@@ -582,7 +582,7 @@ impl Projector {
             self.current_change = Some(at);
             if round.skipped.contains(&at) {
                 let decoded = round.entries[entry_index].clone();
-                round.quarantine(&decoded, index, Reason::Panicked);
+                round.suppress(&decoded, index, Reason::Panicked);
             } else {
                 self.project_change(round, entry_index, index, prepared)?;
             }

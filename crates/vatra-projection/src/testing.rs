@@ -24,8 +24,8 @@ use crate::metrics::ProjectorMetrics;
 use crate::origins::Origins;
 use crate::pending;
 use crate::projector::Projector;
-use crate::quarantine::{Quarantine, Reason};
 use crate::rows::{IncarnationRow, StateRow};
+use crate::suppression::{Reason, Suppressions};
 use crate::views::Views;
 
 /// A store and its projector, with the log heads of two writing members.
@@ -92,13 +92,13 @@ pub fn projector(store: &Store, state: StateRow) -> Projector {
         .reader()
         .snapshot()
         .expect("in-memory store should not fail");
-    let quarantine =
-        Arc::new(Quarantine::load(&snapshot, &views.origins).expect("store should be readable"));
+    let suppressions =
+        Arc::new(Suppressions::load(&snapshot, &views.origins).expect("store should be readable"));
     let backlog = pending::load_backlog(&snapshot).expect("store should be readable");
     let mut projector = Projector::new(
         views,
         ProjectorMetrics::default(),
-        quarantine,
+        suppressions,
         state,
         incarnation,
     );
@@ -360,10 +360,10 @@ impl ProjectorFixture {
             .len()
     }
 
-    /// Returns the index in its entry and the reason of each quarantined change.
-    pub fn quarantined(&self) -> Vec<(u16, Reason)> {
+    /// Returns the index in its entry and the reason of each suppressed change.
+    pub fn suppressed(&self) -> Vec<(u16, Reason)> {
         self.projector
-            .quarantine
+            .suppressions
             .newest()
             .iter()
             .map(|change| (change.index, change.reason))

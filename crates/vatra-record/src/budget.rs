@@ -89,8 +89,8 @@ impl Graph {
         Some(after).filter(|after| in_bytes && in_history(after))
     }
 
-    /// Returns the author's usage after the quarantined change `node`, which has no writes.
-    pub(crate) fn usage_after_quarantined(&self, node: &Node) -> Usage {
+    /// Returns the author's usage after the suppressed change `node`, which has no writes.
+    pub(crate) fn usage_after_suppressed(&self, node: &Node) -> Usage {
         match node.deps[..] {
             [dep] if self.nodes[dep].author == node.author => self.nodes[dep].usage.plus(node),
             _ => self.usage(node.author, &node.deps).0.plus(node),

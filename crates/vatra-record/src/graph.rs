@@ -12,7 +12,7 @@ use vatra_model::{ChangeId, Hlc, MemberCode, WallMs};
 
 use crate::budget::Usage;
 use crate::effect::KeyHash;
-use crate::record::QuarantineReason;
+use crate::record::SuppressionReason;
 
 /// Metadata of one change, stored alongside the document.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -43,7 +43,7 @@ pub(crate) struct Node {
     /// TLP label that the change assigns to the record, if any.
     pub(crate) label: Option<Tlp>,
     /// Why the change has no effect. Such a change has no writes and no version vector.
-    pub(crate) quarantine: Option<QuarantineReason>,
+    pub(crate) suppression: Option<SuppressionReason>,
 }
 
 /// An assignment or deletion of one key, without its value.
@@ -80,7 +80,7 @@ pub(crate) struct MergedStatus {
 
 impl Node {
     pub(crate) fn is_applied(&self) -> bool {
-        self.quarantine.is_none()
+        self.suppression.is_none()
     }
 
     /// Returns whether `vector` includes this change.

@@ -91,7 +91,7 @@ mod unedited;
 
 pub use authority::RejectReason;
 pub use record::{
-    ApplyOutcome, AuthoredChange, Editor, MissingDependency, QuarantineReason, Record,
+    ApplyOutcome, AuthoredChange, Editor, MissingDependency, Record, SuppressionReason,
 };
 pub use snapshot::LoadError;
 pub use source::SourceChanges;

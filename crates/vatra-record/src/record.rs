@@ -61,7 +61,7 @@ pub enum ApplyOutcome {
     /// The change is invalid or unauthorised, and will never have an effect.
     Rejected(RejectReason),
     /// The change has no effect, but is in the causal graph so that other changes can depend on it.
-    Quarantined(QuarantineReason),
+    Suppressed(SuppressionReason),
 }
 
 /// A dependency that a change is waiting for.
@@ -75,7 +75,7 @@ pub enum MissingDependency {
 
 /// Reason why an authorised change has no effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Error)]
-pub enum QuarantineReason {
+pub enum SuppressionReason {
     /// The author's content or history in the section would exceed its limit.
     #[error("the section has reached its limit of changes or bytes")]
     SectionFull,
@@ -303,15 +303,15 @@ impl Record {
         missing.map(|dep| MissingDependency::Change(*dep))
     }
 
-    /// Returns why a change is quarantined, or `None` if it took effect or is not in the section.
+    /// Returns why a change is suppressed, or `None` if it took effect or is not in the section.
     #[must_use]
-    pub fn quarantine_reason(
+    pub fn suppression_reason(
         &self,
         section: SectionId,
         change: &ChangeId,
-    ) -> Option<QuarantineReason> {
+    ) -> Option<SuppressionReason> {
         let graph = &self.sections.get(&section)?.graph;
-        graph.nodes[graph.find(change)?].quarantine
+        graph.nodes[graph.find(change)?].suppression
     }
 
     /// Builds a person's edit of `section` that follows all changes of this record.
@@ -320,13 +320,13 @@ impl Record {
     /// changes. It repeats a label that another member has raised, so that its content keeps that label too.
     ///
     /// # Errors
-    /// Returns the reason why the edit would be quarantined, so that the caller can avoid writing it.
+    /// Returns the reason why the edit would be suppressed, so that the caller can avoid writing it.
     pub fn new_edit(
         &self,
         editor: Editor,
         section: SectionId,
         ops: Vec<Op>,
-    ) -> Result<Edit, QuarantineReason> {
+    ) -> Result<Edit, SuppressionReason> {
         let record = self.id;
         let audience = self.audience().cloned();
         let source = Source::Person;
@@ -365,7 +365,7 @@ impl Record {
         if fits {
             Ok(edit)
         } else {
-            Err(QuarantineReason::SectionFull)
+            Err(SuppressionReason::SectionFull)
         }
     }
 
@@ -442,7 +442,7 @@ impl Record {
             .collect()
     }
 
-    /// Returns whether a change is in a section's causal graph, either applied or quarantined.
+    /// Returns whether a change is in a section's causal graph, either applied or suppressed.
     #[must_use]
     pub fn contains(&self, section: SectionId, change: &ChangeId) -> bool {
         self.sections
@@ -474,7 +474,7 @@ impl Record {
             .sum()
     }
 
-    /// Returns the number of applied and quarantined changes.
+    /// Returns the number of applied and suppressed changes.
     #[must_use]
     pub fn change_count(&self) -> usize {
         self.sections

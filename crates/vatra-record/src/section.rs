@@ -15,7 +15,7 @@ use crate::effect::{
     ChangeKind, Effect, FieldKey, KeyHash, assigned_label, assigned_status, digest, effect_of, ends,
 };
 use crate::graph::{Graph, Node, Write, join};
-use crate::record::{ApplyOutcome, Editor, QuarantineReason};
+use crate::record::{ApplyOutcome, Editor, SuppressionReason};
 
 /// The content and authorship of a change to a section.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -137,23 +137,23 @@ impl Section {
         change: &SectionChange,
     ) -> ApplyOutcome {
         let (mut node, assignments) = self.node_of(schema, id, change);
-        node.quarantine = match self.graph.admit(&node, ends(&change.ops)) {
+        node.suppression = match self.graph.admit(&node, ends(&change.ops)) {
             Some(usage) => {
                 node.usage = usage;
                 self.write(&mut node, &assignments).err()
             }
-            None => Some(QuarantineReason::SectionFull),
+            None => Some(SuppressionReason::SectionFull),
         };
 
         if !node.is_applied() {
             node.writes = Vec::new();
             node.seen = Vec::new();
-            node.usage = self.graph.usage_after_quarantined(&node);
+            node.usage = self.graph.usage_after_suppressed(&node);
         }
 
         let outcome = node
-            .quarantine
-            .map_or(ApplyOutcome::Applied, ApplyOutcome::Quarantined);
+            .suppression
+            .map_or(ApplyOutcome::Applied, ApplyOutcome::Suppressed);
         self.graph.nodes.push(node);
         outcome
     }
@@ -217,7 +217,7 @@ impl Section {
             is_newer,
             status: assigned_status(schema, &change.ops),
             label: assigned_label(schema, change.kind, &change.ops),
-            quarantine: None,
+            suppression: None,
         };
         (node, assignments.into_values().collect())
     }
@@ -229,7 +229,7 @@ impl Section {
         &mut self,
         node: &mut Node,
         assignments: &Assignments<'_>,
-    ) -> Result<(), QuarantineReason> {
+    ) -> Result<(), SuppressionReason> {
         let past = self.graph.past(&node.deps, &node.seen);
         let future = self.graph.future(node);
         let mut replaced = Vec::new();
@@ -282,7 +282,7 @@ impl Section {
             self.document = updated
                 .ok()
                 .and_then(Result::ok)
-                .ok_or(QuarantineReason::Underivable)?;
+                .ok_or(SuppressionReason::Underivable)?;
         }
 
         for (index, position) in replaced {

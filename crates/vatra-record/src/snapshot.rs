@@ -19,7 +19,7 @@ use crate::authority::Identity;
 use crate::budget::Usage;
 use crate::document::Document;
 use crate::graph::{Graph, Node, Write};
-use crate::record::{QuarantineReason, Record};
+use crate::record::{Record, SuppressionReason};
 use crate::section::{Section, SectionChange};
 use crate::snapshot::bytes::{Reader, Writer};
 
@@ -241,8 +241,8 @@ fn write_node(w: &mut Writer, graph: &Graph, index: usize) {
     let previous = graph.nodes[..index].last();
     let is_new_actor = previous
         .is_none_or(|previous| (previous.author, previous.actor) != (node.author, node.actor));
-    let is_full = node.quarantine == Some(QuarantineReason::SectionFull);
-    let is_underivable = node.quarantine == Some(QuarantineReason::Underivable);
+    let is_full = node.suppression == Some(SuppressionReason::SectionFull);
+    let is_underivable = node.suppression == Some(SuppressionReason::Underivable);
     let has_time = node.source_time.is_some();
     w.flags([
         is_new_actor,
@@ -341,10 +341,10 @@ fn read_node(r: &mut Reader<'_>, graph: &Graph) -> Result<Node, LoadError> {
         })
     })?;
 
-    let quarantine = if is_full {
-        Some(QuarantineReason::SectionFull)
+    let suppression = if is_full {
+        Some(SuppressionReason::SectionFull)
     } else if is_underivable {
-        Some(QuarantineReason::Underivable)
+        Some(SuppressionReason::Underivable)
     } else {
         None
     };
@@ -367,7 +367,7 @@ fn read_node(r: &mut Reader<'_>, graph: &Graph) -> Result<Node, LoadError> {
         is_newer,
         status,
         label,
-        quarantine,
+        suppression,
     })
 }
 

@@ -386,7 +386,7 @@ pub(crate) fn signed<'k>(
 }
 
 #[test]
-fn all_readers_quarantine_invalid_sealed_changes_identically() {
+fn all_readers_suppress_invalid_sealed_changes_identically() {
     let mut world = line(4, 3);
     let record = publish(&mut world, &[0, 2], 0);
     settle(&mut world);
@@ -457,7 +457,7 @@ fn all_readers_quarantine_invalid_sealed_changes_identically() {
     for reader in [0, 2] {
         let mut reasons = Vec::from_iter(
             core(&world, reader)
-                .quarantine()
+                .suppressions()
                 .newest()
                 .iter()
                 .map(|change| change.reason.name()),

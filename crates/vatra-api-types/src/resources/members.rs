@@ -58,8 +58,8 @@ pub struct MemberStatus {
     pub forks: u64,
     /// Number of entries past those forks. All of them are stored and visible.
     pub strays: u64,
-    /// Number of quarantined changes from the member's nodes.
-    pub quarantined: u64,
+    /// Number of suppressed changes from the member's nodes.
+    pub suppressed: u64,
     /// The member's nodes, sorted by key.
     pub nodes: Vec<NodeStatus>,
 }
@@ -107,14 +107,14 @@ pub struct ForkStatus {
     pub settled: bool,
 }
 
-/// A quarantined change, which is stored but not applied.
+/// A suppressed change, which is stored but not applied.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
-pub struct QuarantineStatus {
+pub struct SuppressionStatus {
     /// Log that contains the entry.
     pub log: LogId,
     /// Sequence number of the entry.
     pub seq: Seq,
-    /// Index of the change within the entry. Null if the whole entry is quarantined.
+    /// Index of the change within the entry. Null if the whole entry is suppressed.
     pub index: Option<u16>,
     /// Member whose node signed the entry.
     pub member: MemberCode,
@@ -124,7 +124,7 @@ pub struct QuarantineStatus {
     pub reason: Cow<'static, str>,
     /// Whether the cause is an internal error, in which case another software version may be able to apply the change.
     pub is_fault: bool,
-    /// Time at which this node quarantined the change.
+    /// Time at which this node suppressed the change.
     pub at: WallMs,
 }
 

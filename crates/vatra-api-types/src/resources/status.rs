@@ -9,7 +9,7 @@ use vatra_model::view::Digest;
 use vatra_model::{Incarnation, MemberCode, NodeKey, Position, WallMs};
 
 use crate::{
-    ForkStatus, IncarnationStatus, IssueSeverity, MemberStatus, QuarantineStatus, RunState,
+    ForkStatus, IncarnationStatus, IssueSeverity, MemberStatus, RunState, SuppressionStatus,
 };
 
 /// Node status.
@@ -73,10 +73,10 @@ pub struct Status {
     pub incarnations: Vec<IncarnationStatus>,
     /// Forked logs, sorted by id.
     pub forks: Vec<ForkStatus>,
-    /// Number of quarantined changes, which are stored but not applied.
-    pub quarantined: u64,
-    /// The most recently quarantined changes, newest first.
-    pub quarantine: Vec<QuarantineStatus>,
+    /// Number of suppressed changes, which are stored but not applied.
+    pub suppressed: u64,
+    /// The most recently suppressed changes, newest first.
+    pub suppressions: Vec<SuppressionStatus>,
     /// Epoch of the current charter.
     pub charter_epoch: u64,
     /// Hash of that epoch. Different hashes for the same epoch on two nodes indicate a charter split.

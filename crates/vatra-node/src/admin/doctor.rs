@@ -135,7 +135,7 @@ impl Admin {
             other_charters: with_other_charter
                 .map(|node| name_of(&trust, &node.node))
                 .collect(),
-            quarantine: self.quarantined_changes(),
+            suppressions: self.suppressed_changes(),
             traffic: self.traffic(),
             quarantined_origins: self
                 .quarantined_origins()

@@ -1,12 +1,12 @@
 //! The node's status report and readiness.
 
 use vatra_api_types::{
-    FrontierStatus, IncarnationStatus, QuarantineStatus, ServiceError, SiteGroup, SiteMember,
-    Status, StoreState, StoreStatus,
+    FrontierStatus, IncarnationStatus, ServiceError, SiteGroup, SiteMember, Status, StoreState,
+    StoreStatus, SuppressionStatus,
 };
 use vatra_model::schema::enums::Tlp;
 use vatra_model::view::Digest;
-use vatra_projection::quarantine::WHOLE_ENTRY;
+use vatra_projection::suppression::WHOLE_ENTRY;
 use vatra_store::{FORMAT_VERSION, Health};
 
 use super::Admin;
@@ -15,8 +15,8 @@ use crate::caller::Caller;
 use crate::health;
 use crate::mesh::behind;
 
-/// Maximum number of quarantined changes in a status response.
-const QUARANTINE_SHOWN_MAX: usize = 20;
+/// Maximum number of suppressed changes in a status response.
+const SUPPRESSIONS_SHOWN_MAX: usize = 20;
 
 /// Readiness of a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -104,13 +104,8 @@ impl Admin {
             members: self.mesh.members(&replica),
             incarnations: local_incarnations,
             forks: self.mesh.forks(&replica),
-            quarantined: self
-                .context
-                .quarantined_changes()
-                .by_member()
-                .values()
-                .sum(),
-            quarantine: self.quarantined_changes(),
+            suppressed: self.context.suppressed_changes().by_member().values().sum(),
+            suppressions: self.suppressed_changes(),
             charter_epoch: replica.charter_epoch,
             charter_hash: hex::encode(replica.charter_hash),
             store: self.store_status(&health),
@@ -162,15 +157,15 @@ impl Admin {
         }
     }
 
-    /// Returns the most recently quarantined changes.
-    pub(super) fn quarantined_changes(&self) -> Vec<QuarantineStatus> {
+    /// Returns the most recently suppressed changes.
+    pub(super) fn suppressed_changes(&self) -> Vec<SuppressionStatus> {
         let newest = self
             .context
-            .quarantined_changes()
+            .suppressed_changes()
             .newest()
             .into_iter()
-            .take(QUARANTINE_SHOWN_MAX);
-        let status = newest.map(|change| QuarantineStatus {
+            .take(SUPPRESSIONS_SHOWN_MAX);
+        let status = newest.map(|change| SuppressionStatus {
             log: change.log,
             seq: change.seq,
             index: (change.index != WHOLE_ENTRY).then_some(change.index),

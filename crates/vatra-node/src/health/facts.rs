@@ -5,7 +5,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
-use vatra_api_types::{CutStatus, ForkStatus, MemberStatus, QuarantineStatus, QuarantinedOrigin};
+use vatra_api_types::{CutStatus, ForkStatus, MemberStatus, QuarantinedOrigin, SuppressionStatus};
 use vatra_model::certificate::NodeCertificate;
 use vatra_model::{Incarnation, LogId, MemberCode, NodeKey, RecordId, WallMs};
 use vatra_projection::incarnations::IncarnationInfo;
@@ -63,8 +63,8 @@ pub(crate) struct Facts {
     pub charter_epochs: (u64, u64),
     /// Nodes whose charter differs from ours at the same epoch number, formatted as `LT/lt-1`.
     pub other_charters: Vec<String>,
-    /// The most recently quarantined changes.
-    pub quarantine: Vec<QuarantineStatus>,
+    /// The most recently suppressed changes.
+    pub suppressions: Vec<SuppressionStatus>,
     /// Counters since the node started.
     pub traffic: TrafficCounters,
     /// Whether the node is running but cannot reach a majority of its site's voters.

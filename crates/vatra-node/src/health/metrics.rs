@@ -344,7 +344,7 @@ mod tests {
         metrics
             .core
             .projector
-            .set_quarantine_counts([("UA".parse().expect("member code is valid"), 1)].into());
+            .set_suppression_counts([("UA".parse().expect("member code is valid"), 1)].into());
 
         let mut text = String::new();
         prometheus_client::encoding::text::encode(&mut text, &registry)

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use vatra_api_types::IssueSeverity::{Critical, Note, Warning};
 use vatra_api_types::{
-    Finding, ForkStatus, MemberStatus, NodeStatus, QuarantineStatus, Reachability,
+    Finding, ForkStatus, MemberStatus, NodeStatus, Reachability, SuppressionStatus,
 };
 use vatra_model::certificate::NodeCertificate;
 use vatra_model::limits::CLOCK_SKEW_FLAG_MS;
@@ -22,7 +22,7 @@ pub(super) fn check(facts: &Facts, findings: &mut Findings) {
     check_members(facts, findings);
     check_forks(facts, findings);
     check_revoked_entries(facts, findings);
-    check_quarantine(facts, findings);
+    check_suppressions(facts, findings);
     check_clock_skew(facts, findings);
     check_certificates(facts, findings);
     check_charters(facts, findings);
@@ -360,8 +360,8 @@ fn incarnation_after_fork<'f>(facts: &'f Facts, fork: &ForkStatus) -> Option<&'f
 /// Age after which a resolved fork of this node's own log is downgraded to a note, in milliseconds.
 const FORK_FRESH_MS: u64 = 7 * 24 * 3_600_000;
 
-fn check_quarantine(facts: &Facts, findings: &mut Findings) {
-    let faults = facts.quarantine.iter().filter(|change| change.is_fault);
+fn check_suppressions(facts: &Facts, findings: &mut Findings) {
+    let faults = facts.suppressions.iter().filter(|change| change.is_fault);
     if let Some(last) = faults.clone().map(|change| change.at).max() {
         let members: BTreeSet<String> = faults
             .clone()
@@ -379,11 +379,11 @@ fn check_quarantine(facts: &Facts, findings: &mut Findings) {
         findings.add(finding(Critical, "held-back", message, remedy).since(Some(last)));
     }
 
-    let mut by_member: BTreeMap<MemberCode, Vec<&QuarantineStatus>> = BTreeMap::new();
+    let mut by_member: BTreeMap<MemberCode, Vec<&SuppressionStatus>> = BTreeMap::new();
     let is_fresh =
-        |change: &&QuarantineStatus| facts.at.0.saturating_sub(change.at.0) < QUARANTINE_FRESH_MS;
+        |change: &&SuppressionStatus| facts.at.0.saturating_sub(change.at.0) < SUPPRESSION_FRESH_MS;
     for change in facts
-        .quarantine
+        .suppressions
         .iter()
         .filter(|change| !change.is_fault)
         .filter(is_fresh)
@@ -419,8 +419,8 @@ fn check_quarantine(facts: &Facts, findings: &mut Findings) {
     }
 }
 
-/// Age after which a quarantined change no longer causes a finding, in milliseconds. The node status still counts it.
-const QUARANTINE_FRESH_MS: u64 = 24 * 3_600_000;
+/// Age after which a suppressed change no longer causes a finding, in milliseconds. The node status still counts it.
+const SUPPRESSION_FRESH_MS: u64 = 24 * 3_600_000;
 
 fn check_clock_skew(facts: &Facts, findings: &mut Findings) {
     let skews: Vec<(String, i64)> = facts

@@ -170,7 +170,7 @@ fn collect_facts(config: NodeConfig, stored: Option<StoppedStore>, exists: bool)
         not_admitted: stored.not_admitted,
         other_charters: Vec::new(),
         charter_epochs: (stored.charter_epoch, configured),
-        quarantine: Vec::new(),
+        suppressions: Vec::new(),
         traffic: TrafficCounters::default(),
         quarantined_origins: Vec::new(),
         lacks_site_quorum: false,

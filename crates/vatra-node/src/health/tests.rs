@@ -1,7 +1,8 @@
 use std::path::PathBuf;
 
 use vatra_api_types::{
-    CutStatus, ForkStatus, MemberStatus, NodeStatus, QuarantineStatus, Reachability, ReplicationLag,
+    CutStatus, ForkStatus, MemberStatus, NodeStatus, Reachability, ReplicationLag,
+    SuppressionStatus,
 };
 use vatra_model::certificate::NodeCertificate;
 use vatra_model::charter::AdmitError;
@@ -58,7 +59,7 @@ fn member(member: &str, node: NodeStatus) -> MemberStatus {
         behind: ReplicationLag::default(),
         forks: 0,
         strays: 0,
-        quarantined: 0,
+        suppressed: 0,
         nodes: vec![node],
     }
 }
@@ -107,7 +108,7 @@ fn healthy() -> Facts {
         not_admitted: None,
         charter_epochs: (1, 1),
         other_charters: Vec::new(),
-        quarantine: Vec::new(),
+        suppressions: Vec::new(),
         traffic: TrafficCounters::default(),
         quarantined_origins: Vec::new(),
         lacks_site_quorum: false,
@@ -809,8 +810,8 @@ fn own_fork_is_dated_by_incarnation_that_it_caused() {
 }
 
 #[test]
-fn quarantined_changes_are_reported_per_member() {
-    let change = |member: &str, is_fault: bool, age: u64| QuarantineStatus {
+fn suppressed_changes_are_reported_per_member() {
+    let change = |member: &str, is_fault: bool, age: u64| SuppressionStatus {
         log: LogId([9; 16]),
         seq: Seq(4),
         index: Some(0),
@@ -823,14 +824,14 @@ fn quarantined_changes_are_reported_per_member() {
 
     let day = 86_400_000;
     check(
-        |facts| facts.quarantine = vec![change("LT", false, day), change("UA", false, day)],
+        |facts| facts.suppressions = vec![change("LT", false, day), change("UA", false, day)],
         &[],
     );
 
     // Only the node's own member gets a warning, because only the author can fix the cause.
     check(
         |facts| {
-            facts.quarantine = vec![
+            facts.suppressions = vec![
                 change("LT", false, 5),
                 change("UA", false, 5),
                 change("PL", false, day),
@@ -839,7 +840,7 @@ fn quarantined_changes_are_reported_per_member() {
         &[(Warning, "quarantined"), (Note, "quarantined")],
     );
     check(
-        |facts| facts.quarantine = vec![change("LT", true, day)],
+        |facts| facts.suppressions = vec![change("LT", true, day)],
         &[(Critical, "held-back")],
     );
 }

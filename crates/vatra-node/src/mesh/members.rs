@@ -21,7 +21,7 @@ impl MeshView {
     pub(crate) fn members(&self, replica: &ReplicaStatus) -> Vec<MemberStatus> {
         let trust = self.context.trust();
         let forks = self.forks(replica);
-        let quarantined = self.context.quarantined_changes().by_member();
+        let suppressed = self.context.suppressed_changes().by_member();
 
         let mut nodes: BTreeMap<MemberCode, Vec<NodeStatus>> = BTreeMap::new();
         for (member, node) in self.node_statuses(replica, &trust) {
@@ -39,7 +39,7 @@ impl MeshView {
             let forks = forks.iter().filter(|fork| fork.member == member.code);
 
             let mut status = member_status(member.code, nodes, lag, forks);
-            status.quarantined = quarantined.get(&member.code).copied().unwrap_or(0);
+            status.suppressed = suppressed.get(&member.code).copied().unwrap_or(0);
             if status.reachability == Reachability::Unreachable {
                 status.reason = self.with_dial_failures(member, status.reason);
             }
@@ -257,7 +257,7 @@ fn member_status<'a>(
         behind,
         forks,
         strays,
-        quarantined: 0,
+        suppressed: 0,
         nodes,
     }
 }

@@ -1,7 +1,7 @@
 //! Poison-entry detection.
 //!
 //! A marker file beside the store records the entry being processed, so that a crash can be attributed to it. An entry
-//! that crashes the node twice is quarantined instead of being applied a third time.
+//! that crashes the node twice is suppressed instead of being applied a third time.
 //!
 //! Panics are caught where they occur. The marker covers failures that cannot be caught, such as an abort, a stack
 //! overflow or the out-of-memory killer. It is updated with a small write and no fsync, which survives the process
@@ -9,7 +9,7 @@
 //! the entry being processed.
 //!
 //! A process that aborts, as it does on a stack overflow, also writes an abort flag. An exit without that flag was most
-//! likely a `kill -9`, which is not the entry's fault. Such exits quarantine an entry only if it is in progress during
+//! likely a `kill -9`, which is not the entry's fault. Such exits suppress an entry only if it is in progress during
 //! many of them and is never stored.
 
 use std::collections::BTreeMap;
@@ -29,7 +29,7 @@ use vatra_store::replace_file;
 const ABORT_SCORE: u8 = 3;
 /// Crash score added to the entry in progress when the process dies without an abort.
 const KILL_SCORE: u8 = 1;
-/// Crash score at which an entry is quarantined: two aborts.
+/// Crash score at which an entry is suppressed: two aborts.
 const POISON_SCORE: u8 = 2 * ABORT_SCORE;
 /// Number of entries that are committed one at a time after a crash, so that the next crash identifies a single entry.
 const ISOLATED_ENTRIES: usize = 4096;
@@ -426,7 +426,7 @@ mod tests {
         let crash_marker = after_crash(&path, |crash_marker| crash_marker.mark_stored(&[POISON]));
         assert!(
             !crash_marker.is_poison(&POISON),
-            "the score must be cleared once the quarantined entry is stored"
+            "the score must be cleared once the suppressed entry is stored"
         );
     }
 

@@ -16,8 +16,8 @@ use vatra_core::{CoreInput, ImportResult, NodeCore, ReaderUpdate, SealingConfig}
 use vatra_model::pack::Packer;
 use vatra_model::{CheckedEntry, NodeKey, Position, WallMs};
 use vatra_projection::listing::{ClockBounds, Listing};
-use vatra_projection::quarantine::Quarantine;
 use vatra_projection::rows::StateRow;
+use vatra_projection::suppression::Suppressions;
 use vatra_projection::views::Views;
 use vatra_replica::{CheckedLog, Cost, Input, Now};
 use vatra_site::{RowChange, Site};
@@ -113,7 +113,7 @@ pub(crate) struct DriverHandle {
     pub(crate) served: ServedFile,
     pub(crate) recent: Arc<RecentEvents>,
     pub(crate) metrics: Arc<Metrics>,
-    pub(crate) quarantine: Arc<Quarantine>,
+    pub(crate) suppressions: Arc<Suppressions>,
     /// The rules that withhold the records of quarantined origins from readers.
     pub(crate) origin_filter: Arc<OriginFilter>,
     pub(crate) scrub: Arc<Scrub>,

@@ -184,7 +184,7 @@ impl NodeRuntime {
             recent: Arc::new(RecentEvents::starting_at(end)),
             views: core.views().clone(),
             metrics,
-            quarantine: core.quarantine().clone(),
+            suppressions: core.suppressions().clone(),
             origin_filter: core.origin_filter().clone(),
             scrub: Arc::new(Scrub::default()),
             audit: AuditWriter::start(config.dir.clone())?,

@@ -14,7 +14,7 @@ use crate::Result;
 use crate::error::Context;
 use crate::follow_up::FollowUp;
 use crate::pending::{PendingChange, section_of};
-use crate::quarantine::Reason;
+use crate::suppression::Reason;
 
 impl Projector {
     pub(super) fn project_change(
@@ -45,13 +45,13 @@ impl Projector {
         }
 
         let Ok(change) = decoded.change(index) else {
-            // The entry is still stored and relayed. Every node that decodes the change quarantines it.
+            // The entry is still stored and relayed. Every node that decodes the change suppresses it.
             let reason = if decoded.is_sealed() {
                 Reason::Unreadable
             } else {
                 Reason::Malformed
             };
-            round.quarantine(&decoded, index, reason);
+            round.suppress(&decoded, index, reason);
             return Ok(());
         };
 
@@ -139,14 +139,14 @@ impl Projector {
             None => match record.apply(authored) {
                 ApplyOutcome::Duplicate => Ok(()),
                 ApplyOutcome::Rejected(reason) => {
-                    round.quarantine(&decoded, index, Reason::Rejected(reason));
+                    round.suppress(&decoded, index, Reason::Rejected(reason));
                     Ok(())
                 }
                 ApplyOutcome::Applied => {
                     self.publish_change(round, &mut state, record_id, pending(), Some(change))
                 }
-                ApplyOutcome::Quarantined(reason) => {
-                    round.quarantine(&decoded, index, Reason::Quarantined(reason));
+                ApplyOutcome::Suppressed(reason) => {
+                    round.suppress(&decoded, index, Reason::Suppressed(reason));
                     self.publish_change(round, &mut state, record_id, pending(), None)
                 }
                 // Not expected, because missing dependencies were checked above. Keep the change pending.
@@ -163,7 +163,7 @@ impl Projector {
 
     /// Emits the event for a change that was merged into its record, then for the pending changes that it unblocks.
     ///
-    /// `change` is `None` if the change was quarantined and so has no effect.
+    /// `change` is `None` if the change was suppressed and so has no effect.
     fn publish_change(
         &mut self,
         round: &mut Round<'_>,

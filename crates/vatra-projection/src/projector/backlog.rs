@@ -111,7 +111,7 @@ impl Projector {
 
         let change = pending.entry.change(pending.index).ok();
         let Some(change) = change.filter(|_| !round.skipped.contains(&at)) else {
-            round.quarantine(&pending.entry, pending.index, Reason::Panicked);
+            round.suppress(&pending.entry, pending.index, Reason::Panicked);
             return None;
         };
 
@@ -128,17 +128,17 @@ impl Projector {
 
         match record.apply(authored) {
             ApplyOutcome::Rejected(reason) => {
-                round.quarantine(&pending.entry, pending.index, Reason::Rejected(reason));
+                round.suppress(&pending.entry, pending.index, Reason::Rejected(reason));
                 None
             }
             ApplyOutcome::Waiting | ApplyOutcome::Overflow => {
                 state.add_pending(record_id, MissingDependency::Create, pending);
                 None
             }
-            ApplyOutcome::Applied | ApplyOutcome::Duplicate | ApplyOutcome::Quarantined(_) => {
+            ApplyOutcome::Applied | ApplyOutcome::Duplicate | ApplyOutcome::Suppressed(_) => {
                 let reason = record
-                    .quarantine_reason(pending.section, &pending.id)
-                    .map(Reason::Quarantined);
+                    .suppression_reason(pending.section, &pending.id)
+                    .map(Reason::Suppressed);
                 Some(UnblockedChange { pending, reason })
             }
         }

@@ -152,7 +152,7 @@ impl Projector {
             if rendered_bytes.load(Ordering::Relaxed) >= CHUNK_BYTES {
                 return None;
             }
-            // After a panic, the sequential stage repeats the work and quarantines the change.
+            // After a panic, the sequential stage repeats the work and suppresses the change.
             let create = catch_unwind(AssertUnwindSafe(|| {
                 prepare_create(decoded, index, watermark)
             }))

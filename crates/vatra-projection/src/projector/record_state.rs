@@ -41,7 +41,7 @@ pub(super) struct RecordState {
 /// A pending change that has been merged into its record.
 pub(super) struct UnblockedChange {
     pub(super) pending: PendingChange,
-    /// The reason the change is quarantined, if it is.
+    /// The reason the change is suppressed, if it is.
     pub(super) reason: Option<Reason>,
 }
 
@@ -213,7 +213,7 @@ impl RecordState {
             let entry = pending.entry;
             let index = pending.index;
             if let Some(reason) = reason {
-                round.quarantine(&entry, index, reason);
+                round.suppress(&entry, index, reason);
             }
 
             let event_type = match entry.change(index) {

@@ -16,7 +16,7 @@ use vatra_stream::{EventType, StoredEvent};
 use super::Projector;
 use super::round::Round;
 use crate::Result;
-use crate::quarantine::Reason;
+use crate::suppression::Reason;
 use crate::views::{ALERT_RESTORED, CONTACT_RESTORED, DecodedEntry};
 
 /// Maximum number of entries or empty ranges that one commit restores.

@@ -21,9 +21,9 @@ use super::{CHUNK_BYTES, CHUNK_CHANGES, ChangeAddress, ProjectedChunk, StoredCha
 use crate::Result;
 use crate::expiry::Expiry;
 use crate::pending::{self, ChangeLocation};
-use crate::quarantine::{QuarantinedChange, Reason};
 use crate::reemit;
 use crate::rows::StateRow;
+use crate::suppression::{Reason, SuppressedChange};
 use crate::views::{DecodedEntry, Views, all_positions, event_kind};
 
 /// The record state that an event carries.
@@ -114,7 +114,7 @@ impl<'b> Round<'b> {
                 positions: HashMap::new(),
                 events: Vec::new(),
                 list_updates: Vec::new(),
-                quarantined: Vec::new(),
+                suppressed: Vec::new(),
                 state: StateRow { hlc, ..*state },
                 usage: BTreeMap::new(),
                 heights: Vec::new(),
@@ -175,14 +175,14 @@ impl<'b> Round<'b> {
         hidden.touches(header.log, header.seq) && hidden.contains(&decoded.change_ref(index))
     }
 
-    /// Quarantines one change, or the whole entry if `index` is `WHOLE_ENTRY`.
-    pub(super) fn quarantine(&mut self, decoded: &DecodedEntry, index: u16, reason: Reason) {
+    /// Suppresses one change, or the whole entry if `index` is `WHOLE_ENTRY`.
+    pub(super) fn suppress(&mut self, decoded: &DecodedEntry, index: u16, reason: Reason) {
         let header = &decoded.entry.header;
         let log = decoded.stored;
         let seq = header.seq;
         let member = decoded.origin.member;
         let node = decoded.origin.node;
-        self.out.quarantined.push(QuarantinedChange {
+        self.out.suppressed.push(SuppressedChange {
             log,
             seq,
             index,

@@ -104,10 +104,10 @@ impl Projector {
         Ok(())
     }
 
-    /// Adds the index rows of the quarantined changes and of the backlog.
+    /// Adds the index rows of the suppressed changes and of the backlog.
     fn add_index_rows(&self, out: &mut ProjectedChunk) {
-        for change in &out.quarantined {
-            if let Some((key, row)) = self.quarantine.row(change) {
+        for change in &out.suppressed {
+            if let Some((key, row)) = self.suppressions.row(change) {
                 out.commit.index.push((key, Some(row)));
             }
         }

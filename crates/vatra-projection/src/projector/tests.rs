@@ -106,7 +106,7 @@ fn pending_changes_beyond_record_limit_are_applied() {
 }
 
 #[test]
-fn panicking_change_is_quarantined_without_affecting_others() {
+fn panicking_change_is_suppressed_without_affecting_others() {
     let mut fixture = ProjectorFixture::new();
     let bad = Create {
         ops: vec![text("title", "panic in the projector, please")],
@@ -122,7 +122,7 @@ fn panicking_change_is_quarantined_without_affecting_others() {
     );
     assert_eq!(commits, 1);
     assert_eq!(fixture.projector.metrics.panics.get(), 1);
-    assert_eq!(fixture.quarantined(), [(1, Reason::Panicked)]);
+    assert_eq!(fixture.suppressed(), [(1, Reason::Panicked)]);
 }
 
 #[test]

@@ -16,7 +16,7 @@ use super::Projector;
 use super::round::Round;
 use crate::error::Result;
 use crate::key_ring::{self, KeyState};
-use crate::quarantine::{Reason, WHOLE_ENTRY};
+use crate::suppression::{Reason, WHOLE_ENTRY};
 use crate::views::DecodedEntry;
 
 /// Key prefix of announcements that await trial decryption. The result of [`announcement_suffix`] follows.
@@ -381,7 +381,7 @@ impl Projector {
                 index.push((row.concat(), Some(Vec::new())));
             }
             Err(UnwrapError::Inconsistent) => {
-                round.quarantine(entry, WHOLE_ENTRY, Reason::SealingMismatch)
+                round.suppress(entry, WHOLE_ENTRY, Reason::SealingMismatch)
             }
         }
 

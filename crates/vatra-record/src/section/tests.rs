@@ -4,7 +4,7 @@ use vatra_model::{ChangeId, Hlc, NodeKey};
 
 use super::{Section, SectionChange};
 use crate::effect::ChangeKind;
-use crate::record::{ApplyOutcome, QuarantineReason};
+use crate::record::{ApplyOutcome, SuppressionReason};
 
 const ALERT: Option<SectionSchema> = Some(SectionSchema::Alert);
 
@@ -38,7 +38,7 @@ fn titles(section: &Section) -> Vec<Value> {
 }
 
 #[test]
-fn panic_quarantines_only_offending_change() {
+fn panic_suppresses_only_offending_change() {
     let mut section = Section::new();
     assert_eq!(
         section.add(ALERT, id(1), title("one", &[])),
@@ -54,7 +54,7 @@ fn panic_quarantines_only_offending_change() {
     let verdict = section.add(ALERT, id(2), title("panic, please", &[1]));
     assert_eq!(
         verdict,
-        ApplyOutcome::Quarantined(QuarantineReason::Underivable)
+        ApplyOutcome::Suppressed(SuppressionReason::Underivable)
     );
     assert_eq!(titles(&section), [Value::Text("three".into())]);
     assert_eq!(section.graph.heads(), [id(3)]);

@@ -7,7 +7,7 @@ use vatra_model::limits::{
 };
 use vatra_model::schema::enums::{AlertKind, AlertStatus, Severity, Tlp};
 use vatra_model::{ChangeId, SectionId};
-use vatra_record::{ApplyOutcome, LoadError, QuarantineReason, Record};
+use vatra_record::{ApplyOutcome, LoadError, Record, SuppressionReason};
 
 use crate::support::*;
 use crate::unedited::any_op;
@@ -45,7 +45,7 @@ fn section_at_size_limit_can_still_be_cancelled_and_shrunk() {
     for excess in &changes[fitting + 1..] {
         assert_eq!(
             record.apply(excess.authored()),
-            ApplyOutcome::Quarantined(QuarantineReason::SectionFull)
+            ApplyOutcome::Suppressed(SuppressionReason::SectionFull)
         );
     }
 
@@ -104,7 +104,7 @@ fn section_at_history_limit_can_still_be_cancelled() {
     let more = chained(n, vec![tip], vec![]);
     assert_eq!(
         record.apply(more.authored()),
-        ApplyOutcome::Quarantined(QuarantineReason::SectionFull)
+        ApplyOutcome::Suppressed(SuppressionReason::SectionFull)
     );
     let cancel = chained(n + 1, vec![more.id], vec![set("status", "cancelled")]);
     assert_eq!(record.apply(cancel.authored()), ApplyOutcome::Applied);

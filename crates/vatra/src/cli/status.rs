@@ -45,7 +45,7 @@ pub(crate) fn status(target: &Target, out: &mut Printer) -> anyhow::Result<Exit>
             "behind",
             "caught up",
             "forks",
-            "quarantined",
+            "suppressed",
         ];
         out.table(&columns, status.members.iter().map(member_row).collect())?;
     }
@@ -136,7 +136,7 @@ fn member_row(member: &MemberStatus) -> Vec<String> {
         reachability,
         forks,
         strays,
-        quarantined,
+        suppressed,
         ..
     } = *member;
     let ReplicationLag {
@@ -173,7 +173,7 @@ fn member_row(member: &MemberStatus) -> Vec<String> {
         or_dash(behind),
         or_dash(eta_seconds.map(|eta| format!("in {}", duration(eta)))),
         or_dash(forked),
-        or_dash((quarantined > 0).then_some(quarantined)),
+        or_dash((suppressed > 0).then_some(suppressed)),
     ]
 }
 
@@ -342,7 +342,7 @@ mod tests {
         let member = |code: &str, reachability: &str| {
             json!({
                 "member": code, "reachability": reachability, "since": TIME, "behind": {"entries": 0, "seconds": 0},
-                "forks": 0, "strays": 0, "quarantined": 0, "nodes": [],
+                "forks": 0, "strays": 0, "suppressed": 0, "nodes": [],
             })
         };
 
@@ -354,7 +354,7 @@ mod tests {
             "node": key, "name": "kyiv-1", "member": "UA", "site": "kyiv", "site_group": {"has_quorum": true, "members": []},
             "incarnation": "00000000000000ff", "version": "1", "started_at": TIME, "digest": hash, "alerts": 3,
             "contacts": 0, "position": 7, "links": [link], "behind": {}, "members": [member("UA", "own"), member("LT", "linked")],
-            "incarnations": [], "forks": [], "quarantined": 0, "quarantine": [], "charter_epoch": 1, "charter_hash": hash,
+            "incarnations": [], "forks": [], "suppressed": 0, "suppressions": [], "charter_epoch": 1, "charter_hash": hash,
             "store": {"state": "ok", "engine": "journal", "format": 1, "corrupt_rows": 0}, "cuts": [], "state": "running",
             "healthy": true, "issues": [], "frontier": {"logs": 0, "entries": 0, "hash": hash},
         });
@@ -432,7 +432,7 @@ mod tests {
             },
             forks: 1,
             strays: 3,
-            quarantined: 2,
+            suppressed: 2,
             ..unreachable.clone()
         };
 

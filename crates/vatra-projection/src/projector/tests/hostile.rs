@@ -136,7 +136,7 @@ fn poison_entry_is_stored_but_not_applied() {
         commits, 2,
         "entries must be committed one at a time after a crash"
     );
-    assert_eq!(fixture.quarantined(), [(WHOLE_ENTRY, Reason::Crashed)]);
+    assert_eq!(fixture.suppressed(), [(WHOLE_ENTRY, Reason::Crashed)]);
     assert!(
         fixture
             .store
@@ -148,10 +148,10 @@ fn poison_entry_is_stored_but_not_applied() {
             .is_some()
     );
 
-    // The quarantine survives a restart, and the entry is not retried until the version changes.
+    // The suppression survives a restart, and the entry is not retried until the version changes.
     fixture.projector = projector(&fixture.store, fixture.projector.state);
-    assert_eq!(fixture.quarantined(), [(WHOLE_ENTRY, Reason::Crashed)]);
-    assert!(fixture.projector.quarantine.take_retries().is_empty());
+    assert_eq!(fixture.suppressed(), [(WHOLE_ENTRY, Reason::Crashed)]);
+    assert!(fixture.projector.suppressions.take_retries().is_empty());
     assert_eq!(
         fixture.ingest(vec![poison]).0,
         [(EventType::AlertCreated, record)]
@@ -159,7 +159,7 @@ fn poison_entry_is_stored_but_not_applied() {
 }
 
 #[test]
-fn origin_with_repeated_crashes_is_quarantined() {
+fn origin_with_repeated_crashes_is_suppressed() {
     let mut fixture = ProjectorFixture::new();
     for number in 0..3 {
         let poison = fixture.entry(LT, &[by_lt(Change::Create(create(number)))]);
@@ -178,7 +178,7 @@ fn origin_with_repeated_crashes_is_quarantined() {
         "other origins must be unaffected"
     );
     assert_eq!(
-        fixture.quarantined()[0],
+        fixture.suppressed()[0],
         (WHOLE_ENTRY, Reason::OriginBlocked)
     );
 }
@@ -254,7 +254,7 @@ proptest! {
         let outcome = |fixture: &ProjectorFixture| {
             let mut outcome: Vec<_> = fixture
                 .projector
-                .quarantine
+                .suppressions
                 .newest()
                 .iter()
                 .map(|change| (change.log, change.seq, change.index, change.reason.name()))

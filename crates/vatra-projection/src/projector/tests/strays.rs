@@ -1,9 +1,9 @@
-//! Quarantine of changes in strays, which share their position with an entry of another branch.
+//! Suppression of changes in strays, which share their position with an entry of another branch.
 
 use super::*;
 
 #[test]
-fn panic_in_stray_quarantines_only_the_stray_and_survives_restart() {
+fn panic_in_stray_suppresses_only_the_stray_and_survives_restart() {
     let mut fixture = ProjectorFixture::new();
     let mut twin = ProjectorFixture::new();
     let first = fixture.entry(UA, &[Change::Create(create(1))]);
@@ -31,7 +31,7 @@ fn panic_in_stray_quarantines_only_the_stray_and_survives_restart() {
 
     let snapshot = fixture.store.reader().snapshot().expect("readable");
     let origins = &fixture.projector.views.origins;
-    let reloaded = Quarantine::load(&snapshot, origins).expect("readable");
+    let reloaded = Suppressions::load(&snapshot, origins).expect("readable");
     assert_eq!(reloaded.newest().len(), 1);
-    assert_eq!(reloaded.newest(), fixture.projector.quarantine.newest());
+    assert_eq!(reloaded.newest(), fixture.projector.suppressions.newest());
 }

@@ -1,4 +1,4 @@
-//! Durable record of quarantined changes, which are stored and relayed but have no effect.
+//! Durable record of suppressed changes, which are stored and relayed but have no effect.
 //!
 //! Most reasons depend only on a change's bytes and its dependencies, so every node reaches the same verdict. The
 //! others are bugs in this version that a change triggered. Those changes are retried by the next version, so nodes
@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use parking_lot::{Mutex, MutexGuard};
 use vatra_model::{LogId, MemberCode, NodeKey, Seq, WallMs, codec};
-use vatra_record::{QuarantineReason, RejectReason};
+use vatra_record::{RejectReason, SuppressionReason};
 use vatra_store::{ReadError, Snapshot};
 
 use crate::Result;
@@ -16,20 +16,20 @@ use crate::entry_codec::unpack_header;
 use crate::origins::Origins;
 use crate::pending::ChangeLocation;
 
-/// Maximum number of quarantine rows. Further changes are only counted, unless they triggered a bug.
+/// Maximum number of suppression rows. Further changes are only counted, unless they triggered a bug.
 const ROWS_MAX: usize = 10_000;
 /// Number of recent changes that are kept in memory for queries.
 const NEWEST_MAX: usize = 256;
 /// Number of poison entries from one origin after which its further entries are not applied.
 const ORIGIN_CRASHES_MAX: u32 = 3;
-/// Key prefix of quarantine rows.
+/// Key prefix of suppression rows.
 const PREFIX: &[u8] = b"quarantine/";
 /// The change index that denotes all changes of an entry.
 pub const WHOLE_ENTRY: u16 = u16::MAX;
 /// The version stored in each row, so that a different version knows which changes to retry.
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 
-/// The reason a change is quarantined.
+/// The reason a change is suppressed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reason {
     /// The bytes do not decode to a change.
@@ -41,7 +41,7 @@ pub enum Reason {
     /// The author is not allowed to make the change.
     Rejected(RejectReason),
     /// The record cannot accept the change.
-    Quarantined(QuarantineReason),
+    Suppressed(SuppressionReason),
     /// The change makes this version panic.
     Panicked,
     /// The entry crashed this version twice.
@@ -67,8 +67,8 @@ impl Reason {
         Reason::Rejected(RejectReason::NoSuchSection),
         Reason::Rejected(RejectReason::NoAlert),
         Reason::Rejected(RejectReason::TooMany),
-        Reason::Quarantined(QuarantineReason::SectionFull),
-        Reason::Quarantined(QuarantineReason::Underivable),
+        Reason::Suppressed(SuppressionReason::SectionFull),
+        Reason::Suppressed(SuppressionReason::Underivable),
     ];
 
     /// Returns the stable name of the reason, as used in metrics and in stored rows.
@@ -88,8 +88,8 @@ impl Reason {
             Reason::Rejected(RejectReason::NoSuchSection) => "no_such_section",
             Reason::Rejected(RejectReason::NoAlert) => "no_alert",
             Reason::Rejected(RejectReason::TooMany) => "too_many",
-            Reason::Quarantined(QuarantineReason::SectionFull) => "section_full",
-            Reason::Quarantined(QuarantineReason::Underivable) => "underivable",
+            Reason::Suppressed(SuppressionReason::SectionFull) => "section_full",
+            Reason::Suppressed(SuppressionReason::Underivable) => "underivable",
         }
     }
 
@@ -104,7 +104,7 @@ impl Reason {
 
 /// A change that has no effect.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct QuarantinedChange {
+pub struct SuppressedChange {
     /// The log that contains the entry.
     pub log: LogId,
     /// The entry's sequence number.
@@ -115,13 +115,13 @@ pub struct QuarantinedChange {
     pub member: MemberCode,
     /// The node that signed the entry.
     pub node: NodeKey,
-    /// The reason the change is quarantined.
+    /// The reason the change is suppressed.
     pub reason: Reason,
-    /// The local time at which the change was quarantined.
+    /// The local time at which the change was suppressed.
     pub at: WallMs,
 }
 
-/// The value of a quarantine row. The key holds the change's location.
+/// The value of a suppression row. The key holds the change's location.
 #[derive(bincode::Encode, bincode::Decode)]
 struct Row {
     reason: String,
@@ -129,26 +129,26 @@ struct Row {
     version: String,
 }
 
-/// This node's quarantined changes. Can be shared between threads.
+/// This node's suppressed changes. Can be shared between threads.
 #[derive(Default)]
-pub struct Quarantine(Mutex<QuarantineState>);
+pub struct Suppressions(Mutex<SuppressionState>);
 
 #[derive(Default)]
-struct QuarantineState {
+struct SuppressionState {
     by_member: BTreeMap<MemberCode, u64>,
-    newest: VecDeque<QuarantinedChange>,
+    newest: VecDeque<SuppressedChange>,
     rows: usize,
     /// The Unix second of the last warning, used to rate-limit logging.
     last_logged_second: Option<u64>,
     crashes: BTreeMap<NodeKey, u32>,
-    /// Changes that another version quarantined because of a bug.
+    /// Changes that another version suppressed because of a bug.
     retries: Vec<ChangeLocation>,
 }
 
-impl Quarantine {
-    /// Loads the quarantine from the store.
-    pub fn load(snapshot: &Snapshot, origins: &Origins) -> Result<Quarantine, ReadError> {
-        let mut state = QuarantineState::default();
+impl Suppressions {
+    /// Loads the suppressed changes from the store.
+    pub fn load(snapshot: &Snapshot, origins: &Origins) -> Result<Suppressions, ReadError> {
+        let mut state = SuppressionState::default();
         let mut after: Option<Vec<u8>> = None;
         loop {
             let page =
@@ -167,11 +167,11 @@ impl Quarantine {
             .make_contiguous()
             .sort_by_key(|change| std::cmp::Reverse(change.at));
         state.newest.truncate(NEWEST_MAX);
-        Ok(Quarantine(Mutex::new(state)))
+        Ok(Suppressions(Mutex::new(state)))
     }
 
     /// Returns the index key and value for `change`, or `None` if the row limit is reached.
-    pub fn row(&self, change: &QuarantinedChange) -> Option<(Vec<u8>, Vec<u8>)> {
+    pub fn row(&self, change: &SuppressedChange) -> Option<(Vec<u8>, Vec<u8>)> {
         // Changes that must be retried are always persisted, regardless of the limit.
         if self.lock().rows >= ROWS_MAX && !change.reason.is_bug() {
             return None;
@@ -188,8 +188,8 @@ impl Quarantine {
         ))
     }
 
-    /// Records changes whose quarantine is durable. Logs a warning at most once per second.
-    pub fn add(&self, changes: &[QuarantinedChange]) {
+    /// Records changes whose suppression is durable. Logs a warning at most once per second.
+    pub fn add(&self, changes: &[SuppressedChange]) {
         let mut state = self.lock();
         for change in changes {
             state.insert(change.clone());
@@ -215,18 +215,18 @@ impl Quarantine {
             .is_some_and(|crashes| *crashes >= ORIGIN_CRASHES_MAX)
     }
 
-    /// Takes the changes that another version quarantined because of a bug. A second call returns none.
+    /// Takes the changes that another version suppressed because of a bug. A second call returns none.
     pub fn take_retries(&self) -> Vec<ChangeLocation> {
         std::mem::take(&mut self.lock().retries)
     }
 
-    /// Returns the number of quarantined changes per member. A wholly quarantined entry counts as one.
+    /// Returns the number of suppressed changes per member. A wholly suppressed entry counts as one.
     pub fn by_member(&self) -> BTreeMap<MemberCode, u64> {
         self.lock().by_member.clone()
     }
 
-    /// Returns the most recently quarantined changes (at most 256), newest first.
-    pub fn newest(&self) -> Vec<QuarantinedChange> {
+    /// Returns the most recently suppressed changes (at most 256), newest first.
+    pub fn newest(&self) -> Vec<SuppressedChange> {
         self.lock()
             .newest
             .iter()
@@ -235,12 +235,12 @@ impl Quarantine {
             .collect()
     }
 
-    fn lock(&self) -> MutexGuard<'_, QuarantineState> {
+    fn lock(&self) -> MutexGuard<'_, SuppressionState> {
         self.0.lock()
     }
 }
 
-impl QuarantineState {
+impl SuppressionState {
     fn load(&mut self, key: &[u8], value: &[u8], snapshot: &Snapshot, origins: &Origins) {
         let Some((log, seq, index)) = parse(key) else {
             return;
@@ -265,7 +265,7 @@ impl QuarantineState {
 
         let member = origin.member;
         let node = origin.node;
-        self.insert(QuarantinedChange {
+        self.insert(SuppressedChange {
             log,
             seq,
             index,
@@ -284,7 +284,7 @@ impl QuarantineState {
         }
     }
 
-    fn insert(&mut self, change: QuarantinedChange) {
+    fn insert(&mut self, change: SuppressedChange) {
         *self.by_member.entry(change.member).or_default() += 1;
         self.rows += 1;
         if change.reason == Reason::Crashed {
@@ -295,7 +295,7 @@ impl QuarantineState {
     }
 }
 
-/// Returns the index key of a quarantined change.
+/// Returns the index key of a suppressed change.
 pub fn key(log: LogId, seq: Seq, index: u16) -> Vec<u8> {
     [PREFIX, &log.0, &seq.0.to_be_bytes(), &index.to_be_bytes()].concat()
 }
