@@ -49,12 +49,12 @@ def draft(title, severity):
 
 # Publish; a retry does not create a duplicate.
 body = draft("Line down", Severity.MODERATE)
-receipts = [
+writes = [
     create_alert.sync(client=node, body=body, idempotency_key="desk-1")
     for _ in range(2)
 ]
-alert = receipts[0].id
-assert [receipt.created for receipt in receipts] == [True, False] and receipts[
+alert = writes[0].id
+assert [written.created for written in writes] == [True, False] and writes[
     1
 ].id == alert
 

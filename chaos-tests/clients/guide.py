@@ -190,10 +190,10 @@ def play(page, before={}, unhealthy=()):
 
 
 def publish(node, severity="minor"):
-    receipt = sh(
+    written = sh(
         f"vatra alert publish --dir {NODES / node} --kind threat --severity {severity} --sector energy --tlp green --title Test --json"
     )
-    words["ID"] = json.loads(receipt)["id"]
+    words["ID"] = json.loads(written)["id"]
 
 
 def signed_copy(draft, member):

@@ -159,9 +159,9 @@ def main(desk, provider):
         "tlp": "green",
     }
 
-    status, receipt = send("/api/v1/alerts", session, json.dumps(draft))
+    status, written = send("/api/v1/alerts", session, json.dumps(draft))
     assert status == 201 and "sso:oksana" in json.dumps(
-        desk.call("GET", f"/alerts/{receipt['id']}/history")
+        desk.call("GET", f"/alerts/{written['id']}/history")
     )
 
     desk.click("header button", "Sign out")

@@ -20,14 +20,14 @@ OUTPUT = HERE / "src/vatra/types.py"
 
 # The operations that the client calls, with the schemas that its signatures give for the request and the response.
 OPERATIONS = [
-    ("post", "alerts", "AlertDraft", "Receipt"),
-    ("put", "alerts/by-external-id/{id}", "AlertDraft", "Receipt"),
+    ("post", "alerts", "AlertDraft", "WriteResult"),
+    ("put", "alerts/by-external-id/{id}", "AlertDraft", "WriteResult"),
     ("get", "alerts", None, "AlertListItemPage"),
     ("get", "alerts/{id}", None, "AlertDetail"),
-    ("patch", "alerts/{id}", "AlertPatch", "Receipt"),
-    ("post", "alerts/{id}/resolve", "Closing", "Receipt"),
-    ("post", "alerts/{id}/cancel", "Closing", "Receipt"),
-    ("put", "alerts/{id}/response", "ResponseDraft", "Receipt"),
+    ("patch", "alerts/{id}", "AlertPatch", "WriteResult"),
+    ("post", "alerts/{id}/resolve", "Closing", "WriteResult"),
+    ("post", "alerts/{id}/cancel", "Closing", "WriteResult"),
+    ("put", "alerts/{id}/response", "ResponseDraft", "WriteResult"),
     ("get", "stream.ndjson", None, "Event"),
     ("post", "subscriptions/{name}/acknowledge", "AcknowledgeBody", None),
 ]

@@ -330,9 +330,9 @@ fn erasure(setup: Setup) -> Vec<String> {
     let mut world = World::new(setup);
     world.run_for(1_000);
     let ops = vec![world.import_op(0, 1, 1), world.import_op(0, 2, 1)];
-    let receipt = world.call(0, ops).remove(0).expect("the item is new");
+    let written = world.call(0, ops).remove(0).expect("the item is new");
     world.settle(5_000);
-    world.erase(0, receipt.record);
+    world.erase(0, written.record);
     world.run_for(1_000);
     world.settle(5_000);
     all_violations(world, Vec::new())

@@ -73,7 +73,7 @@ fn sealed_file_reaches_only_its_readers_and_follows_a_readdressed_alert() -> Res
     let id = ua.publish(&alert("Capture", "amber"))?.id;
     fs::write(&path, &content)?;
     for is_new in [true, false] {
-        let receipt = vatra(
+        let written = vatra(
             &lab,
             UA,
             &format!(
@@ -81,7 +81,7 @@ fn sealed_file_reaches_only_its_readers_and_follows_a_readdressed_alert() -> Res
                 path.display()
             ),
         )?;
-        assert_eq!(receipt["changed"], is_new);
+        assert_eq!(written["changed"], is_new);
     }
     assert!(download(&lab, LT, &id)? == content);
     lab.wait_until(SECONDS_MAX, "the report", || {

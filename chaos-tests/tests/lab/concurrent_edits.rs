@@ -200,11 +200,11 @@ fn only_current_content_counts_and_the_limit_is_announced() -> anyhow::Result<()
     };
     assert!(!has_finding()?);
     for n in 0..33 {
-        let receipt = translate(n)?.expect_status(200)?;
+        let written = translate(n)?.expect_status(200)?;
         assert_eq!(
-            receipt.get("limit_used_percent").is_some(),
+            written.get("limit_used_percent").is_some(),
             n >= 26,
-            "translation {n}: {receipt}"
+            "translation {n}: {written}"
         );
     }
     translate(33)?.expect_status(409)?;

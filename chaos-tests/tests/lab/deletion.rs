@@ -164,11 +164,11 @@ fn immediate_deletion_needs_root_key_of_owner() -> Result<()> {
     lab.cli(0).run(erase(&lt).split(' '))?.expect_code(1)?;
     ensure!(lab.client(0).has_alert(&id)?);
 
-    // Receipts confirm the hiding, whatever the state of the deletion.
+    // Members confirm the hiding, whatever the state of the deletion.
     let statements =
         vatra(&lab, 0, &format!("erase {id} --reason personal"))?["deletion"]["statements"].take();
     let status = |node| vatra(&lab, node, &format!("erase status {id}"));
-    lab.wait_until(SECONDS_MAX, "both receipts", || {
+    lab.wait_until(SECONDS_MAX, "both confirmations", || {
         Ok(status(0)?["confirmed"] == 2)
     })?;
     let forged = json!({"statements": statements, "signature": "00".repeat(64)});

@@ -93,7 +93,7 @@ fn erased_alert_is_removed_everywhere_and_stays_erased_after_restore() -> Result
         ),
     )?;
     let status = |lab: &Lab| vatra(lab, UA, &format!("erase status {id}"));
-    lab.wait_until(30, "two receipts", || {
+    lab.wait_until(30, "two confirmations", || {
         status(&lab).map(|status| {
             status["confirmed"] == 2 && status.to_string().contains("PL unreachable since")
         })
@@ -114,7 +114,9 @@ fn erased_alert_is_removed_everywhere_and_stays_erased_after_restore() -> Result
     );
 
     lab.start(PL)?;
-    lab.wait_until(30, "three receipts", || Ok(status(&lab)?["confirmed"] == 3))?;
+    lab.wait_until(30, "three confirmations", || {
+        Ok(status(&lab)?["confirmed"] == 3)
+    })?;
     for node in [UA, LT, PL] {
         lab.wait_until(60, "compaction", || {
             Ok(lab.node(node).log()?.contains("compacted store"))

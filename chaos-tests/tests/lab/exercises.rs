@@ -27,7 +27,7 @@ fn exercise_alerts_are_opt_in_and_marked() -> Result<()> {
     let mut draft = alert("Blackout");
     draft["exercise"] = "lantern".into();
     let id = lab.client(LT).publish(&draft)?.id;
-    lab.wait_until(30, "receipt", || {
+    lab.wait_until(30, "arrival", || {
         Ok(lab.client(LT).alert(&id)?["responses"]["UA"]["received_at"].is_string())
     })?;
     lab.node_mut(UA).stop()?;

@@ -369,7 +369,7 @@ fn rust_client_resumes_after_last_received_or_acknowledged_event() -> anyhow::Re
         .expect_code(0)?;
     let client = rust_client(&lab)?;
     let publish = |title| {
-        wait(client.publish(title, draft(title, Severity::Minor))).map(|receipt| Some(receipt.id))
+        wait(client.publish(title, draft(title, Severity::Minor))).map(|written| Some(written.id))
     };
     let (first, second) = (publish("first")?, publish("second")?);
 

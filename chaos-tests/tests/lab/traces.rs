@@ -30,7 +30,7 @@ fn lab() -> Result<Lab> {
     Ok(lab)
 }
 
-/// Publishes an alert on UA under an external ID, and returns the receipt.
+/// Publishes an alert on UA under an external ID, and returns the result.
 fn publish(lab: &Lab, audience: &Value) -> Result<Value> {
     let alert = json!({
         "kind": "outage", "severity": "severe", "sectors": ["energy"], "tlp": "green", "audience": audience,
@@ -131,9 +131,9 @@ fn sealed_record_is_followed_by_its_entry_and_its_id_is_not_logged() -> Result<(
     let receiver = Receiver::start()?;
     receiver.subscribe(lab.client(LT), "siem", &[])?;
 
-    let receipt = publish(&lab, &json!(["LT"]))?;
-    let id = text(&receipt, "id");
-    let entry = json!({"log": receipt["log"], "seq": receipt["seq"]});
+    let written = publish(&lab, &json!(["LT"]))?;
+    let id = text(&written, "id");
+    let entry = json!({"log": written["log"], "seq": written["seq"]});
     wait_for_steps(
         &lab,
         UA,

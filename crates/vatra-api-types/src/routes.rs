@@ -31,7 +31,7 @@ routes! {
         body: AlertDraft,
     } -> CreateOutcome => alerts::create, describe: |spec| {
         spec.describe_ok("The alert already existed, or the result of a preview");
-        spec.receipt("201");
+        spec.write_result("201");
     };
 
     /// Publish alerts in bulk, one JSON object per line
@@ -51,26 +51,26 @@ routes! {
 
     /// Create or update an alert by its external id
     PUT "/api/v1/alerts/by-external-id/{id}" WRITE PutAlert { id: ExternalId, if_match: IfMatch, body: AlertDraft }
-        -> Receipt => alerts::put, describe: OperationSpec::created;
+        -> WriteResult => alerts::put, describe: OperationSpec::created;
 
     /// Get an alert
     GET "/api/v1/alerts/{id}" READ ReadAlert { id: RecordId } -> AlertDetail => alerts::read, describe: OperationSpec::etag;
 
     /// Update fields of an alert
     PATCH "/api/v1/alerts/{id}" WRITE UpdateAlert { id: RecordId, if_match: IfMatch, body: AlertPatch }
-        -> Receipt => alerts::update;
+        -> WriteResult => alerts::update;
 
     /// Set this member's response to an alert
     PUT "/api/v1/alerts/{id}/response" WRITE RespondToAlert { id: RecordId, if_match: IfMatch, body: ResponseDraft }
-        -> Receipt => alerts::respond;
+        -> WriteResult => alerts::respond;
 
     /// Withdraw an alert
     POST "/api/v1/alerts/{id}/cancel" WRITE CancelAlert { id: RecordId, if_match: IfMatch, body: ClosingBody }
-        -> Receipt => alerts::cancel;
+        -> WriteResult => alerts::cancel;
 
     /// Resolve an alert because its threat or incident has ended
     POST "/api/v1/alerts/{id}/resolve" WRITE ResolveAlert { id: RecordId, if_match: IfMatch, body: ClosingBody }
-        -> Receipt => alerts::resolve;
+        -> WriteResult => alerts::resolve;
 
     /// Replace an alert with a copy for a different audience
     POST "/api/v1/alerts/{id}/readdress" WRITE ReaddressAlert { id: RecordId, if_match: IfMatch, body: ReaddressRequest }
@@ -110,7 +110,7 @@ routes! {
 
     /// Add a comment to an alert
     POST "/api/v1/alerts/{id}/comments" WRITE AddComment { id: RecordId, key: Option<IdempotencyKey>, body: CommentBody }
-        -> Receipt => incidents::add_comment;
+        -> WriteResult => incidents::add_comment;
 
     /// List the alerts that an alert links to, and those that link to it
     GET "/api/v1/alerts/{id}/related" READ ListRelatedAlerts { id: RecordId } -> RelatedAlerts => incidents::related;
@@ -125,7 +125,7 @@ routes! {
         name: String,
         /// SHA-256 hash of the file in hexadecimal. If the body has another hash, nothing is stored
         sha256: Option<String>,
-    } -> Receipt => incidents::upload, class: Upload, describe: |spec| {
+    } -> WriteResult => incidents::upload, class: Upload, describe: |spec| {
         let description = "The file, up to 16 MiB. The `Content-Type` is recorded as its media type.";
         spec.body(true, description, "application/octet-stream", json!({"type": "string", "format": "binary"}));
         let line = spec.schemas.request::<vatra_model::schema::string_schemas::Line>();
@@ -154,7 +154,7 @@ routes! {
 
     /// Add a contact to this member's roster
     POST "/api/v1/contacts" WRITE CreateContact { key: Option<IdempotencyKey>, body: ContactDraft }
-        -> Receipt => contacts::create, describe: OperationSpec::created;
+        -> WriteResult => contacts::create, describe: OperationSpec::created;
 
     /// Read contact drafts from a vCard file, without storing anything
     POST "/api/v1/contacts/extract" READ ExtractContacts { body: VcardBody } -> ExtractedContacts => contacts::extract;
@@ -165,10 +165,10 @@ routes! {
 
     /// Update fields of a contact
     PATCH "/api/v1/contacts/{id}" WRITE UpdateContact { id: RecordId, if_match: IfMatch, body: ContactPatch }
-        -> Receipt => contacts::update;
+        -> WriteResult => contacts::update;
 
     /// Remove a contact from the roster
-    DELETE "/api/v1/contacts/{id}" WRITE RemoveContact { id: RecordId, if_match: IfMatch } -> Receipt => contacts::remove;
+    DELETE "/api/v1/contacts/{id}" WRITE RemoveContact { id: RecordId, if_match: IfMatch } -> WriteResult => contacts::remove;
 
     /// List the contacts of one member
     GET "/api/v1/roster/{member}" READ ReadRoster { member: MemberCode, query: ListParameters }
@@ -189,7 +189,7 @@ routes! {
 
     /// Clear attention items of an alert for the whole member
     POST "/api/v1/alerts/{id}/attention/clear" WRITE ClearAttention { id: RecordId, body: ClearBody }
-        -> Receipt => incidents::clear;
+        -> WriteResult => incidents::clear;
 
     /// Get the shift report: new, undelivered and unacknowledged alerts, and on-call contacts
     GET "/api/v1/duty" READ ReadDuty {

@@ -2,7 +2,7 @@
 
 use serde_json::{Map, Value, json};
 
-use crate::{Receipt, Route, Schemas};
+use crate::{Route, Schemas, WriteResult};
 
 /// Media type of newline-delimited JSON.
 pub const NDJSON: &str = "application/x-ndjson";
@@ -81,16 +81,16 @@ impl<'a> OperationSpec<'a> {
 
     /// Describes the responses of a route that creates a record unless it exists.
     pub(crate) fn created(&mut self) {
-        self.receipt("200");
-        self.receipt("201");
+        self.write_result("200");
+        self.write_result("201");
     }
 
-    /// Sets the response with `status` to a receipt with a `Location` header.
-    pub(crate) fn receipt(&mut self, status: &str) {
+    /// Sets the response with `status` to a result with a `Location` header.
+    pub(crate) fn write_result(&mut self, status: &str) {
         let response = json!({
             "description": if status == "201" { "The record was created and is durable" } else { "The record already existed" },
             "headers": {"Location": {"description": "Path of the record", "schema": {"type": "string"}}},
-            "content": {"application/json": {"schema": self.schemas.response::<Receipt>()}},
+            "content": {"application/json": {"schema": self.schemas.response::<WriteResult>()}},
         });
         self.responses.insert(status.to_owned(), response);
     }

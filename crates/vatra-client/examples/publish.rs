@@ -28,19 +28,19 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         vec![Sector::Energy],
         Tlp::Green,
     );
-    let receipt = client.publish(&key, alert).await?;
+    let written = client.publish(&key, alert).await?;
     println!(
         "{} {}",
-        if receipt.created {
+        if written.created {
             "published"
         } else {
             "already published"
         },
-        receipt.id
+        written.id
     );
 
     for member in client
-        .send(routes::ReadAlertReach { id: receipt.id })
+        .send(routes::ReadAlertReach { id: written.id })
         .await?
         .members
     {

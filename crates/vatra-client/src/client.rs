@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep, timeout};
 use vatra_api_types::routes::{CreateAlert, CreateAlerts, ImportBundle, UploadAttachment};
 use vatra_api_types::{
     BUNDLE_TYPE, BulkLine, BundleLine, CreateOutcome, Endpoint, IdempotencyKey, Lines, NDJSON,
-    Preview, Raw, RawRequest, Receipt, StreamParameters,
+    Preview, Raw, RawRequest, StreamParameters, WriteResult,
 };
 use vatra_egress::http::{ProxyPolicy, client_builder};
 use vatra_egress::tls::{Roots, client_config};
@@ -172,14 +172,14 @@ impl Client {
         self.execute(encode(&request)?).await
     }
 
-    /// Publishes an alert and returns its receipt once the alert is durable on a node.
+    /// Publishes an alert and returns the result once the alert is durable on a node.
     ///
     /// `key` is an idempotency key: repeating it never creates a second alert. The client therefore retries on each node in
     /// turn, for up to one minute.
     ///
     /// # Errors
     /// Fails if a node rejects the alert, if every node is misconfigured, or if none has stored it in time.
-    pub async fn publish(&self, key: &str, alert: AlertDraft) -> Result<Receipt, Error> {
+    pub async fn publish(&self, key: &str, alert: AlertDraft) -> Result<WriteResult, Error> {
         let key = Some(IdempotencyKey(key.to_owned()));
         let request = encode(&CreateAlert {
             key,
@@ -267,7 +267,7 @@ impl Client {
         media_type: &str,
         file: Body,
         bytes: u64,
-    ) -> Result<Receipt, Error> {
+    ) -> Result<WriteResult, Error> {
         let media_type = media_type
             .parse()
             .map_err(|_| Error::Usage(format!("invalid media type {media_type:?}")))?;

@@ -15,7 +15,7 @@ use vatra_store::{Health, ReadError, Snapshot};
 
 use crate::NotAdmitted;
 use crate::local::{
-    CallOptions, LocalError, LocalOp, LocalResult, Receipt, Writes, encode_change, is_exercise,
+    CallOptions, LocalError, LocalOp, LocalResult, WriteResult, Writes, encode_change, is_exercise,
 };
 use crate::sealing::ReadersCache;
 use crate::{NodeCore, Output};
@@ -58,10 +58,10 @@ struct Publication {
     op: OpId,
     kept_fields: Vec<String>,
     /// Whether the changes affect the record's parts or a record that it supersedes. The operation waits for secondary
-    /// changes, but its receipt describes the record itself.
+    /// changes, but its result describes the record itself.
     is_secondary: bool,
-    /// The receipt to return if the changes are statements, which have no stream position.
-    receipt: Option<Receipt>,
+    /// The result to return if the changes are statements, which have no stream position.
+    written: Option<WriteResult>,
 }
 
 /// Changes of one operation that share a class and an audience, and are signed together.
@@ -162,21 +162,25 @@ pub(crate) enum Outcome {
     /// Changes must be written.
     Writes(Writes),
     /// The record already exists, but some of its parts are missing and must be written.
-    MissingParts(Receipt, Writes),
+    MissingParts(WriteResult, Writes),
     /// Erasure statements must be written.
-    Statements(Receipt, Vec<Vec<u8>>),
+    Statements(WriteResult, Vec<Vec<u8>>),
     /// The operation has already taken effect.
-    Unchanged(Receipt),
+    Unchanged(WriteResult),
 }
 
 impl Outcome {
     /// Returns the outcome of a repeated create. `missing_parts` are the parts that the first attempt failed to store.
-    pub(crate) fn repeated(receipt: Receipt, class: Class, missing_parts: Vec<Change>) -> Outcome {
+    pub(crate) fn repeated(
+        written: WriteResult,
+        class: Class,
+        missing_parts: Vec<Change>,
+    ) -> Outcome {
         if missing_parts.is_empty() {
-            return Outcome::Unchanged(receipt);
+            return Outcome::Unchanged(written);
         }
         Outcome::MissingParts(
-            receipt,
+            written,
             Writes {
                 class,
                 own: Vec::new(),
@@ -269,12 +273,12 @@ impl NodeCore {
             .all(|(seq, index)| positions.contains_key(&(log, *seq, *index)));
 
         let result = if !has_effect {
-            Some(match publication.receipt {
-                Some(receipt) => Ok(Receipt {
+            Some(match publication.written {
+                Some(written) => Ok(WriteResult {
                     log,
                     seq,
                     changed: true,
-                    ..receipt
+                    ..written
                 }),
                 None => Err(LocalError::NoEffect),
             })
@@ -287,7 +291,7 @@ impl NodeCore {
             } else {
                 Some(stored.record)
             };
-            Some(Ok(Receipt {
+            Some(Ok(WriteResult {
                 record: stored.record,
                 position: stored.position,
                 log,
@@ -351,18 +355,18 @@ impl NodeCore {
                 self.rebase_part_edits(snapshot, &mut writes.parts)?;
                 self.submit_writes(now, id, record, writes, effects)?;
             }
-            Outcome::MissingParts(receipt, writes) => {
+            Outcome::MissingParts(written, writes) => {
                 self.submit_writes(now, id, record, writes, effects)?;
-                self.calls.set_result(id, Ok(receipt));
+                self.calls.set_result(id, Ok(written));
             }
-            Outcome::Statements(receipt, statements) => {
+            Outcome::Statements(written, statements) => {
                 self.calls.touched.insert(record);
-                self.submit_statements(now, id, receipt, statements, effects);
+                self.submit_statements(now, id, written, statements, effects);
                 if is_erasure {
                     self.publish_erasure_tombstone(now, snapshot, record, effects);
                 }
             }
-            Outcome::Unchanged(receipt) => self.calls.set_result(id, Ok(receipt)),
+            Outcome::Unchanged(written) => self.calls.set_result(id, Ok(written)),
         }
         Ok(())
     }
@@ -372,7 +376,7 @@ impl NodeCore {
         &mut self,
         now: Now,
         op: OpId,
-        receipt: Receipt,
+        written: WriteResult,
         statements: Vec<Vec<u8>>,
         effects: &mut Vec<Effect>,
     ) {
@@ -380,7 +384,7 @@ impl NodeCore {
             op,
             kept_fields: Vec::new(),
             is_secondary: false,
-            receipt: Some(receipt),
+            written: Some(written),
         });
         let input = Input::Publish {
             token,
@@ -430,7 +434,7 @@ impl NodeCore {
                 op,
                 kept_fields: group.kept_fields,
                 is_secondary: group.is_secondary,
-                receipt: None,
+                written: None,
             };
             checked.push((publication, group.class, readers, changes));
         }
@@ -640,28 +644,28 @@ impl NodeCore {
         NotAdmitted::check(trust.charter(), self.replica.certificate()).err()
     }
 
-    /// Builds the receipt for the latest change of `record`.
+    /// Builds the result for the latest change of `record`.
     pub(crate) fn latest_receipt(
         &self,
         snapshot: &Snapshot,
         record: RecordId,
-    ) -> Result<Receipt, LocalError> {
+    ) -> Result<WriteResult, LocalError> {
         let latest = snapshot.id(record)?.map_or(Position(0), |id| id.latest);
-        self.existing_receipt(snapshot, record, latest)
+        self.existing_write(snapshot, record, latest)
     }
 
-    /// Builds the receipt for a change that is already stored at `position`.
-    pub(crate) fn existing_receipt(
+    /// Builds the result for a change that is already stored at `position`.
+    pub(crate) fn existing_write(
         &self,
         snapshot: &Snapshot,
         record: RecordId,
         position: Position,
-    ) -> Result<Receipt, LocalError> {
+    ) -> Result<WriteResult, LocalError> {
         let row = snapshot.stream_row(position)?;
         let row = row.ok_or_else(|| {
             LocalError::Unreadable(format!("stream position {position} is missing"))
         })?;
-        Ok(Receipt {
+        Ok(WriteResult {
             record,
             position,
             log: row.log,

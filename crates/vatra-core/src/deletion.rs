@@ -17,7 +17,7 @@ use vatra_store::{Commit, CommitError, Snapshot};
 
 use crate::calls::Outcome;
 use crate::erasure::encode_statements;
-use crate::local::{LocalError, Receipt};
+use crate::local::{LocalError, WriteResult};
 use crate::pruning::encode_checkpoints;
 use crate::{CoreError, NodeCore, error_chain};
 
@@ -38,7 +38,7 @@ const CONFIRMED_ENTRIES_MAX: usize = 4_096;
 
 #[derive(Default)]
 pub(crate) struct DeletionState {
-    /// The running time since receipt of each statement that is not due, in milliseconds, as of `counted_to`.
+    /// The running time since the arrival of each statement that is not due, in milliseconds, as of `counted_to`.
     ages_ms: BTreeMap<ChangeId, u64>,
     counted_to: MonoMs,
     next_tick: MonoMs,
@@ -253,7 +253,7 @@ impl NodeCore {
             return Err(LocalError::DeletionUnauthorised);
         }
         Ok(Outcome::Statements(
-            self.empty_receipt(record),
+            self.empty_write(record),
             vec![
                 Statement::DeleteNow {
                     statements,
@@ -272,11 +272,11 @@ impl NodeCore {
         }
         self.save_progress(|progress| progress.suspended.clear())
             .map_err(|_| self.write_error())?;
-        let receipt = self.empty_receipt(RecordId([0; 16]));
+        let written = self.empty_write(RecordId([0; 16]));
         Ok(if statements.is_empty() {
-            Outcome::Unchanged(receipt)
+            Outcome::Unchanged(written)
         } else {
-            Outcome::Statements(receipt, statements)
+            Outcome::Statements(written, statements)
         })
     }
 
@@ -334,9 +334,9 @@ impl NodeCore {
         Ok(statements)
     }
 
-    /// Returns the receipt of an operation that has no stream position.
-    fn empty_receipt(&self, record: RecordId) -> Receipt {
-        Receipt {
+    /// Returns the result of an operation that has no stream position.
+    fn empty_write(&self, record: RecordId) -> WriteResult {
+        WriteResult {
             record,
             position: Position(0),
             log: self.replica.own_log(),

@@ -75,7 +75,7 @@ impl NodeCore {
         if !self.may_erase(named.len()) {
             return Err(LocalError::TooManyErased);
         }
-        let receipt = self.latest_receipt(snapshot, view.id())?;
+        let written = self.latest_receipt(snapshot, view.id())?;
 
         // Statements are not sealed, so the reason must not disclose anything about a sealed record.
         let reason = if view.audience().is_some() {
@@ -93,7 +93,7 @@ impl NodeCore {
         for chunk in rest.chunks(STATEMENT_ITEMS_MAX - 1) {
             statements.extend(encode_statements(reason, &[first, chunk].concat()));
         }
-        Ok(Outcome::Statements(receipt, statements))
+        Ok(Outcome::Statements(written, statements))
     }
 
     /// Returns the changes that the owner names when it erases a record and its parts.

@@ -146,8 +146,8 @@ impl NodeCore {
             }
         }
         if ops.is_empty() {
-            let receipt = self.latest_receipt(snapshot, alert.id)?;
-            return Ok(Outcome::repeated(receipt, class, parts));
+            let written = self.latest_receipt(snapshot, alert.id)?;
+            return Ok(Outcome::repeated(written, class, parts));
         }
         check_open(alert)?;
         let listing = Change::Edit(edit(record, self.editor(), SectionId::Core, ops)?);

@@ -1,4 +1,4 @@
-//! Operations that local clients request, with their receipts and errors.
+//! Operations that local clients request, with their results and errors.
 //!
 //! Operations are evaluated inside the core, one at a time, so concurrent calls cannot race.
 
@@ -125,11 +125,11 @@ pub enum LocalOp {
 #[derive(Clone, Debug)]
 pub(crate) struct Writes {
     pub(crate) class: Class,
-    /// Changes to the record itself. The first one represents the whole operation, and the receipt refers to it.
+    /// Changes to the record itself. The first one represents the whole operation, and the result refers to it.
     pub(crate) own: Vec<Change>,
     /// Changes to the record's parts.
     pub(crate) parts: Vec<Change>,
-    /// See [`Receipt::kept_fields`].
+    /// See [`WriteResult::kept_fields`].
     pub(crate) kept_fields: Vec<String>,
     /// The edit that marks the replaced record as superseded.
     pub(crate) superseded: Option<Box<Change>>,
@@ -150,7 +150,7 @@ impl Writes {
 
 /// Confirmation that an operation is durable, with the location of its change.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Receipt {
+pub struct WriteResult {
     /// The affected record.
     pub record: RecordId,
     /// The change's stream position.
@@ -173,7 +173,7 @@ pub struct Receipt {
 }
 
 /// The result of a local operation.
-pub type LocalResult = Result<Receipt, LocalError>;
+pub type LocalResult = Result<WriteResult, LocalError>;
 
 /// The reason why a local operation was rejected. A rejected operation changes nothing.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]

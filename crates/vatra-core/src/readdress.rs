@@ -164,10 +164,10 @@ impl NodeCore {
             {
                 return Err(LocalError::Ended(alert.status));
             }
-            let receipt = self.existing_receipt(snapshot, new, id.created)?;
+            let written = self.existing_write(snapshot, new, id.created)?;
             let is_lost = |part: &Create| matches!(snapshot.id(record_id(member, part)), Ok(None));
             return Ok(Outcome::repeated(
-                receipt,
+                written,
                 class,
                 parts
                     .into_iter()

@@ -7,7 +7,7 @@ use vatra_projection::testing::{self, UA};
 use vatra_store::{Fence, FenceMark, FenceState, OpenOptions, Store};
 
 use super::boot::CoreConfig;
-use super::local::{LocalError, Receipt};
+use super::local::{LocalError, WriteResult};
 use super::*;
 
 /// A core that the test drives round by round with a simulated clock.
@@ -133,7 +133,7 @@ fn rejected_publication_does_not_block_later_ones() {
         .round(vec![draft("one")])
         .expect("call completes in the next round");
     assert!(
-        matches!(accepted[..], [Ok(Receipt { created: true, .. })]),
+        matches!(accepted[..], [Ok(WriteResult { created: true, .. })]),
         "{accepted:?}"
     );
 }
@@ -215,7 +215,7 @@ fn operations_on_one_record_are_serialised_in_order() {
     assert!(
         patches
             .iter()
-            .all(|result| result.as_ref().is_ok_and(|receipt| receipt.changed)),
+            .all(|result| result.as_ref().is_ok_and(|written| written.changed)),
         "{patches:?}"
     );
     let snapshot = fixture
@@ -245,7 +245,7 @@ fn entry_suppressed_by_other_version_is_retried() {
     let results = fixture
         .round(vec![draft("one"), draft("two")])
         .expect("call completes");
-    let receipt = results[0].as_ref().expect("operation succeeds");
+    let written = results[0].as_ref().expect("operation succeeds");
     // Build a suppression row as written by an earlier version that crashed on the entry.
     let suppression_row = |reason: &str, version: &str| {
         let (mut row, at) = (vec![u8::try_from(reason.len()).expect("short")], WallMs(1));
@@ -255,8 +255,8 @@ fn entry_suppressed_by_other_version_is_retried() {
         row
     };
     let key = vatra_projection::suppression::key(
-        receipt.log,
-        receipt.seq,
+        written.log,
+        written.seq,
         vatra_projection::suppression::WHOLE_ENTRY,
     );
     let index = vec![(key.clone(), Some(suppression_row("crashed", "0.0.0")))];
@@ -279,8 +279,8 @@ fn entry_suppressed_by_other_version_is_retried() {
     let suppressions =
         Suppressions::load(&snapshot, &fixture.core.projector.views.origins).expect("readable");
     let location = vatra_projection::pending::ChangeLocation {
-        log: receipt.log,
-        seq: receipt.seq,
+        log: written.log,
+        seq: written.seq,
         index: u16::MAX,
     };
     assert_eq!(suppressions.take_retries(), [location]);

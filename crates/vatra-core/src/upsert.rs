@@ -48,7 +48,7 @@ impl NodeCore {
                 {
                     Some(writes) => Ok(Outcome::Writes(writes)),
                     None => Ok(Outcome::Unchanged(
-                        self.existing_receipt(snapshot, record, id.latest)?,
+                        self.existing_write(snapshot, record, id.latest)?,
                     )),
                 }
             }
@@ -62,8 +62,8 @@ impl NodeCore {
             ) => {
                 let missing_parts =
                     self.check_repeated_create(snapshot, id, view, &create, parts)?;
-                let receipt = self.existing_receipt(snapshot, record, id.created)?;
-                Ok(Outcome::repeated(receipt, class, missing_parts))
+                let written = self.existing_write(snapshot, record, id.created)?;
+                Ok(Outcome::repeated(written, class, missing_parts))
             }
             _ => Err(LocalError::NotFound(record)),
         }

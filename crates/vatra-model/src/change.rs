@@ -110,7 +110,7 @@ pub enum Source {
     Person = 0,
     /// A copy of an item from another system, identified by its external id.
     Import = 1,
-    /// The node's own bookkeeping, such as a serial number or an exercise receipt.
+    /// The node's own bookkeeping, such as a serial number or the arrival of an exercise alert.
     System = 2,
 }
 

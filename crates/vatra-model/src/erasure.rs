@@ -5,7 +5,7 @@
 //! received the change or cannot decrypt it. Statements are cumulative, and their arrival order does not matter.
 //!
 //! Deletion has two phases (ADR 0071). A valid statement *hides* changes at once. Their bytes are *deleted* when the
-//! statement is *due*, which each node decides by counting the charter's grace period from receipt.
+//! statement is *due*, which each node decides by counting the charter's grace period from the statement's arrival.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

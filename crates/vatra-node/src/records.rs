@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 use sha2::{Digest as _, Sha256};
 use tokio::sync::Semaphore;
-use vatra_api_types::{IfMatch, Receipt, Role, ServiceError, ServiceErrorKind};
+use vatra_api_types::{IfMatch, Role, ServiceError, ServiceErrorKind, WriteResult};
 use vatra_core::local::{self, CallOptions, LocalOp};
 use vatra_model::MemberCode;
 use vatra_model::schema::enums::Tlp;
@@ -66,7 +66,7 @@ impl Records {
         caller: &Caller,
         op: LocalOp,
         if_match: IfMatch,
-    ) -> Result<Receipt, ServiceError> {
+    ) -> Result<WriteResult, ServiceError> {
         let urgency = if op.is_urgent() {
             Urgency::Urgent
         } else {
@@ -89,7 +89,7 @@ impl Records {
         ops: Vec<LocalOp>,
         options: CallOptions,
         queue: Queue,
-    ) -> Vec<Result<Receipt, ServiceError>> {
+    ) -> Vec<Result<WriteResult, ServiceError>> {
         let count = ops.len();
         let changes: usize = ops.iter().map(LocalOp::change_count).sum();
         let permits = u32::try_from(changes.clamp(1, OPS_IN_FLIGHT_MAX))
@@ -113,7 +113,7 @@ impl Records {
         match self.context.submit(ops, options, queue).await {
             Ok(results) => results
                 .into_iter()
-                .map(|result| result.map(api_receipt).map_err(service_error))
+                .map(|result| result.map(api_write_result).map_err(service_error))
                 .collect(),
             Err(error) => vec![Err(error); count],
         }
@@ -173,16 +173,16 @@ fn nonce(given: Option<[u8; 16]>) -> Result<[u8; 16], ServiceError> {
     }
 }
 
-fn api_receipt(receipt: local::Receipt) -> Receipt {
-    Receipt {
-        id: receipt.record,
-        position: receipt.position,
-        log: receipt.log,
-        seq: receipt.seq,
-        created: receipt.created,
-        changed: receipt.changed,
-        kept: receipt.kept_fields,
-        without_key: receipt.without_key,
-        limit_used_percent: receipt.limit_used_percent,
+fn api_write_result(written: local::WriteResult) -> WriteResult {
+    WriteResult {
+        id: written.record,
+        position: written.position,
+        log: written.log,
+        seq: written.seq,
+        created: written.created,
+        changed: written.changed,
+        kept: written.kept_fields,
+        without_key: written.without_key,
+        limit_used_percent: written.limit_used_percent,
     }
 }

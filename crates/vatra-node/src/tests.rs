@@ -161,7 +161,7 @@ async fn two_nodes_converge() {
     assert!(
         first
             .iter()
-            .all(|result| result.as_ref().is_ok_and(|receipt| receipt.changed)),
+            .all(|result| result.as_ref().is_ok_and(|written| written.changed)),
         "{first:?}"
     );
     let lt = start(&dir.path().join("lab/lt-1")).await;
@@ -171,7 +171,7 @@ async fn two_nodes_converge() {
     })
     .await;
     let again = call(&ua, vec![draft("before 7")]).await;
-    assert!(again[0].as_ref().is_ok_and(|receipt| !receipt.changed));
+    assert!(again[0].as_ref().is_ok_and(|written| !written.changed));
     let record = again[0].as_ref().expect("checked above").record;
     let response = vatra_model::draft::ResponseDraft::from_json(
         br#"{"assessment":"affected","note":"line 3 is down"}"#,
@@ -183,7 +183,7 @@ async fn two_nodes_converge() {
     assert!(
         call(&lt, vec![respond]).await[0]
             .as_ref()
-            .is_ok_and(|receipt| receipt.changed)
+            .is_ok_and(|written| written.changed)
     );
     call(&ua, vec![draft("after")]).await;
     wait_until("changes have replicated in both directions", || {

@@ -1,4 +1,4 @@
-//! Index of the records in which a member is close to a section limit. Receipts and `vatra doctor` warn from it.
+//! Index of the records in which a member is close to a section limit. Write results and `vatra doctor` warn from it.
 
 use std::collections::BTreeMap;
 

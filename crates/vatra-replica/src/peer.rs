@@ -212,7 +212,7 @@ impl Peers {
         Some(want.request)
     }
 
-    /// Completes a request on receipt of `Done`, and returns its final state.
+    /// Completes a request on arrival of `Done`, and returns its final state.
     pub(crate) fn finish(
         &mut self,
         now: Now,

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use vatra_core::local::{LocalOp, Receipt};
+use vatra_core::local::{LocalOp, WriteResult};
 use vatra_model::change::{IdSource, Source, record_id};
 use vatra_model::draft::Patched;
 use vatra_model::schema::enums::AlertStatus;
@@ -98,12 +98,12 @@ impl Intents {
         purpose
     }
 
-    /// Records the results of a call. Each is the receipt and the entry of an operation that wrote something.
+    /// Records the results of a call. Each is the result and the entry of an operation that wrote something.
     pub(crate) fn on_response(
         &mut self,
         node: usize,
         token: u64,
-        results: &[Option<(&Receipt, EntryKey)>],
+        results: &[Option<(&WriteResult, EntryKey)>],
     ) {
         for (purpose, result) in self
             .calls
@@ -112,8 +112,8 @@ impl Intents {
             .flatten()
             .zip(results)
         {
-            if let Some((receipt, entry)) = result.filter(|_| purpose != Purpose::Other)
-                && let Some(alert) = self.alerts.get_mut(&receipt.record)
+            if let Some((written, entry)) = result.filter(|_| purpose != Purpose::Other)
+                && let Some(alert) = self.alerts.get_mut(&written.record)
             {
                 alert.acknowledged.push((purpose, entry));
             }

@@ -279,14 +279,14 @@ impl World {
         self.nodes[index].pending.remove(&call);
         for result in &results {
             match result {
-                Ok(receipt) => {
+                Ok(written) => {
                     self.tally.acknowledged += 1;
                     self.monitor.on_write_completed(index, call);
                     self.monitor.recoveries[index].acknowledge();
-                    let (log, seq, node) = (receipt.log, receipt.seq, &mut self.nodes[index]);
+                    let (log, seq, node) = (written.log, written.seq, &mut self.nodes[index]);
                     match node.disk.durable().hash(log, seq.0) {
                         // A confirmation of deletions that signs nothing refers to no entry.
-                        _ if !receipt.changed && receipt.position.0 == 0 => {}
+                        _ if !written.changed && written.position.0 == 0 => {}
                         Some(hash) => drop(node.acknowledged.insert((log, seq.0, hash))),
                         None => {
                             self.violations.push(format!(
@@ -304,11 +304,11 @@ impl World {
         let disk = self.nodes[index].disk.durable();
         let mut written = Vec::new();
         for result in &results {
-            if let Ok(receipt) = result
-                && receipt.changed
-                && let Some(hash) = disk.hash(receipt.log, receipt.seq.0)
+            if let Ok(written) = result
+                && written.changed
+                && let Some(hash) = disk.hash(written.log, written.seq.0)
             {
-                written.push(Some((receipt, (receipt.log, receipt.seq.0, hash))));
+                written.push(Some((written, (written.log, written.seq.0, hash))));
             } else {
                 written.push(None);
             }

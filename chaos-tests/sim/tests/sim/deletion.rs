@@ -87,13 +87,13 @@ impl Fixture {
     }
 
     fn call(&mut self, node: usize, op: LocalOp) -> RecordId {
-        let receipt = self
+        let written = self
             .world
             .call(node, vec![op])
             .remove(0)
             .expect("the operation succeeds");
         self.world.run_for(3_000);
-        receipt.record
+        written.record
     }
 
     /// Makes the stolen key sign `statement`.

@@ -248,7 +248,7 @@ fn import(world: &mut World, node: usize, item: u64) -> Result<RecordId, LocalEr
     world
         .call(node, vec![op])
         .remove(0)
-        .map(|receipt| receipt.record)
+        .map(|written| written.record)
 }
 
 /// Returns the types of the events that `node` has for `record`, and its status in the node's list.

@@ -122,7 +122,7 @@ impl Harness {
             .call(node, ops)
             .into_iter()
             .flatten()
-            .map(|receipt| receipt.record)
+            .map(|written| written.record)
             .collect()
     }
 

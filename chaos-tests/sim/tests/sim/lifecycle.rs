@@ -67,7 +67,7 @@ fn import(world: &mut World, node: usize, revision: u64) -> Option<RecordId> {
         .call(node, vec![op])
         .remove(0)
         .ok()
-        .map(|receipt| receipt.record)
+        .map(|written| written.record)
 }
 
 fn cancel(world: &mut World, node: usize, record: RecordId) {

@@ -40,7 +40,7 @@ fn fill(world: &mut World, node: usize, severity: &str) -> Vec<RecordId> {
     let mut records = Vec::new();
     loop {
         match publish(world, node, severity) {
-            Ok(receipt) => records.push(receipt.record),
+            Ok(written) => records.push(written.record),
             Err(LocalError::QuotaExceeded(_)) => return records,
             Err(other) => panic!("{other}"),
         }
@@ -104,12 +104,12 @@ fn every_acknowledged_alert_replicates_to_a_node_that_was_partitioned() {
         routine.len(),
         flash.len()
     );
-    let receipt = end(&mut world, routine[0], AlertStatus::Cancelled)
+    let written = end(&mut world, routine[0], AlertStatus::Cancelled)
         .expect("a cancellation uses the reserve");
     world.heal_all();
     world.converge(60_000);
     assert_eq!(
-        world.nodes[2].disk.durable().entries[&(receipt.log, receipt.seq.0)]
+        world.nodes[2].disk.durable().entries[&(written.log, written.seq.0)]
             .header()
             .class,
         Class::Flash

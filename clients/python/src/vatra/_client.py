@@ -23,7 +23,7 @@ from .types import (
     Event,
     ListParameters,
     Problem,
-    Receipt,
+    WriteResult,
     ResponseDraft,
     StreamParameters,
 )
@@ -85,19 +85,19 @@ class Site:
 
     def publish(
         self, key: str, alert: AlertDraft, seconds: float = RETRY_SECONDS
-    ) -> Receipt:
-        """Publishes an alert and returns its receipt once it is durable. Reusing `key` never creates a duplicate."""
+    ) -> WriteResult:
+        """Publishes an alert and returns the result once it is durable. Reusing `key` never creates a duplicate."""
         headers = {"Idempotency-Key": key}
         receipt, _ = self._call("POST", "alerts", alert, seconds, headers)
-        return cast(Receipt, receipt)
+        return cast(WriteResult, receipt)
 
     def upsert(
         self, external_id: str, alert: AlertDraft, seconds: float = RETRY_SECONDS
-    ) -> Receipt:
+    ) -> WriteResult:
         """Publishes the alert that has this ID in your own system, or updates it if it exists."""
         path = f"alerts/by-external-id/{_quote(external_id)}"
         receipt, _ = self._call("PUT", path, alert, seconds)
-        return cast(Receipt, receipt)
+        return cast(WriteResult, receipt)
 
     def get(
         self, alert_id: str, seconds: float = RETRY_SECONDS
@@ -128,7 +128,7 @@ class Site:
         patch: AlertPatch,
         etag: str | None = None,
         seconds: float = RETRY_SECONDS,
-    ) -> Receipt:
+    ) -> WriteResult:
         """Changes the given fields of an alert.
 
         With `etag`, raises `Refused` with status 412 if the alert has changed since. That also happens if an attempt
@@ -137,31 +137,31 @@ class Site:
         headers = {"If-Match": etag} if etag else {}
         path = f"alerts/{_quote(alert_id)}"
         receipt, _ = self._call("PATCH", path, patch, seconds, headers)
-        return cast(Receipt, receipt)
+        return cast(WriteResult, receipt)
 
     def resolve(
         self, alert_id: str, reason: str | None = None, seconds: float = RETRY_SECONDS
-    ) -> Receipt:
+    ) -> WriteResult:
         """Marks an alert as resolved."""
         path = f"alerts/{_quote(alert_id)}/resolve"
         receipt, _ = self._call("POST", path, Closing(reason=reason), seconds)
-        return cast(Receipt, receipt)
+        return cast(WriteResult, receipt)
 
     def cancel(
         self, alert_id: str, reason: str | None = None, seconds: float = RETRY_SECONDS
-    ) -> Receipt:
+    ) -> WriteResult:
         """Withdraws an alert that was published in error."""
         path = f"alerts/{_quote(alert_id)}/cancel"
         receipt, _ = self._call("POST", path, Closing(reason=reason), seconds)
-        return cast(Receipt, receipt)
+        return cast(WriteResult, receipt)
 
     def respond(
         self, alert_id: str, response: ResponseDraft, seconds: float = RETRY_SECONDS
-    ) -> Receipt:
+    ) -> WriteResult:
         """Updates this member's response to an alert. Omitted fields keep their values."""
         path = f"alerts/{_quote(alert_id)}/response"
         receipt, _ = self._call("PUT", path, response, seconds)
-        return cast(Receipt, receipt)
+        return cast(WriteResult, receipt)
 
     def follow(
         self, name: str, parameters: StreamParameters | None = None

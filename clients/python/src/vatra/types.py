@@ -585,7 +585,7 @@ class AlertDraft(_AlertDraftRequired, _AlertDraftOptional):
     pass
 
 
-class _ReceiptRequired(TypedDict):
+class _WriteResultRequired(TypedDict):
     changed: bool
     created: bool
     id: str
@@ -594,13 +594,13 @@ class _ReceiptRequired(TypedDict):
     seq: int
 
 
-class _ReceiptOptional(TypedDict, total=False):
+class _WriteResultOptional(TypedDict, total=False):
     kept: list[str]
     limit_used_percent: Union[int, None]
     without_key: list[str]
 
 
-class Receipt(_ReceiptRequired, _ReceiptOptional):
+class WriteResult(_WriteResultRequired, _WriteResultOptional):
     pass
 
 

@@ -10,7 +10,7 @@ use vatra_model::schema::string_schemas::{Line, Token};
 use vatra_model::view::Digest;
 use vatra_model::{Audience, MemberCode};
 
-use crate::Receipt;
+use crate::WriteResult;
 
 /// The members that would be able to read an alert. A preview writes nothing.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
@@ -58,9 +58,9 @@ pub struct ReaddressRequest {
 /// Result of readdressing an alert.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct ReaddressResult {
-    /// Receipt for the replacement alert.
+    /// Write result for the replacement alert.
     #[serde(flatten)]
-    pub receipt: Receipt,
+    pub written: WriteResult,
     /// Members excluded from the new audience. They keep, or will still receive, the original alert, which is not
     /// recalled.
     pub already_delivered_to: Vec<MemberCode>,

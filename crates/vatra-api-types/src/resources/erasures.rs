@@ -43,12 +43,12 @@ pub struct Erasure {
     /// Number of members that have confirmed the erasure.
     pub confirmed: usize,
     /// Confirmation state of every member of the federation.
-    pub members: Vec<ErasureReceipt>,
+    pub members: Vec<ErasureConfirmation>,
     /// Progress of the deletion at this node.
     pub deletion: Deletion,
 }
 
-/// Progress of the deletion of an erased record's bytes at one node. Each node counts the grace period from receipt.
+/// Progress of the deletion of an erased record's bytes at one node. Each node counts the grace period from the statement's arrival.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 pub struct Deletion {
     /// Whether this node has deleted all changes of the record, including other members' responses.
@@ -95,7 +95,7 @@ pub struct MissingEntries {
 
 /// One member's confirmation state for an erasure.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
-pub struct ErasureReceipt {
+pub struct ErasureConfirmation {
     /// Member code.
     pub member: MemberCode,
     /// Whether all of the member's nodes report having the erasure statements, which hide the record. This does not

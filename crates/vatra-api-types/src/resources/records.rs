@@ -17,7 +17,7 @@ use crate::{Claim, ConflictWriters, CursorText, MemberProgress, Preview, Problem
 
 /// Confirmation that a write is durable on this node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct Receipt {
+pub struct WriteResult {
     /// Record id.
     pub id: RecordId,
     /// Position of the record's latest change on this node.
@@ -48,7 +48,7 @@ pub struct Receipt {
 #[serde(untagged)]
 #[expect(missing_docs, reason = "the names are self-explanatory")]
 pub enum CreateOutcome {
-    Published(Receipt),
+    Published(WriteResult),
     Preview(Preview),
 }
 

@@ -8,7 +8,7 @@ use vatra_api_types::routes::{
 };
 use vatra_api_types::{
     AlertDetail, AlertListItem, ClosingBody, CreateOutcome, HistoryItem, IfMatch, IndicatorPage,
-    PageResponse, Problem, Reach, ReaddressResult, Receipt, check_reason,
+    PageResponse, Problem, Reach, ReaddressResult, WriteResult, check_reason,
 };
 use vatra_model::view::with_field;
 use vatra_model::{RecordId, RecordKind};
@@ -46,12 +46,12 @@ pub(crate) async fn create(
             OnExisting::Keep
         },
     };
-    let receipt = records
+    let written = records
         .create_alert(&call.caller, alert, IfMatch::default())
         .await?;
 
-    let reply = Reply::json(&CreateOutcome::Published(receipt.clone()));
-    Ok(located(reply, "/api/v1/alerts", &receipt))
+    let reply = Reply::json(&CreateOutcome::Published(written.clone()));
+    Ok(located(reply, "/api/v1/alerts", &written))
 }
 
 /// Creates or updates (upserts) the alert with the external id given in the path.
@@ -62,7 +62,7 @@ pub(crate) async fn put(
         if_match,
         body: mut draft,
     }: PutAlert,
-) -> Handled<Receipt> {
+) -> Handled<WriteResult> {
     if draft
         .external_id
         .as_ref()
@@ -80,12 +80,12 @@ pub(crate) async fn put(
         nonce: None,
         on_existing: OnExisting::Update,
     };
-    let receipt = call
+    let written = call
         .node()
         .records()
         .create_alert(&call.caller, alert, if_match)
         .await?;
-    Ok(located(Reply::json(&receipt), "/api/v1/alerts", &receipt))
+    Ok(located(Reply::json(&written), "/api/v1/alerts", &written))
 }
 
 pub(crate) async fn list(
@@ -111,7 +111,7 @@ pub(crate) async fn read(call: Call, ReadAlert { id }: ReadAlert) -> Handled<Ale
 pub(crate) async fn update(
     call: Call,
     UpdateAlert { id, if_match, body }: UpdateAlert,
-) -> Handled<Receipt> {
+) -> Handled<WriteResult> {
     let outcome = call
         .node()
         .records()
@@ -123,7 +123,7 @@ pub(crate) async fn update(
 pub(crate) async fn respond(
     call: Call,
     RespondToAlert { id, if_match, body }: RespondToAlert,
-) -> Handled<Receipt> {
+) -> Handled<WriteResult> {
     let outcome = call
         .node()
         .records()
@@ -135,14 +135,14 @@ pub(crate) async fn respond(
 pub(crate) async fn cancel(
     call: Call,
     CancelAlert { id, if_match, body }: CancelAlert,
-) -> Handled<Receipt> {
+) -> Handled<WriteResult> {
     close(call, id, CloseAction::Cancel, body, if_match).await
 }
 
 pub(crate) async fn resolve(
     call: Call,
     ResolveAlert { id, if_match, body }: ResolveAlert,
-) -> Handled<Receipt> {
+) -> Handled<WriteResult> {
     close(call, id, CloseAction::Resolve, body, if_match).await
 }
 
@@ -152,7 +152,7 @@ async fn close(
     action: CloseAction,
     body: ClosingBody,
     if_match: IfMatch,
-) -> Handled<Receipt> {
+) -> Handled<WriteResult> {
     if let Some(reason) = &body.reason {
         check_reason(reason)?;
     }
@@ -178,8 +178,8 @@ pub(crate) async fn readdress(
         .records()
         .readdress_alert(&call.caller, id, body, if_match)
         .await?;
-    let reply = Reply::json(&result).created(result.receipt.created);
-    Ok(reply.with_audit_detail(format!("replaced by {}", result.receipt.id)))
+    let reply = Reply::json(&result).created(result.written.created);
+    Ok(reply.with_audit_detail(format!("replaced by {}", result.written.id)))
 }
 
 pub(crate) async fn indicators(

@@ -24,7 +24,7 @@ use vatra_api_types::limits::{
 };
 use vatra_api_types::routes::{CreateAlerts, Operation};
 use vatra_api_types::{
-    BulkLine, Lines, NDJSON, Problem, Receipt, check_content_type, exceeds_depth,
+    BulkLine, Lines, NDJSON, Problem, WriteResult, check_content_type, exceeds_depth,
 };
 use vatra_model::draft::AlertDraft;
 use vatra_node::Caller;
@@ -334,29 +334,29 @@ async fn publish(
         }
     }
     let node = &api.shared.node;
-    let mut receipts = Vec::new();
+    let mut writes = Vec::new();
     if !alerts.is_empty() {
-        receipts = with_source(
+        writes = with_source(
             caller.source(),
             node.records().create_alerts(caller, alerts),
         )
         .await;
     }
-    let mut receipts = receipts.into_iter();
+    let mut writes = writes.into_iter();
     let mut text = Vec::with_capacity(outcomes.len() * 80);
     let metrics = &api.shared.metrics;
     for (number, problem) in outcomes {
         let outcome = match problem {
             Some(problem) => Err(problem),
-            None => match receipts.next() {
-                Some(receipt) => receipt.map_err(Problem::from),
+            None => match writes.next() {
+                Some(written) => written.map_err(Problem::from),
                 None => Err(Problem::fault("the node returned no result for this line")),
             },
         };
         match outcome {
-            Ok(receipt) => {
+            Ok(written) => {
                 metrics.bulk_lines.inc();
-                write_line(&accepted(number, receipt, on_existing), &mut text);
+                write_line(&accepted(number, written, on_existing), &mut text);
             }
             Err(problem) => {
                 metrics.bulk_lines_rejected.inc();
@@ -410,15 +410,15 @@ fn rejected(line: u64, problem: Problem) -> BulkLine {
     }
 }
 
-fn accepted(line: u64, receipt: Receipt, on_existing: OnExisting) -> BulkLine {
-    let Receipt {
+fn accepted(line: u64, written: WriteResult, on_existing: OnExisting) -> BulkLine {
+    let WriteResult {
         id,
         created,
         changed,
         kept,
         without_key,
         ..
-    } = receipt;
+    } = written;
     let changed = (on_existing == OnExisting::Update).then_some(changed);
     BulkLine {
         line,

@@ -6,7 +6,7 @@ use vatra_api_types::routes::{
     UpdateContact,
 };
 use vatra_api_types::{
-    ExtractedContacts, ListParameters, PageResponse, Problem, Receipt, RosterPage, Stored,
+    ExtractedContacts, ListParameters, PageResponse, Problem, RosterPage, Stored, WriteResult,
 };
 use vatra_formats::import::vcard::{self, Cards};
 use vatra_model::RecordKind;
@@ -33,14 +33,14 @@ pub(crate) async fn list(
 pub(crate) async fn create(
     call: Call,
     CreateContact { key, body: draft }: CreateContact,
-) -> Handled<Receipt> {
+) -> Handled<WriteResult> {
     let nonce = key.map(|key| idempotent_nonce(&call.caller, &key.0, 0));
-    let receipt = call
+    let written = call
         .node()
         .records()
         .create_contact(&call.caller, NewContact { draft, nonce })
         .await?;
-    Ok(located(Reply::json(&receipt), "/api/v1/contacts", &receipt))
+    Ok(located(Reply::json(&written), "/api/v1/contacts", &written))
 }
 
 pub(crate) async fn extract(
@@ -65,7 +65,7 @@ pub(crate) async fn read(
 pub(crate) async fn update(
     call: Call,
     UpdateContact { id, if_match, body }: UpdateContact,
-) -> Handled<Receipt> {
+) -> Handled<WriteResult> {
     let outcome = call
         .node()
         .records()
@@ -77,7 +77,7 @@ pub(crate) async fn update(
 pub(crate) async fn remove(
     call: Call,
     RemoveContact { id, if_match }: RemoveContact,
-) -> Handled<Receipt> {
+) -> Handled<WriteResult> {
     let outcome = call
         .node()
         .records()

@@ -10,7 +10,8 @@ use vatra_api_types::routes::{
     ListRelatedAlerts, ReadAttention, UploadAttachment,
 };
 use vatra_api_types::{
-    Attachments, Attention, CommentBody, Comments, IfMatch, Problem, Raw, Receipt, RelatedAlerts,
+    Attachments, Attention, CommentBody, Comments, IfMatch, Problem, Raw, RelatedAlerts,
+    WriteResult,
 };
 use vatra_model::draft::{CommentDraft, ResponseDraft};
 use vatra_model::file::FILE_BYTES_MAX;
@@ -33,7 +34,7 @@ pub(crate) async fn attention(call: Call, _: ReadAttention) -> Handled<Attention
 pub(crate) async fn clear(
     call: Call,
     ClearAttention { id, body }: ClearAttention,
-) -> Handled<Receipt> {
+) -> Handled<WriteResult> {
     let draft = ResponseDraft::clearing(&body.keys)?;
     Ok(Reply::json(
         &call
@@ -53,7 +54,7 @@ pub(crate) async fn comments(call: Call, ListComments { id }: ListComments) -> H
 pub(crate) async fn add_comment(
     call: Call,
     AddComment { id, key, body }: AddComment,
-) -> Handled<Receipt> {
+) -> Handled<WriteResult> {
     let CommentBody { text, to, by } = body;
     if text.trim().is_empty() {
         return Err(Problem::field("text", "text is empty").with_remedy("write a comment"));
@@ -101,7 +102,7 @@ pub(crate) async fn attachments(
 pub(crate) async fn upload(
     mut call: Call,
     UploadAttachment { id, name, sha256 }: UploadAttachment,
-) -> Handled<Receipt> {
+) -> Handled<WriteResult> {
     let media_type = call
         .request
         .headers()

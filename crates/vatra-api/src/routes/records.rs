@@ -1,7 +1,7 @@
 //! Responses that alerts and contacts have in common.
 
 use axum::http::header::{ETAG, LOCATION};
-use vatra_api_types::{IfMatch, Problem, Receipt, ServiceError, ServiceErrorKind};
+use vatra_api_types::{IfMatch, Problem, ServiceError, ServiceErrorKind, WriteResult};
 use vatra_model::{RecordId, RecordKind};
 use vatra_node::read::{RecordReader, ViewJson};
 
@@ -16,10 +16,10 @@ pub(crate) async fn update_reply(
     id: RecordId,
     kind: RecordKind,
     if_match: &IfMatch,
-    outcome: Result<Receipt, ServiceError>,
-) -> Handled<Receipt> {
-    let receipt = match outcome {
-        Ok(receipt) => receipt,
+    outcome: Result<WriteResult, ServiceError>,
+) -> Handled<WriteResult> {
+    let written = match outcome {
+        Ok(written) => written,
         Err(error) if error.kind == ServiceErrorKind::Stale => {
             let current = reader.current_view(id, kind).await?;
             return Err(stale_problem(error, current));
@@ -27,7 +27,7 @@ pub(crate) async fn update_reply(
         Err(error) => return Err(error.into()),
     };
 
-    let mut reply = Reply::json(&receipt);
+    let mut reply = Reply::json(&written);
     if if_match.0.is_some()
         && let Some(version) = reader.version(id, kind).await?
     {
@@ -61,8 +61,8 @@ fn etag(version: &str) -> String {
 }
 
 /// Completes the response to a create request with the record's location, and with status 201 if the record is new.
-pub(crate) fn located<T>(reply: Reply<T>, collection: &str, receipt: &Receipt) -> Reply<T> {
+pub(crate) fn located<T>(reply: Reply<T>, collection: &str, written: &WriteResult) -> Reply<T> {
     reply
-        .created(receipt.created)
-        .with_header(LOCATION, format!("{collection}/{}", receipt.id))
+        .created(written.created)
+        .with_header(LOCATION, format!("{collection}/{}", written.id))
 }

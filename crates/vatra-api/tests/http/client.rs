@@ -210,7 +210,7 @@ impl Client {
         response.json()["id"].as_str().unwrap().to_owned()
     }
 
-    /// Publishes a [`large_alert`] with this title and returns the receipt.
+    /// Publishes a [`large_alert`] with this title and returns the result.
     pub(crate) fn publish_large(&self, title: &str) -> Value {
         let response = self.json("POST", "/api/v1/alerts", &large_alert(title));
         assert_eq!(response.status, 201, "{}", response.text());

@@ -11,7 +11,7 @@ use crate::{ChangeId, LogId};
 /// The state of two-phase deletion that is not replicated. It never affects which changes are hidden.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DeletionProgress {
-    /// For each statement that is not due, the time that the node has been running since its receipt, in milliseconds.
+    /// For each statement that is not due, the time that the node has been running since its arrival, in milliseconds.
     pub ages_ms: BTreeMap<ChangeId, u64>,
     /// For each checkpoint that hid active records, their number, without those that another checkpoint of the same key
     /// counts. While a member has such a checkpoint, none of its checkpoints becomes due.

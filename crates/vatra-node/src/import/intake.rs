@@ -288,12 +288,12 @@ impl Intake<'_> {
         for (id, result) in ids.iter().zip(results) {
             let counts = &mut self.report.counts;
             match &result {
-                Ok(receipt) if receipt.created => counts.new += 1,
-                Ok(receipt) if receipt.changed => counts.updated += 1,
+                Ok(written) if written.created => counts.new += 1,
+                Ok(written) if written.changed => counts.updated += 1,
                 Ok(_) => counts.unchanged += 1,
                 Err(error) => self.count_refusal(id, error)?,
             }
-            match result.map(|receipt| receipt.kept) {
+            match result.map(|written| written.kept) {
                 Ok(kept) if kept.is_empty() => self.report.clear_problem(id),
                 Ok(kept) => self.report.add_problem(
                     id,

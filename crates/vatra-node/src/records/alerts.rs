@@ -1,6 +1,6 @@
 //! Edits of existing alerts, and this member's responses to them.
 
-use vatra_api_types::{IfMatch, Receipt, ServiceError, ServiceErrorKind};
+use vatra_api_types::{IfMatch, ServiceError, ServiceErrorKind, WriteResult};
 use vatra_core::local::LocalOp;
 use vatra_model::RecordId;
 use vatra_model::draft::{AlertPatch, CommentDraft, Patched, ResponseDraft, SetPatch};
@@ -28,7 +28,7 @@ impl Records {
         id: RecordId,
         patch: AlertPatch,
         if_match: IfMatch,
-    ) -> Result<Receipt, ServiceError> {
+    ) -> Result<WriteResult, ServiceError> {
         self.check_exercise_control(caller, id).await?;
 
         let tlp = patch.tlp.as_new().copied();
@@ -46,7 +46,7 @@ impl Records {
         id: RecordId,
         mut response: ResponseDraft,
         if_match: IfMatch,
-    ) -> Result<Receipt, ServiceError> {
+    ) -> Result<WriteResult, ServiceError> {
         // A note replaces the previous one, so keep each in the thread too.
         if let Some(text) = response.note.as_new().cloned() {
             let by = match response.acknowledged.as_new() {
@@ -91,7 +91,7 @@ impl Records {
         action: CloseAction,
         reason: Option<String>,
         if_match: IfMatch,
-    ) -> Result<Receipt, ServiceError> {
+    ) -> Result<WriteResult, ServiceError> {
         let status = match action {
             CloseAction::Cancel => AlertStatus::Cancelled,
             CloseAction::Resolve => AlertStatus::Resolved,

@@ -7,7 +7,7 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
 use sha2::{Digest as _, Sha256};
 use vatra_api_types::{
-    AttachmentStatus, Attachments, IfMatch, Receipt, ServiceError, ServiceErrorKind,
+    AttachmentStatus, Attachments, IfMatch, ServiceError, ServiceErrorKind, WriteResult,
 };
 use vatra_core::Upload;
 use vatra_core::local::LocalOp;
@@ -41,7 +41,7 @@ impl Records {
         caller: &Caller,
         id: RecordId,
         file: File,
-    ) -> Result<Receipt, ServiceError> {
+    ) -> Result<WriteResult, ServiceError> {
         self.check_exercise_control(caller, id).await?;
 
         // Hash and encode on a blocking thread, so that the driver only has to sign and store.

@@ -1,7 +1,7 @@
 //! Audiences of new records: name resolution, authorisation, previews and readdressing.
 
 use vatra_api_types::{
-    IfMatch, Preview, PreviewReader, ReaddressRequest, ReaddressResult, Receipt, ServiceError,
+    IfMatch, Preview, PreviewReader, ReaddressRequest, ReaddressResult, ServiceError, WriteResult,
 };
 use vatra_core::ReaddressParams;
 use vatra_core::local::{LocalError, LocalOp};
@@ -123,15 +123,15 @@ impl Records {
             .await;
         audit.end(result.as_ref());
 
-        let mut receipt = result?;
-        let mut left_out = std::mem::take(&mut receipt.kept);
-        if !self.copy_attachments(caller, record, receipt.id).await {
+        let mut written = result?;
+        let mut left_out = std::mem::take(&mut written.kept);
+        if !self.copy_attachments(caller, record, written.id).await {
             left_out.push("attachments".to_owned());
         }
 
         Ok(ReaddressResult {
             left_out,
-            receipt,
+            written,
             already_delivered_to: dropped,
         })
     }
@@ -143,7 +143,7 @@ impl Records {
         label: Tlp,
         params: ReaddressParams,
         if_match: IfMatch,
-    ) -> Result<Receipt, ServiceError> {
+    ) -> Result<WriteResult, ServiceError> {
         // Answer as for an unknown record before any other check can tell the two apart.
         if !caller.is_cleared_for(label) {
             return Err(service_error(LocalError::NotFound(record)));

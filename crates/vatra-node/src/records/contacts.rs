@@ -1,6 +1,6 @@
 //! Writes to this member's roster.
 
-use vatra_api_types::{IfMatch, Receipt, ServiceError};
+use vatra_api_types::{IfMatch, ServiceError, WriteResult};
 use vatra_core::local::LocalOp;
 use vatra_model::RecordId;
 use vatra_model::draft::{ContactDraft, ContactPatch};
@@ -25,7 +25,7 @@ impl Records {
         &self,
         caller: &Caller,
         mut contact: NewContact,
-    ) -> Result<Receipt, ServiceError> {
+    ) -> Result<WriteResult, ServiceError> {
         let tlp = contact.draft.tlp.unwrap_or(Tlp::Green);
         check_clearance(caller, tlp)?;
         self.resolve_audience(caller, &mut contact.draft.audience)?;
@@ -51,7 +51,7 @@ impl Records {
         id: RecordId,
         patch: ContactPatch,
         if_match: IfMatch,
-    ) -> Result<Receipt, ServiceError> {
+    ) -> Result<WriteResult, ServiceError> {
         let tlp = patch.tlp.as_new().copied();
         let op = LocalOp::PatchContact {
             record: id,
@@ -66,7 +66,7 @@ impl Records {
         caller: &Caller,
         id: RecordId,
         if_match: IfMatch,
-    ) -> Result<Receipt, ServiceError> {
+    ) -> Result<WriteResult, ServiceError> {
         let op = LocalOp::PatchContact {
             record: id,
             patch: Box::new(ContactPatch::left()),

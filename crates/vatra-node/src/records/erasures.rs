@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use vatra_api_types::{
-    Delivery, Erasure, ErasureReceipt, IfMatch, NodeReach, OpenDeletions, Reachability,
+    Delivery, Erasure, ErasureConfirmation, IfMatch, NodeReach, OpenDeletions, Reachability,
     ServiceError, ServiceErrorKind,
 };
 use vatra_core::local::LocalOp;
@@ -59,13 +59,13 @@ impl Records {
     /// Resumes the suspended deletions and gives up this member's missing entries. Returns what it has confirmed.
     pub async fn confirm_deletions(&self, caller: &Caller) -> Result<OpenDeletions, ServiceError> {
         let mut confirmed = self.open_deletions();
-        let receipt = self
+        let written = self
             .submit(caller, LocalOp::ConfirmDeletions, IfMatch::default())
             .await?;
 
         confirmed
             .missing
-            .retain(|missing| missing.member == self.context.member && receipt.changed);
+            .retain(|missing| missing.member == self.context.member && written.changed);
         Ok(confirmed)
     }
 
@@ -99,7 +99,7 @@ impl Records {
 }
 
 /// Summarises whether the `nodes` of a member have received the erase statements.
-fn confirmation(member: MemberCode, nodes: Vec<NodeReach>) -> ErasureReceipt {
+fn confirmation(member: MemberCode, nodes: Vec<NodeReach>) -> ErasureConfirmation {
     let unconfirmed = nodes
         .iter()
         .filter(|node| node.state != Delivery::Delivered)
@@ -114,7 +114,7 @@ fn confirmation(member: MemberCode, nodes: Vec<NodeReach>) -> ErasureReceipt {
         None => format!("{member} confirmed"),
     };
 
-    ErasureReceipt {
+    ErasureConfirmation {
         member,
         confirmed: unconfirmed.is_none() && !nodes.is_empty(),
         text,

@@ -1,6 +1,6 @@
 //! Auditing of changes to TLP labels and audiences, and of refused attempts at them.
 
-use vatra_api_types::{IfMatch, Receipt, ServiceError, ServiceErrorKind};
+use vatra_api_types::{IfMatch, ServiceError, ServiceErrorKind, WriteResult};
 use vatra_core::local::LocalOp;
 use vatra_model::audience::FEDERATION;
 use vatra_model::change::TLP;
@@ -26,7 +26,7 @@ impl Records {
         op: LocalOp,
         tlp: Option<Tlp>,
         if_match: IfMatch,
-    ) -> Result<Receipt, ServiceError> {
+    ) -> Result<WriteResult, ServiceError> {
         let Some(to) = tlp else {
             return self.submit(caller, op, if_match).await;
         };
@@ -110,7 +110,7 @@ impl<'a> LabelAudit<'a> {
     }
 
     /// Sets the outcome. Nothing is logged for a request that had no effect and was not refused, such as a retry.
-    pub(super) fn end(mut self, result: Result<&Receipt, &ServiceError>) {
+    pub(super) fn end(mut self, result: Result<&WriteResult, &ServiceError>) {
         let Some(mut event) = self.event.take() else {
             return;
         };
@@ -119,25 +119,25 @@ impl<'a> LabelAudit<'a> {
         };
 
         event.outcome = outcome;
-        if let Ok(receipt) = result
-            && receipt.created
+        if let Ok(written) = result
+            && written.created
         {
-            event.subjects.push(format!("copy={}", receipt.id));
+            event.subjects.push(format!("copy={}", written.id));
         }
 
         self.log.record(event);
     }
 
-    fn outcome(&self, result: Result<&Receipt, &ServiceError>) -> Option<&'static str> {
+    fn outcome(&self, result: Result<&WriteResult, &ServiceError>) -> Option<&'static str> {
         use ServiceErrorKind as Kind;
 
         match result {
-            Ok(receipt) if self.is_lowering_edit => receipt
+            Ok(written) if self.is_lowering_edit => written
                 .kept
                 .iter()
                 .any(|field| field == TLP)
                 .then_some("forbidden"),
-            Ok(receipt) => receipt.changed.then_some("done"),
+            Ok(written) => written.changed.then_some("done"),
             Err(error) => match error.kind {
                 Kind::NotCleared
                 | Kind::NotOwner

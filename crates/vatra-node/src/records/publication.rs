@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use vatra_api_types::{ExerciseStatus, IfMatch, Receipt, ServiceError, ServiceErrorKind};
+use vatra_api_types::{ExerciseStatus, IfMatch, ServiceError, ServiceErrorKind, WriteResult};
 use vatra_core::local::LocalOp;
 use vatra_model::change::{Create, IdSource, Source as ChangeSource, record_id};
 use vatra_model::draft::{AlertCreates, AlertDraft};
@@ -33,7 +33,7 @@ pub struct NewAlert {
 /// Action to take when an alert to be created already exists.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum OnExisting {
-    /// Leaves the alert unchanged and returns its receipt.
+    /// Leaves the alert unchanged and returns the result.
     #[default]
     Keep,
     /// Applies the changes made at the alert's source, preserving local edits.
@@ -60,7 +60,7 @@ impl Records {
         caller: &Caller,
         alert: NewAlert,
         if_match: IfMatch,
-    ) -> Result<Receipt, ServiceError> {
+    ) -> Result<WriteResult, ServiceError> {
         let (op, label_audit) = self
             .checked_op(caller, alert, &mut CallCache::default())
             .await?;
@@ -81,7 +81,7 @@ impl Records {
         &self,
         caller: &Caller,
         alerts: Vec<NewAlert>,
-    ) -> Vec<Result<Receipt, ServiceError>> {
+    ) -> Vec<Result<WriteResult, ServiceError>> {
         let mut cache = CallCache::default();
         let mut ops = Vec::with_capacity(alerts.len());
         let mut rejections = Vec::with_capacity(alerts.len());
@@ -342,11 +342,11 @@ impl<'a> PublicationAudit<'a> {
         }
     }
 
-    fn end(mut self, results: &[Result<Receipt, ServiceError>]) {
+    fn end(mut self, results: &[Result<WriteResult, ServiceError>]) {
         let mut changed = Vec::new();
         for (id, result) in self.ids.iter().zip(results) {
             match result {
-                Ok(receipt) if receipt.changed => changed.push(receipt.id),
+                Ok(written) if written.changed => changed.push(written.id),
                 Ok(_) => {}
                 Err(_) => self.audit_if_hidden(*id),
             }

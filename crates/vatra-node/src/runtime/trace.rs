@@ -31,13 +31,13 @@ pub(crate) fn published(listing: &RwLock<Listing>, results: &[LocalResult]) {
         return;
     }
 
-    for receipt in results.iter().flatten().filter(|receipt| receipt.changed) {
+    for written in results.iter().flatten().filter(|written| written.changed) {
         let is_unsealed = listing
             .read()
-            .get(receipt.record)
+            .get(written.record)
             .is_some_and(|row| !row.summary.is_sealed);
-        let record = is_unsealed.then_some(field::display(receipt.record));
-        tracing::debug!(record, log = %receipt.log, seq = receipt.seq.0, "published");
+        let record = is_unsealed.then_some(field::display(written.record));
+        tracing::debug!(record, log = %written.log, seq = written.seq.0, "published");
     }
 }
 

@@ -152,11 +152,11 @@ async fn assert_log_is_abandoned(
     assert_eq!(check(&ua).is_repairable(), is_entry);
     let node = start(&ua).await;
     let after = call(&node, vec![draft("after")]).await;
-    let receipt = after[0]
+    let written = after[0]
         .as_ref()
         .expect("a node with a corrupt store still accepts alerts");
     assert_ne!(
-        receipt.log, log,
+        written.log, log,
         "a log whose end is unknown must be abandoned"
     );
     node.stop().await;
@@ -184,14 +184,14 @@ async fn corrupt_entries_are_refetched_from_peer() {
     call(&ua, vec![draft("first")]).await;
     wait_until("the nodes are linked", || state(&lt).alerts == 1).await;
     // Entry 0 opens the log, and the log row records the height in steps of 256.
-    let mut receipt = None;
+    let mut written = None;
     for number in 1..300 {
-        receipt = call(&ua, vec![draft(&format!("alert {number}"))])
+        written = call(&ua, vec![draft(&format!("alert {number}"))])
             .await
             .remove(0)
             .ok();
     }
-    let log = receipt.expect("operation succeeds").log;
+    let log = written.expect("operation succeeds").log;
     wait_until("all alerts have replicated", || {
         state(&lt).digest == state(&ua).digest
     })

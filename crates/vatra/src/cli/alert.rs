@@ -15,7 +15,7 @@ mod view;
 
 use clap::{Args, Subcommand};
 use vatra_api_types::routes::{CancelAlert, ResolveAlert};
-use vatra_api_types::{ClosingBody, IfMatch, Receipt};
+use vatra_api_types::{ClosingBody, IfMatch, WriteResult};
 use vatra_model::RecordPrefix;
 
 pub(crate) use self::search::{SearchArgs, search};
@@ -116,12 +116,12 @@ fn cancel(args: CloseArgs, target: &Target, out: &mut Printer) -> anyhow::Result
     let body = ClosingBody {
         reason: args.reason,
     };
-    let receipt = api.call(CancelAlert {
+    let written = api.call(CancelAlert {
         id,
         if_match: IfMatch::default(),
         body,
     })?;
-    print_receipt(&receipt, &format!("cancelled {id}"), out)
+    print_write_result(&written, &format!("cancelled {id}"), out)
 }
 
 fn resolve(args: CloseArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
@@ -130,41 +130,45 @@ fn resolve(args: CloseArgs, target: &Target, out: &mut Printer) -> anyhow::Resul
     let body = ClosingBody {
         reason: args.reason,
     };
-    let receipt = api.call(ResolveAlert {
+    let written = api.call(ResolveAlert {
         id,
         if_match: IfMatch::default(),
         body,
     })?;
-    print_receipt(&receipt, &format!("resolved {id}"), out)
+    print_write_result(&written, &format!("resolved {id}"), out)
 }
 
-/// Warns if the receipt of a write reports that the record is close to its size or history limit.
-pub(super) fn warn_if_near_limit(receipt: &Receipt) {
-    if let Some(percent) = receipt.limit_used_percent {
+/// Warns if the result of a write reports that the record is close to its size or history limit.
+pub(super) fn warn_if_near_limit(written: &WriteResult) {
+    if let Some(percent) = written.limit_used_percent {
         print::warning(&format!(
             "the record is at {percent}% of its size or history limit; remove content, or continue in a new record"
         ));
     }
 }
 
-/// Prints all warnings that the receipt of a write contains.
-fn print_warnings(receipt: &Receipt) {
-    warn_if_near_limit(receipt);
-    if !receipt.without_key.is_empty() {
+/// Prints all warnings that the result of a write contains.
+fn print_warnings(written: &WriteResult) {
+    warn_if_near_limit(written);
+    if !written.without_key.is_empty() {
         print::warning(&format!(
             "cannot be decrypted by {}: each is listed in sealing.hold, has left the federation, or has no usable \
              sealing key",
-            print::flat(&receipt.without_key)
+            print::flat(&written.without_key)
         ));
     }
 }
 
-/// Prints the result of a successful write: the receipt with `--json`, otherwise `summary` and the stream position.
-fn print_receipt(receipt: &Receipt, summary: &str, out: &mut Printer) -> anyhow::Result<Exit> {
-    print_warnings(receipt);
+/// Prints the result of a successful write: the response with `--json`, otherwise `summary` and the stream position.
+fn print_write_result(
+    written: &WriteResult,
+    summary: &str,
+    out: &mut Printer,
+) -> anyhow::Result<Exit> {
+    print_warnings(written);
     out.json_or_line(
-        receipt,
-        &format!("{summary} at position {}", receipt.position),
+        written,
+        &format!("{summary} at position {}", written.position),
     )?;
     Ok(Exit::Success)
 }

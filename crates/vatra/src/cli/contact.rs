@@ -14,8 +14,8 @@ use vatra_api_types::routes::{
     UpdateContact,
 };
 use vatra_api_types::{
-    Filters, IdempotencyKey, IfMatch, ListParameters, PageLimit, PageResponse, Receipt, Stored,
-    VcardBody,
+    Filters, IdempotencyKey, IfMatch, ListParameters, PageLimit, PageResponse, Stored, VcardBody,
+    WriteResult,
 };
 use vatra_model::draft::{ContactDraft, ContactPatch};
 use vatra_model::schema::contact_elements::ContactKey;
@@ -153,16 +153,16 @@ fn add(args: &AddArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exi
 
     // The idempotency key prevents a duplicate contact if an intermediary retries the request.
     let key = Some(IdempotencyKey(uuid::Uuid::new_v4().to_string()));
-    let receipt = api.call(CreateContact {
+    let written = api.call(CreateContact {
         key,
         body: input::parse_draft(contact, ContactDraft::from_json)?,
     })?;
-    let verb = if receipt.created {
+    let verb = if written.created {
         "added"
     } else {
         "already exists:"
     };
-    print_receipt(&receipt, &format!("{verb} {}", receipt.id), out)
+    print_write_result(&written, &format!("{verb} {}", written.id), out)
 }
 
 fn import(args: &ImportArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
@@ -194,9 +194,9 @@ fn import(args: &ImportArgs, target: &Target, out: &mut Printer) -> anyhow::Resu
         let (result, id) = if args.dry_run {
             ("not added", None)
         } else {
-            let receipt = api.call(CreateContact { key: None, body })?;
-            let result = if receipt.created { "added" } else { "exists" };
-            (result, Some(receipt.id))
+            let written = api.call(CreateContact { key: None, body })?;
+            let result = if written.created { "added" } else { "exists" };
+            (result, Some(written.id))
         };
         results.push(json!({"result": result, "name": name, "phones": phones, "id": id}));
     }
@@ -357,7 +357,7 @@ fn update(args: &UpdateArgs, target: &Target, out: &mut Printer) -> anyhow::Resu
     let api = target.connect()?;
     let id = api.contact_id(args.id)?;
     let body = input::parse_patch(patch, ContactPatch::from_json)?;
-    print_receipt(
+    print_write_result(
         &api.call(UpdateContact {
             id,
             if_match: IfMatch::default(),
@@ -371,7 +371,7 @@ fn update(args: &UpdateArgs, target: &Target, out: &mut Printer) -> anyhow::Resu
 fn remove(id: RecordPrefix, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
     let api = target.connect()?;
     let id = api.contact_id(id)?;
-    print_receipt(
+    print_write_result(
         &api.call(RemoveContact {
             id,
             if_match: IfMatch::default(),
@@ -381,9 +381,13 @@ fn remove(id: RecordPrefix, target: &Target, out: &mut Printer) -> anyhow::Resul
     )
 }
 
-fn print_receipt(receipt: &Receipt, summary: &str, out: &mut Printer) -> anyhow::Result<Exit> {
-    super::alert::warn_if_near_limit(receipt);
-    out.json_or_line(receipt, summary)?;
+fn print_write_result(
+    written: &WriteResult,
+    summary: &str,
+    out: &mut Printer,
+) -> anyhow::Result<Exit> {
+    super::alert::warn_if_near_limit(written);
+    out.json_or_line(written, summary)?;
     Ok(Exit::Success)
 }
 

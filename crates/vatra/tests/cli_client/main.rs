@@ -52,7 +52,7 @@ fn alert(byte: u8, changes: Value) -> Value {
     alert
 }
 
-fn receipt() -> Value {
+fn write_result() -> Value {
     json!({"id": "ab".repeat(16), "position": 7, "log": "cd".repeat(16), "seq": 3, "created": true, "changed": true})
 }
 
@@ -109,7 +109,7 @@ fn line(title: &str) -> String {
 #[test]
 fn publish_sends_fields_idempotency_key_and_token() {
     let id = "ab".repeat(16);
-    let node = FakeNode::start(|_| FakeResponse::json(201, &receipt()));
+    let node = FakeNode::start(|_| FakeResponse::json(201, &write_result()));
     let output = vatra(&node, &PUBLISH);
     assert_eq!(output.status.code(), Some(0));
     assert_eq!(stdout(&output), format!("published {id} at position 7\n"));
@@ -511,7 +511,7 @@ fn response_to(method: &str, path: &str) -> Value {
         ("GET", ["alerts", _]) => alert(0xab, json!({})),
         // A contact has the same metadata as an alert.
         ("GET", ["contacts", _]) => alert(0xab, json!({"record": "contact", "name": "n"})),
-        _ => receipt(),
+        _ => write_result(),
     }
 }
 

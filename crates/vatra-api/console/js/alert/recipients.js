@@ -165,8 +165,8 @@ export const confirmRed = values =>
   });
 
 /**
- * Returns a warning if a write receipt lists members that have no key for the alert.
- * @param {Api<'Receipt'>} receipt
+ * Returns a warning if a write result lists members that have no key for the alert.
+ * @param {Api<'WriteResult'>} result
  */
 export const missingKeyWarning = ({ without_key: codes }) =>
   codes && t('recipients.missingKey', { members: formatList(codes) });

@@ -23,7 +23,7 @@ import { throttled } from '../lib/throttle.js';
 const PAGE_ROWS = 50;
 /** Number of alerts that a page examines if the console has to apply a filter itself. */
 const SCAN_ROWS = 1000;
-/** The delay gives other members time to confirm receipt, so that one request also updates the delivery marks. */
+/** The delay gives other members time to confirm delivery, so that one request also updates the delivery marks. */
 const REFRESH = { delayMs: 700, pauseMs: 1500, factor: 10 };
 
 /**

@@ -2,8 +2,8 @@
 
 use serde_json::json;
 use vatra_api_types::{
-    Drafts, IfMatch, Problem, Receipt, ReleaseBody, ServiceError, ServiceErrorKind, Submission,
-    SubmissionId, SubmissionState,
+    Drafts, IfMatch, Problem, ReleaseBody, ServiceError, ServiceErrorKind, Submission,
+    SubmissionId, SubmissionState, WriteResult,
 };
 use vatra_formats::export::Uuid;
 use vatra_model::audience::check_addressable;
@@ -90,14 +90,14 @@ impl Inbox {
         }
 
         submission.tlp = release.label;
-        let mut receipts: Vec<Receipt> = Vec::new();
+        let mut writes: Vec<WriteResult> = Vec::new();
         for alert in release
             .withdrawn
             .into_iter()
             .filter(|alert| !alert.status.is_terminal())
         {
             let reason = Some("Withdrawn by its source".to_owned());
-            let receipt = self
+            let written = self
                 .records
                 .close_alert(
                     caller,
@@ -108,18 +108,18 @@ impl Inbox {
                 )
                 .await?;
 
-            receipts.push(receipt);
+            writes.push(written);
             submission.tlp = submission.tlp.max(alert.tlp);
         }
         for result in self.records.create_alerts(caller, release.alerts).await {
-            receipts.push(result?);
+            writes.push(result?);
         }
 
-        submission.alerts = receipts.iter().map(|receipt| receipt.id).collect();
-        receipts.retain(|receipt| !receipt.kept.is_empty());
-        submission.kept = receipts
+        submission.alerts = writes.iter().map(|written| written.id).collect();
+        writes.retain(|written| !written.kept.is_empty());
+        submission.kept = writes
             .into_iter()
-            .map(|receipt| (receipt.id.to_string(), receipt.kept))
+            .map(|written| (written.id.to_string(), written.kept))
             .collect();
 
         self.decide(

@@ -31,10 +31,10 @@ const INCOMPATIBLE_BAN: Duration = Duration::from_secs(30);
 /// Time for which a link stays open so that the peer can receive the rejection reason.
 const CLOSE_GRACE: Duration = Duration::from_millis(500);
 
-/// Maximum number of exercise alerts per commit whose receipt is confirmed.
-const RECEIPTS_MAX: usize = 128;
+/// Maximum number of exercise alerts per commit whose arrival is confirmed.
+const ARRIVALS_MAX: usize = 128;
 /// Number of such confirmations that one round writes.
-const RECEIPTS_PER_ROUND: usize = 8;
+const ARRIVALS_PER_ROUND: usize = 8;
 
 impl Driver {
     /// Carries out a round's outputs. Replies go first, then pushes in order of urgency, and subscribers are woken
@@ -174,7 +174,7 @@ impl Driver {
                         && summary.owner != self.core.member()
                 })
         };
-        for event in events.iter().filter(is_inject).take(RECEIPTS_MAX) {
+        for event in events.iter().filter(is_inject).take(ARRIVALS_MAX) {
             let draft = Box::new(ResponseDraft {
                 received_at: Some(event.received_at),
                 ..ResponseDraft::default()
@@ -191,7 +191,7 @@ impl Driver {
             let _ = self.shared.mailbox.try_post(
                 Urgency::Bulk,
                 Weight {
-                    changes: ROUND_CHANGES_MAX / RECEIPTS_PER_ROUND,
+                    changes: ROUND_CHANGES_MAX / ARRIVALS_PER_ROUND,
                     ..Weight::SMALL
                 },
                 call,

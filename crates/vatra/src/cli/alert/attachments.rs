@@ -14,7 +14,7 @@ use vatra_model::RecordPrefix;
 use vatra_model::file::FILE_BYTES_MAX;
 use vatra_node::privileges::as_owner;
 
-use super::{IdArgs, print_receipt};
+use super::{IdArgs, print_write_result};
 use crate::cli::bundle::{AtomicFile, progress_bar};
 use crate::cli::exit::{Exit, usage};
 use crate::cli::input;
@@ -65,14 +65,14 @@ pub(super) fn attach(
     };
 
     let bar = progress_bar(bytes);
-    let receipt = wait(api.attach(
+    let written = wait(api.attach(
         request,
         &args.media_type,
         body_from(bar.wrap_read(Cursor::new(content))),
         bytes,
     ));
     bar.finish_and_clear();
-    print_receipt(&receipt?, &format!("attached {name} to {id}"), out)
+    print_write_result(&written?, &format!("attached {name} to {id}"), out)
 }
 
 pub(super) fn list(args: &IdArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {

@@ -14,7 +14,7 @@ use vatra_model::draft::{AlertDraft, AlertPatch};
 use vatra_model::schema::enums::Tlp;
 
 use super::paste::PasteArgs;
-use super::{indicators, print_receipt, print_warnings};
+use super::{indicators, print_warnings, print_write_result};
 use crate::cli::audience::{To, print_preview};
 use crate::cli::exit::{Exit, usage};
 use crate::cli::fields::{AlertFields, CreationFields, enum_parser};
@@ -145,18 +145,18 @@ pub(crate) fn publish(
             ));
         }
     })?;
-    let CreateOutcome::Published(receipt) = outcome else {
+    let CreateOutcome::Published(written) = outcome else {
         return Err(api
             .unexpected("it is a preview instead of a receipt")
             .into());
     };
 
-    let verb = if receipt.created {
+    let verb = if written.created {
         "published"
     } else {
         "already published:"
     };
-    print_receipt(&receipt, &format!("{verb} {}", receipt.id), out)
+    print_write_result(&written, &format!("{verb} {}", written.id), out)
 }
 
 /// Updates fields of an alert.
@@ -192,7 +192,7 @@ pub(crate) fn update(
         paste.confirm(&format!("Update alert {id}?"), out)?;
     }
 
-    print_receipt(
+    print_write_result(
         &api.call(UpdateAlert {
             id,
             if_match: IfMatch::default(),
@@ -221,12 +221,12 @@ pub(crate) fn readdress(
         if_match: IfMatch::default(),
         body,
     })?;
-    print_warnings(&result.receipt);
+    print_warnings(&result.written);
     out.json_or_line(
         &result,
         &format!(
             "{} replaces {id} at position {}",
-            result.receipt.id, result.receipt.position
+            result.written.id, result.written.position
         ),
     )?;
 

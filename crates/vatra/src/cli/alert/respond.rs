@@ -10,7 +10,7 @@ use vatra_model::RecordPrefix;
 use vatra_model::draft::ResponseDraft;
 use vatra_model::schema::enums::{Agreement, Assessment, Assistance, Outlook, Sector};
 
-use super::print_receipt;
+use super::print_write_result;
 use crate::cli::exit::Exit;
 use crate::cli::fields::{enum_parser, insert, json_object, url_or_object};
 use crate::cli::input;
@@ -79,7 +79,7 @@ pub(crate) fn run(args: &RespondArgs, target: &Target, out: &mut Printer) -> any
     let id = api.alert_id(args.id)?;
     let body = input::parse_draft(patch, ResponseDraft::from_json)?;
     let acknowledges = body.acknowledged.as_new().is_some();
-    let receipt = api.call(RespondToAlert {
+    let written = api.call(RespondToAlert {
         id,
         if_match: IfMatch::default(),
         body,
@@ -102,7 +102,7 @@ pub(crate) fn run(args: &RespondArgs, target: &Target, out: &mut Printer) -> any
         ));
     }
 
-    print_receipt(&receipt, &format!("responded to {id}"), out)
+    print_write_result(&written, &format!("responded to {id}"), out)
 }
 
 fn build_patch(args: &RespondArgs) -> anyhow::Result<Map<String, Value>> {

@@ -6,7 +6,7 @@ use vatra_api_types::{CommentBody, IdempotencyKey, RelatedAlert};
 use vatra_model::{MemberCode, RecordPrefix};
 
 use super::view::minutes;
-use super::{IdArgs, print_receipt};
+use super::{IdArgs, print_write_result};
 use crate::cli::exit::Exit;
 use crate::cli::print::{self, Printer};
 use crate::cli::target::Target;
@@ -38,12 +38,12 @@ pub(super) fn comment(
         to: args.ask,
         by: args.by,
     };
-    let receipt = api.call(AddComment {
+    let written = api.call(AddComment {
         id,
         key: Some(IdempotencyKey(uuid::Uuid::new_v4().to_string())),
         body,
     })?;
-    print_receipt(&receipt, &format!("commented on {id}"), out)
+    print_write_result(&written, &format!("commented on {id}"), out)
 }
 
 pub(super) fn comments(args: &IdArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
