@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use chaos_tests::lab::usage;
 use sha2::{Digest, Sha256};
-use vatra_model::change::{Change, Op, Seen, Source, Value};
+use vatra_model::change::{Change, Initiator, Op, Seen, Value};
 use vatra_model::limits::FRAME_INFLATED_BYTES_MAX;
 use vatra_model::pack::Packer;
 use vatra_model::wire::Message;
@@ -251,7 +251,7 @@ fn automerge_chunks_are_rejected_or_treated_as_text() {
             value: Value::Text(text.clone()),
         };
         let edit = vatra_model::change::Edit {
-            source: Source::Person,
+            initiator: Initiator::Person,
             seen: Seen::default(),
             audience: None,
             record: vatra_model::RecordId([1; 16]),

@@ -113,15 +113,15 @@ fn import_at_a_second_node_leaves_manual_changes_alone() -> anyhow::Result<()> {
         .client(1)
         .get(&format!("/api/v1/alerts/{}/history", ids[0]))?
         .expect_status(200)?;
-    let sources: BTreeSet<String> = history["items"]
+    let initiators: BTreeSet<String> = history["items"]
         .as_array()
         .into_iter()
         .flatten()
-        .map(|item| text(item, "source"))
+        .map(|item| text(item, "initiator"))
         .collect();
     assert!(
-        sources.contains("import") && sources.contains("person"),
-        "{sources:?}"
+        initiators.contains("import") && initiators.contains("person"),
+        "{initiators:?}"
     );
     Ok(())
 }

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use vatra_bundle::{BundleWriter, Manifest};
 use vatra_client::reqwest::Method;
-use vatra_model::change::{Create, IdSource};
+use vatra_model::change::{Create, IdSeed};
 use vatra_model::wire::LogDescriptor;
 use vatra_model::{
     Change, Class, Entry, EntryDraft, EntryHash, Hlc, Incarnation, Op, Realm, RecordKind, Seq,
@@ -417,10 +417,10 @@ fn import_incarnations(lab: &Lab, index: usize, count: u64) -> anyhow::Result<()
         let create = Change::Create(Create {
             kind: RecordKind::Alert,
             writers: vec![config.member],
-            id_source: IdSource::Nonce(log.0),
+            id_seed: IdSeed::Nonce(log.0),
             ops: ops.into(),
             audience: None,
-            source: Default::default(),
+            initiator: Default::default(),
         });
         let draft = EntryDraft {
             realm: Realm::OPS,

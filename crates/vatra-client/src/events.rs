@@ -15,7 +15,7 @@ use crate::{Client, Error, LineStream};
 pub struct Events {
     client: Client,
     /// Client for the node that sent the last event. No other node accepts its cursor in an acknowledgement.
-    source: Client,
+    node: Client,
     query: StreamParameters,
     stream: Option<LineStream<Event>>,
 }
@@ -23,7 +23,7 @@ pub struct Events {
 impl Events {
     pub(crate) fn new(client: Client, query: StreamParameters) -> Events {
         Events {
-            source: client.only(client.url()),
+            node: client.only(client.url()),
             client,
             query,
             stream: None,
@@ -66,8 +66,8 @@ impl Events {
         let error = match stream.next().await {
             Ok(Some(event)) => {
                 self.query.last_event_id = Some(LastEventId(event.cursor.0.clone()));
-                if self.source.url() != stream.url() {
-                    self.source = self.client.only(stream.url());
+                if self.node.url() != stream.url() {
+                    self.node = self.client.only(stream.url());
                 }
                 return Ok(event);
             }
@@ -108,7 +108,7 @@ impl Events {
         let body = AcknowledgeBody {
             cursor: event.cursor.clone(),
         };
-        match self.source.send(AcknowledgeStream { name, body }).await {
+        match self.node.send(AcknowledgeStream { name, body }).await {
             Ok(_) => Ok(true),
             // Status 409 means that another node issued the cursor.
             Err(error) if error.is_transient() || error.status() == Some(409) => Ok(false),

@@ -689,7 +689,7 @@ impl NodeCore {
         let mut keys = vec![key];
         if let Some(record) = edited
             && let Ok(snapshot) = views.reader.snapshot()
-            && let Ok(earlier) = views.source_entries(&snapshot, record)
+            && let Ok(earlier) = views.record_entries(&snapshot, record)
         {
             keys.extend(earlier.iter().filter_map(|entry| entry.key));
         }

@@ -30,7 +30,7 @@ impl NodeCore {
             let part = part?;
             let part = part.ok_or(LocalError::NotFound(old.record))?;
             *old = Edit {
-                source: old.source,
+                initiator: old.initiator,
                 ..edit(
                     &part,
                     self.editor(),

@@ -32,7 +32,7 @@ const UPLOAD_ENTRIES_MAX: u64 = 1_024;
 
 /// Returns the name of the part that `create` creates, or `None` for another kind of record.
 pub(crate) fn part_name(create: &Create) -> Option<PartName> {
-    PartName::from_id_source(&create.id_source).filter(|_| create.kind == RecordKind::Part)
+    PartName::from_id_seed(&create.id_seed).filter(|_| create.kind == RecordKind::Part)
 }
 
 impl Writes {

@@ -4,7 +4,7 @@
 
 use thiserror::Error;
 use vatra_model::audience::check_addressable;
-use vatra_model::change::{Create, Edit, SERIAL, Source, TLP, Value, record_id};
+use vatra_model::change::{Create, Edit, Initiator, SERIAL, TLP, Value, record_id};
 use vatra_model::draft::{AlertPatch, ContactPatch, DraftError, ResponseDraft, StoredPart};
 use vatra_model::limits::{CHANGE_BYTES_MAX, SECTION_BYTES_MAX, SECTION_HISTORY_MAX};
 use vatra_model::schema::enums::{AlertStatus, Tlp};
@@ -345,10 +345,10 @@ impl LocalOp {
         now: WallMs,
     ) -> Result<Option<Writes>, LocalError> {
         let member = editor.member;
-        let source = match &self {
-            LocalOp::AssignSerial { .. } => Source::System,
-            LocalOp::Respond { draft, .. } if draft.received_at.is_some() => Source::System,
-            _ => Source::Person,
+        let initiator = match &self {
+            LocalOp::AssignSerial { .. } => Initiator::System,
+            LocalOp::Respond { draft, .. } if draft.received_at.is_some() => Initiator::System,
+            _ => Initiator::Person,
         };
         let (section, class, ops) = match (self, view) {
             (LocalOp::PatchAlert { patch, .. }, View::Alert(alert)) => {
@@ -404,7 +404,7 @@ impl LocalOp {
             return Ok(None);
         }
         edit(record, editor, section, ops)
-            .map(|edit| Some(Writes::one(class, Change::Edit(Edit { source, ..edit }))))
+            .map(|edit| Some(Writes::one(class, Change::Edit(Edit { initiator, ..edit }))))
     }
 }
 

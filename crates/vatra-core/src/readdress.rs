@@ -5,7 +5,7 @@
 mod authorship;
 mod endings;
 
-use vatra_model::change::{Create, Source, TLP};
+use vatra_model::change::{Create, Initiator, TLP};
 use vatra_model::draft::{AlertCreates, AlertDraft, AlertPatch, DraftError, SetPatch};
 use vatra_model::schema::alert_elements::TimelineEntry;
 use vatra_model::schema::enums::{AlertStatus, Tlp};
@@ -152,7 +152,7 @@ impl NodeCore {
         parts
             .iter_mut()
             .chain([&mut create])
-            .for_each(|create| create.source = Source::Person);
+            .for_each(|create| create.initiator = Initiator::Person);
         let new = record_id(member, &create);
         if alert.status == AlertStatus::Superseded
             && let Some(id) = snapshot.id(new)?.filter(|id| id.created > Position(0))

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use vatra_model::change::{Create, IdSource, Tombstone};
+use vatra_model::change::{Create, IdSeed, Tombstone};
 use vatra_model::schema::enums::AlertStatus;
 use vatra_model::view::{AlertView, EndReason, View};
 use vatra_model::{Change, Class, RecordId};
@@ -46,7 +46,7 @@ impl NodeCore {
         create: &Create,
         view: Option<&View>,
     ) -> Result<bool, LocalError> {
-        if matches!(create.id_source, IdSource::Nonce(_)) {
+        if matches!(create.id_seed, IdSeed::Nonce(_)) {
             return Ok(false);
         }
         if let Some(view) = view.filter(|view| !is_defeated(view)) {
@@ -108,7 +108,7 @@ impl NodeCore {
         let entry = views.entry(snapshot, row.log, row.seq)?;
         Ok(match entry.change(row.change_index)? {
             Change::Create(create)
-                if matches!(create.id_source, IdSource::External(_))
+                if matches!(create.id_seed, IdSeed::External(_))
                     && !crate::local::is_exercise(&create) =>
             {
                 let erased = Some(entry.change_id(row.change_index));

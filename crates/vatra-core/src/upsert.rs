@@ -1,7 +1,7 @@
 //! Creation of records that already exist: idempotent retries, and updates of alerts whose external source has changed.
 
 use vatra_formats::import::merge_partial;
-use vatra_model::change::{Create, ISSUED_AT, IdSource, Op, SERIAL, Source, Value, record_id};
+use vatra_model::change::{Create, ISSUED_AT, IdSeed, Initiator, Op, SERIAL, Value, record_id};
 use vatra_model::limits::CHANGE_OPS_MAX;
 use vatra_model::schema::alert_elements::{SourceState, write_element};
 use vatra_model::view::{AlertView, View};
@@ -129,12 +129,12 @@ impl NodeCore {
         let mut own = Vec::new();
         for ops in std::iter::once(changes.ops).chain(indicators.core) {
             let change = Change::Edit(edit(&loaded, self.editor(), SectionId::Core, ops)?);
-            own.push(change.with_source(Source::Import));
+            own.push(change.with_initiator(Initiator::Import));
         }
         let parts = indicators
             .parts
             .into_iter()
-            .map(|change| with_op(change, &state_op).with_source(Source::Import))
+            .map(|change| with_op(change, &state_op).with_initiator(Initiator::Import))
             .collect();
 
         Ok(Some(Writes {
@@ -156,7 +156,7 @@ impl NodeCore {
         create: &Create,
         parts: Vec<Create>,
     ) -> Result<Vec<Change>, LocalError> {
-        let is_idempotent = matches!(create.id_source, IdSource::Nonce(_));
+        let is_idempotent = matches!(create.id_seed, IdSeed::Nonce(_));
         if is_idempotent && !self.was_created_with(snapshot, id, &create.ops)? {
             return Err(LocalError::KeyReused);
         }

@@ -90,7 +90,7 @@ pub enum SectionId {
 
 /// The input that makes the id of a new record unique.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum IdSource {
+pub enum IdSeed {
     /// Random bytes, for a record that originates in Vatra.
     Nonce([u8; 16]),
     /// An id from another system, such as STIX or MISP. Importing the same object twice yields one record.
@@ -102,9 +102,8 @@ pub enum IdSource {
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
 )]
 #[serde(rename_all = "lowercase")]
-#[schemars(rename = "ChangeSource")]
 #[repr(u8)]
-pub enum Source {
+pub enum Initiator {
     /// A request that states what the record should contain.
     #[default]
     Person = 0,
@@ -114,30 +113,30 @@ pub enum Source {
     System = 2,
 }
 
-impl Source {
-    /// Returns the source with this number. A number from a newer version counts as [`Source::System`].
+impl Initiator {
+    /// Returns the initiator with this number. A number from a newer version counts as [`Initiator::System`].
     #[must_use]
-    pub fn from_number(number: u64) -> Source {
+    pub fn from_number(number: u64) -> Initiator {
         match number {
-            0 => Source::Person,
-            1 => Source::Import,
-            _ => Source::System,
+            0 => Initiator::Person,
+            1 => Initiator::Import,
+            _ => Initiator::System,
         }
     }
 
     /// Returns whether no person chose the content of the change.
     #[must_use]
     pub fn is_automatic(self) -> bool {
-        self != Source::Person
+        self != Initiator::Person
     }
 }
 
-impl IdSource {
-    /// Returns the source of a draft with this id source: a draft with an external id is an import.
-    pub(crate) fn source(&self) -> Source {
+impl IdSeed {
+    /// Returns the initiator of a draft with this id seed: a draft with an external id is an import.
+    pub(crate) fn initiator(&self) -> Initiator {
         match self {
-            IdSource::Nonce(_) => Source::Person,
-            IdSource::External(_) => Source::Import,
+            IdSeed::Nonce(_) => Initiator::Person,
+            IdSeed::External(_) => Initiator::Import,
         }
     }
 }
@@ -150,11 +149,11 @@ pub struct Create {
     /// Members that may edit the core section, sorted. The list must include the member of the creating node.
     pub writers: Vec<MemberCode>,
     /// Input that makes the record id unique.
-    pub id_source: IdSource,
+    pub id_seed: IdSeed,
     /// Operations that set the initial values.
     pub ops: Vec<Op>,
     /// What caused the change.
-    pub source: Source,
+    pub initiator: Initiator,
     /// Audience of the containing entry, or `None` for the federation. Not encoded: see [`Change::with_audience`].
     pub audience: Option<Audience>,
 }
@@ -164,8 +163,8 @@ impl Create {
     #[must_use]
     pub fn is_republished(&self) -> bool {
         self.kind == RecordKind::Alert
-            && self.source == Source::Person
-            && matches!(self.id_source, IdSource::External(_))
+            && self.initiator == Initiator::Person
+            && matches!(self.id_seed, IdSeed::External(_))
     }
 }
 
@@ -184,7 +183,7 @@ pub struct Edit {
     /// Operations, applied in order.
     pub ops: Vec<Op>,
     /// What caused the change.
-    pub source: Source,
+    pub initiator: Initiator,
     /// Audience of the containing entry, as in [`Create`].
     pub audience: Option<Audience>,
 }
@@ -323,18 +322,18 @@ pub enum ChangeError {
 /// Derives the id of the record that `owner` creates with `create`.
 ///
 /// ```text
-/// SHA-256("vatra record v1" || kind u8 || owner [8] || writer count u8 || writers [8 each] || tag u8 || source)[..16]
+/// SHA-256("vatra record v1" || kind u8 || owner [8] || writer count u8 || writers [8 each] || tag u8 || seed)[..16]
 /// ```
 ///
-/// The tag is 0 if the source is a nonce and 1 if it is an external id. Another member therefore cannot forge a
+/// The tag is 0 if the seed is a nonce and 1 if it is an external id. Another member therefore cannot forge a
 /// creation or collide with its id, and importing the same external object twice yields one record. For a sealed record the
 /// label is `vatra record v2`, followed by [`Audience::name`].
 #[must_use]
 pub fn record_id(owner: MemberCode, create: &Create) -> RecordId {
     let writers: Vec<u8> = create.writers.iter().flat_map(MemberCode::padded).collect();
-    let (tag, source) = match &create.id_source {
-        IdSource::Nonce(nonce) => (0, nonce.as_slice()),
-        IdSource::External(text) => (1, text.as_bytes()),
+    let (tag, seed) = match &create.id_seed {
+        IdSeed::Nonce(nonce) => (0, nonce.as_slice()),
+        IdSeed::External(text) => (1, text.as_bytes()),
     };
 
     let count = u8::try_from(create.writers.len()).unwrap_or(u8::MAX);
@@ -352,7 +351,7 @@ pub fn record_id(owner: MemberCode, create: &Create) -> RecordId {
             &[count],
             &writers,
             &[tag],
-            source,
+            seed,
         ],
     ))
 }
@@ -382,12 +381,13 @@ impl Change {
         self
     }
 
-    /// Sets the source of a create or edit.
+    /// Sets the initiator of a create or edit.
     #[must_use]
-    pub fn with_source(mut self, cause: Source) -> Change {
-        if let Change::Create(Create { source, .. }) | Change::Edit(Edit { source, .. }) = &mut self
+    pub fn with_initiator(mut self, new: Initiator) -> Change {
+        if let Change::Create(Create { initiator, .. }) | Change::Edit(Edit { initiator, .. }) =
+            &mut self
         {
-            *source = cause;
+            *initiator = new;
         }
         self
     }
@@ -521,7 +521,7 @@ mod tests {
             section: SectionId::Core,
             deps,
             ops,
-            source: Source::Person,
+            initiator: Initiator::Person,
             seen: Seen::default(),
             audience: None,
         });

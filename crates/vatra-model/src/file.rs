@@ -5,7 +5,7 @@
 
 use hex::FromHex as _;
 
-use crate::change::{Create, Op, RecordKind, Source, Value};
+use crate::change::{Create, Initiator, Op, RecordKind, Value};
 use crate::ids::{MemberCode, RecordId};
 use crate::part::{PartName, part_id};
 use crate::view::AlertView;
@@ -71,12 +71,12 @@ impl StoredFile {
             .map(|(name, chunk)| Create {
                 kind: RecordKind::Part,
                 writers: alert.writers.clone(),
-                id_source: name.id_source(),
+                id_seed: name.id_seed(),
                 ops: vec![Op::Set {
                     field: CONTENT.to_owned(),
                     value: Value::Text(chunk),
                 }],
-                source: Source::Person,
+                initiator: Initiator::Person,
                 audience: alert.audience.clone(),
             })
     }
@@ -108,7 +108,7 @@ mod tests {
             prop_assert_eq!(StoredFile::from_key(&file.key()), Some(file));
 
             let last = file.part_names(RecordId([1; 16])).last().unwrap();
-            prop_assert_eq!(PartName::from_id_source(&last.id_source()), Some(last));
+            prop_assert_eq!(PartName::from_id_seed(&last.id_seed()), Some(last));
             prop_assert!(usize::from(last.number) * CHUNK_BYTES - size < CHUNK_BYTES);
         }
     }

@@ -101,7 +101,7 @@ mod cbor;
 
 pub use audience::Audience;
 pub use change::{
-    Change, ChangeError, Create, Edit, IdSource, Op, RecordKind, SectionId, Value, record_id,
+    Change, ChangeError, Create, Edit, IdSeed, Op, RecordKind, SectionId, Value, record_id,
 };
 pub use class::Class;
 pub use entry::{CheckedEntry, Entry, EntryDraft, EntryError, EntryHeader, KeyRef, Slot};

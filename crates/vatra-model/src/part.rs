@@ -7,7 +7,7 @@
 use std::fmt;
 
 use crate::audience::Audience;
-use crate::change::{Create, IdSource, RecordKind, Source, record_id};
+use crate::change::{Create, IdSeed, Initiator, RecordKind, record_id};
 use crate::ids::{MemberCode, RecordId};
 
 /// The alert and part number from which a part's record id is derived.
@@ -32,16 +32,16 @@ impl fmt::Display for PartName {
 }
 
 impl PartName {
-    /// Returns the id source for the part's create.
+    /// Returns the id seed for the part's create.
     #[must_use]
-    pub fn id_source(self) -> IdSource {
-        IdSource::External(self.to_string())
+    pub fn id_seed(self) -> IdSeed {
+        IdSeed::External(self.to_string())
     }
 
-    /// Parses the id source of a create. Returns `None` unless it is a part name in canonical form.
+    /// Parses the id seed of a create. Returns `None` unless it is a part name in canonical form.
     #[must_use]
-    pub fn from_id_source(id_source: &IdSource) -> Option<PartName> {
-        let IdSource::External(text) = id_source else {
+    pub fn from_id_seed(id_seed: &IdSeed) -> Option<PartName> {
+        let IdSeed::External(text) = id_seed else {
             return None;
         };
 
@@ -85,9 +85,9 @@ pub fn part_id(
     let create = Create {
         kind: RecordKind::Part,
         writers: writers.to_vec(),
-        id_source: name.id_source(),
+        id_seed: name.id_seed(),
         ops: Vec::new(),
-        source: Source::Person,
+        initiator: Initiator::Person,
         audience,
     };
     record_id(owner, &create)
@@ -105,7 +105,7 @@ mod tests {
             number: 7,
         };
         assert_eq!(name.to_string(), format!("part:{}:7", "ab".repeat(16)));
-        assert_eq!(PartName::from_id_source(&name.id_source()), Some(name));
+        assert_eq!(PartName::from_id_seed(&name.id_seed()), Some(name));
 
         let id = "ab".repeat(16);
         for other in [
@@ -116,12 +116,12 @@ mod tests {
             format!("part:{id}:+7"),
         ] {
             assert_eq!(
-                PartName::from_id_source(&IdSource::External(other.clone())),
+                PartName::from_id_seed(&IdSeed::External(other.clone())),
                 None,
                 "{other}"
             );
         }
 
-        assert_eq!(PartName::from_id_source(&IdSource::Nonce([0; 16])), None);
+        assert_eq!(PartName::from_id_seed(&IdSeed::Nonce([0; 16])), None);
     }
 }

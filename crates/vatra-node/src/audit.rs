@@ -24,7 +24,7 @@ use sha2::{Digest, Sha256};
 use vatra_model::WallMs;
 
 pub(crate) use self::cursor::Cursor;
-pub use self::event::{AuditClass, AuditEvent, is_restricted, with_source};
+pub use self::event::{AuditClass, AuditEvent, is_restricted, with_address};
 pub(crate) use self::queue::{Disclosure, Reads};
 pub(crate) use self::restore::restore;
 pub use self::verifier::{Verdict, Verifier};
@@ -149,7 +149,7 @@ pub fn read(file: &Path, mut each: impl FnMut(&[u8]) -> io::Result<()>) -> io::R
 pub fn append(dir: &Path, at: WallMs, events: &[AuditEvent], sync: bool) -> io::Result<()> {
     let entries = Vec::from_iter(events.iter().map(|event| Entry {
         at,
-        source: None,
+        address: None,
         event: event.clone(),
     }));
     Appender::new(dir.to_owned()).append(&entries, at, sync)
@@ -159,7 +159,7 @@ pub fn append(dir: &Path, at: WallMs, events: &[AuditEvent], sync: bool) -> io::
 #[derive(Debug)]
 struct Entry {
     at: WallMs,
-    source: Option<IpAddr>,
+    address: Option<IpAddr>,
     event: AuditEvent,
 }
 
@@ -179,7 +179,7 @@ impl Entry {
                 act: self.event.action.clone(),
                 outcome: self.event.outcome.to_owned(),
                 subjects: subjects.to_vec(),
-                from: self.source,
+                from: self.address,
                 prev: std::mem::take(&mut last.hash),
                 hash: String::new(),
             };
@@ -305,7 +305,7 @@ fn rotations(files: &[PathBuf], excess_files: usize, now: WallMs) -> Vec<Entry> 
         match first_line(successor) {
             Some(first) if first.at.plus(RETENTION_MS) <= now => rotations.push(Entry {
                 at: now,
-                source: None,
+                address: None,
                 event: AuditEvent::done("node".into(), ROTATE, first.rotation_subjects()),
             }),
             _ => break,

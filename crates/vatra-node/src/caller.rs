@@ -31,7 +31,7 @@ pub struct Caller {
     is_session: bool,
     /// Channel that closes when the token is removed or changed.
     token: Option<watch::Receiver<()>>,
-    source: Option<IpAddr>,
+    address: Option<IpAddr>,
 }
 
 /// Limits of a token beyond its role and clearance.
@@ -56,7 +56,7 @@ impl Caller {
             restrictions: Restrictions::default(),
             is_session: false,
             token: None,
-            source: None,
+            address: None,
         }
     }
 
@@ -92,8 +92,8 @@ impl Caller {
 
     /// Sets the address from which the client connected.
     #[must_use]
-    pub fn connected_from(self, source: Option<IpAddr>) -> Caller {
-        Caller { source, ..self }
+    pub fn connected_from(self, address: Option<IpAddr>) -> Caller {
+        Caller { address, ..self }
     }
 
     /// Lowers the clearance to `clearance`. Never raises it.
@@ -136,8 +136,8 @@ impl Caller {
 
     /// Returns the address from which the client connected, or `None` outside a request.
     #[must_use]
-    pub fn source(&self) -> Option<IpAddr> {
-        self.source
+    pub fn address(&self) -> Option<IpAddr> {
+        self.address
     }
 
     /// Returns the client's role.

@@ -18,7 +18,7 @@ mod reference;
 pub(crate) mod retired_keys;
 mod schema;
 pub mod sealing;
-mod source;
+mod text;
 mod tls;
 mod tokens;
 mod values;
@@ -54,7 +54,7 @@ pub use self::mesh::{FallbackSettings, MeshConfig, ProxySetting};
 pub use self::oidc::{GroupRule, OidcConfig};
 pub use self::tls::{Tls, TlsFiles};
 pub use self::tokens::{TokensFile, check_token_name};
-pub use self::values::{EngineKind, LogLevel, PeerSource, TokenRole};
+pub use self::values::{EngineKind, LogLevel, PeerDiscovery, TokenRole};
 use crate::config::keys::{Key, KeyKind, Purpose};
 use crate::site::host::is_sibling;
 
@@ -224,11 +224,11 @@ impl PeerConfig {
     pub(crate) fn is_obsolete(
         &self,
         own: &NodeCertificate,
-        source: PeerSource,
+        discovery: PeerDiscovery,
         charter: &Charter,
     ) -> bool {
         let peer = self.certificate.certificate();
-        source == PeerSource::Charter
+        discovery == PeerDiscovery::Charter
             && is_sibling(own, peer)
             && charter.is_revoked(peer.member, &peer.key)
     }
@@ -280,7 +280,7 @@ impl LimitsConfig {
 impl NodeConfig {
     /// Returns whether the node uses only listed peers and has none configured.
     pub fn has_no_peers(&self) -> bool {
-        self.mesh.peers == PeerSource::Listed && self.peers.is_empty()
+        self.mesh.peers == PeerDiscovery::Listed && self.peers.is_empty()
     }
 
     /// Loads and validates a node directory, without writing files or binding addresses.

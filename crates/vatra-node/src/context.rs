@@ -24,7 +24,7 @@ use crate::errors::{service_error, shutdown_error, store_read_error};
 use crate::runtime::clock::Clock;
 use crate::runtime::driver::{DriverHandle, DriverInput};
 use crate::runtime::links::Links;
-use crate::runtime::mailbox::{Source, Urgency, Weight};
+use crate::runtime::mailbox::{Producer, Urgency, Weight};
 use crate::runtime::node_runtime::NodeRuntime;
 use crate::runtime::trace;
 
@@ -49,7 +49,7 @@ pub(crate) struct Context {
 #[derive(Clone, Copy)]
 pub(crate) struct Queue {
     pub(crate) urgency: Urgency,
-    pub(crate) source: Source,
+    pub(crate) producer: Producer,
 }
 
 impl Context {
@@ -183,7 +183,7 @@ impl Context {
         let changes = ops.iter().map(LocalOp::change_count).sum();
         let weight = Weight {
             changes,
-            ..Weight::small(queue.source)
+            ..Weight::small(queue.producer)
         };
 
         let (reply, response) = oneshot::channel();

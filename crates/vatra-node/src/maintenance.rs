@@ -10,7 +10,7 @@ mod stopped;
 
 pub use self::backup::earlier_repair;
 pub use self::backup::{
-    BackupSource, Manifest, RepairOutcome, Restoration, back_up, back_up_snapshot, clone_store,
+    BackupArchive, Manifest, RepairOutcome, Restoration, back_up, back_up_snapshot, clone_store,
     external_files, record_backup, repair, restore_archive, restore_copy, verify_backup,
 };
 pub use self::fsck::has_non_entry_corruption;

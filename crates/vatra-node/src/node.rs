@@ -357,9 +357,9 @@ impl NodeHandle {
         self.0.catalog.close_streams();
     }
 
-    /// Queues an audit event that a request from the address `source` has caused. Does not block.
-    pub fn audit_request(&self, event: AuditEvent, class: AuditClass, source: Option<IpAddr>) {
-        self.0.context.audit().record_request(event, class, source);
+    /// Queues an audit event that a request from `address` has caused. Does not block.
+    pub fn audit_request(&self, event: AuditEvent, class: AuditClass, address: Option<IpAddr>) {
+        self.0.context.audit().record_request(event, class, address);
     }
 
     /// Waits, for at most half a second, until all queued audit events are durable.

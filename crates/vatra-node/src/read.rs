@@ -11,7 +11,7 @@
 mod archive;
 mod catalog;
 mod erasures;
-mod event_source;
+mod event_provider;
 mod events;
 mod grouping;
 mod history;

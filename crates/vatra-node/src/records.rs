@@ -31,7 +31,7 @@ use crate::context::{Context, Queue};
 use crate::errors::{service_error, shutdown_error};
 use crate::mesh::MeshView;
 use crate::read::Catalog;
-use crate::runtime::mailbox::{Source, Urgency};
+use crate::runtime::mailbox::{Producer, Urgency};
 use crate::runtime::startup::random;
 
 /// Maximum number of local changes in flight, applied separately to imports and to other calls. Further clients wait.
@@ -74,7 +74,7 @@ impl Records {
         };
         let queue = Queue {
             urgency,
-            source: Source::LOCAL,
+            producer: Producer::LOCAL,
         };
 
         let mut results = self
@@ -95,7 +95,7 @@ impl Records {
         let permits = u32::try_from(changes.clamp(1, OPS_IN_FLIGHT_MAX))
             .expect("value is clamped to fit in u32");
 
-        let semaphore = if queue.source == Source::IMPORTS {
+        let semaphore = if queue.producer == Producer::IMPORTS {
             &self.import_permits
         } else {
             &self.op_permits

@@ -12,7 +12,7 @@ use crate::config::directory::{
     NodePlan, PeerAddition, add_peers, create_private_dir, mark_new_member,
 };
 use crate::config::keys::{Key, KeyKind, Purpose};
-use crate::config::{EngineKind, PeerSource};
+use crate::config::{EngineKind, PeerDiscovery};
 
 /// Returns the path of a member's root key in a lab.
 pub(crate) fn root_key(lab: &Path, member: &str) -> PathBuf {
@@ -21,13 +21,13 @@ pub(crate) fn root_key(lab: &Path, member: &str) -> PathBuf {
 
 /// Creates a lab with one node per member (`ua-1` and so on) and returns the node directories.
 ///
-/// Node `i` listens on port `first_port + 2i` and serves its API on the next port. With `PeerSource::Listed`, adjacent
+/// Node `i` listens on port `first_port + 2i` and serves its API on the next port. With `PeerDiscovery::Listed`, adjacent
 /// nodes list each other as peers.
 pub(crate) fn lab(
     lab: &Path,
     members: &[&str],
     first_port: u16,
-    peers: PeerSource,
+    peers: PeerDiscovery,
 ) -> Vec<PathBuf> {
     create_private_dir(lab).expect("lab directory is created");
     let codes: Vec<MemberCode> = members
@@ -102,7 +102,7 @@ pub(crate) fn lab(
         }
     };
     let nodes: Vec<PeerAddition> = (0..codes.len()).map(node).collect();
-    if peers == PeerSource::Listed {
+    if peers == PeerDiscovery::Listed {
         for (index, dir) in dirs.iter().enumerate() {
             let neighbours = (0..nodes.len()).filter(|other| other.abs_diff(index) == 1);
             add_peers(

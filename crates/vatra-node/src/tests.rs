@@ -9,7 +9,7 @@ use vatra_core::local::{CallOptions, LocalError, LocalOp, LocalResult};
 use vatra_model::draft::AlertDraft;
 use vatra_model::schema::enums::Tlp;
 
-use crate::config::{NodeConfig, PeerSource};
+use crate::config::{NodeConfig, PeerDiscovery};
 use crate::runtime::driver::DriverInput;
 use crate::runtime::mailbox::{Urgency, Weight};
 use crate::runtime::node_runtime::{NodeRuntime, start_mesh};
@@ -63,7 +63,7 @@ fn lab(dir: &Path) {
         &dir.join("lab"),
         &["UA", "LT"],
         base_port,
-        PeerSource::Charter,
+        PeerDiscovery::Charter,
     );
 }
 

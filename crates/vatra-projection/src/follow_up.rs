@@ -3,7 +3,7 @@
 //! Every node writes these rows, and deletes those that do not concern its member. A row is written in the commit of the
 //! change that causes it, so a crash loses no work.
 
-use vatra_model::change::{Create, IdSource, Op};
+use vatra_model::change::{Create, IdSeed, Op};
 use vatra_model::{Change, RecordId};
 use vatra_store::{Commit, ReadError, Snapshot};
 
@@ -33,7 +33,7 @@ impl FollowUp {
     /// Such a create supersedes the original, and uses the original's ID as its nonce.
     pub(crate) fn of_copy(record: RecordId, change: &Change) -> Option<FollowUp> {
         let Change::Create(Create {
-            id_source: IdSource::Nonce(nonce),
+            id_seed: IdSeed::Nonce(nonce),
             ops,
             ..
         }) = change

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use vatra_model::certificate::{NodeCertificate, SignedCertificate};
-use vatra_model::change::{Create, Edit, IdSource, RecordKind, Seen, Source};
+use vatra_model::change::{Create, Edit, IdSeed, Initiator, RecordKind, Seen};
 use vatra_model::charter::{
     Charter, CharterEpoch, CharterMember, MemberRole, Revocation, SealingPublicKey, SignedEpoch,
 };
@@ -402,9 +402,9 @@ pub fn create(number: u32) -> Create {
     Create {
         kind: RecordKind::Alert,
         writers: vec![member(UA)],
-        id_source: IdSource::Nonce(nonce),
+        id_seed: IdSeed::Nonce(nonce),
         ops,
-        source: Source::Person,
+        initiator: Initiator::Person,
         audience: None,
     }
 }
@@ -415,7 +415,7 @@ pub fn edit(record: RecordId, section: SectionId, deps: Vec<ChangeId>, op: Op) -
         section,
         deps,
         ops: vec![op],
-        source: Source::Person,
+        initiator: Initiator::Person,
         seen: Seen::default(),
         audience: None,
     })

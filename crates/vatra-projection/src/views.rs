@@ -38,7 +38,7 @@ use crate::{ProjectionError, Result};
 
 pub use documents::{AppliedRetraction, DocumentRow, RETRACT_PREFIX};
 use items::ItemCache;
-pub use items::{ListItem, ResponseStatus, SourceEntry};
+pub use items::{ListItem, RecordEntry, ResponseStatus};
 pub use source_states::SOURCE_STATES;
 pub(crate) use stream_rows::{ALERT_RESTORED, CONTACT_RESTORED};
 pub use stream_rows::{all_positions, event_kind, event_type, has_position, is_restoration};

@@ -1,7 +1,7 @@
 //! Write authorisation, as a pure function of a change, its author and the record's identity.
 
 use thiserror::Error;
-use vatra_model::change::{Create, Edit, IdSource, RecordKind, SectionId, record_id};
+use vatra_model::change::{Create, Edit, IdSeed, RecordKind, SectionId, record_id};
 use vatra_model::limits::{CHANGE_DEPS_MAX, CHANGE_OPS_MAX, CHANGE_SEEN_MAX};
 use vatra_model::part::PartName;
 use vatra_model::schema::SectionSchema;
@@ -15,7 +15,7 @@ pub enum RejectReason {
     /// The change is neither a create nor an edit.
     #[error("the change is neither a create nor an edit of a record")]
     NotRecordChange,
-    /// The change targets another record. For a create, its author, writers and id source derive a different id.
+    /// The change targets another record. For a create, its author, writers and id seed derive a different id.
     #[error("the change belongs to another record")]
     OtherRecord,
     /// The author is not one of the record's writers.
@@ -48,7 +48,7 @@ pub(crate) struct Identity {
     pub(crate) kind: RecordKind,
     pub(crate) owner: MemberCode,
     pub(crate) writers: Vec<MemberCode>,
-    pub(crate) id_source: IdSource,
+    pub(crate) id_seed: IdSeed,
     pub(crate) audience: Option<Audience>,
 }
 
@@ -78,8 +78,7 @@ impl Identity {
             return Err(RejectReason::OtherAudience);
         }
 
-        if create.kind == RecordKind::Part && PartName::from_id_source(&create.id_source).is_none()
-        {
+        if create.kind == RecordKind::Part && PartName::from_id_seed(&create.id_seed).is_none() {
             return Err(RejectReason::NoAlert);
         }
 
@@ -87,7 +86,7 @@ impl Identity {
             kind: create.kind,
             owner: author,
             writers: create.writers.clone(),
-            id_source: create.id_source.clone(),
+            id_seed: create.id_seed.clone(),
             audience: create.audience.clone(),
         })
     }

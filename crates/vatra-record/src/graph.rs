@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use vatra_model::change::{ActorId, Source};
+use vatra_model::change::{ActorId, Initiator};
 use vatra_model::schema::enums::{AlertStatus, Tlp};
 use vatra_model::{ChangeId, Hlc, MemberCode, WallMs};
 
@@ -30,7 +30,7 @@ pub(crate) struct Node {
     pub(crate) writes: Vec<Write>,
     /// The author's use of the section limits, up to and including this change.
     pub(crate) usage: Usage,
-    pub(crate) source: Source,
+    pub(crate) initiator: Initiator,
     /// Modification time that the external source reported for the imported state.
     pub(crate) source_time: Option<WallMs>,
     pub(crate) is_create: bool,
@@ -322,8 +322,11 @@ impl Graph {
         let mut claims: Vec<_> = current
             .filter_map(|(node, _)| Some((node, node.status?)))
             .collect();
-        if claims.iter().any(|(node, _)| !node.source.is_automatic()) {
-            claims.retain(|(node, _)| !node.source.is_automatic());
+        if claims
+            .iter()
+            .any(|(node, _)| !node.initiator.is_automatic())
+        {
+            claims.retain(|(node, _)| !node.initiator.is_automatic());
         }
 
         claims
@@ -336,7 +339,7 @@ impl Graph {
         self.nodes.iter().enumerate().any(|(index, node)| {
             let is_concurrent = node.is_applied() && !past[index] && !future[index];
             is_concurrent
-                && !node.source.is_automatic()
+                && !node.initiator.is_automatic()
                 && !node.status.is_some_and(AlertStatus::is_terminal)
         })
     }

@@ -39,7 +39,7 @@
 //! # Example
 //!
 //! ```
-//! use vatra_model::change::{Seen, Source};
+//! use vatra_model::change::{Initiator, Seen};
 //! use vatra_model::draft::AlertDraft;
 //! use vatra_model::{Change, ChangeId, Edit, Hlc, MemberCode, NodeKey, Op, SectionId, Value, record_id};
 //! use vatra_record::{AuthoredChange, Record};
@@ -53,8 +53,8 @@
 //! let set_severity = |severity: &str| {
 //!     let ops = vec![Op::Set { field: "severity".into(), value: Value::Text(severity.into()) }];
 //!     let deps = vec![ChangeId([0; 16])];
-//!     let (seen, source) = (Seen::default(), Source::Person);
-//!     Change::Edit(Edit { record: id, section: SectionId::Core, deps, seen, ops, source, audience: None })
+//!     let (seen, initiator) = (Seen::default(), Initiator::Person);
+//!     Change::Edit(Edit { record: id, section: SectionId::Core, deps, seen, ops, initiator, audience: None })
 //! };
 //! let changes = [Change::Create(create), set_severity("extreme"), set_severity("minor")];
 //!

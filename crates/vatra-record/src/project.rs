@@ -11,7 +11,7 @@ mod response;
 use std::collections::BTreeMap;
 
 use sha2::{Digest as _, Sha256};
-use vatra_model::change::{ISSUED_AT, IdSource, MODIFIED_AT, RecordKind, SERIAL, Value, wall_time};
+use vatra_model::change::{ISSUED_AT, IdSeed, MODIFIED_AT, RecordKind, SERIAL, Value, wall_time};
 use vatra_model::schema::enums::{AlertStatus, Tlp};
 use vatra_model::time::WallMs;
 use vatra_model::view::{View, WallUs};
@@ -148,7 +148,7 @@ pub(crate) fn cells<'a>(section: &Section, owned: &'a [OwnedCell]) -> Vec<Cell<'
             value: &cell.value,
             hlc: node.hlc,
             writer: node.id,
-            is_automatic: node.source.is_automatic(),
+            is_automatic: node.initiator.is_automatic(),
             source_time: node.source_time,
         })
     };
@@ -212,9 +212,9 @@ impl ViewHeader<'_> {
     }
 
     fn external_id(&self) -> Option<String> {
-        match &self.identity.id_source {
-            IdSource::Nonce(_) => None,
-            IdSource::External(id) => Some(id.clone()),
+        match &self.identity.id_seed {
+            IdSeed::Nonce(_) => None,
+            IdSeed::External(id) => Some(id.clone()),
         }
     }
 }

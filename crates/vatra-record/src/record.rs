@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use thiserror::Error;
-use vatra_model::change::{Change, Create, Edit, Op, Seen, Source, TLP, Value};
+use vatra_model::change::{Change, Create, Edit, Initiator, Op, Seen, TLP, Value};
 use vatra_model::draft::StoredPart;
 use vatra_model::limits::SECTION_WARNING_PERCENT;
 use vatra_model::schema::SectionSchema;
@@ -205,7 +205,7 @@ impl Record {
             seen: Seen::default(),
             ops: create.ops.clone(),
             kind: ChangeKind::Create,
-            source: create.source,
+            initiator: create.initiator,
         };
         let verdict = self.section(SectionId::Core).add(schema, authored.id, body);
         if is_first {
@@ -329,14 +329,14 @@ impl Record {
     ) -> Result<Edit, SuppressionReason> {
         let record = self.id;
         let audience = self.audience().cloned();
-        let source = Source::Person;
+        let initiator = Initiator::Person;
         let mut edit = Edit {
             record,
             section,
             deps: Vec::new(),
             seen: Seen::default(),
             ops,
-            source,
+            initiator,
             audience,
         };
 
@@ -454,7 +454,11 @@ impl Record {
     #[must_use]
     pub fn is_automatic(&self) -> bool {
         let core = self.sections.get(&SectionId::Core);
-        core.is_none_or(|core| core.graph.applied().all(|node| node.source.is_automatic()))
+        core.is_none_or(|core| {
+            core.graph
+                .applied()
+                .all(|node| node.initiator.is_automatic())
+        })
     }
 
     /// Returns whether a change is in the causal graph of any section.

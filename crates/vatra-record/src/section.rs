@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use vatra_model::change::{ActorId, Edit, Op, Seen, Source, Value};
+use vatra_model::change::{ActorId, Edit, Initiator, Op, Seen, Value};
 use vatra_model::limits::{CHANGE_DEPS_MAX, CHANGE_SEEN_MAX, PENDING_CHANGES_MAX};
 use vatra_model::schema::SectionSchema;
 use vatra_model::schema::alert_elements::SourceState;
@@ -27,7 +27,7 @@ pub(crate) struct SectionChange {
     pub(crate) seen: Seen,
     pub(crate) ops: Vec<Op>,
     pub(crate) kind: ChangeKind,
-    pub(crate) source: Source,
+    pub(crate) initiator: Initiator,
 }
 
 impl SectionChange {
@@ -41,7 +41,7 @@ impl SectionChange {
             deps,
             seen,
             ops,
-            source,
+            initiator,
             ..
         } = edit;
         SectionChange {
@@ -52,7 +52,7 @@ impl SectionChange {
             seen,
             ops,
             kind: ChangeKind::Edit,
-            source,
+            initiator,
         }
     }
 }
@@ -187,7 +187,7 @@ impl Section {
         }
 
         let is_create = change.kind == ChangeKind::Create;
-        let is_baseline = is_create || change.source == Source::Import;
+        let is_baseline = is_create || change.initiator == Initiator::Import;
         let writes = assignments.iter().map(|(key, (field, value))| Write {
             key: *key,
             bytes: value.map_or(0, |value| field.size_with(value)),
@@ -210,7 +210,7 @@ impl Section {
             seen: change.seen.actors.clone(),
             writes: writes.collect(),
             usage: Usage::default(),
-            source: change.source,
+            initiator: change.initiator,
             source_time: SourceState::in_ops(&change.ops).and_then(|state| state.modified_at),
             is_create,
             is_baseline,
@@ -355,7 +355,7 @@ impl Section {
 /// its source no longer contains.
 fn deletion_wins(deleter: &Node, writer: &Node) -> bool {
     let is_later = writer.source_time.is_some() && deleter.source_time > writer.source_time;
-    writer.source.is_automatic() && (is_later || !deleter.source.is_automatic())
+    writer.initiator.is_automatic() && (is_later || !deleter.initiator.is_automatic())
 }
 
 /// Simulates an Automerge panic when a change contains a trigger value.

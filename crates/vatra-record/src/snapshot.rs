@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use thiserror::Error;
-use vatra_model::change::{ActorId, Change, Edit, IdSource, RecordKind, Source};
+use vatra_model::change::{ActorId, Change, Edit, IdSeed, Initiator, RecordKind};
 use vatra_model::exercise::Exercise;
 use vatra_model::limits::PENDING_CHANGES_MAX;
 use vatra_model::schema::enums::{AlertStatus, Tlp};
@@ -135,12 +135,12 @@ fn write_identity(w: &mut Writer, identity: &Identity) {
     w.text(identity.owner.as_str());
     write_members(w, &identity.writers);
 
-    match &identity.id_source {
-        IdSource::Nonce(nonce) => {
+    match &identity.id_seed {
+        IdSeed::Nonce(nonce) => {
             w.u8(0);
             w.raw(nonce);
         }
-        IdSource::External(id) => {
+        IdSeed::External(id) => {
             w.u8(1);
             w.text(id);
         }
@@ -151,16 +151,16 @@ fn read_identity(r: &mut Reader<'_>) -> Result<Identity, LoadError> {
     let kind = RecordKind::from_u8(r.u8()?).ok_or(corrupt("invalid record kind"))?;
     let owner = read_member(r)?;
     let writers = read_members(r)?;
-    let id_source = match r.u8()? {
-        0 => IdSource::Nonce(r.array()?),
-        1 => IdSource::External(r.text()?.to_owned()),
+    let id_seed = match r.u8()? {
+        0 => IdSeed::Nonce(r.array()?),
+        1 => IdSeed::External(r.text()?.to_owned()),
         _ => return Err(corrupt("invalid id source")),
     };
     Ok(Identity {
         kind,
         owner,
         writers,
-        id_source,
+        id_seed,
         audience: None,
     })
 }
@@ -265,7 +265,7 @@ fn write_node(w: &mut Writer, graph: &Graph, index: usize) {
 
     w.raw(&node.id.0);
     w.u64(node.hlc.0);
-    w.u8(node.source as u8);
+    w.u8(node.initiator as u8);
     w.u8(node.status.map_or(UNSET, |status| status as u8));
     w.u8(node.label.map_or(UNSET, |label| label as u8));
     w.count(node.usage.bytes);
@@ -311,7 +311,7 @@ fn read_node(r: &mut Reader<'_>, graph: &Graph) -> Result<Node, LoadError> {
     let source_time = has_time.then(|| r.u64()).transpose()?.map(WallMs);
     let id = ChangeId(r.array()?);
     let hlc = Hlc(r.u64()?);
-    let source = Source::from_number(r.u8()?.into());
+    let initiator = Initiator::from_number(r.u8()?.into());
     let status = read_variant(r, AlertStatus::ALL, "invalid status")?;
     let label = read_variant(r, Tlp::ALL, "invalid label")?;
     let usage = Usage {
@@ -360,7 +360,7 @@ fn read_node(r: &mut Reader<'_>, graph: &Graph) -> Result<Node, LoadError> {
         seen,
         writes,
         usage,
-        source,
+        initiator,
         source_time,
         is_create,
         is_baseline,
@@ -403,7 +403,7 @@ fn write_waiting(
         deps,
         seen,
         ops,
-        source,
+        initiator,
         ..
     } = body.clone();
     w.blob(
@@ -413,7 +413,7 @@ fn write_waiting(
             deps,
             seen,
             ops,
-            source,
+            initiator,
             audience: None,
         })
         .encode(),

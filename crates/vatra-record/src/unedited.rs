@@ -28,7 +28,7 @@ pub fn view_of_create(
     let mut is_newer = false;
     let mut cells: Vec<Cell<'_>> = Vec::with_capacity(create.ops.len());
     let mut repeats = false;
-    let is_automatic = create.source.is_automatic();
+    let is_automatic = create.initiator.is_automatic();
     for op in &create.ops {
         match effect_of(schema, ChangeKind::Create, op) {
             Effect::Put(field, value) => cells.push(Cell {

@@ -15,7 +15,7 @@ use crate::input::{Effect, Now};
 use crate::log::Logs;
 use crate::peer::{Peer, Peers};
 use crate::replica::Replica;
-use crate::writes::EntrySource;
+use crate::writes::Ingress;
 
 pub use stranded::UNSOLICITED;
 pub(crate) use stranded::{StrandedEntries, StrandedProgress};
@@ -46,13 +46,13 @@ impl Replica {
         &mut self,
         now: Now,
         entries: &[Arc<CheckedEntry>],
-        sources: &[EntrySource],
+        ingresses: &[Ingress],
         effects: &mut Vec<Effect>,
     ) {
         let received = entries
             .iter()
-            .zip(sources)
-            .filter(|(_, sources)| **sources != EntrySource::Local);
+            .zip(ingresses)
+            .filter(|(_, ingresses)| **ingresses != Ingress::Local);
         for (entry, _) in received {
             if let Some(state) = self.logs.get(&entry.header().log) {
                 self.fetch.rates.record(now.mono, state.member(), 1);
@@ -65,7 +65,7 @@ impl Replica {
             peers: &mut self.peers,
             logs: &self.logs,
         }
-        .broadcast(now, entries, sources, effects);
+        .broadcast(now, entries, ingresses, effects);
 
         let flash_headers = entries
             .iter()
@@ -135,13 +135,13 @@ impl Broadcaster<'_> {
         &mut self,
         now: Now,
         entries: &[Arc<CheckedEntry>],
-        source: &[EntrySource],
+        ingress: &[Ingress],
         effects: &mut Vec<Effect>,
     ) {
         let mut pushes: Vec<(Class, Vec<NodeKey>, Vec<Arc<CheckedEntry>>)> = Vec::new();
-        for (entry, source) in entries.iter().zip(source) {
-            let targets = self.push_targets(entry, *source);
-            self.announce(now, entry, &targets, *source);
+        for (entry, ingress) in entries.iter().zip(ingress) {
+            let targets = self.push_targets(entry, *ingress);
+            self.announce(now, entry, &targets, *ingress);
             if targets.is_empty() {
                 continue;
             }
@@ -166,22 +166,22 @@ impl Broadcaster<'_> {
             });
         }
 
-        self.announce_closed_gaps(now, entries, source);
+        self.announce_closed_gaps(now, entries, ingress);
     }
 
     /// Returns our children in the origin's tree that are not known to have `entry`.
     ///
     /// An entry that was fetched or imported from a file is pushed only if it is urgent.
-    fn push_targets(&mut self, entry: &CheckedEntry, source: EntrySource) -> Vec<NodeKey> {
+    fn push_targets(&mut self, entry: &CheckedEntry, ingress: Ingress) -> Vec<NodeKey> {
         let header = entry.header();
-        let is_pushed = source.is_along_tree() || header.class.is_urgent();
+        let is_pushed = ingress.is_along_tree() || header.class.is_urgent();
         let Some(state) = self.logs.get(&header.log).filter(|_| is_pushed) else {
             return Vec::new();
         };
 
         let is_missing = |peer: &NodeKey| {
             let state = self.peers.get(peer);
-            Some(*peer) != source.peer()
+            Some(*peer) != ingress.peer()
                 && state.is_some_and(|peer| {
                     peer.greeted && peer.heights.of(&header.log) <= header.seq.0
                 })
@@ -199,34 +199,28 @@ impl Broadcaster<'_> {
     ///
     /// A pushed entry is announced to the peers that this node watches. A fetched entry is also announced to peers that
     /// are not linked to its sender, and a local or imported entry to all peers.
-    fn announce(
-        &mut self,
-        now: Now,
-        entry: &CheckedEntry,
-        pushed: &[NodeKey],
-        source: EntrySource,
-    ) {
+    fn announce(&mut self, now: Now, entry: &CheckedEntry, pushed: &[NodeKey], ingress: Ingress) {
         let log = entry.header().log;
         let class = entry.header().class;
         let height = self.logs.durable_height(&log);
         let topology = &self.topology;
         self.peers.announce(&[log], |key, peer| {
-            let is_responsible = match source {
-                EntrySource::Pushed(_) => !peer.outgoing.is_watched_by_others,
-                EntrySource::Fetched(sender) => {
+            let is_responsible = match ingress {
+                Ingress::Pushed(_) => !peer.outgoing.is_watched_by_others,
+                Ingress::Fetched(sender) => {
                     !peer.outgoing.is_watched_by_others || !topology.linked(&sender, key)
                 }
                 // No other node has the entry yet, so a child that withholds it must not be able to hide it from our
                 // other neighbours.
-                EntrySource::Local | EntrySource::File => true,
+                Ingress::Local | Ingress::File => true,
             };
             let is_pushed = pushed.contains(key);
 
             // A fetched urgent entry is pushed without the entries below it, so those still need an announcement.
             let is_missing =
-                !(is_pushed && source.is_along_tree()) && peer.heights.of(&log) < height;
+                !(is_pushed && ingress.is_along_tree()) && peer.heights.of(&log) < height;
             let class = if is_pushed { Class::Routine } else { class };
-            (peer.greeted && is_responsible && Some(*key) != source.peer() && is_missing)
+            (peer.greeted && is_responsible && Some(*key) != ingress.peer() && is_missing)
                 .then(|| announcement_due(now, class, peer))
         });
     }
@@ -239,16 +233,16 @@ impl Broadcaster<'_> {
         &mut self,
         now: Now,
         entries: &[Arc<CheckedEntry>],
-        source: &[EntrySource],
+        ingress: &[Ingress],
     ) {
         let mut ends: BTreeMap<LogId, (u64, Class, BTreeSet<NodeKey>)> = BTreeMap::new();
-        for (header, source) in entries.iter().map(|entry| entry.header()).zip(source) {
+        for (header, ingress) in entries.iter().map(|entry| entry.header()).zip(ingress) {
             let (end, class, senders) =
                 ends.entry(header.log)
                     .or_insert((0, header.class, BTreeSet::new()));
             *end = (*end).max(header.seq.0.saturating_add(1));
             *class = (*class).min(header.class);
-            senders.extend(source.peer());
+            senders.extend(ingress.peer());
         }
 
         for (log, (end, class, senders)) in ends {

@@ -12,7 +12,7 @@ use crate::input::{Effect, Event, IncarnationReason, Now, Reject};
 use crate::log::InsertOutcome;
 use crate::replica::Replica;
 use crate::trust::CheckedLog;
-use crate::writes::{EntrySource, Placement};
+use crate::writes::{Ingress, Placement};
 
 /// Approximate size of an entry in a frame excluding its changes (signature and compacted header), in bytes.
 const ENTRY_OVERHEAD_BYTES: u64 = 100;
@@ -60,10 +60,10 @@ impl Replica {
         }
 
         self.learn_statements(&entries, effects);
-        let source = match (peer, request) {
-            (None, _) => EntrySource::File,
-            (Some(peer), None) => EntrySource::Pushed(peer),
-            (Some(peer), Some(_)) => EntrySource::Fetched(peer),
+        let ingress = match (peer, request) {
+            (None, _) => Ingress::File,
+            (Some(peer), None) => Ingress::Pushed(peer),
+            (Some(peer), Some(_)) => Ingress::Fetched(peer),
         };
 
         self.stranded.record_unsolicited(now, request, &entries);
@@ -76,7 +76,7 @@ impl Replica {
             self.fetcher().record_delivery(now, &peer, request);
         }
 
-        let tally = self.ingest_entries(now, &entries, source, requested, effects);
+        let tally = self.ingest_entries(now, &entries, ingress, requested, effects);
 
         if let Some(peer) = peer {
             for entry in &entries {
@@ -111,11 +111,11 @@ impl Replica {
         &mut self,
         now: Now,
         entries: &[Arc<CheckedEntry>],
-        source: EntrySource,
+        ingress: Ingress,
         requested: Option<Want>,
         effects: &mut Vec<Effect>,
     ) -> Tally {
-        let peer = source.peer();
+        let peer = ingress.peer();
         let mut tally = Tally::default();
         for entry in entries {
             let header = *entry.header();
@@ -127,7 +127,7 @@ impl Replica {
                 .logs
                 .get(&header.log)
                 .is_some_and(|state| header.seq.0 < state.accepted().height);
-            match self.ingest_entry(now, entry, source, effects) {
+            match self.ingest_entry(now, entry, ingress, effects) {
                 Ok(InsertOutcome::Suspect) if !is_below => {}
                 // The entry is not stored and may have been dropped, so do not count it: the file must be imported
                 // again.
@@ -229,7 +229,7 @@ impl Replica {
         &mut self,
         now: Now,
         entry: &Arc<CheckedEntry>,
-        source: EntrySource,
+        ingress: Ingress,
         effects: &mut Vec<Effect>,
     ) -> Result<InsertOutcome, Reject> {
         if self
@@ -239,7 +239,7 @@ impl Replica {
             && let Some(found) = self.fetch.repair.accept_replacement(now.mono, entry)
         {
             for entry in found {
-                self.writes.stage(entry, source, Placement::Repair);
+                self.writes.stage(entry, ingress, Placement::Repair);
             }
             return Ok(InsertOutcome::Repair);
         }
@@ -252,7 +252,8 @@ impl Replica {
                 if !is_complete {
                     return Ok(InsertOutcome::Duplicate);
                 }
-                self.writes.stage(entry.clone(), source, Placement::Refetch);
+                self.writes
+                    .stage(entry.clone(), ingress, Placement::Refetch);
                 return Ok(InsertOutcome::Repair);
             }
 
@@ -269,7 +270,7 @@ impl Replica {
         let accepted = self.logs.insert(entry)?;
         self.fetch.log_changed(header.log);
 
-        if matches!(source, EntrySource::Pushed(_))
+        if matches!(ingress, Ingress::Pushed(_))
             && accepted_height(self.logs.get(&header.log)) > before
         {
             self.logs.record_growth(&header.log, now.mono);
@@ -294,7 +295,7 @@ impl Replica {
                 };
 
                 self.logs.charge_staged(entry);
-                self.writes.stage(entry.clone(), source, placement);
+                self.writes.stage(entry.clone(), ingress, placement);
             }
             InsertOutcome::Suspect => self.forks.add_suspect(entry.clone(), effects),
             InsertOutcome::Duplicate | InsertOutcome::Deferred | InsertOutcome::Repair => {}

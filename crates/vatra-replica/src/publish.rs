@@ -13,7 +13,7 @@ use crate::Workers;
 use crate::input::{Effect, Event, IncarnationReason, Now};
 use crate::log::InsertOutcome;
 use crate::replica::Replica;
-use crate::writes::{EntrySource, Placement};
+use crate::writes::{Ingress, Placement};
 
 /// Maximum number of changes in one `flash` entry (ADR 0004).
 ///
@@ -89,7 +89,7 @@ struct Group {
     changes: Vec<Vec<u8>>,
     bytes: usize,
     /// For each change, the index of its publication and its index within that publication.
-    sources: Vec<(usize, usize)>,
+    calls: Vec<(usize, usize)>,
 }
 
 impl Group {
@@ -99,7 +99,7 @@ impl Group {
             key,
             changes: Vec::new(),
             bytes: 0,
-            sources: Vec::new(),
+            calls: Vec::new(),
         }
     }
 
@@ -279,7 +279,7 @@ impl Replica {
 
                 group.bytes += change.len();
                 group.changes.push(change);
-                group.sources.push((call, index));
+                group.calls.push((call, index));
             }
         }
 
@@ -292,7 +292,7 @@ impl Replica {
             return;
         }
         let seq = self.sign_entry(now, group.class, group.key.as_deref(), group.changes);
-        for (index, (call, change_index)) in (0_u16..).zip(group.sources) {
+        for (index, (call, change_index)) in (0_u16..).zip(group.calls) {
             signed[call].locations[change_index] = (seq, index);
         }
     }
@@ -332,7 +332,7 @@ impl Replica {
         );
 
         self.writes
-            .stage(Arc::new(entry), EntrySource::Local, Placement::InPlace);
+            .stage(Arc::new(entry), Ingress::Local, Placement::InPlace);
         seq
     }
 

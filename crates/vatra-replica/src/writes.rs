@@ -14,25 +14,25 @@ const RETRY_MS: u64 = 1_000;
 
 /// The way in which an entry reached this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum EntrySource {
+pub(crate) enum Ingress {
     Local,
     Pushed(NodeKey),
     Fetched(NodeKey),
     File,
 }
 
-impl EntrySource {
+impl Ingress {
     /// Returns the peer that sent the entry, if any.
     pub(crate) fn peer(self) -> Option<NodeKey> {
         match self {
-            EntrySource::Pushed(peer) | EntrySource::Fetched(peer) => Some(peer),
-            EntrySource::Local | EntrySource::File => None,
+            Ingress::Pushed(peer) | Ingress::Fetched(peer) => Some(peer),
+            Ingress::Local | Ingress::File => None,
         }
     }
 
     /// Returns whether the entry was written here or arrived by push, and so travels along its origin's broadcast tree.
     pub(crate) fn is_along_tree(self) -> bool {
-        matches!(self, EntrySource::Local | EntrySource::Pushed(_))
+        matches!(self, Ingress::Local | Ingress::Pushed(_))
     }
 }
 
@@ -40,7 +40,7 @@ impl EntrySource {
 #[derive(Clone, Debug)]
 struct Staged {
     entry: Arc<CheckedEntry>,
-    source: EntrySource,
+    ingress: Ingress,
     placement: Placement,
 }
 
@@ -61,7 +61,7 @@ pub(crate) enum Placement {
 #[derive(Debug)]
 struct InFlight {
     batch: Arc<Batch>,
-    source: Vec<EntrySource>,
+    ingress: Vec<Ingress>,
     publications: Vec<SignedPublication>,
 }
 
@@ -84,12 +84,12 @@ impl Writes {
     pub(crate) fn stage(
         &mut self,
         entry: Arc<CheckedEntry>,
-        source: EntrySource,
+        ingress: Ingress,
         placement: Placement,
     ) {
         self.staged.push(Staged {
             entry,
-            source,
+            ingress,
             placement,
         });
     }
@@ -214,13 +214,11 @@ impl Replica {
             .take()
             .map(|reason| (identity.incarnation(), identity.opened(), reason));
 
-        let is_just_signed = !staged.is_empty()
-            && staged
-                .iter()
-                .all(|staged| staged.source == EntrySource::Local);
-        let (source, entries) = staged
+        let is_just_signed =
+            !staged.is_empty() && staged.iter().all(|staged| staged.ingress == Ingress::Local);
+        let (ingress, entries) = staged
             .into_iter()
-            .map(|staged| (staged.source, self.logs.stripped(staged.entry)))
+            .map(|staged| (staged.ingress, self.logs.stripped(staged.entry)))
             .unzip();
 
         writes.last_batch += 1;
@@ -242,7 +240,7 @@ impl Replica {
         effects.push(Effect::Persist(batch.clone()));
         writes.in_flight = Some(InFlight {
             batch,
-            source,
+            ingress,
             publications,
         });
     }
@@ -284,7 +282,7 @@ impl Replica {
             });
         }
 
-        self.broadcast_batch(now, &done.batch, &done.source, effects);
+        self.broadcast_batch(now, &done.batch, &done.ingress, effects);
 
         for entry in &done.batch.entries {
             if done.batch.repaired.contains(&entry.hash()) {
@@ -319,17 +317,17 @@ impl Replica {
         }
     }
 
-    /// Broadcasts the entries of a durable batch that extend their logs. `sources` has one item for each entry.
+    /// Broadcasts the entries of a durable batch that extend their logs. `ingresses` has one item for each entry.
     fn broadcast_batch(
         &mut self,
         now: Now,
         batch: &Batch,
-        sources: &[EntrySource],
+        ingresses: &[Ingress],
         effects: &mut Vec<Effect>,
     ) {
         let mut entries = Vec::new();
         let mut entry_sources = Vec::new();
-        for (entry, source) in batch.entries.iter().zip(sources) {
+        for (entry, ingress) in batch.entries.iter().zip(ingresses) {
             let hash = entry.hash();
             let is_apart = batch.strays.contains(&hash)
                 || batch.repaired.contains(&hash)
@@ -338,7 +336,7 @@ impl Replica {
             // A revocation that arrived during the write may have invalidated the entry.
             if !is_apart && self.logs.covers(entry) {
                 entries.push(entry.clone());
-                entry_sources.push(*source);
+                entry_sources.push(*ingress);
             }
         }
 
@@ -429,10 +427,10 @@ impl Replica {
             .collect();
         self.announce_logs(now, &grown);
 
-        for (entry, source) in failed.batch.entries.iter().zip(failed.source) {
+        for (entry, ingress) in failed.batch.entries.iter().zip(failed.ingress) {
             let log = entry.header().log;
             let seq = entry.header().seq;
-            if let Some(peer) = source.peer().filter(|_| !self.has_entry(&log, seq)) {
+            if let Some(peer) = ingress.peer().filter(|_| !self.has_entry(&log, seq)) {
                 self.fetcher().record_unsaved(peer, log, seq.0);
             }
         }

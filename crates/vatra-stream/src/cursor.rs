@@ -76,7 +76,7 @@ impl KeyTag {
 /// The events that a subscriber has received from a node with certain sealing keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CursorPart {
-    /// The number of contiguous entries of each log that the part covers. The event source adds the logs that these
+    /// The number of contiguous entries of each log that the part covers. The event provider adds the logs that these
     /// imply.
     pub heights: BTreeMap<LogId, u64>,
     /// The sealing keys whose events the part covers, or `None` for all. It always covers unsealed events.

@@ -17,8 +17,8 @@ use crate::event::{EncodedEvent, Origin};
 use crate::filter::Filter;
 use crate::idle::IdleSubscribers;
 use crate::interest::Interest;
+use crate::provider::{EventBatch, EventProvider};
 use crate::ring::Ring;
-use crate::source::{EventBatch, EventSource};
 use crate::subscription::{Start, Subscription};
 
 /// Maximum number of positions that the feeder reads in one batch.
@@ -113,7 +113,7 @@ pub(crate) struct Window {
 }
 
 pub(crate) struct HubState {
-    pub(crate) source: Arc<dyn EventSource>,
+    pub(crate) provider: Arc<dyn EventProvider>,
     pub(crate) store: StoreId,
     pub(crate) node: Origin,
     pub(crate) config: HubConfig,
@@ -130,17 +130,17 @@ pub(crate) struct HubState {
 }
 
 impl Hub {
-    /// Creates a hub over `source` and spawns its feeder task. `node` is the CloudEvents source of control events.
+    /// Creates a hub over `provider` and spawns its feeder task. `node` is the CloudEvents source of control events.
     ///
     /// # Panics
     /// Panics if called outside a tokio runtime.
     #[must_use]
-    pub fn start(source: Arc<dyn EventSource>, node: Origin, config: HubConfig) -> Hub {
-        let durable = source.durable();
+    pub fn start(provider: Arc<dyn EventProvider>, node: Origin, config: HubConfig) -> Hub {
+        let durable = provider.durable();
         let last = *durable.borrow();
         let shared = Arc::new(HubState {
-            store: source.store_id(),
-            source,
+            store: provider.store_id(),
+            provider,
             node,
             config,
             catch_up: Semaphore::new(CATCH_UP_READERS_MAX),
@@ -209,8 +209,8 @@ impl Hub {
 
     /// Opens a subscription for a subscriber that has already been counted.
     fn open(&self, start: &Start, filter: Filter, clearance: Tlp) -> Subscription {
-        let last = *self.shared.source.durable().borrow();
-        let oldest = self.shared.source.pruned_to();
+        let last = *self.shared.provider.durable().borrow();
+        let oldest = self.shared.provider.pruned_to();
         let (at, cursor_error) = match start {
             Start::Beginning | Start::After(ResumePoint::Portable(_)) => (oldest, None),
             Start::Now => (last, None),
@@ -265,7 +265,7 @@ impl Hub {
     /// Returns the last durable position.
     #[must_use]
     pub fn last_position(&self) -> Position {
-        *self.shared.source.durable().borrow()
+        *self.shared.provider.durable().borrow()
     }
 
     /// Returns the current statistics.
@@ -298,7 +298,7 @@ impl HubState {
                 let end = window.ring.end();
                 // Evict events that a retraction or erasure may have made stale. Subscribers then read those positions
                 // from the store.
-                window.ring.evict_to(self.source.stale_to());
+                window.ring.evict_to(self.provider.stale_to());
                 if window.ring.end() > end {
                     window.idle.wake_all();
                 }
@@ -336,13 +336,15 @@ impl HubState {
         }
     }
 
-    /// Reads the next batch after `at`. Returns `None` if the source fails, panics, or returns a batch that is out of
+    /// Reads the next batch after `at`. Returns `None` if the provider fails, panics, or returns a batch that is out of
     /// order or does not advance.
     async fn read(&self, at: Position, missing: u64) -> Option<EventBatch> {
-        let source = Arc::clone(&self.source);
+        let provider = Arc::clone(&self.provider);
         let read = move || {
             // A panic while projecting one record must not stop the feeder for all subscribers.
-            let batch = catch_unwind(AssertUnwindSafe(|| source.events_after(at, FEED_POSITIONS)));
+            let batch = catch_unwind(AssertUnwindSafe(|| {
+                provider.events_after(at, FEED_POSITIONS)
+            }));
             batch.ok()?.ok().filter(|batch| batch.follows(at))
         };
         if missing <= FEED_INLINE_POSITIONS {

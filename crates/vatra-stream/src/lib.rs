@@ -3,11 +3,11 @@
 //! A node's store assigns a position to every durable change. This crate turns that sequence into CloudEvents and
 //! delivers them to subscribers. A subscription is only a filter and a position, and has no queue of its own: a
 //! subscriber that falls behind reads from the store, so it cannot delay other subscribers. HTTP transport is
-//! implemented in `vatra-api`, and building views from records is left to the event source.
+//! implemented in `vatra-api`, and building views from records is left to the event provider.
 //!
 //! # Main types
 //!
-//! - [`EventSource`] is the interface to the store. The node implements it.
+//! - [`EventProvider`] is the interface to the store. The node implements it.
 //! - [`Hub`] admits subscribers and keeps the newest events in a ring buffer, encoded once for all of them.
 //! - [`Subscription`] yields [`Item`]s: the events that match its [`Filter`] and TLP clearance, and control events such
 //!   as checkpoints.
@@ -54,8 +54,8 @@ mod filter;
 mod hub;
 mod idle;
 mod interest;
+mod provider;
 mod ring;
-mod source;
 mod subscription;
 
 pub use cursor::{
@@ -67,5 +67,5 @@ pub use event::{
 };
 pub use filter::{FILTER_CONDITIONS_MAX, FILTER_KEYS, FILTER_VALUE_BYTES_MAX, Filter, FilterError};
 pub use hub::{Hub, HubConfig, HubStats, SubscribeError};
-pub use source::{EventBatch, EventSource};
+pub use provider::{EventBatch, EventProvider};
 pub use subscription::{Item, Start, StreamError, Subscription};

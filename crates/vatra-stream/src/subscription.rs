@@ -123,7 +123,7 @@ pub enum StreamError {
         at: Position,
         source: ReadError,
     },
-    /// The source panicked on a record or returned an invalid batch. This indicates a bug.
+    /// The provider panicked on a record or returned an invalid batch. This indicates a bug.
     #[error("internal error while reading the event stream after position {at}")]
     Internal {
         /// Last position that was delivered.
@@ -189,7 +189,7 @@ impl Subscription {
         Subscription {
             flash_priority: None,
             lag_after: shared.config.lag_after,
-            ring_from: shared.source.views_ahead_to(),
+            ring_from: shared.provider.views_ahead_to(),
             shared,
             id,
             interest: Arc::new(interest),
@@ -221,7 +221,7 @@ impl Subscription {
     /// Enables [`Item::NodeChanged`] notifications. They carry no data, so the subscriber must query the new state.
     #[must_use]
     pub fn with_node_changes(mut self) -> Subscription {
-        self.node_changes = self.shared.source.node_changes().map(|mut node_changes| {
+        self.node_changes = self.shared.provider.node_changes().map(|mut node_changes| {
             let current = *node_changes.borrow_and_update();
             (node_changes, current)
         });
@@ -252,7 +252,7 @@ impl Subscription {
     /// Waits for the next item. Returns `None` after the final item or once the hub has been closed.
     ///
     /// # Errors
-    /// Returns a [`StreamError`] if the source fails, which ends the subscription.
+    /// Returns a [`StreamError`] if the provider fails, which ends the subscription.
     pub async fn next(&mut self) -> Result<Option<Item>, StreamError> {
         if self.check_lagged() {
             return Ok(Some(self.finish_lagged()));
@@ -301,7 +301,7 @@ impl Subscription {
     #[must_use]
     pub fn is_withdrawn(&self, event: &EncodedEvent) -> bool {
         // A `left` event is still sent, because the erasure event itself would not match the subscriber's filter.
-        event.position() <= self.shared.source.stale_to()
+        event.position() <= self.shared.provider.stale_to()
             && !event.has_left()
             && event
                 .visible_record()
@@ -311,7 +311,7 @@ impl Subscription {
     /// Returns whether a record is no longer visible on this node.
     #[must_use]
     pub fn is_removed(&self, record: vatra_model::RecordId) -> bool {
-        self.shared.source.is_removed(record)
+        self.shared.provider.is_removed(record)
     }
 
     /// Returns whether the subscriber exceeded the lag timeout while events were pending.
@@ -357,7 +357,7 @@ impl Subscription {
             Item::Event(event)
         } else {
             self.at = self.at.max(self.scanned_to);
-            let pruned_to = self.shared.source.pruned_to();
+            let pruned_to = self.shared.provider.pruned_to();
             if self.at < pruned_to || self.cursor_error.is_some() {
                 self.reset(pruned_to)
             } else if now >= self.checkpoint_at {
@@ -453,7 +453,7 @@ impl Subscription {
 
         let at = self.at;
         let shared = Arc::clone(&self.shared);
-        match tokio::task::spawn_blocking(move || shared.source.undelivered_ranges(&parts, to))
+        match tokio::task::spawn_blocking(move || shared.provider.undelivered_ranges(&parts, to))
             .await
         {
             Ok(Ok(ranges)) => {
@@ -474,7 +474,7 @@ impl Subscription {
         // The semaphore is never closed. If it were, reading without a permit would only reduce fairness.
         let permit = self.shared.catch_up.acquire().await.ok();
         let task = tokio::task::spawn_blocking(move || {
-            let batch = shared.source.events_after(at, READ_POSITIONS)?;
+            let batch = shared.provider.events_after(at, READ_POSITIONS)?;
             let follows = batch.follows(at);
             let store = shared.store;
             let events: Vec<_> = batch
@@ -485,7 +485,7 @@ impl Subscription {
             Ok(follows.then_some((events, batch.end)))
         });
         let read = task.await;
-        self.ring_from = self.shared.source.views_ahead_to();
+        self.ring_from = self.shared.provider.views_ahead_to();
         drop(permit);
 
         match read {
@@ -554,7 +554,7 @@ impl Subscription {
                 let shared = Arc::clone(&self.shared);
                 let at = Position(event.position().0.saturating_sub(1));
                 let read = tokio::task::spawn_blocking(move || {
-                    let events = shared.source.active_alerts(item, at)?;
+                    let events = shared.provider.active_alerts(item, at)?;
                     Ok::<_, ReadError>(
                         events
                             .iter()

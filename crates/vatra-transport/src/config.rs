@@ -42,7 +42,7 @@ pub struct FallbackConfig {
 }
 
 /// Returns the current TLS configuration of a listener, or `None` if it has no usable certificate. It may block.
-pub type ServerConfigSource = Arc<dyn Fn() -> Option<Arc<ServerConfig>> + Send + Sync>;
+pub type ServerConfigProvider = Arc<dyn Fn() -> Option<Arc<ServerConfig>> + Send + Sync>;
 
 /// A listener for WebSocket connections over TLS.
 #[derive(Clone)]
@@ -50,7 +50,7 @@ pub struct TlsListener {
     /// TCP address to listen on.
     pub address: SocketAddr,
     /// Called for each connection, so that a renewed certificate takes effect.
-    pub config: ServerConfigSource,
+    pub config: ServerConfigProvider,
 }
 
 impl fmt::Debug for TlsListener {

@@ -171,7 +171,7 @@ pub struct Frame {
     pub lane: Lane,
     /// Frame payload.
     pub bytes: Bytes,
-    pub(crate) source: Arc<Link>,
+    pub(crate) received_on: Arc<Link>,
     pub(crate) _budget: [OwnedSemaphorePermit; 2],
 }
 
@@ -288,7 +288,7 @@ impl Frames {
     pub async fn recv(&mut self) -> Option<Frame> {
         loop {
             let frame = self.receiver.recv().await?;
-            if !frame.source.has_ended() {
+            if !frame.received_on.has_ended() {
                 return Some(frame);
             }
         }
@@ -298,7 +298,7 @@ impl Frames {
     pub fn try_recv(&mut self) -> Option<Frame> {
         loop {
             let frame = self.receiver.try_recv().ok()?;
-            if !frame.source.has_ended() {
+            if !frame.received_on.has_ended() {
                 return Some(frame);
             }
         }
@@ -308,7 +308,7 @@ impl Frames {
     pub fn blocking_recv(&mut self) -> Option<Frame> {
         loop {
             let frame = self.receiver.blocking_recv()?;
-            if !frame.source.has_ended() {
+            if !frame.received_on.has_ended() {
                 return Some(frame);
             }
         }

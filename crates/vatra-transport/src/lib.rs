@@ -94,7 +94,7 @@ mod lane;
 pub use address::{DialAddress, ParseAddressError};
 pub use config::{
     Admission, FallbackConfig, MeshConfig, MeshLimits, PROVISIONAL_LINK_TIMEOUT, PeerAddress,
-    ServerConfigSource, TlsListener,
+    ServerConfigProvider, TlsListener,
 };
 pub use connection::Transport;
 pub use counters::{LaneCounters, MeshTotals};

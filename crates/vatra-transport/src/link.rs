@@ -17,7 +17,7 @@ use crate::counters::{Counters, LaneCounters};
 use crate::events::LinkId;
 use crate::frame::FRAME_HEADER_BYTES;
 use crate::lane::Lane;
-use crate::race::RouteSource;
+use crate::race::LocalEnd;
 use crate::takeovers::Holders;
 
 pub(crate) mod tasks;
@@ -87,7 +87,7 @@ pub(crate) struct LinkRoute {
     pub(crate) remote: SocketAddr,
     pub(crate) transport: Transport,
     /// The local end, if this node dialled.
-    pub(crate) source: Option<RouteSource>,
+    pub(crate) local_end: Option<LocalEnd>,
 }
 
 /// Shared state of one link.
@@ -98,7 +98,7 @@ pub(crate) struct Link {
     seen_at: OnceLock<SocketAddr>,
     pub(crate) transport: Transport,
     /// The local end of the route, if this node dialled.
-    pub(crate) source: Option<RouteSource>,
+    pub(crate) local_end: Option<LocalEnd>,
     /// The peer's process, once it has identified itself.
     pub(crate) process: OnceLock<ProcessId>,
     route_failure: Mutex<Option<String>>,
@@ -138,7 +138,7 @@ impl Link {
             node,
             remote,
             transport,
-            source,
+            local_end,
         } = route;
         let mut receivers = LaneReceivers::default();
         let queues = std::array::from_fn(|index| {
@@ -160,7 +160,7 @@ impl Link {
             remote,
             seen_at: OnceLock::new(),
             transport,
-            source,
+            local_end,
             process: OnceLock::new(),
             route_failure: Mutex::new(None),
             frame_bytes_max: limits.frame_bytes_max,
@@ -254,8 +254,8 @@ impl Link {
     /// The address of a UDP socket other than the listening one is ignored, because it cannot be dialled. Of a direct TCP
     /// connection from this node, only the IP address is useful.
     pub(crate) fn set_seen_at(&self, address: SocketAddr) {
-        if let (Transport::Quic, None | Some(RouteSource::Listener))
-        | (Transport::Tcp, Some(RouteSource::NewPort)) = (self.transport, self.source)
+        if let (Transport::Quic, None | Some(LocalEnd::Listener))
+        | (Transport::Tcp, Some(LocalEnd::NewPort)) = (self.transport, self.local_end)
         {
             self.seen_at.get_or_init(|| address);
         }
@@ -316,9 +316,9 @@ impl Link {
             remote: self.remote,
             seen_at: self.seen_at.get().copied(),
             transport: self.transport,
-            is_proxied: self.source == Some(RouteSource::Proxy),
+            is_proxied: self.local_end == Some(LocalEnd::Proxy),
             route_failure: self.route_failure.lock().clone(),
-            dialed_by_us: self.source.is_some(),
+            dialed_by_us: self.local_end.is_some(),
             since: up_since.unwrap_or(SystemTime::UNIX_EPOCH),
             rtt: Duration::from_micros(self.rtt_us.load(Ordering::Relaxed)),
             lanes: Lane::ALL.map(|lane| self.counters.read(lane)),
@@ -337,7 +337,7 @@ mod tests {
             node: NodeKey([2; 32]),
             remote,
             transport: Transport::Quic,
-            source: None,
+            local_end: None,
         };
         let (link, outlets) = Link::new(LinkId(1), route, limits, Arc::default());
         (Arc::new(link), outlets)

@@ -1,6 +1,6 @@
 //! One connection attempt: a race between all routes to a peer, after RFC 8305 (Happy Eyeballs).
 //!
-//! A route is a combination of an address, a transport and a local source. Better routes get a head start, and a route
+//! A route is a combination of an address, a transport and a local end. Better routes get a head start, and a route
 //! waits longer if the same host has responded over a better one. The first authenticated connection wins.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
@@ -59,12 +59,12 @@ pub(crate) struct Rank {
 #[derive(Clone, Debug)]
 pub(crate) struct Route {
     pub(crate) address: DialAddress,
-    pub(crate) source: RouteSource,
+    pub(crate) local_end: LocalEnd,
 }
 
 /// The local end of a route.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum RouteSource {
+pub(crate) enum LocalEnd {
     /// The listening UDP socket.
     Listener,
     /// A new socket on the default route.
@@ -74,9 +74,9 @@ pub(crate) enum RouteSource {
     Proxy,
 }
 
-impl RouteSource {
+impl LocalEnd {
     pub(crate) fn is_indirect(self) -> bool {
-        matches!(self, RouteSource::Uplink(_) | RouteSource::Proxy)
+        matches!(self, LocalEnd::Uplink(_) | LocalEnd::Proxy)
     }
 }
 
@@ -185,7 +185,7 @@ impl Race {
     }
 
     fn tries_tcp(&self, index: usize, address: &DialAddress) -> bool {
-        let is_enabled = self.effort.tcp_source.is_some() && self.network.upgrader.is_some();
+        let is_enabled = self.effort.tcp_local_end.is_some() && self.network.upgrader.is_some();
         is_enabled && address.scheme != Scheme::Quic && self.is_better(index, true)
     }
 
@@ -215,7 +215,7 @@ impl Race {
             let won = |peer| {
                 let route = Route {
                     address: address.clone(),
-                    source: RouteSource::Proxy,
+                    local_end: LocalEnd::Proxy,
                 };
                 (peer, route)
             };
@@ -258,7 +258,7 @@ impl Race {
         first_success(hosts, |_| false).await
     }
 
-    /// Races the transports and local sources to one socket address.
+    /// Races the transports and local ends to one socket address.
     async fn dial_host(
         &self,
         index: usize,
@@ -266,39 +266,36 @@ impl Race {
         remote: SocketAddr,
         preferred: &Preferred,
     ) -> RaceResult {
-        let label = |transport: Transport, source: RouteSource| {
+        let label = |transport: Transport, local_end: LocalEnd| {
             let route = Route {
                 address: address.clone(),
-                source,
+                local_end,
             };
             move |result| race_result(result, route, remote, transport)
         };
         let routes = FuturesUnordered::new();
         if self.tries_quic(index, address) {
             let dial = self.dial_listener(remote, preferred);
-            routes.push(
-                dial.map(label(Transport::Quic, RouteSource::Listener))
-                    .boxed(),
-            );
+            routes.push(dial.map(label(Transport::Quic, LocalEnd::Listener)).boxed());
 
-            if let Some(nth) = self.effort.udp_source {
-                let source = self.source(remote, nth);
-                let dial = self.dial_new_port(remote, source, preferred);
-                routes.push(dial.map(label(Transport::Quic, source)).boxed());
+            if let Some(nth) = self.effort.udp_local_end {
+                let local_end = self.local_end(remote, nth);
+                let dial = self.dial_new_port(remote, local_end, preferred);
+                routes.push(dial.map(label(Transport::Quic, local_end)).boxed());
             }
         }
 
-        if let Some(nth) = self.effort.tcp_source
+        if let Some(nth) = self.effort.tcp_local_end
             && self.tries_tcp(index, address)
         {
-            let source = self.source(remote, nth);
+            let local_end = self.local_end(remote, nth);
             let transport = if matches!(address.scheme, Scheme::WebSocket { .. }) {
                 Transport::WebSocket
             } else {
                 Transport::Tcp
             };
-            let dial = self.dial_tcp(address, remote, source, preferred);
-            routes.push(dial.map(label(transport, source)).boxed());
+            let dial = self.dial_tcp(address, remote, local_end, preferred);
+            routes.push(dial.map(label(transport, local_end)).boxed());
         }
         // All routes lead to the same process.
         first_success(routes, |failure| {
@@ -325,7 +322,7 @@ impl Race {
         let endpoint = if is_reachable {
             listener.clone()
         } else {
-            self.bind(remote, RouteSource::NewPort)?
+            self.bind(remote, LocalEnd::NewPort)?
         };
         if self.effort.skips_probe {
             let handshake = endpoint.connect(remote, self.expected, self.introduction());
@@ -355,7 +352,7 @@ impl Race {
     async fn dial_new_port(
         &self,
         remote: SocketAddr,
-        source: RouteSource,
+        local_end: LocalEnd,
         preferred: &Preferred,
     ) -> Result<Authenticated, DialError> {
         sleep(
@@ -367,7 +364,7 @@ impl Race {
         )
         .await;
 
-        let endpoint = self.bind(remote, source)?;
+        let endpoint = self.bind(remote, local_end)?;
         let probe = timeout(
             self.effort.response_timeout,
             endpoint.socket.probe(remote, ProbeSize::Small),
@@ -417,7 +414,7 @@ impl Race {
         &self,
         address: &DialAddress,
         remote: SocketAddr,
-        source: RouteSource,
+        local_end: LocalEnd,
         preferred: &Preferred,
     ) -> Result<Authenticated, DialError> {
         let has_quic = address.has_quic() && !self.prefers_tcp;
@@ -428,7 +425,7 @@ impl Race {
         let started = Instant::now();
         let connecting = tcp::connect(
             remote,
-            self.source_address(remote, source),
+            self.source_address(remote, local_end),
             self.segment_bytes,
         );
         let stream = timeout(self.effort.response_timeout, connecting)
@@ -533,10 +530,10 @@ impl Race {
         }
     }
 
-    /// Returns the `nth` source for `remote`, cycling through the default route and each other local address.
-    fn source(&self, remote: SocketAddr, nth: usize) -> RouteSource {
+    /// Returns the `nth` local end for `remote`, cycling through the default route and each other local address.
+    fn local_end(&self, remote: SocketAddr, nth: usize) -> LocalEnd {
         if nth == 0 || !self.network.listen.ip().is_unspecified() || remote.ip().is_loopback() {
-            return RouteSource::NewPort;
+            return LocalEnd::NewPort;
         }
 
         // Connecting a UDP socket selects a route without sending anything.
@@ -547,27 +544,27 @@ impl Race {
         others.retain(|ip| ip.is_ipv4() == remote.is_ipv4() && Some(*ip) != default);
 
         match nth % (others.len() + 1) {
-            0 => RouteSource::NewPort,
-            position => RouteSource::Uplink(others[position - 1]),
+            0 => LocalEnd::NewPort,
+            position => LocalEnd::Uplink(others[position - 1]),
         }
     }
 
     /// Returns the local address to bind, or `None` to let the routing table choose.
-    fn source_address(&self, remote: SocketAddr, source: RouteSource) -> Option<IpAddr> {
+    fn source_address(&self, remote: SocketAddr, local_end: LocalEnd) -> Option<IpAddr> {
         let listen = self.network.listen.ip();
         let fits_remote = !listen.is_unspecified()
             && listen.is_ipv4() == remote.is_ipv4()
             && listen.is_loopback() == remote.ip().is_loopback();
-        match source {
-            RouteSource::Uplink(ip) => Some(ip),
+        match local_end {
+            LocalEnd::Uplink(ip) => Some(ip),
             _ if fits_remote => Some(listen),
             _ => None,
         }
     }
 
-    fn bind(&self, remote: SocketAddr, source: RouteSource) -> io::Result<QuicEndpoint> {
+    fn bind(&self, remote: SocketAddr, local_end: LocalEnd) -> io::Result<QuicEndpoint> {
         let local = self
-            .source_address(remote, source)
+            .source_address(remote, local_end)
             .map_or(wildcard(remote), |ip| SocketAddr::new(ip, 0));
         self.network.listener.rebind(local)
     }
@@ -586,8 +583,9 @@ fn race_result(
     };
 
     // Most other local addresses lead nowhere, so their failures would only obscure the cause.
-    let Route { address, source } = route;
-    if source.is_indirect() || (source != RouteSource::Listener && transport == Transport::Quic) {
+    let Route { address, local_end } = route;
+    if local_end.is_indirect() || (local_end != LocalEnd::Listener && transport == Transport::Quic)
+    {
         return Err(Vec::new());
     }
 

@@ -29,7 +29,7 @@ use vatra_egress::tls::{Roots, client_config};
 use vatra_model::NodeKey;
 
 use crate::address::{DialAddress, Host, Scheme};
-use crate::config::ServerConfigSource;
+use crate::config::ServerConfigProvider;
 use crate::connection::{Authenticated, DialError, Introduction, Transport, canonical};
 use crate::identity::{Identity, valid_node_key};
 
@@ -168,7 +168,7 @@ impl Upgrader {
     pub(crate) async fn accept(
         &self,
         stream: TcpStream,
-        tls: Option<ServerConfigSource>,
+        tls: Option<ServerConfigProvider>,
     ) -> io::Result<Authenticated> {
         let remote = canonical(stream.peer_addr()?);
         let mut first = [0];

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use vatra_core::local::{LocalOp, WriteResult};
-use vatra_model::change::{IdSource, Source, record_id};
+use vatra_model::change::{IdSeed, Initiator, record_id};
 use vatra_model::draft::Patched;
 use vatra_model::schema::enums::AlertStatus;
 use vatra_model::view::View;
@@ -66,14 +66,14 @@ impl Intents {
                     .or_insert_with(|| Alert {
                         owner: member,
                         is_sealed: create.audience.is_some(),
-                        is_import: matches!(create.id_source, IdSource::External(_)),
+                        is_import: matches!(create.id_seed, IdSeed::External(_)),
                         may_disappear: false,
                         is_edited: false,
                         acknowledged: Vec::new(),
                     });
                 alert.may_disappear |= create.ops.iter().any(expires);
                 alert.is_edited |= create.is_republished();
-                if alert.is_import && create.source == Source::Person {
+                if alert.is_import && create.initiator == Initiator::Person {
                     // A person may deliberately publish the item again, which supersedes its ending.
                     alert
                         .acknowledged

@@ -4,7 +4,7 @@ use sha2::{Digest, Sha256};
 use vatra_bundle::{BundleId, BundleWriter, ImportCounts, Manifest, Receipt};
 use vatra_model::certificate::{NodeCertificate, SignedCertificate};
 use vatra_model::change::{
-    Change, Create, Edit, IdSource, LogOpen, Op, RecordKind, Seen, Source, Value, record_id,
+    Change, Create, Edit, IdSeed, Initiator, LogOpen, Op, RecordKind, Seen, Value, record_id,
 };
 use vatra_model::charter::{
     Charter, CharterEpoch, CharterMember, MemberRole, Revocation, SealingPublicKey, SignedEpoch,
@@ -137,9 +137,9 @@ fn create() -> Create {
     Create {
         kind: RecordKind::Alert,
         writers: vec![member()],
-        id_source: IdSource::Nonce([8; 16]),
+        id_seed: IdSeed::Nonce([8; 16]),
         ops,
-        source: Source::Person,
+        initiator: Initiator::Person,
         audience: None,
     }
 }
@@ -161,7 +161,7 @@ pub(super) fn changes() -> Vec<Change> {
             section,
             deps,
             ops,
-            source: Source::Person,
+            initiator: Initiator::Person,
             seen: Seen::default(),
             audience: None,
         })
@@ -169,9 +169,9 @@ pub(super) fn changes() -> Vec<Change> {
     let contact = Create {
         kind: RecordKind::Contact,
         writers: vec![member()],
-        id_source: IdSource::External("urn:contact:1".into()),
+        id_seed: IdSeed::External("urn:contact:1".into()),
         ops: vec![text("name", "Duty officer"), text("role", "duty")],
-        source: Source::Person,
+        initiator: Initiator::Person,
         audience: None,
     };
     vec![

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use vatra_model::certificate::SignedCertificate;
-use vatra_model::change::{Seen, Source};
+use vatra_model::change::{Initiator, Seen};
 use vatra_model::entry::Slot;
 use vatra_model::keys::LABEL_ENTRY;
 use vatra_model::wire::{EntriesFrame, LogDescriptor, Message, Run, RunEntry, WireSlot};
@@ -200,7 +200,7 @@ impl World {
             section: SectionId::Core,
             deps,
             ops: Vec::new(),
-            source: Source::Person,
+            initiator: Initiator::Person,
             seen: Seen::default(),
             audience: None,
         };
@@ -220,7 +220,7 @@ impl World {
                 section: SectionId::Core,
                 deps: deps.unwrap_or_default(),
                 ops: Vec::new(),
-                source: Source::Person,
+                initiator: Initiator::Person,
                 seen: Seen::default(),
                 audience: None,
             };

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 use vatra_core::ReaddressParams;
 use vatra_core::local::{LocalError, LocalOp};
-use vatra_model::change::{Source, Tombstone};
+use vatra_model::change::{Initiator, Tombstone};
 use vatra_model::charter::{Quota, Retention};
 use vatra_model::draft::AlertPatch;
 use vatra_model::schema::enums::AlertStatus;
@@ -335,7 +335,7 @@ fn tombstones_refuse_imports_at_every_node_until_a_person_republishes() {
     else {
         unreachable!()
     };
-    create.source = Source::Person;
+    create.initiator = Initiator::Person;
     call(
         &mut world,
         SIBLING,

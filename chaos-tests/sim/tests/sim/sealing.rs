@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use vatra_core::local::LocalOp;
 use vatra_core::{NodeCore, ReaddressParams};
-use vatra_model::change::{KeyAnnouncement, Seen, Source};
+use vatra_model::change::{Initiator, KeyAnnouncement, Seen};
 use vatra_model::draft::{AlertDraft, AlertPatch, ResponseDraft};
 use vatra_model::pack::Packer;
 use vatra_model::schema::enums::{AlertKind, Sector, Severity, Tlp};
@@ -194,26 +194,26 @@ fn only_audience_reads_sealed_records_under_random_faults() {
 
 #[test]
 fn entries_charter_and_key_apply_in_any_order() {
-    let mut source = line(1, 3);
-    let new_key = source.federation.rekey(2);
-    source.install_charter(0);
-    let record = publish(&mut source, &[0, 1, 2], 0);
-    settle(&mut source);
-    source.publish_op(0, retitle(record, 1));
-    source.publish_op(1, respond(record, 2));
-    settle(&mut source);
-    let disk = source.nodes[0].disk.durable();
+    let mut original = line(1, 3);
+    let new_key = original.federation.rekey(2);
+    original.install_charter(0);
+    let record = publish(&mut original, &[0, 1, 2], 0);
+    settle(&mut original);
+    original.publish_op(0, retitle(record, 1));
+    original.publish_op(1, respond(record, 2));
+    settle(&mut original);
+    let disk = original.nodes[0].disk.durable();
     let (own, responses): (Vec<_>, Vec<_>) = disk.all().into_iter().partition(|entry| {
         disk.origin(&entry.header().log)
-            .is_some_and(|(_, key)| key == source.nodes[0].key())
+            .is_some_and(|(_, key)| key == original.nodes[0].key())
     });
     assert_eq!((own.len(), responses.len()), (4, 3));
-    let wanted = sealed_records(&source, 0);
+    let wanted = sealed_records(&original, 0);
     for number in 0..720 {
         let mut world = World::with_sites(
             Setup::new(1, 1),
             vatra_sim::federation::Federation::new("simulated", 1, 1),
-            vec![source.nodes[2].site.clone()],
+            vec![original.nodes[2].site.clone()],
         );
         let (mut steps, mut digits) = (Vec::from_iter(0..6), number);
         while let count @ 1.. = steps.len() {
@@ -225,7 +225,7 @@ fn entries_charter_and_key_apply_in_any_order() {
                     world.feed(
                         0,
                         Input::Charter {
-                            bytes: source.federation.charter().encode(),
+                            bytes: original.federation.charter().encode(),
                         },
                     );
                     &[]
@@ -411,7 +411,7 @@ fn all_readers_suppress_invalid_sealed_changes_identically() {
         section,
         deps: Vec::new(),
         ops,
-        source: Source::Person,
+        initiator: Initiator::Person,
         seen: Seen::default(),
         audience: None,
     });

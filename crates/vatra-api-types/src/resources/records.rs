@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use vatra_model::change::Source;
+use vatra_model::change::Initiator;
 use vatra_model::schema::enums::{AlertStatus, Severity};
 use vatra_model::schema::string_schemas::Line;
 use vatra_model::view::{AlertView, ContactView};
@@ -176,7 +176,7 @@ pub struct HistoryItem {
     /// and are not verified. Null if the node made the change itself.
     pub token: Option<String>,
     /// What caused the change.
-    pub source: Source,
+    pub initiator: Initiator,
     /// Log that contains the entry.
     pub log: LogId,
     /// Sequence number of the entry.

@@ -12,7 +12,7 @@ use vatra_node::{ANONYMOUS, Caller, NodeHandle};
 /// Audits a request that was rejected before a token was accepted. `reason` must not come from the request.
 pub(crate) fn audit_failed_authentication(
     node: &NodeHandle,
-    source: Option<IpAddr>,
+    address: Option<IpAddr>,
     operation: Operation,
     reason: &'static str,
 ) {
@@ -22,7 +22,7 @@ pub(crate) fn audit_failed_authentication(
         outcome: "failed",
         subjects: vec![operation.id(), reason.to_owned()],
     };
-    node.audit_request(event, AuditClass::Routine, source);
+    node.audit_request(event, AuditClass::Routine, address);
 }
 
 /// Audits the refusal of a part of a request, such as one line of a bulk request.
@@ -33,5 +33,5 @@ pub(crate) fn audit_refusal(node: &NodeHandle, caller: &Caller, operation: Opera
         outcome: "forbidden",
         subjects: Vec::new(),
     };
-    node.audit_request(event, AuditClass::Routine, caller.source());
+    node.audit_request(event, AuditClass::Routine, caller.address());
 }

@@ -41,7 +41,7 @@ impl UnauthenticatedConnections {
     /// Registers a new connection. Also returns whether the oldest connection was evicted to admit it.
     pub(crate) fn register(
         self: &Arc<UnauthenticatedConnections>,
-        source: IpAddr,
+        address: IpAddr,
         is_encrypted: bool,
     ) -> (Connection, bool) {
         let eviction = Arc::new(Notify::new());
@@ -60,7 +60,7 @@ impl UnauthenticatedConnections {
         }
         let state = ConnectionState {
             number,
-            source,
+            address,
             is_encrypted,
             unauthenticated: Arc::clone(self),
             eviction,
@@ -82,7 +82,7 @@ pub(crate) struct Connection(Arc<ConnectionState>);
 #[derive(Debug)]
 struct ConnectionState {
     number: u64,
-    source: IpAddr,
+    address: IpAddr,
     is_encrypted: bool,
     unauthenticated: Arc<UnauthenticatedConnections>,
     eviction: Arc<Notify>,
@@ -96,8 +96,8 @@ impl Connection {
     }
 
     /// Returns the address of the TCP peer.
-    pub(crate) fn source(&self) -> IpAddr {
-        self.0.source
+    pub(crate) fn address(&self) -> IpAddr {
+        self.0.address
     }
 
     /// Returns whether the connection uses TLS.

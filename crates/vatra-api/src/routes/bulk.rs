@@ -28,7 +28,7 @@ use vatra_api_types::{
 };
 use vatra_model::draft::AlertDraft;
 use vatra_node::Caller;
-use vatra_node::audit::with_source;
+use vatra_node::audit::with_address;
 use vatra_node::records::{NewAlert, OnExisting, idempotent_nonce};
 
 use self::lines::{Line, LineSplitter};
@@ -336,8 +336,8 @@ async fn publish(
     let node = &api.shared.node;
     let mut writes = Vec::new();
     if !alerts.is_empty() {
-        writes = with_source(
-            caller.source(),
+        writes = with_address(
+            caller.address(),
             node.records().create_alerts(caller, alerts),
         )
         .await;

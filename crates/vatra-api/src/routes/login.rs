@@ -109,7 +109,7 @@ pub(crate) async fn complete_sso(
         body: SsoCallback { code, state },
     }: CompleteSso,
 ) -> Handled<SessionEnd> {
-    let (shared, oidc, source) = (call.api.shared.clone(), oidc(&call)?, call.caller.source());
+    let (shared, oidc, address) = (call.api.shared.clone(), oidc(&call)?, call.caller.address());
     let secret = Cookie::Login
         .read(&oidc, call.request.headers())
         .map(str::to_owned);
@@ -175,7 +175,7 @@ pub(crate) async fn complete_sso(
                 ..event
             },
             AuditClass::Routine,
-            source,
+            address,
         );
         let problem = Problem::forbidden(format!(
             "{} is not in any group that has access to this node",
@@ -185,7 +185,7 @@ pub(crate) async fn complete_sso(
     };
     shared
         .node
-        .audit_request(event, AuditClass::Essential, source);
+        .audit_request(event, AuditClass::Essential, address);
     shared.save_access_state().await;
     let cookie = Cookie::Session.set(&oidc, &secret, expires.0.saturating_sub(wall().0) / 1000);
     let reply = Reply::json(&SessionEnd {
@@ -253,7 +253,7 @@ async fn fail(call: Call, operation: Operation, error: SignInError) -> Problem {
             )
         }
     };
-    audit_failed_authentication(call.node(), call.caller.source(), operation, reason);
+    audit_failed_authentication(call.node(), call.caller.address(), operation, reason);
     tokio::time::sleep(call.api.shared.authenticator.throttle_failure()).await;
     problem
 }

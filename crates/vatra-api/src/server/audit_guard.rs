@@ -179,7 +179,7 @@ impl<'s> AuditGuard<'s> {
         };
         self.state
             .node
-            .audit_request(event, class, self.caller.source());
+            .audit_request(event, class, self.caller.address());
     }
 }
 

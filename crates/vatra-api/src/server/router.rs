@@ -26,7 +26,7 @@ use vatra_api_types::routes::{Operation, ROUTES};
 use vatra_api_types::{Access, Endpoint, Problem, RequestClass, Role, Route, routes};
 use vatra_model::schema::enums::Tlp;
 use vatra_node::Caller;
-use vatra_node::audit::with_source;
+use vatra_node::audit::with_address;
 
 use crate::context::{Api, ApiState, Call, Pools};
 use crate::middleware::audit::audit_failed_authentication;
@@ -165,14 +165,14 @@ impl Api {
             uri.is_some_and(|uri| parameter_as_bearer(&uri, request.headers_mut()).is_some());
         let connection: Option<Connection> = request.extensions().get().cloned();
         let is_encrypted = connection.as_ref().is_some_and(Connection::is_encrypted);
-        let source = connection.as_ref().map(Connection::source);
+        let address = connection.as_ref().map(Connection::address);
         shared
             .origins
             .check(request.headers(), is_encrypted)
             .inspect_err(|_| {
                 audit_failed_authentication(
                     &shared.node,
-                    source,
+                    address,
                     route.operation,
                     "origin not allowed",
                 );
@@ -199,13 +199,13 @@ impl Api {
             .collect();
         let call = Call {
             api: self,
-            caller: caller.connected_from(source),
+            caller: caller.connected_from(address),
             params,
             request,
             body: None,
         };
         let audit = AuditGuard::begin(&shared, route, &call);
-        let mut result = with_source(source, Api::execute(&shared, route, call)).await;
+        let mut result = with_address(address, Api::execute(&shared, route, call)).await;
         audit.end(&mut result).await;
         result
     }
@@ -280,8 +280,8 @@ impl ApiState {
                 if problem.status == StatusCode::UNAUTHORIZED {
                     // Log before the delay, because a client that disconnects cancels this future.
                     let reason = self.authenticator.failure_reason(headers);
-                    let source = connection.as_ref().map(Connection::source);
-                    audit_failed_authentication(&self.node, source, route.operation, reason);
+                    let address = connection.as_ref().map(Connection::address);
+                    audit_failed_authentication(&self.node, address, route.operation, reason);
                     tokio::time::sleep(self.authenticator.throttle_failure()).await;
                 }
                 return Err(problem);

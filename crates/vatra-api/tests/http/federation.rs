@@ -7,7 +7,7 @@ use vatra_model::charter::{Charter, CharterEpoch, CharterMember, MemberRole, Quo
 use vatra_model::{MemberCode, RootKey};
 use vatra_node::config::directory::{NodePlan, mark_new_member};
 use vatra_node::config::keys::{Key, KeyKind, Purpose};
-use vatra_node::config::{EngineKind, NodeConfig, PeerSource, sealing};
+use vatra_node::config::{EngineKind, NodeConfig, PeerDiscovery, sealing};
 
 /// The keys of a member.
 struct Member {
@@ -94,7 +94,7 @@ impl Federation {
             mesh: free_udp_address(),
             // The harness binds its own listener.
             api: (Ipv4Addr::LOCALHOST, 1).into(),
-            peers: PeerSource::Charter,
+            peers: PeerDiscovery::Charter,
             charter: Some(self.charter.encode()),
             purpose: Purpose::Lab,
             engine: EngineKind::Redb,

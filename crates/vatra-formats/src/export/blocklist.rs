@@ -130,22 +130,22 @@ pub struct Builder {
     /// Concatenated sort keys of the entries.
     keys: Vec<u8>,
     entries: Vec<Entry>,
-    sources: Vec<Source>,
+    contributors: Vec<Contributor>,
     exclusions: BTreeSet<Exclusion>,
     valid_until: WallMs,
 }
 
-/// A value to block: a span of `Builder::keys`, and an index into `Builder::sources`.
+/// A value to block: a span of `Builder::keys`, and an index into `Builder::contributors`.
 #[derive(Clone, Copy, Debug)]
 struct Entry {
     start: usize,
     length: u32,
-    source: u32,
+    contributor: u32,
 }
 
 /// An alert that contributed. Of several alerts with the same value, the first in this order is cited.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Source {
+struct Contributor {
     tlp: Tlp,
     issued_at: WallMs,
     id: RecordId,
@@ -176,7 +176,7 @@ impl Builder {
             for_exercise,
             keys: Vec::new(),
             entries: Vec::new(),
-            sources: Vec::new(),
+            contributors: Vec::new(),
             exclusions: BTreeSet::new(),
             valid_until: WallMs(u64::MAX),
         }
@@ -184,7 +184,7 @@ impl Builder {
 
     /// Adds the indicators of an alert whose parts are inlined. Returns whether any was listed or excluded.
     pub fn add(&mut self, alert: &AlertView) -> bool {
-        let Ok(source) = u32::try_from(self.sources.len()) else {
+        let Ok(contributor) = u32::try_from(self.contributors.len()) else {
             return false;
         };
 
@@ -211,7 +211,7 @@ impl Builder {
 
             self.valid_until = self.valid_until.min(period.end);
             for candidate in candidates.drain(..) {
-                self.add_candidate(candidate, alert, source);
+                self.add_candidate(candidate, alert, contributor);
             }
         }
 
@@ -222,7 +222,7 @@ impl Builder {
             } else {
                 String::new()
             };
-            self.sources.push(Source {
+            self.contributors.push(Contributor {
                 tlp: alert.tlp,
                 issued_at: alert.issued_at,
                 id: alert.id,
@@ -234,8 +234,8 @@ impl Builder {
         has_contributed
     }
 
-    /// Lists a value of `alert`, or records why it is excluded. `source` is the alert's index in `sources`.
-    fn add_candidate(&mut self, candidate: Candidate, alert: &AlertView, source: u32) {
+    /// Lists a value of `alert`, or records why it is excluded. `contributor` is the alert's index in `contributors`.
+    fn add_candidate(&mut self, candidate: Candidate, alert: &AlertView, contributor: u32) {
         match candidate.and_then(|value| self.screen(value)) {
             Ok(_) if self.format == Format::Excluded => {}
             Ok(value) => {
@@ -244,7 +244,7 @@ impl Builder {
                 self.entries.push(Entry {
                     start,
                     length: (self.keys.len() - start) as u32,
-                    source,
+                    contributor,
                 });
             }
             Err((text, reason)) => {
@@ -281,17 +281,20 @@ impl Builder {
     #[must_use]
     pub fn finish(mut self) -> Blocklist {
         let key = |entry: &Entry| &self.keys[entry.start..][..entry.length as usize];
-        let source = |entry: &Entry| &self.sources[entry.source as usize];
-        self.entries
-            .sort_unstable_by(|a, b| key(a).cmp(key(b)).then_with(|| source(a).cmp(source(b))));
+        let contributor = |entry: &Entry| &self.contributors[entry.contributor as usize];
+        self.entries.sort_unstable_by(|a, b| {
+            key(a)
+                .cmp(key(b))
+                .then_with(|| contributor(a).cmp(contributor(b)))
+        });
         self.entries
             .dedup_by(|later, kept| key::covers(key(kept), key(later)));
 
         let header = writer::Header {
             tlp: self
-                .sources
+                .contributors
                 .iter()
-                .map(|source| source.tlp)
+                .map(|contributor| contributor.tlp)
                 .max()
                 .unwrap_or(Tlp::Clear),
             entries: self.entries.len(),
@@ -303,7 +306,7 @@ impl Builder {
         let values = self
             .entries
             .iter()
-            .filter_map(|entry| Some((key::decode(key(entry))?, source(entry))));
+            .filter_map(|entry| Some((key::decode(key(entry))?, contributor(entry))));
         let (body, etag_hash) = writer::write(self.format, &header, values);
         let valid_until = if self.valid_until.0 < u64::MAX {
             Some(self.valid_until)

@@ -8,8 +8,8 @@ use minicbor::data::Type;
 use super::keys::*;
 use super::keys::{KEY_HEAD, KEY_WRAPS};
 use super::{
-    ActorId, Change, ChangeError, Create, Edit, IdSource, KeyAnnouncement, LogOpen, Op, RecordKind,
-    SectionId, Seen, Source, Tombstone, Value,
+    ActorId, Change, ChangeError, Create, Edit, IdSeed, Initiator, KeyAnnouncement, LogOpen, Op,
+    RecordKind, SectionId, Seen, Tombstone, Value,
 };
 use crate::cbor;
 use crate::ids::{ChangeId, Incarnation, LogId, MemberCode, ParseIdError, RecordId};
@@ -28,12 +28,12 @@ pub(super) struct RawChange {
     kind: Option<u64>,
     record_kind: Option<RecordKind>,
     writers: Option<Vec<MemberCode>>,
-    id_source: Option<IdSource>,
+    id_seed: Option<IdSeed>,
     ops: Option<Vec<Op>>,
     record: Option<RecordId>,
     section: Option<SectionId>,
     deps: Option<Vec<ChangeId>>,
-    source: Source,
+    initiator: Initiator,
     seen: Seen,
     certificate: Option<Vec<u8>>,
     incarnation: Option<Incarnation>,
@@ -75,10 +75,10 @@ impl RawChange {
                 self.has_unknown_kind |= self.record_kind.is_none();
             }
             KEY_WRITERS => self.writers = Some(read_writers(d)?),
-            KEY_NONCE => self.id_source = Some(IdSource::Nonce(cbor::fixed(d, "nonce")?)),
+            KEY_NONCE => self.id_seed = Some(IdSeed::Nonce(cbor::fixed(d, "nonce")?)),
             KEY_EXTERNAL => {
                 let text = cbor::text(d, "external id", EXTERNAL_ID_BYTES_MAX)?;
-                self.id_source = Some(IdSource::External(text.to_owned()));
+                self.id_seed = Some(IdSeed::External(text.to_owned()));
             }
             KEY_OPS => self.ops = Some(read_ops(d)?),
             KEY_RECORD => self.record = Some(RecordId(cbor::fixed(d, "record")?)),
@@ -91,7 +91,7 @@ impl RawChange {
             KEY_DEPS => self.deps = Some(read_deps(d)?),
             KEY_SERIES => self.seen.series = cbor::unsigned(d, "series")?,
             KEY_SEEN => self.seen.actors = read_seen(d)?,
-            KEY_SOURCE => self.source = Source::from_number(cbor::unsigned(d, "source")?),
+            KEY_INITIATOR => self.initiator = Initiator::from_number(cbor::unsigned(d, "source")?),
             KEY_CERTIFICATE => self.certificate = Some(read_bytes(d, "certificate")?),
             KEY_WRAPS => self.wraps = Some(read_bytes(d, "wraps")?),
             KEY_HEAD => self.head = Some(read_bytes(d, "head")?),
@@ -123,9 +123,9 @@ impl RawChange {
             TYPE_CREATE => Ok(Change::Create(Create {
                 kind: self.record_kind.ok_or(missing("record kind"))?,
                 writers: self.writers.ok_or(missing("writers"))?,
-                id_source: self.id_source.ok_or(missing("nonce or external id"))?,
+                id_seed: self.id_seed.ok_or(missing("nonce or external id"))?,
                 ops: self.ops.ok_or(missing("ops"))?,
-                source: self.source,
+                initiator: self.initiator,
                 audience: None,
             })),
             TYPE_EDIT => Ok(Change::Edit(Edit {
@@ -134,7 +134,7 @@ impl RawChange {
                 deps: self.deps.ok_or(missing("deps"))?,
                 seen: self.seen,
                 ops: self.ops.ok_or(missing("ops"))?,
-                source: self.source,
+                initiator: self.initiator,
                 audience: None,
             })),
             TYPE_OPEN => Ok(Change::Open(LogOpen {

@@ -4,7 +4,7 @@ use minicbor::Encoder;
 
 use super::keys::*;
 use super::keys::{KEY_HEAD, KEY_WRAPS};
-use super::{Create, Edit, IdSource, KeyAnnouncement, LogOpen, Op, SectionId, Source, Value};
+use super::{Create, Edit, IdSeed, Initiator, KeyAnnouncement, LogOpen, Op, SectionId, Value};
 
 pub(super) type EncodeResult = Result<(), minicbor::encode::Error<std::convert::Infallible>>;
 pub(super) type Writer<'a> = Encoder<&'a mut Vec<u8>>;
@@ -14,7 +14,7 @@ pub(super) fn encode_create(
     create: &Create,
     token_name: Option<&str>,
 ) -> EncodeResult {
-    e.map(5 + count(&[token_name.is_some(), create.source.is_automatic()]))?
+    e.map(5 + count(&[token_name.is_some(), create.initiator.is_automatic()]))?
         .u64(KEY_TYPE)?
         .u64(TYPE_CREATE)?;
     e.u64(KEY_KIND)?.u8(create.kind as u8)?;
@@ -23,14 +23,14 @@ pub(super) fn encode_create(
         e.str(writer.as_str())?;
     }
 
-    match &create.id_source {
-        IdSource::Nonce(nonce) => e.u64(KEY_NONCE)?.bytes(nonce)?,
-        IdSource::External(text) => e.u64(KEY_EXTERNAL)?.str(text)?,
+    match &create.id_seed {
+        IdSeed::Nonce(nonce) => e.u64(KEY_NONCE)?.bytes(nonce)?,
+        IdSeed::External(text) => e.u64(KEY_EXTERNAL)?.str(text)?,
     };
 
     encode_ops(e, &create.ops)?;
     encode_token_name(e, token_name)?;
-    encode_source(e, create.source)
+    encode_initiator(e, create.initiator)
 }
 
 pub(super) fn encode_edit(
@@ -48,7 +48,7 @@ pub(super) fn encode_edit(
     let optional = count(&[
         section.is_some(),
         token_name.is_some(),
-        edit.source.is_automatic(),
+        edit.initiator.is_automatic(),
         has_series,
         has_seen,
     ]);
@@ -65,7 +65,7 @@ pub(super) fn encode_edit(
 
     encode_ops(e, &edit.ops)?;
     encode_token_name(e, token_name)?;
-    encode_source(e, edit.source)?;
+    encode_initiator(e, edit.initiator)?;
     if has_series {
         e.u64(KEY_SERIES)?.u64(edit.seen.series)?;
     }
@@ -84,9 +84,9 @@ fn count(is_present: &[bool]) -> u64 {
     is_present.iter().copied().map(u64::from).sum()
 }
 
-fn encode_source(e: &mut Writer<'_>, source: Source) -> EncodeResult {
-    if source.is_automatic() {
-        e.u64(KEY_SOURCE)?.u8(source as u8)?;
+fn encode_initiator(e: &mut Writer<'_>, initiator: Initiator) -> EncodeResult {
+    if initiator.is_automatic() {
+        e.u64(KEY_INITIATOR)?.u8(initiator as u8)?;
     }
     Ok(())
 }

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
 use crate::audience::{self, Audience};
-use crate::change::{Create, IdSource, RecordKind, Value};
+use crate::change::{Create, IdSeed, RecordKind, Value};
 use crate::class::Class;
 use crate::draft::ops::Ops;
 use crate::draft::parts::{AlertCreates, split_create};
@@ -452,16 +452,16 @@ impl AlertDraft {
             ops.element("source_states", state.hash.clone(), &state);
         }
 
-        let id_source = self
+        let id_seed = self
             .external_id
-            .map_or(IdSource::Nonce(nonce), IdSource::External);
-        let source = id_source.source();
+            .map_or(IdSeed::Nonce(nonce), IdSeed::External);
+        let initiator = id_seed.initiator();
         let create = Create {
             kind: RecordKind::Alert,
             writers,
-            id_source,
+            id_seed,
             ops: ops.into_all(),
-            source,
+            initiator,
             audience,
         };
         split_create(owner, create)

@@ -4,7 +4,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::audience::{self, Audience};
-use crate::change::{Create, IdSource, Op, RecordKind, Value};
+use crate::change::{Create, IdSeed, Op, RecordKind, Value};
 use crate::class::Class;
 
 use crate::draft::ops::{Ops, time_value};
@@ -149,17 +149,17 @@ impl ContactDraft {
     /// # Errors
     /// Returns an error if a set has duplicate elements or the contact does not fit in one change.
     pub fn into_create(mut self, owner: MemberCode, nonce: [u8; 16]) -> Result<Create, DraftError> {
-        let id_source = self
+        let id_seed = self
             .external_id
             .take()
-            .map_or(IdSource::Nonce(nonce), IdSource::External);
+            .map_or(IdSeed::Nonce(nonce), IdSeed::External);
         let audience = Audience::from_draft(self.audience.take(), &[owner])?;
         let ops = self.into_patch().into_ops_on(None)?;
         Ok(Create {
             kind: RecordKind::Contact,
             writers: vec![owner],
-            source: id_source.source(),
-            id_source,
+            initiator: id_seed.initiator(),
+            id_seed,
             ops,
             audience,
         })

@@ -11,7 +11,7 @@ use crate::schema::alert_elements::{Keyed, write_element};
 use crate::schema::check::CheckResult;
 use crate::time::WallMs;
 
-/// Bytes of a change reserved for everything except operations: type, writers, id source and dependencies.
+/// Bytes of a change reserved for everything except operations: type, writers, id seed and dependencies.
 const CHANGE_HEAD_BYTES: usize = 1024;
 /// Maximum number of operations that a draft or patch may put in one change.
 ///

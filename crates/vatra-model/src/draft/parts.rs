@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::audience::Audience;
 use crate::change::{
-    Change, Create, Edit, Op, RecordKind, SectionId, Seen, Source, Value, record_id,
+    Change, Create, Edit, Initiator, Op, RecordKind, SectionId, Seen, Value, record_id,
 };
 use crate::draft::ops::{CHANGE_OPS_BYTES, OPS_MAX, Ops, check_fit, op_bytes, split_batches};
 use crate::draft::{DraftError, SetPatch};
@@ -104,7 +104,7 @@ pub(super) fn split_create(
     check_fit(&others)?;
 
     // Record the source state in the parts too, so that a later import can be compared against the whole alert.
-    let source = others
+    let source_state = others
         .iter()
         .find(|op| matches!(op, Op::Add { set, .. } if set == SOURCE_STATES))
         .cloned();
@@ -132,8 +132,8 @@ pub(super) fn split_create(
         rest,
     )?;
     for part in &mut parts {
-        part.ops.extend(source.clone());
-        part.source = alert.source;
+        part.ops.extend(source_state.clone());
+        part.initiator = alert.initiator;
     }
 
     alert.ops.push(part_counts_op(owner, &counts));
@@ -164,18 +164,18 @@ fn new_parts(
             return Err(DraftError::new(INDICATORS, problem, remedy));
         };
 
-        let id_source = PartName {
+        let id_seed = PartName {
             alert,
             file: None,
             number,
         }
-        .id_source();
+        .id_seed();
         parts.push(Create {
             kind: RecordKind::Part,
             writers: writers.to_vec(),
-            id_source,
+            id_seed,
             ops,
-            source: Source::Person,
+            initiator: Initiator::Person,
             audience: audience.cloned(),
         });
     }
@@ -419,7 +419,7 @@ fn edits_of_part(
             section: SectionId::Core,
             deps: deps.clone(),
             ops,
-            source: Source::Person,
+            initiator: Initiator::Person,
             seen: Seen::default(),
             audience: alert.audience.clone(),
         })

@@ -1,5 +1,5 @@
 use super::*;
-use crate::change::{Change, Edit, IdSource, Op, SectionId, Seen, Source, Value};
+use crate::change::{Change, Edit, IdSeed, Initiator, Op, SectionId, Seen, Value};
 use crate::class::Class;
 use crate::ids::{MemberCode, RecordId};
 use crate::limits::CHANGE_BYTES_MAX;
@@ -29,7 +29,7 @@ fn minimal_alert_yields_five_ops() {
     assert_eq!(draft.class(), Class::Flash);
     let create = draft.into_create(ua(), [7; 16]).expect("fits");
     assert_eq!(create.writers, vec![ua()]);
-    assert_eq!(create.id_source, IdSource::Nonce([7; 16]));
+    assert_eq!(create.id_seed, IdSeed::Nonce([7; 16]));
     assert_eq!(create.ops.len(), 5);
 
     let element = Op::Add {
@@ -350,7 +350,7 @@ fn largest_edit_fits_in_one_change() {
         section: SectionId::Core,
         deps: vec![crate::ids::ChangeId([0; 16]); crate::limits::CHANGE_DEPS_MAX],
         ops: vec![title],
-        source: Source::Person,
+        initiator: Initiator::Person,
         seen: Seen::default(),
         audience: None,
     };

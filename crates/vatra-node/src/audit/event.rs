@@ -82,15 +82,18 @@ pub fn is_restricted(label: Tlp) -> bool {
 }
 
 tokio::task_local! {
-    static SOURCE: Option<IpAddr>;
+    static ADDRESS: Option<IpAddr>;
 }
 
-/// Runs `work` so that its audit events carry the client address `source`.
-pub fn with_source<F: Future>(source: Option<IpAddr>, work: F) -> impl Future<Output = F::Output> {
-    SOURCE.scope(source, work)
+/// Runs `work` so that its audit events carry the client address `address`.
+pub fn with_address<F: Future>(
+    address: Option<IpAddr>,
+    work: F,
+) -> impl Future<Output = F::Output> {
+    ADDRESS.scope(address, work)
 }
 
 /// Returns the client address of the API request that the current task is handling, if any.
-pub(super) fn request_source() -> Option<IpAddr> {
-    SOURCE.try_with(|source| *source).ok().flatten()
+pub(super) fn request_address() -> Option<IpAddr> {
+    ADDRESS.try_with(|address| *address).ok().flatten()
 }

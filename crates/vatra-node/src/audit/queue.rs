@@ -69,14 +69,14 @@ impl Account {
         action: &str,
         outcome: &'static str,
         reason: Omission,
-        source: Option<IpAddr>,
+        address: Option<IpAddr>,
         count: u64,
     ) {
         *self
             .omitted
             .entry((action.to_owned(), outcome, reason))
             .or_default() += count;
-        self.omitted_from = source;
+        self.omitted_from = address;
         self.is_limited |= reason != Omission::Repeated;
     }
 
@@ -114,7 +114,7 @@ impl Account {
         let event = AuditEvent::done(actor(), super::OMIT_EVENTS, subjects.collect());
         Some(Entry {
             at: now.wall,
-            source: self.omitted_from,
+            address: self.omitted_from,
             event,
         })
     }
@@ -149,7 +149,7 @@ impl Batch {
                 .iter()
                 .all(|subject| subject.parse::<RecordId>().is_ok())
         {
-            let key = (actor.clone(), action.clone(), *outcome, entry.source);
+            let key = (actor.clone(), action.clone(), *outcome, entry.address);
             let index = *self.open.entry(key).or_insert(self.entries.len());
             if let Some(open) = self.entries.get_mut(index) {
                 open.event.subjects.extend(entry.event.subjects);
@@ -195,7 +195,7 @@ impl Queue {
 
     /// Queues `entry`, or counts it if it is repeated too often or its actor has reached a bound.
     pub(super) fn push(&mut self, entry: Entry, class: AuditClass) {
-        let Entry { source, event, .. } = &entry;
+        let Entry { address, event, .. } = &entry;
         let key = self.account_key(&entry, class);
         let account = self.accounts.entry(key).or_default();
 
@@ -208,7 +208,7 @@ impl Queue {
             if account.repeats.len() >= FINGERPRINTS_MAX {
                 account.repeats.clear();
             }
-            let fingerprint = self.fingerprints.hash_one((source, event));
+            let fingerprint = self.fingerprints.hash_one((address, event));
             let repeats = account.repeats.entry(fingerprint).or_default();
             *repeats = repeats.saturating_add(1);
             *repeats
@@ -229,7 +229,7 @@ impl Queue {
             None
         };
         if let Some(omission) = omission {
-            account.omit(&event.action, event.outcome, omission, *source, 1);
+            account.omit(&event.action, event.outcome, omission, *address, 1);
             return;
         }
 
@@ -248,7 +248,7 @@ impl Queue {
             network: None,
         };
         if key.actor == ANONYMOUS {
-            key.network = entry.source.map(network_of);
+            key.network = entry.address.map(network_of);
         }
 
         if key.network.is_some() && !self.accounts.contains_key(&key) {

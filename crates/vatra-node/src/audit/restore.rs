@@ -97,7 +97,7 @@ fn entry_of(line: AuditLine) -> Entry {
     };
     Entry {
         at: line.at,
-        source: line.from,
+        address: line.from,
         event,
     }
 }

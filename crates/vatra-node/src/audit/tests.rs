@@ -19,7 +19,7 @@ fn add(appender: &mut Appender, at: WallMs, count: usize) {
             .append(
                 &[Entry {
                     at,
-                    source: None,
+                    address: None,
                     event,
                 }],
                 at,

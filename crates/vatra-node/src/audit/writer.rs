@@ -11,7 +11,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
 use vatra_sinks::Failure;
 
-use super::event::request_source;
+use super::event::request_address;
 use super::queue::{Now, Queue, Reads};
 use super::{Appender, Entry};
 use crate::audit::{AuditClass, AuditEvent};
@@ -76,19 +76,19 @@ impl AuditWriter {
     /// Queues an event. If the current task is handling an API request, the event carries the client's address.
     pub(crate) fn record(&self, event: AuditEvent) {
         let class = event.class();
-        self.record_request(event, class, request_source());
+        self.record_request(event, class, request_address());
     }
 
     pub(crate) fn record_request(
         &self,
         event: AuditEvent,
         class: AuditClass,
-        source: Option<IpAddr>,
+        address: Option<IpAddr>,
     ) {
         self.state.lock().queue.push(
             Entry {
                 at: wall(),
-                source,
+                address,
                 event,
             },
             class,

@@ -25,7 +25,7 @@ use super::{Bundles, INFLATION_MAX};
 use crate::bundles::{BundleProgressSender, BundleUpload};
 use crate::errors::shutdown_error;
 use crate::runtime::driver::DriverInput;
-use crate::runtime::mailbox::{Source, Urgency, Weight};
+use crate::runtime::mailbox::{Producer, Urgency, Weight};
 
 /// Maximum number of entries per batch. The driver handles local alerts between batches.
 const BATCH_ENTRIES_MAX: usize = 256;
@@ -154,7 +154,7 @@ impl Bundles {
             let weight = Weight {
                 changes: 1,
                 bytes: bytes.len(),
-                source: Source::of(verified.exporter.key),
+                producer: Producer::of(verified.exporter.key),
             };
             self.post(Urgency::Control, weight, item)?;
         }
@@ -297,7 +297,7 @@ impl Bundles {
             .map_err(|error| spool_corrupt_error(&error))?;
         let mut pass = ImportPass {
             bundles: self,
-            source: Source::of(verified.exporter.key),
+            producer: Producer::of(verified.exporter.key),
             trust: Trust::new(verified.charter.clone()),
             logs: BTreeMap::new(),
             in_flight: VecDeque::new(),
@@ -330,8 +330,8 @@ impl Bundles {
 /// State of one pass over a bundle.
 struct ImportPass<'b> {
     bundles: &'b Bundles,
-    /// Mailbox source of the exporting node, which is scheduled fairly with peers and local clients.
-    source: Source,
+    /// Mailbox producer of the exporting node, which is scheduled fairly with peers and local clients.
+    producer: Producer,
     trust: Trust,
     /// The bundle's logs: either the verified descriptor for the core, or the rejection reason and message.
     logs: BTreeMap<LogId, Result<CheckedLog, (&'static str, String)>>,
@@ -382,7 +382,7 @@ impl ImportPass<'_> {
                 log: Box::new(log),
                 fork: Box::new(fork),
             });
-            let weight = Weight::small(self.source);
+            let weight = Weight::small(self.producer);
             self.bundles.post(Urgency::Control, weight, item)?;
         }
 
@@ -425,7 +425,7 @@ impl ImportPass<'_> {
         let weight = Weight {
             changes,
             bytes,
-            source: self.source,
+            producer: self.producer,
         };
         self.bundles.post(urgency, weight, item)?;
         self.in_flight.push_back(result);

@@ -19,7 +19,7 @@ use vatra_store::replace_file;
 use crate::config::keys::{Key, KeyKind, Purpose, write_new};
 use crate::config::{
     ADMIN_TOKEN_FILE, CHARTER_FILE, CONFIG_FILE, ConfigFile, EngineKind, FileKind, KEY_FILE,
-    NodeConfig, PeerSource, decode_certificate, read_charter, read_file,
+    NodeConfig, PeerDiscovery, decode_certificate, read_charter, read_file,
 };
 use crate::site::ledger_file;
 pub use crate::site::ledger_file::mark_new_member;
@@ -40,8 +40,8 @@ pub struct NodePlan {
     pub mesh: SocketAddr,
     /// TCP address to serve the API on.
     pub api: SocketAddr,
-    /// Source of the node's peers.
-    pub peers: PeerSource,
+    /// How the node finds its peers.
+    pub peers: PeerDiscovery,
     /// Encoded charter to install, if one is available.
     pub charter: Option<Vec<u8>>,
     /// Whether the node's key is for production or for a lab.

@@ -84,7 +84,7 @@ impl ConfigError {
     /// Converts a TOML parser error, adding the key and value that its span points to.
     pub(super) fn from_toml(file: PathBuf, text: &str, error: &toml::de::Error) -> ConfigError {
         let start = error.span().map_or(0, |span| span.start);
-        let location = SourceLocation::of(text, start);
+        let location = TextLocation::of(text, start);
         let message = error.message().replace('\n', " ");
 
         // Replace the parser's type names with the TOML syntax that the operator must write.
@@ -156,15 +156,15 @@ pub(super) fn line_of(text: &str, offset: usize) -> usize {
 }
 
 /// Line, section, key and value at a byte offset in a configuration file.
-struct SourceLocation {
+struct TextLocation {
     line: usize,
     section: String,
     key: Option<String>,
     value: Option<String>,
 }
 
-impl SourceLocation {
-    fn of(text: &str, offset: usize) -> SourceLocation {
+impl TextLocation {
+    fn of(text: &str, offset: usize) -> TextLocation {
         let line = line_of(text, offset);
         let mut section = String::new();
         let mut current = "";
@@ -189,7 +189,7 @@ impl SourceLocation {
             }
         };
 
-        SourceLocation {
+        TextLocation {
             line,
             key: pair.map(|(key, _)| path(key.trim())),
             value: pair.map(|(_, value)| abbreviate(value)),

@@ -18,9 +18,9 @@ use vatra_transport::{DialAddress, Proxy};
 use super::error::ConfigError;
 use super::layout::STORE_DIR;
 use super::schema::{self, Integer, Raw, RawPeer, RawTls};
-use super::source::Source;
+use super::text::ConfigText;
 use super::tokens::add_tokens;
-use super::values::{EngineKind, LogLevel, PeerSource};
+use super::values::{EngineKind, LogLevel, PeerDiscovery};
 use super::{
     ApiConfig, CHARTER_FILE, CONFIG_FILE, FallbackSettings, KEY_FILE, LimitsConfig, MeshConfig,
     PeerConfig, ProxySetting, StoreConfig, TlsConfig, TokenConfig,
@@ -37,7 +37,7 @@ const EXPECTED_ADDRESS: &str =
 /// `node.toml` with a valid structure. Each accessor validates its own values.
 #[derive(Debug)]
 pub struct ConfigFile {
-    source: Source,
+    config: ConfigText,
     raw: Raw,
 }
 
@@ -56,7 +56,7 @@ impl ConfigFile {
     /// Reads the `node.toml` of a node directory and checks its structure.
     pub fn read(dir: &Path) -> Result<ConfigFile, ConfigError> {
         let path = dir.join(CONFIG_FILE);
-        let source = Source::read(&path).map_err(|error| match error.kind() {
+        let config = ConfigText::read(&path).map_err(|error| match error.kind() {
             std::io::ErrorKind::NotFound => ConfigError::NoNode { file: path },
             _ => ConfigError::Read {
                 file: path,
@@ -64,23 +64,23 @@ impl ConfigFile {
             },
         })?;
         Ok(ConfigFile {
-            raw: source.deserialize()?,
-            source,
+            raw: config.deserialize()?,
+            config,
         })
     }
 
     /// Parses configuration text and checks its structure. `path` is used only in error messages.
     pub fn parse(path: PathBuf, text: String) -> Result<ConfigFile, ConfigError> {
-        let source = Source { path, text };
+        let config = ConfigText { path, text };
         Ok(ConfigFile {
-            raw: source.deserialize()?,
-            source,
+            raw: config.deserialize()?,
+            config,
         })
     }
 
     /// Returns the text of the file.
     pub fn text(&self) -> &str {
-        &self.source.text
+        &self.config.text
     }
 
     /// Returns the address of the plaintext API listener.
@@ -131,12 +131,12 @@ impl ConfigFile {
             announces_lan: mesh.announce_lan.unwrap_or(true),
             fallback: has_fallback.then_some(fallback),
             listen: self.address("mesh.listen", &mesh.listen)?,
-            peers: self.source.enum_value(
+            peers: self.config.enum_value(
                 "mesh.peers",
                 mesh.peers.as_ref(),
-                PeerSource::Charter,
-                PeerSource::parse,
-                PeerSource::NAMES,
+                PeerDiscovery::Charter,
+                PeerDiscovery::parse,
+                PeerDiscovery::NAMES,
             )?,
         })
     }
@@ -148,7 +148,7 @@ impl ConfigFile {
             Some(url) if url.get_ref().is_empty() => ProxySetting::Disabled,
             Some(url) => match Proxy::new(url.get_ref(), &mesh.no_proxy.join(",")) {
                 Ok(proxy) => ProxySetting::Configured(proxy),
-                Err(error) => return Err(self.source.secret_error("mesh.proxy", url, error)),
+                Err(error) => return Err(self.config.secret_error("mesh.proxy", url, error)),
             },
         };
 
@@ -204,7 +204,7 @@ impl ConfigFile {
             .map(|origin| self.origin(origin))
             .collect::<Result<_, _>>()?;
         let oidc = match &api.oidc {
-            Some(raw) => Some(Arc::new(super::oidc::read(&self.source, raw, dir)?)),
+            Some(raw) => Some(Arc::new(super::oidc::read(&self.config, raw, dir)?)),
             None => None,
         };
         let session_hours = self.number(
@@ -227,7 +227,7 @@ impl ConfigFile {
     /// Returns the tokens defined in `[[api.token]]` tables.
     pub fn tokens(&self) -> Result<Vec<TokenConfig>, ConfigError> {
         let mut tokens = Vec::new();
-        add_tokens(&self.source, &self.raw.api.token, &mut tokens)?;
+        add_tokens(&self.config, &self.raw.api.token, &mut tokens)?;
         Ok(tokens)
     }
 
@@ -275,7 +275,7 @@ impl ConfigFile {
         let engine = store.engine.as_ref();
         Ok(StoreConfig {
             path: dir.join(self.file_name("store.path", store.path.as_ref(), STORE_DIR)?),
-            engine: self.source.enum_value(
+            engine: self.config.enum_value(
                 "store.engine",
                 engine,
                 EngineKind::Redb,
@@ -352,7 +352,7 @@ impl ConfigFile {
             None => changes.last_mut()?.1.push_str("\ndial = false"),
         }
 
-        Some(self.source.with_changes(changes))
+        Some(self.config.with_changes(changes))
     }
 
     /// Returns the file's text with the node's certificate and key file replaced. The rest of the file is preserved.
@@ -366,12 +366,12 @@ impl ConfigFile {
                 .push_str(&format!("\nkey_file = \"{key_file}\"")),
         }
 
-        self.source.with_changes(changes)
+        self.config.with_changes(changes)
     }
 
     /// Returns the file's text without peer `key`, or `None` if that peer has no `[[peer]]` table of its own.
     pub fn without_peer(&self, key: NodeKey, comment: &str) -> Option<String> {
-        self.source.without_section(
+        self.config.without_section(
             "[[peer]]",
             Some(comment),
             &self.raw_peer(key)?.certificate.span(),
@@ -470,7 +470,7 @@ impl ConfigFile {
             // Do not repeat the value, which may be the secret key by mistake.
             recipients
                 .add(raw.get_ref())
-                .map_err(|error| self.source.secret_error("backup.recipients", raw, error))?;
+                .map_err(|error| self.config.secret_error("backup.recipients", raw, error))?;
         }
         Ok(recipients)
     }
@@ -523,7 +523,7 @@ impl ConfigFile {
 
     /// Returns the log level from the `[log]` section.
     pub fn log_level(&self) -> Result<LogLevel, ConfigError> {
-        self.source.enum_value(
+        self.config.enum_value(
             "log.level",
             self.raw.log.level.as_ref(),
             LogLevel::Info,
@@ -628,7 +628,7 @@ impl ConfigFile {
         raw: &Spanned<T>,
         allowed: impl std::fmt::Display,
     ) -> ConfigError {
-        self.source.error(key, raw, allowed)
+        self.config.error(key, raw, allowed)
     }
 }
 

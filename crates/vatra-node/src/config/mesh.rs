@@ -9,15 +9,15 @@ use vatra_egress::proxy::ProxyVariables;
 use vatra_egress::tls::Roots;
 use vatra_transport::{FallbackConfig, Proxy, TlsListener};
 
-use super::{PeerSource, TlsConfig};
+use super::{PeerDiscovery, TlsConfig};
 
 /// Settings of the `[mesh]` section.
 #[derive(Clone, Debug, PartialEq)]
 pub struct MeshConfig {
     /// UDP and TCP address to listen on for links.
     pub listen: SocketAddr,
-    /// Source of the node's peers.
-    pub peers: PeerSource,
+    /// How the node finds its peers.
+    pub peers: PeerDiscovery,
     /// Whether the node announces the addresses of its network interfaces to the other nodes of its site.
     pub announces_lan: bool,
     /// Settings of the TCP and WebSocket fallback, or `None` if it is disabled.

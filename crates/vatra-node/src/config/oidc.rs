@@ -11,7 +11,7 @@ use vatra_model::schema::enums::Tlp;
 
 use super::error::ConfigError;
 use super::schema::{GROUPS_CLAIM, NAME_CLAIM, RawGroup, RawOidc, SCOPE};
-use super::source::Source;
+use super::text::ConfigText;
 use super::tokens::read_permissions;
 
 /// Settings of the identity provider.
@@ -76,10 +76,14 @@ impl OidcConfig {
 /// Returns the settings of the identity provider, resolving a relative path against `dir`.
 ///
 /// The provider is not contacted and the CA file is not read, so that a node starts without them.
-pub(super) fn read(source: &Source, raw: &RawOidc, dir: &Path) -> Result<OidcConfig, ConfigError> {
+pub(super) fn read(
+    config: &ConfigText,
+    raw: &RawOidc,
+    dir: &Path,
+) -> Result<OidcConfig, ConfigError> {
     let url = |key: &str, raw: &Spanned<String>| match raw.get_ref() {
         url if OidcConfig::is_secure_url(url) && !url.contains(['?', '#']) => Ok(url.clone()),
-        _ => Err(source.error(
+        _ => Err(config.error(
             key,
             raw,
             "expected an https:// URL without a query (http:// only on a loopback address)",
@@ -89,17 +93,17 @@ pub(super) fn read(source: &Source, raw: &RawOidc, dir: &Path) -> Result<OidcCon
     let redirect_url = url("api.oidc.redirect_url", &raw.redirect_url)?;
     if !redirect_url.ends_with('/') {
         let allowed = "expected the URL of the console with a trailing slash, such as https://node.example.org:4443/";
-        return Err(source.error("api.oidc.redirect_url", &raw.redirect_url, allowed));
+        return Err(config.error("api.oidc.redirect_url", &raw.redirect_url, allowed));
     }
     if raw.group.is_empty() {
         let allowed =
             "nobody could sign in; add an [[api.oidc.group]] table with a name and a role";
-        return Err(source.error("api.oidc.issuer", &raw.issuer, allowed));
+        return Err(config.error("api.oidc.issuer", &raw.issuer, allowed));
     }
 
     let rule = |group: &RawGroup| {
         let (role, clearance) =
-            read_permissions(source, "api.oidc.group", &group.role, group.tlp.as_ref())?;
+            read_permissions(config, "api.oidc.group", &group.role, group.tlp.as_ref())?;
         Ok(GroupRule {
             name: group.name.clone(),
             role: role.into(),

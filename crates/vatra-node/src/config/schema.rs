@@ -11,7 +11,7 @@ use vatra_model::limits::LINKS_MAX;
 use vatra_model::schema::enums::Tlp;
 
 #[cfg(test)]
-use super::values::{EngineKind, LogLevel, PeerSource, TokenRole};
+use super::values::{EngineKind, LogLevel, PeerDiscovery, TokenRole};
 
 /// Default value and inclusive bounds of an integer setting.
 pub(super) struct Integer<T> {
@@ -127,7 +127,7 @@ pub(super) struct RawMesh {
     #[cfg_attr(test, schemars(with = "String"))]
     pub listen: Spanned<String>,
     /// Nodes to link with: every node that a member has certified (`charter`), or only those in `[[peer]]` (`listed`).
-    #[cfg_attr(test, schemars(with = "Option<String>", extend("enum" = PeerSource::NAMES, "default" = PeerSource::Charter.as_str())))]
+    #[cfg_attr(test, schemars(with = "Option<String>", extend("enum" = PeerDiscovery::NAMES, "default" = PeerDiscovery::Charter.as_str())))]
     pub peers: Option<Spanned<String>>,
     /// Whether to announce this host's interface addresses while the site has other nodes. All members can read them.
     #[cfg_attr(test, schemars(extend("default" = true)))]

@@ -12,7 +12,7 @@ fn lab() -> (tempfile::TempDir, PathBuf) {
         &home.path().join("lab"),
         &["UA", "LT"],
         4100,
-        PeerSource::Listed,
+        PeerDiscovery::Listed,
     )
     .remove(0);
     (home, dir)
@@ -85,7 +85,7 @@ fn lab_node_loads_with_defaults() {
         config.mesh,
         MeshConfig {
             listen,
-            peers: PeerSource::Listed,
+            peers: PeerDiscovery::Listed,
             announces_lan: true,
             fallback
         }

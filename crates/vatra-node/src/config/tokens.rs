@@ -10,7 +10,7 @@ use vatra_model::{MemberCode, WallMs};
 
 use super::error::ConfigError;
 use super::schema::RawToken;
-use super::source::{Source, one_of};
+use super::text::{ConfigText, one_of};
 use super::{HELPER_TOKEN_NAME, TOKENS_FILE, TokenConfig, TokenRole};
 use crate::caller::{NAME_CHARS_MAX, SSO_PREFIX, is_valid_name};
 
@@ -25,7 +25,7 @@ const FILE_COMMENT: &str =
 /// Contents of `tokens.toml`, which holds the tokens created with `vatra token add`.
 #[derive(Debug)]
 pub struct TokensFile {
-    source: Source,
+    config: ConfigText,
     raw: Raw,
 }
 
@@ -47,34 +47,34 @@ impl TokensFile {
     /// Reads the `tokens.toml` of a node directory. A missing file is treated as empty.
     pub fn read(dir: &Path) -> Result<TokensFile, ConfigError> {
         let path = dir.join(TOKENS_FILE);
-        let source = match Source::read(&path) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Source {
+        let config = match ConfigText::read(&path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => ConfigText {
                 path,
                 text: FILE_COMMENT.to_owned(),
             },
             read => read.map_err(|source| ConfigError::Read { file: path, source })?,
         };
-        TokensFile::parse(source)
+        TokensFile::parse(config)
     }
 
-    fn parse(source: Source) -> Result<TokensFile, ConfigError> {
-        let raw = source.deserialize()?;
-        Ok(TokensFile { source, raw })
+    fn parse(config: ConfigText) -> Result<TokensFile, ConfigError> {
+        let raw = config.deserialize()?;
+        Ok(TokensFile { config, raw })
     }
 
     /// Returns the text of the file.
     pub fn text(&self) -> &str {
-        &self.source.text
+        &self.config.text
     }
 
     /// Validates this file's tokens and appends them to `tokens`. Names identify clients, so duplicates are rejected.
     pub fn add_to(&self, tokens: &mut Vec<TokenConfig>) -> Result<(), ConfigError> {
-        add_tokens(&self.source, &self.raw.api.token, tokens)
+        add_tokens(&self.config, &self.raw.api.token, tokens)
     }
 
     /// Returns the file with `token` appended.
     pub fn with(self, token: &TokenConfig) -> Result<TokensFile, ConfigError> {
-        let Source { path, mut text } = self.source;
+        let ConfigText { path, mut text } = self.config;
         if !text.ends_with('\n') {
             text.push('\n');
         }
@@ -99,7 +99,7 @@ impl TokensFile {
             text.extend(time.map(|time| format!("{key} = \"{time}\"\n")));
         }
 
-        TokensFile::parse(Source { path, text })
+        TokensFile::parse(ConfigText { path, text })
     }
 
     /// Returns the file without the token `name`, or `None` if that token has no `[[api.token]]` table of its own.
@@ -111,10 +111,10 @@ impl TokensFile {
             .iter()
             .find(|token| token.name.get_ref() == name)?;
         let text = self
-            .source
+            .config
             .without_section(HEADER, None, &token.name.span())?;
-        Some(TokensFile::parse(Source {
-            path: self.source.path.clone(),
+        Some(TokensFile::parse(ConfigText {
+            path: self.config.path.clone(),
             text,
         }))
     }
@@ -122,14 +122,14 @@ impl TokensFile {
 
 /// Validates `raw` and appends it to `tokens`, rejecting duplicate names and more than `TOKENS_MAX` tokens.
 pub(super) fn add_tokens(
-    source: &Source,
+    config: &ConfigText,
     raw: &[RawToken],
     tokens: &mut Vec<TokenConfig>,
 ) -> Result<(), ConfigError> {
     for raw in raw {
-        let token = read_token(source, raw)?;
+        let token = read_token(config, raw)?;
         if tokens.iter().any(|other| other.name == token.name) {
-            return Err(source.error(
+            return Err(config.error(
                 "api.token.name",
                 &raw.name,
                 "another token already has this name",
@@ -140,7 +140,7 @@ pub(super) fn add_tokens(
             let allowed = format!(
                 "a node can have at most {TOKENS_MAX} tokens, including those in {TOKENS_FILE}"
             );
-            return Err(source.error("api.token.name", &raw.name, allowed));
+            return Err(config.error("api.token.name", &raw.name, allowed));
         }
 
         tokens.push(token);
@@ -149,19 +149,19 @@ pub(super) fn add_tokens(
     Ok(())
 }
 
-fn read_token(source: &Source, raw: &RawToken) -> Result<TokenConfig, ConfigError> {
+fn read_token(config: &ConfigText, raw: &RawToken) -> Result<TokenConfig, ConfigError> {
     let name = check_token_name(raw.name.get_ref())
-        .map_err(|allowed| source.error("api.token.name", &raw.name, allowed))?;
+        .map_err(|allowed| config.error("api.token.name", &raw.name, allowed))?;
     let mut sha256 = [0; 32];
     if hex::decode_to_slice(raw.sha256.get_ref(), &mut sha256).is_err() {
         let allowed = "expected the SHA-256 hash of the token as 64 hexadecimal characters, not the token itself";
-        return Err(source.error("api.token.sha256", &raw.sha256, allowed));
+        return Err(config.error("api.token.sha256", &raw.sha256, allowed));
     }
 
-    let (role, tlp) = read_permissions(source, "api.token", &raw.role, raw.tlp.as_ref())?;
+    let (role, tlp) = read_permissions(config, "api.token", &raw.role, raw.tlp.as_ref())?;
     let time = |key: &str, raw: Option<&Spanned<String>>| {
         let invalid =
-            |raw| source.error(key, raw, "expected a time such as \"2027-06-30T00:00:00Z\"");
+            |raw| config.error(key, raw, "expected a time such as \"2027-06-30T00:00:00Z\"");
         raw.map(|raw| WallMs::parse(raw.get_ref()).ok_or_else(|| invalid(raw)))
             .transpose()
     };
@@ -181,17 +181,17 @@ fn read_token(source: &Source, raw: &RawToken) -> Result<TokenConfig, ConfigErro
 
 /// Validates the keys `role` and `tlp` of the table `table`.
 pub(super) fn read_permissions(
-    source: &Source,
+    config: &ConfigText,
     table: &str,
     role: &Spanned<String>,
     tlp: Option<&Spanned<String>>,
 ) -> Result<(TokenRole, Tlp), ConfigError> {
-    let invalid = || source.error(&format!("{table}.role"), role, one_of(TokenRole::NAMES));
+    let invalid = || config.error(&format!("{table}.role"), role, one_of(TokenRole::NAMES));
     let role = TokenRole::parse(role.get_ref()).ok_or_else(invalid)?;
     let labels: Vec<&str> = Tlp::ALL.iter().map(|label| label.as_str()).collect();
     Ok((
         role,
-        source.enum_value(&format!("{table}.tlp"), tlp, Tlp::Green, Tlp::find, &labels)?,
+        config.enum_value(&format!("{table}.tlp"), tlp, Tlp::Green, Tlp::find, &labels)?,
     ))
 }
 

@@ -32,8 +32,8 @@ macro_rules! config_enum {
 }
 
 config_enum!(
-    /// Source of a node's peers.
-    PeerSource {
+    /// How a node finds its peers.
+    PeerDiscovery {
         /// Any node certified by a member of the charter.
         Charter = "charter",
         /// Only the nodes listed in `[[peer]]` tables.

@@ -35,7 +35,7 @@ pub use self::latest::record_backup;
 pub(crate) use self::latest::{BackupCollector, LatestBackup};
 pub(crate) use self::repair::check_space;
 pub use self::repair::{RepairOutcome, earlier_repair, repair};
-pub use self::restore::{BackupSource, restore_archive, verify_backup};
+pub use self::restore::{BackupArchive, restore_archive, verify_backup};
 use crate::config::directory::ensure_absent;
 use crate::config::layout::{self, CONFIG_FILE, Locations, Policy, STORE_DIR};
 use crate::config::{ConfigFile, NodeConfig, retired_keys};

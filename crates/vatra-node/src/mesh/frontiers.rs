@@ -7,7 +7,7 @@ use vatra_api_types::{MeshLink, MeshNode, MeshStatus, ServiceError};
 use vatra_model::{Audience, LogId, MemberCode, NodeKey, Position};
 use vatra_projection::listing::ListRow;
 use vatra_projection::origins::Origins;
-use vatra_projection::views::{ListItem, SourceEntry};
+use vatra_projection::views::{ListItem, RecordEntry};
 use vatra_replica::{Cost, Replica, Trust};
 
 use super::MeshView;
@@ -165,13 +165,13 @@ impl MemberFrontiers {
     }
 
     /// Returns whether a node of `member` has reported that it has `entry`.
-    pub(crate) fn has_entry(&self, member: MemberCode, entry: &SourceEntry) -> bool {
+    pub(crate) fn has_entry(&self, member: MemberCode, entry: &RecordEntry) -> bool {
         self.nodes_of(member).iter().any(|node| covers(node, entry))
     }
 
     /// Returns the members that may store the entries of an alert, but cannot decrypt them.
     pub(crate) fn without_key(&self, alert: &ListItem) -> Vec<MemberCode> {
-        let keys = alert.sources.iter().filter_map(|entry| entry.key);
+        let keys = alert.record_entries.iter().filter_map(|entry| entry.key);
         self.origins
             .members_without_key(keys, self.trust.charter())
             .into_iter()
@@ -195,12 +195,17 @@ impl MemberFrontiers {
         if member == self.own || has_answered {
             return true;
         }
-        if alert.sources.is_empty() {
+        if alert.record_entries.is_empty() {
             return false;
         }
 
         // A member always has its own entries, even if it has not reported so or has no nodes left.
-        let of_others = || alert.sources.iter().filter(|entry| entry.member != member);
+        let of_others = || {
+            alert
+                .record_entries
+                .iter()
+                .filter(|entry| entry.member != member)
+        };
         of_others().next().is_none()
             || self
                 .nodes_of(member)
@@ -216,7 +221,7 @@ impl MemberFrontiers {
     }
 }
 
-fn covers(node: &Heights, entry: &SourceEntry) -> bool {
+fn covers(node: &Heights, entry: &RecordEntry) -> bool {
     node.get(&entry.log)
         .is_some_and(|height| *height > entry.seq.0)
 }

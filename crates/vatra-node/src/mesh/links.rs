@@ -10,7 +10,7 @@ use vatra_replica::ReplicaStatus;
 use vatra_transport::{LinkInfo, Transport};
 
 use super::MeshView;
-use crate::config::PeerSource;
+use crate::config::PeerDiscovery;
 use crate::runtime::links::Disconnect;
 use crate::runtime::peer_policy;
 
@@ -93,7 +93,7 @@ impl MeshView {
     pub(crate) fn wanted_peers(&self) -> Vec<NodeKey> {
         let config = self.context.config();
         let mut peers: Vec<NodeKey> = config.peer_keys().collect();
-        if config.mesh.peers == PeerSource::Charter {
+        if config.mesh.peers == PeerDiscovery::Charter {
             let wanted =
                 peer_policy::desired_peers(&self.context.trust(), self.mesh.node()).into_iter();
             peers.extend(wanted.filter(|key| !config.peer_keys().any(|listed| listed == *key)));

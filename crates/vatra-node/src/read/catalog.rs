@@ -14,7 +14,7 @@ use vatra_store::PAGE_ROWS_MAX;
 use vatra_stream::{Hub, HubConfig, HubStats, Origin};
 
 use super::archive::ImportedEvents;
-use super::event_source::NodeEvents;
+use super::event_provider::NodeEvents;
 use super::reader::RecordReader;
 use crate::audit::{Disclosure, Reads, is_restricted};
 use crate::caller::Caller;

@@ -146,7 +146,7 @@ fn names_only(views: &Views, snapshot: &Snapshot, statement: &Statement, record:
         match entry.change(change.index) {
             Ok(Change::Create(create)) => {
                 let id = record_id(entry.origin.member, &create);
-                let part = PartName::from_id_source(&create.id_source)
+                let part = PartName::from_id_seed(&create.id_seed)
                     .filter(|_| create.kind == RecordKind::Part);
                 if id != record && part.is_none_or(|part| part.alert != record) {
                     return false;

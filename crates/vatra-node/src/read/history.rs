@@ -131,9 +131,9 @@ fn history_item(
     entry: &DecodedEntry,
 ) -> anyhow::Result<Option<HistoryItem>> {
     let change = entry.change(row.change_index)?;
-    let (section, action, ops, source) = match &change {
-        Change::Create(create) => (SectionId::Core, "create", &create.ops, create.source),
-        Change::Edit(edit) => (edit.section, "edit", &edit.ops, edit.source),
+    let (section, action, ops, initiator) = match &change {
+        Change::Create(create) => (SectionId::Core, "create", &create.ops, create.initiator),
+        Change::Edit(edit) => (edit.section, "edit", &edit.ops, edit.initiator),
         Change::Open(_) | Change::Tombstone(_) | Change::Unknown { .. } => return Ok(None),
     };
     let section = match whole.part(row.record) {
@@ -149,7 +149,7 @@ fn history_item(
         member: entry.origin.member,
         node: entry.origin.node,
         token: entry.token_name(row.change_index),
-        source,
+        initiator,
         log: row.log,
         seq: row.seq,
         section,

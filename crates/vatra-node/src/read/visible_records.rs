@@ -13,7 +13,7 @@ use vatra_model::schema::enums::Tlp;
 use vatra_model::view::{AlertView, View};
 use vatra_model::{KeyId, LogId, MemberCode, Position, RecordId, RecordKind, Seq, WallMs};
 use vatra_projection::listing::{ListRow, Listing};
-use vatra_projection::views::{DecodedEntry, ListItem, SourceEntry, Views};
+use vatra_projection::views::{DecodedEntry, ListItem, RecordEntry, Views};
 use vatra_store::{ReadError, Snapshot};
 
 use super::query::ViewJson;
@@ -246,7 +246,7 @@ impl<'a> VisibleRecords<'a> {
         let mut found = RecordEntries::default();
 
         for record in self.views.with_parts(&snapshot, alert.id)?.records() {
-            for SourceEntry { log, seq, key, .. } in self.views.source_entries(&snapshot, record)? {
+            for RecordEntry { log, seq, key, .. } in self.views.record_entries(&snapshot, record)? {
                 found.entries.insert((log, seq));
                 found.keys.extend(key);
             }
@@ -267,8 +267,8 @@ impl<'a> VisibleRecords<'a> {
     }
 
     /// Returns the entry that contains `chunk`, or `None` if it has not arrived.
-    pub(crate) fn chunk_entry(&self, chunk: &FileChunk) -> anyhow::Result<Option<SourceEntry>> {
-        let entries = self.views.source_entries(&*self.snapshot()?, chunk.0)?;
+    pub(crate) fn chunk_entry(&self, chunk: &FileChunk) -> anyhow::Result<Option<RecordEntry>> {
+        let entries = self.views.record_entries(&*self.snapshot()?, chunk.0)?;
         Ok(entries.into_iter().next())
     }
 

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use vatra_api_types::{ExerciseStatus, IfMatch, ServiceError, ServiceErrorKind, WriteResult};
 use vatra_core::local::LocalOp;
-use vatra_model::change::{Create, IdSource, Source as ChangeSource, record_id};
+use vatra_model::change::{Create, IdSeed, Initiator, record_id};
 use vatra_model::draft::{AlertCreates, AlertDraft};
 use vatra_model::schema::enums::Tlp;
 use vatra_model::{Audience, MemberCode, RecordId, RecordKind};
@@ -16,7 +16,7 @@ use crate::audit::{AuditClass, AuditEvent};
 use crate::caller::Caller;
 use crate::context::Queue;
 use crate::errors::shutdown_error;
-use crate::runtime::mailbox::{Source, Urgency};
+use crate::runtime::mailbox::{Producer, Urgency};
 
 /// Request to create an alert.
 #[derive(Clone, Debug)]
@@ -106,11 +106,11 @@ impl Records {
             // A single urgent alert, such as a submission that was just released, keeps its priority.
             [only] if only.is_urgent() => Queue {
                 urgency: Urgency::Urgent,
-                source: Source::LOCAL,
+                producer: Producer::LOCAL,
             },
             _ => Queue {
                 urgency: Urgency::Bulk,
-                source: Source::IMPORTS,
+                producer: Producer::IMPORTS,
             },
         };
 
@@ -199,7 +199,7 @@ impl Records {
             .audience
             .as_ref()
             .is_some_and(|audience| audience.exercise().is_some());
-        if matches!(create.id_source, IdSource::Nonce(_)) || is_exercise {
+        if matches!(create.id_seed, IdSeed::Nonce(_)) || is_exercise {
             return Ok(());
         }
 
@@ -222,9 +222,9 @@ impl Records {
         let mut earlier = Create {
             kind: create.kind,
             writers: create.writers.clone(),
-            id_source: create.id_source.clone(),
+            id_seed: create.id_seed.clone(),
             ops: Vec::new(),
-            source: create.source,
+            initiator: create.initiator,
             audience: None,
         };
         for audience in audiences.iter() {
@@ -304,7 +304,7 @@ fn create_op(member: MemberCode, mut alert: NewAlert) -> Result<LocalOp, Service
         },
         OnExisting::Republish => LocalOp::Create {
             create: Box::new(Create {
-                source: ChangeSource::Person,
+                initiator: Initiator::Person,
                 ..*create
             }),
             parts,
@@ -372,7 +372,7 @@ impl<'a> PublicationAudit<'a> {
         self.records.context.audit().record_request(
             event,
             AuditClass::Restricted,
-            self.caller.source(),
+            self.caller.address(),
         );
     }
 }

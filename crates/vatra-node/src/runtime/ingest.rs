@@ -26,7 +26,7 @@ use crate::health::metrics::Metrics;
 use crate::runtime::driver::DriverInput;
 use crate::runtime::fair_queue::FairQueue;
 use crate::runtime::links::Links;
-use crate::runtime::mailbox::{Mailbox, Source, Urgency, Weight};
+use crate::runtime::mailbox::{Mailbox, Producer, Urgency, Weight};
 use crate::runtime::names::current_name_of;
 use crate::runtime::rate_limit::{OriginRate, PushRateLimiter};
 use crate::runtime::trace;
@@ -234,7 +234,7 @@ impl Ingest {
                         descriptors
                             .origin(&entry.header().log)
                             .is_some_and(|origin| {
-                                !mailbox.is_crowded_by(urgency, Source::of(origin))
+                                !mailbox.is_crowded_by(urgency, Producer::of(origin))
                                     && rate_limiter.admits(
                                         node,
                                         origin,
@@ -275,7 +275,7 @@ impl Ingest {
                     beacon: Box::new(beacon),
                 };
                 beacon
-                    .map(|beacon| (Weight::small(Source::of(node)), input(beacon)))
+                    .map(|beacon| (Weight::small(Producer::of(node)), input(beacon)))
                     .into_iter()
                     .collect()
             }
@@ -302,7 +302,7 @@ impl Ingest {
                     peer: node,
                     message: Box::new(message),
                 };
-                vec![(Weight::small(Source::of(origin.unwrap_or(node))), input)]
+                vec![(Weight::small(Producer::of(origin.unwrap_or(node))), input)]
             }
         })
     }
@@ -387,7 +387,7 @@ fn items_of(
             Weight {
                 changes: 0,
                 bytes: 0,
-                source: Source::of(origin),
+                producer: Producer::of(origin),
             },
             Vec::new(),
         )

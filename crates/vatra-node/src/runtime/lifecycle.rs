@@ -14,7 +14,7 @@ use crate::runtime::clock::wall;
 use crate::runtime::driver::{DriverHandle, DriverInput};
 use crate::runtime::ingest::{Ingest, SharedTrust};
 use crate::runtime::links::{Disconnect, Links};
-use crate::runtime::mailbox::{Mailbox, Source, Urgency, Weight};
+use crate::runtime::mailbox::{Mailbox, Producer, Urgency, Weight};
 use crate::runtime::names::current_name_of;
 use crate::site::host::are_siblings;
 
@@ -121,11 +121,12 @@ async fn handle_control(frame: Frame, ingest: &mut Ingest, mailbox: &Mailbox<Dri
     }
 }
 
-/// Posts an item, waiting asynchronously for capacity. All items of one peer use the same source, which keeps them in
+/// Posts an item, waiting asynchronously for capacity. All items of one peer use the same producer, which keeps them in
 /// order.
 async fn post(mailbox: &Mailbox<DriverInput>, node: NodeKey, item: DriverInput) {
     let mut item = item;
-    while let Err(back) = mailbox.try_post(Urgency::Control, Weight::small(Source::of(node)), item)
+    while let Err(back) =
+        mailbox.try_post(Urgency::Control, Weight::small(Producer::of(node)), item)
     {
         if mailbox.is_closed() {
             return;

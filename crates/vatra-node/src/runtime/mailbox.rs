@@ -1,5 +1,5 @@
 //! The driver's mailbox: a bounded multi-producer, single-consumer priority queue, with round-robin scheduling between
-//! sources within each priority.
+//! producers within each priority.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
@@ -29,20 +29,20 @@ const QUEUE_BYTES_MAX: usize = 8 << 20;
 /// allows in flight.
 const IMPORT_ITEMS_MAX: usize = 512;
 
-/// The party to which an item is attributed. Sources are served round-robin, so a busy source delays only itself.
+/// The party to which an item is attributed. Producers are served round-robin, so a busy producer delays only itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Source(NodeKey);
+pub(crate) struct Producer(NodeKey);
 
-impl Source {
+impl Producer {
     /// This node's local clients.
-    pub(crate) const LOCAL: Source = Source(NodeKey([0; 32]));
+    pub(crate) const LOCAL: Producer = Producer(NodeKey([0; 32]));
 
     /// Groups of alerts that local clients import. They have separate capacity.
-    pub(crate) const IMPORTS: Source = Source(NodeKey([0xff; 32]));
+    pub(crate) const IMPORTS: Producer = Producer(NodeKey([0xff; 32]));
 
-    /// Returns the source for a peer or for the origin of entries.
-    pub(crate) fn of(node: NodeKey) -> Source {
-        Source(node)
+    /// Returns the producer for a peer or for the origin of entries.
+    pub(crate) fn of(node: NodeKey) -> Producer {
+        Producer(node)
     }
 }
 
@@ -53,20 +53,20 @@ pub(crate) struct Weight {
     pub(crate) changes: usize,
     /// Memory that the item occupies while it is queued.
     pub(crate) bytes: usize,
-    /// The source that is charged for the item.
-    pub(crate) source: Source,
+    /// The producer that is charged for the item.
+    pub(crate) producer: Producer,
 }
 
 impl Weight {
     /// The weight of a local item of negligible size.
-    pub(crate) const SMALL: Weight = Weight::small(Source::LOCAL);
+    pub(crate) const SMALL: Weight = Weight::small(Producer::LOCAL);
 
-    /// Returns the weight of an item of negligible size from `source`.
-    pub(crate) const fn small(source: Source) -> Weight {
+    /// Returns the weight of an item of negligible size from `producer`.
+    pub(crate) const fn small(producer: Producer) -> Weight {
         Weight {
             changes: 1,
             bytes: 0,
-            source,
+            producer,
         }
     }
 }
@@ -90,16 +90,16 @@ struct State<T> {
 
 /// The items of one urgency.
 struct Queue<T> {
-    sources: BTreeMap<Source, SourceQueue<T>>,
-    /// Round-robin order of the sources that have queued items.
-    turns: VecDeque<Source>,
+    producers: BTreeMap<Producer, ProducerQueue<T>>,
+    /// Round-robin order of the producers that have queued items.
+    turns: VecDeque<Producer>,
     /// Whether imports skipped their last turn.
     have_imports_yielded: bool,
     items: usize,
     bytes: usize,
 }
 
-struct SourceQueue<T> {
+struct ProducerQueue<T> {
     items: VecDeque<(Weight, T)>,
     bytes: usize,
 }
@@ -107,7 +107,7 @@ struct SourceQueue<T> {
 impl<T> Default for Queue<T> {
     fn default() -> Self {
         Queue {
-            sources: BTreeMap::new(),
+            producers: BTreeMap::new(),
             turns: VecDeque::new(),
             have_imports_yielded: false,
             items: 0,
@@ -118,9 +118,9 @@ impl<T> Default for Queue<T> {
 
 impl<T> Queue<T> {
     fn push(&mut self, weight: Weight, item: T) {
-        let queue = self.sources.entry(weight.source).or_insert_with(|| {
-            self.turns.push_back(weight.source);
-            SourceQueue {
+        let queue = self.producers.entry(weight.producer).or_insert_with(|| {
+            self.turns.push_back(weight.producer);
+            ProducerQueue {
                 items: VecDeque::new(),
                 bytes: 0,
             }
@@ -134,27 +134,27 @@ impl<T> Queue<T> {
     fn pop(&mut self) -> Option<(Weight, T)> {
         // Imports skip every second turn. Their clients can wait, whereas pushes keep arriving and would have to be
         // dropped.
-        if self.turns.front() == Some(&Source::IMPORTS) {
+        if self.turns.front() == Some(&Producer::IMPORTS) {
             self.have_imports_yielded = !self.have_imports_yielded;
             self.turns
                 .rotate_left(usize::from(self.have_imports_yielded));
         }
-        let source = self.turns.pop_front()?;
-        let queue = self.sources.get_mut(&source)?;
+        let producer = self.turns.pop_front()?;
+        let queue = self.producers.get_mut(&producer)?;
         let (weight, item) = queue.items.pop_front()?;
         queue.bytes -= weight.bytes;
         if queue.items.is_empty() {
-            self.sources.remove(&source);
+            self.producers.remove(&producer);
         } else {
-            self.turns.push_back(source);
+            self.turns.push_back(producer);
         }
         self.bytes -= weight.bytes;
         self.items -= 1;
         Some((weight, item))
     }
 
-    fn is_crowded_by(&self, source: Source) -> bool {
-        self.sources.get(&source).is_some_and(|queue| {
+    fn is_crowded_by(&self, producer: Producer) -> bool {
+        self.producers.get(&producer).is_some_and(|queue| {
             let free_items = QUEUE_ITEMS_MAX.saturating_sub(self.items);
             queue.items.len() >= free_items
                 || queue.bytes >= QUEUE_BYTES_MAX.saturating_sub(self.bytes)
@@ -277,13 +277,13 @@ impl<T> Mailbox<T> {
         self.lock().queues.iter().map(|queue| queue.items).sum()
     }
 
-    /// Returns whether `source` occupies at least as much of the queue as is still free. Its pushes are then dropped
+    /// Returns whether `producer` occupies at least as much of the queue as is still free. Its pushes are then dropped
     /// and left to catch-up.
     ///
-    /// A single source can fill half of a queue and two can fill a third each, so there is always capacity for another
+    /// A single producer can fill half of a queue and two can fill a third each, so there is always capacity for another
     /// (dynamic thresholds, Choudhury and Hahne, 1998).
-    pub(crate) fn is_crowded_by(&self, urgency: Urgency, source: Source) -> bool {
-        self.lock().queues[urgency as usize].is_crowded_by(source)
+    pub(crate) fn is_crowded_by(&self, urgency: Urgency, producer: Producer) -> bool {
+        self.lock().queues[urgency as usize].is_crowded_by(producer)
     }
 
     fn lock(&self) -> MutexGuard<'_, State<T>> {
@@ -294,11 +294,11 @@ impl<T> Mailbox<T> {
 impl<T> State<T> {
     fn has_capacity(&self, urgency: Urgency, weight: Weight) -> bool {
         let queue = &self.queues[urgency as usize];
-        if weight.source == Source::IMPORTS {
+        if weight.producer == Producer::IMPORTS {
             // Catch-up can fill the queue completely, which must not cause an import to be rejected.
             return queue
-                .sources
-                .get(&weight.source)
+                .producers
+                .get(&weight.producer)
                 .is_none_or(|imports| imports.items.len() < IMPORT_ITEMS_MAX);
         }
         queue.items == 0
@@ -383,16 +383,16 @@ mod tests {
     }
 
     #[test]
-    fn sources_are_served_round_robin() {
+    fn producers_are_served_round_robin() {
         let mailbox = Mailbox::default();
-        let [flood, honest, other] = [1, 2, 3].map(|number| Source::of(NodeKey([number; 32])));
-        let put = |source, item| {
+        let [flood, honest, other] = [1, 2, 3].map(|number| Producer::of(NodeKey([number; 32])));
+        let put = |producer, item| {
             assert!(mailbox.post(
                 Urgency::Bulk,
                 Weight {
                     changes: 10,
                     bytes: 1,
-                    source
+                    producer
                 },
                 item
             ))
@@ -408,7 +408,7 @@ mod tests {
         assert_eq!(
             items,
             [0, 1_000, 2_000, 1, 1_001, 2],
-            "every source is served before the flooding one is served again"
+            "every producer is served before the flooding one is served again"
         );
         items.clear();
         while mailbox.len() > 0 {
@@ -417,7 +417,7 @@ mod tests {
         assert_eq!(
             items,
             (3..100).collect::<Vec<_>>(),
-            "items of one source must stay in order"
+            "items of one producer must stay in order"
         );
     }
 
@@ -425,8 +425,8 @@ mod tests {
     fn imports_get_capacity_and_turns_during_catch_up() {
         let mailbox = Mailbox::default();
         let (peer, import) = (
-            Weight::small(Source::of(NodeKey([1; 32]))),
-            Weight::small(Source::IMPORTS),
+            Weight::small(Producer::of(NodeKey([1; 32]))),
+            Weight::small(Producer::IMPORTS),
         );
         while mailbox.try_post(Urgency::Bulk, peer, "fetched").is_ok() {}
         let taken = std::iter::repeat_with(|| mailbox.try_post(Urgency::Bulk, import, "imported"));
@@ -443,13 +443,13 @@ mod tests {
     }
 
     #[test]
-    fn crowding_affects_only_offending_source() {
+    fn crowding_affects_only_offending_producer() {
         let mailbox = Mailbox::default();
-        let [flood, honest] = [1, 2].map(|number| Source::of(NodeKey([number; 32])));
+        let [flood, honest] = [1, 2].map(|number| Producer::of(NodeKey([number; 32])));
         let share = Weight {
             changes: 1,
             bytes: QUEUE_BYTES_MAX / 2,
-            source: flood,
+            producer: flood,
         };
         assert!(!mailbox.is_crowded_by(Urgency::Bulk, flood));
         assert_eq!(mailbox.try_post(Urgency::Bulk, share, 1), Ok(()));
@@ -468,12 +468,12 @@ mod tests {
         }
         assert!(
             (1_000..QUEUE_ITEMS_MAX / 2 + 1).contains(&count),
-            "a source may fill about half of the free capacity: {count}"
+            "a producer may fill about half of the free capacity: {count}"
         );
-        let third = Source::of(NodeKey([3; 32]));
+        let third = Producer::of(NodeKey([3; 32]));
         assert!(
             !mailbox.is_crowded_by(Urgency::Bulk, third),
-            "a new source always has capacity"
+            "a new producer always has capacity"
         );
     }
 

@@ -11,21 +11,21 @@ use vatra_model::{MemberCode, NodeKey};
 use vatra_replica::Trust;
 use vatra_transport::{Admission, PeerAddress};
 
-use crate::config::{PeerConfig, PeerSource};
+use crate::config::{PeerConfig, PeerDiscovery};
 use crate::site::host::are_siblings;
 
 /// The operator's peer configuration.
 #[derive(Clone, Debug)]
 pub(crate) struct PeerPolicy {
-    source: PeerSource,
+    discovery: PeerDiscovery,
     /// The explicitly listed peers.
     listed: Vec<PeerConfig>,
 }
 
 impl PeerPolicy {
-    pub(crate) fn new(source: PeerSource, listed: &[PeerConfig]) -> PeerPolicy {
+    pub(crate) fn new(discovery: PeerDiscovery, listed: &[PeerConfig]) -> PeerPolicy {
         PeerPolicy {
-            source,
+            discovery,
             listed: listed.to_vec(),
         }
     }
@@ -40,7 +40,7 @@ impl PeerPolicy {
         own: NodeKey,
         banned: BTreeSet<NodeKey>,
     ) -> Admission {
-        let admits_others = self.source == PeerSource::Charter;
+        let admits_others = self.discovery == PeerDiscovery::Charter;
         let listed = self
             .listed
             .iter()
@@ -89,7 +89,7 @@ impl PeerPolicy {
                 })
             },
         );
-        if self.source == PeerSource::Listed {
+        if self.discovery == PeerDiscovery::Listed {
             return listed.collect();
         }
         let wanted = desired_peers(trust, own);
@@ -250,7 +250,7 @@ mod tests {
             &home.path().join("lab"),
             &["UA", "LT", "PL"],
             5000,
-            PeerSource::Listed,
+            PeerDiscovery::Listed,
         );
         let nodes: Vec<NodeConfig> = lab
             .iter()
@@ -260,7 +260,7 @@ mod tests {
         let mut trust = Trust::new(nodes[0].charter.clone());
         trust.learn(&nodes[2].certificate).unwrap();
 
-        let listed = PeerPolicy::new(PeerSource::Listed, &nodes[0].peers);
+        let listed = PeerPolicy::new(PeerDiscovery::Listed, &nodes[0].peers);
         let admission = listed.admission(&trust, key(0), BTreeSet::new());
         assert_eq!(
             (admission.allowed, admission.admits_others),
@@ -274,7 +274,7 @@ mod tests {
             1
         );
 
-        let by_charter = PeerPolicy::new(PeerSource::Charter, &[]);
+        let by_charter = PeerPolicy::new(PeerDiscovery::Charter, &[]);
         let admission = by_charter.admission(&trust, key(0), BTreeSet::from([key(2)]));
         assert_eq!(
             (admission.allowed, admission.admits_others),

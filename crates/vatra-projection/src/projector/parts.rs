@@ -163,7 +163,7 @@ impl Projector {
 pub(super) fn alert_of<'a>(changes: impl IntoIterator<Item = &'a Change>) -> Option<RecordId> {
     changes.into_iter().find_map(|change| match change {
         Change::Create(create) if create.kind == RecordKind::Part => {
-            Some(PartName::from_id_source(&create.id_source)?.alert)
+            Some(PartName::from_id_seed(&create.id_seed)?.alert)
         }
         _ => None,
     })

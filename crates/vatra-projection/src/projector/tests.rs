@@ -1,4 +1,4 @@
-use vatra_model::change::{Create, Edit, IdSource};
+use vatra_model::change::{Create, Edit, IdSeed};
 use vatra_model::{ChangeId, Head, Op, SectionId, Value};
 use vatra_record::Record;
 use vatra_store::{MemoryDisk, PAGE_ROWS_MAX, Store};

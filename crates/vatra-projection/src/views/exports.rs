@@ -7,7 +7,7 @@ use vatra_formats::export::{Uuid, misp};
 use vatra_model::part::{PartName, part_id};
 use vatra_model::schema::enums::Tlp;
 use vatra_model::view::{AlertView, Summary, View};
-use vatra_model::{Change, IdSource, Position, RecordId, RecordKind, SectionId, WallMs};
+use vatra_model::{Change, IdSeed, Position, RecordId, RecordKind, SectionId, WallMs};
 use vatra_store::{ReadError, Snapshot, StreamRow};
 use vatra_stream::EventType;
 
@@ -350,7 +350,7 @@ impl Views {
             return Ok(None);
         };
 
-        let IdSource::External(external_id) = &create.id_source else {
+        let IdSeed::External(external_id) = &create.id_seed else {
             return Ok(None);
         };
 

@@ -39,7 +39,7 @@ pub struct ListItem {
     /// The response status of each member, if the record is an alert.
     pub responses: BTreeMap<MemberCode, ResponseStatus>,
     /// The entries that make up the record, excluding responses.
-    pub sources: Vec<SourceEntry>,
+    pub record_entries: Vec<RecordEntry>,
 }
 
 /// The fields of a member's response that determine the alert's reach.
@@ -61,7 +61,7 @@ pub struct ResponseStatus {
 }
 
 /// An entry that contains a change of a record.
-pub struct SourceEntry {
+pub struct RecordEntry {
     /// The member that wrote the entry.
     pub member: MemberCode,
     /// The entry's log.
@@ -134,7 +134,7 @@ impl ListItem {
     fn bytes(&self) -> usize {
         self.json.len()
             + self.title.len()
-            + self.sources.len() * size_of::<SourceEntry>()
+            + self.record_entries.len() * size_of::<RecordEntry>()
             + self.responses.len() * size_of::<ResponseStatus>()
     }
 
@@ -210,10 +210,10 @@ impl Views {
             json = with_field(json, "received_at", &received_at);
         }
 
-        let (statuses, sources) = match &view {
+        let (statuses, record_entries) = match &view {
             View::Alert(alert) => (
                 response_statuses(&alert.responses),
-                self.source_entries(snapshot, record)?,
+                self.record_entries(snapshot, record)?,
             ),
             _ => (BTreeMap::new(), Vec::new()),
         };
@@ -237,7 +237,7 @@ impl Views {
             received_at,
             audience: view.audience().cloned(),
             responses: statuses,
-            sources,
+            record_entries,
         }))
     }
 
@@ -256,11 +256,11 @@ impl Views {
     /// Returns the entries that make up `record`.
     ///
     /// Responses are excluded: a member that is missing another member's response still has the alert's content.
-    pub fn source_entries(
+    pub fn record_entries(
         &self,
         snapshot: &Snapshot,
         record: RecordId,
-    ) -> Result<Vec<SourceEntry>> {
+    ) -> Result<Vec<RecordEntry>> {
         let mut entries = Vec::new();
         for position in all_positions(snapshot, record)? {
             let Some(row) = snapshot.stream_row(position)? else {
@@ -273,7 +273,7 @@ impl Views {
             }
 
             entries.push(match self.origins.get(&row.log) {
-                Some(origin) => SourceEntry {
+                Some(origin) => RecordEntry {
                     member: origin.member,
                     log: row.log,
                     seq: row.seq,
@@ -282,7 +282,7 @@ impl Views {
                 // A stray is stored under its own ID, so read its log ID from the header.
                 None => {
                     let decoded = self.entry(snapshot, row.log, row.seq)?;
-                    SourceEntry {
+                    RecordEntry {
                         member: decoded.origin.member,
                         log: decoded.entry.header.log,
                         seq: row.seq,

@@ -12,7 +12,7 @@ use crate::project::{Cell, ViewHeader};
 
 /// Builds the view of a part. Returns `None` if its create does not identify an alert, which authorisation rejects.
 pub(super) fn view(header: ViewHeader<'_>, cells: &[Cell<'_>]) -> Option<PartView> {
-    let name = PartName::from_id_source(&header.identity.id_source)?;
+    let name = PartName::from_id_seed(&header.identity.id_seed)?;
     let mut view = PartView {
         id: header.id,
         alert: name.alert,

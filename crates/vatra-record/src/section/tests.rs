@@ -1,4 +1,4 @@
-use vatra_model::change::{Op, Seen, Source, Value};
+use vatra_model::change::{Initiator, Op, Seen, Value};
 use vatra_model::schema::SectionSchema;
 use vatra_model::{ChangeId, Hlc, NodeKey};
 
@@ -24,7 +24,7 @@ fn title(text: &str, deps: &[u8]) -> SectionChange {
             value: Value::Text(text.into()),
         }],
         kind: ChangeKind::Edit,
-        source: Source::Person,
+        initiator: Initiator::Person,
     }
 }
 

@@ -1,6 +1,6 @@
 //! Tests of write authorisation and dependency buffering.
 
-use vatra_model::change::{Change, Create, Edit, IdSource, RecordKind, Seen, Source};
+use vatra_model::change::{Change, Create, Edit, IdSeed, Initiator, RecordKind, Seen};
 use vatra_model::limits::{CHANGE_DEPS_MAX, CHANGE_OPS_MAX, PENDING_CHANGES_MAX};
 use vatra_model::part::{PartName, part_id};
 use vatra_model::{ChangeId, RecordId, SectionId};
@@ -167,7 +167,7 @@ fn buffer_is_bounded_and_overflowed_change_can_be_retried() {
                 section: SectionId::Core,
                 deps,
                 ops: vec![set("title", "x")],
-                source: Source::Person,
+                initiator: Initiator::Person,
                 seen: Seen::default(),
                 audience: None,
             };
@@ -263,9 +263,9 @@ fn oversized_and_unknown_changes_are_rejected() {
 
 #[test]
 fn part_must_identify_its_alert() {
-    let part = |id_source| Create {
+    let part = |id_seed| Create {
         kind: RecordKind::Part,
-        id_source,
+        id_seed,
         ..joint_create(Vec::new())
     };
 
@@ -280,7 +280,7 @@ fn part_must_identify_its_alert() {
             file: None,
             number: 1,
         }
-        .id_source(),
+        .id_seed(),
     );
     let id = part_id(
         PartName {
@@ -298,7 +298,7 @@ fn part_must_identify_its_alert() {
         Some(joint_record())
     );
 
-    let orphan = part(IdSource::External("vatra-test:1".into()));
+    let orphan = part(IdSeed::External("vatra-test:1".into()));
     let id = vatra_model::record_id(member("UA"), &orphan);
     assert_eq!(
         Record::new(id).apply(signed(orphan).authored()),

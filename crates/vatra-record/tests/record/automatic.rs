@@ -1,30 +1,30 @@
 //! Automatic changes (imports and the node's bookkeeping) never compete with a person's.
 
-use vatra_model::change::{Change, Op, Source};
+use vatra_model::change::{Change, Initiator, Op};
 use vatra_model::schema::enums::{AlertStatus, Severity, Tlp};
 use vatra_model::view::View;
 
 use crate::support::*;
 
-fn from(source: Source, change: TestChange) -> TestChange {
+fn from(initiator: Initiator, change: TestChange) -> TestChange {
     TestChange {
-        change: change.change.with_source(source),
+        change: change.change.with_initiator(initiator),
         ..change
     }
 }
 
 fn imported(number: u8, at: u64, more: Vec<Op>) -> TestChange {
     from(
-        Source::Import,
+        Initiator::Import,
         create(number, at, [alert_ops(), more].concat()),
     )
 }
 
 #[test]
-fn source_survives_encoding() {
-    for source in [Source::Person, Source::Import, Source::System] {
+fn initiator_survives_encoding() {
+    for initiator in [Initiator::Person, Initiator::Import, Initiator::System] {
         for signed in [create(1, 0, alert_ops()), edit(2, "UA", 1, &[1], vec![])] {
-            let change = signed.change.with_source(source);
+            let change = signed.change.with_initiator(initiator);
             assert_eq!(
                 Change::decode(&change.encode_attributed(Some("desk"))),
                 Ok(change)
@@ -69,11 +69,11 @@ fn automatic_changes_do_not_dispute_an_ending() {
             edit(2, "UA", 1, &[1], vec![set("status", status.as_str())]),
             imported(3, 2, vec![]),
             from(
-                Source::Import,
+                Initiator::Import,
                 edit(4, "UA", 3, &[3], vec![set("body", "Corrected")]),
             ),
             from(
-                Source::System,
+                Initiator::System,
                 edit(5, "UA", 4, &[1], vec![set("serial", "UA-2026-000001")]),
             ),
         ]);
@@ -141,7 +141,7 @@ fn latest_source_version_wins_regardless_of_the_time_of_import() {
     );
     let changes = [
         imported(1, 0, old()),
-        from(Source::Import, update),
+        from(Initiator::Import, update),
         imported(3, 9, old()),
     ];
     let view = alert_of(&changes);
@@ -180,9 +180,9 @@ fn second_import_of_a_contact_does_not_undo_edits() {
         vec![set("name", "Night desk"), remove("groups", "energy")],
     );
     let changes = [
-        from(Source::Import, first),
+        from(Initiator::Import, first),
         edit,
-        from(Source::Import, second),
+        from(Initiator::Import, second),
     ];
     let Some(View::Contact(contact)) = built_of(record, &changes).view() else {
         panic!("not a contact")

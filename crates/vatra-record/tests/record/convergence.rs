@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use proptest::prelude::*;
 use proptest::sample::Index;
-use vatra_model::change::{ActorId, Change, Edit, Op, Seen, Source};
+use vatra_model::change::{ActorId, Change, Edit, Initiator, Op, Seen};
 use vatra_model::{ChangeId, Hlc, SectionId};
 use vatra_record::{ApplyOutcome, Record, RejectReason};
 
@@ -74,7 +74,7 @@ fn op() -> impl Strategy<Value = Op> {
 }
 
 /// One generated edit: author and section, dependencies as indices into the section's earlier changes, time,
-/// operations, and source with version vector entries, which need not be truthful.
+/// operations, and initiator with version vector entries, which need not be truthful.
 type Step = (u8, Vec<Index>, u64, Vec<Op>, (u8, Vec<(bool, u32)>));
 
 fn step() -> impl Strategy<Value = Step> {
@@ -100,7 +100,7 @@ fn changes(steps: Vec<Step>) -> Vec<TestChange> {
     let mut sections: BTreeMap<SectionId, Vec<ChangeId>> = BTreeMap::new();
     sections.insert(SectionId::Core, vec![id(1), id(2)]);
 
-    for (number, (choice, picks, at, ops, (source, seen))) in (3_u8..).zip(steps) {
+    for (number, (choice, picks, at, ops, (initiator, seen))) in (3_u8..).zip(steps) {
         let (author, section) = match choice {
             0..=2 => ("UA", SectionId::Core),
             3 | 4 => ("LT", SectionId::Core),
@@ -137,14 +137,14 @@ fn changes(steps: Vec<Step>) -> Vec<TestChange> {
                 .collect(),
         };
 
-        let source = Source::from_number(u64::from(source % 3));
+        let initiator = Initiator::from_number(u64::from(initiator % 3));
         let edit = Edit {
             record: joint_record(),
             section,
             deps,
             seen,
             ops,
-            source,
+            initiator,
             audience: None,
         };
 

@@ -1,7 +1,7 @@
 //! Malicious changes must not cause a panic, grow a record without bound, or make an alert impossible to end.
 
 use proptest::prelude::*;
-use vatra_model::change::{Change, Edit, Op, Seen, Source, Value};
+use vatra_model::change::{Change, Edit, Initiator, Op, Seen, Value};
 use vatra_model::limits::{
     CHANGE_BYTES_MAX, CHANGE_OPS_MAX, SECTION_BYTES_MAX, SECTION_HISTORY_MAX,
 };
@@ -18,7 +18,7 @@ fn chained(n: usize, deps: Vec<ChangeId>, ops: Vec<Op>) -> TestChange {
         section: SectionId::Core,
         deps,
         ops,
-        source: Source::Person,
+        initiator: Initiator::Person,
         seen: Seen::default(),
         audience: None,
     });

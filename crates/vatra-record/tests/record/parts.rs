@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use proptest::prelude::*;
-use vatra_model::change::{Change, Edit, Seen, Source, record_id};
+use vatra_model::change::{Change, Edit, Initiator, Seen, record_id};
 use vatra_model::draft::{AlertDraft, AlertPatch, SetPatch};
 use vatra_model::limits::{CHANGE_BYTES_MAX, SECTION_HISTORY_MAX};
 use vatra_model::schema::alert_elements::Indicator;
@@ -83,7 +83,7 @@ impl TestNode {
                 section: SectionId::Core,
                 deps: alert.version.clone(),
                 ops,
-                source: Source::Person,
+                initiator: Initiator::Person,
                 seen: Seen::default(),
                 audience: None,
             })

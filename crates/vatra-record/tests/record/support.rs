@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use vatra_model::change::{
-    Change, Create, Edit, IdSource, Op, RecordKind, Seen, Source, Value, record_id,
+    Change, Create, Edit, IdSeed, Initiator, Op, RecordKind, Seen, Value, record_id,
 };
 use vatra_model::view::{AlertView, View};
 use vatra_model::{ChangeId, Hlc, Incarnation, MemberCode, NodeKey, RecordId, SectionId, WallMs};
@@ -97,9 +97,9 @@ pub(crate) fn joint_create(ops: Vec<Op>) -> Create {
     Create {
         kind: RecordKind::Alert,
         writers: vec![member("LT"), member("UA")],
-        id_source: IdSource::External("vatra-test:1".into()),
+        id_seed: IdSeed::External("vatra-test:1".into()),
         ops,
-        source: Source::Person,
+        initiator: Initiator::Person,
         audience: None,
     }
 }
@@ -132,9 +132,9 @@ pub(crate) fn contact_create(number: u8, ops: Vec<Op>) -> (RecordId, TestChange)
     let create = Create {
         kind: RecordKind::Contact,
         writers: vec![member("UA")],
-        id_source: IdSource::Nonce([9; 16]),
+        id_seed: IdSeed::Nonce([9; 16]),
         ops,
-        source: Source::Person,
+        initiator: Initiator::Person,
         audience: None,
     };
     let record = record_id(member("UA"), &create);
@@ -184,7 +184,7 @@ pub(crate) fn edit_in(
         section,
         deps: deps.into_iter().collect(),
         ops,
-        source: Source::Person,
+        initiator: Initiator::Person,
         seen: Seen::default(),
         audience: None,
     };

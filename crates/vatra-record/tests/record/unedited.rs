@@ -1,7 +1,7 @@
 //! Equivalence of the fast path for unedited records and the full Automerge path.
 
 use proptest::prelude::*;
-use vatra_model::change::{Change, Create, IdSource, Op, RecordKind, Source, Value, record_id};
+use vatra_model::change::{Change, Create, IdSeed, Initiator, Op, RecordKind, Value, record_id};
 use vatra_model::draft::{AlertDraft, ContactDraft};
 use vatra_model::part::PartName;
 use vatra_model::view::View;
@@ -144,22 +144,22 @@ proptest! {
         kind in prop_oneof![Just(RecordKind::Alert), Just(RecordKind::Contact), Just(RecordKind::Part)],
         ops in proptest::collection::vec(any_op(), 0..20),
     ) {
-        let id_source = match kind {
+        let id_seed = match kind {
             RecordKind::Part => PartName {
                 alert: joint_record(),
                 file: None,
                 number: 1,
             }
-            .id_source(),
-            RecordKind::Alert | RecordKind::Contact => IdSource::Nonce([3; 16]),
+            .id_seed(),
+            RecordKind::Alert | RecordKind::Contact => IdSeed::Nonce([3; 16]),
         };
 
         let create = Create {
             kind,
             writers: vec![member("UA")],
-            id_source,
+            id_seed,
             ops,
-            source: Source::Person,
+            initiator: Initiator::Person,
             audience: None,
         };
         let (fast, full) = both_views(&create);

@@ -17,7 +17,7 @@ use crate::input::{Batch, Effect, Event, IncarnationReason, Now, Reject};
 use crate::log::{AheadRow, CheckedFork, Fork, LogState, Logs};
 use crate::replica::Replica;
 use crate::trust::CheckedLog;
-use crate::writes::{EntrySource, Writes};
+use crate::writes::{Ingress, Writes};
 
 /// Maximum number of pending suspects. Further ones are dropped; a real fork is found when the log is next compared.
 const SUSPECTS_MAX: usize = 64;
@@ -229,7 +229,7 @@ impl Replica {
         effects: &mut Vec<Effect>,
     ) {
         for entry in entries {
-            if let Err(reject) = self.ingest_entry(now, &entry, EntrySource::File, effects) {
+            if let Err(reject) = self.ingest_entry(now, &entry, Ingress::File, effects) {
                 effects.push(Effect::Event(Event::Rejected { peer: None, reject }));
             }
         }

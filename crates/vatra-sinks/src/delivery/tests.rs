@@ -18,7 +18,7 @@ use vatra_model::view::Summary;
 use vatra_model::{ChangeId, Class, NodeKey, RecordKind};
 use vatra_store::ReadError;
 use vatra_stream::{
-    EventBatch, EventSource, Filter, Hub, HubConfig, Origin, Start, StoreId, StoredEvent,
+    EventBatch, EventProvider, Filter, Hub, HubConfig, Origin, Start, StoreId, StoredEvent,
 };
 
 use super::*;
@@ -79,7 +79,7 @@ fn event(number: u64) -> StoredEvent {
     }
 }
 
-impl EventSource for Alerts {
+impl EventProvider for Alerts {
     fn store_id(&self) -> StoreId {
         StoreId([7; 16])
     }

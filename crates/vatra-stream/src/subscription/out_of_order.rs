@@ -46,7 +46,7 @@ impl Subscription {
             return;
         };
         let at = self.at;
-        let last = *self.shared.source.durable().borrow();
+        let last = *self.shared.provider.durable().borrow();
         let after = priority.scanned_to.max(self.scanned_to);
         let has_early_event = self
             .buffer
@@ -73,7 +73,7 @@ impl Subscription {
         };
         let read = tokio::task::spawn_blocking(move || {
             shared
-                .source
+                .provider
                 .new_flash_alerts(after, FLASH_BATCH_SIZE, &is_wanted)
         })
         .await;
@@ -152,7 +152,7 @@ impl Subscription {
     ) -> Result<Option<Arc<EncodedEvent>>, StreamError> {
         let shared = self.shared.clone();
         let at = self.at;
-        let read = tokio::task::spawn_blocking(move || shared.source.latest(record))
+        let read = tokio::task::spawn_blocking(move || shared.provider.latest(record))
             .await
             .map_err(|_| StreamError::Internal { at })?;
         let Some(event) = read.map_err(|source| StreamError::Read { at, source })? else {

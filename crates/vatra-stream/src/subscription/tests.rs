@@ -1,4 +1,4 @@
-//! Subscription tests with in-memory event sources.
+//! Subscription tests with in-memory event providers.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,21 +17,21 @@ use crate::cursor::{Cursor, StoreId};
 use crate::event::{EventType, Origin, StoredEvent};
 use crate::filter::Filter;
 use crate::hub::{Hub, HubConfig, SubscribeError};
-use crate::source::{EventBatch, EventSource};
+use crate::provider::{EventBatch, EventProvider};
 
 const STORE: StoreId = StoreId([7; 16]);
 
-/// An in-memory event source in which every seventh position has no event.
-struct MemorySource {
+/// An in-memory event provider in which every seventh position has no event.
+struct MemoryProvider {
     severities: Mutex<Vec<Severity>>,
     durable: watch::Sender<Position>,
     pruned_to: Position,
     panic_at: Option<Position>,
 }
 
-impl MemorySource {
-    fn new() -> MemorySource {
-        MemorySource {
+impl MemoryProvider {
+    fn new() -> MemoryProvider {
+        MemoryProvider {
             severities: Mutex::default(),
             durable: watch::Sender::new(Position(0)),
             pruned_to: Position(0),
@@ -89,7 +89,7 @@ fn stored(position: u64, severity: Severity) -> StoredEvent {
     }
 }
 
-impl EventSource for MemorySource {
+impl EventProvider for MemoryProvider {
     fn store_id(&self) -> StoreId {
         STORE
     }
@@ -133,15 +133,15 @@ fn config() -> HubConfig {
     }
 }
 
-fn hub(source: MemorySource) -> (Hub, Arc<MemorySource>) {
-    let source = Arc::new(source);
+fn hub(provider: MemoryProvider) -> (Hub, Arc<MemoryProvider>) {
+    let provider = Arc::new(provider);
     (
         Hub::start(
-            Arc::clone(&source) as Arc<dyn EventSource>,
+            Arc::clone(&provider) as Arc<dyn EventProvider>,
             origin(),
             config(),
         ),
-        source,
+        provider,
     )
 }
 
@@ -175,12 +175,12 @@ fn expected(from: u64, to: u64) -> Vec<u64> {
 
 #[tokio::test]
 async fn replay_larger_than_ring_delivers_every_event() {
-    let (hub, source) = hub(MemorySource::new());
-    source.push(&[Severity::Minor; 1000]);
+    let (hub, provider) = hub(MemoryProvider::new());
+    provider.push(&[Severity::Minor; 1000]);
     let mut subscription = open(&hub, Start::Beginning);
     assert_eq!(events_to(&mut subscription, 1000).await, expected(1, 1000));
 
-    source.push(&[Severity::Minor; 3]);
+    provider.push(&[Severity::Minor; 3]);
     assert_eq!(
         events_to(&mut subscription, 1003).await,
         expected(1001, 1003)
@@ -189,14 +189,14 @@ async fn replay_larger_than_ring_delivers_every_event() {
 
 #[tokio::test]
 async fn start_now_begins_after_last_durable_position() {
-    let (hub, source) = hub(MemorySource::new());
-    source.push(&[Severity::Minor; 500]);
+    let (hub, provider) = hub(MemoryProvider::new());
+    provider.push(&[Severity::Minor; 500]);
     let mut subscription = open(&hub, Start::Now);
     assert!(
         matches!(subscription.next().await, Ok(Some(Item::Checkpoint(at))) if at.position() == Position(500))
     );
 
-    source.push(&[Severity::Minor; 500]);
+    provider.push(&[Severity::Minor; 500]);
     assert_eq!(
         events_to(&mut subscription, 1000).await,
         expected(501, 1000)
@@ -205,7 +205,7 @@ async fn start_now_begins_after_last_durable_position() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn reconnecting_subscribers_receive_each_event_once() {
-    let (hub, source) = hub(MemorySource::new());
+    let (hub, provider) = hub(MemoryProvider::new());
     let readers: Vec<_> = (0..20)
         .map(|reader| {
             let hub = hub.clone();
@@ -224,7 +224,7 @@ async fn reconnecting_subscribers_receive_each_event_once() {
         .collect();
 
     for _ in 0..200 {
-        source.push(&[Severity::Minor; 10]);
+        provider.push(&[Severity::Minor; 10]);
         tokio::task::yield_now().await;
     }
 
@@ -236,7 +236,7 @@ async fn reconnecting_subscribers_receive_each_event_once() {
 
 #[tokio::test(start_paused = true)]
 async fn checkpoint_advances_cursor_when_nothing_matches() {
-    let (hub, source) = hub(MemorySource::new());
+    let (hub, provider) = hub(MemoryProvider::new());
     let filter = Filter::parse([("severity", "extreme")]).unwrap();
     let mut subscription = hub.subscribe(&Start::Now, filter, Tlp::Red).unwrap();
     assert!(matches!(
@@ -244,7 +244,7 @@ async fn checkpoint_advances_cursor_when_nothing_matches() {
         Ok(Some(Item::Checkpoint(_)))
     ));
 
-    source.push(&[Severity::Minor; 70]);
+    provider.push(&[Severity::Minor; 70]);
     let item = subscription.next().await.unwrap().unwrap();
     assert!(
         matches!(&item, Item::Checkpoint(at) if at.position() == Position(70)),
@@ -261,8 +261,8 @@ async fn checkpoint_advances_cursor_when_nothing_matches() {
 
 #[tokio::test(start_paused = true)]
 async fn events_above_clearance_are_not_delivered() {
-    let (hub, source) = hub(MemorySource::new());
-    source.push(&[Severity::Minor; 20]);
+    let (hub, provider) = hub(MemoryProvider::new());
+    provider.push(&[Severity::Minor; 20]);
     let mut subscription = hub
         .subscribe(&Start::Beginning, Filter::default(), Tlp::Clear)
         .unwrap();
@@ -278,14 +278,14 @@ async fn events_above_clearance_are_not_delivered() {
 
 #[tokio::test(start_paused = true)]
 async fn lagged_subscriber_resumes_without_loss() {
-    let (hub, source) = hub(MemorySource::new());
-    source.push(&[Severity::Minor; 10]);
+    let (hub, provider) = hub(MemoryProvider::new());
+    provider.push(&[Severity::Minor; 10]);
     let mut subscription = open(&hub, Start::Beginning);
     let seen = events_to(&mut subscription, 5).await;
     assert_eq!(seen, expected(1, 5));
 
     tokio::time::advance(config().lag_after + Duration::from_millis(1)).await;
-    source.push(&[Severity::Minor; 200]);
+    provider.push(&[Severity::Minor; 200]);
     let item = subscription.next().await.unwrap().unwrap();
     let Item::Lagged(lagged) = &item else {
         panic!("unexpected {item:?}")
@@ -308,7 +308,7 @@ async fn lagged_subscriber_resumes_without_loss() {
 
 #[tokio::test(start_paused = true)]
 async fn idle_stream_does_not_trigger_lag_timeout() {
-    let (hub, _source) = hub(MemorySource::new());
+    let (hub, _provider) = hub(MemoryProvider::new());
     let mut subscription = open(&hub, Start::Now);
     assert!(matches!(
         subscription.next().await,
@@ -324,8 +324,8 @@ async fn idle_stream_does_not_trigger_lag_timeout() {
 
 #[tokio::test]
 async fn unusable_cursor_resets_to_oldest_event() {
-    let (hub, source) = hub(MemorySource::new());
-    source.push(&[Severity::Minor; 10]);
+    let (hub, provider) = hub(MemoryProvider::new());
+    provider.push(&[Severity::Minor; 10]);
     let foreign = Cursor {
         store: StoreId([8; 16]),
         position: Position(1),
@@ -358,12 +358,12 @@ async fn unusable_cursor_resets_to_oldest_event() {
 
 #[tokio::test]
 async fn subscriber_limit_is_enforced_and_slots_are_released() {
-    let source = Arc::new(MemorySource::new());
+    let provider = Arc::new(MemoryProvider::new());
     let config = HubConfig {
         subscribers_max: 2,
         ..config()
     };
-    let hub = Hub::start(source, origin(), config);
+    let hub = Hub::start(provider, origin(), config);
     let first = open(&hub, Start::Now);
     let _second = open(&hub, Start::Now);
     let full = hub
@@ -379,11 +379,11 @@ async fn subscriber_limit_is_enforced_and_slots_are_released() {
 
 #[tokio::test]
 async fn pruned_cursor_resets_to_oldest_retained_event() {
-    let (hub, source) = hub(MemorySource {
+    let (hub, provider) = hub(MemoryProvider {
         pruned_to: Position(50),
-        ..MemorySource::new()
+        ..MemoryProvider::new()
     });
-    source.push(&[Severity::Minor; 60]);
+    provider.push(&[Severity::Minor; 60]);
 
     let mut subscription = open(&hub, after(10));
     let item = subscription.next().await.unwrap().unwrap();
@@ -395,12 +395,12 @@ async fn pruned_cursor_resets_to_oldest_retained_event() {
 }
 
 #[tokio::test]
-async fn source_panic_ends_only_affected_subscriptions() {
-    let (hub, source) = hub(MemorySource {
+async fn provider_panic_ends_only_affected_subscriptions() {
+    let (hub, provider) = hub(MemoryProvider {
         panic_at: Some(Position(0)),
-        ..MemorySource::new()
+        ..MemoryProvider::new()
     });
-    source.push(&[Severity::Minor; 10]);
+    provider.push(&[Severity::Minor; 10]);
 
     let mut subscription = open(&hub, Start::Beginning);
     assert!(matches!(
@@ -416,13 +416,13 @@ async fn source_panic_ends_only_affected_subscriptions() {
     let mut other = open(&hub, after(1));
     assert_eq!(events_to(&mut other, 10).await, expected(2, 10));
 
-    source.push(&[Severity::Minor; 5]);
+    provider.push(&[Severity::Minor; 5]);
     assert_eq!(events_to(&mut other, 15).await, expected(11, 15));
 }
 
 #[tokio::test]
 async fn dropping_hub_ends_subscriptions() {
-    let (hub, _source) = hub(MemorySource::new());
+    let (hub, _provider) = hub(MemoryProvider::new());
     let mut subscription = open(&hub, Start::Now);
     assert!(matches!(
         subscription.next().await,
@@ -433,26 +433,26 @@ async fn dropping_hub_ends_subscriptions() {
     assert!(matches!(subscription.next().await, Ok(None)));
 }
 
-/// An event source with a single record, which stores the summary and title after each change. As in a real store,
+/// An event provider with a single record, which stores the summary and title after each change. As in a real store,
 /// every event carries the record's current view.
-struct SingleRecordSource {
+struct SingleRecordProvider {
     states: Mutex<Vec<(Summary, &'static str)>>,
     durable: watch::Sender<Position>,
 }
 
-impl SingleRecordSource {
-    fn start() -> (Hub, Arc<SingleRecordSource>) {
-        let source = Arc::new(SingleRecordSource {
+impl SingleRecordProvider {
+    fn start() -> (Hub, Arc<SingleRecordProvider>) {
+        let provider = Arc::new(SingleRecordProvider {
             states: Mutex::default(),
             durable: watch::Sender::new(Position(0)),
         });
         (
             Hub::start(
-                Arc::clone(&source) as Arc<dyn EventSource>,
+                Arc::clone(&provider) as Arc<dyn EventProvider>,
                 origin(),
                 config(),
             ),
-            source,
+            provider,
         )
     }
 
@@ -470,7 +470,7 @@ impl SingleRecordSource {
     }
 }
 
-impl EventSource for SingleRecordSource {
+impl EventProvider for SingleRecordProvider {
     fn store_id(&self) -> StoreId {
         STORE
     }
@@ -542,7 +542,7 @@ fn kinds(received: &[(String, Value)]) -> Vec<&str> {
 
 #[tokio::test(start_paused = true)]
 async fn record_leaving_filter_emits_left_event() {
-    let (hub, source) = SingleRecordSource::start();
+    let (hub, provider) = SingleRecordProvider::start();
     let mut subscribers = BTreeMap::new();
     for filter in [
         "min_severity=severe",
@@ -571,7 +571,7 @@ async fn record_leaving_filter_emits_left_event() {
         ("line", |_| {}),
     ];
     for (index, (title, change)) in changes.into_iter().enumerate() {
-        source.change(change, title);
+        provider.change(change, title);
         for (subscription, received) in subscribers.values_mut() {
             let events = receive_to(subscription, index as u64 + 1).await;
             received.extend(
@@ -624,8 +624,8 @@ async fn record_leaving_filter_emits_left_event() {
 
 #[tokio::test(start_paused = true)]
 async fn record_exceeding_clearance_emits_only_its_id() {
-    let (hub, source) = SingleRecordSource::start();
-    source.change(|_| {}, "secret");
+    let (hub, provider) = SingleRecordProvider::start();
+    provider.change(|_| {}, "secret");
     let mut clear = hub
         .subscribe(&Start::Beginning, Filter::default(), Tlp::Clear)
         .unwrap();
@@ -634,8 +634,8 @@ async fn record_exceeding_clearance_emits_only_its_id() {
         .unwrap();
     assert_eq!(kinds(&receive_to(&mut clear, 1).await), ["created"]);
 
-    source.change(|now| now.tlp = Tlp::Green, "secret");
-    source.change(|now| now.severity = Severity::Extreme, "more secret");
+    provider.change(|now| now.tlp = Tlp::Green, "secret");
+    provider.change(|now| now.severity = Severity::Extreme, "more secret");
 
     let received = receive_to(&mut clear, 3).await;
     assert_eq!(
@@ -683,13 +683,13 @@ proptest! {
             .build()
             .unwrap();
         runtime.block_on(async move {
-            let (hub, source) = SingleRecordSource::start();
+            let (hub, provider) = SingleRecordProvider::start();
             let mut has_record = false;
             let mut at = 0;
             let mut title = "grid";
             for (index, (field, value)) in changes.iter().enumerate() {
                 title = if *field == 4 { TITLES[*value] } else { title };
-                source.change(
+                provider.change(
                     |now| match field {
                         0 => {
                             now.severity =
@@ -715,7 +715,7 @@ proptest! {
                 }
             }
 
-            let (now, _) = *source.states.lock().last().unwrap();
+            let (now, _) = *provider.states.lock().last().unwrap();
             let view = format!("{{\"title\":\"{title}\"}}");
             assert_eq!(
                 has_record,
@@ -743,8 +743,8 @@ proptest! {
             .build()
             .unwrap();
         runtime.block_on(async move {
-            let (hub, source) = hub(MemorySource::new());
-            source.push(&[Severity::Severe; 40]);
+            let (hub, provider) = hub(MemoryProvider::new());
+            provider.push(&[Severity::Severe; 40]);
 
             let filter = Filter::parse([("severity", "severe")]).unwrap();
             let mut subscription = hub.subscribe(&after(start), filter, Tlp::Red).unwrap();
@@ -762,7 +762,7 @@ proptest! {
                         }
                     })
                     .collect();
-                source.push(&severities);
+                provider.push(&severities);
 
                 let positions = (last + 1..)
                     .zip(push)

@@ -15,9 +15,9 @@ const LONG_TIMEOUT_EVERY: usize = 16;
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(4);
 const HANDSHAKE_DOUBLINGS_MAX: u32 = 2;
 
-/// Under the budget, one in this many attempts uses TCP, and one in this many uses another UDP source.
+/// Under the budget, one in this many attempts uses TCP, and one in this many uses another local end for UDP.
 const TCP_EVERY: usize = 3;
-const UDP_SOURCE_EVERY: usize = 2;
+const UDP_LOCAL_END_EVERY: usize = 2;
 /// One in this many attempts to leave a fallback route does not wait for the response to a probe.
 const UNPROBED_MIGRATION_EVERY: u32 = 16;
 
@@ -27,12 +27,12 @@ const SYN_BYTES: u32 = 4 * 60;
 
 /// The routes that an attempt tries in addition to QUIC from the listening socket, and its timeouts.
 ///
-/// A source is a number. 0 is a new port on the default route, and higher numbers cycle through that and the host's other
+/// A local end is a number. 0 is a new port on the default route, and higher numbers cycle through that and the host's other
 /// addresses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Effort {
-    pub(crate) udp_source: Option<usize>,
-    pub(crate) tcp_source: Option<usize>,
+    pub(crate) udp_local_end: Option<usize>,
+    pub(crate) tcp_local_end: Option<usize>,
     /// Whether to start the QUIC handshake without a response to a probe.
     pub(crate) skips_probe: bool,
     pub(crate) response_timeout: Duration,
@@ -67,9 +67,9 @@ impl Effort {
 
         let is_long = round.is_some_and(|round| (round + 1).is_multiple_of(LONG_TIMEOUT_EVERY));
         Effort {
-            udp_source: every(UDP_SOURCE_EVERY),
+            udp_local_end: every(UDP_LOCAL_END_EVERY),
             // Every second TCP attempt uses the default route.
-            tcp_source: tcp_round.map(|round| {
+            tcp_local_end: tcp_round.map(|round| {
                 if round.is_multiple_of(2) {
                     0
                 } else {
@@ -90,8 +90,8 @@ impl Effort {
     pub(crate) fn migration(nth: u32) -> Effort {
         Effort {
             // The listening socket may have a stale NAT mapping.
-            udp_source: nth.is_multiple_of(2).then_some(0),
-            tcp_source: Some(0),
+            udp_local_end: nth.is_multiple_of(2).then_some(0),
+            tcp_local_end: Some(0),
             skips_probe: nth.is_multiple_of(UNPROBED_MIGRATION_EVERY),
             response_timeout: RESPONSE_TIMEOUT,
             handshake_timeout: 2 * HANDSHAKE_TIMEOUT,
@@ -101,9 +101,11 @@ impl Effort {
     /// Returns the number of bytes that the attempt sends to `addresses` if none of them responds.
     pub(super) fn cost_bytes(self, addresses: &[DialAddress]) -> u32 {
         let cost = |address: &DialAddress| {
-            let probes = u32::from(address.has_quic()) * (1 + u32::from(self.udp_source.is_some()));
+            let probes =
+                u32::from(address.has_quic()) * (1 + u32::from(self.udp_local_end.is_some()));
             probes * PROBE_BYTES
-                + u32::from(self.tcp_source.is_some() && address.scheme != Scheme::Quic) * SYN_BYTES
+                + u32::from(self.tcp_local_end.is_some() && address.scheme != Scheme::Quic)
+                    * SYN_BYTES
         };
         addresses.iter().map(cost).sum()
     }

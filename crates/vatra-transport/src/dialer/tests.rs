@@ -270,7 +270,7 @@ fn lost_link_is_redialled_on_all_routes_although_budget_is_spent() {
         .iter()
         .filter(|attempt| attempt.to == Destination::Node(key(1)));
     let sources = Vec::from_iter(
-        efforts.map(|attempt| (attempt.effort.udp_source, attempt.effort.tcp_source)),
+        efforts.map(|attempt| (attempt.effort.udp_local_end, attempt.effort.tcp_local_end)),
     );
     let default = (None, Some(0));
     assert_eq!(

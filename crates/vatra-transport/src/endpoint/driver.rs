@@ -348,20 +348,20 @@ impl Driver {
             introduction,
         } = peer;
         let totals = self.shared.totals.clone();
-        let (dialled, source) = match route {
-            Some(route) => (Some(route.address), Some(route.source)),
+        let (dialled, local_end) = match route {
+            Some(route) => (Some(route.address), Some(route.local_end)),
             None => (None, None),
         };
         let link_route = LinkRoute {
             node,
             remote,
             transport,
-            source,
+            local_end,
         };
         let (mut link, outlets) = Link::new(id, link_route, &self.limits, totals);
 
         let rtt = connection.stats().rtt;
-        let dialed_by_us = source.is_some();
+        let dialed_by_us = local_end.is_some();
         let extension = (4 * rtt).min(LINK_SETUP_EXTENSION_MAX);
         link.set_rtt(rtt);
         if let Some(introduction) = introduction {
@@ -547,7 +547,7 @@ impl Driver {
         let node = link.node;
         let remote = link.remote;
         let transport = link.transport;
-        let dialed_by_us = link.source.is_some();
+        let dialed_by_us = link.local_end.is_some();
         link.mark_up(SystemTime::now());
         self.shared.add_link(link.clone());
         increment(&self.shared.totals.links_up);

@@ -15,20 +15,20 @@ use crate::counters::{Counters, increment};
 /// Timeout of an incoming handshake. The dialling node knows the round-trip time, and gives up earlier on a fast path.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Maximum number of concurrent handshakes from one source, and of handshakes that it may start per second.
-const PENDING_PER_SOURCE_MAX: usize = 8;
+/// Maximum number of concurrent handshakes from one sender, and of handshakes that it may start per second.
+const PENDING_PER_SENDER_MAX: usize = 8;
 const STARTS_PER_SECOND_MAX: usize = 16;
 /// Factor by which a reverse proxy may exceed these limits, because all of its clients share its address.
 const REVERSE_PROXY_FACTOR: usize = 16;
 
-/// Maximum number of unknown sources that may start a handshake within one second. Spoofed sources may use half of it.
-const SOURCES_MAX: usize = 2_048;
+/// Maximum number of unknown senders that may start a handshake within one second. Spoofed senders may use half of it.
+const SENDERS_MAX: usize = 2_048;
 /// Number of addresses from which admitted peers have connected that are remembered.
 const AUTHENTICATED_MAX: usize = 256;
 
 /// The sender of a handshake, for the purpose of limits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(super) struct Source {
+pub(super) struct Sender {
     /// The IPv4 address, or the /64 prefix of the IPv6 address.
     network: IpAddr,
     /// Whether the sender has proven that it receives packets at this address. Spoofed packets are limited separately, so
@@ -40,10 +40,10 @@ pub(super) struct Source {
 /// Handshakes in progress.
 pub(super) struct Handshakes {
     tasks: JoinSet<Option<Authenticated>>,
-    /// The source and task of each handshake, oldest first.
-    pending: Vec<(Source, AbortHandle)>,
-    /// Number of handshakes that each source has started since `second_started`.
-    starts: HashMap<Source, usize>,
+    /// The sender and task of each handshake, oldest first.
+    pending: Vec<(Sender, AbortHandle)>,
+    /// Number of handshakes that each sender has started since `second_started`.
+    starts: HashMap<Sender, usize>,
     second_started: Instant,
     reverse_proxies: Vec<IpAddr>,
     /// Networks at which peers are dialled, and those from which they have connected, most recent last.
@@ -70,29 +70,29 @@ impl Handshakes {
     pub(super) fn set_dialled(&mut self, addresses: &[IpAddr]) {
         self.dialled = addresses
             .iter()
-            .map(|ip| self.source(SocketAddr::new(*ip, 0), true).network)
+            .map(|ip| self.sender(SocketAddr::new(*ip, 0), true).network)
             .collect();
     }
 
     /// Records that an admitted peer has connected from `remote`.
     pub(super) fn record_authenticated(&mut self, remote: SocketAddr) {
-        let network = self.source(remote, true).network;
+        let network = self.sender(remote, true).network;
         self.authenticated.retain(|other| *other != network);
         self.authenticated.push_back(network);
         self.authenticated
             .drain(..self.authenticated.len().saturating_sub(AUTHENTICATED_MAX));
     }
 
-    /// Returns whether `source` is probably a peer, whose handshakes take precedence over those of strangers.
-    pub(super) fn is_known(&self, source: Source) -> bool {
+    /// Returns whether `sender` is probably a peer, whose handshakes take precedence over those of strangers.
+    pub(super) fn is_known(&self, sender: Sender) -> bool {
         let is_listed = || {
-            self.dialled.contains(&source.network) || self.authenticated.contains(&source.network)
+            self.dialled.contains(&sender.network) || self.authenticated.contains(&sender.network)
         };
-        source.is_validated && !source.is_reverse_proxy && is_listed()
+        sender.is_validated && !sender.is_reverse_proxy && is_listed()
     }
 
-    /// Returns the source that `remote` belongs to. A loopback address counts as a reverse proxy.
-    pub(super) fn source(&self, remote: SocketAddr, is_validated: bool) -> Source {
+    /// Returns the sender that `remote` belongs to. A loopback address counts as a reverse proxy.
+    pub(super) fn sender(&self, remote: SocketAddr, is_validated: bool) -> Sender {
         let ip = remote.ip().to_canonical();
         let is_reverse_proxy = ip.is_loopback() || self.reverse_proxies.contains(&ip);
         let network = match ip {
@@ -102,7 +102,7 @@ impl Handshakes {
             _ => ip,
         };
 
-        Source {
+        Sender {
             network,
             is_validated,
             is_reverse_proxy,
@@ -115,45 +115,45 @@ impl Handshakes {
         self.pending.len()
     }
 
-    /// Returns whether `source` is within its own limits.
-    pub(super) fn allows(&mut self, now: Instant, source: Source) -> bool {
+    /// Returns whether `sender` is within its own limits.
+    pub(super) fn allows(&mut self, now: Instant, sender: Sender) -> bool {
         if now >= self.second_started + Duration::from_secs(1) {
             self.second_started = now;
             self.starts.clear();
         }
 
         self.pending();
-        let factor = if source.is_reverse_proxy {
+        let factor = if sender.is_reverse_proxy {
             REVERSE_PROXY_FACTOR
         } else {
             1
         };
-        let is_within_rate = match self.starts.get(&source) {
+        let is_within_rate = match self.starts.get(&sender) {
             Some(starts) => *starts < STARTS_PER_SECOND_MAX * factor,
             None => {
-                self.starts.len() < SOURCES_MAX >> u8::from(!source.is_validated)
-                    || self.is_known(source)
+                self.starts.len() < SENDERS_MAX >> u8::from(!sender.is_validated)
+                    || self.is_known(sender)
             }
         };
-        is_within_rate && self.count(source) < PENDING_PER_SOURCE_MAX * factor
+        is_within_rate && self.count(sender) < PENDING_PER_SENDER_MAX * factor
     }
 
-    fn count(&self, source: Source) -> usize {
+    fn count(&self, sender: Sender) -> usize {
         self.pending
             .iter()
-            .filter(|(other, _)| *other == source)
+            .filter(|(other, _)| *other == sender)
             .count()
     }
 
-    /// Aborts the oldest handshake of the unknown source that has the most, so that idle connections cannot lock peers out.
+    /// Aborts the oldest handshake of the unknown sender that has the most, so that idle connections cannot lock peers out.
     pub(super) fn evict(&mut self) {
-        let mut counts = HashMap::<Source, usize>::new();
-        for (source, _) in &self.pending {
-            *counts.entry(*source).or_default() += 1;
+        let mut counts = HashMap::<Sender, usize>::new();
+        for (sender, _) in &self.pending {
+            *counts.entry(*sender).or_default() += 1;
         }
 
         let precedence =
-            |source: Source| (self.is_known(source), std::cmp::Reverse(counts[&source]));
+            |sender: Sender| (self.is_known(sender), std::cmp::Reverse(counts[&sender]));
         if let Some(index) =
             (0..self.pending.len()).min_by_key(|index| precedence(self.pending[*index].0))
         {
@@ -164,10 +164,10 @@ impl Handshakes {
 
     pub(super) fn start(
         &mut self,
-        source: Source,
+        sender: Sender,
         handshake: impl Future<Output = io::Result<Authenticated>> + Send + 'static,
     ) {
-        *self.starts.entry(source).or_default() += 1;
+        *self.starts.entry(sender).or_default() += 1;
         let totals = self.totals.clone();
         let task = self.tasks.spawn(async move {
             let result = timeout(HANDSHAKE_TIMEOUT, handshake)
@@ -175,11 +175,11 @@ impl Handshakes {
                 .unwrap_or_else(|elapsed| Err(elapsed.into()));
             let log = |error: &io::Error| {
                 increment(&totals.handshakes_rejected);
-                tracing::debug!(source = %source.network, %error, "incoming handshake failed");
+                tracing::debug!(source = %sender.network, %error, "incoming handshake failed");
             };
             result.inspect_err(log).ok()
         });
-        self.pending.push((source, task));
+        self.pending.push((sender, task));
     }
 
     /// Waits for the next successful handshake. Returns `None` if none is in progress. This method is cancel safe.
@@ -200,15 +200,15 @@ impl Handshakes {
 mod tests {
     use super::*;
 
-    fn source(handshakes: &Handshakes, address: &str) -> Source {
-        handshakes.source(address.parse().expect("valid address"), true)
+    fn sender(handshakes: &Handshakes, address: &str) -> Sender {
+        handshakes.sender(address.parse().expect("valid address"), true)
     }
 
-    /// Starts handshakes that never complete until `source` reaches a limit, and returns their number.
-    fn fill(handshakes: &mut Handshakes, now: Instant, source: Source) -> usize {
+    /// Starts handshakes that never complete until `sender` reaches a limit, and returns their number.
+    fn fill(handshakes: &mut Handshakes, now: Instant, sender: Sender) -> usize {
         let mut started = 0;
-        while handshakes.allows(now, source) {
-            handshakes.start(source, std::future::pending());
+        while handshakes.allows(now, sender) {
+            handshakes.start(sender, std::future::pending());
             started += 1;
         }
         started
@@ -225,9 +225,9 @@ mod tests {
             "192.0.2.9:1",
         ];
         let now = Instant::now();
-        let sources = addresses.map(|address| source(&handshakes, address));
+        let senders = addresses.map(|address| sender(&handshakes, address));
         assert_eq!(
-            sources.map(|source| fill(&mut handshakes, now, source)),
+            senders.map(|sender| fill(&mut handshakes, now, sender)),
             [8, 0, 8, 0, 128]
         );
     }
@@ -239,13 +239,13 @@ mod tests {
         handshakes.set_dialled(&[[192, 0, 2, 1].into()]);
         handshakes.record_authenticated(([192, 0, 2, 2], 1).into());
 
-        let peers = ["192.0.2.1:7", "192.0.2.2:7"].map(|address| source(&handshakes, address));
+        let peers = ["192.0.2.1:7", "192.0.2.2:7"].map(|address| sender(&handshakes, address));
         handshakes.start(peers[0], std::future::pending());
         handshakes.start(peers[0], std::future::pending());
 
-        for number in 0..SOURCES_MAX as u32 {
+        for number in 0..SENDERS_MAX as u32 {
             handshakes.start(
-                handshakes.source((number.to_be_bytes(), 1).into(), true),
+                handshakes.sender((number.to_be_bytes(), 1).into(), true),
                 std::future::pending(),
             );
             handshakes.evict();
@@ -254,16 +254,16 @@ mod tests {
         assert_eq!(handshakes.count(peers[0]), 2);
         assert!(
             handshakes.allows(now, peers[1])
-                && !handshakes.allows(now, source(&handshakes, "192.0.2.3:7"))
+                && !handshakes.allows(now, sender(&handshakes, "192.0.2.3:7"))
         );
     }
 
     #[tokio::test]
-    async fn eviction_takes_from_busiest_source_and_rate_limits_its_retries() {
+    async fn eviction_takes_from_busiest_sender_and_rate_limits_its_retries() {
         let mut handshakes = Handshakes::new(Vec::new(), Arc::default());
         let now = Instant::now();
-        let peer = source(&handshakes, "192.0.2.1:1");
-        let flood = source(&handshakes, "192.0.2.2:1");
+        let peer = sender(&handshakes, "192.0.2.1:1");
+        let flood = sender(&handshakes, "192.0.2.2:1");
         handshakes.start(peer, std::future::pending());
 
         let mut started = 0;

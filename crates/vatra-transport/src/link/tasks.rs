@@ -292,7 +292,7 @@ async fn read_lane<S: AsyncRead + Unpin>(
             link: link.id,
             lane,
             bytes,
-            source: link.clone(),
+            received_on: link.clone(),
             _budget: [per_lane, shared],
         };
         if sender.frames.send(frame).await.is_err() {

@@ -15,7 +15,7 @@ use vatra_model::certificate::SignedCertificate;
 use vatra_node::config::directory::{NodePlan, PeerAddition, add_peers};
 use vatra_node::config::layout::STORE_DIR;
 use vatra_node::config::{NodeConfig, TOKENS_FILE, sealing};
-use vatra_node::maintenance::{self, BackupSource, Manifest, Restoration};
+use vatra_node::maintenance::{self, BackupArchive, Manifest, Restoration};
 use vatra_node::privileges::as_owner;
 use vatra_store::{OpenError, StoreLock};
 
@@ -113,12 +113,12 @@ pub(crate) fn backup(
     let mut verified = None;
     let mut entries = None;
     if args.verify {
-        let source = BackupSource {
+        let backup = BackupArchive {
             file: &file,
             identity: args.identity.as_deref(),
         };
         let (manifest, count) = with_progress("rows", |progress| {
-            maintenance::verify_backup(&args.dir, source, progress)
+            maintenance::verify_backup(&args.dir, backup, progress)
         })?;
         verified = Some(manifest);
         entries = Some(count);
@@ -267,11 +267,11 @@ pub(crate) fn restore(args: &RestoreArgs, out: &mut Printer) -> anyhow::Result<E
     let restored = if metadata.is_dir() {
         maintenance::restore_copy(&NodeConfig::load(&args.dir)?, from, now)?
     } else {
-        let source = BackupSource {
+        let backup = BackupArchive {
             file: from,
             identity: args.identity.as_deref(),
         };
-        maintenance::restore_archive(&args.dir, source, now)?
+        maintenance::restore_archive(&args.dir, backup, now)?
     };
     warn_about_restore(&restored);
 

@@ -28,7 +28,7 @@ pub(crate) struct DoctorArgs {
 
 /// Queries a running node, or inspects the directory of a stopped node, and prints the findings.
 pub(crate) fn run(args: &DoctorArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
-    let (diagnosis, source) = examine(args, target)?;
+    let (diagnosis, examiner) = examine(args, target)?;
     let is_expected_stop = args.stopped
         && diagnosis
             .findings
@@ -44,7 +44,10 @@ pub(crate) fn run(args: &DoctorArgs, target: &Target, out: &mut Printer) -> anyh
         return Ok(exit);
     }
 
-    out.line(&health(exit == Exit::Success, &heading(&diagnosis, source)))?;
+    out.line(&health(
+        exit == Exit::Success,
+        &heading(&diagnosis, examiner),
+    ))?;
     for finding in &diagnosis.findings {
         out.line("")?;
         for line in finding_lines(finding) {
@@ -60,12 +63,12 @@ const DIAGNOSIS_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// Origin of a diagnosis.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum DiagnosisSource {
+enum Examiner {
     Node,
     Directory,
 }
 
-fn examine(args: &DoctorArgs, target: &Target) -> anyhow::Result<(Diagnosis, DiagnosisSource)> {
+fn examine(args: &DoctorArgs, target: &Target) -> anyhow::Result<(Diagnosis, Examiner)> {
     let api_error = if args.stopped {
         None
     } else {
@@ -73,7 +76,7 @@ fn examine(args: &DoctorArgs, target: &Target) -> anyhow::Result<(Diagnosis, Dia
             .connect_with_timeout(DIAGNOSIS_TIMEOUT)
             .and_then(|api| Ok(target.maintain(&api, |api| api.call(Diagnose {}))?))
         {
-            Ok(diagnosis) => return Ok((diagnosis, DiagnosisSource::Node)),
+            Ok(diagnosis) => return Ok((diagnosis, Examiner::Node)),
             Err(error) => {
                 let is_unavailable = match error.downcast_ref() {
                     Some(Error::Unreachable { .. }) => true,
@@ -105,7 +108,7 @@ fn examine(args: &DoctorArgs, target: &Target) -> anyhow::Result<(Diagnosis, Dia
         .ok_or_else(|| usage("--stopped requires a node directory; specify it with --dir DIR"))?;
     Ok((
         health::diagnose_offline(dir, api_error.as_deref())?,
-        DiagnosisSource::Directory,
+        Examiner::Directory,
     ))
 }
 
@@ -115,7 +118,7 @@ fn is_responding(target: &Target) -> bool {
     api.is_ok_and(|api| !matches!(wait(api.download(Live {})), Err(Error::Unreachable { .. })))
 }
 
-fn heading(diagnosis: &Diagnosis, source: DiagnosisSource) -> String {
+fn heading(diagnosis: &Diagnosis, examiner: Examiner) -> String {
     let count = |severity| {
         diagnosis
             .findings
@@ -131,11 +134,11 @@ fn heading(diagnosis: &Diagnosis, source: DiagnosisSource) -> String {
             .iter()
             .any(|finding| finding.code == code)
     };
-    let state = match source {
-        DiagnosisSource::Node => "running",
-        DiagnosisSource::Directory if has(health::RUNNING) => "running",
-        DiagnosisSource::Directory if has(health::SILENT) => "not responding",
-        DiagnosisSource::Directory => "not running",
+    let state = match examiner {
+        Examiner::Node => "running",
+        Examiner::Directory if has(health::RUNNING) => "running",
+        Examiner::Directory if has(health::SILENT) => "not responding",
+        Examiner::Directory => "not running",
     };
 
     match (
@@ -209,14 +212,14 @@ mod tests {
 
     #[test]
     fn heading_summarises_node_health() {
-        use {DiagnosisSource::*, IssueSeverity::*, RunState::*};
+        use {Examiner::*, IssueSeverity::*, RunState::*};
 
-        let heading_of = |state, findings, source| {
+        let heading_of = |state, findings, examiner| {
             let key = "ab".repeat(32).parse().unwrap();
             let member = "UA".parse().unwrap();
             heading(
                 &Diagnosis::new(key, "kyiv-1".to_owned(), member, WallMs(0), state, findings),
-                source,
+                examiner,
             )
         };
 

@@ -11,7 +11,7 @@ use serde_json::json;
 use vatra_model::MemberCode;
 use vatra_node::config::directory::NodePlan;
 use vatra_node::config::keys::Purpose;
-use vatra_node::config::{CHARTER_FILE, EngineKind, PeerSource};
+use vatra_node::config::{CHARTER_FILE, EngineKind, PeerDiscovery};
 use vatra_node::privileges::{as_owner, without_aliases};
 use vatra_transport::DialAddress;
 
@@ -243,7 +243,7 @@ fn plan_node(args: &RequestArgs, dir: &Path) -> anyhow::Result<NodePlan> {
         node: node.to_owned(),
         mesh: args.mesh.unwrap_or_else(|| SocketAddr::new(wildcard, port)),
         api: args.api.parse().context("invalid --api address")?,
-        peers: PeerSource::Charter,
+        peers: PeerDiscovery::Charter,
         charter: None,
         purpose: Purpose::Real,
         engine: EngineKind::Redb,

@@ -15,7 +15,7 @@ use vatra_model::certificate::SignedCertificate;
 use vatra_model::charter::Charter;
 use vatra_node::config::directory::{NodePlan, PeerAddition, add_peers, certificate_text};
 use vatra_node::config::keys::Purpose;
-use vatra_node::config::{ConfigFile, EngineKind, NodeConfig, PeerSource};
+use vatra_node::config::{ConfigFile, EngineKind, NodeConfig, PeerDiscovery};
 use vatra_transport::DialAddress;
 
 use super::backup::{self, BackupArgs, CloneArgs, RestoreArgs};
@@ -163,7 +163,7 @@ fn init(args: &InitArgs, out: &mut Printer) -> anyhow::Result<Exit> {
         node: args.node.clone(),
         mesh: args.mesh,
         api: args.api.parse().context("invalid --api address")?,
-        peers: PeerSource::Charter,
+        peers: PeerDiscovery::Charter,
         charter: charter.as_ref().map(|charter| charter.encode()),
         purpose: Purpose::Real,
         engine: EngineKind::Redb,

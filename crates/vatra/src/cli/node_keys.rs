@@ -10,7 +10,7 @@ use vatra_api_types::routes::ReadStatus;
 use vatra_model::MemberCode;
 use vatra_model::charter::{Charter, OwnRevocation, Revocation};
 use vatra_node::config::directory::replace_key;
-use vatra_node::config::{ConfigFile, NodeConfig, PeerSource};
+use vatra_node::config::{ConfigFile, NodeConfig, PeerDiscovery};
 use vatra_node::maintenance;
 
 use super::charter::{RevocationPlan, RevokedNode, plan_revocation};
@@ -97,7 +97,7 @@ pub(super) fn rotate(args: &RotateArgs, out: &mut Printer) -> anyhow::Result<Exi
     ))?;
     print::hint("start the node to announce the change to the federation, and make a new backup");
 
-    if config.mesh.peers == PeerSource::Listed {
+    if config.mesh.peers == PeerDiscovery::Listed {
         print::hint(
             "nodes that list this node as a peer need its new certificate: export it with `vatra node show` and \
              import it with `vatra peer add`",

@@ -16,7 +16,7 @@ use vatra_node::config::directory::{
 };
 use vatra_node::config::keys::{Key, KeyKind, Purpose};
 use vatra_node::config::layout::{PENDING_KEY_FILE, PENDING_REQUEST_FILE};
-use vatra_node::config::{CONFIG_FILE, EngineKind, NodeConfig, PeerSource, decode_certificate};
+use vatra_node::config::{CONFIG_FILE, EngineKind, NodeConfig, PeerDiscovery, decode_certificate};
 use vatra_node::maintenance;
 use vatra_node::privileges::as_owner;
 use vatra_store::replace_file;
@@ -469,7 +469,7 @@ fn create_node(
         node,
         mesh: new.mesh,
         api: new.api,
-        peers: PeerSource::Charter,
+        peers: PeerDiscovery::Charter,
         charter: Some(charter.encode()),
         purpose: key.purpose(),
         engine: EngineKind::Redb,

@@ -11,7 +11,7 @@ use vatra_model::limits::MEMBERS_MAX;
 use vatra_model::{MemberCode, WallMs};
 use vatra_node::config::directory::{NodePlan, PeerAddition, add_peers};
 use vatra_node::config::keys::{Purpose, write_new};
-use vatra_node::config::{CHARTER_FILE, EngineKind, PeerSource};
+use vatra_node::config::{CHARTER_FILE, EngineKind, PeerDiscovery};
 use vatra_transport::DialAddress;
 
 use super::{CharterDraft, MemberKeys, create_private_dir};
@@ -109,9 +109,9 @@ impl LabPlan {
         write_new(&dir.join(CHARTER_FILE), &charter, 0o644)?;
 
         let peers = if self.topology == Topology::Full {
-            PeerSource::Charter
+            PeerDiscovery::Charter
         } else {
-            PeerSource::Listed
+            PeerDiscovery::Listed
         };
 
         let mut certificates = Vec::new();

@@ -5,7 +5,7 @@ use std::path::Path;
 use vatra_model::charter::{Charter, MemberRole};
 use vatra_model::{MemberCode, WallMs};
 use vatra_node::config::keys::Purpose;
-use vatra_node::config::{NodeConfig, PeerSource};
+use vatra_node::config::{NodeConfig, PeerDiscovery};
 
 use vatra_node::config::directory::{
     PeerAddition, add_peer, certificate_text, read_certificate, remove_peer, set_peer,
@@ -210,7 +210,7 @@ fn lab_has_expected_names_ports_and_modes() {
         let config = NodeConfig::load(&dir.join(&node.name)).unwrap();
         assert_eq!(usize::from(config.mesh.listen.port()), 5000 + 2 * index);
         assert_eq!(usize::from(config.api.listen.port()), 5000 + 2 * index + 1);
-        assert_eq!(config.mesh.peers, PeerSource::Charter);
+        assert_eq!(config.mesh.peers, PeerDiscovery::Charter);
         assert_eq!(config.peers.len(), 0);
 
         let member = config.charter.current().member(node.member).unwrap();

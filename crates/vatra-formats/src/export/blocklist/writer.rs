@@ -10,7 +10,7 @@ use vatra_model::WallMs;
 use vatra_model::observable::Observable;
 use vatra_model::schema::enums::Tlp;
 
-use super::{EXCLUSIONS_LISTED_MAX, Exclusion, Format, Source};
+use super::{Contributor, EXCLUSIONS_LISTED_MAX, Exclusion, Format};
 use crate::export::tlp_label;
 
 /// SOA refresh and retry interval and TTL of the policy zone, in seconds. Resolvers poll at this interval.
@@ -44,7 +44,7 @@ impl fmt::Display for Header<'_> {
 pub(super) fn write<'a>(
     format: Format,
     header: &Header<'_>,
-    values: impl Iterator<Item = (Observable, &'a Source)>,
+    values: impl Iterator<Item = (Observable, &'a Contributor)>,
 ) -> (Vec<u8>, [u8; 16]) {
     let mut out = String::new();
     if format == Format::Rpz {
@@ -66,7 +66,7 @@ fn write_content<'a>(
     out: &mut String,
     format: Format,
     header: &Header<'_>,
-    values: impl Iterator<Item = (Observable, &'a Source)>,
+    values: impl Iterator<Item = (Observable, &'a Contributor)>,
 ) -> fmt::Result {
     match format {
         Format::Ip | Format::Domain | Format::Url | Format::Sha256 => {
@@ -78,7 +78,7 @@ fn write_content<'a>(
         Format::Rpz => {
             writeln!(out, "@ NS localhost.\n; {header}")?;
             // The alert is cited in a comment, because resolvers reject a TXT record beside a CNAME.
-            for (value, Source { id, .. }) in values {
+            for (value, Contributor { id, .. }) in values {
                 match value.network() {
                     Some(network) => {
                         writeln!(out, "{}.rpz-ip CNAME . ; {id}", rpz_trigger(network))?
@@ -89,8 +89,8 @@ fn write_content<'a>(
         }
         Format::Nftables => nftables(out, header, values.map(|(value, _)| value))?,
         Format::Intelmq => {
-            for (value, source) in values {
-                writeln!(out, "{}", intelmq(header, &value, source))?;
+            for (value, contributor) in values {
+                writeln!(out, "{}", intelmq(header, &value, contributor))?;
             }
         }
         Format::Excluded => {
@@ -150,7 +150,11 @@ fn nftables(
     Ok(())
 }
 
-fn intelmq(header: &Header<'_>, value: &Observable, source: &Source) -> serde_json::Value {
+fn intelmq(
+    header: &Header<'_>,
+    value: &Observable,
+    contributor: &Contributor,
+) -> serde_json::Value {
     let field = match value {
         Observable::Address(_) => "source.ip".to_owned(),
         Observable::Network(_) => "source.network".to_owned(),
@@ -160,18 +164,18 @@ fn intelmq(header: &Header<'_>, value: &Observable, source: &Source) -> serde_js
     };
 
     // IntelMQ knows only TLP 1. AMBER would allow more than AMBER+STRICT does.
-    let tlp = match source.tlp {
+    let tlp = match contributor.tlp {
         Tlp::Clear => "WHITE",
         Tlp::Green => "GREEN",
         Tlp::Amber => "AMBER",
         Tlp::AmberStrict | Tlp::Red => "RED",
     };
     json!({
-        field: value.to_string(), "tlp": tlp, "time.source": source.issued_at, "feed.name": "Vatra",
-        "feed.provider": source.owner, "classification.taxonomy": if header.for_exercise { "test" } else { "other" },
+        field: value.to_string(), "tlp": tlp, "time.source": contributor.issued_at, "feed.name": "Vatra",
+        "feed.provider": contributor.owner, "classification.taxonomy": if header.for_exercise { "test" } else { "other" },
         "classification.type": if header.for_exercise { "test" } else { "blacklist" },
         // The parser also splits lines at the Unicode line and paragraph separators.
-        "event_description.text": source.title.replace(['\u{85}', '\u{2028}', '\u{2029}'], " "),
-        "extra.vatra_alert": source.id, "extra.vatra_tlp": source.tlp,
+        "event_description.text": contributor.title.replace(['\u{85}', '\u{2028}', '\u{2029}'], " "),
+        "extra.vatra_alert": contributor.id, "extra.vatra_tlp": contributor.tlp,
     })
 }

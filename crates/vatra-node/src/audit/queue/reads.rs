@@ -84,7 +84,7 @@ impl ReadTracker {
         let word = *bit / 64;
 
         let mask = 1 << (*bit % 64);
-        let path = (caller.source(), action);
+        let path = (caller.address(), action);
         let mut none = HashSet::new();
         let recent = if account.spent_bytes < BUDGET_BYTES {
             recent.entry(path).or_default()
@@ -119,7 +119,7 @@ impl ReadTracker {
                 action,
                 "done",
                 Omission::OverBudget,
-                caller.source(),
+                caller.address(),
                 omitted,
             );
         }
@@ -128,7 +128,7 @@ impl ReadTracker {
             let event = AuditEvent::done(caller.actor(), action, subjects);
             batch.push(Entry {
                 at: now.wall,
-                source: caller.source(),
+                address: caller.address(),
                 event,
             });
         }

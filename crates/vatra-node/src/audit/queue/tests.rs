@@ -26,7 +26,7 @@ impl Fixture {
         action: &str,
         outcome: &'static str,
         subjects: &[&str],
-        source: Option<IpAddr>,
+        address: Option<IpAddr>,
     ) {
         let subjects = subjects.iter().map(ToString::to_string).collect();
         let event = AuditEvent {
@@ -37,7 +37,7 @@ impl Fixture {
         self.queue.push(
             Entry {
                 at: self.now.wall,
-                source,
+                address,
                 event,
             },
             class,

@@ -40,7 +40,7 @@ const IDENTITY_BYTES_MAX: usize = 64 * 1024;
 
 /// An archive to restore or verify.
 #[derive(Clone, Copy, Debug)]
-pub struct BackupSource<'a> {
+pub struct BackupArchive<'a> {
     /// Path of the archive.
     pub file: &'a Path,
     /// File with an age identity for one of `backup.recipients`. Needed if the node directory has no node key.
@@ -106,10 +106,10 @@ struct Extracted {
 /// Fails if the backup cannot be decrypted, is corrupt, or belongs to another node than the one in `dir`.
 pub fn verify_backup(
     dir: &Path,
-    source: BackupSource<'_>,
+    backup: BackupArchive<'_>,
     progress: impl FnMut(u64, u64),
 ) -> anyhow::Result<(Manifest, u64)> {
-    let extracted = extract(dir, source)?;
+    let extracted = extract(dir, backup)?;
     let outcome = fsck(&extracted.config, progress)?;
     ensure!(
         outcome.is_clean(),
@@ -127,7 +127,7 @@ pub fn verify_backup(
 /// another node. After an I/O error during the installation, the command can be repeated.
 pub fn restore_archive(
     dir: &Path,
-    source: BackupSource<'_>,
+    backup: BackupArchive<'_>,
     now: WallMs,
 ) -> anyhow::Result<Restoration> {
     let current = if exists(&dir.join(CONFIG_FILE))? {
@@ -145,7 +145,7 @@ pub fn restore_archive(
         config: archived,
         entries,
         _staging,
-    } = extract(dir, source)?;
+    } = extract(dir, backup)?;
 
     let _lock = lock_files(dir)?;
     let is_new = current.is_none();
@@ -295,11 +295,11 @@ fn omitted_tokens(
     Ok(omitted)
 }
 
-fn extract(dir: &Path, source: BackupSource<'_>) -> anyhow::Result<Extracted> {
-    let BackupSource {
+fn extract(dir: &Path, backup: BackupArchive<'_>) -> anyhow::Result<Extracted> {
+    let BackupArchive {
         file: from,
         identity,
-    } = source;
+    } = backup;
     let (mut identities, own_keys) = own_identities(dir)?;
     if let Some(path) = identity {
         let bytes = as_owner(path, || read_file(path, IDENTITY_BYTES_MAX))

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use parking_lot::RwLock;
-use vatra_model::change::{Create, IdSource, record_id};
+use vatra_model::change::{Create, IdSeed, record_id};
 use vatra_model::schema::enums::Tlp;
 use vatra_model::{Change, ChangeId, CheckedEntry, RecordId};
 use vatra_projection::testing::*;
@@ -110,7 +110,7 @@ fn corrupt_entry_past_revocation_does_not_break_history() {
 fn reemitted_change_appears_once_at_latest_position() {
     let mut fixture = ProjectorFixture::new();
     let named = Create {
-        id_source: IdSource::External("kev:1".into()),
+        id_seed: IdSeed::External("kev:1".into()),
         ..create(1)
     };
     let record = record_id(member(UA), &named);

@@ -157,24 +157,24 @@ fn done_is_queued_behind_entries_of_its_response() {
             more: false,
         }))
     };
-    let source = |opened: Result<Vec<(Weight, Input)>, Reject>| {
+    let producer = |opened: Result<Vec<(Weight, Input)>, Reject>| {
         let opened = opened.expect("frame is valid");
         assert_eq!(opened.len(), 1);
-        opened[0].0.source
+        opened[0].0.producer
     };
     let (origin, entries) = response_frame(7);
     assert_eq!(
-        source(ingest.open_guarded(LinkId(1), Lane::Bulk, NODE, &entries)),
-        Source::of(origin)
+        producer(ingest.open_guarded(LinkId(1), Lane::Bulk, NODE, &entries)),
+        Producer::of(origin)
     );
     // A response without entries is queued under the peer itself.
     assert_eq!(
-        source(ingest.open_guarded(LinkId(1), Lane::Bulk, NODE, &done(8))),
-        Source::of(NODE)
+        producer(ingest.open_guarded(LinkId(1), Lane::Bulk, NODE, &done(8))),
+        Producer::of(NODE)
     );
     assert_eq!(
-        source(ingest.open_guarded(LinkId(1), Lane::Bulk, NODE, &done(7))),
-        Source::of(origin)
+        producer(ingest.open_guarded(LinkId(1), Lane::Bulk, NODE, &done(7))),
+        Producer::of(origin)
     );
     assert!(ingest.response_origins.is_empty());
 }

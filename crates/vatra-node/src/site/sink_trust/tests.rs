@@ -7,7 +7,7 @@ use vatra_seal::{SealingKeys, public_key};
 use super::*;
 use crate::config::directory::NodePlan;
 use crate::config::keys::{Key, KeyKind, Purpose};
-use crate::config::{EngineKind, PeerSource};
+use crate::config::{EngineKind, PeerDiscovery};
 use crate::testing;
 
 const OLD_KEY: [u8; 32] = [7; 32];
@@ -23,7 +23,7 @@ struct TestSite {
 impl TestSite {
     fn new() -> TestSite {
         let lab = tempfile::tempdir().unwrap();
-        let dirs = testing::lab(lab.path(), &["UA"], 4100, PeerSource::Charter);
+        let dirs = testing::lab(lab.path(), &["UA"], 4100, PeerDiscovery::Charter);
         let root = Key::load(&testing::root_key(lab.path(), "ua"), KeyKind::Root).unwrap();
         let NodeConfig {
             mut charter,
@@ -43,7 +43,7 @@ impl TestSite {
             node: name.into(),
             mesh: "127.0.0.1:4100".parse().unwrap(),
             api: "127.0.0.1:4101".parse().unwrap(),
-            peers: PeerSource::Charter,
+            peers: PeerDiscovery::Charter,
             charter: Some(self.charter.encode()),
             purpose: Purpose::Lab,
             engine: EngineKind::Memory,

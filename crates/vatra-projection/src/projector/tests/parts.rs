@@ -87,12 +87,12 @@ fn part_emits_update_once_its_alert_exists() {
 
     // A part that the alert does not reference is ignored, regardless of its author.
     let mut stray = second.clone();
-    stray.id_source = vatra_model::part::PartName {
+    stray.id_seed = vatra_model::part::PartName {
         alert: id,
         file: None,
         number: 9,
     }
-    .id_source();
+    .id_seed();
     assert_eq!(fixture.publish(UA, Change::Create(stray.clone())), []);
     assert_eq!(
         fixture.publish(

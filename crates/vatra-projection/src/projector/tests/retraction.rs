@@ -365,7 +365,7 @@ fn lower_end_retracts_more_changes() {
 fn valid_create_in_another_log_restores_record() {
     let mut fixture = ProjectorFixture::new();
     let named = Create {
-        id_source: IdSource::External("kev:1".into()),
+        id_seed: IdSeed::External("kev:1".into()),
         ..create(1)
     };
     let record = record_id(member(UA), &named);

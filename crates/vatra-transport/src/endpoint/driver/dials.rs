@@ -12,7 +12,7 @@ use crate::connection::{DialError, Transport};
 use crate::counters::increment;
 use crate::dialer::{Attempt, Destination, Effort, Outcome};
 use crate::events::{LinkId, RejectReason};
-use crate::race::{DialFailure, Race, RaceResult, Rank, RouteSource};
+use crate::race::{DialFailure, LocalEnd, Race, RaceResult, Rank};
 
 /// Attempts in progress.
 #[derive(Default)]
@@ -105,7 +105,7 @@ impl Driver {
         let position = |dialled| addresses.iter().position(|address| address == dialled);
         let current = Rank {
             is_fallback: state.link.transport != Transport::Quic,
-            is_indirect: state.link.source.is_some_and(RouteSource::is_indirect),
+            is_indirect: state.link.local_end.is_some_and(LocalEnd::is_indirect),
             address: state.dialled.as_ref().and_then(position).unwrap_or(0),
         };
         Race {
@@ -212,7 +212,7 @@ impl Driver {
         }
 
         // An attempt that left out the default TCP route would replace a complete report with a partial one.
-        let is_complete = effort.tcp_source == Some(0) || other.is_some();
+        let is_complete = effort.tcp_local_end == Some(0) || other.is_some();
         if self.dialer.needs_connection(&to) && is_complete && !failures.is_empty() {
             self.shared.failed_dials().insert(to, describe(failures));
         }

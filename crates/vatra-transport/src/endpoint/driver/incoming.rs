@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use tokio::net::{TcpListener, TcpStream};
 
 use super::Driver;
-use crate::config::ServerConfigSource;
+use crate::config::ServerConfigProvider;
 use crate::counters::increment;
 
 /// Pause after a failure to accept a connection, which usually means that the process has no file descriptors left.
@@ -21,14 +21,14 @@ pub(crate) struct TcpListeners {
     /// Accepts libp2p and unencrypted WebSocket connections on the mesh port.
     pub(crate) plain: Option<TcpListener>,
     /// Accepts WebSocket connections over TLS.
-    pub(crate) tls: Option<(TcpListener, ServerConfigSource)>,
+    pub(crate) tls: Option<(TcpListener, ServerConfigProvider)>,
 }
 
 /// An accepted TCP connection whose handshakes have not started.
 pub(super) struct IncomingTcp {
     stream: TcpStream,
     remote: SocketAddr,
-    tls: Option<ServerConfigSource>,
+    tls: Option<ServerConfigProvider>,
 }
 
 impl TcpListeners {
@@ -70,19 +70,19 @@ async fn accept(listener: Option<&TcpListener>) -> io::Result<(TcpStream, Socket
 impl Driver {
     /// Handles an incoming QUIC connection.
     ///
-    /// From half of the total limit, or at the limit of its source, the peer must first validate its address with a QUIC
+    /// From half of the total limit, or at the limit of its sender, the peer must first validate its address with a QUIC
     /// Retry. At the total limit, a known peer displaces another handshake, and any other connection is ignored.
     pub(super) fn on_incoming_quic(&mut self, incoming: quinn::Incoming) {
         let handshakes = &mut self.quic_handshakes;
         let pending_max = self.limits.pending_incoming_max as usize;
-        let source = handshakes.source(
+        let sender = handshakes.sender(
             incoming.remote_address(),
             incoming.remote_address_validated(),
         );
-        let is_allowed = handshakes.allows(Instant::now(), source);
+        let is_allowed = handshakes.allows(Instant::now(), sender);
         let pending = handshakes.pending();
         let has_room = pending < pending_max
-            || handshakes.is_known(handshakes.source(incoming.remote_address(), true));
+            || handshakes.is_known(handshakes.sender(incoming.remote_address(), true));
         if has_room && (!is_allowed || pending * 2 >= pending_max) && incoming.may_retry() {
             // `retry` fails only if `may_retry` is false.
             drop(incoming.retry());
@@ -90,7 +90,7 @@ impl Driver {
             if pending >= pending_max {
                 handshakes.evict();
             }
-            return handshakes.start(source, self.network.listener.clone().accept(incoming));
+            return handshakes.start(sender, self.network.listener.clone().accept(incoming));
         } else {
             incoming.ignore();
         }
@@ -110,13 +110,13 @@ impl Driver {
         };
 
         let handshakes = &mut self.tcp_handshakes;
-        let source = handshakes.source(remote, true);
-        if !handshakes.allows(Instant::now(), source) {
+        let sender = handshakes.sender(remote, true);
+        if !handshakes.allows(Instant::now(), sender) {
             return increment(&self.shared.totals.handshakes_rejected);
         }
         if handshakes.pending() >= TCP_PENDING_FACTOR * self.limits.pending_incoming_max as usize {
             handshakes.evict();
         }
-        handshakes.start(source, async move { upgrader.accept(stream, tls).await });
+        handshakes.start(sender, async move { upgrader.accept(stream, tls).await });
     }
 }

@@ -4,7 +4,7 @@
 //! invalid, the valid items are imported and the others are reported by position on standard error.
 
 mod batch;
-mod source;
+mod reconciliation;
 mod tally;
 
 use std::collections::BTreeSet;
@@ -24,7 +24,7 @@ use vatra_formats::origin::federation_id;
 use vatra_model::MemberCode;
 
 use self::batch::{Batch, ItemRef};
-use self::source::ImportedAlerts;
+use self::reconciliation::ImportedAlerts;
 use self::tally::Tally;
 use crate::cli::api::Api;
 use crate::cli::audience::To;
@@ -217,19 +217,19 @@ fn send_all(
         return Ok(());
     }
 
-    let source = ImportedAlerts::new(api)?;
+    let imported = ImportedAlerts::new(api)?;
     for (item_ref, at, reason) in withdrawn {
-        source.withdraw(&item_ref, at, reason.as_deref(), tally)?;
+        imported.withdraw(&item_ref, at, reason.as_deref(), tally)?;
     }
 
     for item_ref in restricted {
-        source.warn_if_still_active(&item_ref, tally)?;
+        imported.warn_if_still_active(&item_ref, tally)?;
     }
 
     if let Some(catalogue) = importer.catalogue()
         && !seen_ids.is_empty()
     {
-        tally.delisted = source.delisted(&catalogue, &seen_ids)?;
+        tally.delisted = imported.delisted(&catalogue, &seen_ids)?;
     }
     Ok(())
 }

@@ -367,7 +367,7 @@ fn format_op(op: &HistoryOp) -> String {
 #[cfg(test)]
 mod tests {
     use serde_json::json;
-    use vatra_model::change::Source;
+    use vatra_model::change::Initiator;
     use vatra_model::{ChangeId, LogId, NodeKey};
 
     use super::*;
@@ -376,7 +376,7 @@ mod tests {
     fn history_shows_author_and_operations() {
         let item = json!({"at": "2026-11-24T02:30:00.000Z", "member": "LT", "token": "desk", "section": "response(LT)",
             "change": ChangeId([0; _]), "position": 1, "received_at": "2026-11-24T02:30:00.000Z", "node": NodeKey([0; _]),
-            "source": Source::default(), "log": LogId([0; _]), "seq": 1, "action": "edit", "ops": [
+            "initiator": Initiator::default(), "log": LogId([0; _]), "seq": 1, "action": "edit", "ops": [
             {"op": "set", "field": "note", "value": "n"}, {"op": "add", "field": "advisories", "key": "u", "value": {}},
             {"op": "remove", "field": "advisories", "key": "v"}, {"op": "unknown"}]});
 

@@ -1,4 +1,4 @@
-//! The event source for subscriptions: recent events come from memory, and older ones from the store.
+//! The event provider for subscriptions: recent events come from memory, and older ones from the store.
 
 use std::cmp::Reverse;
 use std::collections::VecDeque;
@@ -15,7 +15,8 @@ use vatra_projection::views::{Views, event_type, is_restoration};
 use vatra_store::engine::EngineError;
 use vatra_store::{ReadError, StreamRow};
 use vatra_stream::{
-    CursorPart, EventBatch, EventSource, EventType, KeyTag, NodeChangeCounts, StoreId, StoredEvent,
+    CursorPart, EventBatch, EventProvider, EventType, KeyTag, NodeChangeCounts, StoreId,
+    StoredEvent,
 };
 
 use crate::runtime::driver::DriverHandle;
@@ -143,7 +144,7 @@ impl MissedRanges {
     }
 }
 
-/// The node's implementation of [`EventSource`].
+/// The node's implementation of [`EventProvider`].
 pub(super) struct NodeEvents {
     store_id: StoreId,
     views: Arc<Views>,
@@ -199,7 +200,7 @@ impl NodeEvents {
     }
 }
 
-impl EventSource for NodeEvents {
+impl EventProvider for NodeEvents {
     fn store_id(&self) -> StoreId {
         self.store_id
     }

@@ -1,4 +1,4 @@
-//! Source text of a configuration file, for errors with line numbers and for format-preserving edits.
+//! Text of a configuration file, for errors with line numbers and for format-preserving edits.
 
 use std::fmt::Display;
 use std::io;
@@ -16,16 +16,16 @@ const CONFIG_BYTES_MAX: usize = 1024 * 1024;
 
 /// Path and text of a configuration file.
 #[derive(Debug)]
-pub(super) struct Source {
+pub(super) struct ConfigText {
     pub(super) path: PathBuf,
     pub(super) text: String,
 }
 
-impl Source {
-    pub(super) fn read(path: &Path) -> io::Result<Source> {
+impl ConfigText {
+    pub(super) fn read(path: &Path) -> io::Result<ConfigText> {
         let text = String::from_utf8(read_file(path, CONFIG_BYTES_MAX)?);
         let text = text.map_err(|error| io::Error::other(error.utf8_error()))?;
-        Ok(Source {
+        Ok(ConfigText {
             path: path.to_owned(),
             text,
         })
@@ -65,7 +65,7 @@ impl Source {
         )
     }
 
-    /// Like [`Source::error`], for a value that may contain a password and must not be repeated.
+    /// Like [`ConfigText::error`], for a value that may contain a password and must not be repeated.
     pub(super) fn secret_error<T>(
         &self,
         key: &str,
@@ -162,7 +162,7 @@ mod tests {
         let section = "\n# b of B\n[[peer]]\ncertificate = \"b\"  # theirs\ndial = true\n";
         let after = "\n# About the next one.\n[[peer]]\ncertificate = \"c\"";
         let text = [before, section, after].concat();
-        let source = Source {
+        let config = ConfigText {
             path: PathBuf::new(),
             text: text.clone(),
         };
@@ -173,7 +173,7 @@ mod tests {
                 .unwrap()
         };
         let without = |value: &str, comment: &str| {
-            source.without_section("[[peer]]", Some(comment), &at(value))
+            config.without_section("[[peer]]", Some(comment), &at(value))
         };
         assert_eq!(without("\"b\"", "# b of B"), Some([before, after].concat()));
 

@@ -35,11 +35,11 @@ impl EventBatch {
     }
 }
 
-/// Source of a store's durable events.
+/// Provider of a store's durable events.
 ///
 /// Methods may read from disk. They are called on the blocking thread pool, except for short reads at the end of the
 /// stream.
-pub trait EventSource: Send + Sync + 'static {
+pub trait EventProvider: Send + Sync + 'static {
     /// Returns the ID of the store to which positions refer.
     fn store_id(&self) -> StoreId;
 
@@ -95,7 +95,7 @@ pub trait EventSource: Send + Sync + 'static {
 
     /// Returns the ranges of the stream, up to `to`, that a subscriber with the given frontier has not received.
     ///
-    /// Ranges are inclusive and ascending. A source that cannot determine them returns the whole retained stream.
+    /// Ranges are inclusive and ascending. A provider that cannot determine them returns the whole retained stream.
     ///
     /// # Errors
     /// Fails if the store cannot be read.
@@ -108,7 +108,7 @@ pub trait EventSource: Send + Sync + 'static {
     }
 
     /// Returns the position up to which cached events may be stale because changes were retracted, or 0 if there is
-    /// none. Such events must be read again from the source.
+    /// none. Such events must be read again from the provider.
     fn stale_to(&self) -> Position {
         Position(0)
     }
@@ -120,7 +120,7 @@ pub trait EventSource: Send + Sync + 'static {
         Position(0)
     }
 
-    /// Returns a receiver for changes to node state other than records, or `None` if the source does not report them.
+    /// Returns a receiver for changes to node state other than records, or `None` if the provider does not report them.
     fn node_changes(&self) -> Option<watch::Receiver<NodeChangeCounts>> {
         None
     }
