@@ -154,12 +154,14 @@ fn report_figures(bench: &Bench<'_>) -> anyhow::Result<()> {
             binary.display()
         );
     }
+
     let parent = options.dir.clone().unwrap_or_else(std::env::temp_dir);
     ensure!(
         parent.is_dir(),
         "--dir {}: no such directory",
         parent.display()
     );
+
     let host = host::Host::inspect(&parent)?;
     println!("{host}");
     let mut values = Samples::new();
@@ -171,6 +173,7 @@ fn report_figures(bench: &Bench<'_>) -> anyhow::Result<()> {
             values.entry(figure).or_default().push(value);
         }
     }
+
     report::print(&values);
     if let Some(path) = &options.json {
         report::write(path, options, &host, &values)?;
@@ -196,6 +199,7 @@ impl Bench<'_> {
             );
             figures.extend(self.with_lab(&MEMBERS, |lab| latency::measure(lab, self.corpus))?);
         }
+
         if scenario.includes(Scenario::Publishers) {
             println!(
                 "publishers: 1 client, then {} concurrent clients",
@@ -205,12 +209,14 @@ impl Bench<'_> {
                 concurrency::measure_publishers(lab, self.corpus)
             })?);
         }
+
         if scenario.includes(Scenario::Subscribers) {
             println!("subscribers: {} on one node", concurrency::SUBSCRIBERS);
             figures.extend(self.with_lab(&MEMBERS[..1], |lab| {
                 concurrency::measure_subscribers(lab, self.corpus)
             })?);
         }
+
         if scenario.includes(Scenario::Members) {
             println!(
                 "members: {} nodes, idle and at {} alerts per second",
@@ -219,10 +225,12 @@ impl Bench<'_> {
             );
             figures.extend(self.with_lab(&ALL_MEMBERS, |lab| members::measure(lab, self.corpus))?);
         }
+
         if scenario.includes(Scenario::Callers) {
             println!("callers: repeated import, unread responses, idle subscribers");
             figures.extend(self.with_lab(&MEMBERS, |lab| callers::measure(lab, self.corpus))?);
         }
+
         if scenario.includes(Scenario::Console) {
             println!(
                 "console: 2 nodes, 13 members, up to {} alerts, one browser",
@@ -230,6 +238,7 @@ impl Bench<'_> {
             );
             figures.extend(console::measure(self.corpus, self.options.dir.as_deref())?);
         }
+
         if scenario.includes(Scenario::Attachment) {
             println!("attachment: 2 nodes, 256 kbit/s, flash alerts behind a 16 MiB file");
             figures.extend(attachment::measure(self.options.dir.as_deref())?);
@@ -242,6 +251,7 @@ impl Bench<'_> {
             println!("session: alternating requests with a session and a token");
             figures.extend(self.with_lab(&MEMBERS[..1], |lab| access::measure_session(lab))?);
         }
+
         if scenario.includes(Scenario::Outputs) {
             println!(
                 "outputs: TAXII, webhooks and 100 sinks with {} alerts",
@@ -253,6 +263,7 @@ impl Bench<'_> {
                 self.options.dir.as_deref(),
             )?);
         }
+
         if scenario.includes(Scenario::Lists) {
             println!("lists: {} TLP:AMBER and TLP:RED alerts", lists::ALERTS);
             let Options { baseline, dir, .. } = self.options;
@@ -262,6 +273,7 @@ impl Bench<'_> {
                 dir.as_deref(),
             )?);
         }
+
         if scenario.includes(Scenario::Search) || scenario == Scenario::SearchImport {
             println!(
                 "search: {} alerts with five indicators each",
@@ -269,6 +281,7 @@ impl Bench<'_> {
             );
             figures.extend(search::measure(self.options)?);
         }
+
         if scenario.includes(Scenario::Heal) {
             println!(
                 "heal: {} s partition, {} alerts on each side",
@@ -277,6 +290,7 @@ impl Bench<'_> {
             );
             figures.extend(self.with_lab(&MEMBERS, |lab| heal::measure(lab, self.corpus))?);
         }
+
         if scenario.includes(Scenario::Throughput) || scenario.includes(Scenario::Restart) {
             println!(
                 "throughput: {} alerts through the bulk endpoints of all nodes",
@@ -284,6 +298,7 @@ impl Bench<'_> {
             );
             figures.extend(self.with_lab(&MEMBERS, |lab| self.load_and_restart(lab))?);
         }
+
         Ok(figures)
     }
 
@@ -297,6 +312,7 @@ impl Bench<'_> {
             println!("restart: a node with {} alerts", self.options.alerts);
             figures.extend(restart::measure(lab, self.options.alerts)?);
         }
+
         Ok(figures)
     }
 

@@ -42,15 +42,18 @@ pub fn browser_command(program: &str, options: &[&str], nodes: &[&Client]) -> Op
     if !browser.iter().all(|program| has_file(program)) {
         return None;
     }
+
     let mut command = Command::new(tools.join("python"));
     command
         .arg(scripts_dir().join(program))
         .args(options)
         .args(browser)
         .env("PYTHONDONTWRITEBYTECODE", "1");
+
     for client in nodes {
         command.args([&client.url(), client.token()]);
     }
+
     Some(command)
 }
 
@@ -63,14 +66,13 @@ pub fn run(command: &mut Command) -> anyhow::Result<String> {
     let output = command
         .output()
         .with_context(|| format!("failed to run {command:?}"))?;
-    let (out, err) = (
-        String::from_utf8_lossy(&output.stdout),
-        String::from_utf8_lossy(&output.stderr),
-    );
+    let out = String::from_utf8_lossy(&output.stdout);
+    let err = String::from_utf8_lossy(&output.stderr);
     ensure!(
         output.status.success(),
         "{command:?}: {}\n{out}\n{err}",
         output.status
     );
+
     Ok(out.into_owned())
 }

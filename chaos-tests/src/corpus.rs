@@ -73,6 +73,7 @@ impl Corpus {
             })
             .collect();
         ensure!(!texts.is_empty(), "the KEV extract is empty");
+
         Ok(Corpus { texts })
     }
 
@@ -86,12 +87,14 @@ impl Corpus {
             rng.random_range(2015..2026),
             rng.random_range(1_000..60_000)
         );
+
         let facility = pick(&mut rng, FACILITIES);
         let country = pick(&mut rng, COUNTRIES);
         let address: [u8; 4] = rng.random();
         let [a, b, c, d] = address;
         let sample: [u8; 32] = rng.random();
         let host: u32 = rng.random();
+
         // One percent of the alerts are severe and use the flash lane. The rest exercise the other lanes.
         let severity = match rng.random_range(0..100) {
             0 => "severe",
@@ -111,6 +114,7 @@ impl Corpus {
             "references": [{"source": "nvd", "url": format!("https://nvd.nist.gov/vuln/detail/{cve}")}],
             "body": "",
         });
+
         let facts = format!(
             "Seen on gw{host:08x}.{}.example from {a}.{b}.{c}.{d}, sample SHA-256 {}.",
             country.to_lowercase(),
@@ -147,10 +151,12 @@ fn truncate_at_word(text: &str, bytes_max: usize) -> &str {
     if text.len() <= bytes_max {
         return text;
     }
+
     let mut end = bytes_max;
     while !text.is_char_boundary(end) {
         end -= 1;
     }
+
     text[..end].rfind(' ').map_or("", |space| &text[..space])
 }
 
@@ -167,6 +173,7 @@ mod tests {
             .map(|number| corpus.alert(number).to_string())
             .collect();
         assert_eq!(alerts.len(), 2_000);
+
         let mean = alerts.iter().map(String::len).sum::<usize>() / alerts.len();
         assert!(
             (ALERT_BYTES - 80..=ALERT_BYTES + 40).contains(&mean),

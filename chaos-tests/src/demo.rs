@@ -51,9 +51,11 @@ pub fn run(keep: bool) -> anyhow::Result<()> {
     println!("Generating keys and a charter for UA, LT and PL, and starting one node per member.");
     let lab = Lab::running(&plan)?;
     println!("Follow the demo in a browser: {}", console_url(&lab)?);
+
     let screen = Screen::open(&lab)?;
     let outcome = run_steps(&lab, &corpus, &screen);
     screen.close();
+
     match outcome {
         Ok(summary) => summary.print(),
         Err(error) => {
@@ -64,6 +66,7 @@ pub fn run(keep: bool) -> anyhow::Result<()> {
             return Err(error);
         }
     }
+
     if keep {
         println!("\nReview the results in a browser: {}", console_url(&lab)?);
         leave_running(lab);
@@ -163,6 +166,7 @@ fn import(lab: &Lab, screen: &Screen) -> anyhow::Result<()> {
             .with_context(|| format!("import {name}"))?;
         screen.note(&format!("{} imported {name}", lab.node(*index).name()));
     }
+
     lab.wait_converged(&ALL, STEP_SECONDS_MAX)?;
     let alerts = lab.client(UA).alert_count()?;
     ensure!(alerts >= 60, "only {alerts} alerts after the imports");
@@ -177,10 +181,12 @@ fn partition(lab: &Lab, screen: &Screen) -> anyhow::Result<(Duration, Duration)>
     wait(lab, "UA to detect the partition", |lab| {
         Ok(lab.client(UA).links_up()?.is_empty())
     })?;
+
     let by_ua = begin.elapsed();
     wait(lab, "LT and PL to detect the partition", |lab| {
         Ok(lab.client(LT).links_up()?.len() == 1 && lab.client(PL).links_up()?.len() == 1)
     })?;
+
     let by_others = begin.elapsed();
     screen.note(&format!(
         "UA detected the partition after {}, LT and PL after {}",
@@ -230,11 +236,15 @@ fn check_divergence(
             lab.node(index).name()
         );
     }
+
     wait(lab, "LT and PL to converge", |lab| {
         Ok(lab.client(LT).digest()? == lab.client(PL).digest()?)
     })?;
-    let (ua, lt) = (lab.client(UA).digest()?, lab.client(LT).digest()?);
+
+    let ua = lab.client(UA).digest()?;
+    let lt = lab.client(LT).digest()?;
     ensure!(ua != lt, "the digests are equal although UA is isolated");
+
     screen.note(&format!(
         "digests differ: UA has {}, LT and PL have {}",
         short_digest(&ua),
@@ -252,6 +262,7 @@ fn check_divergence(
         !lab.client(UA).alert(outage)?["responses"]["LT"].is_object(),
         "UA has LT's response despite the partition"
     );
+
     screen.note("LT's response to UA's outage alert has reached only LT and PL");
     for alert in partitioned {
         let other = if alert.node == UA { LT } else { UA };
@@ -278,7 +289,8 @@ fn check_agreement(
     published: &[AckedAlert],
 ) -> anyhow::Result<()> {
     for index in ALL {
-        let (name, client) = (lab.node(index).name(), lab.client(index));
+        let name = lab.node(index).name();
+        let client = lab.client(index);
         for alert in published {
             ensure!(
                 client.has_alert(&alert.id)?,
@@ -286,6 +298,7 @@ fn check_agreement(
                 alert.id
             );
         }
+
         let record = client.alert(joint)?;
         let titles = record["conflicts"]["title"].as_array().map_or(0, Vec::len);
         ensure!(
@@ -296,6 +309,7 @@ fn check_agreement(
             record["severity"] == "severe",
             "{name} does not show the higher severity: {record}"
         );
+
         let record = client.alert(outage)?;
         ensure!(
             record["responses"]["LT"]["assessment"] == "affected",
@@ -306,6 +320,7 @@ fn check_agreement(
             "{name} is missing UA's update: {record}"
         );
     }
+
     Ok(())
 }
 
@@ -346,12 +361,15 @@ fn leave_running(lab: Lab) {
             ))
         })
         .collect();
+
     let dir = lab.keep();
     println!("\nThe nodes are still running:");
     for (url, token, node, _) in &nodes {
         println!("  {url}  token {token}\n    {node}");
     }
-    let (first, second) = (&nodes[0].2, &nodes[1].2);
+
+    let first = &nodes[0].2;
+    let second = &nodes[1].2;
     println!("\nTry:");
     println!("  {binary} console --dir {first}");
     println!("  {binary} status --dir {first}");
@@ -362,6 +380,7 @@ fn leave_running(lab: Lab) {
         "  curl -N -H 'Authorization: Bearer {}' '{}/api/v1/stream?from=start'",
         nodes[0].1, nodes[0].0
     );
+
     let pids: Vec<String> = nodes.iter().map(|node| node.3.to_string()).collect();
     println!(
         "\nTo stop them:\n  kill {} && sleep 2 && rm -r {}",

@@ -149,6 +149,7 @@ impl Lab {
         let ports = PortBlock::claim(nodes)?;
         let mut builder = tempfile::Builder::new();
         builder.prefix("vatra-lab-");
+
         let dir = match parent {
             Some(parent) => builder.tempdir_in(parent),
             None => builder.tempdir(),
@@ -156,6 +157,7 @@ impl Lab {
         let dir = dir.context("failed to create the lab directory")?;
         let logs = dir.path().join("logs");
         fs::create_dir(&logs).with_context(|| logs.display().to_string())?;
+
         Ok(Lab {
             binary,
             nodes: Vec::new(),
@@ -172,17 +174,18 @@ impl Lab {
             config.parent.as_deref(),
         )?;
         lab.detached = config.detached;
+
         if let Some(binary) = &config.binary {
             lab.binary = binary
                 .canonicalize()
                 .with_context(|| binary.display().to_string())?;
         }
+
         let federation = lab.dir().join("lab");
-        let (count, base) = (
-            config.nodes_per_site.to_string(),
-            lab.ports.base().to_string(),
-        );
-        let (members, dir) = (config.members.join(","), federation.display().to_string());
+        let count = config.nodes_per_site.to_string();
+        let base = lab.ports.base().to_string();
+        let members = config.members.join(",");
+        let dir = federation.display().to_string();
         let arguments = [
             "lab",
             "new",
@@ -193,6 +196,7 @@ impl Lab {
             "--base-port",
             &base,
         ];
+
         lab.vatra(arguments.into_iter().chain([
             "--topology",
             config.topology.name(),
@@ -200,12 +204,14 @@ impl Lab {
             &dir,
         ]))?
         .expect_code(0)?;
+
         for member in &config.members {
             for number in 1..=config.nodes_per_site {
                 let name = format!("{}-{number}", member.to_lowercase());
                 lab.adopt(&name, member, &federation.join(&name))?;
             }
         }
+
         Ok(lab)
     }
 
@@ -233,7 +239,8 @@ impl Lab {
     ///
     /// The nodes must not be running yet.
     pub fn emulate_link(&self, first: usize, second: usize) -> anyhow::Result<Wan> {
-        let (here, there) = (self.node(first), self.node(second));
+        let here = self.node(first);
+        let there = self.node(second);
         let anywhere = SocketAddr::new(here.mesh().ip(), 0);
         let wan = Wan::relay(
             &[(anywhere, here.mesh()), (anywhere, there.mesh())],
@@ -326,7 +333,10 @@ impl Lab {
                 node.start(&self.binary)?;
             }
         }
-        (0..self.len()).try_for_each(|index| self.wait_serving(index))
+        for index in 0..self.len() {
+            self.wait_serving(index)?;
+        }
+        Ok(())
     }
 
     fn wait_serving(&mut self, index: usize) -> anyhow::Result<()> {
@@ -340,6 +350,7 @@ impl Lab {
             if probe.status().is_ok() {
                 return Ok(());
             }
+
             let node = &mut self.nodes[index];
             if let Some(status) = node.exit_status()? {
                 bail!(
@@ -348,6 +359,7 @@ impl Lab {
                     node.log_tail()
                 );
             }
+
             if Instant::now() >= deadline {
                 let name = node.name().to_owned();
                 bail!(
@@ -355,6 +367,7 @@ impl Lab {
                     self.diagnostics()
                 );
             }
+
             std::thread::sleep(POLL_INTERVAL);
         }
     }
@@ -374,6 +387,7 @@ impl Lab {
                 }
             }
         };
+
         self.wait_until(
             LINKED_SECONDS_MAX,
             &format!("the links of a {} topology", topology.name()),
@@ -437,6 +451,7 @@ impl Lab {
             if matches!(outcome, Ok(true)) {
                 return Ok(begin.elapsed());
             }
+
             if begin.elapsed() >= Duration::from_secs(seconds_max) {
                 let last = outcome
                     .err()
@@ -447,6 +462,7 @@ impl Lab {
                     self.diagnostics()
                 );
             }
+
             std::thread::sleep(POLL_INTERVAL);
         }
     }
@@ -466,6 +482,7 @@ impl Lab {
                 node.log_tail()
             ));
         }
+
         report
     }
 
@@ -499,6 +516,7 @@ impl Lab {
             .expect_code(0)?;
         self.vatra(["charter", command, &draft].iter().chain(arguments))?
             .expect_code(0)?;
+
         for member in std::collections::BTreeSet::from_iter(
             self.nodes().iter().map(|node| node.member().to_lowercase()),
         ) {
@@ -516,6 +534,7 @@ impl Lab {
             ])?
             .expect_code(0)?;
         }
+
         self.cli(0)
             .run(["charter", "verify", &draft])?
             .expect_code(0)?;

@@ -103,6 +103,7 @@ fn main() -> ExitCode {
             baseline: arguments.baseline,
         }),
     };
+
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {

@@ -83,6 +83,7 @@ pub fn run(
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
         .stderr(File::create(&errors)?);
+
     // Use a separate process group, so that Ctrl-C reaches only this process, which then removes the directory.
     let mut child = command
         .process_group(0)
@@ -90,13 +91,14 @@ pub fn run(
         .context("failed to run setpriv (from util-linux)")?;
     let notes = BufReader::new(child.stdout.take().context("standard output is piped")?);
     bar.set_length(seconds);
+
     let status = std::thread::scope(|scope| {
         scope.spawn(|| {
-            notes
-                .lines()
-                .map_while(Result::ok)
-                .for_each(|note| bar.set_message(note))
+            for note in notes.lines().map_while(Result::ok) {
+                bar.set_message(note);
+            }
         });
+
         loop {
             if interrupted.load(Ordering::Relaxed) {
                 child.kill()?;
@@ -108,6 +110,7 @@ pub fn run(
             std::thread::sleep(Duration::from_millis(100));
         }
     })?;
+
     if !status.success() {
         // Loop devices are not namespaced, and the run may have ended just after attaching one.
         let devices = system::execute(&mut system::command(
@@ -117,12 +120,13 @@ pub fn run(
         let ours = devices
             .lines()
             .filter(|line| line.contains(&*work.path().to_string_lossy()));
-        ours.for_each(|line| {
+        for line in ours {
             drop(system::execute(
                 system::command("losetup --detach").args(line.split(' ').next()),
-            ))
-        });
+            ));
+        }
     }
+
     ensure!(!interrupted.load(Ordering::Relaxed), "interrupted");
     ensure!(
         status.success(),

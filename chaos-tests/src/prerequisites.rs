@@ -23,6 +23,7 @@ pub fn skip(reason: impl Display) {
         std::thread::current().name().unwrap_or("unnamed test")
     );
     eprint!("{line}");
+
     if let Some(path) = env::var_os(SKIP_LOG_ENV) {
         let log = OpenOptions::new().create(true).append(true).open(path);
         log.and_then(|mut log| log.write_all(line.as_bytes()))

@@ -71,6 +71,7 @@ fn pages_cited_by_path_exist() {
             missing.push(format!("{}: {page}", path.display()));
         }
     }
+
     assert!(
         missing.is_empty(),
         "references to missing pages:\n{}",
@@ -114,12 +115,14 @@ fn link_check_reports_missing_files_missing_anchors_and_escapes() {
         "# Run `vatra node`, twice\n## Again\n## Again\n",
     )
     .unwrap();
+
     let valid = "[a](b.md) [b](b.md#run-vatra-node-twice) [c](b.md#again-1) [d](https://example.org) `[e](code)`";
     fs::write(
         book.join("a.md"),
         format!("{valid} [f](c.md) ![g](c.png) [h](b.md#no) [i](#no) [j](../outside.md)"),
     )
     .unwrap();
+
     let broken = broken_links(&book.join("a.md"), &book);
     let targets: Vec<&str> = broken
         .iter()
@@ -160,6 +163,7 @@ fn broken_links(page: &Path, boundary: &Path) -> Vec<String> {
                 && (anchor.is_empty() || anchors(&read(&target)).contains(anchor))
         })
     };
+
     let broken = links(&read(page))
         .into_iter()
         .filter(|link| !link.contains(':') && !resolves(link));
@@ -199,6 +203,7 @@ fn anchors(markdown: &str) -> BTreeSet<String> {
             _ => {}
         }
     }
+
     anchors
 }
 
@@ -216,6 +221,7 @@ fn files(dir: &Path, extensions: &[&str]) -> Vec<PathBuf> {
             found.push(path);
         }
     }
+
     found
 }
 

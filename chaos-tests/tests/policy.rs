@@ -46,6 +46,7 @@ fn duplicate_crate_versions_are_listed_with_reason() {
             .or_default()
             .push(package.version);
     }
+
     // The order of the versions does not matter: all but one of them must be listed with a reason.
     let several = versions
         .into_iter()
@@ -64,6 +65,7 @@ fn duplicate_crate_versions_are_listed_with_reason() {
         );
         older.extend(named);
     }
+
     assert_eq!(
         skipped, older,
         "deny.toml lists versions that are no longer duplicates"
@@ -121,6 +123,7 @@ fn all_licences_are_allowed() {
         .iter()
         .map(|licence| licence.as_str().expect("a licence is a string"))
         .collect();
+
     let mut disallowed = BTreeSet::new();
     let mut count = 0;
     for line in packages_with_licences()
@@ -134,6 +137,7 @@ fn all_licences_are_allowed() {
             disallowed.insert(format!("{package}: {licence:?}"));
         }
     }
+
     assert!(
         count > 100,
         "found only {count} packages; check the arguments of `cargo tree`"
@@ -212,11 +216,13 @@ fn tree(target: &str) -> Result<String, String> {
     cargo
         .args(["--format", "{p}|{l}", "--manifest-path"])
         .arg(root().join("Cargo.toml"));
+
     if target == "all" {
         cargo.args(["--target", "all"]);
     } else {
         cargo.arg("--offline");
     }
+
     let output = cargo
         .output()
         .map_err(|error| format!("failed to run cargo: {error}"))?;
@@ -226,6 +232,7 @@ fn tree(target: &str) -> Result<String, String> {
             String::from_utf8_lossy(&output.stderr)
         ));
     }
+
     String::from_utf8(output.stdout).map_err(|error| error.to_string())
 }
 

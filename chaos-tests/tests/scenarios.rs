@@ -168,6 +168,7 @@ fn exit_codes_reflect_verdict() {
             stderr(&rejected)
         );
     }
+
     let bad = file(
         dir.path(),
         "bad.toml",
@@ -180,6 +181,7 @@ fn exit_codes_reflect_verdict() {
         "{}",
         stderr(&rejected)
     );
+
     for arguments in [
         &["run", "no-such-file.toml"][..],
         &["sim", "seeds", "5..5"],
@@ -216,6 +218,7 @@ fn unlisted_backend_rejects_scenario() {
     let path = dir.path().join("other.toml");
     fs::write(&path, SMALL.replace("seed = 7", "backends = [\"netns\"]"))
         .expect("the file is writable");
+
     let rejected = chaos(&["run", text(&path)]);
     assert_eq!(rejected.status.code(), Some(4));
     assert!(
@@ -253,12 +256,15 @@ fn seed_range_is_half_open_and_reproducible() {
     for run in &runs {
         assert_eq!(run.status.code(), Some(0), "{}{}", stdout(run), stderr(run));
     }
-    let (first, second) = (lines(&runs[0]), lines(&runs[1]));
+
+    let first = lines(&runs[0]);
+    let second = lines(&runs[1]);
     let seeds: Vec<u64> = first
         .iter()
         .filter_map(|line| line["seed"].as_u64())
         .collect();
     assert_eq!(seeds, [3, 4, 5]);
+
     for (a, b) in first.iter().zip(&second) {
         assert_eq!(a["verdict"], "pass");
         assert_eq!(
@@ -272,6 +278,7 @@ fn seed_range_is_half_open_and_reproducible() {
         );
         assert!(a["wall_s"].is_f64() && a["violations"].as_array().is_some_and(Vec::is_empty));
     }
+
     assert_ne!(
         first[0]["history_hash"], first[1]["history_hash"],
         "two seeds produced the same history"
@@ -288,15 +295,18 @@ fn randomly_generated_scenarios_replay() {
         stdout(&generated),
         stderr(&generated)
     );
+
     let replayed = sim(&["replay", "1", "--json"]);
     assert_eq!(
         lines(&replayed)[0]["history_hash"],
         lines(&generated)[1]["history_hash"]
     );
+
     // The scenario that a seed generates can be saved as a file that produces the same history.
     let dir = dir();
     let path = dir.path().join("drawn.toml");
     fs::write(&path, stdout(&sim(&["replay", "1", "--print"]))).expect("the file is writable");
+
     let run = chaos(&["run", text(&path), "--json"]);
     assert_eq!(
         lines(&run)[0]["history_hash"],
@@ -316,6 +326,7 @@ fn largest_seeds_round_trip_through_printed_scenario() {
             stdout(&sim(&["replay", &seed.to_string(), "--print"])),
         )
         .expect("the file is writable");
+
         let scenario = Scenario::read(
             "large",
             &fs::read_to_string(&path).expect("the file is readable"),
@@ -346,6 +357,7 @@ fn last_full_member_cannot_leave() {
 fn conditional_step_waits_for_fork_proof() {
     let dir = dir();
     let path = dir.path().join("forked.toml");
+
     // Remove the convergence check, because a revoked node is not required to converge.
     let small = SMALL.replace("do = \"check\"\nwithin = \"1s\"", "do = \"heal\"");
     let forked = small.replace("\"lt\"]", "\"lt\", \"pl\"]\nbyzantine = [\"pl\"]");
@@ -353,6 +365,7 @@ fn conditional_step_waits_for_fork_proof() {
                  [[step]]\nwhen = \"lv.fork_proofs >= 1\"\ndo = \"revoke\"\nkey = \"pl\"\n\n\
                  [required_effects]\nrevoked = \"== 1\"\nfork_proofs = \">= 3\"\n";
     fs::write(&path, format!("{forked}{steps}")).expect("the file is writable");
+
     let run = chaos(&["run", text(&path)]);
     assert_eq!(
         run.status.code(),
@@ -369,6 +382,7 @@ fn settle_timeout_has_millisecond_precision() {
     let path = dir.path().join("settle.toml");
     fs::write(&path, SMALL.replace("settle = \"5s\"", "settle = \"1ms\""))
         .expect("the file is writable");
+
     let run = chaos(&["run", text(&path)]);
     assert_eq!(run.status.code(), Some(2), "{}", stdout(&run));
     assert!(
@@ -397,13 +411,12 @@ fn report_replays_and_shrinks_to_minimal_failure() {
         text(dir.path()),
     ]);
     assert_eq!(failed.status.code(), Some(1));
+
     let report_json: Value =
         serde_json::from_slice(&fs::read(&report).expect("the report is readable"))
             .expect("the report is valid JSON");
-    assert_eq!(
-        (&report_json["verdict"], &report_json["exit_code"]),
-        (&Value::from("fail"), &Value::from(1))
-    );
+    assert_eq!(&report_json["verdict"], &Value::from("fail"));
+    assert_eq!(&report_json["exit_code"], &Value::from(1));
     assert_eq!(sim(&["replay", text(&report)]).status.code(), Some(1));
 
     let smallest = dir.path().join("smallest.toml");
@@ -416,6 +429,7 @@ fn report_replays_and_shrinks_to_minimal_failure() {
         text(&smallest),
     ]);
     assert_eq!(shrunk.status.code(), Some(1), "{}", stderr(&shrunk));
+
     let scenario = Scenario::read(
         "smallest",
         &fs::read_to_string(&smallest).expect("the file is readable"),
@@ -451,6 +465,7 @@ fn diff_finds_divergence_and_why_traces_entries() {
             .code(),
         Some(0)
     );
+
     let same = sim(&["diff", text(&history), &format!("{}@7", text(&good))]);
     assert_eq!(same.status.code(), Some(0), "{}", stdout(&same));
     assert!(
@@ -458,6 +473,7 @@ fn diff_finds_divergence_and_why_traces_entries() {
         "{}",
         stdout(&same)
     );
+
     let other = sim(&["diff", "7", "8", "--scenario", text(&good)]);
     assert_eq!(other.status.code(), Some(1));
     assert!(
@@ -474,6 +490,7 @@ fn diff_finds_divergence_and_why_traces_entries() {
         .expect("an entry was written");
     let why = sim(&["why", durable, "--run", text(&good)]);
     assert_eq!(why.status.code(), Some(0), "{}", stderr(&why));
+
     let paths = stdout(&why);
     assert!(
         paths.contains("written locally")
@@ -481,6 +498,7 @@ fn diff_finds_divergence_and_why_traces_entries() {
         "{paths}"
     );
     assert_eq!(paths.matches("durable at").count(), 3, "{paths}");
+
     // Trace the same entry as `log/seq`, the form used in violation reports, and then its whole log.
     let entry_ref = paths
         .lines()
@@ -501,11 +519,13 @@ fn diff_finds_divergence_and_why_traces_entries() {
             "{same}"
         );
     }
+
     let whole = stdout(&sim(&["why", log, "--run", text(&good)]));
     assert!(
         whole.contains(&paths) && whole.contains("more entries"),
         "{whole}"
     );
+
     let apart = "[[step]]\nat = \"4s\"\ndo = \"check\"\nwithin = \"100ms\"\n";
     let failing = file(dir.path(), "apart.toml", apart);
     let failed = stdout(&chaos(&["run", text(&failing)]))
@@ -515,8 +535,7 @@ fn diff_finds_divergence_and_why_traces_entries() {
     let evidence = failed
         .split(" is missing ")
         .nth(1)
-        .and_then(|rest| rest.split(' ').next());
-    let evidence = evidence
+        .and_then(|rest| rest.split(' ').next())
         .filter(|entry_ref| entry_ref.contains('/'))
         .unwrap_or_else(|| panic!("{failed}"));
     assert_eq!(
@@ -560,6 +579,7 @@ fn closed_pipe_ends_command_quietly() {
         // Close the read end before the command prints anything.
         let (reader, writer) = std::io::pipe().expect("a pipe can be created");
         drop(reader);
+
         let mut command = Command::new(env!("CARGO_BIN_EXE_vatra-chaos"));
         let output = command
             .args(arguments)
@@ -578,9 +598,11 @@ fn closed_pipe_ends_command_quietly() {
             stderr(&output)
         );
     }
+
     // A closed standard error loses only the summary, and does not change the exit code.
     let (reader, writer) = std::io::pipe().expect("a pipe can be created");
     drop(reader);
+
     let mut command = Command::new(env!("CARGO_BIN_EXE_vatra-chaos"));
     let command = command.args(many).arg("--json").stderr(writer);
     assert_eq!(
@@ -605,6 +627,7 @@ fn report_includes_traffic_amplification() {
             .is_some_and(|count| count >= 48),
         "{run}"
     );
+
     let report = stdout(&chaos(&["run", text(&good)]));
     assert!(
         report.contains("R4   pass") && report.contains("  healthy      1."),
@@ -629,6 +652,7 @@ fn list_and_explain_cover_all_names() {
     let listed = stdout(&chaos(&["list"]));
     assert_eq!(listed.lines().count(), LIBRARY.len());
     assert!(listed.contains("cable-cut"));
+
     let words = stdout(&chaos(&["explain"]));
     for line in words.lines() {
         let (_, names) = line
@@ -640,9 +664,11 @@ fn list_and_explain_cover_all_names() {
             assert!(stdout(&explained).len() > word.len() + 10, "{word}");
         }
     }
+
     let unsupported = "verbs that the simulator does not support: \
         cpu, memory, fds, truncate, subscriber, webhook, upgrade\n";
     assert!(words.contains(unsupported), "{words}");
+
     for (verb, expected) in [
         (
             "cpu",
@@ -657,6 +683,7 @@ fn list_and_explain_cover_all_names() {
         let explained = stdout(&chaos(&["explain", verb]));
         assert!(explained.contains(expected), "{explained}");
     }
+
     assert!(!stdout(&chaos(&["explain", "kill"])).contains("does not support"));
     assert!(
         stdout(&chaos(&["explain", "cable-cut"]))

@@ -266,10 +266,12 @@ fn heavy_dependency_is_used_by_one_crate() {
             }
         }
     }
+
     assert!(
         wrong.is_empty(),
         "heavy dependencies outside their designated crate: {wrong:?}"
     );
+
     for library in ["automerge", "redb", "quinn", "axum"] {
         assert!(
             used.contains(library),
@@ -341,6 +343,7 @@ fn sans_io_crates_use_no_io_or_clock() {
     for name in SANS_IO {
         let files = rust_files(&root().join("crates").join(name).join("src"));
         assert!(!files.is_empty(), "{name} has no sources");
+
         // A file named `tests.rs` is the body of a test module.
         for path in files.into_iter().filter(|path| !path.ends_with("tests.rs")) {
             wrong.extend(
@@ -355,6 +358,7 @@ fn sans_io_crates_use_no_io_or_clock() {
             );
         }
     }
+
     assert!(
         wrong.is_empty(),
         "I/O in a sans-I/O crate:\n{}",
@@ -375,6 +379,7 @@ fn production_code_signs_only_with_ed25519() {
             injected.push(path);
         }
     }
+
     assert!(
         injected.is_empty(),
         "a signature scheme other than Ed25519 in production code: {injected:?}"
@@ -395,6 +400,7 @@ fn sans_io_crates_share_clippy_bans() {
         1,
         "the clippy.toml files of the sans-IO crates differ"
     );
+
     let text = texts.first().unwrap();
     for banned in [
         "std::time::Instant::now",
@@ -407,6 +413,7 @@ fn sans_io_crates_share_clippy_bans() {
             "clippy.toml of the sans-IO crates does not ban {banned}"
         );
     }
+
     // A crate's clippy.toml replaces the root one, so it must repeat the root's settings.
     for line in fs::read_to_string(root().join("clippy.toml"))
         .unwrap()
@@ -449,6 +456,7 @@ fn cargo(arguments: &[&str]) -> String {
         "cargo {arguments:?}: {}",
         String::from_utf8_lossy(&output.stderr)
     );
+
     String::from_utf8(output.stdout).expect("cargo prints UTF-8")
 }
 
@@ -492,6 +500,7 @@ fn io_names_in(source: &str) -> Vec<(usize, &'static str)> {
             skip_item(&mut lines);
             continue;
         }
+
         let code = line.split("//").next().unwrap_or_default();
         found.extend(
             IO_NAMES
@@ -500,6 +509,7 @@ fn io_names_in(source: &str) -> Vec<(usize, &'static str)> {
                 .map(|name| (index + 1, *name)),
         );
     }
+
     found
 }
 
@@ -545,6 +555,7 @@ fn generated_reference_is_up_to_date() {
         };
         table.push_str(&format!("| `{name}` | {list} |\n"));
     }
+
     let path = root().join("docs/internals/architecture.md");
     let page = fs::read_to_string(&path).unwrap();
     let start = page
@@ -557,6 +568,7 @@ fn generated_reference_is_up_to_date() {
     if std::env::var_os("VATRA_UPDATE_REFERENCE").is_some() {
         fs::write(&path, &expected).unwrap();
     }
+
     assert!(
         fs::read_to_string(&path).unwrap() == expected,
         "{} is out of date; run `make reference`",
@@ -699,6 +711,7 @@ fn rust_files(dir: &Path) -> Vec<PathBuf> {
             }
         }
     }
+
     files.sort();
     files
 }

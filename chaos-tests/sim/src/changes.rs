@@ -60,6 +60,7 @@ pub(crate) fn decode(
             let item = Digest::item(view.id(), &view.canonical_bytes());
             (view, item)
         });
+
         Some(Arc::new(DecodedChange {
             id,
             record,

@@ -185,6 +185,7 @@ impl Disk {
         if let Some(batch) = &batch {
             self.make_durable(batch);
         }
+
         match &self.platter {
             None => {
                 self.rows.sync();
@@ -196,6 +197,7 @@ impl Disk {
                     .map(|batch| (batch, self.rows.unsynced_count())),
             ),
         }
+
         batch
     }
 
@@ -217,7 +219,10 @@ impl Disk {
     #[must_use]
     pub fn backup(&self) -> Backup {
         let mut image = self.durable.clone();
-        self.unsynced.iter().for_each(|batch| image.apply(batch));
+        if let Some(batch) = &self.unsynced {
+            image.apply(batch);
+        }
+
         Backup {
             image,
             rows: Some(self.rows.image()),
@@ -234,10 +239,13 @@ impl Disk {
             Some(rows) => self.rows.restore(rows),
             None => self.rows.wipe(),
         }
+
         self.set_durable(backup.image);
         self.had_unreadable |= !backup.unreadable.is_empty();
         self.has_corrupt_index = backup.has_corrupt_index;
-        (self.corrupt, self.unreadable, self.torn) = (backup.corrupt, backup.unreadable, None);
+        self.corrupt = backup.corrupt;
+        self.unreadable = backup.unreadable;
+        self.torn = None;
     }
 
     /// Replaces both the store and the fence with a backup, so that the node cannot detect the rollback.
@@ -289,13 +297,15 @@ impl Image {
     fn apply(&mut self, batch: &Batch) {
         for entry in &batch.entries {
             let header = entry.header();
-            let (log, seq) = (header.log, header.seq.0);
+            let log = header.log;
+            let seq = header.seq.0;
             if batch.strays.contains(&entry.hash()) {
                 self.strays.insert((log, seq, entry.hash()), entry.clone());
             } else {
                 self.entries.insert((log, seq), entry.clone());
             }
         }
+
         self.forks
             .extend(batch.forks.iter().map(|fork| (fork.log, fork.clone())));
         for (log, row) in &batch.logs {
@@ -303,6 +313,7 @@ impl Image {
             if before.is_some_and(|before| before.descriptor == row.descriptor) {
                 continue;
             }
+
             match SignedCertificate::decode(&row.descriptor.certificate) {
                 Ok(certificate) => {
                     let certificate = certificate.certificate();
@@ -312,9 +323,11 @@ impl Image {
                 Err(_) => drop(self.origins.remove(log)),
             }
         }
+
         if let Some(charter) = &batch.charter {
             self.charter = Some(charter.clone());
         }
+
         if let Some((incarnation, opened, _)) = batch.incarnation {
             let boot = self.incarnation.map_or(1, |incarnation| incarnation.boot);
             self.incarnation = Some(IncarnationRow {
@@ -323,11 +336,11 @@ impl Image {
                 boot,
             });
         }
+
         self.hlc = batch.hlc;
-        batch
-            .entries
-            .iter()
-            .for_each(|entry| self.mark_hidden(entry));
+        for entry in batch.entries.iter() {
+            self.mark_hidden(entry);
+        }
     }
 
     /// Returns the frontier (version vector) that a node with these contents advertises.
@@ -347,8 +360,8 @@ impl Image {
     #[must_use]
     pub fn forked_head(&self, log: &LogId, trunk: Head) -> Option<Head> {
         let fork = self.fork_below_end(log)?;
-        let strays = self.stray_keys(log, fork.seq);
-        let strays: BTreeSet<_> = strays
+        let strays: BTreeSet<_> = self
+            .stray_keys(log, fork.seq)
             .filter(|(seq, hash)| self.covers(log, *seq, *hash))
             .collect();
         Some(Head {
@@ -398,6 +411,7 @@ impl Image {
             let last = end.checked_sub(1).and_then(|seq| self.hash(*log, seq));
             head = last.map_or(Head::EMPTY, |head| Head { height: end, head });
         }
+
         while head.height < end
             && let seq = self.next_kept(log, head.height)
             && let Some(next) = self.entries.get(&(*log, seq)).filter(|_| seq < end)
@@ -408,6 +422,7 @@ impl Image {
                 head: next.hash(),
             };
         }
+
         if (1..u64::MAX).contains(&end)
             && self.is_pruned(log, end - 1)
             && self.next_kept(log, head.height) >= end
@@ -420,6 +435,7 @@ impl Image {
                 head: named.map_or(EntryHash::ZERO, |(_, hash)| hash),
             };
         }
+
         match revoked.and_then(|end| end.last) {
             // The entry at the last valid sequence number is not the one that the revocation names.
             Some((last, named)) if head.height == last.0 + 1 && head.head != named => {

@@ -53,9 +53,11 @@ impl EventLog {
             }
             return;
         }
+
         if let Ok(hash) = <[u8; 32]>::try_from(payload) {
             self.durable.entry((node, EntryHash(hash))).or_insert(at);
         }
+
         if self.events.len() < EVENTS_MAX {
             self.events.push(LoggedEvent {
                 at,

@@ -63,6 +63,7 @@ impl Federation {
             grace_seconds: None,
             quota: Default::default(),
         };
+
         let roots: Vec<Secret> = (0..members).map(|index| root(name, seed, index)).collect();
         let charter =
             Charter::from_first_epoch(sign_epoch(&roots, epoch)).expect("all members have signed");
@@ -100,6 +101,7 @@ impl Federation {
         epoch.revocations = self.charter.own_revocations_for_epoch();
         epoch.cutoffs.clear();
         change(&mut epoch);
+
         if epoch.cutoffs.is_empty() {
             let nothing = |member| MemberCutoff {
                 member,
@@ -112,6 +114,7 @@ impl Federation {
                 .map(nothing)
                 .collect();
         }
+
         let signed = sign_epoch(&self.roots, epoch);
         self.charter
             .extend(signed)
@@ -185,6 +188,7 @@ impl Federation {
             .map(|key| rng::derive_bytes(self.seed, &format!("{purpose} {key}")));
         let index = self.index_of(cutoff.member);
         self.roots[index] = Secret::from_seed(&root);
+
         let keys = (self.roots[index].root_key(), public_key(&sealing));
         self.next_epoch(|epoch| {
             for listed in epoch
@@ -325,6 +329,7 @@ fn site(name: &str, seed: u64, index: usize, charter: &Charter) -> Site {
         not_before: WallMs(0),
         serial: 1,
     };
+
     let certificate = certificate
         .sign(&root(name, seed, index))
         .expect("the site and node names are valid");

@@ -132,6 +132,7 @@ impl World {
         let secret =
             Secret::from_seed(&self.nodes[node].site.secret).with_scheme(self.setup.scheme());
         let rng = SimRng::new(self.setup.seed, &format!("hostile {node}"));
+
         // Keep the count, so that the titles and keys of later acts differ from earlier ones.
         let count = self.hostile.get(&node).map_or(0, |hostile| hostile.count);
         let hostile = HostileNode {
@@ -165,6 +166,7 @@ impl World {
             };
             disk.logs.keys().filter(is_hostile).copied().collect()
         };
+
         if keys.is_empty() {
             BTreeSet::new()
         } else {
@@ -183,11 +185,13 @@ impl World {
         let Some(mut hostile) = self.hostile.remove(&node) else {
             return;
         };
+
         if self.nodes[node].is_running() {
             for act in hostile.acts.clone() {
                 self.perform_act(node, &mut hostile, act);
             }
         }
+
         let wait = hostile.rng.between(ACT_US.0, ACT_US.1);
         self.hostile.insert(node, hostile);
         self.schedule(self.now_us + wait, Event::Act { node });
@@ -199,6 +203,7 @@ impl World {
         let Some(hostile) = self.hostile.get_mut(&node) else {
             return Some(message);
         };
+
         let has = |act| hostile.acts.contains(&act);
         let rewritten = match message {
             Message::Beacon(signed) if has(Act::StaleBeacons) => {
@@ -255,6 +260,7 @@ impl World {
         if !withholds {
             return entries;
         }
+
         let own = self.nodes[node]
             .replica()
             .map(vatra_replica::Replica::own_log);
@@ -277,6 +283,7 @@ impl World {
         {
             return;
         }
+
         let own = self.nodes[node]
             .replica()
             .map(vatra_replica::Replica::own_log);
@@ -291,11 +298,13 @@ impl World {
                 };
                 entry.changes_len =
                     u32::try_from(entry.changes.iter().map(len).sum::<usize>()).ok();
+
                 for slot in &mut entry.changes {
                     if let WireSlot::Present(bytes) = slot {
                         *slot = WireSlot::Erased(Sha256::digest(&*bytes).into());
                     }
                 }
+
                 self.tally.count_fault(Act::HollowOut.name());
             }
         }
@@ -330,6 +339,7 @@ impl World {
             | Act::HollowOut
             | Act::StaleBeacons => return,
         }
+
         self.tally
             .count_faults(act.name(), u64::from(self.has_connected_peer(node)));
     }
@@ -357,6 +367,7 @@ impl World {
                 "honest logs have not converged after {ms_max} ms (L2)\n{state}"
             ));
         }
+
         elapsed_ms
     }
 

@@ -126,6 +126,7 @@ impl World {
                 *record = own.find(|other| other != record).unwrap_or(*record);
             }
         }
+
         ops
     }
 

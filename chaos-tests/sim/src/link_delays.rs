@@ -49,6 +49,7 @@ impl LinkDelays {
                 },
             );
         }
+
         delays.rng = Some(rng);
         delays
     }
@@ -99,6 +100,7 @@ impl LinkDelays {
             paths[*a][*b] = delay_us + jitter_us + world.setup.sync_us.1;
             paths[*b][*a] = paths[*a][*b];
         }
+
         // All-pairs shortest paths (Floyd-Warshall).
         for via in 0..count {
             for a in 0..count {
@@ -107,6 +109,7 @@ impl LinkDelays {
                 }
             }
         }
+
         let deliveries = world.latencies.deliveries().iter();
         let mut ratios: Vec<f64> = deliveries
             .map(|(from, to, us)| *us as f64 / paths[*from][*to] as f64)

@@ -90,12 +90,14 @@ impl World {
         if self.now_us < self.monitor.next_check_us {
             return;
         }
+
         self.monitor.next_check_us = self.now_us + CHECK_INTERVAL_US;
         let hidden = self
             .nodes
             .iter()
             .map(|node| node.disk.durable().hidden_changes().len());
         self.monitor.hidden_changes_max = hidden.fold(self.monitor.hidden_changes_max, usize::max);
+
         let mut violations = l1_local_writes::check(self);
         violations.extend(l3_no_storm::check(self));
         violations.extend(l4_recovery::check(self));
@@ -110,7 +112,8 @@ impl World {
     /// Takes a snapshot of the visible alerts of a node that is about to stop (S6).
     pub(crate) fn snapshot_session(&mut self, node: usize) {
         if self.setup.views && self.nodes[node].core.is_some() {
-            let (session, stopped) = (&mut self.monitor.sessions[node], &self.nodes[node]);
+            let session = &mut self.monitor.sessions[node];
+            let stopped = &self.nodes[node];
             session.remember(&stopped.oracle, stopped.disk.durable());
         }
     }
@@ -128,12 +131,13 @@ impl World {
     pub(crate) fn check_start(&mut self, node: usize) {
         let mut violations = Vec::new();
         if self.setup.views {
-            let (session, started) = (&mut self.monitor.sessions[node], &self.nodes[node]);
+            let session = &mut self.monitor.sessions[node];
+            let started = &self.nodes[node];
             violations.extend(session.compare(node, &started.oracle, started.disk.durable()));
         }
-        violations
-            .into_iter()
-            .for_each(|message| self.violation(message));
+        for message in violations {
+            self.violation(message);
+        }
     }
 
     /// Checks the result of the scrub that follows a start (O1).

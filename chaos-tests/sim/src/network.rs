@@ -317,6 +317,7 @@ impl Pipe {
         if self.is_sending {
             return None;
         }
+
         let rotation = (0..LANES).map(|step| (self.next_lane + step) % LANES);
         let lane_index = rotation
             .into_iter()
@@ -324,6 +325,7 @@ impl Pipe {
         self.next_lane = (lane_index + 1) % LANES;
         let lane = &mut self.lanes[lane_index];
         let len = lane.frames.front().map_or(0, Frame::bytes);
+
         // Send about 5 ms of data at a time, so that lanes share the bandwidth as QUIC streams do.
         let piece_max = self
             .shape
@@ -331,14 +333,17 @@ impl Pipe {
             .map_or(len, |rate| (rate / 200).max(MTU_MIN as u64) as usize);
         let piece = (len - lane.sent_bytes).min(piece_max);
         lane.sent_bytes += piece;
+
         let packets = piece.div_ceil(self.packet_bytes).max(1) as u64;
         let wire_bytes = piece as u64 + packets * PACKET_OVERHEAD_BYTES;
         self.counts.bytes += wire_bytes;
+
         let free_at = self
             .shape
             .rate
             .map(|rate| now + (wire_bytes * 1_000_000).div_ceil(rate));
         self.is_sending = free_at.is_some();
+
         let mut completed = None;
         if lane.sent_bytes >= len
             && let Some(frame) = lane.frames.pop_front()
@@ -347,6 +352,7 @@ impl Pipe {
             lane.sent_bytes = 0;
             let arrival = free_at.unwrap_or(now) + self.delay(len, rng);
             let lane = &mut self.lanes[lane_index];
+
             // Lanes are ordered: a frame cannot overtake an earlier frame of the same lane.
             lane.last_arrival = arrival.max(lane.last_arrival + 1);
             let is_corrupt = rng.permille(self.shape.corrupt_deep_permille);
@@ -361,6 +367,7 @@ impl Pipe {
                 lane.last_arrival,
             ));
         }
+
         Some(Transmission { free_at, completed })
     }
 
@@ -375,6 +382,7 @@ impl Pipe {
             self.packet_bytes = MTU_MIN;
             delay += BLACK_HOLE_ROUND_TRIPS * 2 * shape.delay_us;
         }
+
         if rng.permille(shape.reorder_permille) {
             self.counts.reordered += 1;
             delay += rng.below(4 * shape.delay_us + 1);
@@ -382,11 +390,13 @@ impl Pipe {
         if shape.loss_permille == 0 && shape.corrupt_permille == 0 && shape.burst.is_none() {
             return delay;
         }
+
         for _ in 0..bytes.div_ceil(self.packet_bytes).max(1) {
             while delay < 20 * shape.delay_us && self.loses_packet(rng) {
                 delay += retry;
             }
         }
+
         delay
     }
 
@@ -403,12 +413,14 @@ impl Pipe {
         let Some(burst) = shape.burst else {
             return false;
         };
+
         let transition_permille = if self.is_bad {
             burst.leave_permille
         } else {
             burst.enter_permille
         };
         self.is_bad ^= rng.permille(transition_permille);
+
         let is_lost = self.is_bad && rng.permille(burst.loss_permille);
         self.counts.burst += u64::from(is_lost);
         is_lost

@@ -159,10 +159,12 @@ impl Node {
         if setup.has_bug(Bug::FenceIgnored) {
             self.disk.ignore_fence();
         }
+
         let (mut store, fence) = self.disk.open_store();
         if setup.has_bug(Bug::HlcResetOnRestart) {
             reset_hlc(&mut store);
         }
+
         let mut config = core_config(
             &self.site,
             certificates,
@@ -171,16 +173,21 @@ impl Node {
         config.secret = config.secret.with_scheme(setup.scheme());
         let (core, store) = NodeCore::start(store, fence, config, now)?;
         self.disk.sync();
+
         let incarnation = core.incarnation();
-        let (number, opened, boot) = (incarnation.number, incarnation.opened, incarnation.boot);
+        let number = incarnation.number;
+        let opened = incarnation.opened;
+        let boot = incarnation.boot;
         self.disk.set_incarnation(IncarnationRow {
             number,
             opened,
             boot,
         });
+
         self.disk.apply_charter(core.replica().trust().charter());
         self.disk.adopt_removals(&core, setup);
-        (self.core, self.store) = (Some(core), Some(store));
+        self.core = Some(core);
+        self.store = Some(store);
         Ok(())
     }
 
@@ -189,6 +196,7 @@ impl Node {
         self.oracle = ViewOracle::default();
         self.oracle.bug = setup.oracle_bug();
         self.oracle.is_rebuilding = true;
+
         if setup.views {
             // Shuffle the entries, because views must not depend on arrival order.
             let mut entries = self.disk.durable().all();
@@ -196,6 +204,7 @@ impl Node {
             rng.shuffle(&mut entries);
             self.apply_all_to_oracle(&entries);
         }
+
         self.oracle.is_rebuilding = false;
     }
 
@@ -214,6 +223,7 @@ impl Node {
         else {
             return 0;
         };
+
         let before = self.disk.durable().past_end().count();
         if !self.disk.has_applied(&charter) {
             self.disk.apply_charter(&charter);
@@ -221,6 +231,7 @@ impl Node {
                 self.recompute_oracle(setup);
             }
         }
+
         self.disk
             .durable()
             .past_end()
@@ -243,6 +254,7 @@ impl Node {
                 .iter()
                 .for_each(|batch| self.apply_all_to_oracle(&batch.entries));
         }
+
         batch
     }
 
@@ -310,7 +322,8 @@ impl Node {
 
     /// Applies a durable entry to the oracle, unless it lies past the end of a revoked log. Skips hidden changes.
     fn apply_to_oracle(&mut self, entry: &CheckedEntry) {
-        let (header, disk) = (entry.header(), self.disk.durable());
+        let header = entry.header();
+        let disk = self.disk.durable();
         if let Some((member, origin)) = disk.origin(&header.log)
             && disk.covers(&header.log, header.seq.0, entry.hash())
         {
@@ -318,7 +331,9 @@ impl Node {
             let visible = changes
                 .iter()
                 .filter(|decoded| !disk.hidden_changes().contains(&decoded.id));
-            visible.for_each(|decoded| self.oracle.apply(decoded));
+            for decoded in visible {
+                self.oracle.apply(decoded);
+            }
         }
     }
 
@@ -369,6 +384,7 @@ pub fn frames_of(entries: &[Arc<CheckedEntry>]) -> Vec<Vec<Arc<CheckedEntry>>> {
             }
         }
     }
+
     groups
 }
 

@@ -95,6 +95,7 @@ impl ViewOracle {
                 .insert(record, RecordState::Unedited(decoded.clone()));
             return;
         }
+
         let mut change = Cow::Borrowed(&decoded.change);
         if let Change::Edit(edit) = &decoded.change {
             self.deps.insert(id, edit.deps.clone());
@@ -105,6 +106,7 @@ impl ViewOracle {
                 change = Cow::Owned(Change::Edit(edit));
             }
         }
+
         let state = self
             .records
             .entry(record)
@@ -112,6 +114,7 @@ impl ViewOracle {
         let target = state.edited();
         let before = (self.bug == Some(Bug::CancelLostOnRestart) && self.is_rebuilding)
             .then(|| target.clone());
+
         let verdict = target.apply(decoded.authored(&change));
         if !matches!(
             verdict,
@@ -119,6 +122,7 @@ impl ViewOracle {
         ) {
             self.rejected += 1;
         }
+
         if let Some(before) = before.filter(|_| is_cancelled(target)) {
             *target = before;
         }
@@ -152,10 +156,12 @@ impl ViewOracle {
             let Some(View::Alert(alert)) = record.view() else {
                 continue;
             };
+
             for change in &record.applied_changes() {
                 let Some((author, section)) = self.authors.get(change) else {
                     continue;
                 };
+
                 let is_authorised = match section {
                     SectionId::Core => alert.writers.contains(author),
                     SectionId::Response(member) => member == author,
@@ -165,6 +171,7 @@ impl ViewOracle {
                 }
             }
         }
+
         unauthorised
     }
 
@@ -255,6 +262,7 @@ impl ViewOracle {
             };
             premature.extend(effective.iter().filter(early).copied());
         }
+
         premature
     }
 }

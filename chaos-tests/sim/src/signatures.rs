@@ -61,6 +61,7 @@ fn signature(key: &[u8; 32], label: &str, bytes: &[u8]) -> SignatureBytes {
     hash.update(key);
     hash.update(label.as_bytes());
     hash.update(bytes);
+
     let mut signature = [0; SIGNATURE_LEN];
     signature[..16].copy_from_slice(&hash.digest128().to_le_bytes());
     signature[16..48].copy_from_slice(key);
@@ -79,6 +80,7 @@ mod tests {
         assert!(!KeyedHash.verifies(&key.0, "label", b"bytez", &signature));
         assert!(!KeyedHash.verifies(&key.0, "other", b"bytes", &signature));
         assert!(!KeyedHash.verifies(&[4; 32], "label", b"bytes", &signature));
+
         let mut corrupt = signature;
         corrupt[0] ^= 1;
         assert!(!KeyedHash.verifies(&key.0, "label", b"bytes", &corrupt));

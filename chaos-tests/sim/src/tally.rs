@@ -149,6 +149,7 @@ impl History {
         head[16..].copy_from_slice(&(payload.len() as u64).to_le_bytes());
         self.hash.update(&head);
         self.hash.update(payload);
+
         if let Some(kept) = &mut self.log {
             kept.record(at, node, payload);
         }

@@ -18,6 +18,7 @@ pub fn alert(rng: &mut SimRng, member: MemberCode, class: Class, number: u64) ->
         Class::Priority => Severity::Moderate,
         Class::Routine | Class::Bulk => Severity::Minor,
     };
+
     let title = format!("Alert {number} of {member}");
     let mut draft = AlertDraft::new(
         AlertKind::Incident,
@@ -29,6 +30,7 @@ pub fn alert(rng: &mut SimRng, member: MemberCode, class: Class, number: u64) ->
     draft.class = Some(class);
     draft.body =
         Some("x".repeat(usize::try_from(rng.below(300)).expect("the length fits in usize")));
+
     let create = draft
         .into_create(member, rng.nonce())
         .expect("the draft is valid");
@@ -50,6 +52,7 @@ pub fn large_alert(rng: &mut SimRng, member: MemberCode, indicators: usize) -> L
         Tlp::Green,
     );
     draft.indicators = (0..indicators).map(indicator).collect();
+
     let creates = draft
         .into_creates(member, rng.nonce())
         .expect("the draft is valid");
@@ -127,6 +130,7 @@ pub fn edit(
     let View::Alert(view) = &*view else {
         return None;
     };
+
     if !view.writers.contains(&member) {
         let json = format!(r#"{{"note":"Note {number} of {member}"}}"#);
         let draft = ResponseDraft::from_json(json.as_bytes()).ok()?;
@@ -135,6 +139,7 @@ pub fn edit(
             draft: Box::new(draft),
         });
     }
+
     let kinds = if cancels == Some(false) { 3 } else { 4 };
     let json = match rng.below(kinds) {
         _ if cancels == Some(true) => r#"{"status":"cancelled"}"#.to_owned(),

@@ -246,15 +246,19 @@ impl World {
             nodes,
             setup,
         };
+
         for (a, b) in world.pairs() {
             world.links.insert(a, b, Link::new(world.setup.shape));
         }
+
         for node in 0..world.nodes.len() {
             world.monitor.grow(node);
         }
+
         for node in 0..world.nodes.len() {
             world.start(node);
         }
+
         world
     }
 
@@ -312,6 +316,7 @@ impl World {
         mut condition: impl FnMut(&World) -> bool,
     ) -> Option<u64> {
         const POLL_MS: u64 = 20;
+
         let start = self.now_ms();
         loop {
             if condition(self) {
@@ -328,6 +333,7 @@ impl World {
         let Some((at, event)) = self.queue.pop() else {
             return;
         };
+
         // Events are overdue after `skip`.
         self.now_us = self.now_us.max(at);
         self.tally.events += 1;
@@ -354,6 +360,7 @@ impl World {
             Event::Repair { node, run } => self.repair_store(node, run),
             Event::Act { node } => self.act(node),
         }
+
         self.drain();
         self.run_periodic_checks();
     }

@@ -29,6 +29,7 @@ fn crashes(setup: Setup) -> Vec<String> {
         ..setup
     });
     world.run_for(1_000);
+
     for round in 0..6 {
         world.work_for(25, 20);
         world.isolate(&[round % 4]);
@@ -39,6 +40,7 @@ fn crashes(setup: Setup) -> Vec<String> {
         world.start((round + 1) % 4);
         world.work_for(10, 20);
     }
+
     world.settle(15_000);
     all_violations(world, Vec::new())
 }
@@ -50,6 +52,7 @@ fn torn_writes(setup: Setup) -> Vec<String> {
         ..setup
     });
     world.run_for(1_000);
+
     for round in 0..12 {
         world.isolate(&[round % 4]);
         world.work_for(20, 15);
@@ -60,6 +63,7 @@ fn torn_writes(setup: Setup) -> Vec<String> {
         world.start((round + 1) % 4);
         world.run_for(1_000);
     }
+
     assert!(
         world
             .fault_counts()
@@ -68,6 +72,7 @@ fn torn_writes(setup: Setup) -> Vec<String> {
         "{:?}",
         world.fault_counts()
     );
+
     world.settle(15_000);
     all_violations(world, Vec::new())
 }
@@ -91,6 +96,7 @@ fn reordering(setup: Setup) -> Vec<String> {
     world.run_for(3_000);
     world.work_for(60, 60);
     world.run_for(1_000);
+
     let mut entries: Vec<_> = world.nodes[0]
         .disk
         .durable()
@@ -99,6 +105,7 @@ fn reordering(setup: Setup) -> Vec<String> {
         .cloned()
         .collect();
     SimRng::new(world.setup.seed, "disorder").shuffle(&mut entries);
+
     let descriptors: Vec<_> = world.nodes[0]
         .disk
         .durable()
@@ -119,6 +126,7 @@ fn reordering(setup: Setup) -> Vec<String> {
                     .expect("the logs belong to members")
             })
             .collect();
+
         let entries = vec![entry.clone()];
         world.feed(
             3,
@@ -130,10 +138,12 @@ fn reordering(setup: Setup) -> Vec<String> {
             },
         );
         world.run_for(7);
+
         if number % 8 == 0 {
             world.check_all();
         }
     }
+
     world.heal_all();
     world.settle(15_000);
     all_violations(world, Vec::new())
@@ -151,6 +161,7 @@ fn failing_disk(setup: Setup) -> Vec<String> {
         world.crash_randomly(round % 4);
         world.start(round % 4);
     }
+
     world.settle(20_000);
     all_violations(world, Vec::new())
 }
@@ -173,6 +184,7 @@ fn stale_backup(setup: Setup) -> Vec<String> {
     world.publish(0, Class::Routine);
     world.work_for(20, 20);
     world.crash(0, Keep::Unsynced);
+
     let old = world.nodes[0].disk.backup();
     world.start(0);
     world.run_for(3_000);
@@ -182,6 +194,7 @@ fn stale_backup(setup: Setup) -> Vec<String> {
         world.publish(0, Class::Routine);
         world.run_for(30);
     }
+
     world.run_for(1_000);
     world.crash(0, Keep::Unsynced);
     world.heal_all();
@@ -192,10 +205,12 @@ fn stale_backup(setup: Setup) -> Vec<String> {
         .run_until(10_000, |world| world.is_up(0, 1) && world.is_up(1, 0))
         .expect("the nodes connect");
     world.run_for(1_000);
+
     for _ in 0..5 {
         world.publish(0, Class::Priority);
         world.run_for(50);
     }
+
     all_violations(world, Vec::new())
 }
 
@@ -220,6 +235,7 @@ fn catch_up(setup: Setup) -> Vec<String> {
     world.isolate(&[3]);
     world.run_for(4_000);
     world.work_for(150, 20);
+
     let before = world.tally.clone();
     world.heal_all();
     world.settle(15_000);
@@ -243,10 +259,12 @@ fn flash_after_bulk(setup: Setup) -> Vec<String> {
         },
     );
     world.run_for(3_000);
+
     for _ in 0..1_500 {
         world.publish(0, Class::Bulk);
         world.run_for(1);
     }
+
     world.publish(0, Class::Flash);
     world.run_for(20);
     let log = world.nodes[0]
@@ -255,6 +273,7 @@ fn flash_after_bulk(setup: Setup) -> Vec<String> {
         .own_log();
     let seq = world.nodes[0].disk.durable().height(&log) - 1;
     world.run_for(3_000);
+
     let late = l3_no_storm::check_urgent_delivery(&world, &[1], log, seq, 3_000);
     all_violations(world, late)
 }
@@ -296,7 +315,9 @@ fn retroactive_revocation(setup: Setup) -> Vec<String> {
     world.run_for(1_000);
     world.publish(3, Class::Routine);
     world.settle(5_000);
-    let (key, disk) = (world.nodes[3].key(), world.nodes[3].disk.durable());
+
+    let key = world.nodes[3].key();
+    let disk = world.nodes[3].disk.durable();
     let own = disk
         .logs
         .keys()
@@ -307,6 +328,7 @@ fn retroactive_revocation(setup: Setup) -> Vec<String> {
     let last_valid: Vec<_> = heads
         .map(|(log, head)| (log, Seq(head.height - 1), head.head))
         .collect();
+
     world.work_for(20, 50);
     world.publish(3, Class::Routine);
     world.settle(5_000);
@@ -329,6 +351,7 @@ fn retroactive_revocation(setup: Setup) -> Vec<String> {
 fn erasure(setup: Setup) -> Vec<String> {
     let mut world = World::new(setup);
     world.run_for(1_000);
+
     let ops = vec![world.import_op(0, 1, 1), world.import_op(0, 2, 1)];
     let written = world.call(0, ops).remove(0).expect("the item is new");
     world.settle(5_000);
@@ -358,6 +381,7 @@ fn assert_caught(bug: Bug, codes: &[&str], scenario: fn(Setup) -> Vec<String>) {
             return;
         }
     }
+
     panic!(
         "{bug:?} was not caught by {codes:?} within {SEEDS} seeds; other invariants reported: {others:?}"
     );

@@ -25,16 +25,23 @@ pub(super) fn measure_announcement(dir: Option<&Path>) -> anyhow::Result<Vec<(Fi
             serde_json::from_value(json!({"rate": "256kbit", "delay": "50ms"}))?,
         );
     }
-    (0..2).try_for_each(|node| lab.start(node).map(drop))?;
-    let (ua, lt) = (lab.client(0), lab.client(1));
+
+    for node in 0..2 {
+        lab.start(node)?;
+    }
+
+    let ua = lab.client(0);
+    let lt = lab.client(1);
     let deliver = |audience: &[&str]| {
         let alert = json!({
             "kind": "incident", "title": "Wiper", "severity": "extreme", "sectors": ["energy"], "tlp": "amber", "audience": audience,
         });
-        let (begin, id) = (Instant::now(), ua.publish(&alert)?.id);
+        let begin = Instant::now();
+        let id = ua.publish(&alert)?.id;
         lab.wait_until(60, "the sealed alert", || lt.has_alert(&id))
             .map(|_| milliseconds(begin.elapsed()))
     };
+
     // The first delivery includes the handshake, so use another audience for it.
     deliver(&["LT"])?;
     Ok(vec![
@@ -56,6 +63,7 @@ pub(super) fn measure_session(lab: &Lab) -> anyhow::Result<Vec<(Figure, f64)>> {
             .expect_status(200)?,
         "token",
     ));
+
     let mut times: [Vec<Duration>; 2] = Default::default();
     for _ in 0..REQUESTS {
         for (client, times) in [token, &session].into_iter().zip(&mut times) {
@@ -64,6 +72,7 @@ pub(super) fn measure_session(lab: &Lab) -> anyhow::Result<Vec<(Figure, f64)>> {
             times.push(begin.elapsed());
         }
     }
+
     let [token, session] =
         times.map(|mut times| milliseconds(*times.select_nth_unstable(REQUESTS / 2).1));
     Ok(vec![(Figure::SessionRatio, session / token)])

@@ -30,9 +30,12 @@ pub(super) fn measure(dir: Option<&Path>) -> anyhow::Result<Vec<(Figure, f64)>> 
             serde_json::from_value(json!({"rate": "256kbit", "delay": "50ms"}))?,
         );
     }
+
     lab.start_all()?;
     lab.wait_linked(Topology::Full)?;
-    let (ua, lt) = (lab.client(0), lab.client(1));
+
+    let ua = lab.client(0);
+    let lt = lab.client(1);
     let alert = json!({
         "kind": "incident", "title": "Wiper", "severity": "extreme", "sectors": ["energy"], "tlp": "amber", "audience": ["LT"],
     });
@@ -42,6 +45,7 @@ pub(super) fn measure(dir: Option<&Path>) -> anyhow::Result<Vec<(Figure, f64)>> 
         .flatten()
         .take(FILE_BYTES_MAX)
         .collect();
+
     let begin = Instant::now();
     ua.send(
         Method::POST,
@@ -50,13 +54,17 @@ pub(super) fn measure(dir: Option<&Path>) -> anyhow::Result<Vec<(Figure, f64)>> 
         file,
     )?
     .expect_status(200)?;
-    let (upload, mut slowest) = (begin.elapsed(), Duration::ZERO);
+
+    let upload = begin.elapsed();
+    let mut slowest = Duration::ZERO;
     for _ in 0..ALERTS {
-        let (begin, id) = (Instant::now(), ua.publish(&alert)?.id);
+        let begin = Instant::now();
+        let id = ua.publish(&alert)?.id;
         lab.wait_until(600, "the flash alert", || lt.has_alert(&id))?;
         slowest = slowest.max(begin.elapsed());
         std::thread::sleep(PAUSE);
     }
+
     let received = lt.get(&path)?.expect_status(200)?["items"][0]["received"]
         .as_u64()
         .unwrap_or(0);
@@ -64,6 +72,7 @@ pub(super) fn measure(dir: Option<&Path>) -> anyhow::Result<Vec<(Figure, f64)>> 
         (1..FILE_BYTES_MAX as u64).contains(&received),
         "the file is not in transit: {received} bytes have arrived"
     );
+
     Ok(vec![
         (Figure::AttachmentUpload, milliseconds(upload)),
         (Figure::FlashBehindAttachment, milliseconds(slowest)),

@@ -34,6 +34,7 @@ pub(super) fn measure(lab: &Lab, corpus: &Corpus) -> anyhow::Result<Vec<(Figure,
     let idle = open(lab, request, IDLE_SUBSCRIBERS, true)?;
     let with_idle = publish(lab, corpus, PUBLISHED..2 * PUBLISHED)?;
     drop(idle);
+
     let unread = unread_pages(lab, corpus)?;
     Ok(vec![
         (Figure::ImportAgain, imported.as_secs_f64()),
@@ -60,12 +61,15 @@ fn reimport(lab: &Lab) -> anyhow::Result<Duration> {
         Ok((outcome.expect_code(0)?.json()?, elapsed))
     };
     import(catalogue("2026-12-01", 0))?;
+
     let (summary, elapsed) = import(catalogue("2026-12-02", CHANGED))?;
-    let (updated, new) = (&summary["updated"], &summary["new"]);
+    let updated = &summary["updated"];
+    let new = &summary["new"];
     ensure!(
         (updated, new) == (&json!(CHANGED), &json!(0)),
         "unexpected result of the second import: {summary}"
     );
+
     Ok(elapsed)
 }
 
@@ -102,6 +106,7 @@ fn publish(lab: &Lab, corpus: &Corpus, numbers: std::ops::Range<u64>) -> anyhow:
         latencies.push(milliseconds(begin.elapsed()));
         std::thread::sleep(Duration::from_millis(5));
     }
+
     latencies.sort_by(f64::total_cmp);
     Ok(quantile(&latencies, 0.99))
 }
@@ -114,6 +119,7 @@ fn unread_pages(lab: &Lab, corpus: &Corpus) -> anyhow::Result<u64> {
         alert["body"] = "x".repeat(LARGE_BYTES).into();
         writeln!(lines, "{alert}")?;
     }
+
     lab.client(0).bulk(lines)?;
     let before = lab.node(0).usage()?.rss_bytes;
     let pages = open(lab, "GET /api/v1/alerts?limit=1000 HTTP/1.1", UNREAD, false)?;
@@ -123,6 +129,7 @@ fn unread_pages(lab: &Lab, corpus: &Corpus) -> anyhow::Result<u64> {
         peak = peak.max(lab.node(0).usage()?.rss_bytes);
         std::thread::sleep(Duration::from_millis(50));
     }
+
     drop(pages);
     Ok(peak - before)
 }
@@ -136,13 +143,15 @@ fn open(
     count: usize,
     reads_head: bool,
 ) -> anyhow::Result<Vec<TcpStream>> {
-    let (address, token) = (lab.node(0).api(), lab.client(0).token().to_owned());
+    let address = lab.node(0).api();
+    let token = lab.client(0).token().to_owned();
     let open = |_| {
         let mut socket = TcpStream::connect(address).context("failed to connect to the node")?;
         write!(
             socket,
             "{request}\r\nHost: {address}\r\nAuthorization: Bearer {token}\r\n\r\n"
         )?;
+
         if reads_head {
             let mut status = [0; 12];
             socket.read_exact(&mut status)?;
@@ -152,6 +161,7 @@ fn open(
                 String::from_utf8_lossy(&status)
             );
         }
+
         Ok(socket)
     };
     (0..count).map(open).collect()

@@ -58,6 +58,7 @@ async fn publish_closed_loop(
             .collect();
         ready.push((Connection::open(lab).await?, requests));
     }
+
     let begin = Instant::now();
     let publish = |(mut connection, requests): (Connection, Vec<String>)| async move {
         let mut latencies = Vec::new();
@@ -70,8 +71,10 @@ async fn publish_closed_loop(
             connection.send(request, "201").await?;
             latencies.push(milliseconds(sent.elapsed()));
         }
+
         anyhow::Ok(latencies)
     };
+
     let mut latencies = Vec::new();
     let clients: Vec<_> = ready
         .into_iter()
@@ -80,6 +83,7 @@ async fn publish_closed_loop(
     for client in clients {
         latencies.extend(client.await??);
     }
+
     let rate = latencies.len() as f64 / begin.elapsed().as_secs_f64();
     latencies.sort_by(f64::total_cmp);
     Ok((rate, quantile(&latencies, 0.5)))
@@ -94,20 +98,25 @@ pub(super) fn measure_subscribers(
             "GET /api/v1/stream?from=now HTTP/1.1\r\n{}\r\n",
             headers(lab)
         );
+
         let mut subscribers = JoinSet::new();
         for _ in 0..SUBSCRIBERS {
             let mut connection = Connection::open(lab).await?;
             connection.send(&follow, "200").await?;
             subscribers.spawn_local(connection.arrivals(PACE.alerts));
         }
+
         let mut publisher = Connection::open(lab).await?;
-        let (begin, cpu, mut sent) = (Instant::now(), cpu_microseconds(lab)?, Vec::new());
+        let begin = Instant::now();
+        let cpu = cpu_microseconds(lab)?;
+        let mut sent = Vec::new();
         for number in 0..PACE.alerts {
             let request = publish_request(lab, corpus, number);
             tokio::time::sleep_until((begin + PACE.due(u32::try_from(number)?)).into()).await;
             sent.push(Instant::now());
             publisher.send(&request, "201").await?;
         }
+
         let all = tokio::time::timeout(DELIVERY_TIMEOUT, subscribers.join_all()).await;
         let load = (cpu_microseconds(lab)? - cpu) / 1e6 / begin.elapsed().as_secs_f64();
         let mut delivered = Vec::new();
@@ -121,6 +130,7 @@ pub(super) fn measure_subscribers(
                     .map(|(at, sent)| milliseconds(at.duration_since(*sent))),
             );
         }
+
         delivered.sort_by(f64::total_cmp);
         Ok(vec![
             (Figure::SubscribersP50, quantile(&delivered, 0.5)),
@@ -148,7 +158,8 @@ fn headers(lab: &Lab) -> String {
 /// Builds the HTTP request that publishes alert `number` of the corpus.
 fn publish_request(lab: &Lab, corpus: &Corpus, number: u64) -> String {
     let body = corpus.alert(number).to_string();
-    let (headers, length) = (headers(lab), body.len());
+    let headers = headers(lab);
+    let length = body.len();
     format!(
         "POST /api/v1/alerts HTTP/1.1\r\n{headers}Content-Type: application/json\r\nContent-Length: {length}\r\n\r\n{body}"
     )
@@ -180,12 +191,14 @@ impl Connection {
             line.split(' ').nth(1) == Some(status),
             "unexpected response: {line}"
         );
+
         let mut length = 0;
         while !self.next_line().await?.is_empty() {
             if let Some(number) = self.line.strip_prefix("content-length: ") {
                 length = number.trim_end().parse()?;
             }
         }
+
         self.socket.read_exact(&mut vec![0; length]).await?;
         Ok(())
     }
@@ -202,6 +215,7 @@ impl Connection {
                 arrivals.push(Instant::now());
             }
         }
+
         Ok(arrivals)
     }
 

@@ -56,7 +56,9 @@ pub(super) fn measure(corpus: &Corpus, dir: Option<&Path>) -> anyhow::Result<Vec
                 .max(0.0),
         ));
     }
+
     fill(&lab, corpus, BOARD_ALERTS..ALERTS)?;
+
     // Indexing would compete with the browser for the processor.
     lab.wait_until(600, "the search index", || {
         let is_behind = |node| {
@@ -69,6 +71,7 @@ pub(super) fn measure(corpus: &Corpus, dir: Option<&Path>) -> anyhow::Result<Vec
         };
         Ok(!is_behind(0)? && !is_behind(1)?)
     })?;
+
     if let Some((few, many)) = start_with_few.zip(start_time(&lab)?) {
         figures.extend([
             (Figure::ConsoleStart, many),
@@ -101,13 +104,15 @@ fn read_boards(lab: &Lab) -> anyhow::Result<Vec<f64>> {
     let mut latencies = Vec::with_capacity(BOARD_FETCHES);
     for _ in 0..BOARD_FETCHES {
         let begin = Instant::now();
-        let (mut path, mut bodies) = (Some("/api/v1/board?limit=1000".to_owned()), Vec::new());
+        let mut path = Some("/api/v1/board?limit=1000".to_owned());
+        let mut bodies = Vec::new();
         while let Some(next) = path.take() {
             let response = client.get(&next)?;
             path = next_page(&response.text)
                 .map(|cursor| format!("/api/v1/board?limit=1000&cursor={cursor}"));
             bodies.push(response);
         }
+
         latencies.push(milliseconds(begin.elapsed()));
         let items: usize = bodies
             .iter()
@@ -118,6 +123,7 @@ fn read_boards(lab: &Lab) -> anyhow::Result<Vec<f64>> {
             "the board lists {items} alerts, expected {BOARD_ALERTS}"
         );
     }
+
     latencies.sort_by(f64::total_cmp);
     Ok(latencies)
 }

@@ -226,6 +226,7 @@ impl Figure {
     /// Returns the label, unit and targets of this figure.
     pub fn spec(self) -> FigureSpec {
         use Target::{AtLeast, AtMost};
+
         let (scenario, description, unit, required, goal) = match self {
             Figure::AckP50 => (
                 "latency",
@@ -688,6 +689,7 @@ impl Figure {
             Figure::SearchMemory => ("search", "peak memory after searches", "MB", None, None),
             Figure::BlocklistMemory => ("search", "peak memory after domain.txt", "MB", None, None),
         };
+
         FigureSpec {
             scenario,
             description,

@@ -33,6 +33,7 @@ pub(super) fn measure(lab: &Lab, corpus: &Corpus) -> anyhow::Result<Vec<(Figure,
     lab.wait_until(DISCONNECT_SECONDS_MAX, "cut", || {
         Ok(lab.client(ISOLATED).links_up()?.is_empty())
     })?;
+
     let (isolated_bytes, majority_bytes) = std::thread::scope(|scope| {
         let isolated_bytes = scope.spawn(|| write(lab.client(ISOLATED), corpus, 0));
         let majority_bytes =
@@ -82,5 +83,6 @@ fn write(client: &Client, corpus: &Corpus, first: u64) -> anyhow::Result<u64> {
         std::thread::sleep(due.saturating_duration_since(Instant::now()));
         client.publish(&draft)?;
     }
+
     Ok(bytes)
 }

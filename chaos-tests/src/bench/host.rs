@@ -40,6 +40,7 @@ impl Host {
                 .map(|(_, value)| value.trim().to_owned())
                 .unwrap_or_default()
         };
+
         let memory = after(&read("/proc/meminfo"), "MemTotal");
         let memory_kib: u64 = memory
             .split(' ')
@@ -104,6 +105,7 @@ fn fsync_p50_ms(parent: &Path) -> anyhow::Result<f64> {
         file.sync_data()?;
         times.push(begin.elapsed());
     }
+
     times.sort();
     Ok(times[FSYNCS / 2].as_secs_f64() * 1e3)
 }
@@ -125,6 +127,7 @@ fn commit() -> String {
     let Some(commit) = git(&["rev-parse", "--short=12", "HEAD"]) else {
         return "unknown".to_owned();
     };
+
     let changed = git(&["status", "--porcelain"]).is_some_and(|text| !text.is_empty());
     if changed {
         format!("{commit}+changes")

@@ -67,6 +67,7 @@ pub(super) fn measure(lab: &Lab, corpus: &Corpus) -> anyhow::Result<Vec<(Figure,
         (Figure::DeliveredMax, quantile(&delivered, 1.0)),
         (Figure::SingleCpu, cpu),
     ];
+
     figures.extend(wire_figures(
         Figure::SingleWire,
         Figure::SingleWireInterface,
@@ -120,6 +121,7 @@ pub(super) fn publish_and_follow(
             }
         }
     }
+
     acknowledged.sort_by(f64::total_cmp);
     delivered.sort_by(f64::total_cmp);
     Ok(LatencySamples {
@@ -143,6 +145,7 @@ fn publish(
         let draft = corpus.alert(number);
         let due = begin + pace.due(u32::try_from(index)?);
         std::thread::sleep(due.saturating_duration_since(Instant::now()));
+
         let node = index % lab.len();
         let at = Instant::now();
         let published = lab.client(node).publish(&draft)?;
@@ -155,6 +158,7 @@ fn publish(
             },
         );
     }
+
     Ok(sent)
 }
 

@@ -37,6 +37,7 @@ pub(super) fn measure(
             .map(|binary| Subject::start(corpus, Some(binary), dir))
             .transpose()?,
     );
+
     let newest = [format!("/api/v1/alerts?limit={NEWEST_ALERTS}")];
     let polling = compare(&subjects, |subject| {
         Ok(subject.passes_per_second(&newest)? * NEWEST_ALERTS as f64)
@@ -58,12 +59,14 @@ fn compare(
     subjects: &[Subject],
     rate: impl Fn(&Subject) -> anyhow::Result<f64>,
 ) -> anyhow::Result<(f64, Option<f64>)> {
-    let (mut rates, mut losses) = (Vec::new(), Vec::new());
+    let mut rates = Vec::new();
+    let mut losses = Vec::new();
     for round in 0..ROUNDS {
         let mut measured = vec![0.0; subjects.len()];
         for index in (round..round + subjects.len()).map(|turn| turn % subjects.len()) {
             measured[index] = rate(&subjects[index])?;
         }
+
         rates.push(measured[0]);
         losses.extend(
             measured
@@ -71,6 +74,7 @@ fn compare(
                 .map(|baseline| (1.0 - measured[0] / baseline) * 100.0),
         );
     }
+
     rates.sort_by(f64::total_cmp);
     losses.sort_by(f64::total_cmp);
     Ok((
@@ -85,18 +89,18 @@ impl Subject {
         binary: Option<&Path>,
         dir: Option<&Path>,
     ) -> anyhow::Result<Subject> {
-        let (binary, parent) = (binary.map(Path::to_owned), dir.map(Path::to_owned));
+        let binary = binary.map(Path::to_owned);
+        let parent = dir.map(Path::to_owned);
         let lab = Lab::running(&LabConfig {
             binary,
             parent,
             ..LabConfig::of(&["UA"])
         })?;
+
         let line = |number: u64| {
             let mut alert = corpus.alert(number);
-            (alert["tlp"], alert["audience"]) = (
-                json!(["amber", "red"][number as usize % 2]),
-                json!(["@all"]),
-            );
+            alert["tlp"] = json!(["amber", "red"][number as usize % 2]);
+            alert["audience"] = json!(["@all"]);
             format!("{alert}\n")
         };
         lab.client(0)
@@ -105,7 +109,9 @@ impl Subject {
             lab.client(0).alert_count()? == ALERTS,
             "restricted alerts were rejected"
         );
-        let (mut pages, mut next) = (Vec::new(), Some(String::new()));
+
+        let mut pages = Vec::new();
+        let mut next = Some(String::new());
         while let Some(cursor) = next {
             let path = format!("/api/v1/alerts?limit=1000{cursor}");
             next = lab.client(0).get(&path)?.expect_status(200)?["next"]
@@ -113,18 +119,21 @@ impl Subject {
                 .map(|next| format!("&cursor={next}"));
             pages.push(path);
         }
+
         Ok(Subject { lab, pages })
     }
 
     /// Requests all of `paths` repeatedly for one round. The responses are not parsed, which would dominate the time.
     fn passes_per_second(&self, paths: &[String]) -> anyhow::Result<f64> {
-        let (began, mut passes) = (Instant::now(), 0.0);
+        let began = Instant::now();
+        let mut passes = 0.0;
         while began.elapsed() < ROUND_DURATION {
             for path in paths {
                 ensure!(self.lab.client(0).get(path)?.status == 200, "{path} failed");
             }
             passes += 1.0;
         }
+
         Ok(passes / began.elapsed().as_secs_f64())
     }
 }

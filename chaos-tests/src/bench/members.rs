@@ -19,8 +19,10 @@ const IDLE: Duration = Duration::from_secs(20);
 
 pub(super) fn measure(lab: &Lab, corpus: &Corpus) -> anyhow::Result<Vec<(Figure, f64)>> {
     std::thread::sleep(SETTLE_DURATION);
-    let (begin, cpu) = (Instant::now(), cpu_microseconds(lab)?);
+    let begin = Instant::now();
+    let cpu = cpu_microseconds(lab)?;
     std::thread::sleep(IDLE);
+
     let idle =
         (cpu_microseconds(lab)? - cpu) / 1e6 / begin.elapsed().as_secs_f64() / lab.len() as f64;
     let samples = publish_and_follow(lab, corpus, PACE)?;

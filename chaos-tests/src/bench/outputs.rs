@@ -30,7 +30,11 @@ pub(super) fn measure(
             ..LabConfig::of(&["UA"])
         })
     };
-    let (plain, with_sinks, sealed, receiver) = (node()?, node()?, node()?, Receiver::start()?);
+    let plain = node()?;
+    let with_sinks = node()?;
+    let sealed = node()?;
+
+    let receiver = Receiver::start()?;
     for sink in 0..SINKS {
         receiver.subscribe(
             with_sinks.client(0),
@@ -42,6 +46,7 @@ pub(super) fn measure(
             ],
         )?;
     }
+
     // Interleave the three imports, so that a slow period of the host affects them equally.
     let mut seconds = [0.0; 3];
     for first in (0..alerts).step_by(ALERTS_PER_REQUEST as usize) {
@@ -54,6 +59,7 @@ pub(super) fn measure(
             seconds[index] += began.elapsed().as_secs_f64();
         }
     }
+
     with_sinks.wait_until(60, "delivery", || {
         Ok(receiver.count() as u64 >= alerts / MATCH_EVERY)
     })?;
@@ -61,6 +67,7 @@ pub(super) fn measure(
         sealed.client(0).alert_count()? == alerts,
         "sealed alerts were rejected"
     );
+
     drop((with_sinks, sealed));
     Ok(vec![
         (Figure::TaxiiPage, quantile(&pages(&plain)?, 0.99)),
@@ -86,24 +93,29 @@ fn line(corpus: &Corpus, number: u64, is_sealed: bool) -> String {
     let mut alert = corpus.alert(number);
     if number.is_multiple_of(MATCH_EVERY) {
         let (sector, severity) = sink_filter(number / MATCH_EVERY % SINKS);
-        (alert["kind"], alert["sectors"], alert["severity"]) =
-            (json!("request"), json!([sector]), json!(severity));
+        alert["kind"] = json!("request");
+        alert["sectors"] = json!([sector]);
+        alert["severity"] = json!(severity);
     }
+
     if is_sealed {
         alert["audience"] = json!(["@all"]);
     }
+
     format!("{alert}\n")
 }
 
 /// Fetches TAXII pages of 1,000 objects and returns the sorted latencies in milliseconds.
 fn pages(lab: &Lab) -> anyhow::Result<Vec<f64>> {
-    let (mut next, mut latencies) = (String::new(), Vec::new());
+    let mut next = String::new();
+    let mut latencies = Vec::new();
     for _ in 0..PAGES {
         let began = Instant::now();
         let response = lab.client(0).get(&format!(
             "/api/ops/collections/alerts/objects/?limit=1000{next}"
         ))?;
         latencies.push(milliseconds(began.elapsed()));
+
         let page = response.expect_status(200)?;
         page.get("objects").context("TAXII page has no objects")?;
         next = page["next"]
@@ -111,6 +123,7 @@ fn pages(lab: &Lab) -> anyhow::Result<Vec<f64>> {
             .map(|next| format!("&next={next}"))
             .unwrap_or_default();
     }
+
     latencies.sort_by(f64::total_cmp);
     Ok(latencies)
 }

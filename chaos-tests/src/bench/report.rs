@@ -18,6 +18,7 @@ pub(super) fn print(values: &Samples) {
     table.set_header([
         "scenario", "figure", "median", "unit", "range", "required", "goal",
     ]);
+
     for (figure, runs) in values {
         let spec = figure.spec();
         let [low, median, high] = spread(runs);
@@ -36,6 +37,7 @@ pub(super) fn print(values: &Samples) {
             Cell::new(verdict(spec.goal, median)),
         ]);
     }
+
     println!("{table}");
 }
 
@@ -65,12 +67,14 @@ pub(super) fn write(
         "runs": options.runs,
         "figures": figures,
     });
+
     if let Some(parent) = path
         .parent()
         .filter(|parent| !parent.as_os_str().is_empty())
     {
         fs::create_dir_all(parent).with_context(|| parent.display().to_string())?;
     }
+
     let text = serde_json::to_string_pretty(&report)? + "\n";
     fs::write(path, text).with_context(|| path.display().to_string())
 }

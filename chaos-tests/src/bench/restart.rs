@@ -13,6 +13,7 @@ pub(super) fn measure(lab: &mut Lab, alerts: u64) -> anyhow::Result<Vec<(Figure,
     let stopped = lab.start(RESTARTED)?;
     check(lab, alerts, &digest)?;
     lab.node_mut(RESTARTED).kill()?;
+
     let killed = lab.start(RESTARTED)?;
     check(lab, alerts, &digest)?;
     Ok(vec![
@@ -26,10 +27,8 @@ pub(super) fn measure(lab: &mut Lab, alerts: u64) -> anyhow::Result<Vec<(Figure,
 }
 
 fn check(lab: &Lab, alerts: u64, digest: &str) -> anyhow::Result<()> {
-    let (stored, actual) = (
-        lab.client(RESTARTED).alert_count()?,
-        lab.client(RESTARTED).digest()?,
-    );
+    let stored = lab.client(RESTARTED).alert_count()?;
+    let actual = lab.client(RESTARTED).digest()?;
     ensure!(
         stored == alerts,
         "the restarted node serves {stored} of {alerts} alerts"

@@ -105,34 +105,43 @@ fn simulate(days: u64, retention: Option<Retention>) -> Result<u64> {
     });
     world.set_retention(0, retention);
     world.run_for(2_000);
+
     for (day, node) in (0..days).zip((0..3).cycle()) {
         if day % 31 == 30 {
             world.isolate(&[node]);
             world.restart(node);
         }
+
         for part in 0..10 {
-            let ops = (0..10).map(|nth| {
-                let expires = world.nodes[node].now(world.now_us()).wall.plus(7 * DAY_MS);
-                let mut draft = alert(day * 100 + part * 10 + nth, "minor", Some(expires));
-                draft["audience"] = json!((day % 10 == 0).then_some(["M00", "M01", "M02"]));
-                world.create_op(node, &draft)
-            });
-            let ops = ops.collect();
+            let ops = (0..10)
+                .map(|nth| {
+                    let expires = world.nodes[node].now(world.now_us()).wall.plus(7 * DAY_MS);
+                    let mut draft = alert(day * 100 + part * 10 + nth, "minor", Some(expires));
+                    draft["audience"] = json!((day % 10 == 0).then_some(["M00", "M01", "M02"]));
+                    world.create_op(node, &draft)
+                })
+                .collect();
             ensure!(
                 world.call(node, ops).iter().all(Result::is_ok),
                 "alerts were rejected on day {day}"
             );
         }
+
         world.heal_all();
         world.run_for(20_000);
         world.skip(DAY_MS - 20_000);
     }
-    let (began, mut bytes) = (Instant::now(), 0);
+
+    let began = Instant::now();
+    let mut bytes = 0;
     world.restart(0);
-    let (start, core) = (began.elapsed(), world.core(0));
+
+    let start = began.elapsed();
+    let core = world.core(0);
     world.nodes[0]
         .disk
         .for_each_row(|_, key, value| bytes += key.len() + value.len());
+
     let (alerts, frontier) = (core.state().alerts, core.replica().frontier());
     println!(
         "{days} days: {alerts} alerts in {} kB of rows; frontier of {} logs, {} B; startup {start:.1?}",

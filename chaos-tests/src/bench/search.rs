@@ -42,7 +42,8 @@ struct Loaded {
 pub(super) fn measure(options: &Options) -> anyhow::Result<Vec<(Figure, f64)>> {
     let summary = |loaded: &Loaded| anyhow::Ok((loaded.alerts_per_second, peak_mb(&loaded.lab)?));
     let has_reads = options.scenario != Scenario::SearchImport;
-    let (mut baseline, mut baseline_misp) = (None, None);
+    let mut baseline = None;
+    let mut baseline_misp = None;
     if let Some(binary) = options.baseline.as_deref() {
         let loaded = load(options, Some(binary))?;
         baseline = Some(summary(&loaded)?);
@@ -52,6 +53,7 @@ pub(super) fn measure(options: &Options) -> anyhow::Result<Vec<(Figure, f64)>> {
             .then(|| measure_misp(&loaded.lab, options.search_alerts))
             .transpose()?;
     }
+
     let loaded = load(options, None)?;
     let (rate, memory) = summary(&loaded)?;
     let mut figures = vec![
@@ -63,6 +65,7 @@ pub(super) fn measure(options: &Options) -> anyhow::Result<Vec<(Figure, f64)>> {
         figures.push((Figure::SearchImportRatio, rate / baseline_rate));
         figures.push((Figure::IndexMemoryRatio, memory / baseline_memory));
     }
+
     if has_reads {
         figures.push((Figure::IndexCatchUp, loaded.catch_up.as_secs_f64()));
         figures.extend(measure_reads(&loaded.lab, options.search_alerts)?);
@@ -72,11 +75,13 @@ pub(super) fn measure(options: &Options) -> anyhow::Result<Vec<(Figure, f64)>> {
             (Figure::ManifestRefresh, manifest),
             (Figure::HashesRefresh, hashes),
         ]);
+
         if let Some([_, baseline_manifest, baseline_hashes]) = baseline_misp {
             figures.push((Figure::ManifestRefreshRatio, manifest / baseline_manifest));
             figures.push((Figure::HashesRefreshRatio, hashes / baseline_hashes));
         }
     }
+
     Ok(figures)
 }
 
@@ -84,6 +89,7 @@ pub(super) fn measure(options: &Options) -> anyhow::Result<Vec<(Figure, f64)>> {
 /// list after one alert has changed.
 fn measure_misp(lab: &Lab, alerts: u64) -> anyhow::Result<[f64; 3]> {
     let client = lab.client(0);
+
     // The client buffers a response, so a larger archive is measured on the part that a filter selects.
     let is_whole = alerts <= MISP_ALERTS_MAX;
     let (directory, events) = if is_whole {
@@ -91,6 +97,7 @@ fn measure_misp(lab: &Lab, alerts: u64) -> anyhow::Result<[f64; 3]> {
     } else {
         ("misp/kind=incident", alerts.div_ceil(5))
     };
+
     let id = text(
         &client
             .get("/api/v1/alerts?limit=1&kind=incident")?
@@ -113,8 +120,10 @@ fn measure_misp(lab: &Lab, alerts: u64) -> anyhow::Result<[f64; 3]> {
             response.status == 200 && is_complete,
             "{file} is incomplete"
         );
+
         Ok(seconds)
     };
+
     Ok([
         download("manifest.json", "Edit 1")?,
         download("manifest.json", "Edit 2")?,
@@ -134,7 +143,8 @@ fn load(options: &Options, binary: Option<&Path>) -> anyhow::Result<Loaded> {
     };
     let requests = Vec::from_iter(numbers.chunks(ALERTS_PER_REQUEST).map(request));
 
-    let (binary, parent) = (binary.map(Path::to_owned), options.dir.clone());
+    let binary = binary.map(Path::to_owned);
+    let parent = options.dir.clone();
     let mut lab = Lab::new(&LabConfig {
         binary,
         parent,
@@ -143,6 +153,7 @@ fn load(options: &Options, binary: Option<&Path>) -> anyhow::Result<Loaded> {
     lab.start(0)?;
     let began = Instant::now();
     throughput::send(lab.client(0), requests)?;
+
     let alerts_per_second = options.search_alerts as f64 / began.elapsed().as_secs_f64();
     let import_peak_mb = peak_mb(&lab)?;
     let catch_up = lab.wait_until(BUILD_SECONDS_MAX, "the index", || {
@@ -152,6 +163,7 @@ fn load(options: &Options, binary: Option<&Path>) -> anyhow::Result<Loaded> {
             .expect_status(200)?["index_behind"]
             != true)
     })?;
+
     Ok(Loaded {
         lab,
         alerts_per_second,
@@ -197,12 +209,14 @@ fn measure_reads(lab: &Lab, alerts: u64) -> anyhow::Result<Vec<(Figure, f64)>> {
         );
         get_ms(&path)
     };
+
     let poll_ms = |path: &str| {
         let etag = client.send_with(Method::HEAD, path, &[], Vec::new())?.etag;
         median_ms(304, || {
             client.send_with(Method::GET, path, &[("if-none-match", &etag)], Vec::new())
         })
     };
+
     let count = LOOKUP_VALUES_MAX as u64;
     let values =
         Vec::from_iter((0..count).map(|index| host(index * alerts / count, 3 + index % 2)));
@@ -215,6 +229,7 @@ fn measure_reads(lab: &Lab, alerts: u64) -> anyhow::Result<Vec<(Figure, f64)>> {
             body.clone(),
         )
     };
+
     let matches = look_up()?.expect_status(200)?["items"]
         .as_array()
         .map(Vec::len);
@@ -240,17 +255,21 @@ fn measure_reads(lab: &Lab, alerts: u64) -> anyhow::Result<Vec<(Figure, f64)>> {
         (Figure::Lookup, median_ms(200, look_up)? / unit_ms),
         (Figure::SearchMemory, peak_mb(lab)?),
     ];
-    let (blocklist, mut list) = ("/feeds/indicators/domain.txt", String::new());
+    let blocklist = "/feeds/indicators/domain.txt";
+    let mut list = String::new();
+
     // A request that times out is repeated, because the node completes the list anyway.
     let build = lab.wait_until(BUILD_SECONDS_MAX, "the blocklist", || {
         let response = client.get(blocklist)?;
         list = response.text;
         Ok(response.status == 200)
     })?;
+
     ensure!(
         list.lines().count() as u64 == 4 * alerts + 1,
         "the blocklist is incomplete"
     );
+
     figures.extend([
         (Figure::BlocklistBuild, build.as_secs_f64()),
         (Figure::BlocklistMemory, peak_mb(lab)?),
@@ -268,7 +287,8 @@ fn median_ms(
     status: u16,
     request: impl Fn() -> anyhow::Result<HttpResponse>,
 ) -> anyhow::Result<f64> {
-    let (began, mut latencies) = (Instant::now(), Vec::new());
+    let began = Instant::now();
+    let mut latencies = Vec::new();
     while latencies.is_empty() || (latencies.len() < SAMPLES && began.elapsed() < SAMPLING_MAX) {
         let sent = Instant::now();
         let response = request()?;
@@ -280,6 +300,7 @@ fn median_ms(
             response.text
         );
     }
+
     latencies.sort_by(f64::total_cmp);
     Ok(quantile(&latencies, 0.5))
 }

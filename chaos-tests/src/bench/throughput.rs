@@ -60,11 +60,13 @@ pub(super) fn measure(
     let per = alerts as f64;
     let cpu = cpu_microseconds(lab)? - cpu;
     let wire = meter.read()?;
-    let (mut memory, mut disk) = (0, 0);
+    let mut memory = 0;
+    let mut disk = 0;
     for node in lab.nodes() {
         memory = memory.max(node.usage()?.rss_peak_bytes);
         disk = disk.max(node.disk_bytes()?);
     }
+
     let mut figures = vec![
         (Figure::Rate, per / replicated),
         (Figure::AckRate, per / acknowledged),
@@ -98,6 +100,7 @@ fn last_tenth_over_first(begin: Instant, timings: &[RequestTiming]) -> f64 {
             .map(|timing| share(timing) * timing.alerts as f64)
             .sum()
     };
+
     let all = timings.iter().map(|timing| timing.alerts).sum::<usize>() as f64;
     let ms_until = |alerts: f64| {
         (0..)
@@ -122,6 +125,7 @@ fn requests(corpus: &Corpus, numbers: std::ops::Range<u64>) -> Vec<Vec<u8>> {
         requests.push(corpus.lines(from..until));
         from = until;
     }
+
     requests
 }
 
@@ -136,15 +140,18 @@ pub(super) fn send(client: &Client, requests: Vec<Vec<u8>>) -> anyhow::Result<Ve
             "sent {sent} lines but received {} results",
             results.len()
         );
+
         if let Some(rejected) = results.iter().find(|result| !result["id"].is_string()) {
             anyhow::bail!("bulk import rejected a line: {rejected}");
         }
+
         timings.push(RequestTiming {
             sent: begin,
             elapsed: begin.elapsed(),
             alerts: sent,
         });
     }
+
     Ok(timings)
 }
 
@@ -157,7 +164,8 @@ mod tests {
         let begin = Instant::now();
         // Three senders in lockstep, as in the benchmark. The second half of their requests takes `later_ms` each.
         let ratio = |later_ms: u64| {
-            let (mut sent, mut timings) = (begin, Vec::new());
+            let mut sent = begin;
+            let mut timings = Vec::new();
             for index in 0..34 {
                 let elapsed = Duration::from_millis(if index < 17 { 100 } else { later_ms });
                 timings.extend(
@@ -169,6 +177,7 @@ mod tests {
                 );
                 sent += elapsed;
             }
+
             (last_tenth_over_first(begin, &timings) * 100.0).round()
         };
         assert_eq!([ratio(100), ratio(200)], [100.0, 50.0]);

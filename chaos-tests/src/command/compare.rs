@@ -24,18 +24,21 @@ const ENTRIES_SHOWN_MAX: usize = 20;
 pub(super) fn diff(args: &Diff) -> anyhow::Result<u8> {
     let a = events(&args.a, args.scenario.as_deref())?;
     let b = events(&args.b, args.scenario.as_deref())?;
-    let (a, b): (Vec<&str>, Vec<&str>) = (a.lines().collect(), b.lines().collect());
+    let a: Vec<&str> = a.lines().collect();
+    let b: Vec<&str> = b.lines().collect();
     let same = a.iter().zip(&b).take_while(|(a, b)| a == b).count();
     if same == a.len() && same == b.len() {
         out::line(format_args!("identical: {same} events"))?;
         return Ok(0);
     }
+
     out::line(format_args!(
         "the runs diverge after {same} identical events:"
     ))?;
     for line in &a[same.saturating_sub(CONTEXT_EVENTS)..same] {
         out::line(format_args!("    {}", format_event(line)))?;
     }
+
     let describe =
         |line: Option<&&str>| line.map_or("(end of history)".to_owned(), |line| format_event(line));
     out::line(format_args!("A   {}", describe(a.get(same))))?;
@@ -50,10 +53,8 @@ fn format_event(line: &str) -> String {
         .next()
         .and_then(|word| word.parse::<u64>().ok())
         .unwrap_or(0);
-    let (node, event) = (
-        words.next().unwrap_or_default(),
-        words.next().unwrap_or_default(),
-    );
+    let node = words.next().unwrap_or_default();
+    let event = words.next().unwrap_or_default();
     format!("{:12.6} s  node {node}  {event}", at as f64 / 1_000_000.0)
 }
 
@@ -67,6 +68,7 @@ fn events(source: &str, scenario: Option<&str>) -> anyhow::Result<String> {
     {
         return fs::read_to_string(source).with_context(|| format!("failed to read {source}"));
     }
+
     let request = match (source.rsplit_once('@'), scenario) {
         (Some((file, seed)), _) => {
             let seed = seed
@@ -101,15 +103,18 @@ pub(super) fn why(args: &Why) -> anyhow::Result<u8> {
         "no entry in this run has a record ID, hash or log ID that starts with \"{}\"",
         args.record
     );
+
     for (entry, records) in found.values().take(ENTRIES_SHOWN_MAX) {
         print_trace(&simulation, history, entry, records)?;
     }
+
     if found.len() > ENTRIES_SHOWN_MAX {
         out::line(format_args!(
             "and {} more entries",
             found.len() - ENTRIES_SHOWN_MAX
         ))?;
     }
+
     Ok(0)
 }
 
@@ -188,6 +193,7 @@ fn entries(simulation: &Simulation, selector: &EntrySelector) -> TracedEntries {
             }
         }
     }
+
     found
 }
 
@@ -197,12 +203,14 @@ fn print_trace(
     entry: &CheckedEntry,
     records: &[String],
 ) -> io::Result<()> {
-    let (log, seq) = (entry.header().log, entry.header().seq);
+    let log = entry.header().log;
+    let seq = entry.header().seq;
     let hash = hex::encode(&entry.hash().0[..8]);
     out::line(format_args!(
         "entry {hash} at {log}/{seq}, record {}",
         records.join(", ")
     ))?;
+
     let seconds = |us: u64| us as f64 / 1_000_000.0;
     for (index, name) in simulation.names.iter().enumerate() {
         let state = &simulation.world.nodes[index];
@@ -226,6 +234,7 @@ fn print_trace(
             (None, Some(_)) => "written locally".to_owned(),
             (None, None) => "never received".to_owned(),
         };
+
         let durability = match durable {
             Some(at) if is_stored => format!(", durable at {:.6} s", seconds(*at)),
             Some(at) => format!(", durable at {:.6} s, no longer on disk", seconds(*at)),
@@ -234,5 +243,6 @@ fn print_trace(
         };
         out::line(format_args!("  {name:<16} {source}{durability}"))?;
     }
+
     Ok(())
 }

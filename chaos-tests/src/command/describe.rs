@@ -30,6 +30,7 @@ pub(super) fn explain(args: &Explain) -> anyhow::Result<u8> {
         out::text(text)?;
         return Ok(0);
     }
+
     match load(word) {
         Ok(loaded) => out::text(explain::scenario(&loaded.scenario))?,
         Err(error) if std::path::Path::new(word).exists() => return Err(error.into()),
@@ -37,5 +38,6 @@ pub(super) fn explain(args: &Explain) -> anyhow::Result<u8> {
             "unknown term or scenario \"{word}\"; `vatra-chaos explain` lists all terms"
         ),
     }
+
     Ok(0)
 }

@@ -213,6 +213,7 @@ pub(super) fn term(word: &str) -> Option<String> {
     {
         let _ = writeln!(text, "{key}: {about}.");
     }
+
     for row in ROWS {
         for argument in row
             .parameters
@@ -222,6 +223,7 @@ pub(super) fn term(word: &str) -> Option<String> {
             let _ = writeln!(text, "{word} of \"{}\": {}.", row.name, argument.about());
         }
     }
+
     (!text.is_empty()).then_some(text)
 }
 
@@ -232,9 +234,11 @@ fn meaning(word: &str) -> Option<String> {
             act.about()
         ));
     }
+
     if let Some(row) = ROWS.iter().find(|row| row.name == word) {
         return Some(verb(row));
     }
+
     if let Some(invariant) = INVARIANTS
         .iter()
         .find(|invariant| invariant.id.eq_ignore_ascii_case(word))
@@ -244,6 +248,7 @@ fn meaning(word: &str) -> Option<String> {
         } else {
             format!("The simulator checks: {}.", invariant.checked_by)
         };
+
         let real = netns::CHECKED
             .iter()
             .find(|(id, _)| *id == invariant.id)
@@ -253,17 +258,20 @@ fn meaning(word: &str) -> Option<String> {
             invariant.id, invariant.statement
         ));
     }
+
     if let Some(counter) = COUNTERS.iter().find(|counter| counter.name == word) {
         return Some(format!(
             "{word}: {}. Usable in [required_effects], [expect.metric] and \"when\".\n",
             counter.about
         ));
     }
+
     if let Some((_, about)) = NODE_COUNTERS.iter().find(|(name, _)| *name == word) {
         return Some(format!(
             "{word}: {about}. A per-node counter, usable in \"when\": \"NODE.{word} >= 1\".\n"
         ));
     }
+
     let (profile, (_, about)) = Profile::ALL
         .map(|profile| (profile, profile.about()))
         .into_iter()
@@ -293,6 +301,7 @@ fn verb(row: &Row) -> String {
             (parameter.expected)()
         );
     }
+
     let lasting = match row.lasting {
         Lasting::No => "Takes effect immediately and has no duration.",
         Lasting::May => {
@@ -301,6 +310,7 @@ fn verb(row: &Row) -> String {
         Lasting::Must => "\"for\" is required and sets the duration.",
     };
     let _ = writeln!(text, "  {lasting}");
+
     for unsupported in UNSUPPORTED
         .iter()
         .filter(|unsupported| unsupported.verb == row.name)
@@ -316,6 +326,7 @@ fn verb(row: &Row) -> String {
             unsupported.reason
         );
     }
+
     text
 }
 
@@ -328,6 +339,7 @@ pub(super) fn terms() -> String {
         let _ = writeln!(text, "{title}: {}", list(names));
     };
     part("verbs", ROWS.iter().map(|row| row.name).collect());
+
     let unsupported = UNSUPPORTED
         .iter()
         .filter(|unsupported| unsupported.only.is_none());
@@ -376,23 +388,27 @@ pub(super) fn scenario(scenario: &Scenario) -> String {
             keys.trim_end().replace('\n', ", ")
         );
     }
+
     let _ = writeln!(
         text,
         "  workload: {} alerts for {}",
         scenario.workload.alerts, scenario.duration
     );
+
     for step in &scenario.steps {
         let when = match &step.when {
             When::At(at) => format!("at {at}"),
             When::Every { from, to, every } => format!("from {from} to {to}, every {every}"),
             When::Once(condition) => format!("when {condition}"),
         };
+
         let lasts = step
             .duration
             .map(|lasts| format!(" for {lasts}"))
             .unwrap_or_default();
         let _ = writeln!(text, "  {when}: {}{lasts}", step.action.brief());
     }
+
     if let Some(swarm) = &scenario.swarm {
         let _ = writeln!(
             text,
@@ -400,6 +416,7 @@ pub(super) fn scenario(scenario: &Scenario) -> String {
             swarm.period, swarm.quiet
         );
     }
+
     if let Some(is) = &scenario.expect.converge_after_heal {
         let _ = writeln!(
             text,
@@ -407,9 +424,11 @@ pub(super) fn scenario(scenario: &Scenario) -> String {
             scenario.settle
         );
     }
+
     for (name, is) in &scenario.required_effects {
         let _ = writeln!(text, "  void unless {name} {is}");
     }
+
     text
 }
 
@@ -435,6 +454,7 @@ mod tests {
                 .message;
             let keys = Vec::from_iter(error_text.split('`').skip(3).step_by(2));
             assert!(!keys.is_empty(), "{error_text}");
+
             for key in keys
                 .iter()
                 .map(|key| format!("{}{key}", table.replace("default.", "")))

@@ -55,6 +55,7 @@ pub(super) fn resolve_input(
     if let Ok(seed) = input.parse() {
         return Ok((RunRequest::generated(seed), None));
     }
+
     if Path::new(input)
         .extension()
         .is_some_and(|extension| extension == "json")
@@ -62,6 +63,7 @@ pub(super) fn resolve_input(
         let saved = SavedReport::read(input)?;
         let scenario = Scenario::read(input, &saved.scenario_toml)?;
         simulated::check(&scenario).map_err(|error| error.in_file(input, &saved.scenario_toml))?;
+
         // A generated scenario has no file of its own, so the report stands in for it.
         let file = Some(saved.file.unwrap_or_else(|| input.to_owned()));
         return Ok((
@@ -73,6 +75,7 @@ pub(super) fn resolve_input(
             Some(saved.history_hash),
         ));
     }
+
     let loaded = load(input)?;
     let seed = seed.unwrap_or(loaded.scenario.seed);
     Ok((
@@ -127,15 +130,18 @@ pub(super) fn shrink(args: &Shrink) -> anyhow::Result<u8> {
             drop(write!(io::stderr(), "\r\x1b[K{size}"));
         }
     };
+
     let minimal = shrink::shrink(
         &request.scenario(),
         request.seed,
         Duration::from_secs(args.seconds),
         &mut on_progress,
     )?;
+
     if is_terminal {
         out::note("");
     }
+
     let Minimised {
         scenario,
         outcome,
@@ -151,16 +157,20 @@ pub(super) fn shrink(args: &Shrink) -> anyhow::Result<u8> {
         }
         None => "FILE".to_owned(),
     };
+
     out::text(&text)?;
     let stop_reason = if is_cut_short {
         "time limit reached; a smaller scenario may exist"
     } else {
         "no smaller scenario fails"
     };
-    let (steps, nodes) = (scenario.steps.len(), scenario.node_names().count());
+
+    let steps = scenario.steps.len();
+    let nodes = scenario.node_names().count();
     out::note(format_args!(
         "# {steps} steps, {nodes} nodes after {runs} runs; {stop_reason}"
     ));
+
     for violation in outcome.violations.iter().take(1) {
         let message = report::with_node_names(
             violation.message.lines().next().unwrap_or_default(),
@@ -168,6 +178,7 @@ pub(super) fn shrink(args: &Shrink) -> anyhow::Result<u8> {
         );
         out::note(format_args!("# {}: {message}", violation.invariant));
     }
+
     out::note(format_args!(
         "# to reproduce: vatra-chaos run {name} --seed {}",
         request.seed

@@ -226,6 +226,7 @@ impl Runner<'_> {
                 }
             }
         }
+
         Ok(verdicts)
     }
 

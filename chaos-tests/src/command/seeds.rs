@@ -30,13 +30,15 @@ pub(super) fn parse_range(text: &str) -> Result<Range<u64>, String> {
         text.parse::<u64>()
             .map_err(|_| format!("\"{text}\" is not a number; {expected}"))
     };
-    let (from, to) = (number(from)?, number(to)?);
+    let from = number(from)?;
+    let to = number(to)?;
     if from >= to {
         return Err(format!("{from}..{to} is empty; {expected}"));
     }
     if to - from > SEEDS_MAX {
         return Err(format!("{from}..{to} has more than {SEEDS_MAX} seeds"));
     }
+
     Ok(from..to)
 }
 
@@ -60,6 +62,7 @@ impl<'r> Progress<'r> {
             Some(count) => ProgressBar::new(count),
             None => ProgressBar::new_spinner(),
         };
+
         let template = if count.is_some() {
             "{bar:40} {pos}/{len} seeds, {eta} left {msg}"
         } else {
@@ -68,6 +71,7 @@ impl<'r> Progress<'r> {
         if let Ok(style) = ProgressStyle::with_template(template) {
             bar.set_style(style);
         }
+
         Progress {
             json,
             report,
@@ -86,17 +90,20 @@ impl<'r> Progress<'r> {
         self.worst = self.worst.min(outcome.verdict);
         self.simulated_s += outcome.simulated_s;
         self.bar.inc(1);
+
         let is_first_failure = self.failed == 0;
         match outcome.verdict {
             Verdict::Pass => self.passed += 1,
             Verdict::Void => self.void += 1,
             Verdict::Safety | Verdict::Liveness => self.failed += 1,
         }
+
         let fails = matches!(outcome.verdict, Verdict::Safety | Verdict::Liveness);
         // Write the report before printing, which fails if standard output is closed.
         if let Some(path) = self.report.filter(|_| fails && is_first_failure) {
             write_report(path, request, outcome)?;
         }
+
         if self.json {
             out::line(report::json_summary(outcome))?;
         } else if outcome.verdict != Verdict::Pass && self.failed + self.void <= SHOWN_MAX {
@@ -110,6 +117,7 @@ impl<'r> Progress<'r> {
             );
             self.bar.suspend(|| out::line(line))?;
         }
+
         if self.json && outcome.verdict != Verdict::Pass {
             self.bar
                 .suspend(|| out::note(format_args!("to reproduce: {}", request.reproduce())));
@@ -135,6 +143,7 @@ impl<'r> Progress<'r> {
             let color = report::style(self.worst);
             out::line(format_args!("{color}{text}{color:#}"))?;
         }
+
         Ok(self.worst.exit_code())
     }
 }
@@ -155,6 +164,7 @@ pub(super) fn seeds(args: &Seeds) -> anyhow::Result<u8> {
         Some(dir) => regressions(dir)?,
         None => Vec::new(),
     };
+
     let loaded = args.scenario.as_deref().map(load).transpose()?;
     requests.extend(args.seeds.clone().map(|seed| match &loaded {
         Some(loaded) => RunRequest {
@@ -164,6 +174,7 @@ pub(super) fn seeds(args: &Seeds) -> anyhow::Result<u8> {
         },
         None => RunRequest::generated(seed),
     }));
+
     let mut progress = Progress::new(
         args.json,
         args.report.as_deref(),
@@ -188,16 +199,17 @@ fn regressions(dir: &Path) -> anyhow::Result<Vec<RunRequest>> {
             let seed = line
                 .split_whitespace()
                 .next()
-                .and_then(|word| word.parse().ok());
-            let seed = seed.with_context(|| {
-                format!(
-                    "{}: \"{line}\" does not start with a seed",
-                    seeds_path.display()
-                )
-            })?;
+                .and_then(|word| word.parse().ok())
+                .with_context(|| {
+                    format!(
+                        "{}: \"{line}\" does not start with a seed",
+                        seeds_path.display()
+                    )
+                })?;
             requests.push(RunRequest::generated(seed));
         }
     }
+
     let files = fs::read_dir(dir).with_context(|| format!("failed to read {}", dir.display()))?;
     let mut paths = Vec::new();
     for file in files {
@@ -206,11 +218,13 @@ fn regressions(dir: &Path) -> anyhow::Result<Vec<RunRequest>> {
                 .path(),
         );
     }
+
     paths.retain(|path| {
         path.extension()
             .is_some_and(|extension| extension == "toml")
     });
     paths.sort();
+
     for path in paths {
         let loaded = load(&path.display().to_string())?;
         let seed = loaded.scenario.seed;
@@ -220,6 +234,7 @@ fn regressions(dir: &Path) -> anyhow::Result<Vec<RunRequest>> {
             seed,
         });
     }
+
     Ok(requests)
 }
 
@@ -229,6 +244,7 @@ pub(super) fn swarm(args: &Swarm) -> anyhow::Result<u8> {
     out::note(format_args!(
         "starting at seed {from}; pass `--from {from}` to repeat this run"
     ));
+
     let until = Instant::now() + Duration::from_secs(args.minutes * 60);
     let mut progress = Progress::new(args.json, args.report.as_deref(), None);
     let mut next = from;
@@ -244,5 +260,6 @@ pub(super) fn swarm(args: &Swarm) -> anyhow::Result<u8> {
         result?;
         next = next.saturating_add(CHUNK);
     }
+
     progress.finish()
 }

@@ -37,11 +37,14 @@ impl Feed {
         let stop = Arc::new(AtomicBool::new(false));
         let mut threads = Vec::with_capacity(lab.len());
         for (index, node) in lab.nodes().iter().enumerate() {
-            let (client, corpus, stop) = (node.client().clone(), corpus.clone(), Arc::clone(&stop));
+            let client = node.client().clone();
+            let corpus = corpus.clone();
+            let stop = Arc::clone(&stop);
             let first = first_number + NUMBERS_PER_NODE * index as u64;
             let thread = std::thread::Builder::new().name(format!("feed {}", node.name()));
             threads.push(thread.spawn(move || publish(&client, &corpus, index, first, &stop))?);
         }
+
         Ok(Feed { stop, threads })
     }
 
@@ -56,6 +59,7 @@ impl Feed {
                     .map_err(|_| anyhow!("publisher thread panicked"))??,
             );
         }
+
         Ok(acked)
     }
 }
@@ -81,15 +85,17 @@ fn publish(
         if stop.load(Ordering::Relaxed) {
             break;
         }
+
         let sent = Instant::now();
-        let published = client.publish(&corpus.alert(first + u64::from(number)));
-        let published =
-            published.with_context(|| format!("failed to publish on {}", client.url()))?;
+        let published = client
+            .publish(&corpus.alert(first + u64::from(number)))
+            .with_context(|| format!("failed to publish on {}", client.url()))?;
         acked.push(AckedAlert {
             node,
             id: published.id,
             latency: sent.elapsed(),
         });
     }
+
     Ok(acked)
 }

@@ -55,6 +55,7 @@ impl Screen {
                 status: Value::Null,
             });
         }
+
         let (messages, inbox) = sync_channel(MESSAGES_MAX);
         let board = Renderer {
             nodes,
@@ -115,6 +116,7 @@ impl Renderer {
         } else {
             PROGRESS_INTERVAL
         };
+
         let mut due = Instant::now();
         loop {
             match inbox.recv_timeout(due.saturating_duration_since(Instant::now())) {
@@ -127,6 +129,7 @@ impl Renderer {
                 Err(RecvTimeoutError::Disconnected) => break,
             }
         }
+
         self.poll();
         self.render();
     }
@@ -143,10 +146,12 @@ impl Renderer {
                 if !self.live {
                     println!("  - {text}");
                 }
+
                 self.notes.push_back(format!(
                     "{:>5.1} s  {text}",
                     self.begin.elapsed().as_secs_f64()
                 ));
+
                 if self.notes.len() > NOTES_SHOWN {
                     self.notes.pop_front();
                 }
@@ -168,6 +173,7 @@ impl Renderer {
                 alerts.map(|event| (event.at, format_arrival(&node.name, &event, self.begin))),
             );
         }
+
         arrived.sort();
         self.arrivals
             .extend(arrived.into_iter().map(|(_, line)| line));
@@ -193,18 +199,22 @@ impl Renderer {
             println!("  {}", clip(&nodes.join(" | "), WIDTH + 40));
             return;
         }
+
         let lines = self.lines();
         let mut frame = String::new();
         if self.lines_drawn > 0 {
             frame.push_str(&format!("\x1b[{}A\r", self.lines_drawn));
         }
+
         for line in &lines {
             frame.push_str(line);
             frame.push_str("\x1b[K\n");
         }
+
         frame.push_str("\x1b[J");
         self.lines_drawn = lines.len();
         let mut out = anstream::stdout().lock();
+
         // A closed terminal must not fail the demo.
         let _gone = out.write_all(frame.as_bytes()).and_then(|()| out.flush());
     }
@@ -225,6 +235,7 @@ impl Renderer {
                 "node", "links", "alerts", "lag", "digest"
             ),
         ];
+
         for node in &self.nodes {
             // Compute the padding from the plain text, because colour codes have no width.
             let plain = links(&node.status, false);
@@ -238,6 +249,7 @@ impl Renderer {
                 short_digest(&text(&node.status, "digest")),
             ));
         }
+
         lines.push(String::new());
         for index in 0..ARRIVALS_SHOWN {
             lines.push(format!(
@@ -245,6 +257,7 @@ impl Renderer {
                 self.arrivals.get(index).map_or("", String::as_str)
             ));
         }
+
         lines.push(String::new());
         for index in 0..NOTES_SHOWN {
             lines.push(format!(
@@ -252,6 +265,7 @@ impl Renderer {
                 clip(self.notes.get(index).map_or("", String::as_str), WIDTH - 2)
             ));
         }
+
         lines
     }
 }
@@ -261,7 +275,8 @@ fn format_arrival(node: &str, event: &Event, begin: Instant) -> String {
     let view = &event.body["data"];
     let verb = event.kind.rsplit('.').next().unwrap_or_default();
     let at = event.at.saturating_duration_since(begin).as_secs_f64();
-    let (owner, severity) = (text(view, "owner"), text(view, "severity"));
+    let owner = text(view, "owner");
+    let severity = text(view, "severity");
     clip(
         &format!(
             "{at:>5.1} s  {node:<5} {verb:<9} {owner:<3} {severity:<8} {}",
@@ -275,6 +290,7 @@ fn links(status: &Value, coloured: bool) -> String {
     let Some(mut links) = status["links"].as_array().cloned() else {
         return "not responding".to_owned();
     };
+
     links.sort_by_key(|link| text(link, "member"));
     let labels: Vec<String> = links
         .iter()
@@ -285,6 +301,7 @@ fn links(status: &Value, coloured: bool) -> String {
                 text(link, "member"),
                 if up { "up" } else { "down" }
             );
+
             let style = if up { GOOD } else { BAD };
             if coloured {
                 format!("{style}{plain}{style:#}")
@@ -293,6 +310,7 @@ fn links(status: &Value, coloured: bool) -> String {
             }
         })
         .collect();
+
     if labels.is_empty() {
         "no links".to_owned()
     } else {
@@ -303,10 +321,8 @@ fn links(status: &Value, coloured: bool) -> String {
 /// Formats the node's replication lag behind each other member, in entries and seconds.
 fn format_lag(status: &Value, own_member: &str) -> String {
     let entry = |member: String, lag: &Value| {
-        let (entries, seconds) = (
-            lag["entries"].as_f64().unwrap_or(0.0),
-            lag["seconds"].as_f64().unwrap_or(0.0),
-        );
+        let entries = lag["entries"].as_f64().unwrap_or(0.0);
+        let seconds = lag["seconds"].as_f64().unwrap_or(0.0);
         let shown = member != own_member && (entries > 0.0 || seconds >= 1.0);
         shown.then(|| format!("{member} {entries:.0} entries {seconds:.0} s"))
     };
@@ -321,6 +337,7 @@ fn format_lag(status: &Value, own_member: &str) -> String {
             .collect(),
         _ => Vec::new(),
     };
+
     let links = status["links"].as_array().map_or(&[][..], Vec::as_slice);
     match shown.is_empty() {
         false => shown.join(", "),
@@ -343,6 +360,7 @@ fn clip(text: &str, width: usize) -> String {
         clean = clean.chars().take(width.saturating_sub(1)).collect();
         clean.push('…');
     }
+
     clean
 }
 

@@ -36,6 +36,7 @@ impl Summary {
             "\nResult: PASS. All nodes stayed available during the partition, no alert was lost, and all three \
              converged.\n"
         );
+
         for (label, figure) in [
             (
                 "partition detected by UA",

@@ -20,6 +20,7 @@ pub fn find() -> anyhow::Result<PathBuf> {
             path.display()
         );
     }
+
     let program = env::current_exe().context("failed to locate the current executable")?;
     let profile = profile_dir(&program)
         .with_context(|| format!("{} has no parent directory", program.display()))?;
@@ -27,6 +28,7 @@ pub fn find() -> anyhow::Result<PathBuf> {
     if path.is_file() {
         return Ok(path);
     }
+
     let release = if profile.ends_with("release") {
         " --release"
     } else {

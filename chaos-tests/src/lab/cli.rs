@@ -58,9 +58,11 @@ pub(crate) fn run(command: &mut Command) -> anyhow::Result<CommandOutput> {
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped());
+
     let mut child = command
         .spawn()
         .with_context(|| format!("failed to run {command:?}"))?;
+
     // Drain both pipes concurrently, so that the child cannot block on a full pipe.
     let out = read_all(child.stdout.take().context("standard output is piped")?);
     let err = read_all(child.stderr.take().context("standard error is piped")?);
@@ -76,12 +78,14 @@ pub(crate) fn run(command: &mut Command) -> anyhow::Result<CommandOutput> {
         }
         std::thread::sleep(Duration::from_millis(2));
     };
+
     let text = |reader: JoinHandle<Vec<u8>>| {
         let bytes = reader
             .join()
             .map_err(|_| anyhow!("output reader thread panicked"))?;
         anyhow::Ok(String::from_utf8_lossy(&bytes).into_owned())
     };
+
     Ok(CommandOutput {
         code: status.code(),
         stdout: text(out)?,

@@ -149,10 +149,10 @@ impl Client {
         headers: &[(&str, &str)],
         body: Vec<u8>,
     ) -> anyhow::Result<HttpResponse> {
-        let headers = headers
+        let headers: HeaderMap = headers
             .iter()
-            .map(|(name, value)| Ok((name.parse::<HeaderName>()?, value.parse()?)));
-        let headers: HeaderMap = headers.collect::<anyhow::Result<_>>()?;
+            .map(|(name, value)| Ok((name.parse::<HeaderName>()?, value.parse()?)))
+            .collect::<anyhow::Result<_>>()?;
         let exchange = async {
             let mut response = self
                 .typed()?
@@ -167,6 +167,7 @@ impl Client {
                     .unwrap_or_default()
                     .to_owned()
             };
+
             anyhow::Ok(HttpResponse {
                 status: response.status().as_u16(),
                 content_type: header("content-type"),
@@ -229,12 +230,14 @@ impl Client {
                 .as_u64()
                 .with_context(|| format!("no {name} in {response}"))
         };
+
         let text = |name: &str| {
             response[name]
                 .as_str()
                 .map(str::to_owned)
                 .with_context(|| format!("no {name} in {response}"))
         };
+
         Ok(Published {
             id: text("id")?,
             position: number("position")?,
@@ -257,6 +260,7 @@ impl Client {
             response.status,
             response.text
         );
+
         response
             .text
             .lines()

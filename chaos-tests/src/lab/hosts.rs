@@ -38,6 +38,7 @@ pub fn isolated(
     if !has_programs(&["ip", "nft"]) || !has_programs(programs) {
         return Ok(());
     }
+
     let probe = "ip link add name v0 type veth; nft add table ip t";
     if let Err(error) = execute(in_new_namespaces(30).args(["sh", "-ec", probe])) {
         skip_outside_ci(format_args!(
@@ -45,6 +46,7 @@ pub fn isolated(
         ));
         return Ok(());
     }
+
     // The test harness names each thread after its test.
     let name = thread::current()
         .name()
@@ -57,12 +59,14 @@ pub fn isolated(
     for variable in ["HTTPS_PROXY", "https_proxy", "NO_PROXY", "no_proxy"] {
         copy.env_remove(variable);
     }
+
     let output = copy.output()?;
     let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
     ensure!(
         output.status.success() && text.contains(" 1 passed"),
         "{text}"
     );
+
     print!("{text}");
     Ok(())
 }
@@ -104,6 +108,7 @@ impl Host {
             "ip link add {device} type veth peer name {far} netns {}",
             router.namespace.pid()
         ))?;
+
         for (host, device, address) in [(self, device, 2), (router, &far, 1)] {
             // Without the limit on segmentation offload, a filter would see several packets as one.
             host.sh(&format!(
@@ -159,6 +164,7 @@ impl Host {
                 thread::spawn(move || forward(&client, &TcpStream::connect(api)?));
             }
         })?;
+
         lab.node_mut(index).set_launcher(&[
             "nsenter",
             "--net",
@@ -208,11 +214,13 @@ impl Lab {
         for (index, (Founder(member, _, addresses), code)) in
             founders.iter().zip(&codes).enumerate()
         {
-            let (addresses, listen) = (addresses.join(" --address "), lab.listen_flags(index));
+            let addresses = addresses.join(" --address ");
+            let listen = lab.listen_flags(index);
             lab.run(&format!(
                 "join request --code {member} --name {member} --address {addresses} --dir {code}-1 {listen}"
             ))?;
         }
+
         let requests = codes.join(".join ");
         lab.run(&format!(
             "charter found --federation Test --member {}-keys --out charter {requests}.join",
@@ -222,12 +230,14 @@ impl Lab {
             lab.run(&format!("join accept charter --dir {code}-1"))?;
             lab.install(&format!("{code}-1"), member, host)?;
         }
+
         Ok(lab)
     }
 
     /// Creates another node of `member` on `host`, without naming its site or its siblings.
     pub fn add_sibling(&mut self, member: &str, name: &str, host: &Host) -> anyhow::Result<()> {
-        let (code, listen) = (member.to_lowercase(), self.listen_flags(self.len()));
+        let code = member.to_lowercase();
+        let listen = self.listen_flags(self.len());
         self.run(&format!(
             "node init --member {code}-keys --node {name} --dir {name} --charter charter {listen}"
         ))?;

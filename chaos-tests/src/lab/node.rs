@@ -113,10 +113,8 @@ impl Node {
     pub fn replace_peer_address(&self, before: SocketAddr, now: SocketAddr) -> anyhow::Result<()> {
         let path = self.dir.join("node.toml");
         let text = fs::read_to_string(&path).with_context(|| path.display().to_string())?;
-        let (old, new) = (
-            format!("address = \"{before}\""),
-            format!("address = \"{now}\""),
-        );
+        let old = format!("address = \"{before}\"");
+        let new = format!("address = \"{now}\"");
         anyhow::ensure!(text.contains(&old), "{} has no peer at {before}", self.name);
         fs::write(&path, text.replace(&old, &new)).with_context(|| path.display().to_string())
     }
@@ -180,16 +178,22 @@ impl Node {
         if self.is_running() {
             bail!("{} is already running", self.name);
         }
-        let log = OpenOptions::new().create(true).append(true).open(&self.log);
-        let log = log.with_context(|| self.log.display().to_string())?;
+
+        let log = OpenOptions::new()
+            .create(true)
+            .append(true)
+            .open(&self.log)
+            .with_context(|| self.log.display().to_string())?;
         command.args(["node", "run", "--dir"]).arg(&self.dir);
         if self.logs_json {
             command.args(["--log-format", "json"]);
         }
+
         command
             .stdin(Stdio::null())
             .stdout(log.try_clone()?)
             .stderr(log);
+
         // Lab nodes must not send notifications to the host's service manager.
         command
             .env_remove("NOTIFY_SOCKET")
@@ -198,6 +202,7 @@ impl Node {
         if self.detached {
             command.process_group(0);
         }
+
         self.process = Some(
             command
                 .spawn()
@@ -239,6 +244,7 @@ impl Node {
             }
             std::thread::sleep(Duration::from_millis(5));
         }
+
         self.kill()?;
         bail!(
             "{} did not stop within {STOP_SECONDS_MAX} s of SIGTERM\n{}",

@@ -26,6 +26,7 @@ impl PortBlock {
         if nodes == 0 || nodes > NODES_MAX {
             bail!("a lab must have 1 to {NODES_MAX} nodes, got {nodes}");
         }
+
         let start = rand::random_range(0..BLOCKS);
         for step in 0..BLOCKS {
             let base = FIRST_PORT + (start + step) % BLOCKS * BLOCK_PORTS;
@@ -33,6 +34,7 @@ impl PortBlock {
             let Ok(guard) = TcpListener::bind((Ipv4Addr::LOCALHOST, base + BLOCK_PORTS - 1)) else {
                 continue;
             };
+
             if all_free(base, nodes) {
                 return Ok(PortBlock {
                     base,
@@ -40,6 +42,7 @@ impl PortBlock {
                 });
             }
         }
+
         bail!(
             "no block of {} free ports found, starting at port {FIRST_PORT}",
             nodes * 2

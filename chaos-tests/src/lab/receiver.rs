@@ -68,7 +68,9 @@ impl Receiver {
                         .find_map(|line| line.strip_prefix("content-length: ")?.parse().ok())?
                 ];
             reader.read_exact(&mut body).ok()?;
-            let (body, status_of) = (String::from_utf8(body).ok()?, self.state().status_of);
+
+            let body = String::from_utf8(body).ok()?;
+            let status_of = self.state().status_of;
             let status = Some(status_of(&body)).filter(|status| *status > 0)?;
             self.state()
                 .accepted
@@ -81,10 +83,8 @@ impl Receiver {
 
     /// Returns the configuration of a webhook sink that delivers to this receiver.
     pub fn sink(&self) -> Value {
-        let (url, secret) = (
-            format!("http://{}/", self.address),
-            format!("whsec_{}", "A".repeat(32)),
-        );
+        let url = format!("http://{}/", self.address);
+        let secret = format!("whsec_{}", "A".repeat(32));
         json!({"kind": "webhook", "url": url, "tlp": "green", "secrets": [secret], "allow_private": true})
     }
 

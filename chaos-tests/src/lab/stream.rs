@@ -107,6 +107,7 @@ impl StreamSubscriber {
                 String::new()
             }
         };
+
         let config = Config {
             read_timeout: READ_TIMEOUT,
             ..Config::default()
@@ -127,15 +128,19 @@ impl StreamSubscriber {
                     String::from_utf8_lossy(&body)
                 );
             }
+
             Ok(download)
         })?;
-        let (stop, state) = (Arc::default(), Incoming::default());
+
+        let stop = Arc::default();
+        let state = Incoming::default();
         let body = Body {
             download,
             unread: Cursor::default(),
             stop: Arc::clone(&stop),
             runtime,
         };
+
         let shared = Arc::clone(&state);
         let thread = std::thread::Builder::new()
             .name(format!("follow {url}"))
@@ -149,6 +154,7 @@ impl StreamSubscriber {
                 shared.0.lock().ended = Some(reason);
                 shared.1.notify_all();
             })?;
+
         Ok(StreamSubscriber {
             stop,
             state,
@@ -219,12 +225,14 @@ impl StreamSubscriber {
             if condition(&state.events) {
                 return Ok(());
             }
+
             if let Some(reason) = &state.ended {
                 bail!(
                     "the stream ended while waiting for {description}: {reason}; received {} events",
                     state.events.len()
                 );
             }
+
             let left = deadline.saturating_duration_since(Instant::now());
             if left.is_zero() {
                 bail!(
@@ -232,6 +240,7 @@ impl StreamSubscriber {
                     state.events.len()
                 );
             }
+
             self.state.1.wait_for(&mut state, left);
         }
     }
@@ -254,17 +263,20 @@ fn next_line(reader: &mut impl BufRead) -> anyhow::Result<Option<String>> {
     if bytes.is_empty() {
         return Ok(None);
     }
+
     ensure!(
         bytes.ends_with(b"\n"),
         "a line is truncated or longer than {LINE_BYTES_MAX} bytes"
     );
+
     bytes.truncate(bytes.trim_ascii_end().len());
     Ok(Some(String::from_utf8(bytes)?))
 }
 
 /// Reads and buffers events until the stream ends.
 fn read_events(mut reader: impl BufRead, format: Format, shared: &Incoming) -> anyhow::Result<()> {
-    let (mut cursor, mut data) = (String::new(), String::new());
+    let mut cursor = String::new();
+    let mut data = String::new();
     while let Some(line) = next_line(&mut reader)? {
         match format {
             Format::Ndjson => {
@@ -288,6 +300,7 @@ fn read_events(mut reader: impl BufRead, format: Format, shared: &Incoming) -> a
             }
         }
     }
+
     Ok(())
 }
 
@@ -303,11 +316,13 @@ fn push_event(data: &str, cursor: String, shared: &Incoming) -> anyhow::Result<(
         subject: text("subject"),
         body,
     };
+
     let mut state = shared.0.lock();
     ensure!(
         state.events.len() < EVENTS_MAX,
         "more than {EVENTS_MAX} events"
     );
+
     state.events.push(event);
     shared.1.notify_all();
     let pause = state.pause;
@@ -362,17 +377,14 @@ mod tests {
                 &shared,
             )
             .unwrap();
+
             let events = &shared.0.lock().events;
             assert_eq!(events.len(), 2, "chunks of {size}");
-            assert_eq!(
-                (events[0].cursor.as_str(), events[0].subject.as_str()),
-                ("s.1", "ab")
-            );
+            assert_eq!(events[0].cursor.as_str(), "s.1");
+            assert_eq!(events[0].subject.as_str(), "ab");
             assert!(events[0].is_new_alert());
-            assert_eq!(
-                (events[1].cursor.as_str(), events[1].kind.as_str()),
-                ("s.2", "x")
-            );
+            assert_eq!(events[1].cursor.as_str(), "s.2");
+            assert_eq!(events[1].kind.as_str(), "x");
         }
     }
 
@@ -389,6 +401,7 @@ mod tests {
                 .write_all(b"HTTP/1.1 401 Unauthorized\r\ncontent-length: 8\r\n\r\nno token")
                 .unwrap();
         });
+
         let error = StreamSubscriber::open(&url, "t0ken", Format::Sse, &Start::Now)
             .err()
             .unwrap()

@@ -97,5 +97,6 @@ pub(crate) fn poll_until(timeout: Duration, mut condition: impl FnMut() -> bool)
             (began.elapsed() / 10).clamp(Duration::from_millis(2), Duration::from_millis(50)),
         );
     }
+
     true
 }

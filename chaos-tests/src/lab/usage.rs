@@ -24,6 +24,7 @@ pub fn of_process(pid: u32) -> anyhow::Result<Usage> {
         let path = format!("/proc/{pid}/{name}");
         fs::read_to_string(&path).with_context(|| path.clone())
     };
+
     let ticks_per_second = rustix::param::clock_ticks_per_second();
     let ticks =
         cpu_ticks(&read("stat")?).context("failed to parse fields 14 and 15 of /proc/PID/stat")?;
@@ -71,6 +72,7 @@ pub fn disk_bytes(dir: &Path) -> anyhow::Result<u64> {
             }
         }
     }
+
     Ok(bytes)
 }
 

@@ -100,7 +100,8 @@ impl PathState {
     ///
     /// `bytes` is what follows the first [`HEADER_BYTES`] of the packet.
     fn transmit(&mut self, now: u64, protocol: u8, bytes: &mut [u8]) -> Vec<u64> {
-        let (shape, size) = (self.shape, bytes.len() as u64);
+        let shape = self.shape;
+        let size = bytes.len() as u64;
         let is_blocked = matches!(
             (shape.block, protocol),
             (Some(Block::Udp), UDP) | (Some(Block::Tcp), TCP)
@@ -111,6 +112,7 @@ impl PathState {
         {
             return Vec::new();
         }
+
         self.free_at = self.free_at.max(now);
         if let Some(Rate::Limited(rate)) = shape.rate {
             let transmit_time = |bytes: u64| bytes * 8_000_000 / rate.0;
@@ -121,6 +123,7 @@ impl PathState {
             }
             self.free_at += transmit_time(size + HEADER_BYTES);
         }
+
         // Gilbert-Elliott burst loss model: the path alternates between a good and a bad state.
         let transition = if self.is_in_burst {
             shape.burst_end.or(Some(LineChange::BURST_END))
@@ -128,6 +131,7 @@ impl PathState {
             shape.burst
         };
         self.is_in_burst ^= transition.is_some_and(|share| self.rng.hits(share));
+
         if self.hits("lost_packets", shape.loss)
             || self.hits(
                 "burst_losses",
@@ -136,18 +140,20 @@ impl PathState {
         {
             return Vec::new();
         }
+
         // No UDP checksum reveals the corruption, so QUIC has to detect it.
         if size > 0 && self.hits("corrupt_packets", shape.corrupt) {
             bytes[self.rng.below(size) as usize] ^= 1 << self.rng.below(8);
         }
-        let (delay, jitter) = (
-            shape.delay.unwrap_or_default().0,
-            shape.jitter.unwrap_or_default().0,
-        );
+
+        let delay = shape.delay.unwrap_or_default().0;
+        let jitter = shape.jitter.unwrap_or_default().0;
+
         // Jitter never reorders datagrams. Only the `reorder` setting does.
         self.last_arrival = self
             .last_arrival
             .max(self.free_at + delay + self.rng.below(jitter + 1));
+
         let late = if self.hits("reordered", shape.reorder) {
             1_000 + self.rng.below(delay + 1)
         } else {
@@ -174,6 +180,7 @@ impl Wan {
             socket.set_read_timeout(Some(SHUTDOWN_POLL_INTERVAL))?;
             ends.push((socket, *own));
         }
+
         Ok(Wan::start(
             Medium::Relay(ends),
             nodes.len(),
@@ -200,6 +207,7 @@ impl Wan {
              ip route add default dev wan table {ROUTING_TABLE}"
         );
         execute(command("sh -ec").arg(setup))?;
+
         Ok(Wan::start(
             Medium::Router(device, nodes),
             1,
@@ -228,12 +236,14 @@ impl Wan {
             state,
             earlier_arrival: Condvar::new(),
         });
+
         for to in 0..receivers {
             let mut buffer = vec![0; 65_536];
             repeat(Arc::downgrade(&shared), move |shared| {
                 shared.receive(to, &mut buffer)
             });
         }
+
         repeat(Arc::downgrade(&shared), Shared::deliver);
         Wan(shared)
     }
@@ -248,12 +258,9 @@ impl Wan {
 
     /// Cuts or heals all paths.
     pub fn cut_all(&self, is_cut: bool) {
-        self.0
-            .state
-            .lock()
-            .paths
-            .values_mut()
-            .for_each(|line| line.is_cut = is_cut);
+        for line in self.0.state.lock().paths.values_mut() {
+            line.is_cut = is_cut;
+        }
     }
 
     /// Returns the impairment counters summed over all paths, keyed by their scenario counter names.
@@ -270,6 +277,7 @@ impl Wan {
         {
             *sums.entry(*name).or_default() += count;
         }
+
         sums
     }
 }
@@ -344,11 +352,14 @@ impl Shared {
                         .iter()
                         .position(|node| node.octets() == buffer[offset..offset + 4])
                 };
-                let (direction, protocol) = ((node_at(12)?, node_at(16)?), buffer[9]);
+                let direction = (node_at(12)?, node_at(16)?);
+
+                let protocol = buffer[9];
                 if protocol == UDP {
                     // A checksum of zero means that there is none.
                     buffer[26..28].fill(0);
                 }
+
                 Some((direction, protocol, length, HEADER_BYTES as usize))
             }
         }
@@ -358,6 +369,7 @@ impl Shared {
         let Some(((from, to), protocol, length, headers)) = self.read(socket, buffer) else {
             return;
         };
+
         let State {
             paths: lines,
             in_flight: flying,
@@ -369,6 +381,7 @@ impl Shared {
         if line.count("dropped_by_queue", flying.len() >= IN_FLIGHT_MAX) {
             return;
         }
+
         for arrival in line.transmit(self.now(), protocol, &mut buffer[headers..length]) {
             if flying
                 .first_key_value()
@@ -394,10 +407,13 @@ impl Shared {
             );
             return;
         }
+
         let Some((_, ((from, to), bytes))) = state.in_flight.pop_first() else {
             return;
         };
+
         drop(state);
+
         // A send error is equivalent to the destination being down.
         let _ = match &self.medium {
             Medium::Relay(ends) => ends[from].0.send_to(&bytes, ends[to].1),
@@ -417,12 +433,15 @@ mod tests {
             shape: toml::from_str(keys).expect("valid path settings"),
             ..PathState::new(SimRng::new(1, "test"))
         };
-        let (mut arrivals, mut changed) = (Vec::new(), 0);
+
+        let mut arrivals = Vec::new();
+        let mut changed = 0;
         for number in 0..10_000 {
             let mut bytes = [0; 972];
             arrivals.extend(line.transmit(number * 1_000, UDP, &mut bytes));
             changed += usize::from(bytes != [0; 972]);
         }
+
         (arrivals, changed)
     }
 
@@ -446,6 +465,7 @@ mod tests {
             );
             assert_eq!(send(keys), send(keys));
         }
+
         assert!(send("corrupt = '20%'").1.abs_diff(2_000) < 150);
         assert!(!send("delay = '10ms'\nreorder = '1%'").0.is_sorted());
         let (jittered, _) = send("delay = '50ms'\njitter = '5ms'");

@@ -59,6 +59,7 @@ impl InterfaceCounter {
             rustix::process::geteuid().is_root(),
             "counting traffic with nftables requires root privileges"
         );
+
         let ports: Vec<String> = lab
             .nodes()
             .iter()
@@ -107,18 +108,21 @@ fn nft(arguments: &[&str], input: &str) -> anyhow::Result<String> {
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped());
+
     let mut child = command
         .spawn()
         .context("failed to run nft (Debian package nftables)")?;
     if let Some(mut stdin) = child.stdin.take() {
         std::io::Write::write_all(&mut stdin, input.as_bytes())?;
     }
+
     let output = child.wait_with_output()?;
     ensure!(
         output.status.success(),
         "nft: {}",
         String::from_utf8_lossy(&output.stderr).trim()
     );
+
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 

@@ -115,6 +115,7 @@ pub fn check_history(history: &str) -> anyhow::Result<(Outcome, Scenario)> {
         .into_iter()
         .collect::<Result<Vec<Record>, _>>()?;
     records.sort_by_key(|record| record.at);
+
     let Some(Record {
         event:
             Event::Began {
@@ -127,6 +128,7 @@ pub fn check_history(history: &str) -> anyhow::Result<(Outcome, Scenario)> {
     else {
         bail!("the first line is missing")
     };
+
     let ended = records.iter().find_map(|it| {
         if let Event::Ended {
             bitten: step_counters,
@@ -138,6 +140,7 @@ pub fn check_history(history: &str) -> anyhow::Result<(Outcome, Scenario)> {
             None
         }
     });
+
     let (end, step_counters, counters) = ended.context("the run did not finish")?;
     let mut scenario = Scenario::read("scenario in the history", scenario)?;
     let mut outcome = Outcome {
@@ -157,6 +160,7 @@ pub fn check_history(history: &str) -> anyhow::Result<(Outcome, Scenario)> {
         limitations: LIMITATIONS.map(str::to_owned).into(),
         ..Outcome::default()
     };
+
     let mut is_counted =
         |name: &str| {
             let is_counted = COUNTED
@@ -169,6 +173,7 @@ pub fn check_history(history: &str) -> anyhow::Result<(Outcome, Scenario)> {
             is_counted
         };
     scenario.expect.metrics.retain(|(name, _)| is_counted(name));
+
     let effects = scenario
         .required_effects
         .iter()
@@ -178,6 +183,7 @@ pub fn check_history(history: &str) -> anyhow::Result<(Outcome, Scenario)> {
             EffectCheck::new(name, wanted, step_counters.get(name).copied().unwrap_or(0))
         })
         .collect();
+
     if let (true, Some((name, wanted))) = (
         outcome.effects.is_empty(),
         scenario.required_effects.first(),
@@ -203,6 +209,7 @@ pub fn check_history(history: &str) -> anyhow::Result<(Outcome, Scenario)> {
                 nodes.len()
             );
         }
+
         if let Event::Write(write) = event {
             checker.writes.insert(write.mark, (write, *at));
             checker
@@ -212,14 +219,20 @@ pub fn check_history(history: &str) -> anyhow::Result<(Outcome, Scenario)> {
                 .extend((write.verb == Verb::Cancel).then_some(write.mark));
         }
     }
-    records.iter().for_each(|record| checker.observe(record));
-    records
-        .iter()
-        .for_each(|record| checker.check_retrospectively(record, scenario.duration));
+
+    for record in records.iter() {
+        checker.observe(record);
+    }
+
+    for record in records.iter() {
+        checker.check_retrospectively(record, scenario.duration);
+    }
+
     let panics = checker.count("vatra_panics_total");
     checker.require("O4", end, panics == 0, || {
         format!("{panics} panics; see the logs")
     });
+
     for invariant in INVARIANTS
         .iter()
         .filter(|invariant| !checker.exercised.contains(invariant.id))
@@ -296,6 +309,7 @@ impl<'h> Checker<'h> {
                 .get(mark)
                 .is_some_and(|(write, _)| write.alert == alert.mark)
         };
+
         let is_cancel_sent = self
             .cancels
             .get(&alert.mark)
@@ -305,6 +319,7 @@ impl<'h> Checker<'h> {
         self.require("S3", at, is_genuine, || {
             format!("node {node} shows data that no client wrote: {alert:?}")
         });
+
         if self
             .writes
             .get(&alert.mark)
@@ -321,18 +336,18 @@ impl<'h> Checker<'h> {
         let Some(before) = self.nodes[node].views.insert(alert.mark, alert) else {
             return;
         };
+
         let is_valid = |mark: &u64| {
             self.writes
                 .get(mark)
                 .is_some_and(|(write, _)| self.nodes[write.node].revoked.is_none())
         };
-        let (is_monotonic, has_owner) = (
-            !before.edits.difference(&alert.edits).any(is_valid),
-            is_valid(&alert.mark),
-        );
+        let is_monotonic = !before.edits.difference(&alert.edits).any(is_valid);
+        let has_owner = is_valid(&alert.mark);
         self.require("S6", at, is_monotonic, || {
             format!("node {node} regressed from {before:?} to {alert:?}")
         });
+
         if before.is_cancelled && has_owner {
             self.require("S7", at, alert.is_cancelled, || {
                 format!(
@@ -359,6 +374,7 @@ impl<'h> Checker<'h> {
                     at_us: write.began,
                     latency_us,
                 });
+
                 // These rejections are legitimate: the alert may have ended or been retracted, or the reader may not be
                 // a member.
                 let is_valid_response = write.is_acknowledged()
@@ -383,10 +399,11 @@ impl<'h> Checker<'h> {
                 let (events, alerts) = self.nodes[*node].read.entry(*reader).or_default();
                 events.insert(id);
                 alerts.extend(marks);
+
                 if *reader == Reader::Subscriber(0) {
-                    self.marks_of(alert).into_iter().for_each(|mark| {
-                        self.nodes[*node].marks.entry(mark).or_insert((at, at)).1 = at
-                    });
+                    for mark in self.marks_of(alert) {
+                        self.nodes[*node].marks.entry(mark).or_insert((at, at)).1 = at;
+                    }
                     if at >= self.nodes[*node].intact_since {
                         self.check_monotonicity(at, *node, alert);
                     }
@@ -404,8 +421,8 @@ impl<'h> Checker<'h> {
             }
             // Allow 100 ms for earlier events that are still in transit to the subscriber.
             Event::Destroyed { node } => {
-                (self.nodes[*node].intact_since, self.nodes[*node].views) =
-                    (at + SECOND / 10, BTreeMap::new())
+                self.nodes[*node].intact_since = at + SECOND / 10;
+                self.nodes[*node].views = BTreeMap::new();
             }
             Event::Revoked {
                 node,
@@ -425,6 +442,7 @@ impl<'h> Checker<'h> {
                     format!("node {node} has {files} open files")
                 });
                 self.nodes[*node].dials.push((at, *dials));
+
                 let recent = self.nodes[*node]
                     .dials
                     .iter()
@@ -473,21 +491,20 @@ impl<'h> Checker<'h> {
         states: &[(String, String)],
     ) {
         let outcome = &mut self.outcome;
-        let (names, took_ms) = (
-            nodes.iter().map(|node| outcome.nodes[*node].clone()),
-            took.map(|took| took / 1_000),
-        );
+        let names = nodes.iter().map(|node| outcome.nodes[*node].clone());
+        let took_ms = took.map(|took| took / 1_000);
         if is_core {
-            (outcome.core, outcome.core_converged_ms) = (names.collect(), took_ms);
+            outcome.core = names.collect();
+            outcome.core_converged_ms = took_ms;
         } else {
-            (outcome.kept_broken, outcome.all_converged_ms) = (
-                names.filter(|name| !outcome.core.contains(name)).collect(),
-                took_ms,
-            );
+            outcome.kept_broken = names.filter(|name| !outcome.core.contains(name)).collect();
+            outcome.all_converged_ms = took_ms;
         }
+
         if nodes.len() < 2 {
             return;
         }
+
         let lines = nodes.iter().zip(states).map(|(node, (frontier, digest))| {
             format!("\nnode {node}: frontier {frontier:.8}, digest {digest:.8}")
         });
@@ -495,6 +512,7 @@ impl<'h> Checker<'h> {
         self.require("L2", at, took.is_some(), || {
             format!("healed nodes did not converge{lines}")
         });
+
         // Nodes may store entries beyond a gap, which the frontier omits. That counts as a failure to converge.
         let are_alike = took.is_some()
             || states
@@ -515,19 +533,20 @@ impl<'h> Checker<'h> {
             self.check_view(at, node, alert);
             self.check_monotonicity(at, node, alert);
         }
+
         self.nodes[node].final_marks = Some(
             alerts
                 .iter()
                 .flat_map(|alert| self.marks_of(alert))
                 .collect(),
         );
-        let (read, empty) = (
-            std::mem::take(&mut self.nodes[node].read),
-            Default::default(),
-        );
+
+        let read = std::mem::take(&mut self.nodes[node].read);
+        let empty = Default::default();
         for reader in readers {
             let [(events, received), (all_events, _)] =
                 [reader, &Reader::Replay].map(|reader| read.get(reader).unwrap_or(&empty));
+
             // TAXII polls read only the alert titles, not the edits.
             let required = |alert: &Alert| {
                 if *reader == Reader::Taxii {
@@ -540,6 +559,7 @@ impl<'h> Checker<'h> {
                 reader.must_receive(alert)
                     && !required(alert).iter().all(|mark| received.contains(mark))
             });
+
             let event = all_events
                 .difference(events)
                 .next()
@@ -567,6 +587,7 @@ impl<'h> Checker<'h> {
             self.nodes[node].final_marks.is_some()
                 && stored_at >= Some(self.nodes[node].intact_since)
         };
+
         let is_valid = self.nodes[write.node]
             .revoked
             .is_none_or(|(witness, began, _)| {
@@ -610,6 +631,7 @@ impl<'h> Checker<'h> {
                         )
                     });
                 }
+
                 if let (Some(present_on), Some(missing_on)) = (present.first(), missing.first()) {
                     self.require("L2", record.at, false, || {
                         format!(
@@ -618,6 +640,7 @@ impl<'h> Checker<'h> {
                         )
                     });
                 }
+
                 if write.is_acknowledged()
                     && self.nodes[write.node]
                         .revoked
@@ -630,6 +653,7 @@ impl<'h> Checker<'h> {
                         )
                     });
                 }
+
                 let others = self
                     .nodes
                     .iter()
@@ -660,6 +684,7 @@ impl<'h> Checker<'h> {
                 self.require("L1", *until, marks.iter().all(is_written), || {
                     "a write with a deadline was not acknowledged".to_owned()
                 });
+
                 let is_due = |write: &Write, at: u64| {
                     marks.contains(&write.mark)
                         || (marks.is_empty() && at < record.at && nodes.contains(&write.node))

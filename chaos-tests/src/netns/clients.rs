@@ -83,10 +83,11 @@ impl Machine {
     ) {
         let mut alert = draft(mark, class, body);
         if let Some(reader) = sealed_for {
-            (alert["tlp"], alert["audience"]) =
-                (json!("amber"), json!([run.federation.codes[reader]]));
+            alert["tlp"] = json!("amber");
+            alert["audience"] = json!([run.federation.codes[reader]]);
             alert["body"] = json!(format!("{SECRET} {body}."));
         }
+
         self.send(
             run,
             Write {
@@ -108,6 +109,7 @@ impl Machine {
                     .iter()
                     .map(|mark| format!("{}\n", draft(*mark, class, &rng.hex_digits(size)))),
             );
+
             let writes = Vec::from_iter(
                 marks
                     .iter()
@@ -141,6 +143,7 @@ impl Machine {
         let Some((Alert { id, .. }, is_own)) = known else {
             return false;
         };
+
         let mark = run.next_mark();
         let (verb, method, part, body) = match (is_own, cancels) {
             (true, true) => (Verb::Cancel, Method::POST, "/cancel", json!({})),
@@ -157,6 +160,7 @@ impl Machine {
                 json!({"sightings": [{"id": format!("mark-{mark}"), "count": 1}]}),
             ),
         };
+
         self.send(
             run,
             self.attempt(run, verb, mark, alert),
@@ -187,6 +191,7 @@ impl Machine {
                 return;
             }
         }
+
         let others = Vec::from_iter(
             run.members()
                 .map(|other| other.original)
@@ -235,11 +240,13 @@ impl Machine {
             });
             mode.filter(|_| reader == Reader::Subscriber(1))
         };
+
         let mut start = Start::First;
         while run.continues_after(20) {
             let Ok(follower) = self.client.follow(start.clone()) else {
                 continue;
             };
+
             let mut connected = true;
             while connected && run.continues_after(50) {
                 connected = follower.ended().is_none() && mode() != Some(Reading::Reconnects);
@@ -248,13 +255,16 @@ impl Machine {
                     Some(Reading::Slow) => Duration::from_secs(1),
                     _ => Duration::ZERO,
                 });
+
                 for event in follower.take_events() {
                     if !event.cursor.is_empty() {
                         start = Start::After(event.cursor);
                     }
+
                     let Some(alert) = Alert::of(&event.body["data"]) else {
                         continue;
                     };
+
                     if reader == Reader::Subscriber(0) {
                         let is_own =
                             event.body["data"]["owner"] == run.federation.codes[self.original];
@@ -262,6 +272,7 @@ impl Machine {
                             .alerts
                             .insert(alert.mark, (alert.clone(), is_own));
                     }
+
                     self.record_read(
                         run,
                         run.time_of(event.at),
@@ -276,8 +287,10 @@ impl Machine {
 
     /// Receives webhooks until the run ends, failing as the active `webhook` step specifies.
     pub(super) fn receive(&self, run: &Run) -> anyhow::Result<()> {
-        let (receiver, mut before) = (Receiver::bind([10, 77, 0, 254].into())?, None);
+        let receiver = Receiver::bind([10, 77, 0, 254].into())?;
+        let mut before = None;
         receiver.subscribe(&self.client, "hook", &[])?;
+
         while run.continues_after(50) {
             let mode = self.state().fault(|action| {
                 if let Action::Webhook { mode, .. } = action {
@@ -295,6 +308,7 @@ impl Machine {
                 },
                 None => |_| 200,
             });
+
             // Resume the subscription once the fault ends, as an operator would, instead of waiting for the backoff.
             if mode.is_some()
                 || (before.is_some()
@@ -305,6 +319,7 @@ impl Machine {
             {
                 before = mode;
             }
+
             for event in receiver.take_events() {
                 let Some(alert) = Alert::of(&event["data"]) else {
                     continue;
@@ -312,16 +327,19 @@ impl Machine {
                 self.record_read(run, run.now(), Reader::Webhook, text(&event, "id"), alert);
             }
         }
+
         Ok(())
     }
 
     /// Polls TAXII every `every_ms` milliseconds for objects added since the previous response.
     pub(super) fn poll(&self, run: &Run, every_ms: u64) {
-        let (mut after, mut due) = ("1970-01-01T00:00:00Z".to_owned(), 0);
+        let mut after = "1970-01-01T00:00:00Z".to_owned();
+        let mut due = 0;
         while run.continues_after(20) {
             if run.now() < due.min(run.scenario.duration.0) {
                 continue;
             }
+
             due = run.now() + every_ms * 1_000;
             let path = format!(
                 "/api/ops/collections/alerts/objects/?match%5Btype%5D=report&added_after={after}"
@@ -329,12 +347,14 @@ impl Machine {
             let Ok(page @ HttpResponse { status: 200, .. }) = self.client.get(&path) else {
                 continue;
             };
+
             run.count("polls", 1);
             for report in page.json()["objects"].as_array().into_iter().flatten() {
                 after.clone_from(&page.added_last);
                 let Some(mark) = mark_in(&report["name"]) else {
                     continue;
                 };
+
                 self.record_read(
                     run,
                     run.now(),
@@ -351,7 +371,8 @@ impl Machine {
 
     /// Returns all alerts that the node lists.
     pub(super) fn list(&self) -> anyhow::Result<Vec<Alert>> {
-        let (mut alerts, mut cursor) = (Vec::new(), String::new());
+        let mut alerts = Vec::new();
+        let mut cursor = String::new();
         loop {
             let page = self
                 .client
@@ -364,6 +385,7 @@ impl Machine {
                     .iter()
                     .filter_map(Alert::of),
             );
+
             let Some(next) = page["next"].as_str() else {
                 return Ok(alerts);
             };

@@ -84,6 +84,7 @@ pub fn run_inner(args: &InnerArgs) -> anyhow::Result<()> {
         std::process::id() == 2,
         "this command is internal to `vatra-chaos run`, which starts it in new namespaces"
     );
+
     let scenario = Scenario::read(
         "scenario",
         &fs::read_to_string(args.work.join("scenario.toml"))?,
@@ -93,12 +94,17 @@ pub fn run_inner(args: &InnerArgs) -> anyhow::Result<()> {
     let result = director.execute(plan);
     let run = &director.run;
     run.is_over.store(true, Ordering::Relaxed);
+
     for machine in &run.machines {
         machine.kill(run)?;
-        machine.disk.iter().try_for_each(|disk| disk.unmount())?;
+        for disk in machine.disk.iter() {
+            disk.unmount()?;
+        }
     }
+
     let mut history = run.history.lock();
     history.flush()?;
+
     // Never release the lock, so that client threads that are still running cannot append a partial line.
     std::mem::forget(history);
     result
@@ -109,24 +115,21 @@ impl Director {
         execute(command("sh -ec").arg(
             "ip link set lo up; ip address add 10.77.0.254 dev lo; mount -t tmpfs none /dev/shm",
         ))?;
-        let (logs, joiners, cloned) = (
-            args.report.join("logs"),
-            plan.nodes_of("join"),
-            plan.nodes_of("clone"),
-        );
+        let logs = args.report.join("logs");
+        let joiners = plan.nodes_of("join");
+        let cloned = plan.nodes_of("clone");
         [&logs, &args.work.join("nodes")]
             .into_iter()
             .try_for_each(fs::create_dir_all)?;
+
         let all_nodes = || scenario.node_names().enumerate();
         let founders = Vec::from_iter(
             all_nodes()
                 .filter(|(_, name)| !joiners.contains(*name))
                 .map(|(node, _)| node),
         );
-        let (federation, fuse_namespace) = (
-            Federation::create(&args.work, &scenario, &founders)?,
-            Arc::new(Namespace::new("mount")?),
-        );
+        let federation = Federation::create(&args.work, &scenario, &founders)?;
+        let fuse_namespace = Arc::new(Namespace::new("mount")?);
         let copies = all_nodes()
             .filter(|(_, name)| cloned.contains(*name))
             .map(|(node, name)| (node, format!("{name}-copy")));
@@ -134,6 +137,7 @@ impl Director {
             .map(|(node, name)| (node, name.to_owned()))
             .chain(copies)
             .unzip();
+
         let mut machines = Vec::new();
         for (index, name) in names.iter().enumerate() {
             let own = plan.actions().filter(|action| {
@@ -160,7 +164,9 @@ impl Director {
                 scenario.mesh.version.get(name) == Some(&Version::Previous);
             machines.push(machine);
         }
-        let (links, all) = (links_of(&scenario), 0..names.len());
+
+        let links = links_of(&scenario);
+        let all = 0..names.len();
         let is_linked = |a: usize, b: usize| {
             links.contains(&(names[originals[a]].clone(), names[originals[b]].clone()))
         };
@@ -172,8 +178,8 @@ impl Director {
         let history = Mutex::new(BufWriter::new(File::create(
             args.report.join(history::FILE),
         )?));
-        let (previous, (began, counts, marks, failure, is_over)) =
-            (args.previous.clone(), Default::default());
+        let previous = args.previous.clone();
+        let (began, counts, marks, failure, is_over) = Default::default();
         let run = Arc::new(Run {
             scenario,
             federation,
@@ -186,22 +192,26 @@ impl Director {
             failure,
             is_over,
         });
+
         run.record(Event::Began {
             scenario: run.scenario.to_string(),
             nodes: names.clone(),
             reproduce: args.reproduce.clone(),
         });
+
         let [operators, writers] = [4 * OCCURRENCES_MAX, WRITES_QUEUED_MAX].map(|capacity| {
             let worker = |node| {
                 let (sender, jobs) = sync_channel::<Job>(capacity);
                 spawn(&run, node, move |run, machine| {
-                    jobs.into_iter()
-                        .for_each(|job| run.fail_on(job(run, machine)))
+                    for job in jobs {
+                        run.fail_on(job(run, machine));
+                    }
                 });
                 sender
             };
             (0..names.len()).map(worker).collect()
         });
+
         let (network_faults, tasks, replayed) = Default::default();
         Ok(Director {
             run,
@@ -259,9 +269,11 @@ impl Director {
     }
 
     fn start(&mut self, plan: &Plan) -> anyhow::Result<()> {
-        let (run, count) = (self.run.clone(), self.names.len());
+        let run = self.run.clone();
+        let count = self.names.len();
         self.heal(&Vec::from_iter(0..count), |_, _| true);
         self.wait_for(&self.operators)?;
+
         let is_linked = |machine: &Machine| {
             let neighbours = self
                 .wan
@@ -277,6 +289,7 @@ impl Director {
             poll_until(CONVERGE_TIMEOUT, || run.members().all(is_linked)),
             "the nodes failed to link before any fault was injected; see their logs"
         );
+
         let work = &run.scenario.workload;
         for (node, name) in self.names.iter().enumerate() {
             let subscribers = (node..work.subscribers.0 as usize).step_by(count).count();
@@ -290,10 +303,14 @@ impl Director {
                 .map(Reader::Subscriber)
                 .chain(hook)
                 .chain(work.readers.interval().map(|_| Reader::Taxii));
-            readers.for_each(|reader| self.add_reader(node, reader));
+            for reader in readers {
+                self.add_reader(node, reader);
+            }
+
             spawn(&run, node, |run, machine| run.fail_on(machine.watch(run)));
             spawn(&run, node, |run, machine| machine.throttle(run));
         }
+
         Ok(())
     }
 
@@ -322,15 +339,18 @@ impl Director {
     fn execute(&mut self, plan: Plan) -> anyhow::Result<()> {
         self.start(&plan)?;
         let run = self.run.clone();
-        plan.timed
-            .into_iter()
-            .for_each(|step| self.schedule(step.at.ms(), Task::Begin(step)));
-        plan.conditional
-            .into_iter()
-            .for_each(|(condition, step)| self.schedule(0, Task::Poll(condition, step)));
-        trace::events(&run.scenario)?
-            .into_iter()
-            .for_each(|event| self.schedule(event.at_ms, Task::Replay(event)));
+        for step in plan.timed {
+            self.schedule(step.at.ms(), Task::Begin(step));
+        }
+
+        for (condition, step) in plan.conditional {
+            self.schedule(0, Task::Poll(condition, step));
+        }
+
+        for event in trace::events(&run.scenario)? {
+            self.schedule(event.at_ms, Task::Replay(event));
+        }
+
         self.schedule_write(0, run.rng("people"));
         run.began.get_or_init(Instant::now);
         loop {
@@ -344,6 +364,7 @@ impl Director {
                     .map_or(end, |((at_ms, _), _)| at_ms * 1_000)
                     .saturating_sub(run.now()),
             ));
+
             let Some(((at_ms, fault_id), task)) = next else {
                 break;
             };
@@ -357,16 +378,17 @@ impl Director {
             .iter()
             .filter(|copy| copy.original != copy.index)
             .try_for_each(|copy| copy.retire(&run))?;
+
         let members = Vec::from_iter(run.members().map(|machine| machine.index));
         let core = members
             .iter()
             .copied()
             .filter(|node| !plan.keep_broken.contains(&self.names[*node]));
         let core = largest_component(&self.wan, &Vec::from_iter(core));
-        members
-            .iter()
-            .filter(|node| !core.contains(node))
-            .for_each(|node| self.network_faults.isolate(&mut self.wan, 0, *node));
+        for node in members.iter().filter(|node| !core.contains(node)) {
+            self.network_faults.isolate(&mut self.wan, 0, *node);
+        }
+
         let settle = Duration::from_micros(run.scenario.settle.0);
         self.await_convergence(&core, true, settle)?;
         self.await_convergence(&members, false, settle.max(CONVERGE_TIMEOUT))?;
@@ -401,6 +423,7 @@ impl Director {
                 self.network_faults.end(&mut self.wan, fault_id);
                 self.network_faults
                     .reshape(&mut self.wan, &run.scenario, &self.names);
+
                 let is_clone = matches!(action, Action::Clone { .. });
                 for node in self.nodes_of(&action) {
                     self.operate(node, move |run, machine| {
@@ -442,6 +465,7 @@ impl Director {
                         (event.is_issue || machine.edit(run, mark, false)).into(),
                     );
                 };
+
                 let is_available =
                     event.is_issue || run.machines[event.node].state().alerts.contains_key(&mark);
                 if !(is_available && self.can_write(event.node) && self.write(event.node, replay)) {
@@ -463,14 +487,19 @@ impl Director {
     }
 
     fn begin(&mut self, now_ms: u64, fault_id: FaultId, step: &Occurrence) {
-        let (run, action, nodes) = (self.run.clone(), &step.action, self.nodes_of(&step.action));
+        let run = self.run.clone();
+        let action = &step.action;
+        let nodes = self.nodes_of(&step.action);
         run.note(step.brief());
         run.record(Event::Step(StepInterval::of(step, now_ms)));
+
         let rng = run.rng(&format!("{} at {now_ms}", action.brief()));
         match (switches(step, &nodes, &self.names, &self.wan, rng), action) {
-            (Some(cuts), _) => cuts.into_iter().for_each(|switch| {
-                self.schedule(now_ms + switch.after_ms, Task::Switch(fault_id, switch))
-            }),
+            (Some(cuts), _) => {
+                for switch in cuts {
+                    self.schedule(now_ms + switch.after_ms, Task::Switch(fault_id, switch));
+                }
+            }
             (_, Action::Set { link, line }) => {
                 self.network_faults
                     .change(&self.wan, fault_id, &self.names, link, *line);
@@ -515,10 +544,9 @@ impl Director {
                             within.low.0,
                         )
                     });
-                    let (class, size) = (
-                        class.unwrap_or(Class::Routine),
-                        size.map_or(300, |size| size.0 as usize),
-                    );
+
+                    let class = class.unwrap_or(Class::Routine);
+                    let size = size.map_or(300, |size| size.0 as usize);
                     self.write(node, move |run, machine| match marks[..] {
                         [mark] => machine.publish(
                             run,
@@ -534,19 +562,19 @@ impl Director {
             _ => {
                 for node in nodes {
                     let action = action.clone();
-                    action
-                        .restart_after()
-                        .into_iter()
-                        .for_each(|after| self.schedule(now_ms + after.ms(), Task::Start(node)));
+                    if let Some(after) = action.restart_after() {
+                        self.schedule(now_ms + after.ms(), Task::Start(node));
+                    }
                     self.operate(node, move |run, machine| {
                         machine.perform(run, fault_id, &action)
                     });
                 }
             }
         }
-        step.duration.into_iter().for_each(|duration| {
-            self.schedule(now_ms + duration.ms(), Task::End(fault_id, action.clone()))
-        });
+
+        if let Some(duration) = step.duration {
+            self.schedule(now_ms + duration.ms(), Task::End(fault_id, action.clone()));
+        }
     }
 
     fn set_deadline(
@@ -555,12 +583,10 @@ impl Director {
         marks: Vec<u64>,
         within_us: u64,
     ) {
-        let (nodes, until) = (
-            nodes
-                .filter(|node| self.run.machines[*node].is_running())
-                .collect(),
-            self.run.now() + within_us,
-        );
+        let nodes = nodes
+            .filter(|node| self.run.machines[*node].is_running())
+            .collect();
+        let until = self.run.now() + within_us;
         self.deadline = self.deadline.max(until);
         self.run.record(Event::Deadline {
             nodes,
@@ -574,6 +600,7 @@ impl Director {
         self.network_faults.clear(&mut self.wan, is_selected);
         self.network_faults
             .reshape(&mut self.wan, &self.run.scenario, &self.names);
+
         for node in nodes {
             self.operate(*node, |run, machine| {
                 machine
@@ -594,6 +621,7 @@ impl Director {
                 .comparison
                 .holds(self.counters().get(&condition.counter).unwrap_or(&0));
         };
+
         // Do not query a disturbed node: if it is suspended, the request would block the timeline.
         let is_healthy = machine.state().undisturbed().is_some();
         let status = || is_healthy.then(|| machine.client.status().ok()).flatten();
@@ -608,11 +636,13 @@ impl Director {
     }
 
     fn counters(&self) -> BTreeMap<String, u64> {
-        let (mut sums, machines) = (BTreeMap::new(), &self.run.machines);
+        let mut sums = BTreeMap::new();
+        let machines = &self.run.machines;
         let disks = machines
             .iter()
             .flat_map(|machine| &machine.disk)
             .flat_map(|disk| disk.device.lock().counts.clone());
+
         let files = machines
             .iter()
             .filter_map(|machine| fs::read_dir(&machine.dir).ok())
@@ -625,6 +655,7 @@ impl Director {
                     .starts_with("store.before-repair")
             })
             .count();
+
         let own = self.run.counts.lock().clone();
         let has_rot = own.contains_key("flips");
         let disks = disks.chain(machines.iter().filter(|_| has_rot).flat_map(Machine::flips));
@@ -636,6 +667,7 @@ impl Director {
         {
             *sums.entry(name.to_owned()).or_default() += count;
         }
+
         sums
     }
 
@@ -647,7 +679,8 @@ impl Director {
         is_core: bool,
         time: Duration,
     ) -> anyhow::Result<()> {
-        let (run, began) = (self.run.clone(), self.run.now());
+        let run = self.run.clone();
+        let began = self.run.now();
         run.note(format!(
             "healed: {}",
             Vec::from_iter(nodes.iter().map(|node| self.names[*node].as_str())).join(", ")
@@ -656,14 +689,17 @@ impl Director {
             !is_core || (nodes.contains(&from) && nodes.contains(&to))
         });
         self.wait_for(&self.operators)?;
+
         for node in nodes.iter().filter(|node| self.can_write(**node)) {
             self.write(*node, |run, machine| {
                 machine.publish(run, run.next_mark(), Class::Routine, "healed", None)
             });
         }
+
         self.wait_for(&Vec::from_iter(
             nodes.iter().map(|node| self.writers[*node].clone()),
         ))?;
+
         let mut states = Vec::new();
         let converged = poll_until(time, || {
             let statuses = nodes
@@ -676,6 +712,7 @@ impl Director {
                 .iter()
                 .all(|state| !state.0.is_empty() && *state == states[0])
         });
+
         run.record(Event::Agreed {
             is_core,
             nodes: nodes.to_vec(),
@@ -693,8 +730,10 @@ impl Director {
             .members()
             .find(|machine| self.can_write(machine.index))
             .map(|writer| (writer, run.next_mark()));
-        last.iter()
-            .for_each(|(writer, mark)| writer.publish(run, *mark, Class::Routine, "last", None));
+        for (writer, mark) in last.iter() {
+            writer.publish(run, *mark, Class::Routine, "last", None);
+        }
+
         for machine in run.members() {
             let last = last.map(|(_, mark)| mark);
             self.add_reader(machine.index, Reader::Replay);
@@ -702,12 +741,14 @@ impl Director {
                 poll_until(time, || {
                     last.is_none_or(|mark| machine.state().alerts.contains_key(&mark))
                 });
+
                 let corrupt_rows = || {
                     machine.client.status().unwrap_or_default()["store"]["corrupt_rows"]
                         .as_u64()
                         .unwrap_or(0)
                 };
                 poll_until(time, || corrupt_rows() == 0);
+
                 // If the list request fails, the node is recorded as having no alerts.
                 let alerts = machine
                     .list()
@@ -724,6 +765,7 @@ impl Director {
                             })
                     })
                 });
+
                 let readers = machine.state().received.keys().copied().collect();
                 run.record(Event::Holds {
                     node: machine.index,
@@ -734,12 +776,14 @@ impl Director {
                 Ok(())
             });
         }
+
         self.wait_for(&self.operators)?;
         let has_rot = ["flips", "index_flips"]
             .iter()
             .any(|name| run.counts.lock().contains_key(name));
         for machine in &run.machines {
-            let (node, log) = (machine.index, machine.node.lock().log()?);
+            let node = machine.index;
+            let log = machine.node.lock().log()?;
             if let Some(line) = log
                 .lines()
                 .find(|line| line.contains("panicked at crates/"))
@@ -749,11 +793,13 @@ impl Director {
                     how: line.to_owned(),
                 });
             }
+
             if log.contains(SECRET) {
                 run.record(Event::Leak {
                     file: format!("the log of {}", machine.name),
                 });
             }
+
             // Run fsck, because the node's own count omits corruption that it has not detected.
             if has_rot
                 && machine.stop(run)?
@@ -767,6 +813,7 @@ impl Director {
                 });
             }
         }
+
         if run.scenario.workload.sealed.0 > 0 {
             // The search includes backups and bundles.
             let found = crate::lab::cli::run(
@@ -782,12 +829,14 @@ impl Director {
                 "failed to search files: {}",
                 found.stderr
             );
-            found.stdout.lines().for_each(|file| {
+
+            for file in found.stdout.lines() {
                 run.record(Event::Leak {
                     file: file.to_owned(),
-                })
-            });
+                });
+            }
         }
+
         Ok(())
     }
 }

@@ -87,8 +87,11 @@ impl Device {
             "torn_writes",
             u64::from(!lost.is_empty() && !kept.is_empty()),
         );
-        kept.iter()
-            .try_for_each(|(offset, sector)| self.durable.write_all_at(sector, *offset))
+
+        for (offset, sector) in kept.iter() {
+            self.durable.write_all_at(sector, *offset)?;
+        }
+        Ok(())
     }
 
     fn cut_power(&mut self) -> io::Result<()> {
@@ -102,11 +105,13 @@ impl Device {
         if kind == FLUSH && self.armed.is_some() && !self.cache.is_empty() {
             self.cut_power()?;
         }
+
         if !self.has_power || (kind != READ && self.rng.hits(self.faults.errors)) {
             self.count("write_errors", u64::from(self.has_power));
             self.has_failed = true;
             return Ok(false);
         }
+
         match kind {
             READ => {
                 self.durable.read_exact_at(bytes, offset)?;
@@ -126,6 +131,7 @@ impl Device {
             _ if self.faults.ignores_flushes => {}
             _ => self.drain(Share::MAX)?,
         }
+
         self.count(
             "slow_syncs",
             u64::from(kind == FLUSH && self.faults.delay.0 > 0),
@@ -136,6 +142,7 @@ impl Device {
 
 fn serve(mut client: UnixStream, device: &Mutex<Device>) -> io::Result<()> {
     const HAS_FLAGS_AND_FLUSHES: u32 = 0b101;
+
     let version = 0x0000_4202_8186_1253_u64.to_be_bytes();
     client.write_all(
         &[
@@ -147,6 +154,7 @@ fn serve(mut client: UnixStream, device: &Mutex<Device>) -> io::Result<()> {
         ]
         .concat(),
     )?;
+
     loop {
         let mut head = [0; 28];
         client.read_exact(&mut head)?;
@@ -155,12 +163,11 @@ fn serve(mut client: UnixStream, device: &Mutex<Device>) -> io::Result<()> {
                 .iter()
                 .fold(0, |number, byte| number << 8 | u64::from(*byte))
         };
-        let (kind, cookie, offset, mut bytes) = (
-            number(6, 8) as u16,
-            &head[8..16],
-            number(16, 24),
-            vec![0; number(24, 28) as usize],
-        );
+        let kind = number(6, 8) as u16;
+        let cookie = &head[8..16];
+        let offset = number(16, 24);
+
+        let mut bytes = vec![0; number(24, 28) as usize];
         let delay = Duration::from_micros(device.lock().faults.delay.0);
         match kind {
             READ => {}
@@ -168,6 +175,7 @@ fn serve(mut client: UnixStream, device: &Mutex<Device>) -> io::Result<()> {
             FLUSH => std::thread::sleep(delay),
             _ => return Ok(()),
         }
+
         let error = if device.lock().request(kind, offset, &mut bytes)? {
             0
         } else {
@@ -214,17 +222,16 @@ impl Disk {
                 .args([mount_point, &mount_point.with_extension("image")]),
         )?;
         File::create(mount_point.with_extension("nbd"))?;
-        let (device, listener) = (
-            Arc::new(Mutex::new(Device::new(image, rng))),
-            UnixListener::bind(mount_point.with_extension("sock"))?,
-        );
+
+        let device = Arc::new(Mutex::new(Device::new(image, rng)));
+        let listener = UnixListener::bind(mount_point.with_extension("sock"))?;
         let served = device.clone();
         std::thread::spawn(move || {
-            listener
-                .incoming()
-                .flatten()
-                .for_each(|client| drop(serve(client, &served)))
+            for client in listener.incoming().flatten() {
+                drop(serve(client, &served));
+            }
         });
+
         Ok(Disk {
             mount_point: mount_point.to_owned(),
             fuse_namespace,
@@ -239,9 +246,11 @@ impl Disk {
         if nbdfuse.is_some() {
             return Ok(());
         }
+
         let [image, file, socket, ready] = ["image", "nbd", "sock", "pid"]
             .map(|extension| self.mount_point.with_extension(extension));
         let faults = std::mem::take(&mut self.device.lock().faults);
+
         // Check the file system, as at boot. The exit code is ignored: unrepairable corruption makes the mount fail.
         crate::lab::cli::run(
             command(if faults.ignores_flushes {
@@ -253,6 +262,7 @@ impl Disk {
         )?;
         self.device.lock().has_power = true;
         self.device.lock().has_failed = false;
+
         let mut start = self.fuse_namespace.command("nbdfuse -C 1 -P");
         *nbdfuse = Some(
             start
@@ -266,6 +276,7 @@ impl Disk {
             poll_until(Duration::from_secs(20), || fs::remove_file(&ready).is_ok()),
             "nbdfuse failed to start"
         );
+
         // Loop devices are not namespaced. Detaching one while it is open makes the kernel free it after its last use.
         let device = execute(
             self.fuse_namespace
@@ -296,6 +307,7 @@ impl Disk {
         let Some(mut nbdfuse) = self.nbdfuse.lock().take() else {
             return Ok(());
         };
+
         execute(command("umount").arg(&self.mount_point))?;
         execute(
             self.fuse_namespace
@@ -324,8 +336,10 @@ mod tests {
                 && device.request(READ, 0, &mut read)?
         );
         assert!(!read.contains(&1));
+
         device.armed = Some(Share(500_000));
         assert!(!device.request(FLUSH, 0, &mut [])?);
+
         device.has_power = true;
         assert!(device.request(READ, 0, &mut read)?);
         assert!(read.contains(&1) && read.contains(&2) && !read.contains(&0));

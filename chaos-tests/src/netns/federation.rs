@@ -46,6 +46,7 @@ impl Federation {
         if codes.iter().any(|code| code.parse::<MemberCode>().is_err()) {
             codes = (0..codes.len()).map(|node| format!("N{node}")).collect();
         }
+
         let signers = Vec::from_iter(
             founders
                 .iter()
@@ -58,14 +59,16 @@ impl Federation {
             codes,
             signers: Mutex::new(signers),
         };
+
         this.vatra(&format!(
             "lab new --host 10.77.0.{{}} --dir lab --members {}",
             this.codes.join(",")
         ))?;
         this.vatra("charter new --federation chaos --out draft")?;
-        founders
-            .iter()
-            .try_for_each(|node| this.vatra(&this.add_member_command(scenario, *node)))?;
+        for node in founders {
+            this.vatra(&this.add_member_command(scenario, *node))?;
+        }
+
         this.sign(&this.signers.lock())?;
         Ok(this)
     }
@@ -99,9 +102,10 @@ impl Federation {
 
     /// Signs the draft and makes it the current charter.
     fn sign(&self, signers: &[usize]) -> anyhow::Result<()> {
-        signers.iter().try_for_each(|node| {
-            self.vatra(&format!("charter sign draft --member {}", self.keys(*node)))
-        })?;
+        for node in signers {
+            self.vatra(&format!("charter sign draft --member {}", self.keys(*node)))?;
+        }
+
         self.vatra("charter verify draft --out next")?;
         fs::remove_file(self.work.join("draft"))?;
         Ok(fs::rename(
@@ -161,7 +165,8 @@ impl Federation {
     }
 
     pub(super) fn revoke(&self, run: &Run, machine: &Machine) -> anyhow::Result<()> {
-        let (witness, began) = (witness(run, machine)?, run.now());
+        let witness = witness(run, machine)?;
+        let began = run.now();
         self.next_epoch(
             run,
             machine,
@@ -171,6 +176,7 @@ impl Federation {
                 witness.name
             ),
         )?;
+
         run.record_at(
             began,
             Event::Revoked {
@@ -184,11 +190,9 @@ impl Federation {
 
     /// Replaces a member's root key. The member's node must be stopped.
     pub(super) fn replace_root(&self, run: &Run, machine: &Machine) -> anyhow::Result<()> {
-        let (keys, code, name) = (
-            self.keys(machine.index),
-            &self.codes[machine.index],
-            &machine.name,
-        );
+        let keys = self.keys(machine.index);
+        let code = &self.codes[machine.index];
+        let name = &machine.name;
         fs::remove_dir_all(self.work.join(&keys))?;
         self.vatra(&format!(
             "member new --code {code} --name {code} --address {} --out {keys}",
@@ -199,6 +203,7 @@ impl Federation {
             machine,
             &self.add_member_command(&run.scenario, machine.index),
         )?;
+
         self.install_charter(&machine.dir)?;
         self.vatra(&format!(
             "node rotate-key --dir nodes/{name} --member {keys}"

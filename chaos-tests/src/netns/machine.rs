@@ -97,6 +97,7 @@ impl State {
                 Action::Clock { .. } | Action::Subscriber { .. } | Action::Webhook { .. }
             )
         };
+
         let serves = self.is_member
             && self.pid.is_some()
             && !self.is_losing_power
@@ -117,6 +118,7 @@ impl State {
             )
             .then_some(0)
         });
+
         let files = self.fault(|action| {
             if let Action::Fds { limit, .. } = action {
                 Some(limit.0)
@@ -155,11 +157,10 @@ impl Machine {
             name,
             original,
         } = identity;
-        let (network, wan_ip) = (Namespace::new("net")?, public_ip(index));
-        let (gateway, own) = (
-            format!("10.78.{index}.1"),
-            Ipv4Addr::new(10, 78, index as u8, 2),
-        );
+        let network = Namespace::new("net")?;
+        let wan_ip = public_ip(index);
+        let gateway = format!("10.78.{index}.1");
+        let own = Ipv4Addr::new(10, 78, index as u8, 2);
         let outside = format!(
             "ip link add n{index} up type veth peer name eth0 netns {}; ip address add {gateway}/24 dev n{index}
              ip route add {wan_ip} via {own}; ip rule add iif n{index} to 10.77.0.0/24 table {ROUTING_TABLE}",
@@ -172,14 +173,10 @@ impl Machine {
         );
         execute(network.command("sh -ec").arg(inside))?;
 
-        let (dir, public) = (
-            federation.work.join("nodes").join(name),
-            public_address(original),
-        );
-        let (mesh, api) = (
-            SocketAddr::from((Ipv4Addr::UNSPECIFIED, public.port())),
-            SocketAddr::from((own, 4101)),
-        );
+        let dir = federation.work.join("nodes").join(name);
+        let public = public_address(original);
+        let mesh = SocketAddr::from((Ipv4Addr::UNSPECIFIED, public.port()));
+        let api = SocketAddr::from((own, 4101));
         execute(
             command("cp -a")
                 .arg(
@@ -190,6 +187,7 @@ impl Machine {
                 )
                 .arg(&dir),
         )?;
+
         let config = fs::read_to_string(dir.join("node.toml"))?
             .replace(&public.to_string(), &mesh.to_string());
         fs::write(
@@ -202,6 +200,7 @@ impl Machine {
         federation.install_charter(&dir)?;
         let log = logs.join(format!("{name}.log"));
         fs::write(&log, "")?;
+
         let node = Node::open(
             name,
             &federation.codes[original],
@@ -211,6 +210,7 @@ impl Machine {
             log,
             false,
         )?;
+
         let disk = needs
             .contains(&Injector::Disks)
             .then(|| Disk::new(&dir, fuse_namespace.clone(), SimRng::new(seed, name)))
@@ -254,6 +254,7 @@ impl Machine {
         if self.is_running() || !self.state().is_member {
             return Ok(());
         }
+
         self.mount()?;
         self.set_clock(run.now())?;
         let mut launch = self.network.command("prlimit");
@@ -265,6 +266,7 @@ impl Machine {
                     .filter_map(|(_, name, limit)| Some(format!("--{name}={}:", (*limit)?))),
             )
             .arg("env");
+
         if let Some(clock) = &self.clock {
             launch.args([
                 format!("LD_PRELOAD={}", faketime().display()),
@@ -275,6 +277,7 @@ impl Machine {
                 "FAKETIME_DONT_FAKE_MONOTONIC=1",
             ]);
         }
+
         launch.env_remove("HTTPS_PROXY").env_remove("https_proxy");
         launch.arg(
             run.previous
@@ -282,8 +285,11 @@ impl Machine {
                 .filter(|_| self.state().runs_previous)
                 .unwrap_or(&run.federation.binary),
         );
-        let (mut node, began) = (self.node.lock(), run.now());
+
+        let mut node = self.node.lock();
+        let began = run.now();
         node.start_with(launch)?;
+
         let serves = || self.client.get("/livez").is_ok();
         if poll_until(Duration::from_secs(READY_SECONDS_MAX), || {
             serves() || node.reap().unwrap_or(true)
@@ -303,18 +309,19 @@ impl Machine {
                     .then_some(())
                 })
                 .is_some();
-            (state.pid, state.starts) = (
-                node.pid().and_then(|pid| Pid::from_raw(pid.cast_signed())),
-                state.starts + 1,
-            );
+            state.pid = node.pid().and_then(|pid| Pid::from_raw(pid.cast_signed()));
+            state.starts += 1;
+
             if state.starts > 1 && state.undisturbed().is_some() {
                 run.record(Event::Started {
                     node: self.index,
                     took: run.now() - began,
                 });
             }
+
             return Ok(());
         }
+
         node.kill()?;
         let how = format!(
             "failed to start: {}",
@@ -325,6 +332,7 @@ impl Machine {
             self.record_death(run, how);
             return Ok(());
         }
+
         run.note(format!(
             "{}: {how}; restarting it with an empty store, as an operator would",
             self.name
@@ -345,6 +353,7 @@ impl Machine {
                     }
             )
         };
+
         match self
             .state()
             .fault(|action| is_excused(action).then_some(()))
@@ -367,11 +376,13 @@ impl Machine {
         if self.state().pid.take().is_none() {
             return Ok(false);
         }
+
         run.record(Event::Down { node: self.index });
         match node.exit_status()? {
             Some(status) => self.record_death(run, format!("exited with {status}")),
             None => shutdown(&mut node)?,
         }
+
         node.kill().map(|()| true)
     }
 
@@ -409,12 +420,14 @@ impl Machine {
         run: &Run,
         change: impl FnOnce(&mut BTreeMap<FaultId, (u64, Action)>),
     ) -> anyhow::Result<()> {
-        let (mut state, mut faults) = (self.state(), Faults::default());
+        let mut state = self.state();
+        let mut faults = Faults::default();
         state.disk_healed = state
             .fault(|action| matches!(action, Action::Disk { .. }).then(Instant::now))
             .or(state.disk_healed);
         change(&mut state.faults);
         state.changes += 1;
+
         for (_, action) in state.faults.values() {
             let Action::Disk {
                 delay,
@@ -425,6 +438,7 @@ impl Machine {
             else {
                 continue;
             };
+
             match fault {
                 DiskFault::Slow | DiskFault::FsyncDelay => {
                     faults.delay = delay
@@ -437,6 +451,7 @@ impl Machine {
                 DiskFault::Full => {}
             }
         }
+
         for (resource, _, limit) in state.limits() {
             let default_limit = getrlimit(resource);
             // Ignore errors: the process may have just exited.
@@ -451,6 +466,7 @@ impl Machine {
                 )
             });
         }
+
         let is_paused = state
             .fault(|action| matches!(action, Action::Pause { .. }).then_some(()))
             .is_some();
@@ -461,10 +477,12 @@ impl Machine {
             Signal::CONT
         });
         self.set_clock(run.now())?;
+
         let Some(disk) = &self.disk else {
             return Ok(());
         };
         disk.device.lock().faults = faults;
+
         // After I/O errors, ext4 stays read-only until it is checked and remounted.
         if faults.errors.0 == 0 && disk.device.lock().has_failed {
             let ran = self.kill(run)?;
@@ -474,6 +492,7 @@ impl Machine {
                 self.start(run)?;
             }
         }
+
         Ok(())
     }
 
@@ -481,7 +500,9 @@ impl Machine {
         let Some(file) = &self.clock else {
             return Ok(());
         };
-        let (state, mut skew_us) = (self.state(), 0);
+
+        let state = self.state();
+        let mut skew_us = 0;
         for (since, action) in state.faults.values() {
             let Action::Clock {
                 drift,
@@ -492,11 +513,13 @@ impl Machine {
             else {
                 continue;
             };
+
             let gained = drift.unwrap_or_default().0 / 3_600
                 * (now.saturating_sub(*since) / 1_000_000).cast_signed();
             skew_us =
                 offset.map_or(skew_us, |offset| offset.0) + jump.unwrap_or_default().0 + gained;
         }
+
         fs::write(
             file.with_extension("next"),
             format!("{:+.3}\n", skew_us as f64 / 1e6),
@@ -517,6 +540,7 @@ impl Machine {
                 }
             });
             runs_ms = share.map_or(100, |share| share.div_ceil(10_000));
+
             if runs_ms < 100 {
                 self.signal(Signal::STOP);
                 run.continues_after(100 - runs_ms);
@@ -566,6 +590,7 @@ impl Machine {
                     ),
                 );
             }
+
             let Some(pid) = node.pid() else { continue };
             drop(node);
             let (Ok(usage), Ok(files)) = (
@@ -574,6 +599,7 @@ impl Machine {
             ) else {
                 continue;
             };
+
             let limit = self.state().fault(|action| {
                 if let Action::Memory { limit, .. } = action {
                     Some(limit.0)
@@ -590,18 +616,21 @@ impl Machine {
                 self.start(run)?;
                 continue;
             }
+
             let Ok(metrics) = self.client.get("/metrics") else {
                 continue;
             };
+
             let mut growth = |name: &'static str| {
                 let Some(now) = metric_sum(&metrics.text, name) else {
                     return 0;
                 };
                 now.saturating_sub(counted.insert((pid, name), now).unwrap_or(0))
             };
-            METRICS
-                .iter()
-                .for_each(|(counter, metric)| run.count(counter, growth(metric)));
+            for (counter, metric) in METRICS.iter() {
+                run.count(counter, growth(metric));
+            }
+
             run.count("vatra_panics_total", growth("vatra_api_panics_total"));
             let dials = growth("vatra_mesh_dials_total");
             run.record(Event::Usage {
@@ -611,6 +640,7 @@ impl Machine {
                 dials,
             });
         }
+
         Ok(())
     }
 }

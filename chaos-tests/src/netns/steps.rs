@@ -33,13 +33,15 @@ impl Machine {
         fault_id: FaultId,
         action: &Action,
     ) -> anyhow::Result<()> {
-        let (federation, is_member) = (&run.federation, self.state().is_member);
+        let federation = &run.federation;
+        let is_member = self.state().is_member;
         let activate = |counter| {
             self.change_faults(run, |faults| {
                 drop(faults.insert(fault_id, (run.now(), action.clone())))
             })
             .map(|()| (counter, true))
         };
+
         let (counter, took_effect) = match action {
             Action::Kill { .. } => ("kills", self.kill(run)?),
             Action::Stop { .. } => ("kills", self.stop(run)?),
@@ -99,8 +101,10 @@ impl Machine {
             run.federation
                 .vatra(&format!("{arguments} --dir nodes/{}", self.name))
         };
+
         let artifact = |kind: &str, name| format!("{kind}-{}-{}", self.name, label(name));
-        let (work, store) = (&run.federation.work, self.dir.join("store"));
+        let work = &run.federation.work;
+        let store = self.dir.join("store");
         let remove = |name: &str| execute(command("rm -rf").arg(work.join(name)));
         match action {
             Action::SnapshotDisk { name, .. } => {
@@ -130,6 +134,7 @@ impl Machine {
                 let Some(copy) = self.clone_machine(run).filter(|copy| !copy.is_running()) else {
                     return Ok(());
                 };
+
                 self.copy(run, "store fence", &work.join(&copy.name))?;
                 copy.wipe(run)?;
                 execute(
@@ -185,7 +190,9 @@ impl Machine {
             // The step's precondition does not hold, so it has no effect.
             _ => return Ok(()),
         }
+
         run.record(Event::Destroyed { node: self.index });
+
         // Files written by the harness must survive a later power loss.
         execute(command("sync -f").arg(&self.dir)).map(drop)
     }
@@ -217,15 +224,18 @@ impl Machine {
                     .below(Share::MAX.0),
             ),
         };
+
         // Clients keep writing until the power is cut, so that there is a flush to interrupt.
         self.state().is_losing_power = true;
         disk.cut_power(share)?;
+
         let ran = self.kill(run)?;
         self.state().is_losing_power = false;
         if disk.device.lock().faults.ignores_flushes {
             self.state().may_not_open = true;
             run.record(Event::Destroyed { node: self.index });
         }
+
         disk.unmount().map(|()| ran)
     }
 
@@ -234,6 +244,7 @@ impl Machine {
         execute(command("rm -rf").arg(to))?;
         fs::create_dir(to)?;
         self.signal(Signal::STOP);
+
         let copied = execute(
             command(&format!("cp -a {files}"))
                 .arg(to)
@@ -251,12 +262,11 @@ impl Machine {
         } else {
             (&[Space::Entries][..], "flips")
         };
+
         let store = Store::open(&self.dir.join("store"), OpenOptions::default())?;
-        let (mut all, mut batch, mut rng) = (
-            Vec::new(),
-            Batch::new(),
-            run.rng(&format!("rot {}", self.state().starts)),
-        );
+        let mut all = Vec::new();
+        let mut batch = Batch::new();
+        let mut rng = run.rng(&format!("rot {}", self.state().starts));
         for space in spaces {
             store.engine().snapshot()?.scan(
                 *space,
@@ -268,12 +278,14 @@ impl Machine {
                 },
             )?;
         }
+
         rng.shuffle(&mut all);
         for (space, key, mut value) in all.into_iter().take(count) {
             let byte = rng.below(value.len() as u64) as usize;
             value[byte] ^= 1 << rng.below(8);
             batch.put(space, &key, &value);
         }
+
         run.count(counter, batch.len() as u64);
         Ok(store.engine().commit(&batch)?)
     }
@@ -285,6 +297,7 @@ impl Machine {
             Some(Damage::Flipped) => bundle[middle] ^= 1,
             Some(Damage::None) | None => {}
         }
+
         let response = self.client.send(
             vatra_client::reqwest::Method::POST,
             "/api/v1/bundle/import",
@@ -304,6 +317,7 @@ impl Machine {
             ),
             None => run.note(format!("{} rejected the bundle", self.name)),
         }
+
         Ok(())
     }
 }

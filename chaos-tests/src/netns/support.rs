@@ -23,6 +23,7 @@ pub fn check(scenario: &Scenario, seed: u64) -> Result<Vec<Injector>, FileError>
             "the list does not include \"netns\"",
         ));
     }
+
     let plan = Plan::new(scenario, seed);
     for action in scenario
         .steps
@@ -45,6 +46,7 @@ pub fn check(scenario: &Scenario, seed: u64) -> Result<Vec<Injector>, FileError>
             _ if action.nodes() == Some(Nodes::Leader) => "the mesh has no leader",
             _ => continue,
         };
+
         return Err(FileError::at(
             "step",
             format!(
@@ -53,6 +55,7 @@ pub fn check(scenario: &Scenario, seed: u64) -> Result<Vec<Injector>, FileError>
             ),
         ));
     }
+
     check_counters(scenario)?;
     let is_needed = |injector: &Injector| {
         *injector == Injector::Namespaces
@@ -121,6 +124,7 @@ impl Injector {
                     rustix::process::geteuid().is_root(),
                     "run as root, which is required to mount ext4"
                 );
+
                 for command_line in [
                     "nbdfuse --version",
                     "mkfs.ext4 -V",
@@ -133,6 +137,7 @@ impl Injector {
                 }
             }
         }
+
         Ok(())
     }
 }

@@ -46,11 +46,14 @@ fn session_survives_a_restart_and_ends_with_sign_out_or_its_token() -> anyhow::R
     let mut site = SiteLab::start(1)?;
     let desk = site.token(0, "desk", "contributor", "amber")?;
     assert_eq!(listed(&site, 0, "desk")?["last_used"], Value::Null);
-    let (first, second) = (session(&desk)?, session(&desk)?);
+
+    let first = session(&desk)?;
+    let second = session(&desk)?;
     ensure!(
         first.token() != desk.token()
             && first.get("/api/v1/me")?.expect_status(200)?["clearance"] == "amber"
     );
+
     first
         .post("/api/v1/login-codes", &json!({}))?
         .expect_status(403)?;
@@ -64,6 +67,7 @@ fn session_survives_a_restart_and_ends_with_sign_out_or_its_token() -> anyhow::R
             && !is_rejected(&second)?
             && listed(&site, 0, "desk")?["last_used"].is_string()
     );
+
     site.run(0, "token remove desk")?;
     ensure!(is_rejected(&second)?);
     Ok(())
@@ -88,6 +92,7 @@ fn expired_token_is_rejected_audited_and_loses_its_streams() -> anyhow::Result<(
             .stdout
             .contains("token-expiry")
     );
+
     site.wait("the audit line", || {
         Ok(site.run(0, "audit export")?.contains("expired token"))
     })
@@ -95,15 +100,18 @@ fn expired_token_is_rejected_audited_and_loses_its_streams() -> anyhow::Result<(
 
 #[test]
 fn site_revocation_reaches_a_stopped_node_and_pauses_sinks() -> anyhow::Result<()> {
-    let (mut site, receiver) = (SiteLab::start(3)?, Receiver::start()?);
+    let mut site = SiteLab::start(3)?;
+    let receiver = Receiver::start()?;
     let tokens: Vec<Client> = (0..3)
         .map(|node| site.token(node, "soar", "admin", "red"))
         .collect::<Result<_, _>>()?;
     site.add_sink(&tokens[1], "soar", &receiver, "red")?;
+
     let session = session(&tokens[1])?;
     site.lab.node_mut(2).stop()?;
     site.run(0, "token remove soar --site")?;
     ensure!(is_rejected(&tokens[0])?);
+
     site.wait("the revocation at the running node", || {
         Ok(is_rejected(&tokens[1])? && is_rejected(&session)?)
     })?;
@@ -115,6 +123,7 @@ fn site_revocation_reaches_a_stopped_node_and_pauses_sinks() -> anyhow::Result<(
             .stdout
             .contains("token that created it"))
     })?;
+
     site.lab.start(2)?;
     site.wait("the revocation at the restarted node", || {
         is_rejected(&tokens[2])
@@ -135,13 +144,15 @@ fn helpers_work_without_a_valid_admin_token() -> anyhow::Result<()> {
         is_rejected(site.client(0))?
             && !is_rejected(&site.token(0, "emergency", "admin", "red")?)?
     );
+
     for _ in ["with a revoked token", "without a token"] {
         site.wait("a healthy node", || Ok(site.run(0, "status").is_ok()))?;
-        ["doctor", "node reload"]
-            .iter()
-            .try_for_each(|command| site.run(0, command).map(drop))?;
+        for command in &["doctor", "node reload"] {
+            site.run(0, command)?;
+        }
         let _absent_in_second_round = fs::remove_file(site.path(0, "admin.token"));
     }
+
     let denied = site
         .lab
         .cli(0)
@@ -155,13 +166,12 @@ fn helpers_work_without_a_valid_admin_token() -> anyhow::Result<()> {
 #[test]
 fn people_sign_in_through_a_real_identity_provider() -> anyhow::Result<()> {
     let lab = Lab::running(&LabConfig::of(&["UA"]))?;
-    let (binary, dir) = (
-        lab.binary().display().to_string(),
-        lab.node(0).dir().display().to_string(),
-    );
+    let binary = lab.binary().display().to_string();
+    let dir = lab.node(0).dir().display().to_string();
     let Some(mut browser) = browser_command("sso.py", &[&binary, &dir], &[lab.client(0)]) else {
         return Ok(());
     };
+
     lab.client(0).publish(&json!({
         "kind": "outage", "title": "Substation tripped", "severity": "severe", "sectors": ["energy"], "tlp": "green",
     }))?;

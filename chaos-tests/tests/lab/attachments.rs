@@ -53,6 +53,7 @@ fn download(lab: &Lab, node: usize, id: &str) -> Result<Vec<u8>> {
     lab.wait_until(SECONDS_MAX, "the file", || {
         status(client, id).map(|it| it.is_object() && it["received"] == it["size"])
     })?;
+
     let out = lab.dir().join(format!("{node}-{id}"));
     vatra(
         lab,
@@ -69,9 +70,12 @@ fn download(lab: &Lab, node: usize, id: &str) -> Result<Vec<u8>> {
 #[test]
 fn sealed_file_reaches_only_its_readers_and_follows_a_readdressed_alert() -> Result<()> {
     let lab = Lab::running(&LabConfig::of(&["UA", "LT", "PL"]))?;
-    let (ua, content, path) = (lab.client(UA), noise(200_000), lab.dir().join("звіт.html"));
+    let ua = lab.client(UA);
+    let content = noise(200_000);
+    let path = lab.dir().join("звіт.html");
     let id = ua.publish(&alert("Capture", "amber"))?.id;
     fs::write(&path, &content)?;
+
     for is_new in [true, false] {
         let written = vatra(
             &lab,
@@ -83,10 +87,12 @@ fn sealed_file_reaches_only_its_readers_and_follows_a_readdressed_alert() -> Res
         )?;
         assert_eq!(written["changed"], is_new);
     }
+
     assert!(download(&lab, LT, &id)? == content);
     lab.wait_until(SECONDS_MAX, "the report", || {
         Ok(status(ua, &id)?["delivered"] == json!({"LT": 200_000}))
     })?;
+
     let sha256 = text(&status(ua, &id)?, "sha256");
     let response = wait(ua.typed()?.download(DownloadAttachment {
         id: id.parse()?,
@@ -113,13 +119,8 @@ fn sealed_file_reaches_only_its_readers_and_follows_a_readdressed_alert() -> Res
         "token",
     ));
     for stranger in [&low, lab.client(PL)] {
-        assert_eq!(
-            (
-                stranger.get(&file)?.status,
-                upload(stranger, &id, "name=a", vec![1])?.status
-            ),
-            (404, 404)
-        );
+        assert_eq!(stranger.get(&file)?.status, 404);
+        assert_eq!(upload(stranger, &id, "name=a", vec![1])?.status, 404);
     }
     upload(lab.client(LT), &id, "name=a", vec![1])?.expect_status(403)?;
     assert!(vatra(&lab, UA, "audit list --text downloadAttachment")?[0].is_object());
@@ -140,6 +141,7 @@ fn rejected_upload_stores_nothing() -> Result<()> {
     let lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
     let ua = lab.client(UA);
     lab.amend_charter("quota", &["2MiB"])?;
+
     let id = ua
         .publish(&with(
             alert("Grid", "green"),
@@ -149,6 +151,7 @@ fn rejected_upload_stores_nothing() -> Result<()> {
     lab.wait_until(SECONDS_MAX, "a serial number", || {
         Ok(ua.alert(&id)?["serial"].is_string())
     })?;
+
     let digest = ua.digest()?;
     let wrong_hash = format!("name=a&sha256={}", "0".repeat(64));
     for (query, content, field) in [
@@ -161,6 +164,7 @@ fn rejected_upload_stores_nothing() -> Result<()> {
             field
         );
     }
+
     // A file must not use the part of the quota that is reserved for flash alerts.
     upload(ua, &id, "name=a", noise(900_000))?.expect_status(507)?;
     for (length, expected) in [(FILE_BYTES_MAX + 1, "413"), (1_000, "truncated")] {
@@ -176,10 +180,13 @@ fn rejected_upload_stores_nothing() -> Result<()> {
             .as_bytes(),
         )?;
         socket.shutdown(Shutdown::Write)?;
+
         let response = std::io::read_to_string(socket)?;
         assert!(response.contains(expected), "{response}");
     }
-    assert_eq!((ua.digest()?, status(ua, &id)?), (digest, Value::Null));
+
+    assert_eq!(ua.digest()?, digest);
+    assert_eq!(status(ua, &id)?, Value::Null);
     Ok(())
 }
 
@@ -190,13 +197,18 @@ fn alerts_overtake_the_largest_file_and_a_bundle_completes_it() -> Result<()> {
     lab.start_all()?;
     lab.wait_linked(Topology::Full)?;
     link.set_conditions((0, 1), serde_json::from_value(json!({"rate": "1mbit"}))?);
-    let (ua, lt, content) = (lab.client(UA), lab.client(LT), noise(FILE_BYTES_MAX));
+
+    let ua = lab.client(UA);
+    let lt = lab.client(LT);
+    let content = noise(FILE_BYTES_MAX);
     let id = ua.publish(&alert("Capture", "amber"))?.id;
     upload(ua, &id, "name=full.pcap", content.clone())?.expect_status(200)?;
     ua.update(&id, &json!({"instruction": "Corrected"}))?;
+
     let routine = ua
         .publish(&with(alert("Later", "green"), json!({"severity": "minor"})))?
         .id;
+
     // The file needs more than two minutes on this link.
     lab.wait_until(SECONDS_MAX, "later changes", || {
         Ok(lt.has_alert(&routine)?
@@ -206,6 +218,7 @@ fn alerts_overtake_the_largest_file_and_a_bundle_completes_it() -> Result<()> {
     lab.wait_until(SECONDS_MAX, "progress", || {
         Ok(status(lt, &id)?["received"] != 0)
     })?;
+
     let early = lt.get(&format!(
         "/api/v1/alerts/{id}/attachments/{}",
         text(&status(lt, &id)?, "sha256")
@@ -234,12 +247,14 @@ fn erasure_deletes_removed_and_concurrent_files_of_every_writer() -> Result<()> 
     download(&lab, LT, &id)?;
     lab.client(LT).update(&id, &json!({"attachments": []}))?;
     upload(lab.client(LT), &id, "name=second", noise(50_000))?.expect_status(200)?;
+
     lab.wait_converged(&[UA, LT], SECONDS_MAX)?;
     lab.client(LT).cut(json!("all"), 600, "test")?;
     lab.wait_until(SECONDS_MAX, "the cut", || {
         Ok(lab.client(UA).links_up()?.is_empty())
     })?;
     upload(lab.client(LT), &id, "name=concurrent", noise(60_000))?.expect_status(200)?;
+
     let keys = lab.dir().join("lab/members/ua");
     vatra(
         &lab,
@@ -250,6 +265,7 @@ fn erasure_deletes_removed_and_concurrent_files_of_every_writer() -> Result<()> 
         ),
     )?;
     lab.client(LT).heal()?;
+
     // A bundle has all that a node stores, and the files cannot be compressed.
     for node in [LT, UA] {
         let bundle = lab.dir().join(format!("{node}.bundle"));
@@ -259,6 +275,7 @@ fn erasure_deletes_removed_and_concurrent_files_of_every_writer() -> Result<()> 
             Ok(fs::metadata(&bundle)?.len() < 30_000)
         })?;
     }
+
     lab.node_mut(LT).stop()?;
     vatra(&lab, LT, "fsck").map(drop)
 }

@@ -58,7 +58,8 @@ fn acknowledge(client: &Client, id: &str) -> Result<Value> {
 #[test]
 fn every_change_after_an_acknowledgement_is_listed_until_cleared() -> Result<()> {
     let mut lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
-    let (ua, lt) = (&lab.client(UA).clone(), &lab.client(LT).clone());
+    let ua = &lab.client(UA).clone();
+    let lt = &lab.client(LT).clone();
     let id = ua
         .publish(&with(
             alert("Grid", "amber"),
@@ -98,10 +99,8 @@ fn every_change_after_an_acknowledgement_is_listed_until_cleared() -> Result<()>
     wait_for(&lab, lt, &["severity_raised", "instruction_changed"])?;
     clear(lt, &first)?;
     let open = wait_for(&lab, lt, &["severity_raised", "instruction_changed"])?;
-    assert_eq!(
-        (&open[0]["previous_severity"], &open[1]["diff"][1]["text"]),
-        (&json!("severe"), &json!("link"))
-    );
+    assert_eq!(&open[0]["previous_severity"], &json!("severe"));
+    assert_eq!(&open[1]["diff"][1]["text"], &json!("link"));
     vatra(&lab, LT, &format!("duty clear {id}"))?;
     wait_for(&lab, lt, &[])?;
 
@@ -132,10 +131,8 @@ fn every_change_after_an_acknowledgement_is_listed_until_cleared() -> Result<()>
     lab.node_mut(LT).kill()?;
     lab.start(LT)?;
     let ended = wait_for(&lab, lt, &["ended"])?.remove(0);
-    assert_eq!(
-        (&ended["status"], &ended["text"]),
-        (&json!("cancelled"), &json!("False alarm"))
-    );
+    assert_eq!(&ended["status"], &json!("cancelled"));
+    assert_eq!(&ended["text"], &json!("False alarm"));
     clear(lt, &ended)?;
     wait_for(&lab, lt, &[])?;
     let malformed = lt.post(
@@ -149,7 +146,8 @@ fn every_change_after_an_acknowledgement_is_listed_until_cleared() -> Result<()>
 #[test]
 fn repeated_restored_and_unseen_changes_are_not_lost() -> Result<()> {
     let lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
-    let (ua, lt) = (lab.client(UA), lab.client(LT));
+    let ua = lab.client(UA);
+    let lt = lab.client(LT);
     let id = ua
         .publish(&with(
             alert("Grid", "green"),
@@ -158,9 +156,11 @@ fn repeated_restored_and_unseen_changes_are_not_lost() -> Result<()> {
         .id;
     let path = format!("/api/v1/alerts/{id}");
     wait_for(&lab, lt, &["new"])?;
+
     let shown = lt.get(&path)?.etag;
     ua.update(&id, &json!({"instruction": "B"}))?;
     lab.wait_converged(&[UA, LT], SECONDS_MAX)?;
+
     let headers = [
         ("content-type", "application/json"),
         ("if-match", shown.as_str()),
@@ -173,12 +173,14 @@ fn repeated_restored_and_unseen_changes_are_not_lost() -> Result<()> {
     )?
     .expect_status(412)?;
     acknowledge(lt, &id)?;
+
     for patch in [
         json!({"instruction": "C", "severity": "minor"}),
         json!({"instruction": "B", "severity": "severe"}),
     ] {
         ua.update(&id, &patch)?;
     }
+
     lab.wait_converged(&[UA, LT], SECONDS_MAX)?;
     assert_eq!(
         wait_for(&lab, lt, &["severity_raised", "instruction_changed"])?[1]["diff"][0]["text"],
@@ -232,12 +234,15 @@ fn silent_and_partitioned_members_are_listed_with_their_number() -> Result<()> {
         fs::read_to_string(&config)? + "\n[attention]\nflash_deadline_s = 1\n",
     )?;
     lab.start_all()?;
-    let (ua, lt) = (lab.client(UA), lab.client(LT));
+
+    let ua = lab.client(UA);
+    let lt = lab.client(LT);
     lt.post(
         "/api/v1/contacts",
         &json!({"name": "Desk", "phones": [{"number": "+370 5 555 0100"}]}),
     )?
     .expect_status(201)?;
+
     let id = ua
         .publish(&with(
             alert("Disconnect", "green"),
@@ -246,11 +251,10 @@ fn silent_and_partitioned_members_are_listed_with_their_number() -> Result<()> {
         .id;
     lab.wait_alert_count(1, SECONDS_MAX)?;
     lab.wait_converged(&[UA, LT], SECONDS_MAX)?;
+
     let overdue = wait_for(&lab, ua, &["overdue"])?.remove(0);
-    assert_eq!(
-        (&overdue["member"], &overdue["phone"]),
-        (&json!("LT"), &json!("+370 5 555 0100"))
-    );
+    assert_eq!(&overdue["member"], &json!("LT"));
+    assert_eq!(&overdue["phone"], &json!("+370 5 555 0100"));
     acknowledge(lt, &id)?;
     wait_for(&lab, ua, &[])?;
 
@@ -275,13 +279,15 @@ fn silent_and_partitioned_members_are_listed_with_their_number() -> Result<()> {
 #[test]
 fn feeds_do_not_bury_an_incident() -> Result<()> {
     let lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
-    let (ua, lt) = (lab.client(UA), lab.client(LT));
+    let ua = lab.client(UA);
+    let lt = lab.client(LT);
     let routine = lt
         .publish(&with(
             alert("Notice", "green"),
             json!({"severity": "minor"}),
         ))?
         .id;
+
     let incident = lt.publish(&alert("Wiper", "green"))?.id;
     let feed = with(
         alert("Catalogue entry", "green"),
@@ -290,6 +296,7 @@ fn feeds_do_not_bury_an_incident() -> Result<()> {
     lt.bulk(format!("{feed}\n").repeat(520).into_bytes())?;
     lab.wait_alert_count(522, SECONDS_MAX)?;
     wait_for(&lab, ua, &["new"])?;
+
     let ids = |list: &Value| {
         Vec::from_iter(
             list.as_array()
@@ -302,6 +309,7 @@ fn feeds_do_not_bury_an_incident() -> Result<()> {
         ids(&vatra(&lab, UA, "duty")?["unanswered"]),
         [incident.clone(), routine.clone()]
     );
+
     let handover = lab.cli(UA).run(["duty", "handover"])?.stdout;
     assert!(
         handover.contains("Wiper") && !handover.contains("Catalogue"),
@@ -314,10 +322,9 @@ fn feeds_do_not_bury_an_incident() -> Result<()> {
         ua,
         &format!("board?limit=1000&cursor={}", text(&first, "next"))
     )?));
-    assert_eq!(
-        (ids(&first["items"]), &rest[0], rest.len()),
-        (vec![incident], &routine, 521)
-    );
+    assert_eq!(ids(&first["items"]), vec![incident]);
+    assert_eq!(&rest[0], &routine);
+    assert_eq!(rest.len(), 521);
     assert_eq!(
         items(ua, "board?limit=1&newest_first=true")?[0]["class"],
         "bulk"
@@ -337,7 +344,8 @@ fn feeds_do_not_bury_an_incident() -> Result<()> {
 #[test]
 fn comments_from_both_sides_of_a_partition_have_one_order() -> Result<()> {
     let lab = Lab::running(&LabConfig::of(&["UA", "LT", "PL"]))?;
-    let (ua, lt) = (lab.client(UA), lab.client(LT));
+    let ua = lab.client(UA);
+    let lt = lab.client(LT);
     let id = ua.publish(&alert("Logins", "amber"))?.id;
     let path = format!("alerts/{id}/comments");
     let texts = |client| {
@@ -345,6 +353,7 @@ fn comments_from_both_sides_of_a_partition_have_one_order() -> Result<()> {
             items(client, &path)?.iter().map(|it| text(it, "text")),
         ))
     };
+
     comment(ua, &id, json!({"text": "question", "to": "LT"}))?;
     lab.wait_until(SECONDS_MAX, "the question", || {
         Ok(lt.has_alert(&id)? && texts(lt)?.len() == 1)
@@ -353,6 +362,7 @@ fn comments_from_both_sides_of_a_partition_have_one_order() -> Result<()> {
     for note in ["note 1", "note 1", "note 2"] {
         lt.respond(&id, &json!({"note": note}))?;
     }
+
     for _ in 0..2 {
         let headers = [
             ("content-type", "application/json"),
@@ -366,6 +376,7 @@ fn comments_from_both_sides_of_a_partition_have_one_order() -> Result<()> {
         )?
         .expect_status(200)?;
     }
+
     ua.heal()?;
     lab.wait_until(SECONDS_MAX, "all comments", || {
         Ok(texts(ua)?.len() == 4 && texts(lt)?.len() == 4)
@@ -376,6 +387,7 @@ fn comments_from_both_sides_of_a_partition_have_one_order() -> Result<()> {
         "the last comment",
         || Ok(texts(lt)?.len() == 5),
     )?;
+
     assert_eq!(items(ua, &path)?, items(lt, &path)?);
     assert_eq!(
         texts(ua)?,
@@ -387,6 +399,7 @@ fn comments_from_both_sides_of_a_partition_have_one_order() -> Result<()> {
             .stdout
             .contains(" UA to LT: admin\n    question")
     );
+
     for (body, field) in [
         (json!({"text": "x", "to": "PL"}), "to"),
         (json!({"text": " "}), "text"),
@@ -397,13 +410,15 @@ fn comments_from_both_sides_of_a_partition_have_one_order() -> Result<()> {
             field
         );
     }
+
     Ok(())
 }
 
 #[test]
 fn links_are_shown_in_both_directions_within_clearance() -> Result<()> {
     let lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
-    let (ua, lt) = (lab.client(UA), lab.client(LT));
+    let ua = lab.client(UA);
+    let lt = lab.client(LT);
     let id = ua.publish(&alert("Origin", "green"))?.id;
     let sealed = lt
         .publish(&with(alert("Sealed", "amber"), json!({"related": [id]})))?
@@ -413,6 +428,7 @@ fn links_are_shown_in_both_directions_within_clearance() -> Result<()> {
         json!({"supersedes": [id]}),
     ))?;
     lab.wait_alert_count(3, SECONDS_MAX)?;
+
     let links = |client: &Client, id: &str| {
         let items = items(client, &format!("alerts/{id}/related"))?;
         let mut links = Vec::from_iter(
@@ -427,6 +443,7 @@ fn links_are_shown_in_both_directions_within_clearance() -> Result<()> {
         Ok(links(ua, &id)? == ["linked_from Pretender", "linked_from Sealed"])
     })?;
     assert_eq!(links(ua, &sealed)?, ["links_to Origin"]);
+
     let low = ua.with_token(&text(
         &vatra(&lab, UA, "token add --name low --role subscriber")?,
         "token",
@@ -438,10 +455,8 @@ fn links_are_shown_in_both_directions_within_clearance() -> Result<()> {
 #[test]
 fn translation_is_outdated_until_it_is_written_again() -> Result<()> {
     let lab = Lab::running(&LabConfig::of(&["UA"]))?;
-    let (ua, english) = (
-        lab.client(UA),
-        |title| json!({"translations": {"en": {"title": title}}}),
-    );
+    let ua = lab.client(UA);
+    let english = |title| json!({"translations": {"en": {"title": title}}});
     let id = ua
         .publish(&with(
             alert("Воду можна пити", "green"),
@@ -451,6 +466,7 @@ fn translation_is_outdated_until_it_is_written_again() -> Result<()> {
     let is_outdated = || anyhow::Ok(ua.alert(&id)?["translations"]["en"]["outdated"] == true);
     ua.update(&id, &json!({"severity": "extreme"}))?;
     assert!(!is_outdated()?);
+
     ua.update(&id, &json!({"title": "Воду НЕ ПИТИ"}))?;
     assert!(
         is_outdated()?
@@ -465,6 +481,7 @@ fn translation_is_outdated_until_it_is_written_again() -> Result<()> {
             .stdout
             .contains("en (OUTDATED")
     );
+
     ua.update(&id, &english("Do NOT drink"))?;
     assert!(
         !is_outdated()?
@@ -486,6 +503,7 @@ fn contacts_are_imported_once_and_found_by_role() -> Result<()> {
         card("FN:Desk\r\nTITLE:Duty officer\r\nTEL:+380 44 555 0100")
             + &card("FN:Head\r\nCLASS:PRIVATE"),
     )?;
+
     let rejected = lab
         .cli(UA)
         .run(["contact", "import", &file.display().to_string()])?;
@@ -493,6 +511,7 @@ fn contacts_are_imported_once_and_found_by_role() -> Result<()> {
         rejected.stderr.contains("audience") && items(lab.client(UA), "contacts")?.is_empty(),
         "{rejected:?}"
     );
+
     for result in ["added", "exists"] {
         assert_eq!(
             vatra(
@@ -503,6 +522,7 @@ fn contacts_are_imported_once_and_found_by_role() -> Result<()> {
             result
         );
     }
+
     fs::write(&file, card("FN:Desk"))?;
     assert!(
         lab.cli(UA)
@@ -510,10 +530,9 @@ fn contacts_are_imported_once_and_found_by_role() -> Result<()> {
             .stderr
             .contains("same label and audience")
     );
+
     let found = vatra(&lab, UA, "contact list --text officer")?;
-    assert_eq!(
-        (&found["total"], &found["items"][0]["name"]),
-        (&json!(1), &json!("Desk"))
-    );
+    assert_eq!(&found["total"], &json!(1));
+    assert_eq!(&found["items"][0]["name"], &json!("Desk"));
     Ok(())
 }

@@ -64,6 +64,7 @@ fn list(lab: &Lab, options: &str) -> Result<Vec<Value>> {
     lab.wait_until(SECONDS_MAX, "marker", || {
         Ok(vatra(lab, 0, &format!("audit list --text {marker}"))? != json!([]))
     })?;
+
     Ok(serde_json::from_value(vatra(
         lab,
         0,
@@ -81,10 +82,8 @@ fn words(text: &str) -> BTreeSet<String> {
 
 /// Submits an AMBER report to the TAXII inbox and returns the id of the submission.
 fn submit(client: &Client) -> Result<String> {
-    let (time, id) = (
-        "2026-03-04T05:06:07.000Z",
-        "4f0c2a91-d3b8-4e67-a1c0-5e7f29b6d4e1",
-    );
+    let time = "2026-03-04T05:06:07.000Z";
+    let id = "4f0c2a91-d3b8-4e67-a1c0-5e7f29b6d4e1";
     let indicator = json!({
         "type": "indicator", "spec_version": "2.1", "id": format!("indicator--{id}"), "created": time, "modified": time,
         "valid_from": time, "pattern": "[domain-name:value = 'sent.example']", "pattern_type": "stix",
@@ -94,6 +93,7 @@ fn submit(client: &Client) -> Result<String> {
         "published": time, "name": SECRET, "object_refs": [indicator["id"]],
         "object_marking_refs": ["marking-definition--f88d31f6-486f-44da-b317-01333bde0b82"],
     });
+
     let body = json!({"objects": [indicator, report]})
         .to_string()
         .into_bytes();
@@ -130,12 +130,17 @@ fn misp_uuid(client: &Client) -> Result<String> {
 #[test]
 fn every_read_path_logs_restricted_records() -> Result<()> {
     let lab = lab()?;
-    let (admin, reader) = (lab.client(0), token(&lab, "reader", "admin", "red")?);
+    let admin = lab.client(0);
+    let reader = token(&lab, "reader", "admin", "red")?;
     let id = admin.publish(&alert("amber"))?.id;
-    let (report, event) = (report_id(admin)?, misp_uuid(admin)?);
+    let report = report_id(admin)?;
+    let event = misp_uuid(admin)?;
+
     let [strict, red, green] =
         ["amber+strict", "red", "green"].map(|tlp| admin.publish(&alert(tlp)));
-    let (strict, red, green) = (strict?.id, red?.id, green?.id);
+    let strict = strict?.id;
+    let red = red?.id;
+    let green = green?.id;
     let contact = json!({"name": SECRET, "tlp": "amber", "audience": ["LT"]});
     let contact = text(
         &admin
@@ -143,6 +148,7 @@ fn every_read_path_logs_restricted_records() -> Result<()> {
             .expect_status(201)?,
         "id",
     );
+
     let submission = submit(admin)?;
     let path = format!("/api/v1/alerts/{id}");
     lab.wait_until(SECONDS_MAX, "claim", || {
@@ -160,6 +166,7 @@ fn every_read_path_logs_restricted_records() -> Result<()> {
     for path in paths.split_whitespace() {
         assert_eq!(get(&reader, path)?.status, 200, "{path}");
     }
+
     look_up(&lab, &reader, "", &["bad.example"])?;
     let headers = [
         ("content-type", "application/json"),
@@ -168,6 +175,7 @@ fn every_read_path_logs_restricted_records() -> Result<()> {
     reader
         .send_with(Method::PATCH, &path, &headers, br#"{"body": "x"}"#.to_vec())?
         .expect_status(412)?;
+
     for stream in [
         reader.follow(Start::First)?,
         reader.follow_lines(Start::First)?,
@@ -176,6 +184,7 @@ fn every_read_path_logs_restricted_records() -> Result<()> {
             events.iter().any(|event| event.subject == contact)
         })?;
     }
+
     let [bundle, backup] =
         ["ua.bundle", "backup"].map(|name| lab.dir().join(name).display().to_string());
     vatra(
@@ -183,6 +192,7 @@ fn every_read_path_logs_restricted_records() -> Result<()> {
         0,
         &format!("bundle export {bundle} --token {}", reader.token()),
     )?;
+
     reader
         .send(
             Method::POST,
@@ -228,12 +238,16 @@ fn every_read_path_logs_restricted_records() -> Result<()> {
     );
 
     let before = of(&id)?;
-    (0..20).try_for_each(|_| reader.get("/api/v1/alerts").map(drop))?;
+    for _ in 0..20 {
+        reader.get("/api/v1/alerts")?;
+    }
     assert_eq!(of(&id)?, before, "repeated reads are logged once");
     assert!(list(&lab, &format!("--record {id} --until 1h"))?.is_empty());
+
     lab.cli(0)
         .run(["node", "backup", "--to", &backup])?
         .expect_code(0)?;
+
     let table = lab
         .cli(0)
         .run(["audit", "list", "--record", &red])?
@@ -265,6 +279,7 @@ fn grouped_row_logs_every_alert_that_it_names() -> Result<()> {
         Some(1),
         "{page}"
     );
+
     for id in ids {
         assert_eq!(
             actions(&list(&lab, &format!("--record {id}"))?),
@@ -277,13 +292,17 @@ fn grouped_row_logs_every_alert_that_it_names() -> Result<()> {
 #[test]
 fn refusals_and_failed_authentication_are_logged() -> Result<()> {
     let lab = lab()?;
-    let (admin, low) = (lab.client(0), token(&lab, "low", "operator", "green")?);
+    let admin = lab.client(0);
+    let low = token(&lab, "low", "operator", "green")?;
     let reader = token(&lab, "reader", "subscriber", "red")?;
     let upsert = |client: &Client, draft| {
         client.json(Method::PUT, "/api/v1/alerts/by-external-id/case-1", &draft)
     };
     let id = text(&upsert(admin, alert("amber"))?.expect_status(201)?, "id");
-    let (report, event, submission) = (report_id(admin)?, misp_uuid(admin)?, submit(admin)?);
+    let report = report_id(admin)?;
+    let event = misp_uuid(admin)?;
+    let submission = submit(admin)?;
+
     let path = format!("/api/v1/alerts/{id}");
     let hidden = format!(
         "{path} {path}/history {path}/indicators {path}/reach /feeds/cap/{id}.xml /feeds/misp/{event}.json
@@ -293,6 +312,7 @@ fn refusals_and_failed_authentication_are_logged() -> Result<()> {
     for path in hidden.split_whitespace() {
         assert_eq!(get(&low, path)?.status, 404, "{path}");
     }
+
     low.post(
         &format!("/api/v1/erasures/{id}"),
         &json!({"reason": "cover-up"}),
@@ -301,20 +321,21 @@ fn refusals_and_failed_authentication_are_logged() -> Result<()> {
     low.json(Method::PATCH, &path, &json!({"body": "x"}))?
         .expect_status(404)?;
     low.bulk(format!("{}\n", alert("red")).into())?;
+
     let mut guess = alert("green");
     guess["audience"] = json!(["LT"]);
     upsert(&low, guess)?.expect_status(409)?;
+
     let refused = |actor: &str| -> Result<Vec<String>> {
         let lines = list(&lab, &format!("--actor {actor}"))?;
         assert!(
             lines.iter().all(|line| line["from"] == "127.0.0.1"),
             "{lines:?}"
         );
+
         let events = lines.iter().flat_map(|line| {
-            let (head, subjects) = (
-                format!("{} {}", text(line, "act"), text(line, "outcome")),
-                &line["subjects"],
-            );
+            let head = format!("{} {}", text(line, "act"), text(line, "outcome"));
+            let subjects = &line["subjects"];
             match subjects
                 .as_array()
                 .filter(|ids| ids.len() > 1 && ids.iter().all(|subject| *subject == id))
@@ -323,6 +344,7 @@ fn refusals_and_failed_authentication_are_logged() -> Result<()> {
                 None => vec![format!("{head} {subjects}")],
             }
         });
+
         Ok(events
             .map(|event| {
                 event
@@ -332,6 +354,7 @@ fn refusals_and_failed_authentication_are_logged() -> Result<()> {
             })
             .collect())
     };
+
     let expected = [
         "readAlert forbidden [ID]",
         "readAlertHistory forbidden [ID]",
@@ -349,7 +372,9 @@ fn refusals_and_failed_authentication_are_logged() -> Result<()> {
         "publishAlert forbidden [ID]",
         "putAlert failed []",
     ];
-    let (mut found, mut expected) = (refused("low")?, expected);
+
+    let mut found = refused("low")?;
+    let mut expected = expected;
     found.sort();
     expected.sort();
     assert_eq!(found, expected);
@@ -388,6 +413,7 @@ fn refusals_and_failed_authentication_are_logged() -> Result<()> {
             Vec::new(),
         )?
         .expect_status(403)?;
+
     let reasons = [
         "readAlert,invalid token",
         "taxii,no token",
@@ -405,27 +431,29 @@ fn refusals_and_failed_authentication_are_logged() -> Result<()> {
 fn flood_is_summarised_and_hides_no_read() -> Result<()> {
     const REQUESTS: usize = 2_000;
     let mut lab = lab()?;
-    let (spy, other) = (
-        token(&lab, "spy", "subscriber", "red")?,
-        token(&lab, "other", "subscriber", "red")?,
-    );
+    let spy = token(&lab, "spy", "subscriber", "red")?;
+    let other = token(&lab, "other", "subscriber", "red")?;
     let decoys = lab
         .client(0)
         .bulk(format!("{}\n", alert("amber")).repeat(500).into())?;
     let target = lab.client(0).publish(&alert("red"))?.id;
+
     for id in decoys.iter().filter_map(|line| line["id"].as_str()) {
         for view in ["", "/indicators"] {
             spy.get(&format!("/api/v1/alerts/{id}{view}"))?
                 .expect_status(200)?;
         }
     }
+
     for number in 0..REQUESTS {
         expect_forbidden(&spy, &format!("/api/v1/subscriptions/junk-{number}/pause"))?;
     }
+
     for client in [&spy, &other] {
         client.alert(&target)?;
         expect_forbidden(client, &format!("/api/v1/alerts/{target}/cancel"))?;
     }
+
     let of = |actor| {
         list(&lab, &format!("--actor {actor} --record {target}")).map(|lines| actions(&lines))
     };
@@ -454,6 +482,7 @@ fn flood_is_summarised_and_hides_no_read() -> Result<()> {
             .filter_map(|summary| summary.strip_suffix(suffix)?.parse::<usize>().ok())
             .sum()
     };
+
     let logged = lines
         .iter()
         .filter(|line| line["act"] == "pauseSubscription")
@@ -472,15 +501,17 @@ fn flood_is_summarised_and_hides_no_read() -> Result<()> {
 #[test]
 fn verify_fails_if_any_lines_were_removed() -> Result<()> {
     let mut lab = lab()?;
-    (0..8).try_for_each(|_| lab.client(0).heal())?;
+    for _ in 0..8 {
+        lab.client(0).heal()?;
+    }
+
     lab.node_mut(0).stop()?;
     let head = text(&vatra(&lab, 0, "audit verify")?, "head");
     let log = lab.cli(0).run(["audit", "export"])?.expect_code(0)?.stdout;
-    let (lines, dir) = (
-        Vec::from_iter(log.split_inclusive('\n')),
-        lab.node(0).dir().join("audit"),
-    );
+    let lines = Vec::from_iter(log.split_inclusive('\n'));
+    let dir = lab.node(0).dir().join("audit");
     let end = lines.len();
+
     // Each file has three lines, so these are: nothing, three single lines, three whole files and everything.
     for removed in [
         0..0,
@@ -501,6 +532,7 @@ fn verify_fails_if_any_lines_were_removed() -> Result<()> {
                 fs::write(dir.join(format!("{:012}.jsonl", first + 1)), file)?;
             }
         }
+
         let verified = lab
             .cli(0)
             .run(["audit", "verify", "--head", &head, "--json"])?;
@@ -509,6 +541,7 @@ fn verify_fails_if_any_lines_were_removed() -> Result<()> {
             .with_context(|| format!("{removed:?}"))?;
         assert_eq!(verified.json()?["valid"], removed.is_empty());
     }
+
     Ok(())
 }
 
@@ -516,9 +549,11 @@ fn verify_fails_if_any_lines_were_removed() -> Result<()> {
 fn events_are_kept_while_log_cannot_be_written() -> Result<()> {
     let lab = lab()?;
     list(&lab, "--actor node")?;
-    let (dir, aside) = (lab.node(0).dir().join("audit"), lab.dir().join("aside"));
+    let dir = lab.node(0).dir().join("audit");
+    let aside = lab.dir().join("aside");
     fs::rename(&dir, &aside)?;
     fs::write(&dir, "")?;
+
     let id = lab.client(0).publish(&alert("red"))?.id;
     lab.client(0).alert(&id)?;
     let is_reported = || {
@@ -529,6 +564,7 @@ fn events_are_kept_while_log_cannot_be_written() -> Result<()> {
             .contains("audit-failed"))
     };
     lab.wait_until(SECONDS_MAX, "finding", is_reported)?;
+
     // Renaming a directory cannot replace a file, and the node would create an empty directory in the gap.
     lab.node(0).pause()?;
     fs::remove_file(&dir)?;
@@ -539,6 +575,7 @@ fn events_are_kept_while_log_cannot_be_written() -> Result<()> {
         words("publishAlert readAlert")
     );
     assert!(!is_reported()?);
+
     vatra(&lab, 0, "audit verify").map(drop)
 }
 
@@ -548,21 +585,23 @@ fn every_node_forwards_its_own_log_at_least_once() -> Result<()> {
         nodes_per_site: 2,
         ..LabConfig::of(&["UA"])
     })?;
+
     let receiver = Receiver::start()?;
     let put = |client: &Client, changes: Value, filter: &[&str]| {
         let mut sink = receiver.sink();
-        (sink["audit"], sink["tlp"]) = (json!(true), json!("red"));
-        changes
-            .as_object()
-            .into_iter()
-            .flatten()
-            .for_each(|(name, value)| sink[name] = value.clone());
+        sink["audit"] = json!(true);
+        sink["tlp"] = json!("red");
+        for (name, value) in changes.as_object().into_iter().flatten() {
+            sink[name] = value.clone();
+        }
+
         client.json(
             Method::PUT,
             "/api/v1/subscriptions/siem",
             &json!({"sink": sink, "filter": filter}),
         )
     };
+
     assert_eq!(
         put(lab.client(0), json!({"tlp": "green"}), &[])?.expect_status(422)?["field"],
         "tlp"
@@ -571,6 +610,7 @@ fn every_node_forwards_its_own_log_at_least_once() -> Result<()> {
         put(lab.client(0), json!({}), &["sector=energy"])?.expect_status(422)?["field"],
         "filter"
     );
+
     put(&token(&lab, "low", "admin", "amber")?, json!({}), &[])?.expect_status(403)?;
     lab.wait_until(SECONDS_MAX, "sink", || {
         Ok(put(lab.client(0), json!({}), &[])?.status == 200)
@@ -591,6 +631,7 @@ fn every_node_forwards_its_own_log_at_least_once() -> Result<()> {
             .lines()
             .map(serde_json::from_str)
             .collect::<Result<_, _>>()?;
+
         let mut seen = BTreeSet::new();
         let events = receiver
             .events()
@@ -622,12 +663,14 @@ fn every_node_forwards_its_own_log_at_least_once() -> Result<()> {
     lab.wait_until(SECONDS_MAX, "backlog", || {
         Ok(receiver.has(std::slice::from_ref(&id)) && has_log(&lab, 1)?)
     })?;
+
     let events = receiver.events();
     assert!(
         events.iter().all(
             |event| event["type"] == "vatra.audit.logged" && event["data"]["by"] != "sink siem"
         )
     );
+
     let is_first =
         |event: &&Value| event["subject"] == lab.node(1).name() && event["data"]["n"] == 1;
     assert_eq!(

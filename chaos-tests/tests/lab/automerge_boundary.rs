@@ -51,6 +51,7 @@ fn collect_sources(dir: &Path, files: &mut Vec<(PathBuf, String)>) {
         .map(|item| item.expect("the directory entry is readable").path())
         .collect();
     items.sort();
+
     for path in items {
         if path.is_dir() {
             collect_sources(&path, files);
@@ -81,9 +82,11 @@ fn all_sources() -> Vec<(PathBuf, String)> {
             &mut files,
         );
     }
+
     collect_sources(&root().join("chaos-tests/src"), &mut files);
     collect_sources(&root().join("chaos-tests/sim/src"), &mut files);
     assert!(files.len() > 100, "only {} sources were found", files.len());
+
     files
 }
 
@@ -133,6 +136,7 @@ fn only_locally_saved_records_are_loaded() {
         calling("Document::load("),
         [Path::new("crates/vatra-record/src/snapshot.rs")]
     );
+
     // The node loads records from its document rows, and the fuzzer loads corrupted copies of records that it saved.
     let loading = calling("Record::load(");
     assert_eq!(
@@ -143,6 +147,7 @@ fn only_locally_saved_records_are_loaded() {
         ],
         "a new caller of `Record::load` must justify the source of its bytes here"
     );
+
     let (_, views) = sources
         .iter()
         .find(|(path, _)| path.ends_with("vatra-projection/src/views/documents.rs"))
@@ -152,6 +157,7 @@ fn only_locally_saved_records_are_loaded() {
         views.contains("snapshot.document(record)"),
         "rows must come from the store, which verifies their checksums"
     );
+
     let (_, saved) = sources
         .iter()
         .find(|(path, _)| path.ends_with("vatra-record/src/snapshot.rs"))
@@ -170,6 +176,7 @@ fn chunk(kind: u8, body: &[u8]) -> Vec<u8> {
         length.push(u8::try_from(rest & 0x7f).expect("the value fits in a byte") | 0x80);
         rest >>= 7;
     }
+
     length.push(u8::try_from(rest).expect("the value fits in a byte"));
     let content = [&[kind][..], &length, body].concat();
     [
@@ -215,6 +222,7 @@ fn automerge_chunks_are_rejected_or_treated_as_text() {
     let begin = Instant::now();
     for chunk in hostile_chunks() {
         assert!(Change::decode(&chunk).is_err(), "as a change");
+
         // As a value: CBOR text must be UTF-8, and byte strings are not valid values.
         let as_value = |head: &[u8]| {
             let mut bytes = vec![0xa3, 0x00, 0x01, 0x01, 0x50];
@@ -244,6 +252,7 @@ fn automerge_chunks_are_rejected_or_treated_as_text() {
             "as the changes of an entry"
         );
         assert!(Record::load(&chunk).is_err(), "as a stored record");
+
         // As text, the chunk is opaque and is never parsed.
         let text: String = chunk.iter().map(|byte| char::from(*byte)).collect();
         let op = Op::Set {
@@ -262,6 +271,7 @@ fn automerge_chunks_are_rejected_or_treated_as_text() {
         let change = Change::Edit(edit);
         assert_eq!(Change::decode(&change.encode()), Ok(change));
     }
+
     let grown = usage::of_process(std::process::id())
         .unwrap()
         .rss_peak_bytes

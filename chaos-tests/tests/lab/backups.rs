@@ -76,7 +76,8 @@ fn lost_machine_is_restored_from_one_file_and_an_identity() -> anyhow::Result<()
     if !has_programs(TOOLS) {
         return Ok(());
     }
-    let (mut site, receiver) = (SiteLab::start(1)?, Receiver::start()?);
+    let mut site = SiteLab::start(1)?;
+    let receiver = Receiver::start()?;
     let identity = add_recipient(&site.lab, 0)?;
     let siem = site.token(0, "siem", "subscriber", "red")?;
     site.add_sink(site.client(0), "soar", &receiver, "red")?;
@@ -101,12 +102,14 @@ fn lost_machine_is_restored_from_one_file_and_an_identity() -> anyhow::Result<()
         backup_timestamp(&site)? > 0,
         "the age of the restored backup is not monitored"
     );
+
     site.wait("the approval of the sink", || {
         Ok(site.run(0, "sink resume soar").is_ok())
     })?;
     site.wait("the delivery", || Ok(has_seen(&receiver, "After")))?;
     siem.post("/api/v1/sources/advisories/run?approve=true", &json!({}))?
         .expect_status(403)?;
+
     let run = |query: &str| {
         site.client(0).send_with(
             Method::POST,
@@ -120,6 +123,7 @@ fn lost_machine_is_restored_from_one_file_and_an_identity() -> anyhow::Result<()
         run("?approve=true")?.expect_status(200)?["paused"],
         Value::Null
     );
+
     site.run(0, "audit verify")?;
     let audit = site.run(0, "audit export")?;
     ensure!(
@@ -139,6 +143,7 @@ fn restore_keeps_newer_revocations_and_audit_lines_and_survives_key_rotation() -
         ["removed", "revoked"].map(|name| site.token(0, name, "subscriber", "red"));
     let id = site.client(0).publish(&alert("Sealed", "red"))?.id;
     site.wait("the alert at LT", || site.client(1).has_alert(&id))?;
+
     let restore = site.back_up(0, "backup")?;
     site.run(0, "token remove removed")?;
     site.run(0, "token remove revoked --site")?;
@@ -150,6 +155,7 @@ fn restore_keeps_newer_revocations_and_audit_lines_and_survives_key_rotation() -
         client.get("/api/v1/me")?.expect_status(401)?;
     }
     ensure!(site.client(0).has_alert(&id)? && site.run(0, "audit export")?.contains("revokeToken"));
+
     let new = site
         .client(0)
         .publish(&alert("After the rotation", "red"))?
@@ -220,9 +226,11 @@ fn restore_repairs_a_partly_lost_directory() -> anyhow::Result<()> {
         .next()
         .transpose()?
         .map(|item| item.path());
+
     site.run(0, "member rekey --member KEYS")?;
     let reader = site.token(0, "reader", "subscriber", "red")?;
     site.run(0, "token remove admin --site")?;
+
     let restore = site.back_up(0, "backup")?;
     site.lab.node_mut(0).stop()?;
     fs::remove_dir_all(site.path(0, "store"))?;
@@ -231,8 +239,10 @@ fn restore_repairs_a_partly_lost_directory() -> anyhow::Result<()> {
         .chain([site.path(0, "site-state")])
         .try_for_each(fs::remove_file)?;
     site.run(0, &restore)?;
+
     // An interrupted verification leaves this behind.
     fs::create_dir_all(site.path(0, "backup.extracting/node"))?;
+
     // `Lab::start` would wait for the revoked token to be accepted.
     let binary = site.lab.binary().to_owned();
     site.lab.node_mut(0).start(&binary)?;
@@ -247,9 +257,12 @@ fn damaged_forged_and_foreign_backups_change_nothing() -> anyhow::Result<()> {
     if !has_programs(TOOLS) {
         return Ok(());
     }
+
     let mut site = SiteLab::start(1)?;
-    let (identity, dir) = (add_recipient(&site.lab, 0)?, site.lab.dir().to_owned());
+    let identity = add_recipient(&site.lab, 0)?;
+    let dir = site.lab.dir().to_owned();
     site.back_up(0, "good")?;
+
     let verify = |name: &str| {
         format!(
             "node backup --verify --from {} --identity {}",
@@ -258,9 +271,11 @@ fn damaged_forged_and_foreign_backups_change_nothing() -> anyhow::Result<()> {
         )
     };
     ensure!(site.run(0, &verify("good"))?.starts_with("verified"));
+
     let good = fs::read(dir.join("good"))?;
     let mut flipped = good.clone();
     flipped[good.len() / 2] ^= 1;
+
     for (name, bytes) in [
         ("flipped", &flipped[..]),
         ("short", &good[..good.len() - 1]),
@@ -268,6 +283,7 @@ fn damaged_forged_and_foreign_backups_change_nothing() -> anyhow::Result<()> {
     ] {
         fs::write(dir.join(name), bytes)?;
     }
+
     // Anybody who knows the recipient can encrypt an archive to it.
     extract(&site.lab, "good")?;
     shell(
@@ -275,7 +291,11 @@ fn damaged_forged_and_foreign_backups_change_nothing() -> anyhow::Result<()> {
         "age -d -i backup.key good | tar --zstd -t > names; echo '# edited' >> good.files/node.toml
          tar --zstd -c -C good.files -T names | age -r $(age-keygen -y backup.key) -o edited",
     )?;
-    (0..2).try_for_each(|node| site.lab.node_mut(node).stop().map(drop))?;
+
+    for node in 0..2 {
+        site.lab.node_mut(node).stop()?;
+    }
+
     let snapshot = || {
         shell(
             &dir,
@@ -283,6 +303,7 @@ fn damaged_forged_and_foreign_backups_change_nothing() -> anyhow::Result<()> {
         )
     };
     let before = snapshot()?;
+
     let restore = |name: &str| {
         format!(
             "node restore --from {} --identity {}",
@@ -294,6 +315,7 @@ fn damaged_forged_and_foreign_backups_change_nothing() -> anyhow::Result<()> {
         expect_error(&site, 0, &restore(name), "corrupt")?;
         expect_error(&site, 0, &verify(name), "corrupt")?;
     }
+
     expect_error(&site, 1, &restore("good"), "belongs to node ua-1")?;
     assert_eq!(snapshot()?, before);
     Ok(())
@@ -307,6 +329,7 @@ fn scheduled_backups_need_no_admin_token_and_keep_the_newest() -> anyhow::Result
     fs::create_dir(&dir)?;
     let other = dir.join("ua-1-2-20200101000000000.age");
     fs::write(&other, "another node")?;
+
     let back_up = || {
         site.run(
             0,
@@ -332,10 +355,13 @@ fn node_without_sealing_keys_is_unhealthy_unless_it_is_relay_only() -> anyhow::R
                 .contains("sealing-key"),
         )
     };
+
     site.while_stopped(0, |site| Ok(fs::remove_dir_all(site.path(0, "sealing"))?))?;
     ensure!(lacks_key(&site)? && site.client(0).status()?["healthy"] == false);
+
     site.while_stopped(0, |site| site.run(0, &restore).map(drop))?;
     ensure!(!lacks_key(&site)?);
+
     site.make_relay_only(0)?;
     site.while_stopped(0, |site| site.run(0, &restore).map(drop))?;
     ensure!(
@@ -350,7 +376,9 @@ fn node_without_sealing_keys_is_unhealthy_unless_it_is_relay_only() -> anyhow::R
 fn golden_backup_of_version_0_1_restores() -> anyhow::Result<()> {
     let golden = Path::new(env!("CARGO_MANIFEST_DIR")).join("golden");
     let mut lab = Lab::empty(1, None)?;
-    let (dir, (mesh, api)) = (lab.dir().join("ua-1"), lab.addresses(0));
+    let dir = lab.dir().join("ua-1");
+    let (mesh, api) = lab.addresses(0);
+
     let [from, identity, to] = [
         golden.join("node-0.1.age"),
         golden.join("node-0.1.identity"),
@@ -365,11 +393,13 @@ fn golden_backup_of_version_0_1_restores() -> anyhow::Result<()> {
         )?
         .expect_code(0)?;
     }
+
     let config = fs::read_to_string(dir.join("node.toml"))?;
     let config = config
         .replace("127.0.0.1:4100", &mesh.to_string())
         .replace("127.0.0.1:4101", &api.to_string());
     fs::write(dir.join("node.toml"), config)?;
+
     let node = lab.adopt("ua-1", "UA", &dir)?;
     lab.start(node)?;
     for (command, expected) in [
@@ -383,5 +413,6 @@ fn golden_backup_of_version_0_1_restores() -> anyhow::Result<()> {
         let printed = lab.cli(node).run(command.split(' '))?.stdout;
         ensure!(printed.contains(expected), "{command}: {printed}");
     }
+
     Ok(())
 }

@@ -25,6 +25,7 @@ fn alert_with(changes: Value) -> String {
             alert[field] = value.clone();
         }
     }
+
     alert.to_string()
 }
 
@@ -33,11 +34,10 @@ fn http_rejects_invalid_input_and_names_field() -> anyhow::Result<()> {
     let lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
     let client = lab.client(0);
     let id = client.publish(&Corpus::load()?.alert(1))?.id;
-    let (count, digest) = (client.alert_count()?, client.digest()?);
-    let (alert, response) = (
-        format!("/api/v1/alerts/{id}"),
-        format!("/api/v1/alerts/{id}/response"),
-    );
+    let count = client.alert_count()?;
+    let digest = client.digest()?;
+    let alert = format!("/api/v1/alerts/{id}");
+    let response = format!("/api/v1/alerts/{id}/response");
     let deep = format!("{}1{}", "[".repeat(5_000), "]".repeat(5_000));
 
     // Each case is a method, a path, a body and a word that the problem document must contain.
@@ -76,6 +76,7 @@ fn http_rejects_invalid_input_and_names_field() -> anyhow::Result<()> {
         (deep, ""),
         ("\u{0}\u{1}\u{2}".to_owned(), ""),
     ];
+
     let mut cases: Vec<(Method, String, String, &str)> = drafts
         .into_iter()
         .map(|(body, word)| (post.clone(), "/api/v1/alerts".to_owned(), body, word))
@@ -203,6 +204,7 @@ fn http_rejects_invalid_input_and_names_field() -> anyhow::Result<()> {
             "nme",
         ),
     ]);
+
     for (method, path, body, word) in cases {
         let excerpt: String = body.chars().take(80).collect();
         let case = format!("{method} {path} {excerpt}");
@@ -228,7 +230,9 @@ fn http_rejects_invalid_input_and_names_field() -> anyhow::Result<()> {
             reply.text
         );
     }
-    assert_eq!((client.alert_count()?, client.digest()?), (count, digest));
+
+    assert_eq!(client.alert_count()?, count);
+    assert_eq!(client.digest()?, digest);
     assert_eq!(
         client.links_up()?.len(),
         1,
@@ -251,6 +255,7 @@ fn oversized_body_receives_413() -> anyhow::Result<()> {
     let mut socket = TcpStream::connect(lab.node(0).api())?;
     socket.set_read_timeout(Some(Duration::from_secs(5)))?;
     socket.write_all(head.as_bytes())?;
+
     let sent = socket.write_all(body.as_bytes());
     let mut response = [0; 2_000];
     let length = socket
@@ -274,6 +279,7 @@ fn bulk_publish_accepts_valid_lines_and_reports_invalid() -> anyhow::Result<()> 
     ];
     let results = lab.client(0).bulk(lines.join("\n").into_bytes())?;
     assert_eq!(results.len(), 5, "{results:?}");
+
     for (index, result) in results.iter().enumerate() {
         assert_eq!(result["line"], index + 1, "{result}");
         assert_eq!(
@@ -287,6 +293,7 @@ fn bulk_publish_accepts_valid_lines_and_reports_invalid() -> anyhow::Result<()> 
             "{result}"
         );
     }
+
     assert!(results[2].to_string().contains("tlpp"), "{}", results[2]);
     assert_eq!(lab.client(0).alert_count()?, 2);
     Ok(())
@@ -316,12 +323,14 @@ fn routes_reject_invalid_tokens() -> anyhow::Result<()> {
                 response.text
             );
         }
+
         let response = client.post(
             "/api/v1/links/cut",
             &json!({"members": "all", "seconds": 5, "reason": "x"}),
         )?;
         assert_eq!(response.status, 401, "{}", response.text);
     }
+
     Ok(())
 }
 
@@ -350,6 +359,7 @@ fn node_survives_malformed_http() -> anyhow::Result<()> {
         let mut response = [0; 512];
         let _closed = socket.read(&mut response);
     }
+
     assert_eq!(lab.client(0).alert_count()?, 0);
     assert!(lab.node_mut(0).exit_status()?.is_none(), "the node exited");
     assert!(
@@ -382,6 +392,7 @@ fn cli_errors_use_documented_exit_codes() -> anyhow::Result<()> {
         ),
         (vec!["tail", "--cursor", "nonsense"], 1, "cursor"),
     ];
+
     for (arguments, code, word) in cases {
         let outcome = lab.cli(0).run(&arguments)?;
         assert_eq!(outcome.code, Some(code), "{arguments:?}: {outcome:?}");
@@ -391,6 +402,7 @@ fn cli_errors_use_documented_exit_codes() -> anyhow::Result<()> {
             outcome.stderr
         );
     }
+
     assert_eq!(lab.client(0).digest()?, digest);
     lab.node_mut(0).stop()?;
     lab.cli(0).run(["status"])?.expect_code(4)?;
@@ -403,6 +415,7 @@ fn invalid_configuration_error_names_file_and_key() -> anyhow::Result<()> {
     let path = lab.node(0).dir().join("node.toml");
     let good = std::fs::read_to_string(&path)?;
     lab.cli(0).run(["node", "check"])?.expect_code(0)?;
+
     let cases = [
         (
             good.replacen("[mesh]", "[mesh]\ncolour = \"red\"", 1),
@@ -420,11 +433,13 @@ fn invalid_configuration_error_names_file_and_key() -> anyhow::Result<()> {
         (format!("{good}\n["), "node.toml"),
         (String::new(), "node.toml"),
     ];
+
     for (text, word) in cases {
         assert_ne!(
             text, good,
             "the case for {word:?} does not change the configuration"
         );
+
         std::fs::write(&path, text)?;
         for command in ["check", "run"] {
             let outcome = lab.cli(0).run(["node", command])?;
@@ -436,5 +451,6 @@ fn invalid_configuration_error_names_file_and_key() -> anyhow::Result<()> {
             );
         }
     }
+
     Ok(())
 }

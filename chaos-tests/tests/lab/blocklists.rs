@@ -62,8 +62,10 @@ fn resolve(name: &str) -> Result<u8> {
         query.push(u8::try_from(label.len())?);
         query.extend(label.bytes());
     }
+
     query.extend([0, 0, 1, 0, 1]);
-    let (socket, mut response) = (UdpSocket::bind("127.0.0.1:0")?, [0; 512]);
+    let socket = UdpSocket::bind("127.0.0.1:0")?;
+    let mut response = [0; 512];
     socket.set_read_timeout(Some(Duration::from_secs(1)))?;
     socket.connect("127.0.0.1:53")?;
     socket.send(&query)?;
@@ -79,6 +81,7 @@ fn start_unbound(lab: &Lab, url: &str) -> Result<String> {
     let zone = "$TTL 0\n@ SOA localhost. hostmaster.localhost. 1 60 60 60 0\n@ NS localhost.\n\
                 * A 192.0.2.1\nhosted A 203.0.113.7\n";
     fs::write(format!("{dir}/example.zone"), zone)?;
+
     let config = format!(
         r#"server:
     module-config: "respip validator iterator"
@@ -119,7 +122,8 @@ fn unbound_and_nftables_block_until_other_member_cancels() -> Result<()> {
         );
         let config = start_unbound(&lab, &url)?;
 
-        let (firewall, script) = (Host::new("firewall")?, lab.dir().join("vatra.nft"));
+        let firewall = Host::new("firewall")?;
+        let script = lab.dir().join("vatra.nft");
         let load = || {
             fs::write(
                 &script,
@@ -127,6 +131,7 @@ fn unbound_and_nftables_block_until_other_member_cancels() -> Result<()> {
             )?;
             firewall.sh(&format!("nft -f {}", script.display()))
         };
+
         load()?;
         firewall.sh(
             "ip route add default dev lo; ip address add 2001:db8::7 dev lo nodad
@@ -134,6 +139,7 @@ fn unbound_and_nftables_block_until_other_member_cancels() -> Result<()> {
              nft add rule inet vatra output ip daddr @blocked_v4 drop
              nft add rule inet vatra output ip6 daddr @blocked_v6 drop",
         )?;
+
         let can_send = |local: &'static str, to: &'static str| -> Result<bool> {
             let sender = firewall.spawn(move || {
                 UdpSocket::bind(local).map(|socket| socket.send_to(b"x", to).is_ok())
@@ -151,6 +157,7 @@ fn unbound_and_nftables_block_until_other_member_cancels() -> Result<()> {
                     "auth_zone_transfer",
                     "vatra.rpz",
                 ]))?;
+
                 let codes = [
                     "bad.example",
                     "www.bad.example",
@@ -163,8 +170,10 @@ fn unbound_and_nftables_block_until_other_member_cancels() -> Result<()> {
                     codes == [code, code, code, NOERROR],
                     "response codes {codes:?}"
                 );
+
                 Ok(true)
             })?;
+
             load()?;
             assert_eq!(can_send("0.0.0.0:0", "203.0.113.7:9")?, !is_blocked);
             assert_eq!(can_send("[::]:0", "[2001:db8::7]:9")?, !is_blocked);
@@ -172,6 +181,7 @@ fn unbound_and_nftables_block_until_other_member_cancels() -> Result<()> {
             Ok(())
         };
         expect(false)?;
+
         let indicators =
             "bad[.]example 203.0.113.0/24 203.0.113.7 2001:db8::/64 127.0.0.1 0.0.0.0/0";
         let id = lab.client(UA).publish(&listing("green", indicators))?.id;
@@ -201,9 +211,11 @@ fn list_has_only_actionable_values_that_the_token_may_read() -> Result<()> {
         listing("green", "203.0.113.3"),
         json!({"handling": ["no-automated-action"]}),
     ))?;
+
     let cancelled = ua.publish(&listing("green", "203.0.113.4"))?.id;
     ua.post(&format!("/api/v1/alerts/{cancelled}/cancel"), &json!({}))?
         .expect_status(200)?;
+
     let amber = ua
         .publish(&with(
             listing("amber", "203.0.113.5 10.5.5.5"),
@@ -216,12 +228,11 @@ fn list_has_only_actionable_values_that_the_token_may_read() -> Result<()> {
         json!({"exercise": "lantern"}),
     ))?;
 
-    let (low, high) = (
-        subscriber(&lab, UA, "--name low")?,
-        subscriber(&lab, UA, "--name high --tlp amber")?,
-    );
+    let low = subscriber(&lab, UA, "--name low")?;
+    let high = subscriber(&lab, UA, "--name high --tlp amber")?;
     let drill = subscriber(&lab, UA, "--name drill --tlp amber --exercises")?;
     let exercise = "/feeds/exercise/indicators/ip.txt";
+
     // The cleared token reads first, so that its list is in the cache.
     for (client, path, tlp, expected) in [
         (&high, IP, "TLP:AMBER", "203.0.113.1 203.0.113.5"),
@@ -244,8 +255,10 @@ fn list_has_only_actionable_values_that_the_token_may_read() -> Result<()> {
         (&high, &format!("{IP}?realm=exercise"), "TLP:CLEAR", ""),
     ] {
         let list = client.get(path)?;
-        assert_eq!((&*list.tlp, &*values(&list)?), (tlp, expected), "{path}");
+        assert_eq!(&*list.tlp, tlp, "{path}");
+        assert_eq!(&*values(&list)?, expected, "{path}");
     }
+
     assert_eq!(
         [
             low.get(exercise)?.status,
@@ -253,6 +266,7 @@ fn list_has_only_actionable_values_that_the_token_may_read() -> Result<()> {
         ],
         [403, 400]
     );
+
     let report = low
         .get("/feeds/indicators/excluded.json")?
         .expect_status(200)?;
@@ -265,6 +279,7 @@ fn list_has_only_actionable_values_that_the_token_may_read() -> Result<()> {
         Value::from_iter(excluded),
         json!([["10.1.2.3", "private range"], ["gov.ua", "public suffix"]])
     );
+
     let reads = |actor: &str| {
         vatra(
             &lab,
@@ -289,6 +304,7 @@ fn list_has_only_actionable_values_that_the_token_may_read() -> Result<()> {
         ],
         [403, 401]
     );
+
     for path in [
         "/api/v1/alerts",
         "/api/v1/me",
@@ -304,8 +320,10 @@ fn list_has_only_actionable_values_that_the_token_may_read() -> Result<()> {
 #[test]
 fn etag_changes_only_when_list_does() -> Result<()> {
     let lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
-    let (ua, lt) = (lab.client(UA), lab.client(LT));
+    let ua = lab.client(UA);
+    let lt = lab.client(LT);
     let mut etag = lt.get(IP)?.etag;
+
     // Polls as a firewall does until the list has the expected values, and checks that it then stays unchanged.
     let mut expect = |expected: &str| -> Result<()> {
         lab.wait_until(SECONDS_MAX, &format!("the list {expected:?}"), || {
@@ -317,6 +335,7 @@ fn etag_changes_only_when_list_does() -> Result<()> {
         assert_eq!(get_if_changed(lt, IP, &etag)?.status, 304);
         Ok(())
     };
+
     let id = ua.publish(&listing("green", "203.0.113.1"))?.id;
     expect("203.0.113.1")?;
     ua.update(
@@ -360,6 +379,7 @@ fn etag_changes_only_when_list_does() -> Result<()> {
             alert("Brief", "green"),
             json!({"indicators": indicators}),
         ))?;
+
         let list = lt.get(IP)?;
         if values(&list)? == "203.0.113.4" {
             let has_expired = || Ok(values(&get_if_changed(lt, IP, &list.etag)?)?.is_empty());

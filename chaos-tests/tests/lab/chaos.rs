@@ -27,6 +27,7 @@ fn scenario(dir: &Path, needs: &[Injector], steps: &str) -> Option<Command> {
             return None;
         }
     }
+
     let preamble = r#"
         schema = 1
         name = "smoke"
@@ -82,9 +83,9 @@ fn partition_and_restore_pass_and_tampered_history_fails() {
     let history = fs::read_to_string(dir.path().join("report/history.jsonl")).unwrap();
     let emptied = history.lines().map(|line| {
         let mut line: serde_json::Value = serde_json::from_str(line).unwrap();
-        line.get_mut("alerts")
-            .into_iter()
-            .for_each(|alerts| *alerts = serde_json::json!([]));
+        if let Some(alerts) = line.get_mut("alerts") {
+            *alerts = serde_json::json!([]);
+        }
         format!("{line}\n")
     });
     fs::write(dir.path().join("emptied.jsonl"), String::from_iter(emptied)).unwrap();
@@ -113,6 +114,7 @@ fn ctrl_c_cleans_up_processes_and_stores() {
     let Some(mut run) = scenario(dir.path(), &[], "") else {
         return;
     };
+
     let mut child = run.stderr(Stdio::null()).spawn().unwrap();
     let wait_for_nodes = |count: usize| {
         let began = Instant::now();
@@ -138,6 +140,7 @@ fn ctrl_c_cleans_up_processes_and_stores() {
     wait_for_nodes(3);
     kill_process(Pid::from_child(&child), Signal::INT).unwrap();
     assert_eq!(child.wait().unwrap().code(), Some(4));
+
     wait_for_nodes(0);
     assert_eq!(
         fs::read_dir(dir.path()).unwrap().count(),

@@ -64,7 +64,9 @@ fn revoked_node_is_named_by_certificate_not_by_drafter() -> anyhow::Result<()> {
     lab.publish(&Corpus::load()?, 0, 0..1)?;
     lab.wait_alert_count(1, SECONDS_MAX)?;
     let victim = certificate_of(&lab, 0)?;
-    let (key, log, hash) = (victim.key, "11".repeat(16), "22".repeat(32));
+    let key = victim.key;
+    let log = "11".repeat(16);
+    let hash = "22".repeat(32);
     let revoke = |fields: &str| {
         write_draft(&lab, |draft| {
             format!(
@@ -88,11 +90,13 @@ fn revoked_node_is_named_by_certificate_not_by_drafter() -> anyhow::Result<()> {
             "no certificate confirms",
         ],
     )?;
+
     let json = vatra(&lab, "charter show @draft --dir @lt-1 --json")?.json()?;
     ensure!(
         json["revoked"][0]["node"] == "ua-1 of UA" && !json.to_string().contains("pl-9"),
         "{json}"
     );
+
     for line in [
         "charter show @draft",
         "charter sign @draft --member @members/lt",
@@ -158,10 +162,12 @@ fn drafted_revocation_is_verifiable_offline() -> anyhow::Result<()> {
     lab.publish(&Corpus::load()?, 0, 0..1)?;
     lab.wait_alert_count(1, SECONDS_MAX)?;
     write_draft(&lab, |draft| draft)?;
+
     // UA's node has a log. PL's node has written nothing.
     for node in ["ua-1", "pl-1"] {
         vatra(&lab, &format!("charter revoke @draft {node} --dir @lt-1"))?.expect_code(0)?;
     }
+
     for line in [
         "charter show @draft",
         "charter show @draft --dir @lt-1",
@@ -183,6 +189,7 @@ fn drafted_revocation_is_verifiable_offline() -> anyhow::Result<()> {
             output.stderr
         );
     }
+
     Ok(())
 }
 
@@ -199,6 +206,7 @@ fn every_changed_field_is_displayed_and_escaped() -> anyhow::Result<()> {
     ] {
         vatra(&lab, &format!("charter {line}"))?.expect_code(0)?;
     }
+
     let mut file: toml::Table = fs::read_to_string(&path)?.parse()?;
     file["federation"] = "lab\u{202e}".into();
     let lt = &mut file["member"][0];
@@ -206,6 +214,7 @@ fn every_changed_field_is_displayed_and_escaped() -> anyhow::Result<()> {
     lt["name"] = "LT\u{200f}\u{2028}".into();
     lt["addresses"] = vec!["a:1\n  no changes\u{1b}[2J"].into();
     fs::write(&path, file.to_string())?;
+
     for line in [
         "charter show @draft",
         "charter sign @draft --member @members/lt",
@@ -231,6 +240,7 @@ fn every_changed_field_is_displayed_and_escaped() -> anyhow::Result<()> {
             "{output:?}"
         );
     }
+
     Ok(())
 }
 
@@ -284,6 +294,7 @@ fn sign_at_terminal(
     let flags = OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC;
     let mut master = File::from(openpt(flags)?);
     unlockpt(&master)?;
+
     let terminal = ioctl_tiocgptpeer(&master, flags)?;
     let mut child = Command::new(lab.binary())
         .args(arguments(lab, &format!("charter sign @draft {options}")))
@@ -292,6 +303,7 @@ fn sign_at_terminal(
         .stderr(terminal)
         .spawn()?;
     let mut screen = String::new();
+
     // Reading fails when the command has exited.
     for line in BufReader::new(master.try_clone()?)
         .lines()
@@ -302,6 +314,7 @@ fn sign_at_terminal(
             master.write_all(respond()?.as_bytes())?;
         }
     }
+
     Ok((child.wait()?.code(), screen))
 }
 
@@ -323,6 +336,7 @@ fn signing_at_terminal_requires_confirmation_of_unchanged_draft() -> anyhow::Res
             "{screen}"
         );
     }
+
     let (code, screen) = sign_at_terminal(&lab, "--member @members/lt", || {
         vatra(&lab, "charter retention @draft 1d")?.expect_code(0)?;
         Ok("y\n")

@@ -30,6 +30,7 @@ fn api_conforms_to_openapi_document() -> anyhow::Result<()> {
     let Some(programs) = tools_dir() else {
         return Ok(());
     };
+
     let lab = lab()?;
     let scratch = tempfile::tempdir()?;
     let client = lab.client(0);
@@ -57,6 +58,7 @@ fn generated_client_runs_duty_desk_workflow() -> anyhow::Result<()> {
     let Some(programs) = tools_dir() else {
         return Ok(());
     };
+
     let lab = lab()?;
     let scratch = tempfile::tempdir()?;
     let client = lab.client(0);
@@ -75,6 +77,7 @@ fn generated_client_runs_duty_desk_workflow() -> anyhow::Result<()> {
             "vatra_client",
         ])
         .current_dir(scratch.path()))?;
+
     run(Command::new(programs.join("python"))
         .arg(scripts_dir().join("generated.py"))
         .args([&client.url(), client.token()])
@@ -91,6 +94,7 @@ fn two_duty_desks_use_console_in_browser() -> anyhow::Result<()> {
     else {
         return Ok(());
     };
+
     lab.client(0).publish(&json!({
         "kind": "outage", "title": "Substation tripped", "severity": "severe", "sectors": ["energy"], "tlp": "green",
     }))?;
@@ -106,6 +110,7 @@ fn two_duty_desks_work_an_incident_across_a_partition() -> anyhow::Result<()> {
     else {
         return Ok(());
     };
+
     let data = scripts_dir().join("../../crates/vatra-formats/data");
     for feed in [
         "kev/kev-extract.json",
@@ -123,6 +128,7 @@ fn two_duty_desks_work_an_incident_across_a_partition() -> anyhow::Result<()> {
         ];
         lab.cli(1).run(import)?.expect_code(0)?;
     }
+
     run(&mut desks)?;
     Ok(())
 }

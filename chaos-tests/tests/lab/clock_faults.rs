@@ -50,6 +50,7 @@ impl Poller {
         if !response.added_last.is_empty() {
             self.0 = response.added_last;
         }
+
         let reports = page["objects"].as_array().into_iter().flatten();
         Ok(reports
             .map(|report| (text(report, "name"), text(report, "modified")))
@@ -88,19 +89,15 @@ fn only_served_objects_stay_ahead_after_clock_is_corrected() -> Result<()> {
         return Ok(());
     }
     lab.start_all()?;
-    let (mut poller, backup) = (
-        Poller("2000-01-01T00:00:00Z".to_owned()),
-        lab.dir().join("backup"),
-    );
+    let mut poller = Poller("2000-01-01T00:00:00Z".to_owned());
+    let backup = lab.dir().join("backup");
     publish(&lab, "Before")?;
     vatra(&lab, 0, &format!("node backup --to {}", backup.display()))?;
 
     set_offset(&lab, 0, "+365d")?;
     let served = publish(&lab, "Served")?;
-    let (first_version, first_timestamp) = (
-        poller.poll(&lab)?.remove(1).1,
-        misp_timestamp(&lab, "Served")?,
-    );
+    let first_version = poller.poll(&lab)?.remove(1).1;
+    let first_timestamp = misp_timestamp(&lab, "Served")?;
     assert!(
         !is_today(&first_version) && !is_today(&poller.0),
         "the clock did not jump"
@@ -113,11 +110,13 @@ fn only_served_objects_stay_ahead_after_clock_is_corrected() -> Result<()> {
     lab.client(0)
         .update(&served, &json!({"title": "Revised"}))?;
     assert!(is_today(&text(&lab.client(0).alert(&after)?, "issued_at")));
+
     for is_restarted in [false, true] {
         if is_restarted {
             lab.node_mut(0).kill()?;
             lab.start(0)?;
         }
+
         let mut poller = poller.clone();
         let reports = poller.poll(&lab)?;
         let dated = Vec::from_iter(
@@ -139,6 +138,7 @@ fn only_served_objects_stay_ahead_after_clock_is_corrected() -> Result<()> {
             &WallMs(misp_timestamp(&lab, "Unserved")? * 1_000).to_string()
         ));
     }
+
     assert!(
         !lab.cli(0)
             .run(["doctor", "--json"])?
@@ -180,9 +180,11 @@ fn foreign_clock_neither_pins_modified_at_nor_prevents_pruning() -> Result<()> {
     if !set_clock(lab.node_mut(1), "+3650d") {
         return Ok(());
     }
+
     lab.start_all()?;
     let mut draft = alert("Joint");
     draft["writers"] = json!(["LT", "UA"]);
+
     let id = lab.client(0).publish(&draft)?.id;
     lab.wait_alert_count(1, SECONDS_MAX)?;
     lab.client(1)
@@ -191,6 +193,7 @@ fn foreign_clock_neither_pins_modified_at_nor_prevents_pruning() -> Result<()> {
         Ok(lab.client(0).alert(&id)?["responses"]["LT"] != Value::Null)
     })?;
     assert!(is_today(&text(&lab.client(0).alert(&id)?, "modified_at")));
+
     lab.client(1).update(&id, &json!({"title": "Edited"}))?;
     lab.wait_until(SECONDS_MAX, "the edit", || {
         Ok(lab.client(0).alert(&id)?["title"] == "Edited")

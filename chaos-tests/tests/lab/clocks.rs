@@ -14,6 +14,7 @@ pub(crate) fn set_clock(node: &mut Node, clock: &str) -> bool {
     let Some(library) = libfaketime() else {
         return false;
     };
+
     let library = library.to_str().expect("the path is ASCII");
     for (name, value) in [
         ("LD_PRELOAD", library),
@@ -25,6 +26,7 @@ pub(crate) fn set_clock(node: &mut Node, clock: &str) -> bool {
             node.set_environment(name, value);
         }
     }
+
     true
 }
 
@@ -52,11 +54,13 @@ fn nodes_replicate_despite_decades_of_clock_skew() -> anyhow::Result<()> {
         let Some(lab) = lab_with_clock(clock)? else {
             return Ok(());
         };
+
         lab.wait_linked(Topology::Full)?;
         let corpus = Corpus::load()?;
         lab.publish(&corpus, 0, 0..3)?;
         lab.publish(&corpus, 1, 10..13)?;
         lab.wait_alert_count(6, SECONDS_MAX)?;
+
         let reported = findings(&lab, 0)?;
         let is_reported = reported
             .iter()
@@ -66,5 +70,6 @@ fn nodes_replicate_despite_decades_of_clock_skew() -> anyhow::Result<()> {
             "doctor does not report the clock at {clock}: {reported:?}"
         );
     }
+
     Ok(())
 }

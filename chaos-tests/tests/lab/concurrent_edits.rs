@@ -13,11 +13,9 @@ type Edits<'a, T> = &'a dyn Fn(&Client) -> anyhow::Result<T>;
 
 fn draft(fields: &Value) -> Value {
     let mut draft = json!({"kind": "threat", "title": "Feed", "severity": "severe", "sectors": ["energy"], "tlp": "green"});
-    fields
-        .as_object()
-        .into_iter()
-        .flatten()
-        .for_each(|(field, value)| draft[field] = value.clone());
+    for (field, value) in fields.as_object().into_iter().flatten() {
+        draft[field] = value.clone();
+    }
     draft
 }
 
@@ -49,7 +47,8 @@ fn partitioned<T>(lab: &mut Lab, edits: [Edits<'_, T>; 2]) -> anyhow::Result<T> 
 
 /// Returns the IDs of all indicators of an alert, read in small pages.
 fn listed(client: &Client, id: &str) -> anyhow::Result<Vec<String>> {
-    let (mut iids, mut after) = (Vec::new(), String::new());
+    let mut iids = Vec::new();
+    let mut after = String::new();
     loop {
         let page = client
             .get(&format!("/api/v1/alerts/{id}/indicators?limit=170{after}"))?
@@ -61,6 +60,7 @@ fn listed(client: &Client, id: &str) -> anyhow::Result<Vec<String>> {
                 .flatten()
                 .map(|item| text(item, "iid")),
         );
+
         let Some(next) = page["next"].as_str() else {
             return Ok(iids);
         };
@@ -74,6 +74,7 @@ fn import_at_a_second_node_leaves_manual_changes_alone() -> anyhow::Result<()> {
         nodes_per_site: 2,
         ..LabConfig::of(&["UA"])
     })?;
+
     let fields = json!({"countries": ["LT", "UA"], "indicators": indicators(0..300)});
     let import_all = |client: &Client| {
         ["a", "b", "c"]
@@ -87,6 +88,7 @@ fn import_at_a_second_node_leaves_manual_changes_alone() -> anyhow::Result<()> {
         client
             .post(&format!("/api/v1/alerts/{}/cancel", ids[0]), &json!({}))?
             .expect_status(200)?;
+
         let removals = json!({"remove": ["i0001", "i0200"]});
         client.update(
             &ids[1],
@@ -94,6 +96,7 @@ fn import_at_a_second_node_leaves_manual_changes_alone() -> anyhow::Result<()> {
         )?;
         Ok(ids)
     };
+
     let ids = partitioned(&mut lab, [&import_and_edit, &import_all])?;
     for client in [lab.client(0), lab.client(1)] {
         let views: Vec<Value> = ids
@@ -105,10 +108,12 @@ fn import_at_a_second_node_leaves_manual_changes_alone() -> anyhow::Result<()> {
             "{views:?}"
         );
         assert_eq!(views[0]["status"], "cancelled");
+
         let edited =
             ["title", "severity", "countries", "indicators_total"].map(|field| &views[1][field]);
         assert_eq!(json!(edited), json!(["Ours", "minor", ["UA"], 298]));
     }
+
     let history = lab
         .client(1)
         .get(&format!("/api/v1/alerts/{}/history", ids[0]))?
@@ -136,29 +141,32 @@ fn indicator_count_is_exact_after_concurrent_edits_by_two_writers() -> anyhow::R
         ))?
         .id;
     lab.wait_converged(&[0, 1], SECONDS_MAX)?;
+
     let patch = |add, remove| json!({"indicators": {"add": indicators(add), "remove": remove}});
-    let (ua, lt) = (
-        patch(1000..1300, ["i0150", "i0151"]),
-        patch(1290..1600, ["i0151", "i0152"]),
-    );
+    let ua = patch(1000..1300, ["i0150", "i0151"]);
+    let lt = patch(1290..1600, ["i0151", "i0152"]);
     partitioned(
         &mut lab,
         [&|client| client.update(&id, &ua), &|client| {
             client.update(&id, &lt)
         }],
     )?;
+
     for client in [lab.client(0), lab.client(1)] {
         let iids = listed(client, &id)?;
-        assert_eq!((iids.len(), BTreeSet::from_iter(&iids).len()), (997, 997));
+        assert_eq!(iids.len(), 997);
+        assert_eq!(BTreeSet::from_iter(&iids).len(), 997);
         assert_eq!(client.alert(&id)?["indicators_total"], 997);
         assert_eq!(
             client.get("/api/v1/alerts")?.json()["items"][0]["indicators_total"],
             997
         );
     }
+
     let follower = lab.client(0).follow(Start::Now)?;
     lab.client(1)
         .update(&id, &json!({"indicators": {"remove": ["i1295"]}}))?;
+
     follower.wait(SECONDS_MAX, "an event with the new count", |events| {
         events
             .last()
@@ -169,7 +177,8 @@ fn indicator_count_is_exact_after_concurrent_edits_by_two_writers() -> anyhow::R
 #[test]
 fn only_current_content_counts_and_the_limit_is_announced() -> anyhow::Result<()> {
     let lab = Lab::running(&LabConfig::of(&["UA"]))?;
-    let (client, long) = (lab.client(0), "x".repeat(60_000));
+    let client = lab.client(0);
+    let long = "x".repeat(60_000);
     let mut id = String::new();
     for n in 0..40 {
         id = import(client, "report", &json!({"body": format!("{n} {long}")}))?;
@@ -187,6 +196,7 @@ fn only_current_content_counts_and_the_limit_is_announced() -> anyhow::Result<()
                 .contains("record-near-limit"),
         )
     };
+
     let lang = |n: u8| {
         format!(
             "a{}-{}a",
@@ -199,6 +209,7 @@ fn only_current_content_counts_and_the_limit_is_announced() -> anyhow::Result<()
         client.json(Method::PATCH, &format!("/api/v1/alerts/{id}"), &patch)
     };
     assert!(!has_finding()?);
+
     for n in 0..33 {
         let written = translate(n)?.expect_status(200)?;
         assert_eq!(
@@ -207,8 +218,10 @@ fn only_current_content_counts_and_the_limit_is_announced() -> anyhow::Result<()
             "translation {n}: {written}"
         );
     }
+
     translate(33)?.expect_status(409)?;
     assert!(has_finding()?);
+
     let removals: serde_json::Map<String, Value> =
         (0..20).map(|n| (lang(n), Value::Null)).collect();
     client.update(&id, &json!({"translations": removals}))?;

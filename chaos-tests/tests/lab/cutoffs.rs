@@ -30,13 +30,13 @@ fn vatra(lab: &Lab, line: &str) -> anyhow::Result<CommandOutput> {
 }
 
 fn sign(lab: &Lab, draft: &str, members: &[&str]) -> anyhow::Result<()> {
-    members.iter().try_for_each(|member| {
+    for member in members {
         vatra(
             lab,
             &format!("charter sign {draft} --member @members/{member}"),
-        )
-        .map(drop)
-    })
+        )?;
+    }
+    Ok(())
 }
 
 fn publish(lab: &Lab, node: usize, writers: &[&str]) -> anyhow::Result<String> {
@@ -61,6 +61,7 @@ fn replaced_root_key_has_no_effect_through_lagging_node() -> anyhow::Result<()> 
     let before_draft = publish(&lab, UA, &["UA"])?;
     lab.wait_alert_count(1, SECONDS_MAX)?;
     vatra(&lab, "member new --code UA --name UA --out @members/ua-new")?;
+
     let draft = vatra(
         &lab,
         "charter new --dir @lt-1 --member @members/ua-new/member.toml --out @draft",
@@ -70,12 +71,14 @@ fn replaced_root_key_has_no_effect_through_lagging_node() -> anyhow::Result<()> 
         draft.contains("ua-1 of UA (key ") && draft.contains("REMAINS TRUSTED"),
         "{draft}"
     );
+
     let after_draft = publish(&lab, UA, &["UA"])?;
     lab.wait_alert_count(2, SECONDS_MAX)?;
     sign(&lab, "@draft", &["lt", "pl"])?;
-    [UA, LT]
-        .into_iter()
-        .try_for_each(|node| lab.node_mut(node).stop().map(drop))?;
+    for node in [UA, LT] {
+        lab.node_mut(node).stop()?;
+    }
+
     vatra(&lab, "charter verify @draft --out @lt-1/next.vatra")?;
     std::fs::rename(
         lab.node(LT).dir().join("next.vatra"),
@@ -89,10 +92,12 @@ fn replaced_root_key_has_no_effect_through_lagging_node() -> anyhow::Result<()> 
         &lab,
         &format!("node init --member @members/ua --site x --node ua-9 {place}"),
     )?;
+
     let thief = lab.adopt("ua-9", "UA", &lab.dir().join("lab/ua-9"))?;
     lab.start(thief)?;
     let forged = publish(&lab, thief, &["UA"])?;
     wait_for(&lab, PL, &forged, true)?;
+
     let log = text(
         &lab.client(PL)
             .get(&format!("/api/v1/alerts/{before_draft}/history"))?
@@ -104,22 +109,26 @@ fn replaced_root_key_has_no_effect_through_lagging_node() -> anyhow::Result<()> 
         &format!("node revoke ua-1 --member @members/ua --dir @pl-1 --keep {log}:none --force"),
     )?;
     wait_for(&lab, PL, &before_draft, false)?;
+
     let review = vatra(&lab, "charter show @draft --dir @pl-1 --json")?.json()?;
     ensure!(
         review["voided"]["records"] == 1 && review["warnings"].to_string().contains("lapses"),
         "{review}"
     );
+
     // A draft made now includes the thief's revocation. Without it, the genuine node is trusted again.
     vatra(
         &lab,
         "charter new --dir @pl-1 --member @members/ua-new/member.toml --out @second",
     )?;
+
     let path = lab.dir().join("lab/second");
     let mut second: toml::Table = std::fs::read_to_string(&path)?.parse()?;
     second
         .remove("revoked")
         .context("the draft omits the revocation")?;
     std::fs::write(&path, second.to_string())?;
+
     let trusted =
         vatra(&lab, "charter show @second --json")?.json()?["cutoffs"][0]["trusted"].to_string();
     ensure!(trusted.contains("ua-1"), "{trusted}");
@@ -136,6 +145,7 @@ fn replaced_root_key_has_no_effect_through_lagging_node() -> anyhow::Result<()> 
     lab.wait_until(SECONDS_MAX, "epoch 2 at UA", || {
         Ok(lab.client(UA).status()?["charter_epoch"] == 2)
     })?;
+
     let after_epoch = publish(&lab, UA, &["UA"])?;
     lab.node_mut(UA).stop()?;
     vatra(
@@ -143,11 +153,12 @@ fn replaced_root_key_has_no_effect_through_lagging_node() -> anyhow::Result<()> 
         "node rotate-key --dir @ua-1 --member @members/ua-new --force",
     )?;
     lab.start(UA)?;
+
     let under_new_root = publish(&lab, UA, &["UA"])?;
     for node in [UA, LT, PL] {
-        [&before_draft, &after_draft, &after_epoch, &under_new_root]
-            .into_iter()
-            .try_for_each(|id| wait_for(&lab, node, id, true))?;
+        for id in [&before_draft, &after_draft, &after_epoch, &under_new_root] {
+            wait_for(&lab, node, id, true)?;
+        }
         ensure!(!lab.client(node).has_alert(&forged)? && lab.client(node).alert_count()? == 4);
     }
     lab.wait_converged(&[UA, LT, PL], SECONDS_MAX)?;
@@ -158,10 +169,8 @@ fn replaced_root_key_has_no_effect_through_lagging_node() -> anyhow::Result<()> 
 #[test]
 fn removal_ends_alerts_and_contacts_and_readmission_does_not_revive_them() -> anyhow::Result<()> {
     let mut lab = Lab::running(&LabConfig::of(&["UA", "LT", "PL"]))?;
-    let (own, shared) = (
-        publish(&lab, PL, &["PL"])?,
-        publish(&lab, PL, &["LT", "PL"])?,
-    );
+    let own = publish(&lab, PL, &["PL"])?;
+    let shared = publish(&lab, PL, &["LT", "PL"])?;
     let sealed = json!({
         "kind": "outage", "title": "Sealed", "severity": "severe", "tlp": "amber", "sectors": ["energy"],
         "audience": ["LT", "UA"],
@@ -202,8 +211,10 @@ fn removal_ends_alerts_and_contacts_and_readmission_does_not_revive_them() -> an
             .expect_status(200)?;
         Ok(page["objects"].as_array().context("no objects")?.clone())
     };
-    let (reports, follower) = (taxii(&lab)?, lab.client(UA).follow_lines(Start::Now)?);
+    let reports = taxii(&lab)?;
+    let follower = lab.client(UA).follow_lines(Start::Now)?;
     vatra(&lab, "charter verify @draft --dir @ua-1")?;
+
     for (subject, kind, field, value) in [
         (
             &own,
@@ -239,6 +250,7 @@ fn removal_ends_alerts_and_contacts_and_readmission_does_not_revive_them() -> an
             })
         })?;
     }
+
     let report_of = |reports: &[Value]| {
         reports
             .iter()
@@ -252,6 +264,7 @@ fn removal_ends_alerts_and_contacts_and_readmission_does_not_revive_them() -> an
         after["revoked"] == true && text(&after, "modified") > text(&before, "modified"),
         "{before} {after}"
     );
+
     let cap = lab.client(UA).get(&format!("/feeds/cap/{own}.xml"))?.text;
     ensure!(
         cap.contains("<msgType>Cancel</msgType>") && cap.contains("<references>"),
@@ -275,10 +288,12 @@ fn removal_ends_alerts_and_contacts_and_readmission_does_not_revive_them() -> an
     for node in ["ua-1", "pl-1"] {
         vatra(&lab, &format!("charter verify @back --dir @{node}"))?;
     }
+
     lab.wait_until(SECONDS_MAX, "epoch 3 at LT", || {
         Ok(lab.client(LT).status()?["charter_epoch"] == 3)
     })?;
     lab.start(PL)?;
+
     let new = publish(&lab, PL, &["PL"])?;
     for node in [UA, LT, PL] {
         wait_for(&lab, node, &new, true)?;
@@ -305,11 +320,9 @@ fn removal_ends_alerts_and_contacts_and_readmission_does_not_revive_them() -> an
 #[test]
 fn extended_cutoff_closes_gap_left_by_deletion_during_removal() -> anyhow::Result<()> {
     let mut lab = Lab::running(&LabConfig::of(&["UA", "LT", "PL"]))?;
-    let (deleted, erased, kept) = (
-        publish(&lab, PL, &["PL"])?,
-        publish(&lab, PL, &["PL"])?,
-        publish(&lab, PL, &["PL"])?,
-    );
+    let deleted = publish(&lab, PL, &["PL"])?;
+    let erased = publish(&lab, PL, &["PL"])?;
+    let kept = publish(&lab, PL, &["PL"])?;
     lab.wait_converged(&[UA, LT, PL], SECONDS_MAX)?;
     vatra(&lab, "charter new --dir @ua-1 --out @draft")?;
     vatra(&lab, "charter remove @draft PL")?;
@@ -344,6 +357,7 @@ fn extended_cutoff_closes_gap_left_by_deletion_during_removal() -> anyhow::Resul
         wait_for(&lab, node, &erased, true)?;
         wait_for_gap(&lab, node, true)?;
     }
+
     // A node with an empty store has never received the statements.
     let (mesh, api) = lab.addresses(lab.len());
     let location = format!("--dir @lt-9 --charter @ua-1/charter.vatra --mesh {mesh} --api {api}");
@@ -365,6 +379,7 @@ fn extended_cutoff_closes_gap_left_by_deletion_during_removal() -> anyhow::Resul
         review.stdout.matches("BECOMES VALID").count() == 2,
         "{review:?}"
     );
+
     sign(&lab, "@extension", &["ua", "lt"])?;
     vatra(&lab, "charter verify @extension --dir @ua-1")?;
     for node in [UA, LT, new] {
@@ -381,11 +396,9 @@ fn extended_cutoff_closes_gap_left_by_deletion_during_removal() -> anyhow::Resul
 /// Imports into the node `index` one alert in each of `count` earlier incarnations of that node.
 fn import_incarnations(lab: &Lab, index: usize, count: u64) -> anyhow::Result<()> {
     let config = NodeConfig::load(lab.node(index).dir())?;
-    let (secret, charter, certificate) = (
-        config.key.secret(),
-        config.charter.encode(),
-        config.certificate.encode(),
-    );
+    let secret = config.key.secret();
+    let charter = config.charter.encode();
+    let certificate = config.certificate.encode();
     let manifest = Manifest {
         founding: config.charter.founding_hash(),
         certificate: certificate.clone(),
@@ -396,6 +409,7 @@ fn import_incarnations(lab: &Lab, index: usize, count: u64) -> anyhow::Result<()
         receiver: None,
         logs: Vec::new(),
     };
+
     let path = lab.dir().join(format!("incarnations-{index}"));
     let mut bundle = BundleWriter::begin(File::create(&path)?, &secret, &manifest, &charter)?;
     for incarnation in (0..count).map(Incarnation) {
@@ -403,6 +417,7 @@ fn import_incarnations(lab: &Lab, index: usize, count: u64) -> anyhow::Result<()
             certificate: certificate.clone().into(),
             incarnation,
         };
+
         let log = config.certificate.certificate().log(incarnation);
         let fields = [
             ("kind", "outage"),
@@ -422,6 +437,7 @@ fn import_incarnations(lab: &Lab, index: usize, count: u64) -> anyhow::Result<()
             audience: None,
             initiator: Default::default(),
         });
+
         let draft = EntryDraft {
             realm: Realm::OPS,
             log,
@@ -437,6 +453,7 @@ fn import_incarnations(lab: &Lab, index: usize, count: u64) -> anyhow::Result<()
             &descriptor,
         )?;
     }
+
     bundle.finish()?;
     lab.cli(index)
         .run(["bundle", "import", &path.display().to_string()])?
@@ -448,9 +465,9 @@ fn import_incarnations(lab: &Lab, index: usize, count: u64) -> anyhow::Result<()
 fn key_with_many_logs_is_rotated_and_revoked_without_loss() -> anyhow::Result<()> {
     const LOGS: u64 = 70;
     let mut lab = Lab::running(&LabConfig::of(&["UA", "LT", "PL"]))?;
-    [UA, PL]
-        .into_iter()
-        .try_for_each(|node| import_incarnations(&lab, node, LOGS))?;
+    for node in [UA, PL] {
+        import_incarnations(&lab, node, LOGS)?;
+    }
     let erased = publish(&lab, UA, &["UA"])?;
     vatra(
         &lab,

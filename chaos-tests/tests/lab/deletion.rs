@@ -53,10 +53,9 @@ fn check_invisible(lab: &Lab, node: usize, id: &str, marker: &str) -> Result<()>
             .get(&format!("/api/v1/alerts/{id}{path}"))?
             .expect_status(404)?;
     }
-    let (search, misp) = (
-        format!("/api/v1/alerts?text={marker}"),
-        "/feeds/misp/manifest.json",
-    );
+
+    let search = format!("/api/v1/alerts?text={marker}");
+    let misp = "/feeds/misp/manifest.json";
     for path in [
         "/api/v1/alerts",
         &search,
@@ -67,6 +66,7 @@ fn check_invisible(lab: &Lab, node: usize, id: &str, marker: &str) -> Result<()>
         let body = client.get(path)?.expect_status(200)?.to_string();
         ensure!(!body.contains(marker), "{path} returns {body}");
     }
+
     let replay = client.follow(Start::First)?;
     replay.wait(SECONDS_MAX, "the retraction", |events| {
         has_event(events, "vatra.alert.retracted", id)
@@ -80,14 +80,16 @@ fn check_invisible(lab: &Lab, node: usize, id: &str, marker: &str) -> Result<()>
 
 #[test]
 fn revocation_restores_erased_records_with_events() -> Result<()> {
-    let (ua, stolen, lt) = (0, 1, 2);
+    let ua = 0;
+    let stolen = 1;
+    let lt = 2;
     let mut lab = Lab::new(&LabConfig {
         nodes_per_site: 2,
         ..LabConfig::of(&["UA", "LT"])
     })?;
-    [ua, stolen, lt]
-        .into_iter()
-        .try_for_each(|node| lab.start(node).map(drop))?;
+    for node in [ua, stolen, lt] {
+        lab.start(node)?;
+    }
     let id = lab.client(ua).publish(&alert("Substation"))?.id;
     lab.client(stolen).publish(&alert("Other"))?;
     lab.wait_until(SECONDS_MAX, "the alert at LT", || {
@@ -98,9 +100,9 @@ fn revocation_restores_erased_records_with_events() -> Result<()> {
     lab.wait_converged(&[ua, stolen, lt], SECONDS_MAX)?;
 
     // The stolen node reaches LT before its revocation does.
-    [stolen, lt]
-        .into_iter()
-        .try_for_each(|node| lab.node_mut(node).stop().map(drop))?;
+    for node in [stolen, lt] {
+        lab.node_mut(node).stop()?;
+    }
     vatra(
         &lab,
         ua,
@@ -111,14 +113,16 @@ fn revocation_restores_erased_records_with_events() -> Result<()> {
         ),
     )?;
     lab.node_mut(ua).stop()?;
-    [lt, stolen]
-        .into_iter()
-        .try_for_each(|node| lab.start(node).map(drop))?;
+    for node in [lt, stolen] {
+        lab.start(node)?;
+    }
+
     let erasure = vatra(&lab, stolen, &format!("erase {id} --reason forged"))?;
     ensure!(
         erasure["deletion"]["deleted"] == false
             && erasure["deletion"]["grace_remaining_seconds"] == 604_800
     );
+
     lab.wait_until(SECONDS_MAX, "the erasure at LT", || {
         Ok(!lab.client(lt).has_alert(&id)?)
     })?;
@@ -156,7 +160,8 @@ fn immediate_deletion_needs_root_key_of_owner() -> Result<()> {
     lab.wait_alert_count(1, SECONDS_MAX)?;
     lab.client(1)
         .respond(&id, &json!({"note": "We know the dispatcher"}))?;
-    let (ua, lt) = (keys_of(&lab, "ua"), keys_of(&lab, "lt"));
+    let ua = keys_of(&lab, "ua");
+    let lt = keys_of(&lab, "lt");
     let erase = |keys: &str| format!("erase {id} --reason personal --now --member {keys}");
     lab.cli(0)
         .run(["erase", &id, "--reason", "personal", "--now"])?
@@ -194,7 +199,8 @@ fn immediate_deletion_needs_root_key_of_owner() -> Result<()> {
 
 #[test]
 fn member_that_returns_after_pruning_gets_event_and_confirms_deletion() -> Result<()> {
-    let (ua, pl) = (0, 2);
+    let ua = 0;
+    let pl = 2;
     let mut lab = Lab::running(&LabConfig::of(&["UA", "LT", "PL"]))?;
     let id = lab.client(ua).publish(&alert("Substation"))?.id;
     lab.wait_alert_count(1, SECONDS_MAX)?;
@@ -204,6 +210,7 @@ fn member_that_returns_after_pruning_gets_event_and_confirms_deletion() -> Resul
         .expect_status(200)?;
     lab.amend_charter("grace", &["1s"])?;
     lab.amend_charter("retention", &["1s", "--waive", "PL"])?;
+
     // Wait until no peer has the resolution any more.
     for node in [ua, 1] {
         lab.wait_until(SECONDS_MAX, "the deletion", || {

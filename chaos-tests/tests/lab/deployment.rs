@@ -30,6 +30,7 @@ fn alerting_rules_find_their_process_metrics_under_the_unit() -> anyhow::Result<
             fs::read_to_string(deploy.join("vatra@.service"))?
                 .contains("\nProtectProc=invisible\nProcSubset=pid\n")
         );
+
         let mut lab = Lab::new(&LabConfig::of(&["UA"]))?;
         run(Command::new("mount").args([
             "-t",
@@ -40,10 +41,9 @@ fn alerting_rules_find_their_process_metrics_under_the_unit() -> anyhow::Result<
             "/proc",
         ]))?;
         lab.start(0)?;
-        let (metrics, rules) = (
-            lab.client(0).get("/metrics")?.text,
-            fs::read_to_string(deploy.join("vatra.rules.yml"))?,
-        );
+
+        let metrics = lab.client(0).get("/metrics")?.text;
+        let rules = fs::read_to_string(deploy.join("vatra.rules.yml"))?;
         let words = rules.split(|letter: char| !letter.is_ascii_alphanumeric() && letter != '_');
         let needed = Vec::from_iter(words.filter(|word| word.starts_with("process_")));
         ensure!(
@@ -70,6 +70,7 @@ fn log_lines_carry_priorities_only_on_the_journal_stream() -> anyhow::Result<()>
             log.metadata()?.dev(),
             log.metadata()?.ino() + u64::from(!is_journal)
         );
+
         let mut node = Command::new(lab.binary());
         node.args(["node", "run", "--log-format", "json", "--dir"])
             .arg(lab.node(0).dir());
@@ -80,6 +81,7 @@ fn log_lines_carry_priorities_only_on_the_journal_stream() -> anyhow::Result<()>
                 .status()?
                 .success()
         );
+
         let text = fs::read_to_string(&path)?;
         ensure!(
             text.lines()
@@ -87,5 +89,6 @@ fn log_lines_carry_priorities_only_on_the_journal_stream() -> anyhow::Result<()>
             "{text}"
         );
     }
+
     Ok(())
 }

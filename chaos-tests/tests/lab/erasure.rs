@@ -52,6 +52,7 @@ fn creating_entry(store: &Path, alert: &str) -> Result<Vec<u8>> {
         &bytes,
     );
     anyhow::ensure!(shorter.is_none(), "the node did not compress the entry");
+
     Ok(bytes[bytes.len() - 32..].to_vec())
 }
 
@@ -65,10 +66,8 @@ fn erased_alert_is_removed_everywhere_and_stays_erased_after_restore() -> Result
         .id;
     lab.wait_alert_count(2, 30)?;
     lab.node_mut(PL).stop()?;
-    let (backup, stored) = (
-        lab.dir().join("backup"),
-        creating_entry(&lab.node(PL).dir().join("store"), &id)?,
-    );
+    let backup = lab.dir().join("backup");
+    let stored = creating_entry(&lab.node(PL).dir().join("store"), &id)?;
     vatra(&lab, PL, &format!("node backup --to {}", backup.display()))?;
     // The journal stores the entry uncompressed and the engine compresses it later. Both forms must be erased.
     let forms = [b"Home address of the dispatcher".as_slice(), &stored];
@@ -92,17 +91,20 @@ fn erased_alert_is_removed_everywhere_and_stays_erased_after_restore() -> Result
             keys.display()
         ),
     )?;
+
     let status = |lab: &Lab| vatra(lab, UA, &format!("erase status {id}"));
     lab.wait_until(30, "two confirmations", || {
         status(&lab).map(|status| {
             status["confirmed"] == 2 && status.to_string().contains("PL unreachable since")
         })
     })?;
+
     let stream = lab.client(LT).follow(chaos_tests::lab::Start::First)?;
     stream.wait(30, "the retraction", |events| {
         format!("{events:?}").contains("vatra.alert.retracted")
     })?;
     assert!(!format!("{:?}", stream.events()).contains("dispatcher"));
+
     let feed = lab
         .client(LT)
         .get("/feeds/misp/manifest.json")?
@@ -122,6 +124,7 @@ fn erased_alert_is_removed_everywhere_and_stays_erased_after_restore() -> Result
             Ok(lab.node(node).log()?.contains("compacted store"))
         })?;
         lab.node_mut(node).kill()?;
+
         let found = forms.map(|form| files_contain(lab.node(node).dir(), form));
         assert_eq!(
             found,
@@ -140,9 +143,11 @@ fn erased_alert_is_removed_everywhere_and_stays_erased_after_restore() -> Result
             PL,
             &format!("node restore --from {}", backup.display()),
         )?;
+
         if is_new_host {
             fs::remove_file(lab.node(PL).dir().join("erasures"))?;
         }
+
         lab.start(PL)?;
         assert_eq!(lab.client(PL).has_alert(&id)?, is_new_host);
         assert!(
@@ -168,15 +173,19 @@ fn ended_alerts_are_pruned_and_bundle_restores_remainder() -> Result<()> {
                 .expect_status(200)?;
         }
     }
+
     lab.amend_charter("grace", &["1s"])?;
     lab.amend_charter("retention", &["1s"])?;
     lab.wait_alert_count(3, 120)?;
-    let (bundle, digest) = (lab.dir().join("all.bundle"), lab.client(UA).digest()?);
+
+    let bundle = lab.dir().join("all.bundle");
+    let digest = lab.client(UA).digest()?;
     vatra(&lab, UA, &format!("bundle export {}", bundle.display()))?;
     for node in [UA, LT] {
         lab.node_mut(node).stop()?;
         vatra(&lab, node, "fsck")?;
     }
+
     fs::remove_dir_all(lab.node(LT).dir().join("store"))?;
     fs::remove_file(lab.node(LT).dir().join("erasures"))?;
     lab.start(LT)?;
@@ -200,6 +209,7 @@ fn audit_log_hash_chain_detects_tampering() -> Result<()> {
         )?,
         "token",
     );
+
     let olena = lab.client(UA).with_token(&token);
     olena.get("/api/v1/me")?.expect_status(200)?;
     olena
@@ -223,12 +233,14 @@ fn audit_log_hash_chain_detects_tampering() -> Result<()> {
     ] {
         assert!(log.contains(expected), "{expected} is missing from {log}");
     }
+
     assert!(
         ![&token, lab.client(UA).token(), "Not for the log"]
             .iter()
             .any(|secret| log.contains(secret)),
         "{log}"
     );
+
     let without = |word: &str| {
         String::from_iter(
             log.split_inclusive('\n')

@@ -33,6 +33,7 @@ fn exercise_alerts_are_opt_in_and_marked() -> Result<()> {
     lab.node_mut(UA).stop()?;
     vatra(&lab, UA, "fsck")?;
     lab.start(UA)?;
+
     let ua = lab.client(UA);
     let real = ua.publish(&alert("Real"))?.id;
     let read = |path: &str| {
@@ -53,6 +54,7 @@ fn exercise_alerts_are_opt_in_and_marked() -> Result<()> {
             "{path}: {text}"
         );
     }
+
     let token = vatra(
         &lab,
         UA,
@@ -79,6 +81,7 @@ fn exercise_alerts_are_opt_in_and_marked() -> Result<()> {
             "{path}: {text}"
         );
     }
+
     let stream = ua.follow(Start::First)?;
     stream.wait(30, "the real alert", |events| {
         format!("{events:?}").contains(&real)
@@ -136,6 +139,7 @@ fn exercise_script_runs_and_report_scores_targets() -> Result<()> {
         .run(["exercise", "run", "lantern", &script])?
         .expect_code(1)?;
     vatra(&lab, UA, "exercise skip lantern rail")?;
+
     for node in [UA, LT, UA] {
         lab.cli(node)
             .run([
@@ -150,6 +154,7 @@ fn exercise_script_runs_and_report_scores_targets() -> Result<()> {
             ])?
             .expect_code(0)?;
     }
+
     vatra(&lab, UA, "exercise pause lantern")?;
     let report = || {
         vatra(
@@ -161,16 +166,16 @@ fn exercise_script_runs_and_report_scores_targets() -> Result<()> {
     lab.wait_until(30, "response", || {
         Ok(report()?["injects"][0]["members"]["LT"]["comments"] == json!(["Ours too"]))
     })?;
-    let (report, page) = (report()?, std::fs::read_to_string(&page)?);
+
+    let report = report()?;
+    let page = std::fs::read_to_string(&page)?;
     assert_eq!(
         [0, 1].map(|nth| &report["injects"][0]["targets"][nth]["result"]),
         ["missed", "met"],
         "{report}"
     );
-    assert_eq!(
-        (&report["not_played"], &report["injects"][1]),
-        (&json!({"rail": "skipped"}), &json!(null))
-    );
+    assert_eq!(&report["not_played"], &json!({"rail": "skipped"}));
+    assert_eq!(&report["injects"][1], &json!(null));
     assert!(
         report["cuts"][0]["to"]["time"].as_u64() >= Some(299_000)
             && page.contains("EXERCISE Grid &#60;down&#62;")

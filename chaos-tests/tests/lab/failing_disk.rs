@@ -52,15 +52,18 @@ fn check_read_only(lab: &Lab, corpus: &Corpus, count: &str, status: u16) -> anyh
     assert_eq!(rejected.status, status, "{}", rejected.text);
     assert!(rejected.json()["remedy"].is_string(), "{}", rejected.text);
     ensure!(client.has_alert(count)?);
+
     client.get("/api/v1/alerts?limit=10")?.expect_status(200)?;
     let store = client.status()?["store"].clone();
     assert_eq!(store["state"], "read-only", "{store}");
+
     let doctor = lab.cli(0).run(["doctor"])?;
     ensure!(
         doctor.stdout.contains("store-read-only"),
         "{}",
         doctor.stdout
     );
+
     let reason = store["reason"].as_str().unwrap_or_default();
     ensure!(
         !reason.is_empty() && doctor.stdout.contains(reason),
@@ -92,6 +95,7 @@ fn node_with_unwritable_disk_keeps_serving_across_restarts() -> anyhow::Result<(
         lab.node_mut(0).stop()?;
         let last_seen = peer_status(&lab, "UA")?;
         set_writable(None, false)?;
+
         let started = lab.start(0);
         set_writable(None, true)?;
         started?;
@@ -100,6 +104,7 @@ fn node_with_unwritable_disk_keeps_serving_across_restarts() -> anyhow::Result<(
             let now = peer_status(&lab, "UA")?;
             Ok(now["writable"] == false && now["last_seen_at"] != last_seen["last_seen_at"])
         })?;
+
         let second = lab.cli(0).run(["fsck"])?;
         ensure!(
             second.code != Some(0) && second.stderr.contains("open in another process"),
@@ -120,10 +125,9 @@ fn node_with_unwritable_disk_keeps_serving_across_restarts() -> anyhow::Result<(
         lab.client(0).has_alert(&elsewhere.id)
     })?;
     lab.wait_converged(&[0, 1], SECONDS_MAX)?;
-    let (held, incarnation) = (
-        lab.client(0).alert_count()?,
-        lab.client(0).status()?["incarnation"].clone(),
-    );
+
+    let held = lab.client(0).alert_count()?;
+    let incarnation = lab.client(0).status()?["incarnation"].clone();
     lab.node_mut(0).stop()?;
     lab.start(0)?;
     assert_eq!(lab.client(0).alert_count()?, held);
@@ -178,10 +182,12 @@ fn node_starts_on_read_only_mount_and_recovers_after_remount() -> anyhow::Result
     if !has_programs(&["mount"]) {
         return Ok(());
     }
+
     let _guard = serialise_tests();
     let corpus = Corpus::load()?;
     let mut lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
     let first = lab.client(0).publish(&corpus.alert(1))?;
+
     let disk = match BindMount::over(lab.node(0).dir()) {
         Ok(disk) => disk,
         Err(error) => {
@@ -191,6 +197,7 @@ fn node_starts_on_read_only_mount_and_recovers_after_remount() -> anyhow::Result
             return Ok(());
         }
     };
+
     let lock = lab.node(0).dir().join("store/LOCK");
     for is_copied_without_lock in [false, true] {
         // As after a power loss, the file is not closed cleanly, so opening it requires recovery.
@@ -198,15 +205,18 @@ fn node_starts_on_read_only_mount_and_recovers_after_remount() -> anyhow::Result
         if is_copied_without_lock {
             std::fs::remove_file(&lock)?;
         }
+
         disk.set_writable(false)?;
         lab.start(0)?;
         check_read_only(&lab, &corpus, &first.id, 503)?;
+
         let second = lab.cli(0).run(["fsck"])?;
         ensure!(
             second.code != Some(0) && second.stderr.contains("open in another process"),
             "{}",
             second.stderr
         );
+
         disk.set_writable(true)?;
         let second = lab.cli(0).run(["fsck"])?;
         ensure!(
@@ -214,13 +224,16 @@ fn node_starts_on_read_only_mount_and_recovers_after_remount() -> anyhow::Result
             "{}",
             second.stderr
         );
+
         lab.wait_until(SECONDS_MAX, "write after the disk recovered", || {
             let alert = corpus.alert(10 + u64::from(is_copied_without_lock));
             Ok(lab.client(0).post("/api/v1/alerts", &alert)?.status == 201)
         })?;
     }
+
     lab.wait_converged(&[0, 1], SECONDS_MAX)?;
     assert_eq!(lab.client(1).alert_count()?, 3);
+
     lab.node_mut(0).stop()?;
     drop(disk);
     Ok(())
@@ -249,6 +262,7 @@ impl FailingCalls {
             "-p",
             &pid.to_string(),
         ]);
+
         let mut strace = strace
             .stdin(Stdio::null())
             .stderr(Stdio::null())
@@ -263,6 +277,7 @@ impl FailingCalls {
             if statuses.all(|status| status.lines().any(|line| line == tracer)) {
                 return Ok(FailingCalls(strace));
             }
+
             ensure!(
                 strace.try_wait()?.is_none(),
                 "strace is not permitted to attach to another process"
@@ -286,6 +301,7 @@ fn fsync_failures_lose_no_acknowledged_write() -> anyhow::Result<()> {
     if !has_programs(&["strace"]) {
         return Ok(());
     }
+
     let _guard = serialise_tests();
     let corpus = Corpus::load()?;
     let mut lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
@@ -302,6 +318,7 @@ fn fsync_failures_lose_no_acknowledged_write() -> anyhow::Result<()> {
                     return Ok(());
                 }
             };
+
         for _ in 0..3 {
             if calls == FLUSHES {
                 check_read_only(&lab, &corpus, &acknowledged[0], 503)?;
@@ -314,6 +331,7 @@ fn fsync_failures_lose_no_acknowledged_write() -> anyhow::Result<()> {
                 );
             }
         }
+
         drop(failing);
         lab.wait_until(SECONDS_MAX, "write after the disk recovered", || {
             let response = lab
@@ -323,15 +341,18 @@ fn fsync_failures_lose_no_acknowledged_write() -> anyhow::Result<()> {
             Ok(response.status == 201)
         })?;
     }
+
     lab.wait_converged(&[0, 1], SECONDS_MAX)?;
     lab.node_mut(0).kill()?;
     lab.start(0)?;
+
     for id in &acknowledged {
         ensure!(
             lab.client(0).has_alert(id)? && lab.client(1).has_alert(id)?,
             "the acknowledged alert {id} was lost"
         );
     }
+
     assert_eq!(
         lab.client(0).alert_count()?,
         acknowledged.len() as u64,

@@ -54,6 +54,7 @@ fn flood(client: &Client, corpus: &Corpus, stop: &AtomicBool) -> anyhow::Result<
             .count() as u64;
         next += BULK;
     }
+
     Ok(accepted)
 }
 
@@ -74,6 +75,7 @@ fn publish_steadily(
         let at = Instant::now();
         sent.push((client.publish(&corpus.alert(u64::from(number)))?.id, at));
     }
+
     Ok(sent)
 }
 
@@ -93,6 +95,7 @@ fn delays(
                 .saturating_duration_since(*at),
         );
     }
+
     delays.sort();
     Ok(delays)
 }
@@ -114,12 +117,11 @@ fn flooding_member_delays_only_its_own_alerts() -> anyhow::Result<()> {
     limit_origins(&lab)?;
     lab.start_all()?;
     lab.wait_linked(Topology::Full)?;
+
     let followers = [0, 2].map(|index| lab.client(index).follow(Start::Now));
-    let (flooding, honest, stop) = (
-        lab.client(UA).clone(),
-        lab.client(LT).clone(),
-        AtomicBool::new(false),
-    );
+    let flooding = lab.client(UA).clone();
+    let honest = lab.client(LT).clone();
+    let stop = AtomicBool::new(false);
     let (flooded, sent) = std::thread::scope(|scope| {
         let flooder = scope.spawn(|| flood(&flooding, &corpus, &stop));
         let sent = publish_steadily(&honest, &corpus, FLOOD);
@@ -129,6 +131,7 @@ fn flooding_member_delays_only_its_own_alerts() -> anyhow::Result<()> {
             .map_err(|_| anyhow!("the flooder panicked"))?;
         Ok::<_, anyhow::Error>((flooded?, sent?))
     })?;
+
     let total = flooded + sent.len() as u64;
     ensure!(
         flooded > 20 * sent.len() as u64,
@@ -143,6 +146,7 @@ fn flooding_member_delays_only_its_own_alerts() -> anyhow::Result<()> {
             sent.iter()
                 .all(|(id, _)| events.iter().any(|event| event.subject == *id))
         })?;
+
         let delays = delays(&follower, &sent)?;
         let p99 = delays[(delays.len() * 99 / 100).min(delays.len() - 1)];
         println!(
@@ -155,6 +159,7 @@ fn flooding_member_delays_only_its_own_alerts() -> anyhow::Result<()> {
             lab.diagnostics()
         );
     }
+
     let mut throttled = 0;
     for (index, node) in lab.nodes().iter().enumerate() {
         let usage = node.usage()?;
@@ -169,6 +174,7 @@ fn flooding_member_delays_only_its_own_alerts() -> anyhow::Result<()> {
             node.name(),
             usage.rss_peak_bytes
         );
+
         throttled += counter(lab.client(index), "vatra_pushes_throttled_total")?;
         ensure!(
             counter(lab.client(index), "vatra_panics_total")? == 0,

@@ -30,6 +30,7 @@ fn copy_dir(from: &Path, to: &Path) -> anyhow::Result<()> {
             );
         }
     }
+
     Ok(())
 }
 
@@ -38,10 +39,8 @@ struct Snapshot(PathBuf);
 
 impl Snapshot {
     fn take(lab: &Lab, index: usize) -> anyhow::Result<Snapshot> {
-        let (dir, to) = (
-            lab.node(index).dir(),
-            lab.dir().join(format!("snapshot-{index}")),
-        );
+        let dir = lab.node(index).dir();
+        let to = lab.dir().join(format!("snapshot-{index}"));
         copy_dir(&dir.join("store"), &to.join("store"))?;
         fs::copy(dir.join("fence"), to.join("fence"))?;
         Ok(Snapshot(to))
@@ -75,7 +74,9 @@ fn snapshot_rollback_during_partition_loses_no_writes() -> anyhow::Result<()> {
     // fence reveals that 20 entries are missing, and the node must accept alerts immediately.
     lab.node_mut(0).kill()?;
     snapshot.restore(&lab, 0)?;
-    (1..3).try_for_each(|index| lab.node_mut(index).stop().map(drop))?;
+    for index in 1..3 {
+        lab.node_mut(index).stop()?;
+    }
     lab.start(0)?;
     assert_eq!(
         lab.client(0).alert_count()?,
@@ -84,7 +85,9 @@ fn snapshot_rollback_during_partition_loses_no_writes() -> anyhow::Result<()> {
     );
     ids.extend(lab.publish(&corpus, 0, 200..220)?);
     lab.node_mut(0).stop()?;
-    (1..3).try_for_each(|index| lab.start(index).map(drop))?;
+    for index in 1..3 {
+        lab.start(index)?;
+    }
     ids.extend(lab.publish(&corpus, 1, 300..310)?);
     ids.extend(lab.publish(&corpus, 2, 400..410)?);
 
@@ -104,9 +107,12 @@ fn snapshot_rollback_during_partition_loses_no_writes() -> anyhow::Result<()> {
 fn clone_running(lab: &mut Lab, index: usize, peer: Option<usize>) -> anyhow::Result<usize> {
     let clone_index = lab.len();
     let (mesh, api) = lab.addresses(clone_index);
-    let (from, to) = (lab.node(index).dir().to_owned(), lab.dir().join("clone"));
-    let (old_mesh, old_api) = (lab.node(index).mesh(), lab.node(index).api());
+    let from = lab.node(index).dir().to_owned();
+    let to = lab.dir().join("clone");
+    let old_mesh = lab.node(index).mesh();
+    let old_api = lab.node(index).api();
     copy_dir(&from, &to)?;
+
     let path = to.join("node.toml");
     let text = fs::read_to_string(&path)?;
     let text = text.replace(
@@ -132,10 +138,9 @@ fn clone_running(lab: &mut Lab, index: usize, peer: Option<usize>) -> anyhow::Re
         }
     };
     fs::write(&path, text)?;
-    let (name, member) = (
-        format!("{}-clone", lab.node(index).name()),
-        lab.node(index).member().to_owned(),
-    );
+
+    let name = format!("{}-clone", lab.node(index).name());
+    let member = lab.node(index).member().to_owned();
     lab.adopt(&name, &member, &to)
 }
 
@@ -152,10 +157,8 @@ fn cloned_running_node_forks_log_without_loss() -> anyhow::Result<()> {
     // UA connects only to LT and its clone only to PL, while the link between LT and PL is cut.
     let mut lab = Lab::empty(4, None)?;
     let federation = lab.dir().join("lab");
-    let (base, dir) = (
-        lab.addresses(0).0.port().to_string(),
-        federation.display().to_string(),
-    );
+    let base = lab.addresses(0).0.port().to_string();
+    let dir = federation.display().to_string();
     let make = [
         "lab",
         "new",
@@ -169,10 +172,14 @@ fn cloned_running_node_forks_log_without_loss() -> anyhow::Result<()> {
         &dir,
     ];
     lab.vatra(make)?.expect_code(0)?;
+
     for (name, member) in [("lt-1", "LT"), ("ua-1", "UA"), ("pl-1", "PL")] {
         lab.adopt(name, member, &federation.join(name))?;
     }
-    let (lt, ua, pl) = (0, 1, 2);
+
+    let lt = 0;
+    let ua = 1;
+    let pl = 2;
     let cable = lab.emulate_link(lt, pl)?;
     lab.start_all()?;
     lab.wait_linked(Topology::Ring)?;
@@ -186,6 +193,7 @@ fn cloned_running_node_forks_log_without_loss() -> anyhow::Result<()> {
     lab.wait_until(SECONDS_MAX, "loss of all links to PL", || {
         Ok(lab.client(pl).links_up()?.is_empty())
     })?;
+
     let clone = clone_running(&mut lab, ua, Some(pl))?;
     lab.start(clone)?;
     lab.wait_until(SECONDS_MAX, "link between the clone and PL", || {
@@ -195,6 +203,7 @@ fn cloned_running_node_forks_log_without_loss() -> anyhow::Result<()> {
         ids.extend(lab.publish(&corpus, ua, round * 100..round * 100 + 4)?);
         ids.extend(lab.publish(&corpus, clone, round * 1_000..round * 1_000 + 4)?);
     }
+
     lab.wait_until(SECONDS_MAX, "clone's alerts at PL", || {
         Ok(lab.client(pl).alert_count()? == 40)
     })?;
@@ -209,6 +218,7 @@ fn cloned_running_node_forks_log_without_loss() -> anyhow::Result<()> {
         lab.wait_until(SECONDS_MAX, "fork in the status", || {
             Ok(shows_fork(&lab.client(index).status()?, "UA"))
         })?;
+
         let doctor = lab.cli(index).run(["doctor", "--json"])?.json()?;
         let codes: Vec<&str> = doctor["findings"]
             .as_array()
@@ -222,6 +232,7 @@ fn cloned_running_node_forks_log_without_loss() -> anyhow::Result<()> {
             lab.node(index).name()
         );
     }
+
     // Both the original and the clone can still publish.
     ids.extend(lab.publish(&corpus, ua, 9_000..9_005)?);
     ids.extend(lab.publish(&corpus, clone, 9_100..9_105)?);
@@ -246,10 +257,8 @@ fn running_clone_is_reported_and_blocks_no_peer() -> anyhow::Result<()> {
     let corpus = Corpus::load()?;
     let mut lab = Lab::empty(4, None)?;
     let federation = lab.dir().join("lab");
-    let (base, dir) = (
-        lab.addresses(0).0.port().to_string(),
-        federation.display().to_string(),
-    );
+    let base = lab.addresses(0).0.port().to_string();
+    let dir = federation.display().to_string();
     lab.vatra([
         "lab",
         "new",
@@ -261,10 +270,14 @@ fn running_clone_is_reported_and_blocks_no_peer() -> anyhow::Result<()> {
         &dir,
     ])?
     .expect_code(0)?;
+
     for (name, member) in [("lt-1", "LT"), ("ua-1", "UA"), ("pl-1", "PL")] {
         lab.adopt(name, member, &federation.join(name))?;
     }
-    let (lt, ua, pl) = (0, 1, 2);
+
+    let lt = 0;
+    let ua = 1;
+    let pl = 2;
     lab.start_all()?;
     lab.wait_linked(Topology::Full)?;
     let copy = clone_running(&mut lab, pl, None)?;
@@ -280,6 +293,7 @@ fn running_clone_is_reported_and_blocks_no_peer() -> anyhow::Result<()> {
                 .find(|finding| finding["code"] == "twin"),
         )
     };
+
     let addresses = [
         lab.node(pl).mesh().to_string(),
         lab.node(copy).mesh().to_string(),
@@ -296,6 +310,7 @@ fn running_clone_is_reported_and_blocks_no_peer() -> anyhow::Result<()> {
             },
         )?;
     }
+
     let reconnects = connection_count(&lab, lt)? - before;
     ensure!(
         reconnects < 12,

@@ -100,6 +100,7 @@ fn found_federation() -> anyhow::Result<Countries> {
     for (index, code) in ["UA", "LT", "PL"].into_iter().enumerate() {
         countries.request(index, code)?;
     }
+
     countries.expect_error(
         "join accept @lt.join --dir @lt-1",
         "is a join request; expected a charter (",
@@ -108,9 +109,11 @@ fn found_federation() -> anyhow::Result<Countries> {
     for code in ["ua", "lt", "pl"] {
         countries.run_ok(&format!("join accept @baltic --dir @{code}-1"))?;
     }
+
     for code in ["UA", "LT", "PL"] {
         countries.start(code)?;
     }
+
     countries.wait_links(&[0, 1, 2], 2)?;
     Ok(countries)
 }
@@ -138,6 +141,7 @@ fn fourth_member_joins_running_federation_without_restarts() -> anyhow::Result<(
         output.contains("0 of 2 required signatures; eligible signers: LT, PL, UA"),
         "{output}"
     );
+
     countries.expect_error(
         "join accept @draft --dir @ee-1",
         "is a draft of epoch 3 of a charter; expected a",
@@ -151,6 +155,7 @@ fn fourth_member_joins_running_federation_without_restarts() -> anyhow::Result<(
     countries.start("EE")?;
     countries.wait_links(&[0, 1, 2, 3], 3)?;
     countries.lab.wait_alert_count(1, SECONDS_MAX)?;
+
     let still: Vec<_> = countries
         .lab
         .nodes()
@@ -185,6 +190,7 @@ fn member_rotates_and_revokes_own_node_keys_unilaterally() -> anyhow::Result<()>
         "stop the node first",
     )?;
     countries.lab.node_mut(1).stop()?;
+
     let before = text(
         &countries.run_ok("node show --dir @lt-1 --json")?.json()?,
         "key",
@@ -194,11 +200,13 @@ fn member_rotates_and_revokes_own_node_keys_unilaterally() -> anyhow::Result<()>
         "contains the keys of PL, but the node belongs to LT",
     )?;
     countries.run_ok("node rotate-key --dir @lt-1 --member @lt-keys")?;
+
     let after = text(
         &countries.run_ok("node show --dir @lt-1 --json")?.json()?,
         "key",
     );
     ensure!(before != after, "the key was not rotated");
+
     countries.lab.start(1)?;
     countries.wait_links(&[0, 1, 2], 2)?;
     countries.lab.client(1).publish(&corpus.alert(2))?;
@@ -208,6 +216,7 @@ fn member_rotates_and_revokes_own_node_keys_unilaterally() -> anyhow::Result<()>
         countries.lab.client(2).has_alert(&old)?,
         "an alert signed with the old key was lost"
     );
+
     for node in ["ua-1", "lt-1", "pl-1"] {
         let report = countries.run_ok(&format!("doctor --dir @{node}"))?.stdout;
         ensure!(
@@ -244,9 +253,11 @@ fn root_key_on_another_machine_certifies_rotates_rekeys_and_revokes() -> anyhow:
         )
     };
     ensure!(exposed(&countries)?);
+
     fs::create_dir(countries.path("safe"))?;
     fs::rename(countries.path("ua-keys"), countries.path("safe/ua-keys"))?;
     ensure!(!exposed(&countries)?);
+
     let sign = |countries: &Countries, name: &str| {
         countries
             .run_ok(&format!(
@@ -254,6 +265,7 @@ fn root_key_on_another_machine_certifies_rotates_rekeys_and_revokes() -> anyhow:
             ))?
             .json()
     };
+
     let sealed = json!({
         "kind": "threat", "title": "Sealed", "severity": "severe", "sectors": ["energy"], "tlp": "red", "audience": ["UA"],
     });

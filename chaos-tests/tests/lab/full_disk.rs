@@ -105,9 +105,11 @@ fn full_disk_rejects_writes_and_recovers_automatically() -> anyhow::Result<()> {
             }
         }
     }
+
     let Some(rejected) = rejected else {
         bail!("the {SMALL_MIB} MiB disk never filled up")
     };
+
     assert_eq!(
         rejected.status, 507,
         "a full disk must return HTTP 507: {}",
@@ -143,16 +145,19 @@ fn full_disk_rejects_writes_and_recovers_automatically() -> anyhow::Result<()> {
         lab.client(0).has_alert(&elsewhere.id)
     })?;
     lab.wait_converged(&[0, 1], SECONDS_MAX)?;
+
     let after = lab.client(0).alert_count()?;
     ensure!(
         after >= count_when_full + 2,
         "{count_when_full} alerts when full, {after} afterwards"
     );
+
     let later = later.unwrap_or_default();
     ensure!(
         lab.client(1).has_alert(&later)?,
         "the first alert after recovery did not replicate"
     );
+
     follower.wait(SECONDS_MAX, "the first alert after recovery", |events| {
         events.iter().any(|event| event.subject == later)
     })?;

@@ -16,10 +16,8 @@ fn repeated_import_is_idempotent() -> anyhow::Result<()> {
         "misp/endor.json",
         "stix/poisonivy.json",
     ] {
-        let (file, before) = (
-            extracts_dir().join(name).display().to_string(),
-            lab.client(0).alert_count()?,
-        );
+        let file = extracts_dir().join(name).display().to_string();
+        let before = lab.client(0).alert_count()?;
         lab.cli(0)
             .run([
                 "alert",
@@ -30,8 +28,11 @@ fn repeated_import_is_idempotent() -> anyhow::Result<()> {
                 "--include-unpublished",
             ])?
             .expect_code(0)?;
-        let (alerts, digest) = (lab.client(0).alert_count()?, lab.client(0).digest()?);
+
+        let alerts = lab.client(0).alert_count()?;
+        let digest = lab.client(0).digest()?;
         assert!(alerts > before, "{name} imported no alerts");
+
         lab.cli(0)
             .run([
                 "alert",
@@ -42,12 +43,10 @@ fn repeated_import_is_idempotent() -> anyhow::Result<()> {
                 "--include-unpublished",
             ])?
             .expect_code(0)?;
-        assert_eq!(
-            (lab.client(0).alert_count()?, lab.client(0).digest()?),
-            (alerts, digest),
-            "{name}"
-        );
+        assert_eq!(lab.client(0).alert_count()?, alerts, "{name}");
+        assert_eq!(lab.client(0).digest()?, digest, "{name}");
     }
+
     Ok(())
 }
 
@@ -69,7 +68,8 @@ fn catalogue(released: &str, entries: &[(&str, &str)]) -> String {
 #[test]
 fn reimport_updates_alerts_and_preserves_manual_edits() -> anyhow::Result<()> {
     let lab = Lab::running(&LabConfig::of(&["UA"]))?;
-    let (client, file) = (lab.client(0), lab.dir().join("feed.json"));
+    let client = lab.client(0);
+    let file = lab.dir().join("feed.json");
     let import = |text: &str, code: i32| -> anyhow::Result<Value> {
         fs::write(&file, text)?;
         let arguments = [
@@ -87,7 +87,10 @@ fn reimport_updates_alerts_and_preserves_manual_edits() -> anyhow::Result<()> {
             summary["delisted"]
         ]))
     };
-    let (one, two, three) = ("CVE-2026-99901", "CVE-2026-99902", "CVE-2026-99903");
+
+    let one = "CVE-2026-99901";
+    let two = "CVE-2026-99902";
+    let three = "CVE-2026-99903";
     let first = catalogue(
         "2026-12-01",
         &[
@@ -97,6 +100,7 @@ fn reimport_updates_alerts_and_preserves_manual_edits() -> anyhow::Result<()> {
         ],
     );
     assert_eq!(import(&first, 0)?, json!([3, 0, 0, 0, []]));
+
     let id = |cve: &str| -> anyhow::Result<String> {
         let page = client
             .get(&format!("/api/v1/alerts?external_id=kev:{cve}"))?
@@ -118,13 +122,8 @@ fn reimport_updates_alerts_and_preserves_manual_edits() -> anyhow::Result<()> {
         json!([0, 1, 0, 1, [format!("kev:{three}")]])
     );
     let alert = client.alert(&id(one)?)?;
-    assert_eq!(
-        (
-            text(&alert, "title").as_str(),
-            text(&alert, "severity").as_str()
-        ),
-        ("Our own words", "extreme")
-    );
+    assert_eq!(text(&alert, "title").as_str(), "Our own words");
+    assert_eq!(text(&alert, "severity").as_str(), "extreme");
     assert!(
         text(&alert, "instruction").contains("2026-12-08"),
         "{alert}"
@@ -141,6 +140,7 @@ fn reimport_updates_alerts_and_preserves_manual_edits() -> anyhow::Result<()> {
 #[test]
 fn reimport_after_partition_creates_no_duplicates() -> anyhow::Result<()> {
     let mut lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
+
     // Two nodes of one member would share records. Different members each own the records that they import.
     let file = extracts_dir()
         .join("kev/kev-extract.json")
@@ -148,6 +148,7 @@ fn reimport_after_partition_creates_no_duplicates() -> anyhow::Result<()> {
         .to_string();
     lab.node_mut(1).stop()?;
     lab.cli(0).run(["alert", "import", &file])?.expect_code(0)?;
+
     let alone = lab.client(0).alert_count()?;
     lab.start(1)?;
     lab.wait_alert_count(alone, SECONDS_MAX)?;
@@ -165,6 +166,7 @@ fn partitioned_nodes_of_one_member_import_same_records() -> anyhow::Result<()> {
         .join("kev/kev-extract.json")
         .display()
         .to_string();
+
     lab.client(0).cut(
         serde_json::json!("all"),
         60,
@@ -173,11 +175,13 @@ fn partitioned_nodes_of_one_member_import_same_records() -> anyhow::Result<()> {
     lab.wait_until(SECONDS_MAX, "cut", || {
         Ok(lab.client(0).links_up()?.is_empty())
     })?;
+
     for index in [0, 1] {
         lab.cli(index)
             .run(["alert", "import", &file])?
             .expect_code(0)?;
     }
+
     let alone = lab.client(0).alert_count()?;
     lab.client(0).heal()?;
     lab.wait_until(SECONDS_MAX, "link", || {
@@ -199,6 +203,7 @@ fn partly_invalid_file_imports_valid_lines() -> anyhow::Result<()> {
     lines[4] = lines[4]
         .replace("\"vulnerability\",\"ref", "\"nonsense\",\"ref")
         .replace("\"severity\":\"", "\"severity\":\"x");
+
     let file = lab.dir().join("half.ndjson");
     fs::write(&file, lines.join("\n"))?;
     let outcome = lab
@@ -206,6 +211,7 @@ fn partly_invalid_file_imports_valid_lines() -> anyhow::Result<()> {
         .run(["alert".as_ref(), "import".as_ref(), file.as_os_str()])?
         .expect_code(3)?;
     assert_eq!(lab.client(0).alert_count()?, 3);
+
     let output = format!("{}{}", outcome.stdout, outcome.stderr);
     for number in ["2", "4", "5"] {
         assert!(
@@ -213,6 +219,7 @@ fn partly_invalid_file_imports_valid_lines() -> anyhow::Result<()> {
             "line {number} is not reported: {output}"
         );
     }
+
     assert!(
         output.contains("tlpp") && output.contains("severity"),
         "the invalid fields are not reported: {output}"
@@ -243,6 +250,7 @@ fn unparsable_file_is_rejected() -> anyhow::Result<()> {
         );
         assert!(!outcome.stderr.contains("panicked"), "{outcome:?}");
     }
+
     let missing = lab.dir().join("missing").display().to_string();
     lab.cli(0)
         .run(["alert", "import", &missing])?
@@ -267,6 +275,7 @@ fn report(modified: &str, fields: &Value, indicators: &[(u8, &str, &str)]) -> St
         }
         object
     };
+
     let refs = json!({"name": "Campaign", "object_refs": [id("indicator", 1), id("indicator", 2)]});
     let mut objects = vec![joined(joined(object("report", 1, modified), &refs), fields)];
     for (number, modified, address) in indicators {
@@ -274,13 +283,15 @@ fn report(modified: &str, fields: &Value, indicators: &[(u8, &str, &str)]) -> St
             json!({"pattern_type": "stix", "pattern": format!("[ipv4-addr:value = '{address}']")});
         objects.push(joined(object("indicator", *number, modified), &pattern));
     }
+
     json!({"type": "bundle", "id": id("bundle", 1), "objects": objects}).to_string()
 }
 
 #[test]
 fn stale_and_partial_imports_remove_no_data() -> anyhow::Result<()> {
     let lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
-    let (client, file) = (lab.client(0), lab.dir().join("feed.json"));
+    let client = lab.client(0);
+    let file = lab.dir().join("feed.json");
     let import = |text: &str, more: &[&str]| -> anyhow::Result<Value> {
         fs::write(&file, text)?;
         let file = file.display().to_string();
@@ -295,46 +306,48 @@ fn stale_and_partial_imports_remove_no_data() -> anyhow::Result<()> {
             summary["unchanged"]
         ]))
     };
+
     let only = || -> anyhow::Result<Value> {
         Ok(client
             .get("/api/v1/alerts?external_id=report*")?
             .expect_status(200)?["items"][0]
             .clone())
     };
-    let (first, fifth, ninth) = (
-        "2026-12-01T00:00:00Z",
-        "2026-12-05T00:00:00Z",
-        "2026-12-09T00:00:00Z",
-    );
+
+    let first = "2026-12-01T00:00:00Z";
+    let fifth = "2026-12-05T00:00:00Z";
+    let ninth = "2026-12-09T00:00:00Z";
     let both = [(1, first, "203.0.113.1"), (2, fifth, "203.0.113.2")];
     let writers = ["--writer", "UA,LT"];
     assert_eq!(
         import(&report(first, &json!({}), &both), &writers)?,
         json!([1, 0, 0, 0])
     );
+
     // An outdated version of an indicator that was later corrected.
     let wrong = [(1, first, "203.0.113.1"), (2, first, "203.0.113.99")];
     assert_eq!(
         import(&report(first, &json!({}), &wrong), &writers)?,
         json!([0, 0, 0, 1])
     );
+
     // Only the report has changed, so it arrives without its indicators.
     assert_eq!(
         import(&report(ninth, &json!({"name": "Renamed"}), &[]), &writers)?,
         json!([0, 1, 0, 0])
     );
+
     let alert = only()?;
-    assert_eq!(
-        (text(&alert, "title").as_str(), &alert["indicators_total"]),
-        ("Renamed", &json!(2)),
-        "{alert}"
-    );
+    assert_eq!(text(&alert, "title").as_str(), "Renamed", "{alert}");
+    assert_eq!(&alert["indicators_total"], &json!(2), "{alert}");
+
     // An outdated revocation of a report that was later reinstated.
     assert_eq!(
         import(&report(fifth, &json!({"revoked": true}), &[]), &[])?,
         json!([0, 0, 0, 1])
     );
     assert_eq!(text(&only()?, "status"), "active");
+
     let last = report("2026-12-11T00:00:00Z", &json!({"revoked": true}), &[]);
     assert_eq!(
         import(&last, &[])?,

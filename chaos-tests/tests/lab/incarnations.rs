@@ -47,6 +47,7 @@ fn expect_finding(lab: &Lab, index: usize, code: i32, kind: &str) -> anyhow::Res
         outcome.stdout,
         outcome.stderr
     );
+
     let findings = outcome.json()?["findings"]
         .as_array()
         .cloned()
@@ -79,12 +80,14 @@ fn restored_backup_starts_new_incarnation_and_catches_up() -> anyhow::Result<()>
         "{}",
         running.stderr
     );
+
     let elsewhere = lab.cli(1).run(restore)?;
     ensure!(
         elsewhere.code == Some(1),
         "the store of another running node was replaced: {}",
         elsewhere.stdout
     );
+
     lab.node_mut(0).stop()?;
     lab.node_mut(1).stop()?;
     let elsewhere = lab.cli(1).run(restore)?;
@@ -110,6 +113,7 @@ fn restored_backup_starts_new_incarnation_and_catches_up() -> anyhow::Result<()>
         "{} is not a store",
         kept.display()
     );
+
     expect_finding(&lab, 0, 1, "node-stopped")?;
     let explained = expect_finding(&lab, 0, 1, "next-incarnation")?;
     ensure!(
@@ -122,16 +126,19 @@ fn restored_backup_starts_new_incarnation_and_catches_up() -> anyhow::Result<()>
     assert_eq!(lab.client(0).alert_count()?, 20);
     let after = incarnation(&lab, 0)?;
     assert_ne!(before, after);
+
     ids.extend(lab.publish(&corpus, 0, 200..220)?);
     lab.start(1)?;
     lab.wait_alert_count(60, SECONDS_MAX)?;
     lab.check_everywhere(&ids)?;
+
     let status = lab.client(1).status()?;
     assert_eq!(
         status["forks"],
         serde_json::json!([]),
         "a sequence number was reused"
     );
+
     let incarnation = expect_finding(&lab, 0, 0, "incarnation")?;
     ensure!(
         incarnation["message"]
@@ -150,14 +157,17 @@ fn corrupt_backup_is_rejected_without_side_effects() -> anyhow::Result<()> {
     lab.start(0)?;
     let ids = lab.publish(&corpus, 0, 0..20)?;
     lab.node_mut(0).stop()?;
+
     let backup = lab.dir().join("backup");
     lab.cli(0)
         .run(["node", "backup", "--to", &text(&backup)])?
         .expect_code(0)?;
+
     let mut bytes = fs::read(&backup)?;
     let middle = bytes.len() / 2;
     bytes[middle] ^= 1;
     fs::write(&backup, bytes)?;
+
     let files = || -> std::io::Result<std::collections::BTreeSet<_>> {
         fs::read_dir(lab.node(0).dir())?
             .map(|item| Ok(item?.file_name()))
@@ -178,6 +188,7 @@ fn corrupt_backup_is_rejected_without_side_effects() -> anyhow::Result<()> {
         before,
         "the failed restore changed the node's directory"
     );
+
     lab.start(0)?;
     lab.check_everywhere(&ids)
 }
@@ -200,9 +211,11 @@ fn cloned_node_gets_new_key_and_existing_data() -> anyhow::Result<()> {
         &federation_dir,
     ];
     lab.vatra(make)?.expect_code(0)?;
+
     for (name, member) in [("ua-1", "UA"), ("lt-1", "LT")] {
         lab.adopt(name, member, &federation.join(name))?;
     }
+
     lab.start_all()?;
     lab.wait_linked(Topology::Full)?;
     let mut ids = lab.publish(&corpus, 0, 0..20)?;
@@ -211,12 +224,11 @@ fn cloned_node_gets_new_key_and_existing_data() -> anyhow::Result<()> {
 
     let dir = federation.join("ua-2");
     let (mesh, api) = lab.addresses(2);
-    let (from, to, member) = (
-        text(lab.node(0).dir()),
-        text(&dir),
-        text(&federation.join("members/ua")),
-    );
-    let (mesh, api) = (mesh.to_string(), api.to_string());
+    let from = text(lab.node(0).dir());
+    let to = text(&dir);
+    let member = text(&federation.join("members/ua"));
+    let mesh = mesh.to_string();
+    let api = api.to_string();
     let clone = [
         "node", "clone", "--from", &from, "--to", &to, "--member", &member, "--node", "ua-2",
     ];

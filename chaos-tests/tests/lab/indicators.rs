@@ -106,7 +106,8 @@ fn pasted_text_is_published_only_after_confirmation() -> Result<()> {
         return Ok(());
     }
     // The text is on standard input, so the response must be read from the controlling terminal.
-    let (binary, dir) = (lab.binary().display(), lab.node(0).dir().display());
+    let binary = lab.binary().display();
+    let dir = lab.node(0).dir().display();
     let update = format!(
         "echo victim.example 203.0.113.7 CVE-2024-21762 | {binary} alert update {id} --paste - --dir {dir}"
     );
@@ -122,6 +123,7 @@ fn pasted_text_is_published_only_after_confirmation() -> Result<()> {
             &screen,
             &["1 domain victim.example already in the alert, unchanged"],
         );
+
         if code == 0 {
             expected["203.0.113.7"] = json!(true);
         }
@@ -144,12 +146,14 @@ fn list_is_identified_by_its_content_unless_imported_by_name() -> Result<()> {
             .stdout,
         )
     };
+
     let list =
         "# seen today\n203.0.113.9\nbad[.]example\nhxxps://bad[.]example/login\n203.0.113.999\n";
     assert_eq!(
         import(list, "")?,
         "1 new, 0 updated, 0 unchanged, 1 invalid indicator(s) left out\n"
     );
+
     for (content, options, summary) in [
         (
             "Type,Indicator,Context\nip,203.0.113.10,Server\ndomain,worse[.]example,Phishing\n",
@@ -163,6 +167,7 @@ fn list_is_identified_by_its_content_unless_imported_by_name() -> Result<()> {
         let output = import(content, options)?;
         assert!(output.starts_with(summary), "{content}: {output}");
     }
+
     let page = lab.client(0).get("/api/v1/alerts")?.expect_status(200)?;
     assert_eq!(
         Value::from_iter(items(&page["items"]).map(|alert| alert["indicators_total"].clone())),
@@ -232,6 +237,7 @@ fn search_command_finds_text_and_values() -> Result<()> {
             "warning: unrecognised value: 203.0.113.999",
         ],
     );
+
     let filtered = search(&format!("--indicators {log} --owner LT --json"))?.json()?;
     assert_eq!(
         (&filtered["items"], &filtered["tlp"]),
@@ -258,6 +264,7 @@ fn misp_and_taxii_agree_on_what_is_for_detection() -> Result<()> {
         "valid_from": time, "pattern": "[domain-name:value = 'from-stix.example']",
     });
     let bundle = json!({"type": "bundle", "id": "bundle--1", "objects": [with(indicator, common)]});
+
     let event = json!({"Event": {
         "uuid": "7c1f0a52-3c0e-4f55-9a57-0d6a1f6f2b01", "info": "Server", "published": true, "Tag": [{"name": "tlp:green"}],
         "Attribute": [{"type": "ip-dst", "value": "203.0.113.9", "to_ids": true, "last_seen": time}],
@@ -272,6 +279,7 @@ fn misp_and_taxii_agree_on_what_is_for_detection() -> Result<()> {
             0,
         )?;
     }
+
     let manifest = "/feeds/misp/manifest.json";
     let etag = client.get(manifest)?.etag;
     let context = [
@@ -287,6 +295,7 @@ fn misp_and_taxii_agree_on_what_is_for_detection() -> Result<()> {
             .map(|value| json!({"value": value, "to_ids": false})),
     );
     indicators.push(json!({"iid": "c2", "value": "by-hand.example"}));
+
     let fields = json!({
         "indicators": indicators, "vulnerabilities": ["CVE-2024-21762"], "instruction": "Patch.", "countries": ["UA"],
         "translations": {"uk": {"title": "Завантажувач"}}, "timeline": [{"at": time, "text": "First seen."}],
@@ -331,6 +340,7 @@ fn misp_and_taxii_agree_on_what_is_for_detection() -> Result<()> {
         if is_edited {
             client.respond(&id, &json!({"note": "Checked.", "sightings": sightings}))?;
         }
+
         for collection in ["alerts", "responses", "sightings"] {
             let mut ids = BTreeMap::<String, BTreeSet<String>>::new();
             for object in items(&objects(&format!("{collection}/objects/"))?) {
@@ -343,6 +353,7 @@ fn misp_and_taxii_agree_on_what_is_for_detection() -> Result<()> {
                 "{:?}",
                 ids.keys()
             );
+
             for (kind, expected) in ids {
                 let found = objects(&format!("{collection}/objects/?match[type]={kind}"))?;
                 assert_eq!(
@@ -353,14 +364,13 @@ fn misp_and_taxii_agree_on_what_is_for_detection() -> Result<()> {
             }
         }
     }
+
     let sightings = objects("sightings/objects/?match[type]=sighting")?;
     let is_negative = |sighting: &&Value| sighting["x_opencti_negative"] == true;
+    assert_eq!(items(&sightings).count(), 2, "{sightings}");
     assert_eq!(
-        (
-            items(&sightings).count(),
-            items(&sightings).filter(is_negative).count()
-        ),
-        (2, 2),
+        items(&sightings).filter(is_negative).count(),
+        2,
         "{sightings}"
     );
     Ok(())

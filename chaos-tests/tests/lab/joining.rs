@@ -10,7 +10,8 @@ const SECONDS_MAX: u64 = 20;
 /// Changes the mesh listen port of a stopped node.
 fn move_node(lab: &Lab, index: usize, port: u16) -> anyhow::Result<()> {
     let path = lab.node(index).dir().join("node.toml");
-    let (text, old) = (fs::read_to_string(&path)?, lab.node(index).mesh());
+    let text = fs::read_to_string(&path)?;
+    let old = lab.node(index).mesh();
     let new = text.replace(
         &format!("listen = \"{old}\""),
         &format!("listen = \"{}:{port}\"", old.ip()),
@@ -29,6 +30,7 @@ fn peers_find_node_after_address_change() -> anyhow::Result<()> {
         all_linked(&lab)
     })?;
     lab.node_mut(1).stop()?;
+
     let (free, _) = lab.addresses(5);
     move_node(&lab, 1, free.port())?;
     lab.start(1)?;
@@ -47,10 +49,9 @@ fn peers_find_node_after_address_change() -> anyhow::Result<()> {
 
 #[test]
 fn foreign_node_logs_rejection_reason() -> anyhow::Result<()> {
-    let (mut ours, mut theirs) = (
-        Lab::new(&LabConfig::of(&["UA"]))?,
-        Lab::new(&LabConfig::of(&["EE", "XX"]))?,
-    );
+    let mut ours = Lab::new(&LabConfig::of(&["UA"]))?;
+    let mut theirs = Lab::new(&LabConfig::of(&["EE", "XX"]))?;
+
     // Our node listens on the address that their charter lists for one of their members.
     move_node(&ours, 0, theirs.node(1).mesh().port())?;
     ours.start(0)?;

@@ -16,11 +16,9 @@ const PL: usize = 2;
 /// Returns a public alert, with `fields` overriding the defaults.
 fn alert(fields: Value) -> Value {
     let mut draft = json!({"kind": "threat", "title": "Wiper", "severity": "severe", "sectors": ["energy"], "tlp": "green"});
-    fields
-        .as_object()
-        .into_iter()
-        .flatten()
-        .for_each(|(field, value)| draft[field] = value.clone());
+    for (field, value) in fields.as_object().into_iter().flatten() {
+        draft[field] = value.clone();
+    }
     draft
 }
 
@@ -68,6 +66,7 @@ fn wait_audited(lab: &Lab, node: usize, words: &[&str]) -> anyhow::Result<()> {
             .lines()
             .any(is_match))
     };
+
     lab.wait_until(
         SECONDS_MAX,
         &format!("audit line with {words:?}"),
@@ -86,10 +85,9 @@ fn only_an_operator_of_the_owner_widens_disclosure() -> anyhow::Result<()> {
         ))?
         .id;
     wait_text(&lab, LT, &id, "Wiper")?;
-    let (contributor, operator) = (
-        token(&lab, UA, "desk --role contributor --tlp red")?,
-        token(&lab, UA, "lead --role operator --tlp red")?,
-    );
+
+    let contributor = token(&lab, UA, "desk --role contributor --tlp red")?;
+    let operator = token(&lab, UA, "lead --role operator --tlp red")?;
     let before = lab.client(UA).alert(&id)?;
     for client in [lab.client(LT), &contributor] {
         for (request, field) in [
@@ -110,14 +108,14 @@ fn only_an_operator_of_the_owner_widens_disclosure() -> anyhow::Result<()> {
             );
         }
     }
+
     // A co-writer would own a narrower copy, and could widen that.
     lab.client(LT)
         .post(&path(&id, "/readdress"), &json!({"audience": ["LT"]}))?
         .expect_status(403)?;
-    assert_eq!(
-        (lab.client(UA).alert(&id)?, lab.client(LT).alert_count()?),
-        (before, 1)
-    );
+    assert_eq!(lab.client(UA).alert(&id)?, before);
+    assert_eq!(lab.client(LT).alert_count()?, 1);
+
     wait_audited(
         &lab,
         LT,
@@ -133,10 +131,8 @@ fn only_an_operator_of_the_owner_widens_disclosure() -> anyhow::Result<()> {
     let narrow = contributor
         .post(&path(&id, "/readdress"), &json!({"audience": ["UA"]}))?
         .expect_status(201)?;
-    let (narrow, request) = (
-        text(&narrow, "id"),
-        json!({"audience": ["@federation"], "tlp": "clear"}),
-    );
+    let narrow = text(&narrow, "id");
+    let request = json!({"audience": ["@federation"], "tlp": "clear"});
     let public = text(
         &operator
             .post(&path(&narrow, "/readdress"), &request)?
@@ -144,6 +140,7 @@ fn only_an_operator_of_the_owner_widens_disclosure() -> anyhow::Result<()> {
         "id",
     );
     wait_text(&lab, PL, &public, "Wiper")?;
+
     wait_audited(
         &lab,
         UA,
@@ -159,6 +156,7 @@ fn only_an_operator_of_the_owner_widens_disclosure() -> anyhow::Result<()> {
     operator
         .post(&path(&narrow, "/readdress"), &request)?
         .expect_status(200)?;
+
     let other_label = json!({"audience": ["@federation"], "tlp": "green"});
     operator
         .post(&path(&narrow, "/readdress"), &other_label)?
@@ -169,11 +167,9 @@ fn only_an_operator_of_the_owner_widens_disclosure() -> anyhow::Result<()> {
 #[test]
 fn responses_and_co_writer_text_keep_their_label() -> anyhow::Result<()> {
     let lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
-    let (ua, lt, public) = (
-        lab.client(UA),
-        lab.client(LT),
-        token(&lab, LT, "site --role subscriber --tlp clear")?,
-    );
+    let ua = lab.client(UA);
+    let lt = lab.client(LT);
+    let public = token(&lab, LT, "site --role subscriber --tlp clear")?;
     let domains = |name: &str, count| -> Value {
         (0..count)
             .map(|n| json!({"iid": format!("{name}{n}"), "type": "domain", "value": format!("{name}{n}.example")}))
@@ -186,6 +182,7 @@ fn responses_and_co_writer_text_keep_their_label() -> anyhow::Result<()> {
     let missing =
         |client: &Client| Ok(client.get(&path(&first, "/indicators"))?.json()["missing"] == 0);
     lab.wait_until(SECONDS_MAX, "all indicators", || missing(lt))?;
+
     lt.update(&first, &json!({
         "title": "secret title", "body": "secret body", "instruction": "Isolate", "severity": "extreme",
         "timeline": [{"at": "2026-01-01T00:00:00Z", "text": "secret event"}], "indicators": {"add": domains("secret", 300)},
@@ -194,6 +191,7 @@ fn responses_and_co_writer_text_keep_their_label() -> anyhow::Result<()> {
     wait_text(&lab, UA, &first, "secret response")?;
     wait_text(&lab, UA, &first, "secret title")?;
     lab.wait_until(SECONDS_MAX, "all indicators", || missing(ua))?;
+
     for client in [ua, lt] {
         let problem = client
             .json(Method::PATCH, &path(&first, ""), &json!({"tlp": "clear"}))?
@@ -210,16 +208,19 @@ fn responses_and_co_writer_text_keep_their_label() -> anyhow::Result<()> {
         .expect_status(201)?;
     let second = text(&second, "id");
     assert_eq!(ua.alert(&second)?["body"], "secret body");
+
     let request = json!({"audience": ["@federation"], "tlp": "clear"});
     assert_eq!(
         ua.post(&path(&second, "/readdress"), &request)?
             .expect_status(403)?["field"],
         "title"
     );
+
     ua.update(
         &second,
         &json!({"title": "Public title", "instruction": "Isolate"}),
     )?;
+
     let result = ua
         .post(&path(&second, "/readdress"), &request)?
         .expect_status(201)?;
@@ -227,6 +228,7 @@ fn responses_and_co_writer_text_keep_their_label() -> anyhow::Result<()> {
         result["left_out"],
         json!(["body", "indicators", "timeline"])
     );
+
     let copy = text(&result, "id");
     wait_text(&lab, LT, &copy, "Public title")?;
     let view = public.alert(&copy)?;
@@ -238,6 +240,7 @@ fn responses_and_co_writer_text_keep_their_label() -> anyhow::Result<()> {
         ]),
         json!(["Isolate", "extreme", 300])
     );
+
     let of_alerts = [&first, &second, &copy]
         .map(|id| ["", "/history", "/indicators?limit=1000"].map(|part| path(id, part)));
     let lists = [
@@ -323,10 +326,8 @@ fn no_edit_or_import_lowers_a_label() -> anyhow::Result<()> {
 #[test]
 fn may_address_applies_to_every_write() -> anyhow::Result<()> {
     let lab = lone_node()?;
-    let (ua, bound) = (
-        lab.client(UA),
-        token(&lab, UA, "bound --role operator --tlp red --may-address LT")?,
-    );
+    let ua = lab.client(UA);
+    let bound = token(&lab, UA, "bound --role operator --tlp red --may-address LT")?;
     lab.cli(UA)
         .run("exercise start LANTERN --members PL --until 1h".split(' '))?
         .expect_code(0)?;
@@ -336,6 +337,7 @@ fn may_address_applies_to_every_write() -> anyhow::Result<()> {
             &json!({"order": "pause"}),
         )?
         .expect_status(403)?;
+
     for (audience, is_allowed) in [
         (Value::Null, false),
         (json!(["LT", "PL"]), false),
@@ -350,11 +352,11 @@ fn may_address_applies_to_every_write() -> anyhow::Result<()> {
                 &json!({"name": "Desk", "audience": audience}),
             )?
             .expect_status(201)?;
-        let (open, contact) = (open?, format!("/api/v1/contacts/{}", text(&contact, "id")));
-        let (markers, reason) = (
-            ua.get("/api/v1/alerts")?.text.matches("marker").count(),
-            json!({"reason": "marker"}),
-        );
+        let open = open?;
+        let contact = format!("/api/v1/contacts/{}", text(&contact, "id"));
+        let markers = ua.get("/api/v1/alerts")?.text.matches("marker").count();
+
+        let reason = json!({"reason": "marker"});
         for (method, path, body) in [
             (Method::PATCH, path(&open, ""), json!({"body": "marker"})),
             (
@@ -399,11 +401,13 @@ fn may_address_applies_to_every_write() -> anyhow::Result<()> {
                 response.text
             );
         }
+
         assert_eq!(
             ua.get("/api/v1/alerts")?.text.matches("marker").count() > markers,
             is_allowed
         );
     }
+
     Ok(())
 }
 
@@ -421,8 +425,10 @@ fn grouping_never_hides_another_members_alert() -> anyhow::Result<()> {
         lab.wait_alert_count(ids.len() as u64, SECONDS_MAX)?;
         ids.push(lab.client(UA).publish(&alert(item))?.id);
     }
+
     let listed = lab.cli(UA).run(["alert", "list"])?.stdout;
     assert!(ids.iter().all(|id| listed.contains(&id[..8])), "{listed}");
+
     for list in [
         "alerts?grouped=true",
         "alerts?grouped=true&text=Wiper",
@@ -435,6 +441,7 @@ fn grouping_never_hides_another_members_alert() -> anyhow::Result<()> {
             Some(4)
         );
     }
+
     let stream = lab
         .client(UA)
         .follow(Start::Query("from=start&grouped=true"))?;
@@ -475,6 +482,7 @@ fn history_names_the_token_at_every_member() -> anyhow::Result<()> {
         )?;
         wait_text(&lab, UA, &id, "Minister")?;
         wait_text(&lab, UA, &id, "Director")?;
+
         let history = lab.cli(UA).run(["alert", "show", &id, "--history"])?.stdout;
         let items = lab.client(UA).get(&path(&id, "/history"))?.json()["items"].take();
         assert!(
@@ -482,6 +490,7 @@ fn history_names_the_token_at_every_member() -> anyhow::Result<()> {
                 && history.contains("intern as \"Director\""),
             "{history}"
         );
+
         for name in ["Wiper", "Minister", "Director"] {
             let item = items
                 .as_array()
@@ -496,6 +505,7 @@ fn history_names_the_token_at_every_member() -> anyhow::Result<()> {
             );
         }
     }
+
     Ok(())
 }
 
@@ -512,10 +522,9 @@ fn exercise_above_clearance_appears_nonexistent() -> anyhow::Result<()> {
             .text
             .contains("LANTERN"))
     })?;
-    let (control, order) = (
-        "/api/v1/exercises/LANTERN/control",
-        json!({"order": "pause"}),
-    );
+
+    let control = "/api/v1/exercises/LANTERN/control";
+    let order = json!({"order": "pause"});
     assert!(
         lab.client(LT)
             .post(control, &order)?
@@ -523,6 +532,7 @@ fn exercise_above_clearance_appears_nonexistent() -> anyhow::Result<()> {
             .to_string()
             .contains("member UA")
     );
+
     let uncleared = token(&lab, LT, "low --role operator --tlp clear")?;
     assert!(
         !uncleared
@@ -531,6 +541,7 @@ fn exercise_above_clearance_appears_nonexistent() -> anyhow::Result<()> {
             .to_string()
             .contains("UA")
     );
+
     let draft = alert(json!({"tlp": "clear", "exercise": "LANTERN"}));
     uncleared
         .post("/api/v1/alerts?preview=true", &draft)?
@@ -548,6 +559,7 @@ fn import_cannot_republish_an_alert_to_more_readers() -> anyhow::Result<()> {
             .json(Method::PUT, "/api/v1/alerts/by-external-id/event-1", &alert)
     };
     put("red", json!(["LT"]))?.expect_status(201)?;
+
     for (tlp, audience) in [
         ("red", json!(["LT", "PL"])),
         ("green", Value::Null),
@@ -555,6 +567,7 @@ fn import_cannot_republish_an_alert_to_more_readers() -> anyhow::Result<()> {
     ] {
         assert_eq!(put(tlp, audience)?.expect_status(403)?["field"], "audience");
     }
+
     assert_eq!(lab.client(UA).alert_count()?, 1);
     let is_audited = || {
         Ok(lab

@@ -19,7 +19,8 @@ fn event(indicators: Vec<Value>) -> Value {
 
 /// Pages through the indicators of an alert. Returns their values, the total count and the number not yet received.
 fn values(client: &Client, id: &str) -> anyhow::Result<(BTreeSet<String>, u64, u64)> {
-    let (mut values, mut cursor) = (BTreeSet::new(), String::new());
+    let mut values = BTreeSet::new();
+    let mut cursor = String::new();
     loop {
         let page = client
             .get(&format!("/api/v1/alerts/{id}/indicators?limit=700{cursor}"))?
@@ -31,6 +32,7 @@ fn values(client: &Client, id: &str) -> anyhow::Result<(BTreeSet<String>, u64, u
                 "{item} was listed twice"
             );
         }
+
         match page["next"].as_str() {
             Some(next) => cursor = format!("&cursor={next}"),
             None => {
@@ -54,7 +56,8 @@ fn expected(indicators: &[Value]) -> BTreeSet<String> {
 #[test]
 fn five_thousand_indicators_replicate_as_one_alert() -> anyhow::Result<()> {
     let lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
-    let (ua, lt) = (lab.client(0), lab.client(1));
+    let ua = lab.client(0);
+    let lt = lab.client(1);
     let follower = lt.follow(Start::Now)?;
     let indicators: Vec<Value> = (0..5000).map(|number| indicator(number, "one")).collect();
     let lines = format!(

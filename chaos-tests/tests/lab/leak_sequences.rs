@@ -71,10 +71,8 @@ enum Step {
 }
 
 fn steps(seed: u64) -> anyhow::Result<Vec<Step>> {
-    let (index, tlp) = (
-        || 0..12_usize,
-        || prop::sample::select(&[Tlp::Green, Tlp::Amber, Tlp::Red][..]),
-    );
+    let index = || 0..12_usize;
+    let tlp = || prop::sample::select(&[Tlp::Green, Tlp::Amber, Tlp::Red][..]);
     let step = prop_oneof![
         6 => (any::<bool>(), tlp()).prop_map(|(at_home, tlp)| Step::Publish { at_home, tlp }),
         2 => index().prop_map(Step::Respond),
@@ -88,6 +86,7 @@ fn steps(seed: u64) -> anyhow::Result<Vec<Step>> {
         2 => (index(), any::<bool>()).prop_map(|(backup, is_new_disk)| Step::Restore { backup, is_new_disk }),
         2 => index().prop_map(Step::Kill),
     ];
+
     let rng = TestRng::from_seed(RngAlgorithm::ChaCha, &seed.to_le_bytes().repeat(4));
     let tree = prop::collection::vec(step, STEPS)
         .new_tree(&mut TestRunner::new_with_rng(Config::default(), rng));
@@ -152,6 +151,7 @@ impl Model {
         if injected != Some(InjectedLeak::RelayDecrypts) {
             site.make_relay_only(RELAY)?;
         }
+
         let operators = (0..NODES)
             .map(|node| site.token(node, "operator", "operator", "red"))
             .collect::<anyhow::Result<_>>()?;
@@ -226,15 +226,18 @@ impl Model {
     fn publish(&mut self, is_at_home: bool, tlp: Tlp) -> anyhow::Result<()> {
         let text = self.new_marker(tlp);
         let mut draft = alert(&text, tlp.as_str());
-        (draft["audience"], draft["writers"], draft["body"]) =
-            (json!(["LT", "UA"]), json!(["LT", "UA"]), json!(text));
+        draft["audience"] = json!(["LT", "UA"]);
+        draft["writers"] = json!(["LT", "UA"]);
+        draft["body"] = json!(text);
         draft["indicators"] =
             json!([{"iid": "i", "type": "domain", "value": format!("{text}.example")}]);
+
         let id = self
             .site
             .client(if is_at_home { self.node(0) } else { FOREIGN })
             .publish(&draft)?
             .id;
+
         // A node that loses its disk must not be the only one that has the alert.
         self.reader_of(&id, !is_at_home)?;
         self.alerts.push(Alert {
@@ -250,20 +253,18 @@ impl Model {
         let Some(index) = pick(index, self.alerts.len()) else {
             return Ok(());
         };
+
         let Alert {
             ref id,
             is_at_home,
             tlp,
             marker,
         } = self.alerts[index];
-        let (id, public) = (
-            id.clone(),
-            json!({"audience": ["@federation"], "tlp": "clear"}),
-        );
-        let (path, readdress) = (
-            format!("/api/v1/alerts/{id}"),
-            format!("/api/v1/alerts/{id}/readdress"),
-        );
+        let id = id.clone();
+        let public = json!({"audience": ["@federation"], "tlp": "clear"});
+        let path = format!("/api/v1/alerts/{id}");
+
+        let readdress = format!("/api/v1/alerts/{id}/readdress");
         match step {
             Step::Respond(_) => {
                 let response = json!({"note": self.new_marker(tlp)});
@@ -287,11 +288,13 @@ impl Model {
                         &json!({"tlp": "clear"}),
                     )?;
                 }
+
                 for contributor in &self.contributors[usize::from(self.down == Some(0))..] {
                     contributor.post(&readdress, &public)?;
                 }
             }
         }
+
         Ok(())
     }
 
@@ -302,11 +305,9 @@ impl Model {
                 self.apply_to_alert(step, index)?
             }
             Step::AddSink { node, tlp } => {
-                let (node, name, receiver) = (
-                    self.node(node),
-                    format!("sink-{}", self.sinks.len()),
-                    Receiver::start()?,
-                );
+                let node = self.node(node);
+                let name = format!("sink-{}", self.sinks.len());
+                let receiver = Receiver::start()?;
                 let creator = self.site.token(node, &name, "admin", "red")?;
                 let status =
                     self.status_of(|| put_sink(&creator, &name, &receiver, tlp.as_str()))?;
@@ -322,10 +323,9 @@ impl Model {
                 let Some(sink) = pick(sink, self.sinks.len()) else {
                     return Ok(());
                 };
-                let (client, path) = (
-                    self.site.client(self.node(node)),
-                    format!("/api/v1/subscriptions/sink-{sink}"),
-                );
+
+                let client = self.site.client(self.node(node));
+                let path = format!("/api/v1/subscriptions/sink-{sink}");
                 let remove = || client.send_with(Method::DELETE, &path, &[], Vec::new());
                 if self.injected == Some(InjectedLeak::RemovalIsLost)
                     || self.status_of(remove)? == 200
@@ -341,15 +341,14 @@ impl Model {
                 let Some(sink) = pick(sink, self.sinks.len()).filter(is_open) else {
                     return Ok(());
                 };
+
                 self.site
                     .run(self.sinks[sink].node, &format!("token remove sink-{sink}"))?;
                 self.close(sink)?;
             }
             Step::Replay { node, sink } => {
-                let (operator, sink) = (
-                    &self.operators[self.node(node)],
-                    pick(sink, self.sinks.len()).unwrap_or(0),
-                );
+                let operator = &self.operators[self.node(node)];
+                let sink = pick(sink, self.sinks.len()).unwrap_or(0);
                 for action in ["resume", "replay"] {
                     self.status_of(|| {
                         operator.post(
@@ -374,6 +373,7 @@ impl Model {
                 let Some(backup) = pick(backup, self.backups.len()) else {
                     return Ok(());
                 };
+
                 self.recover()?;
                 let (node, restore) = &self.backups[backup];
                 self.site.while_stopped(*node, |site| {
@@ -388,6 +388,7 @@ impl Model {
                 self.down = Some(node % NODES);
             }
         }
+
         Ok(())
     }
 
@@ -408,6 +409,7 @@ impl Model {
             ]
             .map(|part| format!("alerts/{}{part}", alert.id))
         });
+
         let mut paths: Vec<String> = lists
             .map(str::to_owned)
             .chain(of_alerts)
@@ -419,15 +421,18 @@ impl Model {
         );
         paths.extend(FEEDS.map(|name| format!("/feeds/{name}")));
         paths.extend(BLOCKLISTS.map(|name| format!("/feeds/indicators/{name}")));
+
         let stream = client.follow(Start::First)?;
         stream.wait(SECONDS_MAX, "the last alert", |events| {
             events.iter().any(|event| event.subject == last)
         })?;
+
         let mut text: String = stream
             .events()
             .iter()
             .map(|event| event.body.to_string())
             .collect();
+
         let values = Vec::from_iter(
             self.alerts
                 .iter()
@@ -440,11 +445,13 @@ impl Model {
             &Vec::from_iter(values.iter().map(String::as_str)),
         )?
         .to_string();
+
         for path in paths {
             text += &client
                 .send_with(Method::GET, &path, &[("accept", "*/*")], Vec::new())?
                 .text;
         }
+
         Ok(text)
     }
 
@@ -452,11 +459,13 @@ impl Model {
     fn leaks(mut self) -> anyhow::Result<Vec<String>> {
         self.recover()?;
         self.publish(false, Tlp::Red)?;
-        let (site, all) = (&self.site, self.markers.len());
+        let site = &self.site;
+        let all = self.markers.len();
         let frontier = |node: usize| anyhow::Ok(site.client(node).status()?["frontier"].take());
         for node in 0..NODES {
             site.wait("replication", || Ok(frontier(node)? == frontier(FOREIGN)?))?;
         }
+
         let last = site.client(FOREIGN).publish(&alert("The end", "clear"))?.id;
         let mut outputs: Vec<(String, Option<Tlp>, usize, String)> = Vec::new();
         for node in 0..=FOREIGN {
@@ -465,6 +474,7 @@ impl Model {
                 let client =
                     site.token(node, &format!("reader-{tlp}"), "operator", tlp.as_str())?;
                 let text = self.read_everything(&client, &last)?;
+
                 // The positive control: a cleared reader sees the markers, so the search could find them elsewhere.
                 let is_control = tlp == Tlp::Red && node != RELAY;
                 ensure!(
@@ -475,6 +485,7 @@ impl Model {
                             .all(|alert| text.contains(&marker(alert.marker))),
                     "{name} has lost an alert"
                 );
+
                 outputs.push((
                     format!("the API of {name} at {tlp}"),
                     (node != RELAY).then_some(tlp),
@@ -482,11 +493,13 @@ impl Model {
                     text,
                 ));
             }
+
             let logs = site.lab.node(node).log()? + &site.run(node, "audit export")?;
             let ledger =
                 String::from_utf8_lossy(&fs::read(site.path(node, "site-state"))?).into_owned();
             outputs.push((format!("the logs of {name}"), None, all, logs + &ledger));
         }
+
         for (number, sink) in self.sinks.iter().enumerate() {
             let name = format!("sink-{number}");
             if !site.subscription(0, &name)?["sink"]["delivered_by"].is_null()
@@ -496,6 +509,7 @@ impl Model {
                     Ok(has_seen(&sink.receiver, &last))
                 })?;
             }
+
             outputs.push((
                 name,
                 sink.clearance,
@@ -503,6 +517,7 @@ impl Model {
                 json!(sink.receiver.events()).to_string(),
             ));
         }
+
         let mut leaks = Vec::new();
         for (output, clearance, closed_at, text) in outputs {
             let is_forbidden = |(number, label): &(usize, &Option<Tlp>)| {
@@ -516,6 +531,7 @@ impl Model {
                 }),
             );
         }
+
         Ok(leaks)
     }
 }
@@ -567,5 +583,6 @@ fn injected_leaks_are_caught() -> anyhow::Result<()> {
             "the leak to {output} was missed: {leaks:?}"
         );
     }
+
     Ok(())
 }

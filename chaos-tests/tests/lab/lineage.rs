@@ -13,6 +13,7 @@ fn cursor_that_lists_one_log_covers_its_predecessors_and_nothing_else() -> Resul
     let other = lab.client(1).publish(&alert("Other"))?;
     lab.wait_alert_count(1, 30)?;
     lab.node_mut(1).stop()?;
+
     let mut published = Vec::new();
     for _ in 0..4 {
         lab.node_mut(0).stop()?;
@@ -23,8 +24,10 @@ fn cursor_that_lists_one_log_covers_its_predecessors_and_nothing_else() -> Resul
         published.windows(2).all(|pair| pair[0].log != pair[1].log),
         "each isolated start opens a log"
     );
+
     lab.start(1)?;
     lab.wait_alert_count(5, 30)?;
+
     let heights = [
         (published[2].log.parse()?, published[2].seq + 1),
         (other.log.parse()?, other.seq + 1),
@@ -39,6 +42,7 @@ fn cursor_that_lists_one_log_covers_its_predecessors_and_nothing_else() -> Resul
     follower.wait(30, "the last alert", |events| {
         events.iter().any(|event| event.subject == last)
     })?;
+
     let delivered = follower
         .events()
         .into_iter()

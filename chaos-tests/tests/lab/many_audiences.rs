@@ -25,11 +25,13 @@ fn node_with_many_audiences_and_rekeys_publishes_and_rotates_its_key() -> anyhow
             let audience = Vec::from_iter(others.map(|(_, code)| *code).chain(["UA"]));
             ids.push(lab.client(LT).publish(&amber(json!(audience)))?.id);
         }
+
         for id in &ids[ids.len() - 36..] {
             lab.wait_until(SECONDS_MAX, "alert at UA", || lab.client(UA).has_alert(id))?;
             lab.client(UA)
                 .respond(id, &json!({"acknowledged": {"by": "Duty officer"}}))?;
         }
+
         let rekeyed = lab.cli(LT).run([
             "member",
             "rekey",
@@ -42,6 +44,7 @@ fn node_with_many_audiences_and_rekeys_publishes_and_rotates_its_key() -> anyhow
             Ok(lab.client(UA).get("/api/v1/charter")?.text.contains(&key))
         })?;
     }
+
     let own = lab.client(UA).publish(&amber(json!(["LT"])))?.id;
     lab.wait_until(SECONDS_MAX, "UA's alert at LT", || {
         lab.client(LT).has_alert(&own)

@@ -16,7 +16,8 @@ const LT: usize = 1;
 
 fn sealed(title: &str, tlp: &str) -> Value {
     let mut draft = alert(title);
-    (draft["tlp"], draft["audience"]) = (tlp.into(), json!(["LT"]));
+    draft["tlp"] = tlp.into();
+    draft["audience"] = json!(["LT"]);
     draft
 }
 
@@ -38,7 +39,8 @@ fn console_prints_strictest_label_and_notifies_by_code() -> Result<()> {
 fn duty_summary_and_handover_carry_strictest_label() -> Result<()> {
     let lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
     let expect = |label: &str, content: &str| -> Result<()> {
-        let (summary, handover) = (stdout(&lab, "duty")?, stdout(&lab, "duty handover")?);
+        let summary = stdout(&lab, "duty")?;
+        let handover = stdout(&lab, "duty handover")?;
         assert!(
             summary.starts_with(&format!("{label}\n")) && summary.contains(content),
             "{summary}"
@@ -79,7 +81,8 @@ fn duty_summary_and_handover_carry_strictest_label() -> Result<()> {
 #[test]
 fn listings_and_feeds_carry_label_and_diagnostics_have_no_content() -> Result<()> {
     let lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
-    let (ua, mut draft) = (lab.client(UA), sealed("Mole", "amber"));
+    let ua = lab.client(UA);
+    let mut draft = sealed("Mole", "amber");
     draft["indicators"] = json!([{"iid": "1", "type": "domain", "value": "mole.example"}]);
     let id = ua.publish(&draft)?.id;
     ua.update(&id, &json!({"tlp": "red"}))?;
@@ -125,12 +128,11 @@ fn exercise_report_carries_strictest_label_of_alerts_and_script() -> Result<()> 
     let [script, page] =
         ["script.toml", "report.html"].map(|name| lab.dir().join(name).display().to_string());
     let expect = |options: &str, tlp: &str| -> Result<()> {
-        let (command, label) = (
-            format!("exercise report lantern --out {page}{options}"),
-            format!("TLP:{}", tlp.to_uppercase()),
-        );
+        let command = format!("exercise report lantern --out {page}{options}");
+        let label = format!("TLP:{}", tlp.to_uppercase());
         assert_eq!(stdout(&lab, &command)?.lines().next(), Some(&*label));
         assert_eq!(vatra(&lab, UA, &command)?["tlp"], tlp);
+
         let html = fs::read_to_string(&page)?;
         assert!(
             html.contains(&format!("<title>{label} "))
@@ -140,8 +142,10 @@ fn exercise_report_carries_strictest_label_of_alerts_and_script() -> Result<()> 
         Ok(())
     };
     expect("", "green")?;
+
     let mut draft = alert("Blackout");
-    (draft["exercise"], draft["tlp"]) = ("lantern".into(), "amber".into());
+    draft["exercise"] = "lantern".into();
+    draft["tlp"] = "amber".into();
     lab.client(UA).publish(&draft)?;
     expect("", "amber")?;
 

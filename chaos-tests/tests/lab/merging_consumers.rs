@@ -51,6 +51,7 @@ impl Misp {
                 held.merge(&event);
             }
         }
+
         Ok(())
     }
 
@@ -82,6 +83,7 @@ impl Event {
                 false => self.tags.insert(text(tag, "name")),
             };
         }
+
         // All attributes are validated against the stored ones before any is saved.
         let key = |attribute: &Value| (text(attribute, "type"), text(attribute, "value"));
         let live = self
@@ -103,6 +105,7 @@ impl Event {
                 self.attributes.insert(uuid, attribute.clone());
             }
         }
+
         (self.timestamp, self.info) = (
             event["timestamp"].as_u64().unwrap_or(0),
             text(event, "info"),
@@ -121,7 +124,8 @@ struct Platform {
 impl Platform {
     /// Polls until nothing is left. Returns the numbers of indicators received, and of those with a new version.
     fn pull(&mut self, client: &Client) -> Result<(usize, usize)> {
-        let (mut received, mut changed) = (0, 0);
+        let mut received = 0;
+        let mut changed = 0;
         loop {
             let after = self
                 .added_after
@@ -143,9 +147,11 @@ impl Platform {
                     self.objects.insert(text(object, "id"), object.clone());
                 }
             }
+
             if response.added_last.is_empty() {
                 return Ok((received, changed));
             }
+
             self.added_after = Some(response.added_last);
         }
     }
@@ -258,11 +264,9 @@ fn step() -> impl Strategy<Value = Step> {
 #[test]
 fn ids_export_equals_actionable_indicators_after_any_edits_and_pulls() -> Result<()> {
     let lab = Lab::running(&LabConfig::of(&["UA"]))?;
-    let (client, mut runner, mut consumers) = (
-        lab.client(0),
-        TestRunner::deterministic(),
-        Consumers::default(),
-    );
+    let client = lab.client(0);
+    let mut runner = TestRunner::deterministic();
+    let mut consumers = Consumers::default();
     let mut edits = 0;
     for case in 0..24 {
         let steps = prop::collection::vec(step(), 4..16)
@@ -277,6 +281,7 @@ fn ids_export_equals_actionable_indicators_after_any_edits_and_pulls() -> Result
             json!({"indicators": domains(&prefix, 0..2)}),
         )?;
         let path = format!("/api/v1/alerts/{id}");
+
         // An edit may be refused, for example after a cancellation. That leaves the property intact.
         let mut patch = |patch: Value| edits += usize::from(client.update(&id, &patch).is_ok());
         for step in steps.iter().chain([&Step::Pull]) {
@@ -309,6 +314,7 @@ fn ids_export_equals_actionable_indicators_after_any_edits_and_pulls() -> Result
             }
         }
     }
+
     ensure!(
         edits >= 30 && !consumers.0.ids_export().is_empty(),
         "only {edits} edits were accepted"
@@ -327,19 +333,21 @@ fn erased_alert_is_withdrawn_after_deletion_and_restart() -> Result<()> {
         "green",
         with(fields, json!({"external_id": format!("misp:{SOURCE}")})),
     )?;
+
     let sealed = publish(
         lab.client(0),
         "secret",
         "amber",
         json!({"indicators": domains("secret-sealed", 0..2)}),
     )?;
+
     // Quick edits push the timestamp ahead of the clock.
-    (0..40).try_for_each(|edit| {
+    for edit in 0..40 {
         lab.client(0)
-            .update(&open, &json!({"body": format!("secret {edit}")}))
-            .map(drop)
-    })?;
-    let (mut consumers, values) = (Consumers::default(), actionable(lab.client(0))?);
+            .update(&open, &json!({"body": format!("secret {edit}")}))?;
+    }
+    let mut consumers = Consumers::default();
+    let values = actionable(lab.client(0))?;
     ensure!(values.len() == 602 && consumers.act_on(lab.client(0), &values)?);
 
     let keys = lab.dir().join("lab/members/ua");
@@ -353,11 +361,13 @@ fn erased_alert_is_withdrawn_after_deletion_and_restart() -> Result<()> {
             ),
         )?;
     }
+
     let manifest = |client: &Client| anyhow::Ok(client.get("/feeds/misp/manifest.json")?.text);
     lab.wait_until(SECONDS_MAX, "the stubs", || {
         Ok(!manifest(lab.client(0))?.contains("secret"))
     })?;
     ensure!(lab.client(0).get("/feeds/misp/hashes.csv")?.text.is_empty());
+
     lab.wait_until(60, "the deletion", || {
         Ok(lab.node(0).log()?.contains("compacted store"))
     })?;
@@ -403,7 +413,9 @@ fn only_changed_objects_get_a_new_version() -> Result<()> {
         .events
         .values_mut()
         .flat_map(|event| event.attributes.values_mut());
-    attributes.for_each(|attribute| attribute["to_ids"] = false.into());
+    for attribute in attributes {
+        attribute["to_ids"] = false.into();
+    }
 
     let etag = lab.client(0).get("/feeds/misp/manifest.json")?.etag;
     lab.client(0)
@@ -458,6 +470,7 @@ fn first_import_keeps_its_source_uuid_and_cannot_take_another() -> Result<()> {
     };
     let manifest = |client: &Client| client.get("/feeds/misp/manifest.json")?.expect_status(200);
     publish(lab.client(0), "Native", "green", json!({}))?;
+
     let native = manifest(lab.client(0))?
         .as_object()
         .and_then(|it| it.keys().next().cloned())
@@ -466,6 +479,7 @@ fn first_import_keeps_its_source_uuid_and_cannot_take_another() -> Result<()> {
     import(0, "First", "green", SOURCE)?;
     import(0, "Restricted", "amber", &restricted)?;
     lab.wait_alert_count(3, SECONDS_MAX)?;
+
     import(1, "Second", "green", SOURCE)?;
     import(1, "Hostile", "green", &native)?;
     import(1, "Open", "green", &restricted)?;
@@ -477,10 +491,8 @@ fn first_import_keeps_its_source_uuid_and_cannot_take_another() -> Result<()> {
         let mut misp = Misp::default();
         misp.pull(lab.client(node))?;
         let titles = [SOURCE, &native, &restricted].map(|uuid| misp.events[uuid].info.as_str());
-        assert_eq!(
-            (titles, misp.events.len()),
-            (["First", "Native", "Restricted"], 6)
-        );
+        assert_eq!(titles, ["First", "Native", "Restricted"]);
+        assert_eq!(misp.events.len(), 6);
     }
     // An alert above the clearance has no visible effect, even though its entry is cached.
     let events = manifest(&reader(&lab, "green")?)?;
@@ -500,13 +512,15 @@ fn first_import_keeps_its_source_uuid_and_cannot_take_another() -> Result<()> {
 #[test]
 fn alert_that_has_matched_a_filter_stays_in_it() -> Result<()> {
     let lab = Lab::running(&LabConfig::of(&["UA"]))?;
-    let (client, mut consumers) = (lab.client(0), Consumers::with_conditions("/sector=water"));
+    let client = lab.client(0);
+    let mut consumers = Consumers::with_conditions("/sector=water");
     let id = publish(
         client,
         "Enters",
         "green",
         json!({"indicators": domains("a", 0..1)}),
     )?;
+
     publish(
         client,
         "Never",
@@ -516,10 +530,12 @@ fn alert_that_has_matched_a_filter_stays_in_it() -> Result<()> {
     publish(client, "Always", "green", json!({"sectors": ["water"]}))?;
     let value = BTreeSet::from(["a0.example.org".to_owned()]);
     ensure!(consumers.act_on(client, &BTreeSet::new())?);
+
     for sector in ["water", "energy"] {
         client.update(&id, &json!({"sectors": [sector]}))?;
         ensure!(consumers.act_on(client, &value)?, "{sector}");
     }
+
     client
         .post(&format!("/api/v1/alerts/{id}/cancel"), &json!({}))?
         .expect_status(200)?;
@@ -553,6 +569,7 @@ fn raised_label_withdraws_an_alert_from_a_filter_and_after_an_erasure() -> Resul
         "clear",
         json!({"indicators": domains("a", 0..1)}),
     )?;
+
     let token = text(
         &vatra(
             &lab,
@@ -561,18 +578,15 @@ fn raised_label_withdraws_an_alert_from_a_filter_and_after_an_erasure() -> Resul
         )?,
         "token",
     );
-    let (mut low, mut filtered) = (
-        Consumers::default(),
-        Consumers::with_conditions("/tlp=clear"),
-    );
-    let (value, none) = (
-        BTreeSet::from(["a0.example.org".to_owned()]),
-        BTreeSet::new(),
-    );
+    let mut low = Consumers::default();
+    let mut filtered = Consumers::with_conditions("/tlp=clear");
+    let value = BTreeSet::from(["a0.example.org".to_owned()]);
+    let none = BTreeSet::new();
     ensure!(
         low.act_on(&lab.client(0).with_token(&token), &value)?
             && filtered.act_on(lab.client(0), &value)?
     );
+
     lab.client(0)
         .update(&id, &json!({"tlp": "green", "title": "secret"}))?;
     ensure!(filtered.act_on(lab.client(0), &none)?);
@@ -609,6 +623,7 @@ fn stub_obeys_the_owner_filter() -> Result<()> {
         &format!("/api/v1/erasures/{id}"),
         &json!({"reason": "test"}),
     )?;
+
     let manifest = |owner: &str| {
         client
             .get(&format!("/feeds/misp/owner={owner}/manifest.json"))?
@@ -631,12 +646,14 @@ fn csaf_metadata_leads_to_the_documents() -> Result<()> {
         "green",
         json!({"kind": "vulnerability", "vulnerabilities": ["CVE-2026-10001"]}),
     )?;
+
     let metadata = client
         .get("/feeds/csaf/provider-metadata.json?days=7")?
         .expect_status(200)?;
     let directory = "/feeds/csaf/days=7/";
     let url = format!("{}{directory}", client.url().trim_end_matches('/'));
     assert_eq!(text(&metadata["distributions"][0], "directory_url"), url);
+
     let index = client.get(&format!("{directory}index.txt"))?.text;
     let document = client
         .get(&format!("{directory}{}", index.trim()))?

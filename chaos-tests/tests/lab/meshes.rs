@@ -57,6 +57,7 @@ fn three_nodes_serve_identical_views() -> anyhow::Result<()> {
 
     for id in &ids {
         let path = format!("/api/v1/alerts/{id}");
+
         // Only `received_at` differs between nodes.
         let shared = |text: String| {
             text.split_once(",\"received_at\"")
@@ -79,6 +80,7 @@ fn reach_lists_members_that_store_alert() -> anyhow::Result<()> {
     let corpus = Corpus::load()?;
     let mut lab = Lab::running(&LabConfig::of(&["UA", "LT", "PL"]))?;
     lab.node_mut(2).stop()?;
+
     let id = lab.client(0).publish(&corpus.alert(1))?.id;
     let path = format!("/api/v1/alerts/{id}/reach");
     let reach =
@@ -129,6 +131,7 @@ fn ring_topology_routes_around_failed_node() -> anyhow::Result<()> {
     publish_everywhere(&lab, &corpus, 20)?;
     lab.wait_alert_count(80, SECONDS_MAX)?;
     lab.node_mut(1).kill()?;
+
     let first = lab.client(0).publish(&corpus.alert(1_000))?;
     let second = lab.client(2).publish(&corpus.alert(1_001))?;
     lab.wait_until(SECONDS_MAX, "alert relayed by DD", || {
@@ -149,6 +152,7 @@ fn star_topology_relays_through_hub() -> anyhow::Result<()> {
     publish_everywhere(&lab, &corpus, 20)?;
     lab.wait_alert_count(80, SECONDS_MAX)?;
     lab.node_mut(0).stop()?;
+
     let apart = lab.client(1).publish(&corpus.alert(1_000))?;
     lab.start(0)?;
     lab.wait_until(SECONDS_MAX, "alert at another leaf", || {
@@ -161,12 +165,14 @@ fn star_topology_relays_through_hub() -> anyhow::Result<()> {
 #[test]
 fn flash_alert_overtakes_backlog() -> anyhow::Result<()> {
     const BACKLOG: usize = 1_500;
+
     let corpus = Corpus::load()?;
     let lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
     lab.client(0).cut(json!("all"), 120, "backlog")?;
     lab.wait_until(SECONDS_MAX, "cut", || {
         Ok(lab.client(1).links_up()?.is_empty())
     })?;
+
     // Publish one at a time, so that each alert is a separate entry. Skip the few flash alerts in the corpus.
     let routine = (0..)
         .map(|number| corpus.alert(number))
@@ -174,6 +180,7 @@ fn flash_alert_overtakes_backlog() -> anyhow::Result<()> {
     for alert in routine.take(BACKLOG) {
         lab.client(0).publish(&alert)?;
     }
+
     let urgent = json!({
         "kind": "outage", "title": "Written last, read first", "severity": "extreme", "sectors": ["energy"],
         "tlp": "green",
@@ -184,6 +191,7 @@ fn flash_alert_overtakes_backlog() -> anyhow::Result<()> {
     follower.wait(SECONDS_MAX, "backlog and flash", |events| {
         events.iter().filter(|event| event.is_new_alert()).count() > BACKLOG
     })?;
+
     let rank = follower
         .events()
         .iter()

@@ -138,7 +138,8 @@ fn link_uses_tcp_while_udp_is_blocked() -> anyhow::Result<()> {
         );
 
         // Alerts cross in both directions during the migration, which replaces the link once.
-        let (losses, mut alerts) = (metric(&lab, UA, "vatra_mesh_links_down_total")?, 2_u64);
+        let losses = metric(&lab, UA, "vatra_mesh_links_down_total")?;
+        let mut alerts = 2_u64;
         internet.wan.nft("forward", "")?;
         let took = lab.wait_until(60, "QUIC", || {
             lab.client(alerts as usize % 2)
@@ -179,6 +180,7 @@ fn fail_over_to_second_uplink(has_public_address: bool) -> anyhow::Result<()> {
     ua.sh("ip route add default via 100.64.0.1 metric 200
            ip rule add from 100.64.0.2 table 2; ip route add default via 100.64.0.1 table 2")?;
     satellite.nft("postrouting", "oifname eth0 masquerade")?;
+
     let mut addresses = vec![UA_ADDRESS];
     if has_public_address {
         satellite.nft(
@@ -187,6 +189,7 @@ fn fail_over_to_second_uplink(has_public_address: bool) -> anyhow::Result<()> {
         )?;
         addresses.push("203.0.113.2:4100");
     }
+
     let mut lab = Lab::found(
         &[
             Founder("UA", &ua, &addresses),
@@ -226,22 +229,22 @@ fn second_uplink_in_charter_is_used_until_first_returns() -> anyhow::Result<()> 
 fn new_source_port_escapes_stale_nat_mapping() -> anyhow::Result<()> {
     isolated(&[], || {
         let wan = Host::new("wan")?;
-        let (gateway, lt) = (
-            Host::behind(&wan, "gw", "192.0.2")?,
-            Host::behind(&wan, "lt", "198.51.100")?,
-        );
+        let gateway = Host::behind(&wan, "gw", "192.0.2")?;
+        let lt = Host::behind(&wan, "lt", "198.51.100")?;
         gateway.attach(&wan, "eth1", "203.0.113")?;
         gateway.nft(
             "postrouting",
             "oifname eth0 snat to 192.0.2.2; oifname eth1 snat to 203.0.113.2",
         )?;
         gateway.nft("input", "drop")?;
+
         let internet = Internet {
             ua: Host::behind(&gateway, "ua", "10.0.1")?,
             wan,
             lt,
         };
         let lab = internet.linked()?;
+
         // The old mapping keeps the address of the first uplink. TCP would hide a failure to replace it.
         let rules = "iifname gw-eth0 drop; oifname gw-eth0 drop; iifname gw-eth1 ip saddr != 203.0.113.2 drop";
         internet
@@ -257,7 +260,8 @@ fn check_single_claim(lab: &Lab, nodes: &[usize]) -> anyhow::Result<()> {
     let id = deliver(lab, nodes[0], nodes[nodes.len() - 1], 30)?;
     let mut statuses = Vec::new();
     for &index in nodes {
-        let (client, mut status) = (lab.client(index), 0);
+        let client = lab.client(index);
+        let mut status = 0;
         lab.wait_until(60, "a decision on the claim", || {
             let siblings = client
                 .links_up()?
@@ -268,6 +272,7 @@ fn check_single_claim(lab: &Lab, nodes: &[usize]) -> anyhow::Result<()> {
                 siblings == nodes.len() - 1 && client.has_alert(&id)?,
                 "{siblings} links to siblings"
             );
+
             status = client
                 .post(
                     &format!("/api/v1/alerts/{id}/claim"),
@@ -278,6 +283,7 @@ fn check_single_claim(lab: &Lab, nodes: &[usize]) -> anyhow::Result<()> {
         })?;
         statuses.push(status);
     }
+
     ensure!(
         statuses[0] < 300 && statuses[1..].iter().all(|status| *status == 409),
         "claims: {statuses:?}"
@@ -331,9 +337,11 @@ fn node_with_unreachable_sibling_grants_no_claim() -> anyhow::Result<()> {
             "ua-2",
             &Host::behind(&internet.wan, "ua2", "203.0.113")?,
         )?;
+
         let rules = "iifname ua-eth0 oifname ua2-eth0 drop; iifname ua2-eth0 oifname ua-eth0 drop";
         internet.wan.nft("forward", rules)?;
         lab.start(2)?;
+
         let path = format!("/api/v1/alerts/{}/claim", deliver(&lab, UA, 2, 30)?);
         let began = Instant::now();
         while began.elapsed() < Duration::from_secs(15) {
@@ -341,6 +349,7 @@ fn node_with_unreachable_sibling_grants_no_claim() -> anyhow::Result<()> {
                 .post(&path, &json!({"by": "second desk"}))?
                 .expect_status(503)?;
         }
+
         internet.wan.nft("forward", "")?;
         check_single_claim(&lab, &[UA, 2])
     })
@@ -379,10 +388,8 @@ fn new_node_learns_of_sibling_without_known_address() -> anyhow::Result<()> {
 fn example_firewall_admits_site_and_fallback() -> anyhow::Result<()> {
     isolated(&[], || {
         let internet = Internet::new()?;
-        let (mut lab, second) = (
-            internet.federation(LT_ADDRESS)?,
-            Host::behind(&internet.wan, "ua2", "203.0.113")?,
-        );
+        let mut lab = internet.federation(LT_ADDRESS)?;
+        let second = Host::behind(&internet.wan, "ua2", "203.0.113")?;
         lab.add_sibling("UA", "ua-2", &second)?;
         for host in [&internet.ua, &second] {
             host.sh(concat!(
@@ -430,6 +437,7 @@ fn failed_dials_are_explained_and_isolation_is_critical() -> anyhow::Result<()> 
         let mut lab = Lab::found(&founders, 0)?;
         replace_system_file(&lab, "resolv.conf", "nameserver 127.0.0.1\n")?;
         lab.start(UA)?;
+
         let causes = [
             "failed to resolve mistyped.example (DNS)",
             "203.0.113.2:4100 over quic: no response (timeout)",
@@ -438,6 +446,7 @@ fn failed_dials_are_explained_and_isolation_is_critical() -> anyhow::Result<()> 
         wait_doctor(&lab, UA, 30, &causes)?;
         let log = lab.node(UA).log()?;
         ensure!(!log.contains("ERROR"), "{log}");
+
         let is_critical = || {
             Ok(lab
                 .client(UA)
@@ -478,6 +487,7 @@ fn last_good_address_outlasts_dns_outage_and_restart() -> anyhow::Result<()> {
 #[test]
 fn dials_to_silent_members_stay_within_budget() -> anyhow::Result<()> {
     const SAMPLE_BYTES: u64 = 8_000;
+
     isolated(&[], || {
         let Internet { wan, ua, lt } = Internet::new()?;
         let silent = Vec::from_iter(
@@ -491,13 +501,16 @@ fn dials_to_silent_members_stay_within_budget() -> anyhow::Result<()> {
                 .zip(&addresses)
                 .map(|((code, _), address)| Founder(code, &lt, address)),
         );
+
         let mut lab = Lab::found(&founders, 0)?;
         wan.sh("ip route add 203.0.113.0/24 via 198.51.100.2")?;
         wan.nft("forward", "drop")?;
         lab.start(UA)?;
+
         // Isolation is reported only after the initial period that is exempt from the budget.
         wait_doctor(&lab, UA, 60, &["isolated"])?;
         wan.nft("forward", "counter drop")?;
+
         let took = lab.wait_until(90, "dial traffic", || {
             Ok(wan.counted_bytes("forward")? >= SAMPLE_BYTES)
         })?;

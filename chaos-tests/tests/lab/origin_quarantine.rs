@@ -38,7 +38,9 @@ fn new_records_of_a_quarantined_member_are_withheld_until_release() -> Result<()
         let output = lab.cli(UA).run(["quarantine", "add", origin])?;
         assert!(output.stderr.contains(problem), "{}", output.stderr);
     }
+
     vatra(&lab, UA, "quarantine add LT --reason flood")?;
+
     // PL relays everything from here on.
     lab.client(UA).cut(json!(["LT"]), 600, "relay")?;
     let withheld = lab.client(LT).publish(&alert("Withheld", "green"))?.id;
@@ -51,6 +53,7 @@ fn new_records_of_a_quarantined_member_are_withheld_until_release() -> Result<()
         .publish(&alert("Withheld and erased", "green"))?
         .id;
     vatra(&lab, LT, &format!("erase {erased} --reason flood"))?;
+
     lab.client(LT)
         .update(&earlier, &json!({"title": "Withheld edit"}))?;
     lab.wait_until(SECONDS_MAX, "the relay", || {
@@ -68,6 +71,7 @@ fn new_records_of_a_quarantined_member_are_withheld_until_release() -> Result<()
         assert_eq!(replayed(lab, UA, &withheld, &last)?, [""; 0]);
         assert_eq!(replayed(lab, UA, &erased, &last)?, [""; 0]);
         assert_eq!(replayed(lab, UA, &earlier, &last)?, ["vatra.alert.created"]);
+
         for path in [
             "",
             "/history",
@@ -81,6 +85,7 @@ fn new_records_of_a_quarantined_member_are_withheld_until_release() -> Result<()
                 .get(&format!("/api/v1/alerts/{withheld}{path}"))?
                 .expect_status(404)?;
         }
+
         for path in [
             "/api/v1/alerts",
             "/api/v1/alerts?text=Withheld",
@@ -94,6 +99,7 @@ fn new_records_of_a_quarantined_member_are_withheld_until_release() -> Result<()
                 "{path}: {page}"
             );
         }
+
         let feed = lab
             .client(UA)
             .get("/feeds/misp/manifest.json")?
@@ -130,16 +136,19 @@ fn new_records_of_a_quarantined_member_are_withheld_until_release() -> Result<()
                 .any(|event| event.kind == kind && event.subject == record)
         })
     };
+
     lab.client(LT)
         .post(&format!("/api/v1/alerts/{earlier}/cancel"), &json!({}))?
         .expect_status(200)?;
     wait_for("vatra.alert.cancelled", &earlier)?;
     vatra(&lab, UA, "quarantine release LT")?;
     assert!(lab.client(UA).has_alert(&withheld)?);
+
     wait_for("vatra.alert.created", &sealed)?;
     wait_for("vatra.alert.created", &withheld)?;
     wait_for("vatra.alert.responded", &withheld)?;
     wait_for("vatra.alert.updated", &earlier)?;
+
     let history = |node| {
         lab.client(node)
             .get(&format!("/api/v1/alerts/{withheld}/history"))?
@@ -172,13 +181,8 @@ fn quarantine_of_a_node_applies_to_the_whole_site_and_survives_failover() -> Res
         Ok(std::fs::remove_dir_all(site.path(1, "store"))?)
     })?;
     site.lab.wait_converged(&[0, 1, 2], SECONDS_MAX)?;
-    assert_eq!(
-        (
-            site.client(1).has_alert(&earlier)?,
-            site.client(1).has_alert(&withheld)?
-        ),
-        (true, false)
-    );
+    assert!(site.client(1).has_alert(&earlier)?);
+    assert!(!site.client(1).has_alert(&withheld)?);
     let own = site.client(0).publish(&alert("Own", "green"))?.id;
     site.wait("a later alert", || Ok(has_seen(&receiver, "Own")))?;
     assert!(!has_seen(&receiver, "Withheld"));
@@ -194,6 +198,7 @@ fn quarantine_of_a_node_applies_to_the_whole_site_and_survives_failover() -> Res
         resumed.wait(SECONDS_MAX, "the marker", |events| {
             events.iter().any(|event| event.subject == marker)
         })?;
+
         let has = |record: &str| {
             resumed
                 .events()
@@ -204,6 +209,7 @@ fn quarantine_of_a_node_applies_to_the_whole_site_and_survives_failover() -> Res
             has(&withheld),
             "the cursor {cursor} covers a withheld alert"
         );
+
         Ok(!has(&own))
     })?;
 

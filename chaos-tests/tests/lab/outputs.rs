@@ -79,6 +79,7 @@ fn taxii_paging_resumes_after_kill_and_restarts_on_other_node() -> anyhow::Resul
             .repeat(30)
             .into(),
     )?;
+
     let path = "/api/ops/collections/alerts/manifest/?match[type]=report";
     let path = format!(
         "{path}&next={}",
@@ -91,6 +92,7 @@ fn taxii_paging_resumes_after_kill_and_restarts_on_other_node() -> anyhow::Resul
     lab.node_mut(0).kill()?;
     lab.start(0)?;
     assert_eq!(lab.client(0).get(&path)?.json(), rest);
+
     lab.wait_alert_count(30, SECONDS_MAX)?;
     assert_eq!(
         [rest, lab.client(1).get(&path)?.json()]
@@ -102,7 +104,8 @@ fn taxii_paging_resumes_after_kill_and_restarts_on_other_node() -> anyhow::Resul
 
 #[test]
 fn rejected_record_is_dead_lettered_and_redelivered() -> anyhow::Result<()> {
-    let (mut lab, receiver) = (lab()?, Receiver::start()?);
+    let mut lab = lab()?;
+    let receiver = Receiver::start()?;
     receiver.subscribe(lab.client(0), "siem", &[])?;
     receiver.respond_with(|body| {
         if body.contains("Indigestible") {
@@ -111,6 +114,7 @@ fn rejected_record_is_dead_lettered_and_redelivered() -> anyhow::Result<()> {
             200
         }
     });
+
     let rejected = lab.client(0).publish(&alert("Indigestible", "minor"))?.id;
     let ids = [
         lab.client(0).publish(&alert("Plain", "minor"))?.id,
@@ -127,6 +131,7 @@ fn rejected_record_is_dead_lettered_and_redelivered() -> anyhow::Result<()> {
             .text
             .contains("dead-letters")
     );
+
     receiver.respond_with(|_| 200);
     sink(&lab, "redeliver siem")?;
     lab.wait_until(SECONDS_MAX, "redelivery", || {
@@ -137,7 +142,8 @@ fn rejected_record_is_dead_lettered_and_redelivered() -> anyhow::Result<()> {
 
 #[test]
 fn http_410_pauses_sink_and_flash_overtakes_backlog() -> anyhow::Result<()> {
-    let (lab, receiver) = (lab()?, Receiver::start()?);
+    let lab = lab()?;
+    let receiver = Receiver::start()?;
     receiver.subscribe(lab.client(0), "siem", &["sector=energy"])?;
     receiver.respond_with(|_| 410);
     lab.client(0).bulk(
@@ -148,11 +154,13 @@ fn http_410_pauses_sink_and_flash_overtakes_backlog() -> anyhow::Result<()> {
     lab.wait_until(SECONDS_MAX, "pause", || {
         Ok(sink(&lab, "list")?.contains("410 Gone"))
     })?;
+
     let flash = lab.client(0).publish(&alert("Flash", "extreme"))?.id;
     lab.client(0)
         .update(&flash, &json!({"sectors": ["energy", "water"]}))?;
     receiver.respond_with(|_| 200);
     sink(&lab, "resume siem")?;
+
     let of_flash = || {
         Vec::from_iter(
             receiver
@@ -182,7 +190,8 @@ fn http_410_pauses_sink_and_flash_overtakes_backlog() -> anyhow::Result<()> {
 
 #[test]
 fn invalid_sink_is_rejected_with_field_name() -> anyhow::Result<()> {
-    let (lab, receiver) = (lab()?, Receiver::start()?);
+    let lab = lab()?;
+    let receiver = Receiver::start()?;
     let cases = [
         (json!({"url": "ftp://siem.example"}), "url"),
         (json!({"url": "https://a:b@siem.example"}), "url"),
@@ -211,13 +220,13 @@ fn invalid_sink_is_rejected_with_field_name() -> anyhow::Result<()> {
         (json!({"subject": "a"}), "subject"),
         (json!({"kind": "pigeon"}), "sink.kind"),
     ];
+
     for (change, field) in cases {
         let mut sink = receiver.sink();
-        change
-            .as_object()
-            .into_iter()
-            .flatten()
-            .for_each(|(name, value)| sink[name] = value.clone());
+        for (name, value) in change.as_object().into_iter().flatten() {
+            sink[name] = value.clone();
+        }
+
         let problem = lab
             .client(0)
             .json(
@@ -228,11 +237,13 @@ fn invalid_sink_is_rejected_with_field_name() -> anyhow::Result<()> {
             .expect_status(422)?;
         assert_eq!(problem["field"], field, "{change}");
     }
+
     assert!(
         receiver
             .subscribe(lab.client(0), "siem", &["colour=red"])
             .is_err()
     );
+
     let added = lab
         .cli(0)
         .run([
@@ -259,6 +270,7 @@ fn python_client_survives_node_kills() -> anyhow::Result<()> {
     let Some(mut command) = script_command(&lab, "example.py") else {
         return Ok(());
     };
+
     let mut child = command
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
@@ -273,10 +285,9 @@ fn python_client_survives_node_kills() -> anyhow::Result<()> {
             _ => {}
         }
     }
-    assert_eq!(
-        (child.wait()?.success(), lab.client(0).alert_count()?),
-        (true, 62)
-    );
+
+    assert!(child.wait()?.success());
+    assert_eq!(lab.client(0).alert_count()?, 62);
     Ok(())
 }
 
@@ -329,20 +340,17 @@ fn rust_client_fails_over_publishes_once_and_reports_problems() -> anyhow::Resul
     let client = rust_client(&lab)?;
     let first = wait(client.publish("key", draft("Grid", Severity::Severe)))?;
     let second = wait(client.publish("key", draft("Grid", Severity::Severe)))?;
-    assert_eq!(
-        (first.created, second.created, second.id),
-        (true, false, first.id)
-    );
+    assert!(first.created);
+    assert!(!second.created);
+    assert_eq!(second.id, first.id);
     assert_eq!(lab.client(0).alert_count()?, 1);
 
     let invalid = wait(client.publish("long", draft(&"x".repeat(1_000), Severity::Minor)));
     let Err(Error::Rejected(problem)) = invalid else {
         panic!("expected a problem: {invalid:?}")
     };
-    assert_eq!(
-        (problem.status.as_u16(), problem.field.as_deref()),
-        (422, Some("title"))
-    );
+    assert_eq!(problem.status.as_u16(), 422);
+    assert_eq!(problem.field.as_deref(), Some("title"));
 
     // The node closes the connection while the client is still writing.
     let bytes = 1 << 30;
@@ -354,10 +362,8 @@ fn rust_client_fails_over_publishes_once_and_reports_problems() -> anyhow::Resul
     let Err(Error::Rejected(problem)) = oversized else {
         panic!("expected a problem: {oversized:?}")
     };
-    assert_eq!(
-        (problem.status.as_u16(), problem.field.as_deref()),
-        (413, Some("limits.bundle_mib"))
-    );
+    assert_eq!(problem.status.as_u16(), 413);
+    assert_eq!(problem.field.as_deref(), Some("limits.bundle_mib"));
     Ok(())
 }
 
@@ -371,7 +377,8 @@ fn rust_client_resumes_after_last_received_or_acknowledged_event() -> anyhow::Re
     let publish = |title| {
         wait(client.publish(title, draft(title, Severity::Minor))).map(|written| Some(written.id))
     };
-    let (first, second) = (publish("first")?, publish("second")?);
+    let first = publish("first")?;
+    let second = publish("second")?;
 
     let mut named = follow_named(&client, "siem");
     let event = next_event(&mut named)??;
@@ -415,17 +422,17 @@ fn rust_client_survives_node_kills_and_receives_replay() -> anyhow::Result<()> {
             "severity=severe",
         ])?
         .expect_code(0)?;
+
     let client = rust_client(&lab)?;
     let mut events = follow_named(&client, "siem");
     let publishing = std::thread::spawn(move || {
         (0..120).try_for_each(|number| {
-            let (key, severity) = (
-                number.to_string(),
-                [Severity::Minor, Severity::Severe][number % 2],
-            );
+            let key = number.to_string();
+            let severity = [Severity::Minor, Severity::Severe][number % 2];
             wait(client.publish(&key, draft(&key, severity))).map(drop)
         })
     });
+
     let mut received = BTreeSet::new();
     while received.len() < 60 {
         let event = next_event(&mut events)??;
@@ -436,17 +443,21 @@ fn rust_client_survives_node_kills_and_receives_replay() -> anyhow::Result<()> {
             lab.start(0)?;
         }
     }
+
     publishing.join().expect("the publisher panicked")?;
     assert_eq!(lab.client(0).alert_count()?, 120);
+
     lab.cli(0)
         .run(["subscription", "replay", "siem", "--from-start"])?
         .expect_code(0)?;
     while !received.is_empty() {
         received.remove(&next_event(&mut events)??.subject);
     }
+
     lab.cli(0)
         .run(["subscription", "remove", "siem"])?
         .expect_code(0)?;
+
     while let Ok(event) = next_event(&mut events)? {
         assert!(
             is_severe(&event),

@@ -57,6 +57,7 @@ fn stopped_node_catches_up() -> anyhow::Result<()> {
     lab.wait_alert_count(10, SECONDS_MAX)?;
     let (status, _) = lab.node_mut(2).stop()?;
     assert_eq!(status.code(), Some(0), "exit code after a graceful stop");
+
     wait_for_links(&lab, 0, 1)?;
     lab.wait_until(
         SECONDS_MAX,
@@ -69,6 +70,7 @@ fn stopped_node_catches_up() -> anyhow::Result<()> {
                 .any(|line| line.contains("link down") && line.contains("PL/pl-1")))
         },
     )?;
+
     ids.extend(publish(&lab, &corpus, 0, 100..130)?);
     ids.extend(publish(&lab, &corpus, 1, 200..230)?);
     lab.start(2)?;
@@ -81,6 +83,7 @@ fn killed_node_catches_up() -> anyhow::Result<()> {
     let corpus = Corpus::load()?;
     let mut lab = three_members()?;
     let mut ids = publish(&lab, &corpus, 2, 0..10)?;
+
     // Alerts acknowledged just before the kill must survive it.
     lab.node_mut(2).kill()?;
     ids.extend(publish(&lab, &corpus, 0, 100..130)?);
@@ -110,6 +113,7 @@ fn drill_partitions_and_heals_with_conflicts_preserved() -> anyhow::Result<()> {
         status.contains("drill"),
         "the status does not show the drill: {status}"
     );
+
     let mut ids = publish(&lab, &corpus, 0, 0..20)?;
     ids.extend(publish(&lab, &corpus, 1, 100..120)?);
     lab.client(0)
@@ -148,6 +152,7 @@ fn drill_ends_when_timer_expires() -> anyhow::Result<()> {
             .collect();
         Ok(up == ["PL"])
     })?;
+
     // PL relays during the drill.
     let id = lab.client(0).publish(&Corpus::load()?.alert(1))?.id;
     lab.wait_until(SECONDS_MAX, "alert relayed by PL", || {
@@ -162,6 +167,7 @@ fn paused_node_is_detected_and_reconnects() -> anyhow::Result<()> {
     let corpus = Corpus::load()?;
     let lab = three_members()?;
     lab.node(2).pause()?;
+
     // A paused process keeps its sockets open, so only a timeout can detect it.
     let noticed = lab.wait_until(SECONDS_MAX, "detection of the pause", || {
         Ok(lab.client(0).links_up()?.len() == 1)
@@ -170,6 +176,7 @@ fn paused_node_is_detected_and_reconnects() -> anyhow::Result<()> {
         noticed < Duration::from_secs(8),
         "the paused node was detected only after {noticed:?}"
     );
+
     let ids = publish(&lab, &corpus, 0, 0..30)?;
     lab.node(2).resume()?;
     lab.wait_alert_count(30, SECONDS_MAX)?;

@@ -38,9 +38,11 @@ fn keep_running(
                 let _crashed_again = lab.start(index);
             }
         }
+
         if condition(lab).unwrap_or(false) {
             return Ok(());
         }
+
         ensure!(
             Instant::now() < deadline,
             "timed out waiting for the condition\n{}",
@@ -89,6 +91,7 @@ fn poison_alert_is_suppressed_after_two_crashes() -> anyhow::Result<()> {
                 .id,
         );
     }
+
     let all_there = |lab: &Lab, ids: &[String]| {
         ids.iter().try_fold(true, |there, id| {
             (0..3).try_fold(there, |there, index| {
@@ -101,6 +104,7 @@ fn poison_alert_is_suppressed_after_two_crashes() -> anyhow::Result<()> {
         lab.node_mut(index).stop()?;
         lab.start(index)?;
     }
+
     ids.push(lab.client(1).publish(&corpus.alert(20))?.id);
     keep_running(&mut lab, &mut crashes, |lab| all_there(lab, &ids))?;
     assert_eq!(

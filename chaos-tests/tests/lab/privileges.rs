@@ -22,6 +22,7 @@ fn lab_of_user() -> anyhow::Result<Option<Lab>> {
         skip("this test requires root");
         return Ok(None);
     }
+
     let mut lab = Lab::new(&LabConfig::of(&["UA", "LT"]))?;
     lab.start(0)?;
     lab.publish(&Corpus::load()?, 0, 0..1)?;
@@ -77,6 +78,7 @@ fn tree(top: &Path) -> anyhow::Result<BTreeMap<PathBuf, (u32, Vec<u8>)>> {
             all.extend(tree(&item?.path())?);
         }
     }
+
     Ok(all)
 }
 
@@ -118,6 +120,7 @@ fn ensure_private_is_safe(lab: &Lab, lines: &[&str]) -> anyhow::Result<()> {
             "{line} changed a directory of root"
         );
     }
+
     Ok(())
 }
 
@@ -125,9 +128,9 @@ fn ensure_private_is_safe(lab: &Lab, lines: &[&str]) -> anyhow::Result<()> {
 fn copy_store(lab: &Lab, to: &str) -> anyhow::Result<()> {
     let store = path(lab, to).join("store");
     fs::create_dir_all(&store)?;
-    ["FORMAT", "store.redb"].iter().try_for_each(|name| {
-        fs::copy(path(lab, "ua-1/store").join(name), store.join(name)).map(drop)
-    })?;
+    for name in &["FORMAT", "store.redb"] {
+        fs::copy(path(lab, "ua-1/store").join(name), store.join(name))?;
+    }
     Ok(())
 }
 
@@ -136,10 +139,13 @@ fn root_does_not_follow_paths_in_node_configuration() -> anyhow::Result<()> {
     let Some(lab) = lab_of_user()? else {
         return Ok(());
     };
+
     succeed(&lab, &["node backup --dir @ua-1 --to @backup"])?;
     copy_store(&lab, "private/backup")?;
-    let (dir, file) = (path(&lab, "ua-1"), path(&lab, "ua-1/node.toml"));
+    let dir = path(&lab, "ua-1");
+    let file = path(&lab, "ua-1/node.toml");
     let original = fs::read_to_string(&file)?;
+
     // In the second round, the directory belongs to root, and only its files belong to the user.
     for owner in [USER, 0] {
         lchown(&dir, Some(owner), None)?;
@@ -152,6 +158,7 @@ fn root_does_not_follow_paths_in_node_configuration() -> anyhow::Result<()> {
                     &format!("path = {:?}", path(&lab, store)),
                 ),
             )?;
+
             let lines = [
                 "node restore --dir @ua-1 --from @backup",
                 "node backup --dir @ua-1 --to @ua-1/stolen",
@@ -167,6 +174,7 @@ fn root_does_not_follow_paths_in_node_configuration() -> anyhow::Result<()> {
             );
         }
     }
+
     // Key rotation deletes the file that the configuration names.
     fs::copy(dir.join("node.key"), path(&lab, "private/node.key"))?;
     fs::write(
@@ -180,6 +188,7 @@ fn root_does_not_follow_paths_in_node_configuration() -> anyhow::Result<()> {
         &lab,
         &["node rotate-key --force --dir @ua-1 --member @members/ua"],
     )?;
+
     let denied = vatra(&lab, "node check --dir @ua-1")?.expect_code(1)?;
     ensure!(
         denied.stderr.contains(&format!("as uid {USER}")),
@@ -194,7 +203,8 @@ fn root_does_not_follow_links_of_node_user() -> anyhow::Result<()> {
     let Some(mut lab) = lab_of_user()? else {
         return Ok(());
     };
-    let (private, secret) = (path(&lab, "private"), path(&lab, "private/secret"));
+    let private = path(&lab, "private");
+    let secret = path(&lab, "private/secret");
     // A copy that root has made of the node directory contains the user's links, but now they belong to root.
     copy_store(&lab, "copy")?;
     symlink(&secret, path(&lab, "copy/store/LOCK"))?;
@@ -214,6 +224,7 @@ fn root_does_not_follow_links_of_node_user() -> anyhow::Result<()> {
             "node init --member @members/ua --site a --node b --dir @ua-1/out --mesh 127.0.0.1:9 --api 127.0.0.1:9",
         ],
     )?;
+
     lab.node_mut(0).stop()?;
     for (name, target, line) in [
         ("store/LOCK", &secret, "fsck --dir @ua-1"),
@@ -242,12 +253,14 @@ fn root_does_not_send_linked_file_as_token() -> anyhow::Result<()> {
         return Ok(());
     };
     lab.start(0)?;
+
     // The linked file is a valid token, so the command would succeed if it read and sent the file.
     fs::copy(path(&lab, "ua-1/admin.token"), path(&lab, "private/token"))?;
     plant(
         &path(&lab, "private/token"),
         &path(&lab, "ua-1/admin.token"),
     )?;
+
     for line in [
         "status --dir @ua-1",
         "node reload --dir @ua-1",
@@ -256,6 +269,7 @@ fn root_does_not_send_linked_file_as_token() -> anyhow::Result<()> {
         let error = vatra(&lab, line)?.expect_code(1)?.stderr;
         ensure!(error.contains("Permission denied"), "{line}: {error}");
     }
+
     Ok(())
 }
 
@@ -266,6 +280,7 @@ fn operator_files_stay_with_root_and_node_files_with_user() -> anyhow::Result<()
         let Some(mut lab) = lab_of_user()? else {
             return Ok(());
         };
+
         set_mode(lab.dir(), mode)?;
         fs::create_dir(path(&lab, "state"))?;
         give(&path(&lab, "state"), USER)?;
@@ -278,6 +293,7 @@ fn operator_files_stay_with_root_and_node_files_with_user() -> anyhow::Result<()
             path(&lab, "private/peer"),
             vatra(&lab, "node show --dir @lt-1")?.stdout,
         )?;
+
         let addresses = "--mesh 127.0.0.1:9 --api 127.0.0.1:9";
         succeed(
             &lab,
@@ -299,6 +315,7 @@ fn operator_files_stay_with_root_and_node_files_with_user() -> anyhow::Result<()
                 "node rotate-key --force --dir @ua-1 --member @members/ua",
             ],
         )?;
+
         lab.start(0)?;
         succeed(
             &lab,
@@ -318,12 +335,14 @@ fn operator_files_stay_with_root_and_node_files_with_user() -> anyhow::Result<()
                 "join accept @private/charter --dir @state/five",
             ],
         )?;
+
         let audit = vatra(&lab, "audit list --text siem --json --dir @ua-1")?.stdout;
         ensure!(
             audit.contains("uid 0\""),
             "the audit log must name the operator: {audit}"
         );
         ensure!(vatra(&lab, "node show --dir @state/five --json")?.json()?["node"] == "five");
+
         lab.node_mut(0).stop()?;
         for (name, owner) in [
             ("ua-1", USER),
@@ -333,8 +352,10 @@ fn operator_files_stay_with_root_and_node_files_with_user() -> anyhow::Result<()
         ] {
             ensure_owner(&path(&lab, name), owner)?;
         }
+
         ensure!(fs::metadata(path(&lab, "private/stopped"))?.mode() & 0o7777 == 0o600);
     }
+
     Ok(())
 }
 
@@ -343,6 +364,7 @@ fn root_rejects_own_node_that_others_can_write() -> anyhow::Result<()> {
     let Some(lab) = lab_of_user()? else {
         return Ok(());
     };
+
     set_mode(&path(&lab, "lt-1"), 0o777)?;
     let error = vatra(&lab, "node check --dir @lt-1")?
         .expect_code(1)?
@@ -366,13 +388,16 @@ fn node_started_by_root_runs_as_its_user() -> anyhow::Result<()> {
     let Some(mut lab) = lab_of_user()? else {
         return Ok(());
     };
+
     // The node inherits this supplementary group from the thread that starts it.
     rustix::thread::set_thread_groups(&[rustix::process::Gid::ROOT])?;
     lab.start(0)?;
+
     let process = PathBuf::from(format!(
         "/proc/{}",
         lab.node(0).pid().context("node is not running")?
     ));
+
     let user = vec![USER.to_string(); 4];
     let statuses = fs::read_dir(process.join("task"))?
         .flatten()
@@ -384,12 +409,14 @@ fn node_started_by_root_runs_as_its_user() -> anyhow::Result<()> {
             ensure!(!status.exists(), "failed to read {}", status.display());
             continue;
         };
+
         ensure!(
             uids == user && gids == user && groups.is_empty(),
             "{uids:?} {gids:?} {groups:?}"
         );
         ensure!(capabilities == ["0000000000000000"], "{capabilities:?}");
     }
+
     // The procfs files of a process that is not dumpable belong to root.
     ensure!(
         fs::metadata(process.join("environ"))?.uid() == 0,

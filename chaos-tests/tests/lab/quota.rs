@@ -27,6 +27,7 @@ fn has_finding(lab: &Lab, node: usize, code: &str) -> Result<bool> {
 fn full_quota_is_reported_at_both_ends_and_survives_repair() -> Result<()> {
     let mut lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
     lab.amend_charter("quota", &["2MiB"])?;
+
     let mut count = 0;
     let rejection = loop {
         let response = lab.client(UA).post("/api/v1/alerts", &alert("minor"))?;
@@ -40,12 +41,15 @@ fn full_quota_is_reported_at_both_ends_and_survives_repair() -> Result<()> {
         assert!(count < 100, "the quota is not enforced");
     };
     assert_eq!(
-        (&rejection["type"], &rejection["limit"]),
-        (&json!("urn:vatra:problem:quota-exceeded"), &json!(1 << 20))
+        &rejection["type"],
+        &json!("urn:vatra:problem:quota-exceeded")
     );
+    assert_eq!(&rejection["limit"], &json!(1 << 20));
+
     lab.client(UA).publish(&alert("extreme"))?;
     lab.wait_alert_count(count + 1, 30)?;
     assert!(has_finding(&lab, UA, "quota-reached")? && has_finding(&lab, LT, "quota-reached")?);
+
     lab.wait_until(30, "metric", || {
         let text = lab.client(LT).get("/metrics")?.text;
         let used = text
@@ -62,6 +66,7 @@ fn full_quota_is_reported_at_both_ends_and_survives_repair() -> Result<()> {
     lab.amend_charter("quota", &["1GiB", "--per-node", "8MiB"])?;
     lab.client(UA).publish(&alert("minor"))?;
     assert!(!has_finding(&lab, UA, "quota-reached")?);
+
     lab.wait_alert_count(count + 2, 30).map(drop)
 }
 
@@ -69,10 +74,12 @@ fn full_quota_is_reported_at_both_ends_and_survives_repair() -> Result<()> {
 fn key_announcements_count_before_they_are_signed() -> Result<()> {
     let members = ["UA", "LT", "CA", "DE", "DK", "EE", "FR", "GB", "IT"];
     let mut lab = Lab::new(&LabConfig::of(&members))?;
-    [UA, LT]
-        .into_iter()
-        .try_for_each(|node| lab.start(node).map(drop))?;
+    for node in [UA, LT] {
+        lab.start(node)?;
+    }
+
     lab.amend_charter("quota", &["2MiB"])?;
+
     // 128 audiences need 2 MiB of announcements, but only 40 KiB for their alerts.
     let line = |subset: usize| {
         let others = members
@@ -85,6 +92,7 @@ fn key_announcements_count_before_they_are_signed() -> Result<()> {
         });
         format!("{alert}\n")
     };
+
     lab.client(UA).send(
         Method::POST,
         "/api/v1/alerts/bulk",
@@ -92,11 +100,13 @@ fn key_announcements_count_before_they_are_signed() -> Result<()> {
         String::from_iter((0..128).map(line)).into(),
     )?;
     lab.client(UA).publish(&alert("extreme"))?;
+
     let accepted = lab.client(UA).alert_count()?;
     assert!(
         (2..128).contains(&accepted),
         "{accepted} alerts were accepted"
     );
+
     lab.wait_until(30, "all accepted alerts", || {
         Ok(lab.client(LT).alert_count()? == accepted)
     })

@@ -40,9 +40,10 @@ fn cut_and_heal(directions: &[Direction]) -> anyhow::Result<()> {
     lab.wait_alert_count(10, SECONDS_MAX)?;
 
     let begin = Instant::now();
-    directions
-        .iter()
-        .for_each(|direction| relay.set_cut(*direction, true));
+    for direction in directions {
+        relay.set_cut(*direction, true);
+    }
+
     for index in [0, 1] {
         wait_disconnected(&lab, index)?;
         let noticed = begin.elapsed();
@@ -56,6 +57,7 @@ fn cut_and_heal(directions: &[Direction]) -> anyhow::Result<()> {
             lab.node(index).name()
         );
     }
+
     ids.extend(publish(&lab, &corpus, 0, 100..120)?);
     ids.extend(publish(&lab, &corpus, 1, 200..220)?);
     for (index, other) in [(0, "LT"), (1, "UA")] {
@@ -64,17 +66,19 @@ fn cut_and_heal(directions: &[Direction]) -> anyhow::Result<()> {
             output.starts_with("UNHEALTHY"),
             "the status does not start by reporting the cut: {output}"
         );
+
         // Issues are line-wrapped, so normalise the whitespace.
         let words = output.split_whitespace().collect::<Vec<_>>().join(" ");
         let issue = words
             .split_once(&format!("- {other} is unreachable"))
-            .map(|(_, issue)| issue);
-        let issue = issue.and_then(|issue| issue.split(" - ").next());
+            .map(|(_, issue)| issue)
+            .and_then(|issue| issue.split(" - ").next());
         ensure!(
             issue.is_some_and(|issue| issue.contains("(since 20")),
             "the status does not say when the member became unreachable: {output}"
         );
     }
+
     let dropped = relay.counts()["dropped_by_cut"];
     ensure!(
         dropped > 0,
@@ -126,6 +130,7 @@ fn ring_converges_with_permanent_cut() -> anyhow::Result<()> {
         let first = 100 * (index as u64 + 1);
         ids.extend(publish(&lab, &corpus, index, first..first + 20)?);
     }
+
     lab.wait_alert_count(90, SECONDS_MAX)?;
     check_everywhere(&lab, &ids)?;
     lab.wait_until(SECONDS_MAX, "loss of the link between BB and CC", || {
@@ -140,6 +145,7 @@ fn ring_converges_with_permanent_cut() -> anyhow::Result<()> {
     ids.extend(publish(&lab, &corpus, 2, 900..905)?);
     lab.wait_alert_count(95, SECONDS_MAX)?;
     check_everywhere(&lab, &ids)?;
+
     // No member is unreachable, because the others relay, and the status reports that.
     let status = lab.client(1).status()?;
     let reachability = |code: &str| {
@@ -157,12 +163,16 @@ fn ring_converges_with_permanent_cut() -> anyhow::Result<()> {
 #[test]
 fn high_latency_lossy_link_delivers_all_alerts() -> anyhow::Result<()> {
     const ROUNDS_MAX: u64 = 10;
+
     let corpus = Corpus::load()?;
     let (lab, mut relay) = two_members()?;
     for direction in relay.directions() {
         relay.set_conditions(direction, toml::from_str("delay = '300ms'\nloss = '5%'")?);
     }
-    let (mut ids, mut dropped) = (Vec::new(), 0);
+
+    let mut ids = Vec::new();
+    let mut dropped = 0;
+
     // Repeat until the link has dropped at least one packet.
     for round in 0..ROUNDS_MAX {
         let first = 100 * round;
@@ -174,6 +184,7 @@ fn high_latency_lossy_link_delivers_all_alerts() -> anyhow::Result<()> {
             break;
         }
     }
+
     check_everywhere(&lab, &ids)?;
     ensure!(dropped > 0, "invalid test setup: no datagram was lost");
     Ok(())

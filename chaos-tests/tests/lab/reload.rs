@@ -28,13 +28,8 @@ fn token_is_added_and_removed_without_restart() -> anyhow::Result<()> {
     };
     let token = text(&add(&lab, "desk")?.expect_code(0)?.json()?, "token");
     let desk = lab.client(0).with_token(&token);
-    assert_eq!(
-        (
-            desk.get("/api/v1/alerts")?.status,
-            desk.post("/api/v1/alerts", &alert())?.status
-        ),
-        (200, 403)
-    );
+    assert_eq!(desk.get("/api/v1/alerts")?.status, 200);
+    assert_eq!(desk.post("/api/v1/alerts", &alert())?.status, 403);
 
     let file = lab.node(0).dir().join("tokens.toml");
     assert_eq!(fs::metadata(&file)?.permissions().mode() & 0o777, 0o600);
@@ -42,6 +37,7 @@ fn token_is_added_and_removed_without_restart() -> anyhow::Result<()> {
         !fs::read_to_string(&file)?.contains(&token),
         "only the token's hash may be stored"
     );
+
     for existing in ["desk", "admin"] {
         let rejected = add(&lab, existing)?.expect_code(1)?;
         assert!(
@@ -51,6 +47,7 @@ fn token_is_added_and_removed_without_restart() -> anyhow::Result<()> {
             "{rejected:?}"
         );
     }
+
     let unknown = lab
         .cli(0)
         .run(["token", "add", "--name", "x", "--role", "root"])?
@@ -60,7 +57,8 @@ fn token_is_added_and_removed_without_restart() -> anyhow::Result<()> {
         "{unknown:?}"
     );
 
-    let (stream, own) = (desk.follow(Start::Now)?, lab.client(0).follow(Start::Now)?);
+    let stream = desk.follow(Start::Now)?;
+    let own = lab.client(0).follow(Start::Now)?;
     lab.cli(0)
         .run(["token", "remove", "desk"])?
         .expect_code(0)?;
@@ -87,18 +85,16 @@ fn token_is_added_and_removed_without_restart() -> anyhow::Result<()> {
         .run(["token", "list", "--json"])?
         .expect_code(0)?
         .json()?;
-    assert_eq!(
-        (&listed[0]["file"], &listed[1]["name"]),
-        (&json!("node.toml"), &json!("night desk")),
-        "{listed}"
-    );
+    assert_eq!(&listed[0]["file"], &json!("node.toml"), "{listed}");
+    assert_eq!(&listed[1]["name"], &json!("night desk"), "{listed}");
     Ok(())
 }
 
 #[test]
 fn peer_address_and_limits_reload_without_restart() -> anyhow::Result<()> {
     let mut lab = Lab::new(&LabConfig::of(&["UA", "LT"]).with_topology(Topology::Line))?;
-    let (ua, lt) = (lab.node(0).mesh(), lab.node(1).mesh());
+    let ua = lab.node(0).mesh();
+    let lt = lab.node(1).mesh();
     let nowhere = "127.0.0.1:9".parse()?;
     lab.node(0).replace_peer_address(lt, nowhere)?;
     lab.node(1).replace_peer_address(ua, nowhere)?;
@@ -112,11 +108,8 @@ fn peer_address_and_limits_reload_without_restart() -> anyhow::Result<()> {
         .run(["peer", "list", "--json"])?
         .expect_code(0)?
         .json()?;
-    assert_eq!(
-        (&listed[0]["address"], &listed[0]["linked"]),
-        (&json!(lt.to_string()), &json!(true)),
-        "{listed}"
-    );
+    assert_eq!(&listed[0]["address"], &json!(lt.to_string()), "{listed}");
+    assert_eq!(&listed[0]["linked"], &json!(true), "{listed}");
 
     // Reloadable settings take effect. The others are reported until the node restarts.
     let file = lab.node(0).dir().join("node.toml");

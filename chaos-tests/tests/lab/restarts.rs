@@ -33,6 +33,7 @@ fn publish_until(
             Err(_) => break,
         }
     }
+
     acknowledged
 }
 
@@ -50,6 +51,7 @@ fn check(lab: &Lab, index: usize, ids: &[String]) -> anyhow::Result<()> {
 #[test]
 fn ten_thousand_alerts_survive_restart() -> anyhow::Result<()> {
     const ALERTS: u64 = 10_000;
+
     let corpus = Corpus::load()?;
     let mut lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
     for first in (0..ALERTS).step_by(2_500) {
@@ -59,6 +61,7 @@ fn ten_thousand_alerts_survive_restart() -> anyhow::Result<()> {
             "a line was rejected"
         );
     }
+
     lab.wait_alert_count(ALERTS, SECONDS_MAX)?;
     let digest = lab.client(0).digest()?;
     for index in [0, 1] {
@@ -73,15 +76,19 @@ fn ten_thousand_alerts_survive_restart() -> anyhow::Result<()> {
 #[test]
 fn repeated_kills_lose_no_acknowledged_write() -> anyhow::Result<()> {
     const ROUNDS: u64 = 6;
+
     let corpus = Corpus::load()?;
     let mut lab = Lab::running(&LabConfig::of(&["UA", "LT", "PL"]))?;
     let mut acknowledged: Vec<String> = Vec::new();
     for round in 0..ROUNDS {
         let client = lab.client(0).clone();
-        let (corpus, never, has_begun) = (&corpus, AtomicBool::new(false), AtomicBool::new(false));
+        let corpus = &corpus;
+        let never = AtomicBool::new(false);
+        let has_begun = AtomicBool::new(false);
         let fresh = std::thread::scope(|scope| {
             let publisher =
                 scope.spawn(|| publish_until(&client, corpus, round * 100_000, &never, &has_begun));
+
             // Kill at a different time in each round, but only after the first acknowledgement.
             let deadline = Instant::now() + Duration::from_secs(SECONDS_MAX);
             while !has_begun.load(Ordering::Relaxed)
@@ -90,9 +97,11 @@ fn repeated_kills_lose_no_acknowledged_write() -> anyhow::Result<()> {
             {
                 std::thread::sleep(Duration::from_millis(5));
             }
+
             std::thread::sleep(Duration::from_millis(130 * round));
             let killed = lab.node_mut(0).kill();
             never.store(true, Ordering::Relaxed);
+
             let fresh = publisher
                 .join()
                 .map_err(|_| anyhow!("the publisher panicked"))?;
@@ -102,18 +111,24 @@ fn repeated_kills_lose_no_acknowledged_write() -> anyhow::Result<()> {
             !fresh.is_empty(),
             "invalid test setup: nothing was acknowledged before kill {round}"
         );
+
         lab.start(0)?;
         check(&lab, 0, &fresh)?;
         acknowledged.extend(fresh);
     }
+
     let stored = lab.client(0).alert_count()?;
     ensure!(
         stored >= acknowledged.len() as u64,
         "{stored} alerts stored, {} acknowledged",
         acknowledged.len()
     );
+
     lab.wait_alert_count(stored, SECONDS_MAX)?;
-    (1..lab.len()).try_for_each(|index| check(&lab, index, &acknowledged))
+    for index in 1..lab.len() {
+        check(&lab, index, &acknowledged)?;
+    }
+    Ok(())
 }
 
 #[test]
@@ -121,6 +136,7 @@ fn busy_node_shuts_down_in_time() -> anyhow::Result<()> {
     let corpus = Corpus::load()?;
     let mut lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
     let client = lab.client(0).clone();
+
     // An open subscription must not block the shutdown.
     let follower = lab.client(0).follow(chaos_tests::lab::Start::Now)?;
     let stop = AtomicBool::new(false);
@@ -133,6 +149,7 @@ fn busy_node_shuts_down_in_time() -> anyhow::Result<()> {
         {
             std::thread::yield_now();
         }
+
         let stopped = lab.node_mut(0).stop();
         stop.store(true, Ordering::Relaxed);
         let acknowledged = publisher
@@ -141,9 +158,11 @@ fn busy_node_shuts_down_in_time() -> anyhow::Result<()> {
         stopped.map(|(status, elapsed)| (acknowledged, status, elapsed))
     })?;
     assert_eq!(status.code(), Some(0), "exit after SIGTERM, {elapsed:?}");
+
     drop(follower);
     lab.start(0)?;
     check(&lab, 0, &acknowledged)?;
+
     let held = lab.client(0).alert_count()?;
     lab.wait_alert_count(held, SECONDS_MAX)?;
     check(&lab, 1, &acknowledged)
@@ -161,11 +180,19 @@ fn federation_converges_after_cold_start() -> anyhow::Result<()> {
                 .id,
         );
     }
+
     // Kill all nodes at once, before replication has finished.
-    (0..3).try_for_each(|index| lab.node_mut(index).kill())?;
+    for index in 0..3 {
+        lab.node_mut(index).kill()?;
+    }
+
     for index in [2, 0, 1] {
         lab.start(index)?;
     }
+
     lab.wait_alert_count(60, SECONDS_MAX)?;
-    (0..3).try_for_each(|index| check(&lab, index, &ids))
+    for index in 0..3 {
+        check(&lab, index, &ids)?;
+    }
+    Ok(())
 }

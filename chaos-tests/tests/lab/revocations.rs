@@ -34,7 +34,8 @@ fn log_of(lab: &Lab, index: usize, name: &str) -> anyhow::Result<(String, u64)> 
 /// the path of the new charter.
 fn revoke(lab: &Lab, index: usize, node: &str, keep: &str) -> anyhow::Result<PathBuf> {
     let dir = lab.dir();
-    let (draft, charter) = (dir.join("draft-2"), dir.join("charter-2.vatra"));
+    let draft = dir.join("draft-2");
+    let charter = dir.join("charter-2.vatra");
     let current = path_arg(&lab.node(index).dir().join("charter.vatra"));
     lab.vatra([
         "charter",
@@ -45,6 +46,7 @@ fn revoke(lab: &Lab, index: usize, node: &str, keep: &str) -> anyhow::Result<Pat
         &path_arg(&draft),
     ])?
     .expect_code(0)?;
+
     let unknown = lab
         .cli(index)
         .run(["charter", "revoke", &path_arg(&draft), "unknown-7"])?;
@@ -54,6 +56,7 @@ fn revoke(lab: &Lab, index: usize, node: &str, keep: &str) -> anyhow::Result<Pat
         unknown.stdout,
         unknown.stderr
     );
+
     let revoked = lab
         .cli(index)
         .run(["charter", "revoke", &path_arg(&draft), node, "--keep", keep])?
@@ -63,6 +66,7 @@ fn revoke(lab: &Lab, index: usize, node: &str, keep: &str) -> anyhow::Result<Pat
         "{}",
         revoked.stdout
     );
+
     let again = lab
         .cli(index)
         .run(["charter", "revoke", &path_arg(&draft), node])?;
@@ -72,11 +76,13 @@ fn revoke(lab: &Lab, index: usize, node: &str, keep: &str) -> anyhow::Result<Pat
         again.stdout,
         again.stderr
     );
+
     for member in ["ua", "pl"] {
         let member = path_arg(&dir.join("lab/members").join(member));
         lab.vatra(["charter", "sign", &path_arg(&draft), "--member", &member])?
             .expect_code(0)?;
     }
+
     lab.vatra([
         "charter",
         "verify",
@@ -118,9 +124,11 @@ fn revocation_retracts_stolen_key_writes_and_notifies_subscribers() -> anyhow::R
         "equal views without the attacker's alerts",
         || Ok(lab.client(0).digest()? == before && lab.client(2).digest()? == before),
     )?;
+
     follower.wait(SECONDS_MAX, "five retractions", |events| {
         events.iter().filter(|event| is_retraction(event)).count() == stolen.len()
     })?;
+
     for event in follower
         .events()
         .iter()
@@ -129,22 +137,26 @@ fn revocation_retracts_stolen_key_writes_and_notifies_subscribers() -> anyhow::R
         ensure!(stolen.contains(&event.subject), "{}", event.body);
         ensure!(event.body["data"]["shown"] == false, "{}", event.body);
     }
+
     for node in [0, 2] {
         for id in &honest {
             ensure!(lab.client(node).has_alert(id)?, "node {node} has lost {id}");
         }
+
         for id in &stolen {
             ensure!(
                 !lab.client(node).has_alert(id)?,
                 "node {node} still shows {id}"
             );
         }
+
         ensure!(lab.client(node).alert_count()? == 6);
         ensure!(
             lab.client(node).links_up()?.len() == 1,
             "the attacker is still connected to node {node}"
         );
     }
+
     let findings = lab.cli(2).run(["doctor", "--json"])?.json()?.to_string();
     ensure!(
         findings.contains("revoked-entries") && findings.contains(&stolen[0]),

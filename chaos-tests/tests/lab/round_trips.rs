@@ -48,16 +48,17 @@ fn newest(lab: &Lab) -> Result<Value> {
 
 #[test]
 fn own_alerts_are_skipped_even_if_unreadable_or_erased() -> Result<()> {
-    let (lab, other) = (
-        Lab::running(&LabConfig::of(&["UA", "LT", "PL"]))?,
-        Lab::running(&LabConfig::of(&["EE"]))?,
-    );
+    let lab = Lab::running(&LabConfig::of(&["UA", "LT", "PL"]))?;
+    let other = Lab::running(&LabConfig::of(&["EE"]))?;
     let mut draft = alert("Public");
     draft["indicators"] = json!([{"value": "203.0.113.5"}]);
+
     let id = lab.client(0).publish(&draft)?.id;
     let public = [json!(misp_events(&lab, 0)?), stix_objects(&lab)?];
-    (draft["tlp"], draft["audience"]) = (json!("amber"), json!(["LT"]));
+    draft["tlp"] = json!("amber");
+    draft["audience"] = json!(["LT"]);
     lab.client(0).publish(&draft)?;
+
     let both = [json!(misp_events(&lab, 0)?), stix_objects(&lab)?];
     vatra(&lab, 0, &format!("erase {id} --reason personal"))?;
     for (node, document) in [0, 2]
@@ -111,6 +112,7 @@ fn pull(original: &mut Value, exported: &Value) -> Result<()> {
             }
         }
     }
+
     original["info"] = exported["info"].clone();
     original["timestamp"] = json!(original["timestamp"].as_u64().context("no timestamp")? + 1);
     Ok(())
@@ -126,24 +128,22 @@ fn imported_event_follows_its_source_without_a_loop() -> Result<()> {
         "Attribute": [attribute("a.example"), attribute("b.example")],
     });
     assert_eq!(import(&lab, 0, &event)?, json!([1, 0, 0, 0]));
-    let (first, mut metadata) = (newest(&lab)?, event.clone());
-    (
-        metadata["Attribute"],
-        metadata["EventReport"],
-        metadata["info"],
-    ) = (Value::Null, Value::Null, json!("Renamed"));
+    let first = newest(&lab)?;
+    let mut metadata = event.clone();
+    metadata["Attribute"] = Value::Null;
+    metadata["EventReport"] = Value::Null;
+    metadata["info"] = json!("Renamed");
     assert_eq!(import(&lab, 0, &metadata)?, json!([0, 1, 0, 0]));
     let renamed = newest(&lab)?;
-    assert_eq!(
-        (&renamed["indicators"], &renamed["body"]),
-        (&first["indicators"], &first["body"])
-    );
+    assert_eq!(&renamed["indicators"], &first["indicators"]);
+    assert_eq!(&renamed["body"], &first["body"]);
 
     assert_eq!(
         import(&lab, 0, &json!(misp_events(&lab, 0)?))?,
         json!([0, 0, 0, 1]),
         "the feed itself is a copy"
     );
+
     for round in 0..3 {
         pull(&mut event, &misp_events(&lab, 0)?[0]["Event"])?;
         let outcome = import(&lab, 0, &event)?;
@@ -153,8 +153,11 @@ fn imported_event_follows_its_source_without_a_loop() -> Result<()> {
         );
         assert_eq!(import(&lab, 1, &event)?, json!([0, 0, 0, 1]));
     }
-    (event["Attribute"][0], event["timestamp"]) = (attribute("c.example"), json!(1_763_700_000));
+
+    event["Attribute"][0] = attribute("c.example");
+    event["timestamp"] = json!(1_763_700_000);
     assert_eq!(import(&lab, 0, &event)?, json!([0, 1, 0, 0]));
+
     let last = newest(&lab)?;
     let listed = last["indicators"].to_string();
     assert!(
@@ -191,16 +194,19 @@ fn chain_of_cap_messages_is_one_alert_across_restarts() -> Result<()> {
             json!([0, 1, 0, 0])
         );
     }
+
     assert_eq!(
         import(&lab, 0, &cap(3, "Update"))?,
         json!([0, 0, 0, 0]),
         "an old message changes nothing"
     );
+
     let id = text(&newest(&lab)?, "id");
     let areas = json!([{"description": "District 5", "polygons": ["1,1 2,2 3,1 1,1"]}]);
     lab.wait_until(30, "the areas at LT", || {
         Ok(lab.client(1).has_alert(&id)? && lab.client(1).alert(&id)?["areas"] == areas)
     })?;
+
     let shown = lab
         .cli(1)
         .run(["alert", "show", &id])?
@@ -220,12 +226,7 @@ fn chain_of_cap_messages_is_one_alert_across_restarts() -> Result<()> {
         json!([0, 0, 0, 0])
     );
     assert_eq!(import(&lab, 0, &cap(6, "Cancel"))?, json!([0, 0, 1, 0]));
-    assert_eq!(
-        (
-            &lab.client(0).alert(&id)?["status"],
-            lab.client(0).alert_count()?
-        ),
-        (&json!("cancelled"), 1)
-    );
+    assert_eq!(&lab.client(0).alert(&id)?["status"], &json!("cancelled"));
+    assert_eq!(lab.client(0).alert_count()?, 1);
     Ok(())
 }

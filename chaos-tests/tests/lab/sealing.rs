@@ -64,10 +64,12 @@ fn readdress_widens_narrows_and_unseals_alert() -> anyhow::Result<()> {
         "readable by 2 of 3 members: LT, UA; the others relay it encrypted\n"
     );
     assert_eq!(lab.client(UA).alert_count()?, 0);
+
     let mut draft = amber(json!(["@UA-LT"]));
     draft["indicators"] = (0..700)
         .map(|number| json!({"iid": format!("i{number}"), "type": "domain", "value": format!("d{number}.example")}))
         .collect();
+
     let first = lab.client(UA).publish(&draft)?.id;
     assert_eq!(
         wait_visible(&lab, LT, &first)?["audience"],
@@ -90,6 +92,7 @@ fn readdress_widens_narrows_and_unseals_alert() -> anyhow::Result<()> {
     };
     let wide = text(&readdress(&first, "--to @all")?.json()?, "id");
     assert_eq!(wait_visible(&lab, PL, &wide)?["supersedes"], json!([first]));
+
     let response = readdress(&wide, "--to LT --reason mole")?.json()?;
     let narrow = text(&response, "id");
     assert_eq!(response["already_delivered_to"], json!(["PL"]));
@@ -103,6 +106,7 @@ fn readdress_widens_narrows_and_unseals_alert() -> anyhow::Result<()> {
             .to_string()
             .contains("mole")
     );
+
     wait_relayed(&lab)?;
     let dropped = lab.client(PL).alert(&wide)?;
     assert!(
@@ -115,6 +119,7 @@ fn readdress_widens_narrows_and_unseals_alert() -> anyhow::Result<()> {
         readdress(&narrow, "--to @federation")?.code != Some(0),
         "an AMBER alert cannot be unsealed"
     );
+
     let public = text(
         &readdress(&narrow, "--to @federation --tlp green")?.json()?,
         "id",
@@ -124,6 +129,7 @@ fn readdress_widens_narrows_and_unseals_alert() -> anyhow::Result<()> {
             .to_string()
             .contains("mole")
     );
+
     wait_relayed(&lab)?;
     assert_eq!(
         lab.client(PL)
@@ -133,14 +139,13 @@ fn readdress_widens_narrows_and_unseals_alert() -> anyhow::Result<()> {
             .map(Vec::len),
         Some(700)
     );
+
     let digests = |node| Ok::<_, anyhow::Error>(lab.cli(node).run(["digest"])?.stdout);
     lab.wait_until(SECONDS_MAX, "equal digests", || {
         Ok(digests(UA)? == digests(LT)?)
     })?;
-    assert_eq!(
-        (digests(UA)?.lines().count(), digests(PL)?.lines().count()),
-        (3, 2)
-    );
+    assert_eq!(digests(UA)?.lines().count(), 3);
+    assert_eq!(digests(PL)?.lines().count(), 2);
     Ok(())
 }
 
@@ -158,11 +163,10 @@ fn invalid_or_unauthorised_audience_is_rejected() -> anyhow::Result<()> {
             .json()?;
         Ok(lab.client(UA).with_token(&text(&added, "token")))
     };
-    let (admin, green, bound) = (
-        lab.client(UA),
-        token("--name green")?,
-        token("--name bound --tlp red --may-address LT")?,
-    );
+
+    let admin = lab.client(UA);
+    let green = token("--name green")?;
+    let bound = token("--name bound --tlp red --may-address LT")?;
     let with = |field: &str, value: Value, audience: Value| {
         let mut draft = amber(audience);
         draft[field] = value;
@@ -198,11 +202,10 @@ fn invalid_or_unauthorised_audience_is_rejected() -> anyhow::Result<()> {
             );
         }
     }
+
     assert_eq!(admin.alert_count()?, 0);
-    let (sealed, open) = (
-        bound.publish(&amber(json!(["LT"])))?.id,
-        admin.publish(&open)?.id,
-    );
+    let sealed = bound.publish(&amber(json!(["LT"])))?.id;
+    let open = admin.publish(&open)?.id;
     for (id, patch) in [
         (&sealed, json!({"audience": ["PL"]})),
         (&open, json!({"tlp": "amber"})),
@@ -212,10 +215,10 @@ fn invalid_or_unauthorised_audience_is_rejected() -> anyhow::Result<()> {
             .expect_status(409)?;
         assert!(text(&problem, "remedy").contains("readdress"), "{problem}");
     }
-    assert_eq!(
-        (green.has_alert(&sealed)?, green.alert_count()?),
-        (false, 1)
-    );
+
+    assert!(!green.has_alert(&sealed)?);
+    assert_eq!(green.alert_count()?, 1);
+
     admin
         .json(
             Method::PATCH,
@@ -235,7 +238,9 @@ fn lost_node_cannot_decrypt_after_rekey() -> anyhow::Result<()> {
         nodes_per_site: 2,
         ..LabConfig::of(&["UA", "LT"])
     })?;
-    let (ua, lt, stolen) = (0, 2, 3);
+    let ua = 0;
+    let lt = 2;
+    let stolen = 3;
     let old = lab.client(ua).publish(&amber(json!(["LT"])))?.id;
     wait_visible(&lab, stolen, &old)?;
 
@@ -278,6 +283,7 @@ fn lost_node_cannot_decrypt_after_rekey() -> anyhow::Result<()> {
     })?;
     fs::write(&config, before)?;
     lab.cli(ua).run(["node", "reload"])?.expect_code(0)?;
+
     let new = text(
         &lab.cli(ua)
             .run(["alert", "readdress", "--json", &old, "--to", "LT"])?
@@ -285,6 +291,7 @@ fn lost_node_cannot_decrypt_after_rekey() -> anyhow::Result<()> {
         "id",
     );
     assert_eq!(wait_visible(&lab, lt, &new)?["title"], "Held back");
+
     wait_relayed(&lab)?;
     assert!(!lab.client(stolen).has_alert(&new)?);
     assert_eq!(
@@ -325,6 +332,7 @@ fn lost_node_cannot_decrypt_after_rekey() -> anyhow::Result<()> {
 fn amber_import_travels_in_sealed_bundle() -> anyhow::Result<()> {
     let lab = line_lab()?;
     lab.client(UA).cut(json!("all"), 600, "by hand")?;
+
     let [event, bundle] =
         ["event.json", "ua.bundle"].map(|name| lab.dir().join(name).display().to_string());
     let attribute = |value, tlp| json!({"type": "domain", "category": "Network activity", "to_ids": true, "value": value, "Tag": [{"name": tlp}]});
@@ -339,6 +347,7 @@ fn amber_import_travels_in_sealed_bundle() -> anyhow::Result<()> {
             .stderr
             .contains("--to")
     );
+
     lab.cli(UA)
         .run([
             "alert", "import", &event, "--to", "LT", "--sector", "energy",
@@ -353,12 +362,14 @@ fn amber_import_travels_in_sealed_bundle() -> anyhow::Result<()> {
             .stderr
             .contains("failed to decrypt the bundle")
     );
+
     lab.cli(LT)
         .run(["bundle", "import", &bundle])?
         .expect_code(0)?;
     lab.wait_until(SECONDS_MAX, "alert", || {
         Ok(lab.client(LT).alert_count()? == 1)
     })?;
+
     let listed = lab.client(LT).get("/api/v1/alerts?tlp=amber")?.text;
     assert!(
         listed.contains("amber.example") && !listed.contains("red.example"),
@@ -370,7 +381,8 @@ fn amber_import_travels_in_sealed_bundle() -> anyhow::Result<()> {
 #[test]
 fn encrypted_root_key_requires_passphrase() -> anyhow::Result<()> {
     let lab = Lab::new(&LabConfig::of(&["UA"]))?;
-    let (keys, file) = (keys_of(&lab, "ua"), lab.dir().join("passphrase"));
+    let keys = keys_of(&lab, "ua");
+    let file = lab.dir().join("passphrase");
     let run = |command: &str, variable: &str, passphrase: &str| -> anyhow::Result<bool> {
         fs::write(&file, passphrase)?;
         let mut vatra = Command::new(lab.binary());
@@ -382,6 +394,7 @@ fn encrypted_root_key_requires_passphrase() -> anyhow::Result<()> {
             .status
             .success())
     };
+
     assert!(run(
         "passphrase",
         "VATRA_NEW_PASSPHRASE_FILE",

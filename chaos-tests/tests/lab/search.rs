@@ -18,11 +18,9 @@ const UA: usize = 0;
 const LT: usize = 1;
 
 pub(crate) fn with(mut alert: Value, fields: Value) -> Value {
-    fields
-        .as_object()
-        .into_iter()
-        .flatten()
-        .for_each(|(name, value)| alert[name] = value.clone());
+    for (name, value) in fields.as_object().into_iter().flatten() {
+        alert[name] = value.clone();
+    }
     alert
 }
 
@@ -79,7 +77,8 @@ fn has_terms<const N: usize>(dir: &Path, texts: [&str; N]) -> Result<[bool; N]> 
 #[test]
 fn alerts_are_found_by_text_and_indicators_once_acknowledged() -> Result<()> {
     let lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
-    let (ua, hash) = (lab.client(UA), "9f".repeat(32));
+    let ua = lab.client(UA);
+    let hash = "9f".repeat(32);
     let mut indicators = vec![
         json!({"iid": "a", "type": "ip", "value": "203.0.113.7"}),
         json!({"value": hash}),
@@ -117,6 +116,7 @@ fn alerts_are_found_by_text_and_indicators_once_acknowledged() -> Result<()> {
                 "{text}"
             );
         }
+
         for (value, count) in [
             ("host1999.example", 1),
             ("203.0.113.0/24", 1),
@@ -130,10 +130,12 @@ fn alerts_are_found_by_text_and_indicators_once_acknowledged() -> Result<()> {
             assert_eq!(titles(&lab, client, query)?.len(), count, "{value}");
         }
     }
+
     assert_eq!(
         ua.get("/api/v1/duty")?.expect_status(200)?["new"][0]["code"],
         ua.alert(&id)?["code"]
     );
+
     ua.update(
         &id,
         &json!({"title": "Loader on grid hosts", "indicators": {"remove": ["a"]}}),
@@ -149,7 +151,8 @@ fn alerts_are_found_by_text_and_indicators_once_acknowledged() -> Result<()> {
 #[test]
 fn lookup_names_reporters_and_only_positive_sightings() -> Result<()> {
     let lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
-    let (ua, lt) = (lab.client(UA), lab.client(LT));
+    let ua = lab.client(UA);
+    let lt = lab.client(LT);
     let indicators = json!([
         {"iid": "net", "value": "203.0.113.0/24"}, {"iid": "c2", "value": "bad.example"},
         {"iid": "victim", "value": "victim.example", "to_ids": false},
@@ -160,6 +163,7 @@ fn lookup_names_reporters_and_only_positive_sightings() -> Result<()> {
             json!({"indicators": indicators}),
         ))?
         .id;
+
     let own = lt
         .publish(&with(
             alert("Scan", "green"),
@@ -184,15 +188,13 @@ fn lookup_names_reporters_and_only_positive_sightings() -> Result<()> {
     let [address, url, victim] = &result["items"].as_array().expect("items")[..] else {
         panic!("{result}")
     };
-    assert_eq!(
-        (&address["reported_by"], &address["sighted_by"]),
-        (&json!(["LT", "UA"]), &json!(["LT"]))
-    );
+
+    assert_eq!(&address["reported_by"], &json!(["LT", "UA"]));
+    assert_eq!(&address["sighted_by"], &json!(["LT"]));
+
     let alerts = &address["alerts"];
-    assert_eq!(
-        (&alerts[0]["status"], &alerts[1]["covered_by"]),
-        (&json!("cancelled"), &json!("203.0.113.0/24"))
-    );
+    assert_eq!(&alerts[0]["status"], &json!("cancelled"));
+    assert_eq!(&alerts[1]["covered_by"], &json!("203.0.113.0/24"));
     assert_eq!(
         (
             &url["sighted_by"],
@@ -200,13 +202,8 @@ fn lookup_names_reporters_and_only_positive_sightings() -> Result<()> {
         ),
         (&json!([]), &json!("false-positive"))
     );
-    assert_eq!(
-        (
-            &victim["alerts"][0]["context_only"],
-            &result["unrecognised"]
-        ),
-        (&json!(true), &json!([values[4]]))
-    );
+    assert_eq!(&victim["alerts"][0]["context_only"], &json!(true));
+    assert_eq!(&result["unrecognised"], &json!([values[4]]));
     assert_eq!(
         look_up(&lab, ua, "?status=active", &values)?["items"][0]["reported_by"],
         json!(["UA"])
@@ -223,13 +220,8 @@ fn lookup_names_reporters_and_only_positive_sightings() -> Result<()> {
             &json!({"text": values.join("\n")}),
         )?
         .expect_status(200)?;
-    assert_eq!(
-        (
-            &pasted["indicators"][0]["value"],
-            &pasted["rejected"][0]["line"]
-        ),
-        (&json!("203.0.113.9"), &json!(5))
-    );
+    assert_eq!(&pasted["indicators"][0]["value"], &json!("203.0.113.9"));
+    assert_eq!(&pasted["rejected"][0]["line"], &json!(5));
     Ok(())
 }
 
@@ -248,6 +240,7 @@ fn index_obeys_clearance_sealing_quarantine_and_erasure() -> Result<()> {
     );
     lab.client(UA)
         .publish(&listing("Sealed", "amber", "sealed.example"))?;
+
     let token = text(
         &vatra(&lab, UA, "token add --name low --role subscriber")?,
         "token",
@@ -287,12 +280,14 @@ fn index_obeys_clearance_sealing_quarantine_and_erasure() -> Result<()> {
         has_terms(&index_dir(&lab, LT), texts)?,
         [true, true, false, true]
     );
+
     lab.start(LT)?;
     assert_eq!(
         search(&lab, lab.client(LT), "sealed")?,
         ["Sealed"],
         "the index in memory is rebuilt"
     );
+
     let keys = lab.dir().join("lab/members/ua");
     vatra(
         &lab,
@@ -302,6 +297,7 @@ fn index_obeys_clearance_sealing_quarantine_and_erasure() -> Result<()> {
             keys.display()
         ),
     )?;
+
     for node in [UA, LT] {
         lab.wait_until(60, "compaction", || {
             Ok(lab.node(node).log()?.contains("compacted store"))
@@ -320,10 +316,12 @@ fn index_obeys_clearance_sealing_quarantine_and_erasure() -> Result<()> {
 fn index_is_rebuilt_when_missing_corrupt_or_from_another_store() -> Result<()> {
     let mut lab = Lab::new(&LabConfig::of(&["UA", "LT"]))?;
     lab.start(UA)?;
-    let (dir, backup) = (index_dir(&lab, UA), lab.dir().join("backup"));
+    let dir = index_dir(&lab, UA);
+    let backup = lab.dir().join("backup");
     lab.client(UA).publish(&alert("Wiper", "green"))?;
     vatra(&lab, UA, &format!("node backup --to {}", backup.display()))?;
     lab.client(UA).publish(&alert("Lost", "green"))?;
+
     let corrupt = |lab: &Lab| -> Result<()> {
         for file in fs::read_dir(index_dir(lab, UA))? {
             let file = file?.path();
@@ -334,6 +332,7 @@ fn index_is_rebuilt_when_missing_corrupt_or_from_another_store() -> Result<()> {
         }
         Ok(())
     };
+
     let remove = |lab: &Lab| Ok(fs::remove_dir_all(index_dir(lab, UA))?);
     let restore = |lab: &Lab| {
         vatra(
@@ -373,6 +372,7 @@ fn index_is_rebuilt_when_missing_corrupt_or_from_another_store() -> Result<()> {
             .expect_status(200)?["index_behind"],
         true
     );
+
     lab.wait_until(SECONDS_MAX, "the finding", || {
         Ok(lab
             .client(UA)

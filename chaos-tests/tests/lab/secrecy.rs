@@ -52,6 +52,7 @@ impl Search {
         if path.is_dir() {
             return fs::read_dir(path)?.try_for_each(|item| self.scan_files(&item?.path()));
         }
+
         // Skip zeroed blocks, which make up most of a small store.
         let bytes = fs::read(path)?;
         self.scan(
@@ -65,7 +66,8 @@ impl Search {
     /// entries.
     fn scan_store(&mut self, path: &Path) -> anyhow::Result<()> {
         let store = Store::open(path, OpenOptions::default())?;
-        let (snapshot, mut packer) = (store.reader().snapshot()?, Packer::new());
+        let snapshot = store.reader().snapshot()?;
+        let mut packer = Packer::new();
         for (log, _) in snapshot.log_rows()?.rows {
             for row in snapshot
                 .entries(log, Seq(0), Seq(u64::MAX), PageLimits::rows(1_000))?
@@ -77,6 +79,7 @@ impl Search {
                 );
             }
         }
+
         for row in snapshot.stream_after(Position(0), 1_000)?.rows {
             let record = snapshot
                 .document(row.record)?
@@ -89,6 +92,7 @@ impl Search {
                     .unwrap_or_default(),
             );
         }
+
         Ok(())
     }
 
@@ -104,11 +108,11 @@ impl Search {
             let BundleItem::Entries(chunk) = part else {
                 continue;
             };
-            chunk
-                .entries
-                .iter()
-                .for_each(|entry| self.scan("bundles", &entry.entry().encode_changes()));
+            for entry in chunk.entries.iter() {
+                self.scan("bundles", &entry.entry().encode_changes());
+            }
         }
+
         Ok(())
     }
 }
@@ -127,6 +131,7 @@ fn write(lab: &Lab, m: &[String], tlp: &str, audience: &Value) -> anyhow::Result
         &id,
         &json!({"translations": {"uk": {"title": m[7], "body": m[8]}}}),
     )?;
+
     let contact = json!({"tlp": tlp, "audience": audience, "name": m[9], "agency": m[10], "team": m[11], "external_id": m[12]});
     let contact = text(
         &ua.post("/api/v1/contacts", &contact)?.expect_status(201)?,
@@ -139,6 +144,7 @@ fn write(lab: &Lab, m: &[String], tlp: &str, audience: &Value) -> anyhow::Result
     )?
     .expect_status(200)?;
     lab.wait_until(20, "alert at LT", || lab.client(LT).has_alert(&id))?;
+
     let response = json!({"note": m[14], "contact": m[15], "assistance_text": m[16], "acknowledged": {"by": m[17]}, "impact": {"text": m[18]}});
     lab.client(LT).respond(&id, &response)?;
     ua.post(
@@ -146,6 +152,7 @@ fn write(lab: &Lab, m: &[String], tlp: &str, audience: &Value) -> anyhow::Result
         &json!({"reason": m[19]}),
     )?
     .expect_status(200)?;
+
     lab.wait_until(20, "response at UA", || {
         Ok(ua.alert(&id)?.to_string().contains(&m[14]))
     })?;
@@ -161,14 +168,19 @@ fn search(tlp: &str, audience: &Value) -> anyhow::Result<BTreeMap<&'static str, 
         markers,
         found: BTreeMap::new(),
     };
+
     let mut lab = Lab::new(&LabConfig {
         nodes_per_site: 2,
         ..LabConfig::of(&["UA", "PL", "LT"]).with_topology(Topology::Line)
     })?;
-    BORDERS
-        .iter()
-        .try_for_each(|border| fs::remove_dir_all(lab.node(*border).dir().join("sealing")))?;
-    (0..lab.len()).for_each(|node| lab.node_mut(node).set_environment("VATRA_LOG", "trace"));
+    for border in BORDERS.iter() {
+        fs::remove_dir_all(lab.node(*border).dir().join("sealing"))?;
+    }
+
+    for node in 0..lab.len() {
+        lab.node_mut(node).set_environment("VATRA_LOG", "trace");
+    }
+
     lab.start_all()?;
     lab.wait_linked(Topology::Line)?;
     let id = write(&lab, &search.markers, tlp, audience)?;
@@ -183,6 +195,7 @@ fn search(tlp: &str, audience: &Value) -> anyhow::Result<BTreeMap<&'static str, 
         ] {
             search.scan("health", admin.get(path)?.text.as_bytes());
         }
+
         let green = lab
             .cli(node)
             .run([
@@ -194,6 +207,7 @@ fn search(tlp: &str, audience: &Value) -> anyhow::Result<BTreeMap<&'static str, 
         } else {
             admin
         };
+
         let of_alert = [
             "",
             "/history",
@@ -221,10 +235,12 @@ fn search(tlp: &str, audience: &Value) -> anyhow::Result<BTreeMap<&'static str, 
                     .as_bytes(),
             );
         }
+
         search.scan(
             "answers",
             unauthorised.get("/api/v1/alerts?text=m*")?.text.as_bytes(),
         );
+
         let found = look_up(
             &lab,
             &unauthorised,
@@ -232,6 +248,7 @@ fn search(tlp: &str, audience: &Value) -> anyhow::Result<BTreeMap<&'static str, 
             &[&format!("{}.example", search.markers[5])],
         )?;
         search.scan("lookups", found.to_string().as_bytes());
+
         let stale = [("content-type", "application/json"), ("if-match", "\"0\"")];
         search.scan(
             "errors",
@@ -245,17 +262,20 @@ fn search(tlp: &str, audience: &Value) -> anyhow::Result<BTreeMap<&'static str, 
                 .text
                 .as_bytes(),
         );
+
         let bundle = lab.dir().join(format!("{node}.bundle"));
         lab.cli(node)
             .run(["bundle", "export", &bundle.display().to_string()])?
             .expect_code(0)?;
         search.scan_bundle(&bundle)?;
     }
+
     for node in 0..lab.len() {
         lab.node_mut(node).stop()?;
         lab.cli(node).run(["fsck"])?.expect_code(0)?;
         search.scan_store(&lab.node(node).dir().join("store"))?;
     }
+
     lab.cli(LT)
         .run([
             "node",
@@ -264,6 +284,7 @@ fn search(tlp: &str, audience: &Value) -> anyhow::Result<BTreeMap<&'static str, 
             &lab.dir().join("backup").display().to_string(),
         ])?
         .expect_code(0)?;
+
     // This covers stores, journals, logs, bundles and the backup.
     search.scan_files(lab.dir())?;
     Ok(search.found)
@@ -285,6 +306,7 @@ fn leak_search_finds_unsealed_markers() -> anyhow::Result<()> {
             "{location}: {found:?}"
         );
     }
+
     assert!(
         ["files", "errors", "lookups"]
             .iter()

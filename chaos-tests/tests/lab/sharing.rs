@@ -13,11 +13,9 @@ use crate::exercises::lab_with_exercise;
 /// Writes a MISP event with the given additional fields, and returns the path of the file.
 fn write_event(lab: &Lab, fields: Value) -> Result<String> {
     let mut event = json!({"uuid": "5bad1dfe-05bc-4c68-a9f3-50e00a016219", "info": "Botnet", "Tag": ["tlp:green"]});
-    fields
-        .as_object()
-        .into_iter()
-        .flatten()
-        .for_each(|(name, value)| event[name] = value.clone());
+    for (name, value) in fields.as_object().into_iter().flatten() {
+        event[name] = value.clone();
+    }
     let path = lab.dir().join("event.json");
     fs::write(&path, json!({"Event": event}).to_string())?;
     Ok(path.display().to_string())
@@ -32,6 +30,7 @@ fn misp_import_skips_and_counts_local_tags() -> Result<()> {
         vatra(&lab, 0, &format!("alert import {file}"))?["left_out"],
         json!({"local tag": 1})
     );
+
     let alerts = lab.client(0).get("/api/v1/alerts")?;
     assert_eq!(
         alerts.json()["items"][0]["classification"],
@@ -58,6 +57,7 @@ fn intelmq_record_labels_are_honoured() -> Result<()> {
         &format!("alert import {file} --unlabelled-tlp green"),
     )?;
     assert_eq!(summary["left_out"], json!({"restricted attribute": 2}));
+
     let alerts = lab.client(0).get("/api/v1/alerts")?.text;
     assert!(
         alerts.contains("192.0.2.1") && !alerts.contains("192.0.2.2"),
@@ -96,6 +96,7 @@ fn crawl(client: &Client) -> Result<String> {
             serde_json::from_str::<Value>(&read(client, path)?.1)?[field].take(),
         )?)
     };
+
     let mut objects = String::new();
     for root in list("/taxii2/", "api_roots")? {
         let path = format!(
@@ -113,6 +114,7 @@ fn crawl(client: &Client) -> Result<String> {
             .1;
         }
     }
+
     Ok(objects)
 }
 
@@ -132,7 +134,8 @@ fn taxii_and_feeds_serve_each_token_one_realm() -> Result<()> {
         )?;
         anyhow::Ok(admin.with_token(&text(&added, "token")))
     };
-    let (ordinary, training) = (add("ordinary")?, add("training --exercises")?);
+    let ordinary = add("ordinary")?;
+    let training = add("training --exercises")?;
 
     let listed = vatra(&lab, 0, "token list")?;
     let flagged = listed
@@ -144,13 +147,12 @@ fn taxii_and_feeds_serve_each_token_one_realm() -> Result<()> {
         Vec::from_iter(flagged.map(|token| text(token, "name"))),
         ["training"]
     );
+
     for (client, is_exercise) in [(admin, false), (&ordinary, false), (&training, true)] {
         assert_eq!(client.get("/api/v1/me")?.json()["exercises"], is_exercise);
         let objects = crawl(client)?;
-        assert_eq!(
-            (objects.contains("Simulated"), objects.contains("Genuine")),
-            (is_exercise, !is_exercise)
-        );
+        assert_eq!(objects.contains("Simulated"), is_exercise);
+        assert_eq!(objects.contains("Genuine"), !is_exercise);
 
         let realms = [
             ("/api/ops/", "/feeds/"),
@@ -161,6 +163,7 @@ fn taxii_and_feeds_serve_each_token_one_realm() -> Result<()> {
         } else {
             realms
         };
+
         let taxii = [
             "",
             "collections/",
@@ -168,6 +171,7 @@ fn taxii_and_feeds_serve_each_token_one_realm() -> Result<()> {
             "collections/alerts/objects/",
             "collections/alerts/manifest/",
         ];
+
         let files = [
             "cap.atom",
             "misp/manifest.json",
@@ -185,6 +189,7 @@ fn taxii_and_feeds_serve_each_token_one_realm() -> Result<()> {
         for path in paths(own) {
             assert_eq!(read(client, &path)?.0, 200, "{path}");
         }
+
         for path in paths((root, feeds)).chain([
             format!("{root}status/{id}/"),
             format!("{feeds}cap/{id}.xml"),
@@ -195,6 +200,7 @@ fn taxii_and_feeds_serve_each_token_one_realm() -> Result<()> {
                 "{path}: {status} {body}"
             );
         }
+
         let media = [
             ("accept", "*/*"),
             ("content-type", "application/taxii+json"),

@@ -13,7 +13,9 @@ use crate::site_lab::{SECONDS_MAX, SiteLab, alert, has_seen, put_sink};
 
 #[test]
 fn relay_only_node_cannot_create_or_change_sealed_sink() -> anyhow::Result<()> {
-    let (mut site, own, foreign) = (SiteLab::start(2)?, Receiver::start()?, Receiver::start()?);
+    let mut site = SiteLab::start(2)?;
+    let own = Receiver::start()?;
+    let foreign = Receiver::start()?;
     let reader = site.wait_for_group()?;
     let relay = 1 - reader;
     site.make_relay_only(relay)?;
@@ -22,8 +24,10 @@ fn relay_only_node_cannot_create_or_change_sealed_sink() -> anyhow::Result<()> {
         put_sink(site.client(relay), "other", &foreign, "amber")?.expect_status(403)?["field"],
         "tlp"
     );
+
     put_sink(site.client(relay), "siem", &foreign, "green")?.expect_status(403)?;
-    let (path, client) = ("/api/v1/subscriptions/siem", site.client(relay));
+    let path = "/api/v1/subscriptions/siem";
+    let client = site.client(relay);
     client
         .json(
             Method::PUT,
@@ -34,6 +38,7 @@ fn relay_only_node_cannot_create_or_change_sealed_sink() -> anyhow::Result<()> {
     client
         .send_with(Method::DELETE, path, &[], Vec::new())?
         .expect_status(403)?;
+
     for action in ["pause", "resume", "replay", "discard"] {
         client
             .post(&format!("{path}/{action}"), &json!({}))?
@@ -52,16 +57,18 @@ fn relay_only_node_cannot_create_or_change_sealed_sink() -> anyhow::Result<()> {
     site.deliver(&foreign, "Public", "green")?;
     assert!(!has_seen(&foreign, &sealed));
     let sink = site.subscription(reader, "wallboard")?["sink"].take();
+    assert_eq!(&sink["sealed"], &json!(false));
     assert_eq!(
-        (&sink["sealed"], text(&sink["created_by"], "node").as_str()),
-        (&json!(false), site.lab.node(relay).name())
+        text(&sink["created_by"], "node").as_str(),
+        site.lab.node(relay).name()
     );
     Ok(())
 }
 
 #[test]
 fn sealed_delivery_does_not_depend_on_leader() -> anyhow::Result<()> {
-    let (mut site, receiver) = (SiteLab::start(2)?, Receiver::start()?);
+    let mut site = SiteLab::start(2)?;
+    let receiver = Receiver::start()?;
     let relay = site.wait_for_group()?;
     let reader = 1 - relay;
     site.make_relay_only(relay)?;
@@ -89,8 +96,10 @@ fn sealed_delivery_does_not_depend_on_leader() -> anyhow::Result<()> {
 #[test]
 fn subscription_consumed_at_relay_keeps_sealed_events() -> anyhow::Result<()> {
     let mut site = SiteLab::start(2)?;
-    let (reader, relay) = (0, 1);
+    let reader = 0;
+    let relay = 1;
     site.make_relay_only(relay)?;
+
     let publish = |title, tlp| {
         let id = site.client(2).publish(&alert(title, tlp))?.id;
         let frontier = |index: usize| anyhow::Ok(site.client(index).status()?["frontier"].take());
@@ -99,15 +108,18 @@ fn subscription_consumed_at_relay_keeps_sealed_events() -> anyhow::Result<()> {
         })?;
         anyhow::Ok(id)
     };
+
     let old = publish("Old", "red")?;
     let stream = site.client(relay).follow(Start::Query("name=siem"))?;
-    let (sealed, public) = (publish("Sealed", "red")?, publish("Public", "green")?);
+    let sealed = publish("Sealed", "red")?;
+    let public = publish("Public", "green")?;
     let has = |events: &[Event], id: &str| events.iter().any(|event| event.subject == id);
     stream.wait(SECONDS_MAX, "the unsealed alert", |events| {
         has(events, &public)
     })?;
     assert_eq!(stream.events()[0].kind, "vatra.incomplete");
     assert!(site.reports(relay, "subscription-incomplete")?);
+
     let cursor = json!({"cursor": stream.cursor()});
     let acknowledged = site
         .client(relay)
@@ -156,6 +168,7 @@ fn sink_pauses_when_its_token_or_node_is_revoked() -> anyhow::Result<()> {
         Ok(has_seen(&control, "third node") && site.client(0).alert_count()? == 2)
     })?;
     site.run(0, "node revoke ua-3 --member KEYS")?;
+
     let needs_approval =
         |index, name| anyhow::Ok(site.subscription(index, name)?["sink"]["needs_approval"] == true);
     for (index, name) in [
@@ -166,6 +179,7 @@ fn sink_pauses_when_its_token_or_node_is_revoked() -> anyhow::Result<()> {
     ] {
         site.wait("the pause", || needs_approval(index, name))?;
     }
+
     site.wait("the revoked node's isolation", || {
         Ok(site.client(2).links_up()?.is_empty())
     })?;
@@ -197,7 +211,9 @@ fn sink_pauses_when_its_token_or_node_is_revoked() -> anyhow::Result<()> {
 
 #[test]
 fn routine_key_rotation_does_not_pause_sinks() -> anyhow::Result<()> {
-    let (mut site, sealed, local) = (SiteLab::start(3)?, Receiver::start()?, Receiver::start()?);
+    let mut site = SiteLab::start(3)?;
+    let sealed = Receiver::start()?;
+    let local = Receiver::start()?;
     site.make_relay_only(2)?;
     site.add_sink(site.client(0), "sealed", &sealed, "red")?;
     site.add_sink(site.client(2), "local", &local, "green")?;
@@ -220,6 +236,7 @@ fn routine_key_rotation_does_not_pause_sinks() -> anyhow::Result<()> {
         Ok(site.subscription(1, "sealed")?["sink"]["delivered_by"] == "ua-2")
     })?;
     site.lab.node_mut(1).stop()?;
+
     let rekeyed: Value = serde_json::from_str(&site.run(1, "member rekey --json --member KEYS")?)?;
     site.lab.start(1)?;
     site.wait("the new key at LT", || {
@@ -247,6 +264,7 @@ fn sink_secrets_are_in_no_file_or_backup() -> anyhow::Result<()> {
                 .map(|item| count_in(&item?.path(), marker))
                 .sum();
         }
+
         let bytes = fs::read(path).unwrap_or_default();
         let used = Vec::from_iter(bytes.chunks(512).filter(|block| *block != [0; 512])).concat();
         Ok(used
@@ -254,11 +272,14 @@ fn sink_secrets_are_in_no_file_or_backup() -> anyhow::Result<()> {
             .filter(|window| *window == marker)
             .count())
     }
+
     if !chaos_tests::prerequisites::has_programs(backups::TOOLS) {
         return Ok(());
     }
+
     let site = SiteLab::start(1)?;
     backups::add_recipient(&site.lab, 0)?;
+
     let sink = json!({
         "kind": "email", "url": "smtp://127.0.0.1:2525", "tlp": "green", "from": "a@cert.example",
         "to": ["b@cert.example"], "secrets": ["user:MARKER-PASSWORD"],
@@ -271,10 +292,10 @@ fn sink_secrets_are_in_no_file_or_backup() -> anyhow::Result<()> {
         )?
         .expect_status(200)?;
     site.back_up(0, "with-sink")?;
-    let (with_sink, readable) = (
-        backups::extract(&site.lab, "with-sink")?,
-        b"smtp://127.0.0.1:2525",
-    );
+
+    let with_sink = backups::extract(&site.lab, "with-sink")?;
+    let readable = b"smtp://127.0.0.1:2525";
+
     // The audit log, which a backup includes, keeps the receiver's address on purpose.
     let count_in_state = |backup: &std::path::Path| -> anyhow::Result<usize> {
         Ok(count_in(&backup.join("store"), readable)?
@@ -302,15 +323,15 @@ fn sink_secrets_are_in_no_file_or_backup() -> anyhow::Result<()> {
 
 #[test]
 fn allowlist_restricts_new_and_existing_sinks() -> anyhow::Result<()> {
-    let (site, listed, unlisted) = (SiteLab::start(1)?, Receiver::start()?, Receiver::start()?);
+    let site = SiteLab::start(1)?;
+    let listed = Receiver::start()?;
+    let unlisted = Receiver::start()?;
     site.add_sink(site.client(0), "listed", &listed, "red")?;
     site.add_sink(site.client(0), "unlisted", &unlisted, "red")?;
-    let (path, address) = (
-        site.path(0, "node.toml"),
-        text(&listed.sink(), "url")
-            .replace("http:", "")
-            .replace('/', ""),
-    );
+    let path = site.path(0, "node.toml");
+    let address = text(&listed.sink(), "url")
+        .replace("http:", "")
+        .replace('/', "");
     let allow =
         format!("\n[sinks]\nallow = [\"{address}\", \"relay.example\", \"@cert.example\"]\n");
     fs::write(&path, fs::read_to_string(&path)? + &allow)?;
@@ -342,7 +363,8 @@ fn allowlist_restricts_new_and_existing_sinks() -> anyhow::Result<()> {
 
 #[test]
 fn client_cannot_exhaust_subscriptions_or_block_sinks() -> anyhow::Result<()> {
-    let (site, receiver) = (SiteLab::start(1)?, Receiver::start()?);
+    let site = SiteLab::start(1)?;
+    let receiver = Receiver::start()?;
     let wallboard = site.token(0, "wallboard", "subscriber", "clear")?;
     for number in 0..10 {
         drop(wallboard.follow(Start::Query(format!("name=own-{number}").leak()))?);

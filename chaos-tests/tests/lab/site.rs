@@ -18,6 +18,7 @@ fn site() -> anyhow::Result<(Lab, [usize; 3])> {
         nodes_per_site: 3,
         ..LabConfig::of(&["UA"])
     })?;
+
     let mut leader = None;
     lab.wait_until(SECONDS_MAX, "three voters with a leader", || {
         let status = lab.client(0).status()?;
@@ -27,6 +28,7 @@ fn site() -> anyhow::Result<(Lab, [usize; 3])> {
         leader = members
             .iter()
             .position(|member| member["is_leader"] == true);
+
         Ok(leader.is_some()
             && members
                 .iter()
@@ -58,11 +60,13 @@ fn claims_and_serials_survive_leader_loss_and_alerts_need_no_quorum() -> anyhow:
             .status
             == 409)
     })?;
+
     let taken = lab
         .client(second)
         .post(&path, &json!({"by": "Taras", "takes_over": first["token"]}))?
         .expect_status(200)?;
     assert!(taken["token"].as_u64() > first["token"].as_u64());
+
     let late = lab.client(third).send_with(
         Method::DELETE,
         &format!("{path}?token={}", first["token"]),
@@ -73,6 +77,7 @@ fn claims_and_serials_survive_leader_loss_and_alerts_need_no_quorum() -> anyhow:
         late.status, 404,
         "a superseded claim token cannot release the claim"
     );
+
     lab.wait_until(SECONDS_MAX, "claim holder on the duty desk", || {
         Ok(lab
             .cli(third)
@@ -94,10 +99,10 @@ fn claims_and_serials_survive_leader_loss_and_alerts_need_no_quorum() -> anyhow:
 
     lab.start_all()?;
     lab.wait_until(SECONDS_MAX, "unique serial for each alert", || {
-        let serials = ids
+        let serials: BTreeSet<String> = ids
             .iter()
-            .map(|id| Ok(text(&lab.client(leader).alert(id)?, "serial")));
-        let serials: BTreeSet<String> = serials.collect::<anyhow::Result<_>>()?;
+            .map(|id| Ok(text(&lab.client(leader).alert(id)?, "serial")))
+            .collect::<anyhow::Result<_>>()?;
         Ok(serials.len() == ids.len() && serials.iter().all(|serial| serial.starts_with("UA-20")))
     })?;
     Ok(())
@@ -105,9 +110,11 @@ fn claims_and_serials_survive_leader_loss_and_alerts_need_no_quorum() -> anyhow:
 
 #[test]
 fn sink_fails_over_and_continues_without_quorum() -> anyhow::Result<()> {
-    let (corpus, receiver) = (Corpus::load()?, Receiver::start()?);
+    let corpus = Corpus::load()?;
+    let receiver = Receiver::start()?;
     let (mut lab, [leader, second, third]) = site()?;
     receiver.subscribe(lab.client(second), "siem", &[])?;
+
     let deliver = |lab: &Lab, numbers| {
         let ids = lab.publish(&corpus, third, numbers)?;
         lab.wait_until(SECONDS_MAX, "delivery", || Ok(receiver.has(&ids)))
@@ -122,11 +129,13 @@ fn sink_fails_over_and_continues_without_quorum() -> anyhow::Result<()> {
             && subscription(third)?["at"] == subscription(leader)?["at"])
     })?;
     lab.node_mut(leader).kill()?;
+
     deliver(&lab, 5..10)?;
     lab.node_mut(second).kill()?;
     lab.node_mut(third).kill()?;
     lab.start(third)?;
     deliver(&lab, 10..15)?;
+
     let is_first = |event: &&Value| {
         event["type"] == "vatra.alert.created" && first.contains(&text(event, "subject"))
     };
@@ -159,6 +168,7 @@ fn named_subscription_fails_over_and_rejects_other_tokens() -> anyhow::Result<()
             .map(|line| Ok(text(&serde_json::from_str::<Value>(line)?, "subject")))
             .collect()
     };
+
     // An alert whose serial is assigned late produces two events.
     let publish = |lab: &Lab, node: usize, numbers| -> anyhow::Result<(BTreeSet<String>, u64)> {
         let position = || {
@@ -166,12 +176,14 @@ fn named_subscription_fails_over_and_rejects_other_tokens() -> anyhow::Result<()
                 .as_u64()
                 .context("the status has no position")
         };
-        let (before, ids) = (position()?, lab.publish(&corpus, node, numbers)?);
+        let before = position()?;
+        let ids = lab.publish(&corpus, node, numbers)?;
         for id in &ids {
             lab.wait_until(SECONDS_MAX, "serial", || {
                 Ok(lab.client(node).alert(id)?["serial"].is_string())
             })?;
         }
+
         lab.wait_converged(&[0, 1, 2], SECONDS_MAX)?;
         Ok((ids.into_iter().collect(), position()? - before))
     };

@@ -39,7 +39,9 @@ pub(crate) fn put_sink(
     tlp: &str,
 ) -> anyhow::Result<HttpResponse> {
     let mut sink = receiver.sink();
-    (sink["tlp"], sink["whole"]) = (json!(tlp), json!(true));
+    sink["tlp"] = json!(tlp);
+    sink["whole"] = json!(true);
+
     client.json(
         Method::PUT,
         &format!("/api/v1/subscriptions/{name}"),
@@ -57,6 +59,7 @@ impl SiteLab {
         for index in 0..=size {
             lab.start(index)?;
         }
+
         let site = SiteLab { lab, size };
         site.wait_for_group()?;
         Ok(site)
@@ -66,9 +69,9 @@ impl SiteLab {
     pub(crate) fn wait_for_group(&self) -> anyhow::Result<usize> {
         let mut leader = None;
         self.wait("the site's group", || {
-            let groups =
-                (0..self.size).map(|index| Ok(self.client(index).status()?["site_group"].take()));
-            let groups: Vec<Value> = groups.collect::<anyhow::Result<_>>()?;
+            let groups: Vec<Value> = (0..self.size)
+                .map(|index| Ok(self.client(index).status()?["site_group"].take()))
+                .collect::<anyhow::Result<_>>()?;
             let members = groups[0]["members"]
                 .as_array()
                 .context("the status has no members")?;
@@ -76,9 +79,11 @@ impl SiteLab {
                 .iter()
                 .filter(|member| member["votes"] == true)
                 .count();
+
             leader = members
                 .iter()
                 .position(|member| member["is_leader"] == true);
+
             let is_complete =
                 members.len() == self.size && voters == self.size - (self.size + 1) % 2;
             Ok(leader.is_some() && is_complete && groups.iter().all(|group| *group == groups[0]))

@@ -14,23 +14,24 @@ use crate::site_lab::{SECONDS_MAX, SiteLab, alert, has_seen};
 
 /// Changes one sink and removes another, restores one node from an earlier backup, and checks that both changes persist.
 fn check_restore(size: usize, is_leader: bool, is_new_disk: bool) -> anyhow::Result<()> {
-    let (mut site, old, new) = (
-        SiteLab::start(size)?,
-        Receiver::start()?,
-        Receiver::start()?,
-    );
+    let mut site = SiteLab::start(size)?;
+    let old = Receiver::start()?;
+    let new = Receiver::start()?;
     let restored = (site.wait_for_group()? + usize::from(!is_leader)) % size;
     for name in ["moved", "removed"] {
         site.add_sink(site.client(restored), name, &old, "red")?;
     }
+
     let restore = site.back_up(restored, "backup")?;
     site.add_sink(site.client(restored), "moved", &new, "red")?;
     site.run(restored, "sink remove removed")?;
+
     for index in 0..size {
         site.wait("the removal", || {
             Ok(site.subscription(index, "removed")?.is_null())
         })?;
     }
+
     site.while_stopped(restored, |site| {
         site.client(size)
             .publish(&alert("During the restore", "red"))?;
@@ -44,12 +45,14 @@ fn check_restore(size: usize, is_leader: bool, is_new_disk: bool) -> anyhow::Res
     site.wait("the earlier alert", || {
         Ok(has_seen(&new, "During the restore"))
     })?;
+
     for index in 0..size {
         site.wait("the removal after the restore", || {
             Ok(site.subscription(index, "removed")?.is_null())
         })?;
         assert!(!site.reports(index, "site-state-lost")?);
     }
+
     assert_eq!(old.count(), 0);
     Ok(())
 }
@@ -71,7 +74,8 @@ fn restoring_follower_on_new_disk_undoes_no_sink_change() -> anyhow::Result<()> 
 
 #[test]
 fn sinks_survive_loss_of_store_and_loss_of_disk_is_reported() -> anyhow::Result<()> {
-    let (mut site, receiver) = (SiteLab::start(1)?, Receiver::start()?);
+    let mut site = SiteLab::start(1)?;
+    let receiver = Receiver::start()?;
     site.add_sink(site.client(0), "siem", &receiver, "red")?;
     let restore = site.back_up(0, "backup")?;
     site.while_stopped(0, |site| {
@@ -118,6 +122,7 @@ fn serials_continue_after_highest_replicated_one() -> anyhow::Result<()> {
             .and_then(|number| number.parse::<u64>().ok())
             .context("invalid serial number")
     };
+
     // The highest numbers belong to sealed alerts, and span more than the gap that a recovery leaves.
     let mut old = vec![publish(&site, "green")?];
     old.extend(
@@ -126,6 +131,7 @@ fn serials_continue_after_highest_replicated_one() -> anyhow::Result<()> {
             .iter()
             .map(|line| text(line, "id")),
     );
+
     let old: BTreeSet<u64> = old
         .iter()
         .map(|id| serial_of(&site, id))
@@ -151,11 +157,10 @@ fn serials_continue_after_highest_replicated_one() -> anyhow::Result<()> {
 
 #[test]
 fn rollback_of_whole_disk_pauses_sinks_and_repeats_no_serial() -> anyhow::Result<()> {
-    let (mut site, receiver) = (SiteLab::start(1)?, Receiver::start()?);
-    let (dir, snapshot) = (
-        site.lab.node(0).dir().to_owned(),
-        site.lab.dir().join("snapshot"),
-    );
+    let mut site = SiteLab::start(1)?;
+    let receiver = Receiver::start()?;
+    let dir = site.lab.node(0).dir().to_owned();
+    let snapshot = site.lab.dir().join("snapshot");
     let serial = |site: &SiteLab| {
         site.wait("a link", || Ok(!site.client(0).links_up()?.is_empty()))?;
         let id = site.client(0).publish(&alert("Numbered", "green"))?.id;
@@ -164,6 +169,7 @@ fn rollback_of_whole_disk_pauses_sinks_and_repeats_no_serial() -> anyhow::Result
         })?;
         anyhow::Ok(text(&site.client(1).alert(&id)?, "serial"))
     };
+
     site.add_sink(site.client(0), "siem", &receiver, "red")?;
     let mut serials = BTreeSet::from([serial(&site)?]);
     site.while_stopped(0, |_| {
@@ -202,6 +208,7 @@ fn isolated_node_with_wrong_clock_cannot_take_over_claim() -> anyhow::Result<()>
         .post(&path, &json!({"by": "Olena"}))?
         .expect_status(200)?;
     site.lab.node_mut(1).stop()?;
+
     if set_clock(site.lab.node_mut(0), "+13h") {
         site.while_stopped(0, |_| Ok(()))?;
         site.wait_for_group()?;
@@ -221,9 +228,11 @@ fn wrong_clock_cannot_take_over_claim() -> anyhow::Result<()> {
         if !set_clock(site.lab.node_mut(1), clock) {
             return Ok(());
         }
+
         site.lab.start(1)?;
         site.wait_for_group()?;
         site.wait("the alert", || site.client(1).has_alert(&id))?;
+
         let claim = |index: usize, by| {
             site.client(index)
                 .post(&format!("/api/v1/alerts/{id}/claim"), &json!({"by": by}))
@@ -237,13 +246,15 @@ fn wrong_clock_cannot_take_over_claim() -> anyhow::Result<()> {
 
 #[test]
 fn new_subscription_starts_now_after_large_alert() -> anyhow::Result<()> {
-    let (site, receiver) = (SiteLab::start(1)?, Receiver::start()?);
+    let site = SiteLab::start(1)?;
+    let receiver = Receiver::start()?;
     let mut large = alert("Large", "green");
     let indicator = |number| json!({"iid": format!("i{number}"), "type": "domain", "value": format!("{number}.example")});
     large["indicators"] = (0..1_100).map(indicator).collect::<Value>();
     site.client(0).publish(&alert("Old", "green"))?;
     site.client(0).publish(&large)?;
     site.add_sink(site.client(0), "sink", &receiver, "green")?;
+
     let stream = site.client(0).follow(Start::Query("name=client"))?;
     let id = site.deliver(&receiver, "New", "green")?;
     stream.wait(SECONDS_MAX, "the new alert", |events| {
@@ -261,12 +272,14 @@ fn new_subscription_starts_now_after_large_alert() -> anyhow::Result<()> {
 
 #[test]
 fn rejected_cancellation_and_erasure_are_retried_until_accepted() -> anyhow::Result<()> {
-    let (mut site, receiver) = (SiteLab::start(1)?, Receiver::start()?);
+    let mut site = SiteLab::start(1)?;
+    let receiver = Receiver::start()?;
     site.add_sink(site.client(0), "siem", &receiver, "green")?;
     let [cancelled, erased] = [
         site.deliver(&receiver, "First", "green")?,
         site.deliver(&receiver, "Second", "green")?,
     ];
+
     receiver.respond_with(|body| {
         if body.contains("alert.cancelled") || body.contains("alert.retracted") {
             500
@@ -278,6 +291,7 @@ fn rejected_cancellation_and_erasure_are_retried_until_accepted() -> anyhow::Res
         .post(&format!("/api/v1/alerts/{cancelled}/cancel"), &json!({}))?
         .expect_status(200)?;
     site.run(1, &format!("erase {erased} --reason mistake"))?;
+
     let dead_letters = |site: &SiteLab| {
         anyhow::Ok(
             site.subscription(0, "siem")?["sink"]["dead_letters"]

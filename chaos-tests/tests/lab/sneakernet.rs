@@ -29,6 +29,7 @@ fn lab() -> anyhow::Result<Lab> {
         lab.client(UA).status()?["links"] == Value::Array(vec![]),
         "UA has a peer"
     );
+
     Ok(lab)
 }
 
@@ -50,9 +51,10 @@ fn publish(
     corpus: &Corpus,
     numbers: std::ops::Range<u64>,
 ) -> anyhow::Result<()> {
-    numbers
-        .into_iter()
-        .try_for_each(|number| lab.client(index).publish(&corpus.alert(number)).map(drop))
+    for number in numbers {
+        lab.client(index).publish(&corpus.alert(number))?;
+    }
+    Ok(())
 }
 
 fn path_arg(path: &Path) -> String {
@@ -107,6 +109,7 @@ fn frontier(lab: &Lab, index: usize) -> anyhow::Result<PathBuf> {
             .success(),
         "failed to write the frontier file"
     );
+
     Ok(path)
 }
 
@@ -169,10 +172,8 @@ fn bundles_sync_disconnected_nodes_and_replicate_onwards() -> anyhow::Result<()>
         (&inspected["kind"], &inspected["issuer"]["member"]),
         (&"receipt".into(), &"LT".into())
     );
-    assert_eq!(
-        (&inspected["import"]["bundle"], &inspected["import"]["new"]),
-        (&exported["bundle"], &imported["new"])
-    );
+    assert_eq!(&inspected["import"]["bundle"], &exported["bundle"]);
+    assert_eq!(&inspected["import"]["new"], &imported["new"]);
 
     // In the other direction, LT omits the entries covered by UA's frontier file, which are all of UA's own.
     let frontier = frontier(&lab, UA)?;
@@ -217,6 +218,7 @@ fn bundle_import_is_idempotent() -> anyhow::Result<()> {
     publish(&lab, UA, &corpus, 0..10)?;
     let (path, exported) = export(&lab, UA, "ua.bundle", &[])?;
     import(&lab, LT, &path)?;
+
     let before = state(&lab, LT)?;
     let again = import(&lab, LT, &path)?;
     assert_eq!(
@@ -225,6 +227,7 @@ fn bundle_import_is_idempotent() -> anyhow::Result<()> {
         "{again}"
     );
     assert_eq!(state(&lab, LT)?, before);
+
     // Importing an older bundle after a newer one, or a node's own bundle, is also harmless.
     publish(&lab, UA, &corpus, 10..12)?;
     let (newer, _) = export(&lab, UA, "ua-2.bundle", &[])?;
@@ -232,11 +235,13 @@ fn bundle_import_is_idempotent() -> anyhow::Result<()> {
     assert_eq!(import(&lab, LT, &path)?["new"], 0);
     assert_eq!(import(&lab, UA, &path)?["new"], 0);
     lab.wait_alert_count(12, SECONDS_MAX)?;
+
     // The bundle for an up-to-date member is empty. LT knows PL's frontier from its beacons.
     lab.wait_until(SECONDS_MAX, "empty bundle for PL", || {
         let (_, empty) = export(&lab, LT, "pl.bundle", &["--for", "PL", "--force"])?;
         Ok(empty["entries"] == 0)
     })?;
+
     let (_, whole) = export(&lab, LT, "for-ua.bundle", &["--for", "UA"])?;
     ensure!(
         whole["entries"].as_u64() >= Some(12),
@@ -262,6 +267,7 @@ fn corrupt_and_foreign_bundles_are_rejected_without_side_effects() -> anyhow::Re
             "{name}: {}",
             outcome.stderr
         );
+
         lab.vatra(["bundle", "inspect", &path_arg(&bad)])?
             .expect_code(1)?;
         ensure!(
@@ -274,6 +280,7 @@ fn corrupt_and_foreign_bundles_are_rejected_without_side_effects() -> anyhow::Re
         );
         Ok(())
     };
+
     for offset in [
         9,
         40,
@@ -290,10 +297,12 @@ fn corrupt_and_foreign_bundles_are_rejected_without_side_effects() -> anyhow::Re
             "nothing was changed",
         )?;
     }
+
     for len in [4, 500, good.len() / 2, good.len() - 1] {
         let expected = if len < 9 { "not a bundle" } else { "truncated" };
         expect_rejected(&format!("cut-{len}"), &good[..len], expected)?;
     }
+
     let doubled = [good.as_slice(), &good].concat();
     expect_rejected("doubled", &doubled, "data after the end of the bundle")?;
     expect_rejected(
@@ -310,6 +319,7 @@ fn corrupt_and_foreign_bundles_are_rejected_without_side_effects() -> anyhow::Re
     others
         .vatra(["bundle", "inspect", &path_arg(&foreign)])?
         .expect_code(0)?;
+
     let outcome = bundle(&lab, LT, &["import", &path_arg(&foreign)])?.expect_code(1)?;
     ensure!(
         outcome.stderr.contains("another federation"),
@@ -320,6 +330,7 @@ fn corrupt_and_foreign_bundles_are_rejected_without_side_effects() -> anyhow::Re
         state(&lab, LT)? == before,
         "a foreign bundle changed the node's state"
     );
+
     for (name, since, expected) in [
         ("foreign", frontier(&others, 0)?, "a different federation"),
         ("bundle", path.clone(), "not a receipt or frontier file"),
@@ -359,11 +370,13 @@ fn corrupt_and_foreign_bundles_are_rejected_without_side_effects() -> anyhow::Re
 #[test]
 fn bundle_import_can_be_repeated_after_kill() -> anyhow::Result<()> {
     const ALERTS: u64 = 4_000;
+
     let corpus = Corpus::load()?;
     let mut lab = lab()?;
     for first in (0..ALERTS).step_by(1_000) {
         lab.client(UA).bulk(corpus.lines(first..first + 1_000))?;
     }
+
     let (path, exported) = export(&lab, UA, "ua.bundle", &[])?;
     let mut command = Command::new(lab.binary());
     command.args([
@@ -373,12 +386,14 @@ fn bundle_import_can_be_repeated_after_kill() -> anyhow::Result<()> {
         "--dir",
         &path_arg(lab.node(LT).dir()),
     ]);
+
     let mut importing = command
         .stdin(Stdio::null())
         .stdout(Stdio::null())
         .stderr(Stdio::null())
         .spawn()?;
     let spool = lab.node(LT).dir().join("bundle.spool");
+
     // Once the import has started, any moment is suitable for the kill.
     lab.wait_until(SECONDS_MAX, "start of the import", || {
         Ok(spool.exists() || lab.client(LT).alert_count()? > 0)
@@ -386,6 +401,7 @@ fn bundle_import_can_be_repeated_after_kill() -> anyhow::Result<()> {
     lab.node_mut(LT).kill()?;
     importing.wait()?;
     lab.start(LT)?;
+
     let imported = import(&lab, LT, &path)?;
     let sum = imported["new"]
         .as_u64()
@@ -396,6 +412,7 @@ fn bundle_import_can_be_repeated_after_kill() -> anyhow::Result<()> {
         !spool.exists(),
         "the spool file of the interrupted import was not removed"
     );
+
     lab.wait_alert_count(ALERTS, SECONDS_MAX)?;
     Ok(())
 }
@@ -405,11 +422,9 @@ fn bundle_applies_newer_charter_before_entries() -> anyhow::Result<()> {
     let mut lab = lab()?;
     // The federation admits EE, but only UA has the new charter.
     let home = lab.dir().join("lab/members");
-    let (ee, draft, charter) = (
-        home.join("ee"),
-        path_arg(&lab.dir().join("draft-2")),
-        lab.node(UA).dir().join("charter.vatra"),
-    );
+    let ee = home.join("ee");
+    let draft = path_arg(&lab.dir().join("draft-2"));
+    let charter = lab.node(UA).dir().join("charter.vatra");
     lab.vatra([
         "member",
         "new",
@@ -421,6 +436,7 @@ fn bundle_applies_newer_charter_before_entries() -> anyhow::Result<()> {
         &path_arg(&ee),
     ])?
     .expect_code(0)?;
+
     lab.vatra([
         "charter",
         "new",
@@ -432,6 +448,7 @@ fn bundle_applies_newer_charter_before_entries() -> anyhow::Result<()> {
     .expect_code(0)?;
     lab.vatra(["charter", "add", &draft, &path_arg(&ee.join("member.toml"))])?
         .expect_code(0)?;
+
     for member in ["ua", "lt"] {
         lab.vatra([
             "charter",
@@ -442,6 +459,7 @@ fn bundle_applies_newer_charter_before_entries() -> anyhow::Result<()> {
         ])?
         .expect_code(0)?;
     }
+
     let next = lab.dir().join("charter-2.vatra");
     lab.vatra(["charter", "verify", &draft, "--out", &path_arg(&next)])?
         .expect_code(0)?;

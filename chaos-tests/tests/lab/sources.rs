@@ -43,6 +43,7 @@ fn status(lab: &Lab, node: usize) -> Result<Value> {
 fn add(lab: &Lab, kind: &str, url: &str, options: &str) -> Result<Value> {
     let secret = lab.dir().join("secret");
     fs::write(&secret, SECRET)?;
+
     let options = options.replace("SECRET", &secret.display().to_string());
     let command = format!("source add {kind} feed --url {url} --every 1h --replace {options}");
     lab.wait_until(SECONDS_MAX, "the source to be added", || {
@@ -109,7 +110,8 @@ fn serve_feed(server: &Server, events: &[Value]) {
 
 #[test]
 fn catalogue_cursor_survives_restart_and_failures() -> Result<()> {
-    let (mut lab, server) = (lab()?, Server::start()?);
+    let mut lab = lab()?;
+    let server = Server::start()?;
     server.put("/kev.json", sample("cases/kev-v1.json")?);
     assert_eq!(
         counts(&add(&lab, "kev", &format!("{}/kev.json", server.url), "")?),
@@ -141,6 +143,7 @@ fn catalogue_cursor_survives_restart_and_failures() -> Result<()> {
             );
         }
     }
+
     assert!(
         reports(&lab, "source-failing")?
             && lab
@@ -168,11 +171,11 @@ fn catalogue_cursor_survives_restart_and_failures() -> Result<()> {
         "kev:CVE-2026-99901"
     );
     assert_eq!(vatra(&lab, 0, "subscription list")?, json!([]));
+
     vatra(&lab, 0, "source remove feed")?;
-    assert_eq!(
-        (status(&lab, 0)?, lab.client(0).alert_count()?),
-        (Value::Null, 2)
-    );
+    assert_eq!(status(&lab, 0)?, Value::Null);
+    assert_eq!(lab.client(0).alert_count()?, 2);
+
     let audit = vatra(&lab, 0, "audit list --limit 1000")?.to_string();
     for expected in [
         "configureSource",
@@ -188,7 +191,8 @@ fn catalogue_cursor_survives_restart_and_failures() -> Result<()> {
 
 #[test]
 fn misp_feed_follows_late_changed_and_broken_events() -> Result<()> {
-    let (lab, server) = (lab()?, Server::start()?);
+    let lab = lab()?;
+    let server = Server::start()?;
     let real: Value = serde_json::from_str(&sample("misp/endor.json")?)?;
     let mut events = vec![
         json!({"Event": real.get("Event").unwrap_or(&real)}),
@@ -214,12 +218,15 @@ fn misp_feed_follows_late_changed_and_broken_events() -> Result<()> {
         .map(|(number, tag)| event(number, 1_700_000_000 + number, &[tag])),
     );
     serve_feed(&server, &events);
+
     let [late, broken] = [2, 3].map(|number| format!("/{}.json", uuid(number)));
     server.respond(&late, 500, "");
     server.put(&broken, "<html>");
     assert_eq!(counts(&run(&lab, 0, 1)?), json!({"new": 1, "rejected": 1}));
+
     server.put(&late, &events[2]);
     assert_eq!(counts(&run(&lab, 0, 1)?), json!({"new": 1}));
+
     run(&lab, 0, 1)?;
     run(&lab, 0, 1)?;
     let skipped = run(&lab, 0, 3)?;
@@ -251,18 +258,21 @@ fn misp_feed_follows_late_changed_and_broken_events() -> Result<()> {
 
 #[test]
 fn misp_server_is_searched_with_its_key_and_sealed_for_the_audience() -> Result<()> {
-    let (lab, server) = (lab()?, Server::start()?);
+    let lab = lab()?;
+    let server = Server::start()?;
     let events = [
         event(1, 1_700_000_001, &["tlp:amber"]),
         event(2, 1_700_000_002, &["tlp:red"]),
     ];
     server.put("/events/restSearch", json!({"response": events}));
+
     for event in &events {
         server.put(
             &format!("/events/restSearch#{}", text(&event["Event"], "uuid")),
             json!({"response": [event]}),
         );
     }
+
     let added = add(
         &lab,
         "misp",
@@ -270,21 +280,19 @@ fn misp_server_is_searched_with_its_key_and_sealed_for_the_audience() -> Result<
         "--secret-file SECRET --to LT",
     )?;
     assert_eq!(counts(&added), json!({"new": 1, "rejected": 1}));
+
     let alert = lab.client(0).get("/api/v1/alerts")?.json()["items"][0].take();
-    assert_eq!(
-        (&alert["tlp"], &alert["audience"]),
-        (&json!("amber"), &json!(["LT", "UA"]))
-    );
+    assert_eq!(&alert["tlp"], &json!("amber"));
+    assert_eq!(&alert["audience"], &json!(["LT", "UA"]));
+
     let requests = server.take_requests();
     assert!(
         requests
             .iter()
             .all(|request| request.authorization.as_deref() == Some(SECRET))
     );
-    assert_eq!(
-        (&requests[0].body["published"], &requests[0].body["tags"]),
-        (&json!(true), &json!("energy"))
-    );
+    assert_eq!(&requests[0].body["published"], &json!(true));
+    assert_eq!(&requests[0].body["tags"], &json!("energy"));
     run(&lab, 0, 0)?;
     assert_eq!(server.take_log(), ["200 /events/restSearch"]);
 
@@ -328,7 +336,8 @@ fn misp_server_is_searched_with_its_key_and_sealed_for_the_audience() -> Result<
 
 #[test]
 fn csaf_provider_is_read_through_a_proxy() -> Result<()> {
-    let (lab, proxy) = (lab()?, Server::start()?);
+    let lab = lab()?;
+    let proxy = Server::start()?;
     let metadata = "http://csaf.invalid/.well-known/csaf/provider-metadata.json";
     proxy.put(
         metadata,
@@ -342,16 +351,15 @@ fn csaf_provider_is_read_through_a_proxy() -> Result<()> {
         "http://csaf.invalid/white/2026/a.json",
         sample("cases/csaf.json")?,
     );
+
     let added = add(
         &lab,
         "csaf",
         "http://csaf.invalid",
         &format!("--proxy {} --since 2026-01-01T00:00", proxy.url),
     )?;
-    assert_eq!(
-        (counts(&added), &added["failing"]),
-        (json!({"new": 1}), &Value::Null)
-    );
+    assert_eq!(counts(&added), json!({"new": 1}));
+    assert_eq!(&added["failing"], &Value::Null);
 
     let feeds = ["WHITE", "AMBER"]
         .map(|label| json!({"tlp_label": label, "url": format!("/{label}.json")}));
@@ -374,8 +382,10 @@ fn csaf_provider_is_read_through_a_proxy() -> Result<()> {
 
 #[test]
 fn cap_messages_inside_a_feed_are_imported() -> Result<()> {
-    let (lab, server) = (lab()?, Server::start()?);
+    let lab = lab()?;
+    let server = Server::start()?;
     server.put("/", sample("cap/amber.atom")?);
+
     let added = add(&lab, "cap", &server.url, "--unlabelled-tlp clear")?;
     assert!(
         added["last_poll"]["new"].as_u64() > Some(0) && added["failing"].is_null(),
@@ -408,7 +418,9 @@ fn cap_feed(links: &[&str]) -> String {
 
 #[test]
 fn cap_feed_cancels_alerts_and_its_links_are_not_trusted() -> Result<()> {
-    let (server, proxy, internal) = (Server::start()?, Server::start()?, Server::start()?);
+    let server = Server::start()?;
+    let proxy = Server::start()?;
+    let internal = Server::start()?;
     let mut lab = Lab::new(&LabConfig::of(&["UA", "LT"]))?;
     lab.node_mut(0).set_environment("HTTP_PROXY", &proxy.url);
     lab.start(0)?;
@@ -416,6 +428,7 @@ fn cap_feed_cancels_alerts_and_its_links_are_not_trusted() -> Result<()> {
     server.put("/a.xml", cap_message("a", "Alert", ""));
     server.respond("/moved", 302, "http://mirror.invalid/b.xml");
     proxy.put("http://mirror.invalid/b.xml", cap_message("b", "Alert", ""));
+
     let added = add(
         &lab,
         "cap",
@@ -423,6 +436,7 @@ fn cap_feed_cancels_alerts_and_its_links_are_not_trusted() -> Result<()> {
         "--secret-file SECRET --unlabelled-tlp clear",
     )?;
     assert_eq!(counts(&added), json!({"new": 2}));
+
     let credentials = |server: &Server| {
         Vec::from_iter(
             server
@@ -432,9 +446,10 @@ fn cap_feed_cancels_alerts_and_its_links_are_not_trusted() -> Result<()> {
         )
     };
     assert_eq!(
-        (credentials(&server), credentials(&proxy)),
-        (vec![Some(format!("Bearer {SECRET}")); 3], vec![None])
+        credentials(&server),
+        vec![Some(format!("Bearer {SECRET}")); 3]
     );
+    assert_eq!(credentials(&proxy), vec![None]);
 
     let references = "<references>met.example,a,2026-11-20T01:00:00+00:00</references>";
     server.put("/cancel.xml", cap_message("c", "Cancel", references));
@@ -455,18 +470,21 @@ fn cap_feed_cancels_alerts_and_its_links_are_not_trusted() -> Result<()> {
 
 #[test]
 fn source_fails_over_with_its_cursor() -> Result<()> {
-    let (mut site, server) = (SiteLab::start(3)?, Server::start()?);
+    let mut site = SiteLab::start(3)?;
+    let server = Server::start()?;
     let mut events = vec![event(1, 1_700_000_001, &["tlp:green"])];
     serve_feed(&server, &events);
     site.run(
         0,
         &format!("source add misp-feed feed --url {} --every 1s", server.url),
     )?;
+
     for node in 0..3 {
         site.wait("the cursor to replicate", || {
             Ok(status(&site.lab, node)?["last_success"].is_string())
         })?;
     }
+
     let mut poller = None;
     site.wait("a poller", || {
         let name = status(&site.lab, 0)?["polled_by"].take();
@@ -477,6 +495,7 @@ fn source_fails_over_with_its_cursor() -> Result<()> {
         Ok(site.client(3).alert_count()? == 1)
     })?;
     site.lab.node_mut(poller.context("a node polls")?).kill()?;
+
     server.take_log();
     events.push(event(2, 1_700_000_002, &["tlp:green"]));
     serve_feed(&server, &events);
@@ -489,12 +508,14 @@ fn source_fails_over_with_its_cursor() -> Result<()> {
 
 #[test]
 fn reviewed_source_publishes_nothing_until_release() -> Result<()> {
-    let (lab, server) = (lab()?, Server::start()?);
+    let lab = lab()?;
+    let server = Server::start()?;
     serve_feed(&server, &[event(1, 1_700_000_001, &["tlp:green"])]);
     assert_eq!(
         counts(&add(&lab, "misp-feed", &server.url, "--review")?),
         json!({"submitted": 1})
     );
+
     serve_feed(&server, &[event(1, 1_700_000_002, &["tlp:green"])]);
     run(&lab, 0, 0)?;
     let inbox = lab.client(0).get("/api/v1/inbox")?.expect_status(200)?["items"].take();
@@ -505,7 +526,9 @@ fn reviewed_source_publishes_nothing_until_release() -> Result<()> {
             .flatten()
             .filter(|item| item["state"] == "pending"),
     );
-    assert_eq!((pending.len(), lab.client(0).alert_count()?), (1, 0));
+    assert_eq!(pending.len(), 1);
+    assert_eq!(lab.client(0).alert_count()?, 0);
+
     vatra(
         &lab,
         0,
@@ -517,12 +540,14 @@ fn reviewed_source_publishes_nothing_until_release() -> Result<()> {
 
 #[test]
 fn restricted_item_leaves_the_inbox() -> Result<()> {
-    let (lab, server) = (lab()?, Server::start()?);
+    let lab = lab()?;
+    let server = Server::start()?;
     serve_feed(&server, &[event(1, 1_700_000_001, &["tlp:green"])]);
     assert_eq!(
         counts(&add(&lab, "misp-feed", &server.url, "--review")?),
         json!({"submitted": 1})
     );
+
     serve_feed(&server, &[event(1, 1_700_000_002, &["tlp:red"])]);
     run(&lab, 0, 3)?;
     assert_eq!(
@@ -534,7 +559,8 @@ fn restricted_item_leaves_the_inbox() -> Result<()> {
 
 #[test]
 fn wider_audience_gets_no_erased_or_cancelled_item() -> Result<()> {
-    let (lab, server) = (lab()?, Server::start()?);
+    let lab = lab()?;
+    let server = Server::start()?;
     serve_feed(
         &server,
         &[1, 2].map(|number| event(number, 1_700_000_001, &["tlp:green"])),
@@ -543,9 +569,11 @@ fn wider_audience_gets_no_erased_or_cancelled_item() -> Result<()> {
         counts(&add(&lab, "misp-feed", &server.url, "--to LT")?),
         json!({"new": 2})
     );
+
     let alerts =
         || anyhow::Ok(lab.client(0).get("/api/v1/alerts")?.expect_status(200)?["items"].take());
-    let (items, keys) = (alerts()?, lab.dir().join("lab/members/ua"));
+    let items = alerts()?;
+    let keys = lab.dir().join("lab/members/ua");
     vatra(
         &lab,
         0,
@@ -561,6 +589,7 @@ fn wider_audience_gets_no_erased_or_cancelled_item() -> Result<()> {
         &format!("alert cancel {} --reason false", text(&items[1], "id")),
     )?;
     lab.wait_until(SECONDS_MAX, "the erasure", || Ok(alerts()?[1].is_null()))?;
+
     for options in ["", "--review"] {
         assert_eq!(
             counts(&add(&lab, "misp-feed", &server.url, options)?),
@@ -573,7 +602,8 @@ fn wider_audience_gets_no_erased_or_cancelled_item() -> Result<()> {
 
 #[test]
 fn document_postpones_its_source_only_once() -> Result<()> {
-    let (lab, server) = (lab()?, Server::start()?);
+    let lab = lab()?;
+    let server = Server::start()?;
     serve_feed(
         &server,
         &[1, 2].map(|number| event(number, 1_700_000_000 + number, &["tlp:green"])),
@@ -586,26 +616,29 @@ fn document_postpones_its_source_only_once() -> Result<()> {
 
 #[test]
 fn taxii_poll_fails_on_unreadable_references_and_oversized_pages() -> Result<()> {
-    let (lab, server) = (lab()?, Server::start()?);
-    let (indicator, time) = (
-        format!("indicator--{}", uuid(1)),
-        "2026-01-01T00:00:00.000Z",
-    );
+    let lab = lab()?;
+    let server = Server::start()?;
+    let indicator = format!("indicator--{}", uuid(1));
+    let time = "2026-01-01T00:00:00.000Z";
     let report = json!({
         "type": "report", "spec_version": "2.1", "id": format!("report--{}", uuid(2)), "name": "Campaign",
         "created": time, "modified": time, "published": time, "object_refs": [indicator],
     });
+
     let page = "/objects/?limit=1000";
     let references = format!("{page}&match%5Bid%5D={indicator}");
     server.put(page, json!({"objects": [report]}));
     server.put(&references, "<html>");
+
     let added = add(&lab, "taxii", &server.url, "--unlabelled-tlp green")?;
     assert!(
         counts(&added) == json!({}) && added["failing"].is_object(),
         "{added}"
     );
+
     server.respond(&references, 404, "");
     assert_eq!(counts(&run(&lab, 0, 0)?), json!({"new": 1}));
+
     server.put(page, json!({"objects": vec![0; 500_001]}));
     assert!(text(&run(&lab, 0, 1)?["failing"], "reason").contains("more than 500000 objects"));
     Ok(())

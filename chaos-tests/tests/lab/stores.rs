@@ -27,6 +27,7 @@ fn copy_dir(from: &Path, to: &Path) -> anyhow::Result<()> {
             fs::copy(item.path(), target)?;
         }
     }
+
     Ok(())
 }
 
@@ -38,7 +39,8 @@ fn incarnation(lab: &Lab) -> anyhow::Result<String> {
 fn restored_store_directory_starts_new_incarnation() -> anyhow::Result<()> {
     let corpus = Corpus::load()?;
     let mut lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
-    let (store, backup) = (lab.node(0).dir().join("store"), lab.dir().join("backup"));
+    let store = lab.node(0).dir().join("store");
+    let backup = lab.dir().join("backup");
     publish(&lab, &corpus, 0..10)?;
     lab.node_mut(0).stop()?;
     copy_dir(&store, &backup)?;
@@ -68,6 +70,7 @@ fn wiped_store_is_refilled_by_peers() -> anyhow::Result<()> {
     let mut lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
     publish(&lab, &corpus, 0..20)?;
     lab.wait_alert_count(20, SECONDS_MAX)?;
+
     let before = incarnation(&lab)?;
     lab.node_mut(0).kill()?;
     fs::remove_dir_all(lab.node(0).dir().join("store"))?;
@@ -112,9 +115,11 @@ fn flip(lab: &Lab, node: usize, bytes: &[u8]) -> anyhow::Result<()> {
         .filter(|at| content[*at..].starts_with(bytes))
         .collect();
     anyhow::ensure!(!offsets.is_empty(), "the store has no such row");
-    offsets
-        .iter()
-        .for_each(|at| content[at + bytes.len() / 2] ^= 1);
+
+    for at in &offsets {
+        content[at + bytes.len() / 2] ^= 1;
+    }
+
     Ok(fs::write(&path, content)?)
 }
 
@@ -124,9 +129,12 @@ fn node_rebuilds_store_after_metadata_corruption() -> anyhow::Result<()> {
     let mut lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
     publish(&lab, &corpus, 0..20)?;
     lab.wait_alert_count(20, SECONDS_MAX)?;
-    let (digest, store) = (lab.client(1).digest()?, lab.node(1).dir().join("store"));
+    let digest = lab.client(1).digest()?;
+    let store = lab.node(1).dir().join("store");
+
     // Stop the peer, so that the repair cannot rely on it.
     lab.node_mut(0).stop()?;
+
     // The repair can run again once the operator has removed the store saved by the previous repair.
     for _ in 0..2 {
         lab.node_mut(1).stop()?;
@@ -137,14 +145,17 @@ fn node_rebuilds_store_after_metadata_corruption() -> anyhow::Result<()> {
         for (_, row) in rows {
             flip(&lab, 1, &row)?;
         }
+
         lab.start(1)?;
         let saved_store = || -> anyhow::Result<Option<PathBuf>> {
-            let paths = fs::read_dir(lab.node(1).dir())?.map(|item| Ok(item?.path()));
-            let paths = paths.collect::<std::io::Result<Vec<_>>>()?;
+            let paths = fs::read_dir(lab.node(1).dir())?
+                .map(|item| Ok(item?.path()))
+                .collect::<std::io::Result<Vec<_>>>()?;
             Ok(paths
                 .into_iter()
                 .find(|path| path.to_string_lossy().contains("store.before-repair-")))
         };
+
         // The API is briefly unavailable during the repair.
         let is_repaired = || {
             Ok(saved_store()?.is_some() && lab.client(1).digest().is_ok_and(|now| now == digest))
@@ -153,6 +164,7 @@ fn node_rebuilds_store_after_metadata_corruption() -> anyhow::Result<()> {
         assert_eq!(lab.client(1).status()?["store"]["corrupt_rows"], 0);
         fs::remove_dir_all(saved_store()?.expect("the saved store exists"))?;
     }
+
     Ok(())
 }
 

@@ -28,16 +28,19 @@ fn stream_resumes_after_node_kill() -> anyhow::Result<()> {
     for number in 0..40 {
         published.insert(lab.client(0).publish(&corpus.alert(number))?.id);
     }
+
     follower.wait(SECONDS_MAX, "half of the alerts", |events| {
         created(events).len() >= 20
     })?;
     lab.node_mut(1).kill()?;
+
     let first = follower.events();
     let cursor = follower.cursor().expect("events carry cursors");
     drop(follower);
     for number in 40..80 {
         published.insert(lab.client(0).publish(&corpus.alert(number))?.id);
     }
+
     lab.start(1)?;
     let follower = lab.client(1).follow(Start::After(cursor))?;
     let wanted = published.clone();
@@ -46,6 +49,7 @@ fn stream_resumes_after_node_kill() -> anyhow::Result<()> {
         received.extend(created(events));
         received.is_superset(&wanted)
     })?;
+
     let second = created(&follower.events());
     let twice = created(&first).intersection(&second).count();
     assert_eq!(twice, 0, "a cursor points after the event that carries it");
@@ -61,6 +65,7 @@ fn catching_up_subscriber_never_sees_cancelled_alert_reactivate() -> anyhow::Res
     // than one read of the store.
     lab.node_mut(0).kill()?;
     lab.start(0)?;
+
     let live = lab.client(0).follow(Start::Now)?;
     lab.client(0).bulk(
         (1..300)
@@ -73,6 +78,7 @@ fn catching_up_subscriber_never_sees_cancelled_alert_reactivate() -> anyhow::Res
     lab.client(0)
         .post(&format!("/api/v1/alerts/{id}/cancel"), &json!({}))?
         .expect_status(200)?;
+
     let has_cancel = |events: &[Event]| {
         events
             .iter()
@@ -103,6 +109,7 @@ fn every_change_kind_emits_event_with_view() -> anyhow::Result<()> {
     let follower = lab.client(1).follow(Start::First)?;
     let lines = lab.client(1).follow_lines(Start::First)?;
     let id = lab.client(0).publish(&corpus.alert(1))?.id;
+
     follower.wait(SECONDS_MAX, "the alert", |events| {
         !created(events).is_empty()
     })?;
@@ -113,10 +120,12 @@ fn every_change_kind_emits_event_with_view() -> anyhow::Result<()> {
     lab.client(0)
         .post(&format!("/api/v1/alerts/{id}/resolve"), &json!({}))?
         .expect_status(200)?;
+
     let gone = lab.client(0).publish(&corpus.alert(2))?.id;
     lab.client(0)
         .post(&format!("/api/v1/alerts/{gone}/cancel"), &json!({}))?
         .expect_status(200)?;
+
     let kinds = ["created", "updated", "responded", "resolved", "cancelled"];
     for stream in [&follower, &lines] {
         stream.wait(SECONDS_MAX, "one event of each kind", |events| {
@@ -127,6 +136,7 @@ fn every_change_kind_emits_event_with_view() -> anyhow::Result<()> {
             })
         })?;
     }
+
     for event in follower
         .events()
         .iter()
@@ -143,6 +153,7 @@ fn every_change_kind_emits_event_with_view() -> anyhow::Result<()> {
                 && event.body["source"].is_string()
         );
     }
+
     Ok(())
 }
 
@@ -151,19 +162,23 @@ fn grouped_stream_switches_to_remaining_active_alert() -> anyhow::Result<()> {
     let corpus = Corpus::load()?;
     let lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
     let mut alert = corpus.alert(1);
-    (alert["kind"], alert["vulnerabilities"]) = ("vulnerability".into(), json!(["CVE-2026-1234"]));
+    alert["kind"] = "vulnerability".into();
+    alert["vulnerabilities"] = json!(["CVE-2026-1234"]);
+
     let mut publish = |external_id: &str| {
         alert["external_id"] = external_id.into();
         lab.client(1).publish(&alert)
     };
     let ids = [publish("kev:1")?.id, publish("csaf:1")?.id];
     lab.wait_alert_count(2, SECONDS_MAX)?;
+
     let follower = lab
         .client(0)
         .follow(Start::Query("from=start&grouped=true&status=active"))?;
     follower.wait(SECONDS_MAX, "one of the two", |events| {
         created(events).len() == 1
     })?;
+
     let emitted = created(&follower.events());
     let (owner, other) = if emitted.contains(&ids[0]) {
         (0, 1)
@@ -177,6 +192,7 @@ fn grouped_stream_switches_to_remaining_active_alert() -> anyhow::Result<()> {
     follower.wait(SECONDS_MAX, "the event for the cancelled alert", |events| {
         events.iter().any(|event| event.kind == "vatra.alert.left")
     })?;
+
     let emitted: Vec<(String, String)> = follower
         .events()
         .into_iter()
@@ -199,15 +215,18 @@ fn event_ids_match_across_nodes() -> anyhow::Result<()> {
         lab.client(0).follow(Start::First)?,
         lab.client(1).follow(Start::First)?,
     ];
+
     for number in 0..20 {
         lab.client(number % 2)
             .publish(&corpus.alert(number as u64))?;
     }
+
     let mut ids: Vec<BTreeMap<String, String>> = Vec::new();
     for follower in &followers {
         follower.wait(SECONDS_MAX, "every alert", |events| {
             created(events).len() == 20
         })?;
+
         let events = follower.events();
         let events = events.iter().filter(|event| event.is_new_alert());
         ids.push(
@@ -216,6 +235,7 @@ fn event_ids_match_across_nodes() -> anyhow::Result<()> {
                 .collect(),
         );
     }
+
     assert_eq!(ids[0], ids[1]);
     Ok(())
 }
@@ -235,10 +255,12 @@ fn stalled_subscribers_do_not_affect_others() -> anyhow::Result<()> {
         )?;
         stalled.push(socket);
     }
+
     let follower = lab.client(1).follow(Start::First)?;
     for first in [0, 5_000] {
         lab.client(0).bulk(corpus.lines(first..first + 5_000))?;
     }
+
     follower.wait(
         SECONDS_MAX,
         "10,000 alerts despite stalled subscribers",
@@ -247,6 +269,7 @@ fn stalled_subscribers_do_not_affect_others() -> anyhow::Result<()> {
             events.len() >= 10_000 && created(events).len() == 10_000
         },
     )?;
+
     let grown = lab.node(1).usage()?.rss_bytes.saturating_sub(before);
     ensure!(
         grown < 150_000_000,
@@ -275,5 +298,6 @@ fn invalid_cursor_causes_error_or_explicit_reset() -> anyhow::Result<()> {
             }
         }
     }
+
     Ok(())
 }

@@ -13,14 +13,17 @@ fn import_skips_ended_and_erased_items_until_they_are_republished() -> Result<()
     let mut lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
     let drafts = ["cancelled", "erased", "active"].map(|name| {
         let mut draft = alert(name);
-        (draft["external_id"], draft["audience"]) = (json!(format!("feed:{name}")), json!(["LT"]));
+        draft["external_id"] = json!(format!("feed:{name}"));
+        draft["audience"] = json!(["LT"]);
         draft
     });
     let ids = drafts
         .iter()
         .map(|draft| Ok(lab.client(0).publish(draft)?.id))
         .collect::<Result<Vec<_>>>()?;
-    let (feed, item) = (lab.dir().join("feed.ndjson"), lab.dir().join("item.json"));
+
+    let feed = lab.dir().join("feed.ndjson");
+    let item = lab.dir().join("item.json");
     fs::write(
         &feed,
         drafts
@@ -32,6 +35,7 @@ fn import_skips_ended_and_erased_items_until_they_are_republished() -> Result<()
     lab.client(0)
         .post(&format!("/api/v1/alerts/{}/cancel", ids[0]), &json!({}))?
         .expect_status(200)?;
+
     vatra(&lab, 0, &format!("erase {} --reason personal", ids[1]))?;
     lab.amend_charter("retention", &["1s"])?;
     lab.wait_until(60, "pruning", || {

@@ -58,6 +58,7 @@ fn wait_for_steps(lab: &Lab, node: usize, fields: &Value, steps: &[&str]) -> Res
                 ));
             }
         }
+
         Ok(steps.iter().all(|step| logged.iter().any(|it| it == step)))
     })?;
     Ok(())

@@ -20,7 +20,8 @@ fn path_arg(path: &Path) -> String {
 /// Generates the keys of a member and returns its directory.
 fn make_member(lab: &Lab, code: &str) -> anyhow::Result<PathBuf> {
     let dir = lab.dir().join("members").join(code);
-    let (out, name) = (path_arg(&dir), format!("Centre of {code}"));
+    let out = path_arg(&dir);
+    let name = format!("Centre of {code}");
     lab.vatra([
         "member", "new", "--code", code, "--name", &name, "--out", &out,
     ])?
@@ -44,10 +45,12 @@ fn make_charter(
         lab.vatra(["charter", "add", &draft, &path_arg(file)])?
             .expect_code(0)?;
     }
+
     for signer in signers {
         lab.vatra(["charter", "sign", &draft, "--member", &path_arg(signer)])?
             .expect_code(0)?;
     }
+
     lab.vatra(["charter", "verify", &draft, "--out", &path_arg(&charter)])?
         .expect_code(0)?;
     Ok(charter)
@@ -58,7 +61,8 @@ fn make_node(lab: &mut Lab, member: &Path, code: &str, charter: &Path) -> anyhow
     let (mesh, api) = lab.addresses(lab.len());
     let name = format!("{}-9", code.to_lowercase());
     let dir = lab.dir().join(&name);
-    let (mesh, api) = (mesh.to_string(), api.to_string());
+    let mesh = mesh.to_string();
+    let api = api.to_string();
     let files = [path_arg(member), path_arg(&dir), path_arg(charter)];
     lab.vatra([
         "node",
@@ -89,6 +93,7 @@ fn introduce(lab: &Lab, index: usize, other_dir: &Path, other_mesh: &str) -> any
         .expect_code(0)?;
     let certificate = lab.dir().join("certificate");
     fs::write(&certificate, output.stdout)?;
+
     let dir = path_arg(lab.node(index).dir());
     lab.vatra([
         "peer",
@@ -113,15 +118,15 @@ fn manually_founded_federation_replicates() -> anyhow::Result<()> {
     for (member, code) in members.iter().zip(["UA", "LT"]) {
         make_node(&mut lab, member, code, &charter)?;
     }
+
     for (index, other) in [(0, 1), (1, 0)] {
-        let (dir, mesh) = (
-            lab.node(other).dir().to_owned(),
-            lab.node(other).mesh().to_string(),
-        );
+        let dir = lab.node(other).dir().to_owned();
+        let mesh = lab.node(other).mesh().to_string();
         introduce(&lab, index, &dir, &mesh)?;
         lab.vatra(["node", "check", "--dir", &path_arg(lab.node(index).dir())])?
             .expect_code(0)?;
     }
+
     lab.start_all()?;
     lab.wait_linked(Topology::Full)?;
     lab.client(0).publish(&Corpus::load()?.alert(1))?;
@@ -163,7 +168,8 @@ fn foreign_key_never_connects() -> anyhow::Result<()> {
     ];
     let charter = make_charter(&lab, "foreign", &public, &foreigners)?;
     let foreigner = make_node(&mut lab, &foreigners[0], "XX", &charter)?;
-    let (ua_dir, ua_mesh) = (lab.node(0).dir().to_owned(), lab.node(0).mesh().to_string());
+    let ua_dir = lab.node(0).dir().to_owned();
+    let ua_mesh = lab.node(0).mesh().to_string();
     introduce(&lab, foreigner, &ua_dir, &ua_mesh)?;
     lab.start(foreigner)?;
     lab.client(foreigner).publish(&Corpus::load()?.alert(666))?;
@@ -174,6 +180,7 @@ fn foreign_key_never_connects() -> anyhow::Result<()> {
             lab.client(foreigner).links_up()?.is_empty(),
             "the foreign node reports a connection"
         );
+
         for index in [0, 1] {
             let up: Vec<String> = lab
                 .client(index)
@@ -186,14 +193,17 @@ fn foreign_key_never_connects() -> anyhow::Result<()> {
                 "connected to the foreign node: {up:?}"
             );
         }
+
         std::thread::sleep(Duration::from_millis(200));
     }
+
     assert_eq!(
         lab.client(0).alert_count()?,
         0,
         "an alert from the foreign node was accepted"
     );
     assert_eq!(lab.client(0).digest()?, digest);
+
     let metrics = lab.client(0).get("/metrics")?.text;
     let rejections = metric_sum(&metrics, REJECTS_METRIC)
         .with_context(|| format!("no {REJECTS_METRIC} in /metrics"))?;

@@ -36,9 +36,11 @@ fn lab_with_tokens() -> anyhow::Result<Lab> {
 #[test]
 fn records_above_token_clearance_appear_nonexistent() -> anyhow::Result<()> {
     let lab = lab_with_tokens()?;
-    let (all, cleared) = (lab.client(0), lab.client(0).with_token("clear-admin"));
+    let all = lab.client(0);
+    let cleared = lab.client(0).with_token("clear-admin");
     let mut hidden = alert("hidden");
     hidden["external_id"] = "desk:7".into();
+
     let id = all.publish(&hidden)?.id;
     let contact = all
         .post(
@@ -49,6 +51,7 @@ fn records_above_token_clearance_appear_nonexistent() -> anyhow::Result<()> {
     let contact = format!("/api/v1/contacts/{}", text(&contact, "id"));
     let path = format!("/api/v1/alerts/{id}");
     let before = (all.alert(&id)?, all.get(&contact)?.json());
+
     let attempts = [
         (Method::GET, path.clone(), Value::Null),
         (Method::GET, format!("{path}/history"), Value::Null),
@@ -66,6 +69,7 @@ fn records_above_token_clearance_appear_nonexistent() -> anyhow::Result<()> {
         (Method::PATCH, contact.clone(), json!({"tlp": "clear"})),
         (Method::DELETE, contact.clone(), Value::Null),
     ];
+
     let unknown = "0".repeat(32);
     for (method, path, body) in attempts {
         let body = if body.is_null() {
@@ -80,6 +84,7 @@ fn records_above_token_clearance_appear_nonexistent() -> anyhow::Result<()> {
             response.status,
             response.text
         );
+
         // The response must be identical to the one for a record that never existed.
         let other = path
             .replace(&id, &unknown)
@@ -95,12 +100,14 @@ fn records_above_token_clearance_appear_nonexistent() -> anyhow::Result<()> {
             nonexistent.text
         );
     }
+
     assert_eq!(
         cleared.post("/api/v1/alerts", &hidden)?.status,
         403,
         "a token cannot write above its clearance"
     );
     hidden["tlp"] = "clear".into();
+
     // The external ID neither reveals the hidden alert's ID nor allows changing the alert.
     let conflict = cleared.post("/api/v1/alerts", &hidden)?;
     ensure!(
@@ -109,6 +116,7 @@ fn records_above_token_clearance_appear_nonexistent() -> anyhow::Result<()> {
         conflict.status,
         conflict.text
     );
+
     let conflict = cleared.json(Method::PUT, "/api/v1/alerts/by-external-id/desk:7", &hidden)?;
     ensure!(
         conflict.status == 409 && !conflict.text.contains(&id),
@@ -117,11 +125,8 @@ fn records_above_token_clearance_appear_nonexistent() -> anyhow::Result<()> {
         conflict.text
     );
     assert_eq!((all.alert(&id)?, all.get(&contact)?.json()), before);
-    assert_eq!(
-        (all.alert_count()?, cleared.alert_count()?),
-        (1, 0),
-        "hidden alerts are not counted"
-    );
+    assert_eq!(all.alert_count()?, 1, "hidden alerts are not counted");
+    assert_eq!(cleared.alert_count()?, 0, "hidden alerts are not counted");
     assert_eq!(
         cleared
             .send_with(Method::POST, "/api/v1/bundle/export", &[], Vec::new())?
@@ -134,9 +139,11 @@ fn records_above_token_clearance_appear_nonexistent() -> anyhow::Result<()> {
 #[test]
 fn history_before_tlp_downgrade_stays_hidden() -> anyhow::Result<()> {
     let lab = lab_with_tokens()?;
-    let (all, cleared) = (lab.client(0), lab.client(0).with_token("clear-subscriber"));
+    let all = lab.client(0);
+    let cleared = lab.client(0).with_token("clear-subscriber");
     let id = all.publish(&alert("a name that few may know"))?.id;
     all.update(&id, &json!({"title": "a public name"}))?;
+
     let request = json!({"audience": ["@federation"], "tlp": "clear"});
     let copy = text(
         &all.post(&format!("/api/v1/alerts/{id}/readdress"), &request)?
@@ -146,6 +153,7 @@ fn history_before_tlp_downgrade_stays_hidden() -> anyhow::Result<()> {
     all.update(&copy, &json!({"severity": "severe"}))?;
     let history = |client: &Client, id: &str| client.get(&format!("/api/v1/alerts/{id}/history"));
     assert!(history(all, &id)?.text.contains("few may know"));
+
     history(&cleared, &id)?.expect_status(404)?;
     let open = history(&cleared, &copy)?.text;
     assert!(
@@ -173,12 +181,14 @@ fn cli_accepts_id_prefixes_and_reference_codes() -> anyhow::Result<()> {
                 "{name}"
             );
         }
+
         run(&["alert", "update", &id[..8], "--severity", "severe"])?;
         run(&["alert", "respond", &code, "--seen"])?;
         run(&["alert", "reach", &code])?;
         run(&["alert", "resolve", &code])?;
         assert_eq!(client.alert(id)?["status"], "resolved");
     }
+
     let contact = client
         .post(
             "/api/v1/contacts",
@@ -188,11 +198,13 @@ fn cli_accepts_id_prefixes_and_reference_codes() -> anyhow::Result<()> {
     let id = text(&contact, "id");
     run(&["contact", "update", &id[..8], "--name", "Night desk"])?;
     run(&["contact", "remove", &id[..8]])?;
+
     // The prefix also resolves after the contact has been removed.
     assert_eq!(
         run(&["contact", "show", &id[..8], "--json"])?.json()?["name"],
         "Night desk"
     );
+
     let unknown = lab
         .cli(0)
         .run(["alert", "show", "ZZZZ-ZZZZ"])?
@@ -233,6 +245,7 @@ fn if_match_prevents_lost_updates() -> anyhow::Result<()> {
     let path = format!("/api/v1/alerts/{id}");
     let version = client.get(&path)?.etag;
     client.respond(&id, &json!({"note": "seen"}))?;
+
     let edit = |title: &str| {
         with_header(
             client,
@@ -242,12 +255,19 @@ fn if_match_prevents_lost_updates() -> anyhow::Result<()> {
             ("If-Match", &version),
         )
     };
+
     assert_eq!(
-        (edit("first")?, edit("second")?),
-        (200, 412),
+        edit("first")?,
+        200,
+        "a member's response does not invalidate the first edit"
+    );
+    assert_eq!(
+        edit("second")?,
+        412,
         "a member's response does not invalidate the first edit"
     );
     assert_eq!(text(&client.alert(&id)?, "title"), "first");
+
     let cancel = format!("{path}/cancel");
     assert_eq!(
         with_header(
@@ -273,6 +293,7 @@ fn if_match_prevents_lost_updates() -> anyhow::Result<()> {
         )?,
         400
     );
+
     Ok(())
 }
 
@@ -288,10 +309,9 @@ fn idempotency_key_is_bound_to_request_body() -> anyhow::Result<()> {
             ("Idempotency-Key", "shift-1"),
         )
     };
-    assert_eq!(
-        (publish("one")?, publish("one")?, publish("other")?),
-        (201, 200, 422)
-    );
+    assert_eq!(publish("one")?, 201);
+    assert_eq!(publish("one")?, 200);
+    assert_eq!(publish("other")?, 422);
     assert_eq!(lab.client(0).alert_count()?, 1);
     Ok(())
 }
@@ -310,20 +330,18 @@ fn upsert_by_external_id_escalates_existing_alert() -> anyhow::Result<()> {
     let created = put(&alert("Grid"))?.expect_status(201)?;
     let mut escalated = alert("Grid");
     escalated["severity"] = "extreme".into();
+
     let raised = put(&escalated)?.expect_status(200)?;
-    assert_eq!(
-        (&raised["id"], &raised["changed"]),
-        (&created["id"], &json!(true))
-    );
+    assert_eq!(&raised["id"], &created["id"]);
+    assert_eq!(&raised["changed"], &json!(true));
     assert_eq!(
         put(&escalated)?.expect_status(200)?["changed"],
         json!(false)
     );
+
     let page = client.get("/api/v1/alerts?external_id=grid/42")?.json();
-    assert_eq!(
-        (&page["total"], &page["items"][0]["severity"]),
-        (&json!(1), &json!("extreme"))
-    );
+    assert_eq!(&page["total"], &json!(1));
+    assert_eq!(&page["items"][0]["severity"], &json!("extreme"));
     Ok(())
 }
 
@@ -343,7 +361,9 @@ fn edit_beyond_size_limit_writes_nothing() -> anyhow::Result<()> {
             assert_eq!(client.status()?["suppressed"], json!(0));
             return Ok(());
         }
+
         response.expect_status(200)?;
     }
+
     anyhow::bail!("the alert never reached its size limit")
 }

@@ -45,6 +45,7 @@ fn file(name: &str, request_headers: &HeaderMap) -> Response {
     else {
         return StatusCode::NOT_FOUND.into_response();
     };
+
     let version = format!("\"{}\"", hex::encode(&metadata.sha256_hash()[..8]));
     let is_cached = request_headers
         .get(IF_NONE_MATCH)
@@ -54,12 +55,14 @@ fn file(name: &str, request_headers: &HeaderMap) -> Response {
     } else {
         bytes.into_response()
     };
+
     let media_type = match name.rsplit('.').next() {
         Some("html") => "text/html; charset=utf-8",
         Some("css") => "text/css; charset=utf-8",
         Some("js") => "text/javascript; charset=utf-8",
         _ => "image/svg+xml",
     };
+
     let headers = response.headers_mut();
     let fixed: [(HeaderName, &'static str); 6] = [
         (CONTENT_TYPE, media_type),
@@ -76,6 +79,7 @@ fn file(name: &str, request_headers: &HeaderMap) -> Response {
     for (name, value) in fixed {
         headers.insert(name, HeaderValue::from_static(value));
     }
+
     headers.extend(
         HeaderValue::from_str(&version)
             .ok()
@@ -93,6 +97,7 @@ mod tests {
         let page = file("index.html", &HeaderMap::new());
         let types: Vec<_> = page.headers().get_all(CONTENT_TYPE).iter().collect();
         assert_eq!(types, ["text/html; charset=utf-8"]);
+
         let policy = page.headers()[CONTENT_SECURITY_POLICY]
             .to_str()
             .expect("header should be ASCII");
@@ -104,6 +109,7 @@ mod tests {
         ] {
             assert!(policy.contains(rule), "{policy}");
         }
+
         let conditional = HeaderMap::from_iter([(IF_NONE_MATCH, page.headers()[ETAG].clone())]);
         assert_eq!(
             file("index.html", &conditional).status(),

@@ -152,7 +152,9 @@ impl Api {
         let saved = saved.inspect_err(
             |error| tracing::warn!(%error, "failed to read the sessions; users must sign in again"),
         );
-        let (access, origins) = (config.access, config.origins);
+        let access = config.access;
+        let origins = config.origins;
+
         let config = ApiConfig {
             access: AccessConfig::default(),
             origins: Vec::new(),
@@ -162,6 +164,7 @@ impl Api {
             per_second: config.token_requests_per_second.into(),
             burst: config.token_requests_burst.max(1).into(),
         };
+
         let pools = Pools {
             connections: Pool::new("connections", config.connections_max),
             subscribers: Pool::new("stream subscribers", node.subscribers_max()),
@@ -174,6 +177,7 @@ impl Api {
                 config.memory_max,
             ),
         };
+
         Api {
             shared: Arc::new(ApiState {
                 node,
@@ -209,10 +213,12 @@ impl Api {
         let shared = &self.shared;
         shared.authenticator.configure(config.access);
         shared.origins.set(config.origins);
+
         let mut allowlist = shared.allowlist.lock();
         if allowlist.1 != config.allowlist {
             *allowlist = (allowlist.0 + 1, config.allowlist);
         }
+
         shared
             .bundle_bytes_max
             .store(config.bundle_bytes_max, Ordering::Relaxed);
@@ -283,6 +289,7 @@ impl ApiState {
         let Some(path) = self.config.access_file.clone() else {
             return;
         };
+
         let save = async {
             let guard = self.saving.clone().lock_owned().await;
             let state = self.authenticator.take_changed_state()?;
@@ -386,10 +393,12 @@ impl Call {
         if self.body.is_some() || self.request.body().is_end_stream() {
             return Ok(());
         }
+
         check_content_encoding(self.request.headers())?;
         check_content_length(&self.request, bytes_max as u64)?;
         let body = std::mem::take(self.request.body_mut());
         let memory = self.api.shared.pools.memory.acquire(&self.caller, 0)?;
+
         // A larger body gets proportionally more time.
         let timeout =
             self.api.shared.config.body_timeout * bytes_max.div_ceil(BODY_BYTES_MAX) as u32;
@@ -407,6 +416,7 @@ impl Call {
                 detail,
             ));
         };
+
         self.body = Some(collected?);
         Ok(())
     }

@@ -59,7 +59,9 @@ impl FeedCache {
         files.retain(|(known, _)| *known != key);
         files.push_front((key, file));
         files.truncate(FILES_MAX);
-        let (mut bytes_left, mut is_exceeded) = (BYTES_MAX, false);
+
+        let mut bytes_left = BYTES_MAX;
+        let mut is_exceeded = false;
         for (_, file) in files.iter_mut() {
             match bytes_left.checked_sub(
                 file.content
@@ -83,7 +85,8 @@ mod tests {
         let cache = FeedCache::default();
         let insert = |key: &str, bytes: usize| {
             let content = Some(Exported::unrestricted(vec![0; bytes].into()));
-            let (etag, tlp) = (String::new(), Tlp::Clear);
+            let etag = String::new();
+            let tlp = Tlp::Clear;
             cache.insert(
                 key.into(),
                 CachedFile {

@@ -17,6 +17,7 @@ pub fn document() -> Value {
         let methods = paths.entry(route.path).or_insert_with(|| json!({}));
         methods[route.method.as_str().to_ascii_lowercase()] = operation(route, &mut schemas);
     }
+
     let problem = schemas.response::<Problem>();
     json!({
         "openapi": "3.1.0",
@@ -64,6 +65,7 @@ fn operation(route: &Route, schemas: &mut Schemas) -> Value {
         "default".to_owned(),
         json!({"$ref": "#/components/responses/Problem"}),
     );
+
     let mut operation = json!({
         "operationId": route.operation.id(),
         "summary": route.summary,
@@ -74,12 +76,14 @@ fn operation(route: &Route, schemas: &mut Schemas) -> Value {
         Access::Open => operation["security"] = json!([]),
         Access::Role(role) => operation["x-vatra-role"] = json!(role.as_str()),
     }
+
     if !parameters.is_empty() {
         operation["parameters"] = Value::Array(parameters);
     }
     if let Some(body) = body {
         operation["requestBody"] = body;
     }
+
     operation
 }
 

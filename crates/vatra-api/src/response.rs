@@ -94,7 +94,8 @@ pub(crate) fn problem_response(problem: &Problem) -> Response {
 /// Serialises `problem` as a complete HTTP/1.1 response with `Connection: close`, for writing directly to a socket.
 pub(crate) fn raw_problem_response(problem: &Problem) -> Bytes {
     let body = problem_json(problem);
-    let (status, length) = (problem.status, body.len());
+    let status = problem.status;
+    let length = body.len();
     format!("HTTP/1.1 {status}\r\nContent-Type: {PROBLEM_TYPE}\r\nContent-Length: {length}\r\nConnection: close\r\n\r\n{body}").into()
 }
 
@@ -110,6 +111,7 @@ pub(crate) fn cursor_problem(error: CursorError) -> Problem {
         }
         CursorError::BeyondEnd { .. } => "restart with from=start",
     };
+
     let problem = match error {
         CursorError::Malformed { .. } => Problem::parameter("cursor", error.to_string()),
         _ => {

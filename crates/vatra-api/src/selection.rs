@@ -92,11 +92,14 @@ impl Selection {
                     .add(name, value)
                     .map_err(filter_problem)?,
             }
+
             selection.path += &format!("/{name}={value}");
         }
+
         if let Some(filter) = selection.filter.as_mut().filter(|_| is_exercise) {
             filter.add("realm", "exercise").map_err(filter_problem)?;
         }
+
         Ok(selection)
     }
 
@@ -139,6 +142,7 @@ mod tests {
             Selection::default().window_start(WallMs(50 * HOUR_MS)),
             WallMs(0)
         );
+
         for path in [
             "status=active",
             "days=0",

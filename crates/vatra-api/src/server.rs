@@ -107,6 +107,7 @@ pub async fn serve(
             },
         };
         let metrics = api.shared.metrics.clone();
+
         // Disable Nagle's algorithm: responses are small and latency matters.
         let _best_effort = stream.set_nodelay(true);
         let (connection, has_evicted) =
@@ -114,7 +115,10 @@ pub async fn serve(
         if has_evicted {
             metrics.connections_evicted.inc();
         }
-        let (service, tls, mut stopped) = (service.clone(), tls.clone(), stopped.clone());
+
+        let service = service.clone();
+        let tls = tls.clone();
+        let mut stopped = stopped.clone();
         connections.spawn(async move {
             metrics.connections.inc();
             match tls {
@@ -130,11 +134,14 @@ pub async fn serve(
                     }
                 }
             }
+
             metrics.connections.dec();
         });
     }
+
     drop(listener);
     api.shared.node.close_streams();
+
     // Each connection closes once it has finished its current request.
     stopping.send_replace(true);
     let drained = async { while connections.join_next().await.is_some() {} };
@@ -147,6 +154,7 @@ pub async fn serve(
             "aborted in-flight requests after drain timeout"
         );
     }
+
     Ok(())
 }
 
@@ -167,6 +175,7 @@ async fn serve_connection(
         request.extensions_mut().insert(request_connection.clone());
         service.call(request)
     });
+
     let mut builder = http1::Builder::new();
     builder
         .timer(TokioTimer::new())
@@ -176,6 +185,7 @@ async fn serve_connection(
         .max_headers(HEADERS_MAX)
         .max_header_size(HEADER_BYTES_MAX)
         .max_buf_size(CONNECTION_BUFFER_BYTES);
+
     let result = {
         let mut serving = pin!(builder.serve_connection(&mut io, service));
         let mut is_draining = false;
@@ -190,6 +200,7 @@ async fn serve_connection(
             }
         }
     };
+
     // Only a header timeout still needs a response. hyper has already responded to protocol errors, and a disconnect
     // needs none.
     if result.is_err_and(|error| error.is_timeout()) {

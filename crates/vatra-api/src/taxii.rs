@@ -145,6 +145,7 @@ fn check_accept(headers: &HeaderMap) -> Result<(), Problem> {
     {
         return Ok(());
     }
+
     Err(Problem::new(
         StatusCode::NOT_ACCEPTABLE,
         "unsupported",
@@ -166,6 +167,7 @@ pub(crate) async fn serve(call: Call) -> Result<Response, Problem> {
         )
             .into_response());
     };
+
     check_accept(call.request.headers())?;
     let root = |title: &str| json!({"title": title, "versions": [TAXII], "max_content_length": BODY_BYTES_MAX});
     let segments = Vec::from_iter(Selection::other_segments(path).skip(1));
@@ -173,6 +175,7 @@ pub(crate) async fn serve(call: Call) -> Result<Response, Problem> {
     if let ["api", root, ..] = segments[..] {
         call.reader().archive(realm(root == "exercise"))?;
     }
+
     let resource = match &segments[..] {
         ["taxii2"] => {
             let title = format!("Vatra at {}", call.node().identity().node);
@@ -220,9 +223,11 @@ pub(crate) async fn serve(call: Call) -> Result<Response, Problem> {
                 .with_remedy("start from the discovery endpoint /taxii2/"));
         }
     };
+
     if call.request.method() != Method::GET {
         return Err(Problem::method_not_allowed("GET"));
     }
+
     Ok(taxii_response(StatusCode::OK, resource.to_string()))
 }
 

@@ -63,6 +63,7 @@ impl NodeCore {
         if !self.is_writable() || self.backlog.retry_at.is_some_and(|until| until > now.mono) {
             return;
         }
+
         let steps: [(&str, Step); _] = [
             (
                 "remove erased and pruned records",
@@ -82,6 +83,7 @@ impl NodeCore {
             ("release quarantined origins", NodeCore::continue_release),
             ("emit expiry events", NodeCore::emit_expiry_events),
         ];
+
         self.backlog.retry_at = None;
         for (task, step) in steps {
             if let Err(error) = step(self, now) {
@@ -100,8 +102,11 @@ impl NodeCore {
         if !self.is_writable() {
             return None;
         }
-        let expiry = self.projector.notices_due_at(now.wall);
-        let expiry = expiry.map(|due| now.mono.plus(due.0.saturating_sub(now.wall.0)));
+
+        let expiry = self
+            .projector
+            .notices_due_at(now.wall)
+            .map(|due| now.mono.plus(due.0.saturating_sub(now.wall.0)));
         let has_work = self.projector.has_due_work()
             || self.backlog.reemit_cursor.is_some()
             || self.backlog.origin_quarantine.has_work();
@@ -123,9 +128,11 @@ impl NodeCore {
         if locations.is_empty() {
             return Ok(());
         }
+
         let mut packer = Packer::new();
         for location in locations {
-            let (log, seq) = (location.log, location.seq.0);
+            let log = location.log;
+            let seq = location.seq.0;
             match self.retry_entry(now, &mut packer, location) {
                 Ok(()) => tracing::info!(%log, seq, "retried entry quarantined by another version"),
                 Err(error) => {
@@ -133,6 +140,7 @@ impl NodeCore {
                 }
             }
         }
+
         Ok(())
     }
 
@@ -202,9 +210,11 @@ impl NodeCore {
         else {
             return Ok(());
         };
+
         if !notices.commit.stream.is_empty() {
             self.commit_rows(&notices.commit)?;
         }
+
         self.projector.after_notices(&notices);
         let state = self.projector.state;
         self.outputs.push(Output::Readers(ReaderUpdate {

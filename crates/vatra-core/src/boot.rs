@@ -98,6 +98,7 @@ impl NodeCore {
             software: config.software,
             seed: config.seed,
         };
+
         let restored = Restored {
             incarnation: incarnation.number,
             opened: incarnation.opened,
@@ -230,6 +231,7 @@ fn next_incarnation(
             (*fence.state() != FenceState::Absent).then_some(lost),
         ));
     };
+
     match new_incarnation_reason(reader, fence, stored, me, incarnation)? {
         None => Ok((
             IncarnationRow {
@@ -280,15 +282,18 @@ pub fn newest_charter(reader: &Reader, configured: &Charter) -> Result<Charter, 
     let Some(bytes) = reader.meta(MetaKey::CHARTER)? else {
         return Ok(configured.clone());
     };
+
     let stored = Charter::decode(&bytes).map_err(StartError::CorruptCharter)?;
     if stored.founding_hash() != configured.founding_hash() {
         return Err(StartError::ForeignCharter);
     }
+
     let merged = stored.merged(&configured.encode())?;
     // If the two charters have diverged, the operator selects a branch by installing a file with a higher epoch.
     if merged.diverged.is_some() && configured.current().epoch > stored.current().epoch {
         return Ok(configured.clone());
     }
+
     Ok(merged.charter.unwrap_or(stored))
 }
 
@@ -315,6 +320,7 @@ pub fn restore_logs(reader: &Reader) -> Result<StoredLogs, CoreError> {
     for corruption in &page.corrupt {
         tracing::error!(%corruption, "log row is corrupt; run `vatra fsck`");
     }
+
     let mut logs = Vec::with_capacity(page.rows.len());
     let mut corrupt_tails = BTreeSet::new();
     let mut forks = strays::forks(reader)?;
@@ -328,12 +334,14 @@ pub fn restore_logs(reader: &Reader) -> Result<StoredLogs, CoreError> {
             let trunk = strays::trunk_hash(&snapshot, log, end);
             row.head = trunk.map_or(Head::EMPTY, |head| Head { height: end, head });
         }
+
         let rows = rows_from(reader, log, row.head.height, end, &mut corrupt_tails)?;
         let (mut beyond, ahead): (Vec<_>, Vec<_>) =
             rows.into_iter().partition(|row| row.seq >= end);
         if fork.is_some() {
             beyond.extend(strays::listed(reader, log)?);
         }
+
         logs.push(RestoredLog {
             row,
             ahead,
@@ -341,6 +349,7 @@ pub fn restore_logs(reader: &Reader) -> Result<StoredLogs, CoreError> {
             strays: beyond,
         });
     }
+
     Ok(StoredLogs {
         logs,
         corrupt_rows: page.corrupt.len(),
@@ -371,6 +380,7 @@ pub fn rows_from(
         if !entries.corrupt.is_empty() {
             corrupt_tails.insert(log);
         }
+
         for entry in &entries.rows {
             let (header, hash) = unpack_header(&entry.bytes)?;
             past_end += usize::from(entry.seq.0 >= end);
@@ -380,6 +390,7 @@ pub fn rows_from(
                 prev: header.prev,
             });
         }
+
         match entries.last.and_then(Seq::next) {
             Some(next) if entries.has_more && past_end < STRAYS_MAX => from = next,
             _ => return Ok(rows),

@@ -125,9 +125,10 @@ impl NodeCore {
                 }
                 Err(error) => {
                     tracing::error!(error = error_chain(&error), "failed to commit batch");
-                    self.imports
-                        .values_mut()
-                        .for_each(|import| import.is_stored = false);
+                    for import in self.imports.values_mut() {
+                        import.is_stored = false;
+                    }
+
                     self.disk.lost_batch = Some(LostBatch {
                         id: batch.id,
                         incarnation,
@@ -137,6 +138,7 @@ impl NodeCore {
                     return Some((self.resolve_lost_batch(now)?, Positions::new()));
                 }
             }
+
             if next == batch.entries.len() {
                 return Some((Input::Persisted { batch: batch.id }, positions));
             }
@@ -159,6 +161,7 @@ impl NodeCore {
             self.disk.next_position(),
             now.wall,
         )?;
+
         // Put the deletion first, because the same commit may insert the row again.
         projected
             .commit
@@ -183,11 +186,14 @@ impl NodeCore {
             .as_mut()
             .filter(|lost| lost.is_due(now))?;
         let is_first = lost.last_attempt.replace(now.mono).is_none();
-        let (id, incarnation) = (lost.id, lost.incarnation);
+        let id = lost.id;
+
+        let incarnation = lost.incarnation;
         match restore_logs(&self.projector.views.reader) {
             Ok(stored) => {
                 self.backlog.must_abandon_log = !stored.knows_log_ends(&self.me, incarnation);
-                (self.disk.lost_batch, self.is_usage_stale) = (None, true);
+                self.disk.lost_batch = None;
+                self.is_usage_stale = true;
                 Some(Input::PersistFailed {
                     batch: id,
                     logs: stored.logs,

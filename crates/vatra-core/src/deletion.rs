@@ -150,6 +150,7 @@ impl NodeCore {
         let stored = self.views().origins.deletion_progress();
         let mut progress = (*stored).clone();
         update(&mut progress);
+
         if progress != *stored {
             self.commit_rows(&Commit {
                 meta: vec![(DELETION_PROGRESS, progress.encode())],
@@ -163,18 +164,18 @@ impl NodeCore {
     /// Requests the missing entries from peers: at once after progress or a new link, and otherwise with backoff.
     pub(crate) fn refetch_missing(&mut self, now: Now) -> Result<(), CoreError> {
         self.record_stalled_gaps(now)?;
-        let (progress, state) = (
-            self.views().origins.deletion_progress(),
-            &mut self.backlog.deletion,
-        );
+        let progress = self.views().origins.deletion_progress();
+        let state = &mut self.backlog.deletion;
         if progress.missing.is_empty() && state.attempted.is_empty() {
             return Ok(());
         }
+
         let peers = Vec::from_iter(self.replica.linked_peers());
         let has_changed = progress.missing != state.attempted || peers != state.attempted_peers;
         if !has_changed && now.mono < state.next_refetch {
             return Ok(());
         }
+
         state.refetch_retries = if has_changed {
             0
         } else {
@@ -183,11 +184,13 @@ impl NodeCore {
         state.next_refetch = now
             .mono
             .plus(REFETCH_INTERVAL.delay_ms(state.refetch_retries));
+
         // A statement may have named entries that were never written.
         let mut missing = progress.missing.clone();
         for log in BTreeSet::from_iter(progress.missing.ranges().map(|(log, _, _)| log)) {
             missing.remove_entries(log, self.replica.extent(&log), u64::MAX);
         }
+
         self.save_progress(|progress| progress.missing = missing.clone())?;
         self.backlog.deletion.attempted = missing.clone();
         self.backlog.deletion.attempted_peers = peers;
@@ -252,6 +255,7 @@ impl NodeCore {
         ) {
             return Err(LocalError::DeletionUnauthorised);
         }
+
         Ok(Outcome::Statements(
             self.empty_write(record),
             vec![
@@ -270,6 +274,7 @@ impl NodeCore {
         if let Some(error) = self.admission_error().filter(|_| !statements.is_empty()) {
             return Err(LocalError::NotAdmitted(error));
         }
+
         self.save_progress(|progress| progress.suspended.clear())
             .map_err(|_| self.write_error())?;
         let written = self.empty_write(RecordId([0; 16]));
@@ -293,6 +298,7 @@ impl NodeCore {
             .copied()
             .collect();
         let mut absent = Pruned::default();
+
         let own_entries = missing
             .entry_ranges()
             .filter(|(log, _, _)| self.is_member_log(log))
@@ -317,9 +323,9 @@ impl NodeCore {
         }
 
         // Peers have the rest of an entry from which they omitted changes.
-        erased
-            .iter()
-            .for_each(|change| absent.remove_entries(change.log, change.seq.0, change.seq.0 + 1));
+        for change in &erased {
+            absent.remove_entries(change.log, change.seq.0, change.seq.0 + 1);
+        }
         if !erased.is_empty() && !self.may_erase(erased.len()) {
             return Err(LocalError::TooManyErased);
         }

@@ -76,7 +76,9 @@ impl NodeDisk {
         started: WallMs,
         observer: Arc<dyn DiskObserver>,
     ) -> NodeDisk {
-        let (fence_failure, lost_batch, last_attempt) = (None, None, None);
+        let fence_failure = None;
+        let lost_batch = None;
+        let last_attempt = None;
         NodeDisk {
             store,
             fence,
@@ -158,12 +160,14 @@ impl NodeDisk {
             }
             return Ok(());
         };
+
         let reason = error.reason();
         if self.fence_failure.is_none() {
             let error = error_chain(&error);
             tracing::error!(error, "failed to write fence file; publishing is suspended");
             self.fence_failure = Some((reason, now));
         }
+
         Err(reason)
     }
 
@@ -230,24 +234,30 @@ impl NodeCore {
                 // The failure was logged when it first occurred.
                 let _ = self.raise_fence(now);
             }
+
             // Probe the store by rewriting the state row, which is harmless.
             let mut commit = Commit::default();
             commit
                 .meta
                 .push((STATE, codec::encode(&self.projector.state)));
+
             if let Err(error) = self.commit_rows(&commit) {
                 tracing::debug!(%error, "store is still read-only");
             }
         }
+
         self.metrics
             .writable
             .set(i64::from(matches!(self.health(), Health::Writable)));
+
         let is_writable = self.is_writable();
         if is_writable == self.disk.is_reported_writable {
             return;
         }
+
         self.disk.is_reported_writable = is_writable;
         self.replica.set_writable(is_writable);
+
         match self.disk.store.health() {
             Health::Writable => {
                 tracing::info!("store is writable again");

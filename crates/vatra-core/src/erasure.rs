@@ -141,6 +141,7 @@ impl NodeCore {
         self.backlog.erasure.persisted = all.clone();
         all.merge(&stored);
         all.apply_charter(self.replica.trust().charter());
+
         if all != stored {
             let batch = Batch {
                 removals: Some(all.clone()),
@@ -155,8 +156,10 @@ impl NodeCore {
                 self.removal_step(now).map_err(StartError::StaleStore)?;
             }
         }
+
         // A full disk must not prevent startup. The backlog finishes the work once there is space.
         while self.projector.is_erasing() && self.removal_step(now).is_ok() {}
+
         // Discard the updates, because readers initialise from the store after this point.
         self.outputs.clear();
         self.replica.restore_removals(all, &mut Vec::new());
@@ -175,6 +178,7 @@ impl NodeCore {
             .next_check
             .min(now.mono.plus(CHECK_INTERVAL.min_ms));
         self.backlog.erasure.checks = 0;
+
         let _ = self.persist_erasure_list();
         for _ in 0..IMMEDIATE_STEPS {
             if !self.projector.is_erasing() || self.removal_step(now).is_err() {
@@ -211,6 +215,7 @@ impl NodeCore {
         if !projected.commit.is_empty() {
             self.commit_rows(&projected.commit)?;
         }
+
         self.publish(projected);
         Ok(())
     }
@@ -295,6 +300,7 @@ impl NodeCore {
                 }
             }
         }
+
         records
     }
 
@@ -354,8 +360,9 @@ impl NodeCore {
         let (stored, lost): (Vec<_>, Vec<_>) = statements
             .filter(|(by, _)| !hidden.has_change(by.log, by.seq, by.index))
             .partition(|(by, _)| self.views().valid_entry(snapshot, by).is_some());
-        let (mut due, mut replaced, mut again) =
-            (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
+        let mut due = BTreeSet::new();
+        let mut replaced = BTreeSet::new();
+        let mut again = BTreeSet::new();
         for (by, held) in lost
             .into_iter()
             .filter(|(_, held)| held.is_due || held.signer == self.me.key)
@@ -367,14 +374,19 @@ impl NodeCore {
                 // The stored copy may have another signer, so it only replaces a statement that was already due.
                 Some((copy, other)) if held.is_due || other.signer == held.signer => {
                     replaced.insert(by.id);
-                    due.extend(held.is_due.then_some(copy.id));
+                    if held.is_due {
+                        due.insert(copy.id);
+                    }
                 }
                 _ => drop(again.insert(held.statement.encode())),
             }
         }
+
         self.queue_statements(Vec::from_iter(again));
-        self.queued_inputs
-            .extend((!replaced.is_empty()).then_some(Input::UpdateStatements { due, replaced }));
+        if !replaced.is_empty() {
+            self.queued_inputs
+                .push(Input::UpdateStatements { due, replaced });
+        }
     }
 
     /// Returns this member's changes to `record` if the record has really been erased.
@@ -399,11 +411,13 @@ impl NodeCore {
             }
             None => is_gone(record)?,
         };
+
         let changes = if is_erased {
             views.changes_of(snapshot, record)?
         } else {
             Vec::new()
         };
+
         let mut named = Vec::new();
         for (entry, index) in changes
             .iter()
@@ -413,6 +427,7 @@ impl NodeCore {
             // The owner's statement names neither a co-writer's files nor a concurrent upload.
             named.extend(self.uploaded_parts(snapshot, entry, *index));
         }
+
         Ok(named
             .into_iter()
             .map(|(change, record)| (change, views.origins.masked_record(&change, record)))

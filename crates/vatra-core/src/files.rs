@@ -55,16 +55,19 @@ impl NodeCore {
         let Ok(Change::Edit(edit)) = entry.change(index) else {
             return Vec::new();
         };
+
         let file = edit.ops.iter().find_map(|op| match op {
             Op::Add { set, key, .. } if set == FILES => StoredFile::from_key(key),
             _ => None,
         });
         let Some(file) = file else { return Vec::new() };
-        let (first, mut parts) = (entry.entry.header.seq.0, Vec::new());
+        let first = entry.entry.header.seq.0;
+        let mut parts = Vec::new();
         for seq in first..first + UPLOAD_ENTRIES_MAX {
             let Ok(later) = self.views().entry(snapshot, entry.stored, Seq(seq)) else {
                 break;
             };
+
             for index in (0..=u16::MAX).take(later.entry.changes.len()) {
                 let Ok(Change::Create(create)) = later.change(index) else {
                     continue;
@@ -78,10 +81,12 @@ impl NodeCore {
                     ));
                 }
             }
+
             if parts.len() >= file.size.div_ceil(CHUNK_BYTES) {
                 break;
             }
         }
+
         parts
     }
 
@@ -104,6 +109,7 @@ impl NodeCore {
         if !alert.attachments.contains(&attachment) {
             add.push(attachment);
         }
+
         let patch = AlertPatch {
             attachments: SetPatch::Change {
                 add,
@@ -111,6 +117,7 @@ impl NodeCore {
             },
             ..AlertPatch::default()
         };
+
         // Later edits depend on this one, so it must travel as urgently as the alert.
         let class = patch.class(alert);
         let mut ops = patch.into_ops(alert).map_err(LocalError::Invalid)?;
@@ -131,12 +138,14 @@ impl NodeCore {
                     remedy,
                 )));
             }
+
             ops.push(Op::Add {
                 set: FILES.to_owned(),
                 key: file.key(),
                 value: Value::Bool(true),
             });
         }
+
         let mut parts = Vec::new();
         for create in file.part_creates(alert, chunks) {
             let part = record_id(file.owner, &create);
@@ -145,10 +154,12 @@ impl NodeCore {
                 parts.push(Change::Create(create));
             }
         }
+
         if ops.is_empty() {
             let written = self.latest_receipt(snapshot, alert.id)?;
             return Ok(Outcome::repeated(written, class, parts));
         }
+
         check_open(alert)?;
         let listing = Change::Edit(edit(record, self.editor(), SectionId::Core, ops)?);
         Ok(Outcome::Writes(Writes {

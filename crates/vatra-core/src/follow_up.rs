@@ -87,18 +87,21 @@ impl NodeCore {
         {
             return Ok(());
         }
+
         // Changes that an earlier scan queued must be stored first, or they would be written twice.
         if self.replica.unsigned_count() > 0 && self.backlog.follow_ups.after.is_none() {
             self.backlog.follow_ups.due = Some(now.mono.plus(STEP_INTERVAL_MS));
             return Ok(());
         }
+
         let snapshot = self.views().reader.snapshot()?;
         let (items, next) = follow_up::page(
             &snapshot,
             self.backlog.follow_ups.after.as_deref(),
             STEP_ROWS,
         )?;
-        let (mut commit, mut must_retry) = (Commit::default(), false);
+        let mut commit = Commit::default();
+        let mut must_retry = false;
         for item in items {
             let progress = match item {
                 FollowUp::Copy { original, copy } => {
@@ -116,10 +119,12 @@ impl NodeCore {
                 }
             }
         }
+
         drop(snapshot);
         if !commit.is_empty() {
             self.commit_rows(&commit)?;
         }
+
         let state = &mut self.backlog.follow_ups;
         if std::mem::replace(&mut state.after, next).is_none() {
             state.due = None;

@@ -57,6 +57,7 @@ impl NodeCore {
             },
             &mut replica_effects,
         );
+
         let mut result = ImportResult::default();
         for effect in replica_effects {
             match effect {
@@ -67,7 +68,8 @@ impl NodeCore {
                     // The replica emits this event only if it can accept entries. While a lost batch is unresolved, it
                     // writes no other batch.
                     result.is_stored = self.disk.lost_batch.is_none();
-                    (result.new, result.duplicates) = (new, held);
+                    result.new = new;
+                    result.duplicates = held;
                 }
                 // A bundle can cause thousands of rejections, so the importer reports them in aggregate.
                 Effect::Event(Event::Rejected { peer: None, reject }) => {
@@ -81,6 +83,7 @@ impl NodeCore {
                 other => effects.push(other),
             }
         }
+
         let rejected: u64 = result.rejected.values().map(|(count, _)| count).sum();
         result.fork_suspects = offered.saturating_sub(result.new + result.duplicates + rejected);
         self.imports.insert(number, result);

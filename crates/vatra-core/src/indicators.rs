@@ -55,34 +55,38 @@ impl NodeCore {
             .indicators
             .iter()
             .chain(stored_parts.iter().flat_map(|part| &part.view.indicators));
+
         // Of two copies of an indicator, the first is shown.
         let current: BTreeMap<&str, &Indicator> = current
             .rev()
             .map(|indicator| (indicator.iid.as_str(), indicator))
             .collect();
         let new_ops = replay_indicators(new_ops);
-        let (mut add, mut remove, mut kept) = (Vec::new(), Vec::new(), None);
+        let mut add = Vec::new();
+        let mut remove = Vec::new();
+        let mut kept = None;
         for iid in before.keys().chain(new_ops.keys()).collect::<BTreeSet<_>>() {
-            let (old, new, present) = (
-                before.get(iid),
-                new_ops.get(iid),
-                current.get(iid.as_str()).copied(),
-            );
+            let old = before.get(iid);
+            let new = new_ops.get(iid);
+            let present = current.get(iid.as_str()).copied();
             if old == new || present == new || (is_partial && new.is_none()) {
                 continue;
             }
+
             match new {
                 _ if present != old => kept = Some(INDICATOR_SETS[0].to_owned()),
                 Some(new) => add.push(new.clone()),
                 None => remove.push(iid.clone()),
             }
         }
+
         if add.is_empty() && remove.is_empty() {
             return Ok(IndicatorChanges {
                 kept_field: kept,
                 ..IndicatorChanges::default()
             });
         }
+
         let patch = AlertPatch {
             indicators: SetPatch::Change { add, remove },
             ..AlertPatch::default()
@@ -116,5 +120,6 @@ fn replay_indicators<'a>(ops: impl IntoIterator<Item = &'a Op>) -> BTreeMap<Stri
             _ => {}
         }
     }
+
     listed
 }

@@ -284,6 +284,7 @@ impl NodeCore {
         for input in std::mem::take(&mut self.queued_inputs) {
             self.replica.handle(now, input, &mut effects);
         }
+
         // Deferred operations start before new inputs, because they arrived earlier.
         self.begin_deferred(now, &mut effects);
         for input in inputs {
@@ -299,6 +300,7 @@ impl NodeCore {
                 } => self.import(now, import, logs, entries, &mut effects),
             }
         }
+
         self.calls.snapshot = None;
         self.refetch_corrupt(now, &mut effects);
         self.replica.handle(now, Input::Tick, &mut effects);
@@ -481,6 +483,7 @@ impl NodeCore {
         {
             corrupt.entry(log).or_default().push(seq);
         }
+
         for (log, seqs) in corrupt {
             self.replica
                 .handle(now, Input::Corrupt { log, seqs }, effects);

@@ -52,6 +52,7 @@ impl CallOptions {
         if view.summary().tlp > self.clearance {
             return Err(LocalError::NotFound(view.id()));
         }
+
         check_addressable(view.audience(), member, self.may_address.as_deref())
             .map_err(LocalError::Forbidden)?;
         let tag = view.version_tag();
@@ -350,11 +351,13 @@ impl LocalOp {
             LocalOp::Respond { draft, .. } if draft.received_at.is_some() => Initiator::System,
             _ => Initiator::Person,
         };
+
         let (section, class, ops) = match (self, view) {
             (LocalOp::PatchAlert { patch, .. }, View::Alert(alert)) => {
                 check_writer(member, &alert.writers)?;
                 check_open(alert)?;
                 check_label(view, patch.tlp.as_new())?;
+
                 let class = patch.class(alert);
                 let parts = if patch.indicators.is_keep() {
                     Vec::new()
@@ -374,6 +377,7 @@ impl LocalOp {
                 if !ops.is_empty() {
                     ops.extend(response_ops);
                 }
+
                 ops.extend(desk_ops);
                 (SectionId::Response(member), Class::Priority, ops)
             }
@@ -403,6 +407,7 @@ impl LocalOp {
         if ops.is_empty() {
             return Ok(None);
         }
+
         edit(record, editor, section, ops)
             .map(|edit| Some(Writes::one(class, Change::Edit(Edit { initiator, ..edit }))))
     }
@@ -425,6 +430,7 @@ pub(crate) fn patch_writes(
         .into_iter()
         .map(|ops| edit(record, editor, SectionId::Core, ops).map(Change::Edit));
     let own = edits.collect::<Result<Vec<Change>, LocalError>>()?;
+
     // Every change to a part also changes the core section, so an empty `own` means that nothing changed.
     Ok((!own.is_empty()).then_some(Writes {
         class,
@@ -479,6 +485,7 @@ pub(crate) fn encode_change(
             "shorten the text or remove some elements",
         )));
     }
+
     Ok(bytes)
 }
 
@@ -498,6 +505,7 @@ fn check_label(view: &View, tlp: Option<&Tlp>) -> Result<(), LocalError> {
                     "add a new contact with the lower label, then remove this one".to_owned()
                 }
             };
+
             let problem = format!("cannot be lowered from {current} to {tlp} by an edit");
             Err(LocalError::Forbidden(DraftError::new(TLP, problem, remedy)))
         }

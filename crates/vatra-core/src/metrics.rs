@@ -42,6 +42,7 @@ impl CoreMetrics {
             "Entries written to the store",
             self.stored.clone(),
         );
+
         registry.register(
             "vatra_store_writable",
             "Whether the store accepts writes (1) or is read-only (0)",

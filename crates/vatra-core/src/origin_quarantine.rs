@@ -229,6 +229,7 @@ impl NodeCore {
             releases,
             is_unsaved: false,
         };
+
         // A rule that the store lacks is older than the store, which has been rebuilt or restored.
         self.replace_rules(rules, Position(1));
         Ok(())
@@ -254,6 +255,7 @@ impl NodeCore {
                 *height = head.height.max(*height);
             }
         }
+
         self.replace_rules(rules, self.disk.next_position());
         self.backlog.origin_quarantine.is_unsaved
     }
@@ -278,6 +280,7 @@ impl NodeCore {
                 state.is_unsaved = true;
             }
         }
+
         state.is_unsaved |= !rules.is_empty();
         active.extend(rules.into_iter().map(|(origin, rule)| AppliedRule {
             origin,
@@ -290,7 +293,8 @@ impl NodeCore {
 
     /// Saves the rules if they have changed, or re-emits the next events of a released origin.
     pub(crate) fn continue_release(&mut self, now: Now) -> Result<(), CoreError> {
-        let (state, mut batch) = (&self.backlog.origin_quarantine, ReemitBatch::default());
+        let state = &self.backlog.origin_quarantine;
+        let mut batch = ReemitBatch::default();
         if state.is_unsaved {
             let row = |applied: &AppliedRule| (applied.key(), Some(codec::encode_serde(applied)));
             batch.commit.index.extend(
@@ -304,6 +308,7 @@ impl NodeCore {
             self.backlog.origin_quarantine.is_unsaved = false;
             return Ok(());
         }
+
         let Some((released, (mut at, last))) = state
             .releases
             .first()
@@ -311,7 +316,9 @@ impl NodeCore {
         else {
             return Ok(());
         };
-        let (views, snapshot) = (self.views(), self.views().reader.snapshot()?);
+
+        let views = self.views();
+        let snapshot = self.views().reader.snapshot()?;
         let page = snapshot.stream_after(at, RELEASE_ROWS_MAX)?;
         for row in page.rows.iter().take_while(|row| row.position <= last) {
             if released.withholds_event(views, &snapshot, row)?
@@ -321,18 +328,22 @@ impl NodeCore {
                 // A notice is not a change, so it does not extend the record's history.
                 self.reemit_event(now, &snapshot, row.position, StreamRow::NOTICE, &mut batch);
             }
+
             at = row.position;
             if batch.is_full() {
                 break;
             }
         }
+
         if !batch.is_full() {
             at = page.last.filter(|_| page.has_more).unwrap_or(last);
         }
+
         let remaining = (at < last).then(|| AppliedRule {
             release: Some((at, last)),
             ..released.clone()
         });
+
         // Progress without events is not worth a commit: repeating it after a crash has no effect.
         if remaining.is_none() || !batch.commit.stream.is_empty() {
             batch
@@ -341,6 +352,7 @@ impl NodeCore {
                 .push((released.key(), remaining.as_ref().map(codec::encode_serde)));
             self.commit_reemit_batch(batch)?;
         }
+
         self.backlog
             .origin_quarantine
             .releases

@@ -283,6 +283,7 @@ impl NodeCore {
             };
             logs.insert(log.log, own);
         }
+
         logs
     }
 
@@ -361,6 +362,7 @@ impl NodeCore {
                 has_closed = true;
             }
         }
+
         has_closed
     }
 }
@@ -409,6 +411,7 @@ impl PruneScan {
             .transpose()?
             .flatten();
         let received = latest.map(|row| row.received);
+
         let tombstone = match alert.end_reason {
             Some(_) => self
                 .views
@@ -426,14 +429,17 @@ impl PruneScan {
         let Some((log, seq, index)) = self.remaining.pop() else {
             return;
         };
+
         let seq = self.pruned.next_kept(log, seq);
         if seq >= self.replicated_heights[&log] {
             return;
         }
+
         // Keep entries that cannot be read or decrypted.
         let Ok(entry) = self.views.entry(snapshot, log, Seq(seq)) else {
             return self.remaining.push((log, seq + 1, 0));
         };
+
         // HLC timestamps increase along a log, so all later entries are also too recent.
         if entry.entry.header.hlc.wall() >= self.horizon {
             return;
@@ -442,17 +448,20 @@ impl PruneScan {
             self.old_keys.entry(log).or_default().push(Seq(seq));
             return self.remaining.push((log, seq + 1, 0));
         }
+
         let group = self
             .prune_group(snapshot, &entry, index)
             .unwrap_or_default();
+
         // Once a quarter of the range limit is used, only prune changes that extend an existing range.
         let has_capacity =
             self.pruned.ranges().len() < RANGES_MAX / 4 || self.pruned.has_entry(log, seq - 1);
         if has_capacity && group.iter().all(|(entry, _)| self.is_replicated(entry)) {
-            group
-                .iter()
-                .for_each(|(entry, index)| self.add(entry, *index));
+            for (entry, index) in group.iter() {
+                self.add(entry, *index);
+            }
         }
+
         let is_done =
             index + 1 >= entry.entry.header.change_count || self.pruned.has_entry(log, seq);
         self.remaining.push(if is_done {
@@ -634,8 +643,10 @@ impl PruneScan {
         else {
             return;
         };
+
         self.pruned
             .add_change(header.log, header.seq, index, header.change_count);
+
         // Keep the last header, because it is the log's head in every frontier.
         if header.seq.0 + 1 < log.height {
             self.pruned.add_header(header.log, header.seq);

@@ -60,7 +60,9 @@ impl ReaddressParams {
         alert: &AlertView,
         options: &CallOptions,
     ) -> Result<(), LocalError> {
-        let (owner, widening) = (alert.owner, self.widening_field(alert));
+        let owner = alert.owner;
+        let widening = self.widening_field(alert);
+
         // A co-writer may not even narrow the audience: it would own the copy, and could then widen that.
         let (problem, remedy) = if member != owner {
             (
@@ -76,6 +78,7 @@ impl ReaddressParams {
         } else {
             return Ok(());
         };
+
         Err(LocalError::Forbidden(DraftError::new(
             widening.unwrap_or("audience"),
             problem,
@@ -104,6 +107,7 @@ impl NodeCore {
                 "publish a new alert",
             )));
         }
+
         let views = &self.projector.views;
         let parts = views.part_views(snapshot, alert)?;
         if parts.len() < alert.active_parts().len() {
@@ -113,6 +117,7 @@ impl NodeCore {
                 "retry once this node has caught up",
             )));
         }
+
         let mut whole = alert.clone();
         whole.inline_parts(parts);
         let mut draft = AlertDraft::from_view(whole);
@@ -120,6 +125,7 @@ impl NodeCore {
             Some(_) => CoWriterText::read(views, snapshot, alert)?.remove_from(&mut draft)?,
             None => Vec::new(),
         };
+
         draft.writers.retain(|writer| {
             request
                 .audience
@@ -129,6 +135,7 @@ impl NodeCore {
         draft.audience = request.audience.as_ref().map(Audience::codes);
         draft.tlp = request.tlp.unwrap_or(alert.tlp);
         draft.supersedes = vec![alert.id];
+
         // Drop the reasons for earlier readdressing, which were meant for the audience at that time.
         draft
             .timeline
@@ -140,7 +147,9 @@ impl NodeCore {
                 ..entry
             }));
         draft.check().map_err(LocalError::Invalid)?;
-        let (class, tlp) = (draft.class(), draft.tlp);
+        let class = draft.class();
+        let tlp = draft.tlp;
+
         // Derive the new ID from the old one, so that a retried call finds the same record.
         let AlertCreates {
             alert: mut create,
@@ -148,11 +157,12 @@ impl NodeCore {
         } = draft
             .into_creates(member, alert.id.0)
             .map_err(LocalError::Invalid)?;
+
         // The copy of an imported alert includes people's edits.
-        parts
-            .iter_mut()
-            .chain([&mut create])
-            .for_each(|create| create.initiator = Initiator::Person);
+        for create in parts.iter_mut().chain([&mut create]) {
+            create.initiator = Initiator::Person;
+        }
+
         let new = record_id(member, &create);
         if alert.status == AlertStatus::Superseded
             && let Some(id) = snapshot.id(new)?.filter(|id| id.created > Position(0))
@@ -164,6 +174,7 @@ impl NodeCore {
             {
                 return Err(LocalError::Ended(alert.status));
             }
+
             let written = self.existing_write(snapshot, new, id.created)?;
             let is_lost = |part: &Create| matches!(snapshot.id(record_id(member, part)), Ok(None));
             return Ok(Outcome::repeated(
@@ -176,6 +187,7 @@ impl NodeCore {
                     .collect(),
             ));
         }
+
         check_open(alert)?;
         let add = vec![TimelineEntry {
             at: now.wall,
@@ -189,6 +201,7 @@ impl NodeCore {
             },
             ..AlertPatch::status(AlertStatus::Superseded)
         };
+
         Ok(Outcome::Writes(Writes {
             parts: parts.into_iter().map(Change::Create).collect(),
             kept_fields: left_out,

@@ -39,9 +39,11 @@ impl NodeCore {
         let Some(after) = self.backlog.reemit_cursor else {
             return Ok(());
         };
+
         let snapshot = self.projector.views.reader.snapshot()?;
         let (due, mut has_more) = reemit::due(&snapshot, after, EVENTS_MAX)?;
-        let (mut batch, mut last) = (ReemitBatch::default(), after);
+        let mut batch = ReemitBatch::default();
+        let mut last = after;
         for position in due {
             if batch.is_full() {
                 has_more = true;
@@ -52,7 +54,9 @@ impl NodeCore {
             }
             last = position;
         }
+
         self.commit_reemit_batch(batch)?;
+
         // Advance the cursor only after the commit, so that a failed commit retries the same batch.
         self.backlog.reemit_cursor = has_more.then_some(last);
         Ok(())
@@ -78,6 +82,7 @@ impl NodeCore {
             let id = id.ok_or(CoreError::Inconsistent(
                 "the event's record is missing from the ID index",
             ))?;
+
             let row = StreamRow {
                 position: next,
                 received: now.wall,
@@ -89,6 +94,7 @@ impl NodeCore {
                 .views
                 .event(snapshot, &row, expiry::watermark(snapshot)?)?;
             let Some(event) = event else { return Ok(None) };
+
             // A retraction keeps the summary with which the retracted change was emitted.
             let is_retraction = event.event_type.is_retraction();
             let summary = event
@@ -98,6 +104,7 @@ impl NodeCore {
             let row = StreamRow { summary, ..row };
             Ok(Some((row, event, id)))
         };
+
         // Contain a panic to this one event, so that the others are still re-emitted.
         let result = catch_unwind(AssertUnwindSafe(read)).unwrap_or_else(|_| {
             self.metrics.projector.panics.inc();
@@ -108,6 +115,7 @@ impl NodeCore {
                 if !row.is_notice() {
                     batch.ids.insert(row.record, IdRow { latest: next, ..id });
                 }
+
                 batch.bytes += event.view.len();
                 batch
                     .update
@@ -127,6 +135,7 @@ impl NodeCore {
                 return false;
             }
         }
+
         true
     }
 
@@ -134,13 +143,16 @@ impl NodeCore {
         if batch.commit.index.is_empty() {
             return Ok(());
         }
+
         batch.commit.ids.extend(batch.ids);
         self.projector.views.origins.mask(&mut batch.commit);
         self.commit_rows(&batch.commit)?;
+
         let events = batch.update.events.len();
         if events > 0 {
             tracing::debug!(events, "re-emitted events");
         }
+
         self.metrics.reemitted.inc_by(events as u64);
         self.outputs.push(Output::Readers(ReaderUpdate {
             state: self.projector.state,

@@ -48,9 +48,11 @@ impl ReadersCache {
         {
             return readers.clone();
         }
+
         if self.cache.len() >= CACHED_AUDIENCES_MAX {
             self.cache.clear();
         }
+
         let readers = Arc::new(Readers::from_charter(audience, charter, &self.hold));
         self.cache.insert(audience.clone(), (keys, readers.clone()));
         readers
@@ -67,6 +69,7 @@ impl NodeCore {
             hold: sealing.hold,
             cache: BTreeMap::new(),
         };
+
         let has_reopened = self.projector.set_keys(sealing.keys)?;
         if has_reopened {
             // Apply the revocations that took effect while the key was unavailable.
@@ -75,6 +78,7 @@ impl NodeCore {
                 &self.projector.views.reader.snapshot()?,
             )?;
         }
+
         Ok(has_reopened)
     }
 
@@ -86,6 +90,7 @@ impl NodeCore {
         let Some(audience) = change.audience() else {
             return Ok(None);
         };
+
         let readers = self
             .calls
             .readers
@@ -103,6 +108,7 @@ impl NodeCore {
         {
             return Err(LocalError::NoSealingKey);
         }
+
         let members = readers.audience().members();
         if is_new
             && members.len() > 1
@@ -120,6 +126,7 @@ impl NodeCore {
                 "contact them by telephone, or choose other members",
             )));
         }
+
         Ok(())
     }
 }

@@ -140,6 +140,7 @@ impl<E, F: FnMut(&mut Packer, ResponseFrame) -> Result<bool, E>> Response<'_, F>
                 }
                 taken += 1;
             }
+
             let PendingFrame {
                 entries,
                 compressed,
@@ -154,8 +155,10 @@ impl<E, F: FnMut(&mut Packer, ResponseFrame) -> Result<bool, E>> Response<'_, F>
             {
                 return Ok(Some(items));
             }
+
             items.drain(..taken);
         }
+
         Ok((!self.send(ResponseFrame::Done {
             request,
             more: false,
@@ -185,6 +188,7 @@ impl<E, F: FnMut(&mut Packer, ResponseFrame) -> Result<bool, E>> Response<'_, F>
                 {
                     continue;
                 }
+
                 let entry = unpack_entry(self.packer, &row.bytes)?;
                 // A peer on a low-bandwidth link sets a small budget, so that a new alert does not queue behind a large
                 // response.
@@ -197,8 +201,10 @@ impl<E, F: FnMut(&mut Packer, ResponseFrame) -> Result<bool, E>> Response<'_, F>
                         break 'pages;
                     }
                 }
+
                 frame.add(entry, &row.bytes);
             }
+
             match page.last.and_then(Seq::next) {
                 Some(after) if page.has_more && scanned < URGENT_SCAN_MAX => next = after,
                 Some(after) if page.has_more => {
@@ -211,9 +217,11 @@ impl<E, F: FnMut(&mut Packer, ResponseFrame) -> Result<bool, E>> Response<'_, F>
                 _ => break,
             }
         }
+
         if !self.flush(&mut remaining, &mut frame)? {
             return Ok(Some(remaining));
         }
+
         // If only `Done` is declined, the remainder is an empty range, so that `Done` is retried.
         let is_done = self.send(ResponseFrame::Done {
             request: want.request,
@@ -239,6 +247,7 @@ impl<E, F: FnMut(&mut Packer, ResponseFrame) -> Result<bool, E>> Response<'_, F>
         let Some(last) = entries.last().map(|entry| entry.header.seq.0) else {
             return Ok(true);
         };
+
         let is_sent = self.send(ResponseFrame::Entries {
             request: remaining.request,
             entries,
@@ -250,6 +259,7 @@ impl<E, F: FnMut(&mut Packer, ResponseFrame) -> Result<bool, E>> Response<'_, F>
                 .saturating_sub(u32::try_from(bytes).unwrap_or(u32::MAX));
             remaining.from = last + 1;
         }
+
         Ok(is_sent)
     }
 }

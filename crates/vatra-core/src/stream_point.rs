@@ -67,6 +67,7 @@ impl StreamPoint {
                 parts.pop();
             }
         }
+
         None
     }
 }
@@ -77,7 +78,8 @@ mod tests {
 
     /// Returns a point at `heights`, in logs that have no predecessors.
     fn point_at(heights: BTreeMap<LogId, u64>) -> StreamPoint {
-        let (mut lineage, member) = (Lineage::default(), "UA".parse().expect("valid member code"));
+        let mut lineage = Lineage::default();
+        let member = "UA".parse().expect("valid member code");
         for log in heights.keys() {
             lineage.insert(
                 *log,
@@ -86,6 +88,7 @@ mod tests {
                 Some(Vec::new().into()),
             );
         }
+
         StreamPoint {
             heights,
             lineage: Arc::new(lineage),

@@ -68,7 +68,9 @@ impl Fixture {
 
     /// Runs one round with a call and returns the call's identifier.
     fn submit(&mut self, ops: Vec<LocalOp>) -> u64 {
-        (self.ms, self.calls) = (self.ms + 10, self.calls + 1);
+        self.ms += 10;
+        self.calls += 1;
+
         let call = CoreInput::Call {
             call: self.calls,
             ops,
@@ -79,6 +81,7 @@ impl Fixture {
                 self.results.insert(call, results);
             }
         }
+
         self.calls
     }
 
@@ -98,6 +101,7 @@ fn draft(title: &str) -> LocalOp {
     let mut nonce = [0; 16];
     let bytes = title.as_bytes();
     nonce[..bytes.len().min(16)].copy_from_slice(&bytes[..bytes.len().min(16)]);
+
     let create = draft
         .into_create("UA".parse().expect("member code is valid"), nonce)
         .expect("draft fits in one change");
@@ -123,11 +127,13 @@ fn rejected_publication_does_not_block_later_ones() {
     let set_writable =
         |fixture: &mut Fixture, writable| fixture.core.replica.set_writable(writable);
     set_writable(&mut fixture, false);
+
     let rejected = fixture.round(vec![draft("one")]).expect("call completes");
     assert!(
         matches!(rejected[..], [Err(LocalError::NotStored)]),
         "{rejected:?}"
     );
+
     set_writable(&mut fixture, true);
     let accepted = fixture
         .round(vec![draft("one")])
@@ -152,6 +158,7 @@ fn signing_stops_when_fence_cannot_be_raised() {
         Seq(0),
         "no entry may be signed"
     );
+
     fixture.core.disk.fence = good;
     let accepted = fixture.round(vec![draft("one")]).expect("call completes");
     assert!(accepted[0].is_ok(), "{accepted:?}");
@@ -166,7 +173,9 @@ fn incarnation_opened_at_runtime_survives_restart_without_writes() {
         .replica
         .abandon_own_logs(vatra_replica::IncarnationReason::Corrupt, &mut Vec::new());
     fixture.round(Vec::new());
-    let (incarnation, now) = (fixture.core.replica.incarnation(), fixture.now());
+
+    let incarnation = fixture.core.replica.incarnation();
+    let now = fixture.now();
     let Fixture { core, dir, .. } = fixture;
     let mark = FenceMark {
         incarnation,
@@ -174,12 +183,11 @@ fn incarnation_opened_at_runtime_survives_restart_without_writes() {
         starts: 1,
     };
     assert_eq!(*core.disk.fence.state(), FenceState::Valid(mark));
+
     drop(core);
     let core = open(&dir, now);
-    assert_eq!(
-        (core.replica.incarnation(), core.projector.incarnation.boot),
-        (incarnation, 2)
-    );
+    assert_eq!(core.replica.incarnation(), incarnation);
+    assert_eq!(core.projector.incarnation.boot, 2);
 }
 
 #[test]
@@ -208,6 +216,7 @@ fn operations_on_one_record_are_serialised_in_order() {
         assert!(!fixture.results.contains_key(&patches));
         fixture.round(Vec::new());
     }
+
     let patches = fixture
         .results
         .remove(&patches)
@@ -218,6 +227,7 @@ fn operations_on_one_record_are_serialised_in_order() {
             .all(|result| result.as_ref().is_ok_and(|written| written.changed)),
         "{patches:?}"
     );
+
     let snapshot = fixture
         .core
         .projector
@@ -246,14 +256,17 @@ fn entry_suppressed_by_other_version_is_retried() {
         .round(vec![draft("one"), draft("two")])
         .expect("call completes");
     let written = results[0].as_ref().expect("operation succeeds");
+
     // Build a suppression row as written by an earlier version that crashed on the entry.
     let suppression_row = |reason: &str, version: &str| {
-        let (mut row, at) = (vec![u8::try_from(reason.len()).expect("short")], WallMs(1));
+        let mut row = vec![u8::try_from(reason.len()).expect("short")];
+        let at = WallMs(1);
         row.extend_from_slice(reason.as_bytes());
         row.extend_from_slice(&vatra_model::codec::encode(&at));
         row.extend_from_slice(&vatra_model::codec::encode(&version.to_owned()));
         row
     };
+
     let key = vatra_projection::suppression::key(
         written.log,
         written.seq,
@@ -269,6 +282,7 @@ fn entry_suppressed_by_other_version_is_retried() {
             ..vatra_store::Commit::default()
         })
         .expect("commit succeeds");
+
     let snapshot = fixture
         .core
         .projector
@@ -302,6 +316,7 @@ fn entry_suppressed_by_other_version_is_retried() {
         before,
         "retrying an applied entry must change nothing"
     );
+
     let snapshot = fixture
         .core
         .projector

@@ -49,6 +49,7 @@ impl NodeCore {
         if matches!(create.id_seed, IdSeed::Nonce(_)) {
             return Ok(false);
         }
+
         if let Some(view) = view.filter(|view| !is_defeated(view)) {
             let status = view.summary().status;
             return if create.is_republished() && status.is_terminal() {
@@ -57,6 +58,7 @@ impl NodeCore {
                 Ok(false)
             };
         }
+
         let tombstones = self.views().tombstones(snapshot, record, self.me.member)?;
         match defeating(tombstones.iter().map(|(tombstone, _)| tombstone), None) {
             None => Ok(false),
@@ -105,6 +107,7 @@ impl NodeCore {
         let Some(row) = snapshot.stream_row(id.created)? else {
             return Ok(None);
         };
+
         let entry = views.entry(snapshot, row.log, row.seq)?;
         Ok(match entry.change(row.change_index)? {
             Change::Create(create)
@@ -136,6 +139,7 @@ impl NodeCore {
                 .or_default()
                 .push(Change::Tombstone(tombstone));
         }
+
         let mut has_queued = false;
         for changes in by_audience.values() {
             for chunk in changes.chunks(PUBLICATION_CHANGES) {
@@ -146,6 +150,7 @@ impl NodeCore {
                 has_queued = true;
             }
         }
+
         has_queued
     }
 
@@ -169,10 +174,12 @@ impl NodeCore {
                 .map_err(|_| LocalError::NotStored)?;
             self.publish(projected);
         }
+
         let views = self.views();
         let Some(view) = views.view(snapshot, record)?.filter(is_defeated) else {
             return Ok(Progress::Obsolete);
         };
+
         let tombstones = views.tombstones(snapshot, record, view.owner())?;
         let own = tombstones
             .iter()
@@ -182,9 +189,11 @@ impl NodeCore {
         if defeating(own, loaded.as_ref()).is_none_or(|tombstone| tombstone.erased.is_none()) {
             return Ok(Progress::Obsolete);
         }
+
         if let Outcome::Statements(_, statements) = self.erase(snapshot, &view, "")? {
             self.queue_statements(statements);
         }
+
         Ok(Progress::Queued)
     }
 }

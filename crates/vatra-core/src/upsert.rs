@@ -105,6 +105,7 @@ impl NodeCore {
             changes
                 .kept
                 .retain(|field| !INDICATOR_SETS.contains(&field.as_str()));
+
             let part_ops = parts.iter().flat_map(|part| &part.ops);
             indicators = self.merge_indicators(
                 snapshot,
@@ -193,6 +194,7 @@ impl NodeCore {
         let Some(row) = snapshot.stream_row(id.created)? else {
             return Ok(true);
         };
+
         let first = self
             .projector
             .views
@@ -201,6 +203,7 @@ impl NodeCore {
         let Ok(Change::Create(first)) = first else {
             return Ok(true);
         };
+
         let original_ops = first.ops.iter().filter(
             |op| !matches!(op, Op::Set { field, .. } if field == ISSUED_AT || field == SERIAL),
         );
@@ -216,6 +219,7 @@ fn is_newer_state(alert: &AlertView, state: &SourceState) -> bool {
     let Some(newest) = alert.newest_source_state() else {
         return true;
     };
+
     let was_seen = alert
         .source_states
         .iter()

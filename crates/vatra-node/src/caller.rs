@@ -202,6 +202,7 @@ impl Caller {
         {
             return Ok(());
         }
+
         let detail = format!(
             "no API token for this node: token {:?} is only for health checks and maintenance",
             self.name

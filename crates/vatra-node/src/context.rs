@@ -118,10 +118,10 @@ impl Context {
 
     /// Returns the state of replication and of the store. Fails instead of waiting for a stalled disk.
     pub(crate) async fn replica_status(&self) -> Result<(ReplicaStatus, Health), ServiceError> {
-        let response = self
+        let mut response = self
             .driver
-            .query(|core, now| (core.replica().status(now), core.health()));
-        let mut response = response.ok_or_else(shutdown_error)?;
+            .query(|core, now| (core.replica().status(now), core.health()))
+            .ok_or_else(shutdown_error)?;
 
         loop {
             match tokio::time::timeout(STALL_CHECK_INTERVAL, &mut response).await {

@@ -73,6 +73,7 @@ pub(crate) fn service_error(error: LocalError) -> ServiceError {
         LocalError::StoreReadOnly(_) | LocalError::NotStored => ServiceErrorKind::Unavailable,
         LocalError::Unreadable(_) => ServiceErrorKind::Fault,
     };
+
     let rejection = ServiceError::new(kind, error.to_string());
     match error {
         LocalError::NotAdmitted(error) => rejection.with_remedy(error.remedy()),

@@ -130,6 +130,7 @@ pub fn idempotent_nonce(caller: &Caller, key: &str, line: u64) -> [u8; 16] {
         hash.update((text.len() as u64).to_le_bytes());
         hash.update(text.as_bytes());
     }
+
     hash.update(line.to_le_bytes());
     let full: [u8; 32] = hash.finalize().into();
     let mut nonce = [0; 16];

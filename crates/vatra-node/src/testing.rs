@@ -39,6 +39,7 @@ pub(crate) fn lab(
         Key::create(&root_key(lab, name), KeyKind::Root, Purpose::Lab).expect("root key is created")
     };
     let roots: Vec<Key> = names.iter().map(key).collect();
+
     let address = |port: usize| -> SocketAddr {
         (
             std::net::Ipv4Addr::LOCALHOST,
@@ -54,6 +55,7 @@ pub(crate) fn lab(
         sealing: SealingPublicKey::new([1; _]),
         addresses: vec![address(2 * index).to_string()],
     };
+
     let mut epoch = CharterEpoch {
         epoch: 1,
         previous: [0; 32],
@@ -67,8 +69,12 @@ pub(crate) fn lab(
         quota: Default::default(),
     };
     epoch.members.sort_by_key(|member| member.code);
+
     let mut signed = SignedEpoch::draft(epoch).expect("epoch is valid");
-    roots.iter().for_each(|root| signed.sign(&root.secret()));
+    for root in &roots {
+        signed.sign(&root.secret());
+    }
+
     let charter = Charter::from_first_epoch(signed)
         .expect("all members have signed")
         .encode();
@@ -88,6 +94,7 @@ pub(crate) fn lab(
             purpose: Purpose::Lab,
             engine: EngineKind::Redb,
         };
+
         let certificate = plan.create(
             &dirs[index],
             codes[index],
@@ -95,12 +102,14 @@ pub(crate) fn lab(
             WallMs(1_764_000_000_000),
         );
         mark_new_member(&dirs[index]).expect("node directory is writable");
+
         PeerAddition {
             certificate: certificate.expect("node is created"),
             address: Some(plan.mesh.into()),
             dial: true,
         }
     };
+
     let nodes: Vec<PeerAddition> = (0..codes.len()).map(node).collect();
     if peers == PeerDiscovery::Listed {
         for (index, dir) in dirs.iter().enumerate() {
@@ -114,5 +123,6 @@ pub(crate) fn lab(
             .expect("peers are added");
         }
     }
+
     dirs
 }

@@ -29,10 +29,12 @@ async fn start_with(config: NodeConfig) -> NodeRuntime {
         std::net::UdpSocket::bind(config.mesh.listen).is_ok()
     })
     .await;
+
     let (mesh, events) = start_mesh(&config).await.expect("transport starts");
     let node =
         NodeRuntime::start(&config, mesh, events, &mut Registry::default()).expect("node starts");
     node.shared.serials.wait_for_first_block().await;
+
     // Reserve serial numbers up front, because numbering an alert later would add a second change.
     node.shared.serials.reserve(1_000).await;
     node
@@ -53,6 +55,7 @@ fn lab(dir: &Path) {
         std::net::UdpSocket::bind(("127.0.0.1", port)).is_ok()
             && std::net::UdpSocket::bind(("127.0.0.1", port + 2)).is_ok()
     };
+
     let first =
         20_000 + u16::try_from(std::process::id() % 20_000).expect("remainder is below 20,000");
     let base_port = (first..60_000)
@@ -76,6 +79,7 @@ pub(super) fn draft(title: &str) -> LocalOp {
     let mut nonce = [0; 16];
     let bytes = title.as_bytes();
     nonce[..bytes.len().min(16)].copy_from_slice(&bytes[..bytes.len().min(16)]);
+
     let create = draft
         .into_create("UA".parse().expect("member code is valid"), nonce)
         .expect("draft fits in one change");
@@ -97,6 +101,7 @@ pub(super) async fn call(node: &NodeRuntime, ops: Vec<LocalOp>) -> Vec<LocalResu
             reply
         }
     ));
+
     response.await.expect("driver responds")
 }
 
@@ -118,14 +123,17 @@ async fn flood_is_throttled_without_losing_entries() {
     let mut config =
         NodeConfig::load(&dir.path().join("lab/lt-1")).expect("lab node configuration loads");
     config.limits.origin_entries_per_second = 1;
+
     let lt = start_with(config).await;
     let state = |node: &NodeRuntime| *node.shared.state.borrow();
     call(&ua, vec![draft("first")]).await;
     wait_until("the nodes are linked", || state(&lt).alerts == 1).await;
+
     let count = 150;
     for number in 1..count {
         call(&ua, vec![draft(&format!("flood {number}"))]).await;
     }
+
     wait_until("all alerts have replicated", || {
         state(&lt).alerts == count && state(&lt).digest == state(&ua).digest
     })
@@ -134,6 +142,7 @@ async fn flood_is_throttled_without_losing_entries() {
         lt.shared.metrics.throttled.get() > 0,
         "the burst allowance is only 60 entries"
     );
+
     lt.stop().await;
     ua.stop().await;
 }
@@ -152,6 +161,7 @@ async fn two_nodes_converge() {
         )
         .expect("configuration is writable");
     }
+
     let ua = start(&dir.path().join("lab/ua-1")).await;
     let first = call(
         &ua,
@@ -164,6 +174,7 @@ async fn two_nodes_converge() {
             .all(|result| result.as_ref().is_ok_and(|written| written.changed)),
         "{first:?}"
     );
+
     let lt = start(&dir.path().join("lab/lt-1")).await;
     let state = |node: &NodeRuntime| *node.shared.state.borrow();
     wait_until("the backlog is caught up", || {
@@ -172,6 +183,7 @@ async fn two_nodes_converge() {
     .await;
     let again = call(&ua, vec![draft("before 7")]).await;
     assert!(again[0].as_ref().is_ok_and(|written| !written.changed));
+
     let record = again[0].as_ref().expect("checked above").record;
     let response = vatra_model::draft::ResponseDraft::from_json(
         br#"{"assessment":"affected","note":"line 3 is down"}"#,
@@ -185,12 +197,14 @@ async fn two_nodes_converge() {
             .as_ref()
             .is_ok_and(|written| written.changed)
     );
+
     call(&ua, vec![draft("after")]).await;
     wait_until("changes have replicated in both directions", || {
         state(&lt).alerts == 301 && state(&lt).digest == state(&ua).digest
     })
     .await;
     ua.stop().await;
+
     let digest = state(&lt).digest;
     let ua = start(&dir.path().join("lab/ua-1")).await;
     assert_eq!(
@@ -198,6 +212,7 @@ async fn two_nodes_converge() {
         digest,
         "the digest must survive a restart"
     );
+
     lt.stop().await;
     ua.stop().await;
 }
@@ -210,11 +225,13 @@ async fn fence_write_failure_makes_node_read_only_until_retry_succeeds() {
     let fence = node_dir.join("fence");
     std::fs::remove_file(&fence).expect("startup wrote a fence file");
     std::fs::create_dir(&fence).expect("directory is created");
+
     let rejected = call(&ua, vec![draft("without a fence")]).await;
     assert!(
         matches!(rejected[0], Err(LocalError::StoreReadOnly(_))),
         "{rejected:?}"
     );
+
     wait_until("the metric reports read-only", || {
         ua.shared.metrics.core.writable.get() == 0
     })
@@ -225,5 +242,6 @@ async fn fence_write_failure_makes_node_read_only_until_retry_succeeds() {
     })
     .await;
     assert!(call(&ua, vec![draft("with a fence")]).await[0].is_ok());
+
     ua.stop().await;
 }

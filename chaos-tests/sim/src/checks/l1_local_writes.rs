@@ -28,7 +28,9 @@ impl Writes {
 
     /// Restarts the timers of all pending writes at `at`.
     pub fn restart_timers(&mut self, at: u64) {
-        self.pending.values_mut().for_each(|started| *started = at);
+        for started in self.pending.values_mut() {
+            *started = at;
+        }
     }
 
     /// Discards the pending writes, after the process has exited.
@@ -47,6 +49,7 @@ pub fn check(world: &mut World) -> Vec<String> {
             writes.restart_timers(now);
             continue;
         }
+
         let late = writes
             .pending
             .iter()
@@ -59,6 +62,7 @@ pub fn check(world: &mut World) -> Vec<String> {
             writes.pending.remove(&token);
         }
     }
+
     violations
 }
 
@@ -71,12 +75,14 @@ impl World {
         let node = &self.nodes[index];
         let has_disk_fault =
             node.disk.is_full || node.disk.has_corrupt_index || now < node.degraded_until_us;
+
         let is_node_failure = match error {
             LocalError::StoreFull | LocalError::StoreReadOnly(_) | LocalError::NotStored => true,
             LocalError::Unreadable(_) => node.disk.unreadable.is_empty(),
             // The charter or the request itself caused the rejection.
             _ => false,
         };
+
         let concerns_record = matches!(
             error,
             LocalError::Unreadable(_)
@@ -88,6 +94,7 @@ impl World {
         if concerns_record && !is_node_failure {
             self.monitor.recoveries[index].on_record_rejection();
         }
+
         if is_node_failure && self.may_write(index) && !has_disk_fault && self.is_honest(index) {
             self.violation(format!(
                 "node {index} rejected a write although it has no fault: {error} (L1)"

@@ -32,20 +32,23 @@ pub fn subset_converged(world: &World, chosen: impl Fn(usize) -> bool) -> bool {
             node.site.member == member && node.disk.durable().hidden_changes().contains(change)
         })
     };
-    let lost = running(world).filter(|(index, _)| chosen(*index));
-    let lost = lost.flat_map(|(_, node)| node.disk.durable().hidden_by_lost_statements());
-    let lost = lost.filter(|(member, change)| is_subset || !is_known_to(*member, change));
+    let lost = running(world)
+        .filter(|(index, _)| chosen(*index))
+        .flat_map(|(_, node)| node.disk.durable().hidden_by_lost_statements())
+        .filter(|(member, change)| is_subset || !is_known_to(*member, change));
     let excused = BTreeSet::from_iter(lost.map(|(_, change)| change));
     let stored_set = |disk| {
         let (entries, forks, hidden) = stored_set(disk);
         (entries, forks, &hidden - &excused)
     };
+
     let mut first: Option<&Node> = None;
     for (_, node) in running(world).filter(|(index, _)| chosen(*index)) {
         let disk = node.disk.durable();
         if !node.pending.is_empty() || !o1_corruption::is_intact(node) {
             return false;
         }
+
         match first {
             None => first = Some(node),
             Some(first) => {
@@ -63,6 +66,7 @@ pub fn subset_converged(world: &World, chosen: impl Fn(usize) -> bool) -> bool {
             }
         }
     }
+
     true
 }
 
@@ -89,6 +93,7 @@ fn comparable(node: &Node, mut frontier: Frontier) -> Frontier {
             };
         }
     }
+
     frontier
 }
 
@@ -102,6 +107,7 @@ pub fn honest_logs_agree(world: &World) -> bool {
             disk.origin(log)
                 .is_some_and(|(_, origin)| honest.contains(&origin))
         };
+
         let (entries, forks, _) = stored_set(disk);
         let entries = entries
             .into_iter()
@@ -131,15 +137,19 @@ pub fn describe(world: &World) -> String {
         } else {
             "is down"
         };
-        let (count, strays) = (disk.entries.len(), disk.strays.len());
+
+        let count = disk.entries.len();
+        let strays = disk.strays.len();
         let _ = write!(
             text,
             "  node {index} {state}, {count} entries, {strays} strays, {} pending:",
             node.pending.len()
         );
+
         if !disk.hidden_changes().is_empty() {
             let _ = write!(text, " {} changes hidden", disk.hidden_changes().len());
         }
+
         if let Some((log, seq)) = node.disk.corrupt.first() {
             let _ = write!(
                 text,
@@ -148,6 +158,7 @@ pub fn describe(world: &World) -> String {
                 log.short()
             );
         }
+
         for (log, row) in &disk.logs {
             let beyond = disk
                 .entries
@@ -158,10 +169,12 @@ pub fn describe(world: &World) -> String {
             if core.is_some_and(|height| height != disk.height(log)) {
                 let _ = write!(text, "(core reports {})", core.unwrap_or(0));
             }
+
             if let Some(fork) = disk.forks.get(log) {
                 let _ = write!(text, "(forked at {})", fork.seq);
             }
         }
+
         let up: Vec<String> = world
             .peers_of(index)
             .iter()
@@ -170,5 +183,6 @@ pub fn describe(world: &World) -> String {
             .collect();
         let _ = writeln!(text, "; connected to {}", up.join(","));
     }
+
     text
 }

@@ -85,12 +85,14 @@ impl RequestTracker {
         if self.window.len() > EMPTY_WINDOW_SECONDS {
             self.window.pop_front();
         }
+
         let recent = self.window.iter().sum();
         self.empty_peak = self.empty_peak.max(recent);
         if recent > EMPTY_RESPONSES_MAX {
             // Reset the window so that one burst is reported only once.
             self.window.clear();
         }
+
         recent
     }
 }
@@ -114,6 +116,7 @@ pub fn check(world: &mut World) -> Vec<String> {
         if !world.is_honest(index) {
             continue;
         }
+
         let links = u32::try_from(world.peers_of(index).len())
             .unwrap_or(u32::MAX)
             .max(1);
@@ -123,12 +126,14 @@ pub fn check(world: &mut World) -> Vec<String> {
                 load.dials
             ));
         }
+
         if load.frames > links.saturating_mul(FRAMES_PER_LINK_MAX) {
             violations.push(format!(
                 "node {index} sent {} frames over {links} links in a second (L3)",
                 load.frames
             ));
         }
+
         if load.bytes > BYTES_MAX {
             violations.push(format!(
                 "node {index} sent {} bytes in a second (L3)",
@@ -136,6 +141,7 @@ pub fn check(world: &mut World) -> Vec<String> {
             ));
         }
     }
+
     let honest: Vec<bool> = (0..world.nodes.len())
         .map(|index| world.is_honest(index))
         .collect();
@@ -147,6 +153,7 @@ pub fn check(world: &mut World) -> Vec<String> {
             ));
         }
     }
+
     violations
 }
 

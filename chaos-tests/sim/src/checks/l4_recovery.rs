@@ -86,6 +86,7 @@ pub fn check(world: &mut World) -> Vec<String> {
             recovery.first_write_us = None;
             continue;
         }
+
         if now - requested_us.max(recovery.started_us) > WRITE_US_MAX {
             violations.push(format!(
                 "node {index} accepts no writes {} ms after starting (L4)",
@@ -94,5 +95,6 @@ pub fn check(world: &mut World) -> Vec<String> {
             recovery.is_done = true;
         }
     }
+
     violations
 }

@@ -13,7 +13,9 @@ pub fn first_corrupt(node: &Node, entries: &[Entry]) -> Option<String> {
     // Stray rows are separate from the log's rows. They hold other entries with the same sequence number, or a second
     // copy.
     let is_corrupt = |entry: &&Entry| {
-        let (log, seq, hash) = (entry.header.log, entry.header.seq.0, entry.header.hash());
+        let log = entry.header.log;
+        let seq = entry.header.seq.0;
+        let hash = entry.header.hash();
         let disk = node.disk.durable();
         let has_stray_copy = disk.strays.contains_key(&(log, seq, hash));
         node.disk.corrupt.contains(&(log, seq))
@@ -49,16 +51,19 @@ pub fn at_start(world: &World, node: usize) -> Vec<String> {
         // A sync is in progress, so the core learns the scrub's result only in its next round.
         return Vec::new();
     }
+
     let Some(status) = started
         .replica()
         .map(|replica| replica.status(started.now(world.now_us)))
     else {
         return Vec::new();
     };
+
     // A corrupt entry past a fork is fetched again as a stray. One past the end of a revoked log is not fetched.
     let disk = started.disk.durable();
     let is_off_trunk =
         |log: &LogId, seq: u64| disk.is_stray(log, seq) || disk.is_past_end(log, seq);
+
     // If the last valid entry of a revoked log is unreadable, the log ends before it until it is fetched again.
     let reported_height = |log: &LogId| {
         status
@@ -67,6 +72,7 @@ pub fn at_start(world: &World, node: usize) -> Vec<String> {
             .find(|stored| stored.log == *log)
             .map_or(0, |stored| stored.head.height)
     };
+
     let is_missing =
         |log: &LogId, seq: u64| disk.height(log) == seq + 1 && reported_height(log) == seq;
     let in_log = started

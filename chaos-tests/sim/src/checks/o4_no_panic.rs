@@ -8,8 +8,9 @@ use vatra_replica::Input;
 /// Formats a caught panic as a violation. `at` names the input that was being processed.
 #[must_use]
 pub fn describe(node: usize, at: &str, panic: &(dyn Any + Send)) -> String {
-    let text = panic.downcast_ref::<&str>().copied();
-    let text = text
+    let text = panic
+        .downcast_ref::<&str>()
+        .copied()
         .or_else(|| panic.downcast_ref::<String>().map(String::as_str))
         .unwrap_or("no message");
     format!("node {node} panicked while processing {at}: {text} (O4)")

@@ -42,6 +42,7 @@ fn frontiers_within_round(node: &Node) -> Vec<Frontier> {
         node.disk.durable().forks.contains_key(log)
             || after.0.get(log).is_none_or(|now| now.height < head.height)
     });
+
     let mut frontiers = vec![before.clone()];
     for (log, _) in shortened.take(SHORTENED_LOGS_MAX) {
         for mut frontier in frontiers.clone() {
@@ -51,6 +52,7 @@ fn frontiers_within_round(node: &Node) -> Vec<Frontier> {
             frontiers.push(frontier);
         }
     }
+
     frontiers.extend([after, node.before_hello.durable.clone()]);
     frontiers
 }
@@ -67,6 +69,7 @@ pub fn in_message(node: &Node, message: &Message) -> Option<String> {
             )
         })
     };
+
     // On a metered link, beacons and pulses are delayed after signing. A fork proved in the meantime shortens the log
     // but removes nothing from the disk.
     let is_stored = |log: &LogId, height: u64| {
@@ -76,6 +79,7 @@ pub fn in_message(node: &Node, message: &Message) -> Option<String> {
     };
     let was_early =
         |log: &LogId, height: u64| early(log, height).filter(|_| !is_stored(log, height));
+
     // A fork can also be proved later in the round that built a frontier or an announcement.
     let was_early_in_round = |log: &LogId, height: u64| {
         if disk.forks.contains_key(log) {
@@ -84,6 +88,7 @@ pub fn in_message(node: &Node, message: &Message) -> Option<String> {
             early(log, height)
         }
     };
+
     match message {
         Message::Frontier(digest) => digest
             .heads
@@ -119,21 +124,24 @@ pub fn in_message(node: &Node, message: &Message) -> Option<String> {
             // stops before the last valid entry of a revoked log if that entry is unreadable.
             let is_stored = |log: &LogId, head: &Head| {
                 let last = head.height.checked_sub(1);
+
                 // Likewise for corrupt strays: the head hash then covers only the readable ones.
                 let is_fork = disk
                     .forks
                     .get(log)
                     .is_some_and(|fork| fork.seq >= head.height);
-                let lower = last.map_or(Some(EntryHash::ZERO), |seq| disk.hash(*log, seq));
-                let lower = lower.and_then(|hash| {
-                    disk.forked_head(
-                        log,
-                        Head {
-                            height: head.height,
-                            head: hash,
-                        },
-                    )
-                });
+                let lower = last
+                    .map_or(Some(EntryHash::ZERO), |seq| disk.hash(*log, seq))
+                    .and_then(|hash| {
+                        disk.forked_head(
+                            log,
+                            Head {
+                                height: head.height,
+                                head: hash,
+                            },
+                        )
+                    });
+
                 let has_corrupt_strays = || {
                     node.disk
                         .corrupt
@@ -144,6 +152,7 @@ pub fn in_message(node: &Node, message: &Message) -> Option<String> {
                     || last.is_some_and(|seq| disk.hash(*log, seq) == Some(head.head))
                     || (is_fork && (lower == Some(*head) || has_corrupt_strays()))
             };
+
             let is_durable = hello.frontier_hash == durable.hash()
                 || frontiers_within_round(node).iter().any(|told| {
                     hello.frontier_hash == told.hash()

@@ -19,5 +19,6 @@ pub fn check(world: &mut World) -> Vec<String> {
             ));
         }
     }
+
     violations
 }

@@ -19,11 +19,11 @@ use crate::world::World;
 /// Panics if the store is closed, because a test replaced the disk of the running node.
 #[must_use]
 pub fn by_origin(core: &NodeCore) -> BTreeMap<(MemberCode, NodeKey), u64> {
-    let (views, mut packer, mut origins) = (core.views(), Packer::new(), BTreeMap::new());
-    let (snapshot, limits) = (
-        views.reader.snapshot().expect("readable"),
-        PageLimits::rows(PAGE_ROWS_MAX),
-    );
+    let views = core.views();
+    let mut packer = Packer::new();
+    let mut origins = BTreeMap::new();
+    let snapshot = views.reader.snapshot().expect("readable");
+    let limits = PageLimits::rows(PAGE_ROWS_MAX);
     for (log, _) in snapshot.log_rows().expect("readable").rows {
         let end = views
             .origins
@@ -32,6 +32,7 @@ pub fn by_origin(core: &NodeCore) -> BTreeMap<(MemberCode, NodeKey), u64> {
         let Some(origin) = views.origins.get(&log).filter(|_| end > 0) else {
             continue;
         };
+
         let mut bytes = core.replica().trust().charter().current().quota.log_bytes();
         let strays = snapshot.strays(log, limits).expect("readable").rows;
         for stored in strays
@@ -52,8 +53,10 @@ pub fn by_origin(core: &NodeCore) -> BTreeMap<(MemberCode, NodeKey), u64> {
                 from = page.last.filter(|_| page.has_more).and_then(Seq::next);
             }
         }
+
         *origins.entry((origin.member, origin.node)).or_default() += bytes;
     }
+
     origins
 }
 
@@ -93,6 +96,7 @@ pub fn check(world: &World) -> Vec<String> {
                 .entry((member.to_string(), quota.member_bytes))
                 .or_insert(0) += bytes;
         }
+
         for ((origin, _), bytes) in used
             .into_iter()
             .filter(|((_, limit), bytes)| *bytes > limit + limit / 4)
@@ -102,6 +106,7 @@ pub fn check(world: &World) -> Vec<String> {
             ));
         }
     }
+
     violations
 }
 
@@ -118,8 +123,10 @@ pub fn check_accounting(world: &World) -> Vec<String> {
                 .map(|of| ((of.member, of.node), of.bytes)),
         );
         let mut stored = by_origin(core);
+
         // A log is charged from when its first entry arrives, but has no row if that entry was rejected or not written.
-        let (replica, views) = (core.replica(), core.views());
+        let replica = core.replica();
+        let views = core.views();
         let charter = replica.trust().charter();
         for log in replica.status(world.nodes[index].now(world.now_us())).logs {
             let checked = replica
@@ -133,9 +140,11 @@ pub fn check_accounting(world: &World) -> Vec<String> {
                     charter.current().quota.log_bytes();
             }
         }
+
         (counted != stored)
             .then(|| format!("node {index} counts {counted:?}, but stores {stored:?} (R2)"))
     };
+
     let is_idle = |core: &NodeCore| {
         core.is_caught_up() && core.is_writable() && core.views().reader.snapshot().is_ok()
     };

@@ -26,6 +26,7 @@ pub fn check(world: &mut World) -> Vec<String> {
             }
         }
     }
+
     for (index, node) in world.nodes.iter().enumerate() {
         let waiting: usize = node
             .serving
@@ -38,5 +39,6 @@ pub fn check(world: &mut World) -> Vec<String> {
             ));
         }
     }
+
     violations
 }

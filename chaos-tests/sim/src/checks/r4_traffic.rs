@@ -33,10 +33,8 @@ pub struct Amplification {
 pub fn amplification(before: &Tally, after: &Tally) -> Option<Amplification> {
     let deliveries = after.deliveries - before.deliveries;
     let framed = |tally: &Tally| tally.frame_bytes - tally.control_bytes;
-    let (framed, needed) = (
-        framed(after) - framed(before),
-        after.delivered_bytes - before.delivered_bytes,
-    );
+    let framed = framed(after) - framed(before);
+    let needed = after.delivered_bytes - before.delivered_bytes;
     (deliveries >= DELIVERIES_MIN).then(|| Amplification {
         deliveries,
         copies: (after.copies - before.copies) as f64 / deliveries as f64,
@@ -50,6 +48,7 @@ pub fn check(before: &Tally, after: &Tally) -> Vec<String> {
     let Some(measured) = amplification(before, after) else {
         return Vec::new();
     };
+
     let mut violations = Vec::new();
     if measured.copies > COPIES_MAX {
         violations.push(format!(
@@ -57,12 +56,14 @@ pub fn check(before: &Tally, after: &Tally) -> Vec<String> {
             measured.copies
         ));
     }
+
     if measured.bytes > BYTES_MAX {
         violations.push(format!(
             "{:.2} bytes were transmitted per delivered byte (R4)",
             measured.bytes
         ));
     }
+
     violations
 }
 
@@ -79,6 +80,7 @@ pub fn metered(world: &World) -> Vec<(usize, usize, u64)> {
             links.push((a, b, link.pipes.iter().map(|pipe| pipe.counts.bytes).sum()));
         }
     }
+
     links
 }
 
@@ -99,11 +101,13 @@ pub fn check_idle(
         };
         let bits = (after - bytes) as f64 * 8.0 / seconds;
         peak = Some(peak.map_or(bits, |peak| peak.max(bits)));
+
         if bits > IDLE_BITS_MAX {
             violations.push(format!(
                 "{bits:.0} bit/s on the idle metered link between node {a} and node {b} (R4)"
             ));
         }
     }
+
     (peak, violations)
 }

@@ -53,6 +53,7 @@ fn check_intended_cutoffs(world: &World) -> Vec<String> {
             }
         }
     }
+
     violations
 }
 
@@ -68,6 +69,7 @@ pub fn check(world: &World) -> Vec<String> {
             format!("node {index} lost the evidence entry {log}/{seq} (S11)")
         }));
     }
+
     for (index, node) in world
         .nodes
         .iter()
@@ -77,12 +79,14 @@ pub fn check(world: &World) -> Vec<String> {
         if node.core.is_none() || !world.setup.views {
             continue;
         }
+
         let disk = node.disk.durable();
         for entry in disk.past_end() {
             let log = entry.header().log;
             let Some((member, _)) = disk.origin(&log) else {
                 continue;
             };
+
             for (id, _, bytes) in entry.changes() {
                 let record = match bytes.map(Change::decode) {
                     Some(Ok(Change::Create(create))) => record_id(member, &create),
@@ -98,5 +102,6 @@ pub fn check(world: &World) -> Vec<String> {
             }
         }
     }
+
     violations
 }

@@ -26,10 +26,12 @@ pub fn check(world: &World) -> Vec<String> {
         };
         disk.logs.keys().filter(is_theirs).copied().collect()
     };
+
     for (index, node) in world.nodes.iter().enumerate() {
         let mut last: BTreeMap<LogId, (u64, EntryHash, Hlc)> = BTreeMap::new();
         let disk = node.disk.durable();
         let may_fork = may_fork(disk);
+
         // Skip strays: several incarnations of the origin wrote the entries past a fork.
         for (&(log, seq), entry) in disk
             .entries
@@ -40,11 +42,13 @@ pub fn check(world: &World) -> Vec<String> {
             if hostile.contains(&log) || node.disk.corrupt.contains(&(log, seq)) {
                 continue;
             }
+
             let timestamp = entry.header().hlc;
             let Some((before, hash, earlier)) = last.insert(log, (seq, entry.hash(), timestamp))
             else {
                 continue;
             };
+
             // After an undetectable rollback, the origin may have rewritten sequence numbers below entries that other
             // nodes store beyond a gap. The fork reaches the disk one batch after the entries that close the gap.
             let follows = before + 1 == seq && entry.header().prev == hash;
@@ -57,5 +61,6 @@ pub fn check(world: &World) -> Vec<String> {
             }
         }
     }
+
     violations
 }

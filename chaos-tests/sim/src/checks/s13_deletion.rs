@@ -73,12 +73,14 @@ impl Intents {
                     });
                 alert.may_disappear |= create.ops.iter().any(expires);
                 alert.is_edited |= create.is_republished();
+
                 if alert.is_import && create.initiator == Initiator::Person {
                     // A person may deliberately publish the item again, which supersedes its ending.
                     alert
                         .acknowledged
                         .retain(|(purpose, _)| *purpose == Purpose::Write);
                 }
+
                 return Purpose::Write;
             }
             LocalOp::PatchAlert { record, patch } if matches!(patch.status, Patched::To(status) if status.is_terminal()) => {
@@ -95,6 +97,7 @@ impl Intents {
                 purpose != Purpose::Other || matches!(op, LocalOp::Readdress { .. });
             alert.is_edited |= purpose == Purpose::Other;
         }
+
         purpose
     }
 
@@ -144,7 +147,8 @@ impl Intents {
 /// Reports active alerts that are hidden although no client ended or erased them.
 #[must_use]
 pub fn check(world: &World) -> Vec<String> {
-    let (intents, mut violations) = (&world.monitor.intents, Vec::new());
+    let intents = &world.monitor.intents;
+    let mut violations = Vec::new();
     for (index, node, _) in idle(world).filter(|(_, node, _)| node.disk.durable().has_removals()) {
         let disk = node.disk.durable();
         for (record, alert) in &intents.alerts {
@@ -154,6 +158,7 @@ pub fn check(world: &World) -> Vec<String> {
             let Some((_, (log, seq, hash))) = alert.acknowledged.first() else {
                 continue;
             };
+
             // The oracle has no sealed records. It also lacks those whose deleted bytes have not been fetched again.
             let is_stored = disk
                 .entry(*log, *seq, *hash)
@@ -162,6 +167,7 @@ pub fn check(world: &World) -> Vec<String> {
                 && !alert.is_sealed
                 && is_stored
                 && node.oracle.view(record).is_none();
+
             // After an undetectable rollback, the pruned entry may be another one with the same sequence number.
             let is_pruned = disk.is_pruned(log, *seq)
                 && disk.hash(*log, *seq).is_none_or(|stored| stored == *hash);
@@ -173,6 +179,7 @@ pub fn check(world: &World) -> Vec<String> {
             }
         }
     }
+
     violations
 }
 
@@ -185,6 +192,7 @@ pub fn everywhere(world: &World) -> Vec<String> {
         .keys()
         .map(|node| world.nodes[*node].site.member)
         .collect();
+
     let mut violations = Vec::new();
     for (index, node, _) in idle(world) {
         let disk = node.disk.durable();
@@ -199,6 +207,7 @@ pub fn everywhere(world: &World) -> Vec<String> {
                     .iter()
                     .any(|(purpose, entry)| *purpose == wanted && is_valid(entry))
             };
+
             // An ending waits for the changes that it depends on, which may have been lost with a disk.
             let is_complete = || {
                 alert.acknowledged.iter().all(|(_, entry)| {
@@ -206,6 +215,7 @@ pub fn everywhere(world: &World) -> Vec<String> {
                         && (disk.height(&entry.0) > entry.1 || disk.is_pruned(&entry.0, entry.1))
                 })
             };
+
             let is_erased = has(Purpose::Erase);
             let is_ended =
                 alert.is_import && !alert.is_edited && has(Purpose::End) && is_complete();
@@ -215,6 +225,7 @@ pub fn everywhere(world: &World) -> Vec<String> {
             let Some(View::Alert(view)) = world.view(index, *record) else {
                 continue;
             };
+
             if is_erased {
                 violations.push(format!(
                     "node {index} shows the erased alert {record} (S13)"
@@ -226,5 +237,6 @@ pub fn everywhere(world: &World) -> Vec<String> {
             }
         }
     }
+
     violations
 }

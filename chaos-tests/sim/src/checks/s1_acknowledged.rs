@@ -18,6 +18,7 @@ pub fn at_start(index: usize, node: &Node) -> Vec<String> {
     let Some(replica) = node.replica() else {
         return Vec::new();
     };
+
     let frontier = replica.frontier();
     let disk = node.disk.durable();
     let lost = node.acknowledged.iter().filter(|(log, seq, hash)| {
@@ -52,6 +53,7 @@ pub fn check(world: &World) -> Vec<String> {
             )
         }));
     }
+
     lost
 }
 
@@ -97,6 +99,7 @@ pub fn everywhere(world: &World) -> Vec<String> {
     let acknowledged = running()
         .flat_map(|(_, node)| &node.acknowledged)
         .chain(&world.recoverable);
+
     // Skip entries that any node considers revoked. A node that has never seen a log cannot know that a revocation ends
     // it.
     let covered = |(log, seq, hash): &&EntryKey| {
@@ -113,6 +116,7 @@ pub fn everywhere(world: &World) -> Vec<String> {
             }
         }
     }
+
     missing
 }
 

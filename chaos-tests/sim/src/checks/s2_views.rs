@@ -12,10 +12,12 @@ pub fn check(world: &World) -> Vec<String> {
     if !world.setup.views {
         return violations;
     }
+
     let mut digests: BTreeMap<StoredSet, (usize, [u8; 32])> = BTreeMap::new();
     for (index, node) in running(world) {
         let stored = stored_set(node.disk.durable());
         let digest = node.oracle.digest().0;
+
         // The core is comparable with the oracle only if it has no sync in progress, no corrupt rows and no backlog.
         if let Some(core) = &node.core
             && node.outputs.is_none()
@@ -28,6 +30,7 @@ pub fn check(world: &World) -> Vec<String> {
                 "the views of node {index} do not match its stored entries (S2)"
             ));
         }
+
         match digests.get(&stored) {
             Some((other, theirs)) if *theirs != digest => {
                 violations.push(format!(
@@ -38,5 +41,6 @@ pub fn check(world: &World) -> Vec<String> {
             None => drop(digests.insert(stored, (index, digest))),
         }
     }
+
     violations
 }

@@ -22,6 +22,7 @@ pub fn check(world: &World) -> Vec<String> {
                     "node {index} stores {log}/{seq}, which its origin never signed (S3)"
                 ));
             }
+
             let changes: Option<Vec<&[u8]>> =
                 entry.entry().changes.iter().map(Slot::bytes).collect();
             let len = changes.map(|changes| changes.into_iter().map(<[u8]>::len).sum::<usize>());
@@ -30,12 +31,14 @@ pub fn check(world: &World) -> Vec<String> {
                     "node {index} stores {log}/{seq} with missing changes (S3)"
                 ));
             }
+
             if disk.origin(&log).is_none() {
                 violations.push(format!(
                     "node {index} stores {log}/{seq} but does not know the origin of the log (S4)"
                 ));
             }
         }
+
         // Verification is slow, so verify only the newest entry of each log. The ledger covers the others.
         for (log, row) in &disk.logs {
             let newest = disk
@@ -45,8 +48,8 @@ pub fn check(world: &World) -> Vec<String> {
             let Some((_, entry)) = newest else { continue };
             let public = disk
                 .origin(log)
-                .and_then(|(_, origin)| Public::new(&origin.0).ok());
-            let public = public.map(|public| public.with_scheme(world.setup.fidelity.scheme()));
+                .and_then(|(_, origin)| Public::new(&origin.0).ok())
+                .map(|public| public.with_scheme(world.setup.fidelity.scheme()));
             let verifies =
                 public.is_some_and(|public| entry.entry().clone().check(&public).is_ok());
             if !verifies {
@@ -56,5 +59,6 @@ pub fn check(world: &World) -> Vec<String> {
             }
         }
     }
+
     violations
 }

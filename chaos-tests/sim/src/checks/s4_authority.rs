@@ -22,6 +22,7 @@ pub fn check(world: &World) -> Vec<String> {
         let Some(replica) = node.replica() else {
             continue;
         };
+
         let charter = replica.trust().charter();
         let is_member = |code| {
             charter
@@ -37,18 +38,21 @@ pub fn check(world: &World) -> Vec<String> {
                     alert.id, alert.owner
                 ));
             }
+
             if let Some(non_member) = alert.responses.keys().find(|code| !is_member(**code)) {
                 violations.push(format!(
                     "node {index} shows a response from {non_member}, which is not a member (S4)"
                 ));
             }
         }
+
         for (record, author) in node.oracle.unauthorised_edits() {
             violations.push(format!(
                 "node {index} applied an unauthorised change by {author} to {record} (S4)"
             ));
         }
     }
+
     violations.extend(check_removed_members(world));
     violations
 }
@@ -67,6 +71,7 @@ fn check_removed_members(world: &World) -> Vec<String> {
                 .skip_while(|is_listed| !is_listed)
                 .any(|is_listed| !is_listed)
         };
+
         for view in node.oracle.visible() {
             let View::Alert(alert) = &*view else { continue };
             if alert.status != AlertStatus::Active
@@ -74,6 +79,7 @@ fn check_removed_members(world: &World) -> Vec<String> {
             {
                 continue;
             }
+
             let is_active = world
                 .view(index, alert.id)
                 .is_some_and(|view| view.summary().status == AlertStatus::Active);
@@ -95,5 +101,6 @@ fn check_removed_members(world: &World) -> Vec<String> {
             }
         }
     }
+
     violations
 }

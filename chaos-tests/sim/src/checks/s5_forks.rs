@@ -28,6 +28,7 @@ pub fn check_own_entry(
     {
         return None;
     }
+
     let (log, seq) = slot;
     let other = |other: &crate::node::Node| {
         other
@@ -63,6 +64,7 @@ pub fn check(world: &World) -> Vec<String> {
             violations
                 .push(format!("node {index} stores {log}/{seq} as a stray, but the log is not marked as forked (S5)"));
         }
+
         for fork in disk.forks.values() {
             let trust = node.replica().map(vatra_replica::Replica::trust);
             if trust.is_some_and(|trust| trust.check_fork(fork.proof.clone()).is_err()) {
@@ -73,5 +75,6 @@ pub fn check(world: &World) -> Vec<String> {
             }
         }
     }
+
     violations
 }

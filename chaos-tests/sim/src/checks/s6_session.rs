@@ -29,6 +29,7 @@ fn alert_state(views: &ViewOracle, id: &RecordId) -> Option<AlertState> {
     let View::Alert(alert) = &*view else {
         return None;
     };
+
     let cancelled = alert.status == AlertStatus::Cancelled && !alert.cancel_disputed;
     Some(AlertState {
         changes: views.change_count(id),
@@ -55,7 +56,8 @@ impl Session {
     /// cancelled.
     #[must_use]
     pub fn compare(&mut self, node: usize, views: &ViewOracle, disk: &Image) -> Vec<String> {
-        let (mut violations, is_comparable) = (Vec::new(), self.removed == removed(disk));
+        let mut violations = Vec::new();
+        let is_comparable = self.removed == removed(disk);
         let records = std::mem::take(&mut self.records);
         for (id, before) in records.into_iter().filter(|_| is_comparable) {
             let Some(now) = alert_state(views, &id) else {
@@ -64,18 +66,21 @@ impl Session {
                 ));
                 continue;
             };
+
             if now.changes < before.changes {
                 violations.push(format!(
                     "node {node} shows {id} with {} of {} changes after a restart (S6)",
                     now.changes, before.changes
                 ));
             }
+
             if before.cancelled && !now.cancelled {
                 violations.push(format!(
                     "node {node} shows the cancelled {id} as active after a restart (S7)"
                 ));
             }
         }
+
         violations
     }
 }

@@ -62,6 +62,7 @@ impl Subscriber {
                 ..Subscriber::default()
             };
         }
+
         self.store = store;
         loop {
             let (events, end) = core
@@ -109,6 +110,7 @@ pub fn check(world: &World) -> Vec<String> {
                 subscriber.out_of_order
             ));
         }
+
         // Events that depend on a corrupt row are emitted only after its repair.
         let is_intact = node.disk.unreadable.is_empty() && !node.disk.has_corrupt_index;
         let is_idle = node.outputs.is_none() && is_intact;
@@ -120,6 +122,7 @@ pub fn check(world: &World) -> Vec<String> {
         {
             continue;
         }
+
         let missed = node
             .oracle
             .changes_with_events()
@@ -131,6 +134,7 @@ pub fn check(world: &World) -> Vec<String> {
             ));
         }
     }
+
     for (index, ..) in
         idle(world).filter(|(_, node, _)| node.disk.durable().has_removals_or_cutoffs())
     {
@@ -145,5 +149,6 @@ pub fn check(world: &World) -> Vec<String> {
             ));
         }
     }
+
     violations
 }

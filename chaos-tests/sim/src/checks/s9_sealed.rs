@@ -34,9 +34,11 @@ pub fn check(world: &World) -> Vec<String> {
         else {
             continue;
         };
+
         if !has_sealed_entries(core.views()) {
             continue;
         }
+
         let listed = sealed_records(core.views());
         match listed.and_then(|listed| Ok((has_plaintext_on_disk(core.views(), &listed)?, listed)))
         {
@@ -54,6 +56,7 @@ pub fn check(world: &World) -> Vec<String> {
             Ok(_) => {}
         }
     }
+
     violations
 }
 
@@ -97,7 +100,8 @@ fn has_sealed_entries(views: &Views) -> bool {
 ///
 /// Fails if the store cannot be read.
 pub fn sealed_records(views: &Views) -> anyhow::Result<BTreeMap<RecordId, View>> {
-    let (snapshot, mut records) = (views.reader.snapshot()?, BTreeMap::new());
+    let snapshot = views.reader.snapshot()?;
+    let mut records = BTreeMap::new();
     for row in Listing::load(views)?
         .oldest_first(None)
         .filter(|row| row.summary.is_sealed)
@@ -108,6 +112,7 @@ pub fn sealed_records(views: &Views) -> anyhow::Result<BTreeMap<RecordId, View>>
                 .map(|view| (row.record, view)),
         );
     }
+
     Ok(records)
 }
 
@@ -127,6 +132,7 @@ fn has_plaintext_on_disk(
             .document(*record)?
             .is_some_and(|row| DocumentRow::decode(&row).is_ok_and(|row| row.record.is_ok()));
     }
+
     for position in 1..=snapshot.last_position()?.0 {
         let row = snapshot
             .stream_row(Position(position))?
@@ -138,13 +144,17 @@ fn has_plaintext_on_disk(
                 .any(|bytes| Summary::from_bytes(bytes).is_some())
         });
     }
+
     Ok(is_exposed)
 }
 
 /// Computes the expected sealed records from all of a node's entries at once, independently of the projector.
 fn expected(node: &Node) -> BTreeMap<RecordId, View> {
-    let (disk, keys, mut packer) = (node.disk.durable(), node.site.sealing_keys(), Packer::new());
+    let disk = node.disk.durable();
+    let keys = node.site.sealing_keys();
+    let mut packer = Packer::new();
     let mut entries = disk.all();
+
     // A key announcement has a lower sequence number than the entries that are sealed with its key.
     entries.sort_by_key(|entry| entry.header().seq);
     let mut unwrapped = BTreeMap::new();
@@ -155,6 +165,7 @@ fn expected(node: &Node) -> BTreeMap<RecordId, View> {
         else {
             continue;
         };
+
         let name = (header.log, header.realm, reference);
         if header.is_announcement() {
             unwrapped.extend(
@@ -163,9 +174,11 @@ fn expected(node: &Node) -> BTreeMap<RecordId, View> {
                     .map(|key| (name, key)),
             );
         }
+
         if header.is_announcement() || !disk.covers(&header.log, header.seq.0, entry.hash()) {
             continue;
         }
+
         for (id, bytes) in entry
             .changes()
             .filter_map(|(id, _, bytes)| Some((id, bytes?)))
@@ -183,6 +196,7 @@ fn expected(node: &Node) -> BTreeMap<RecordId, View> {
             if disk.hidden_changes().contains(&id) {
                 continue;
             }
+
             let record = match &change {
                 Change::Create(create) => record_id(author, create),
                 Change::Edit(edit) => edit.record,
@@ -199,6 +213,7 @@ fn expected(node: &Node) -> BTreeMap<RecordId, View> {
             });
         }
     }
+
     let view = |(id, changes): (&RecordId, &Vec<DecodedChange>)| {
         Some((
             *id,

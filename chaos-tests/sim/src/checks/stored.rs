@@ -23,10 +23,12 @@ pub(super) fn stored_set(image: &Image) -> StoredSet {
     let changes = touched
         .filter_map(|(log, seq, hash)| image.entry(*log, *seq, *hash))
         .flat_map(|entry| entry.changes());
+
     // A change that was deleted under a statement that is now void stays hidden until it has been fetched again.
-    let hidden =
-        changes.filter(|(id, _, bytes)| bytes.is_none() || image.hidden_changes().contains(id));
-    let hidden = hidden.map(|(id, _, _)| id).collect();
+    let hidden = changes
+        .filter(|(id, _, bytes)| bytes.is_none() || image.hidden_changes().contains(id))
+        .map(|(id, _, _)| id)
+        .collect();
     (keys, image.forked().collect(), hidden)
 }
 

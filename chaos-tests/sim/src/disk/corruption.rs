@@ -39,6 +39,7 @@ impl Disk {
         if all.is_empty() {
             return false;
         }
+
         let (space, key) = all.swap_remove(rng.below(all.len() as u64) as usize);
         self.has_corrupt_index = true;
         self.rows.flip_bit(space, &key, rng.below(1 << 20) as usize)
@@ -50,11 +51,13 @@ impl Disk {
         for slot in slots {
             self.durable.entries.remove(slot);
         }
+
         for (log, row) in &mut self.durable.logs {
             let lost = slots.range((*log, 0)..(*log, row.head.height)).next();
             let Some((_, first)) = lost.copied() else {
                 continue;
             };
+
             let before = first
                 .checked_sub(1)
                 .and_then(|seq| self.durable.entries.get(&(*log, seq)));
@@ -131,6 +134,7 @@ impl Disk {
         let Some(torn) = self.torn.take() else {
             return false;
         };
+
         if self.accepts_torn_batches {
             let half = torn
                 .entries
@@ -143,6 +147,7 @@ impl Disk {
                 ..(*torn).clone()
             });
         }
+
         true
     }
 }

@@ -33,9 +33,9 @@ impl Disk {
         let mut kept_commits = 0;
         let lost = match keep {
             Keep::Unsynced if self.platter.is_none() => {
-                being_written
-                    .iter()
-                    .for_each(|batch| self.make_durable(batch));
+                for batch in being_written.iter() {
+                    self.make_durable(batch);
+                }
                 kept_commits = commits;
                 CrashLoss::default()
             }
@@ -49,11 +49,12 @@ impl Disk {
                 let mut in_order = at_risk.into_iter();
                 for (batch, commits) in in_order.by_ref().take(kept) {
                     // Only a lying disk has several unsynced batches. Those that survive are now really durable.
-                    self.platter
-                        .iter_mut()
-                        .for_each(|platter| platter.apply(&batch));
+                    if let Some(platter) = &mut self.platter {
+                        platter.apply(&batch);
+                    }
                     kept_commits = commits;
                 }
+
                 self.torn = in_order.next().map(|(batch, _)| batch);
                 CrashLoss {
                     batches: u64::from(is_written),
@@ -61,6 +62,7 @@ impl Disk {
                 }
             }
         };
+
         let accepts_torn = self.accepts_torn_batches && self.torn.is_some();
         self.rows.crash(&mut |torn| {
             torn.batch_index < kept_commits || (accepts_torn && torn.op_index < torn.op_count / 2)

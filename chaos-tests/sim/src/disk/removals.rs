@@ -123,10 +123,12 @@ impl Image {
 
     /// Marks the changes of a stored entry that the ledger hides.
     pub(super) fn mark_hidden(&mut self, entry: &CheckedEntry) {
-        let (log, seq) = (entry.header().log, entry.header().seq);
+        let log = entry.header().log;
+        let seq = entry.header().seq;
         let Some(writer) = self.origins.get(&log) else {
             return;
         };
+
         let Removals {
             ledger,
             hidden,
@@ -137,6 +139,7 @@ impl Image {
         if !dropped.touches(log, seq) {
             return;
         }
+
         for (id, index, _) in entry.changes() {
             if dropped.contains(&ChangeRef::of(entry.entry(), &entry.hash(), index)) {
                 hidden.insert(id);
@@ -149,17 +152,23 @@ impl Image {
 impl Disk {
     /// Adopts the erasures and prunings that `core` has committed. Returns whether they have changed.
     pub(crate) fn adopt_removals(&mut self, core: &NodeCore, setup: &Setup) -> bool {
-        let (image, ledger) = (&mut self.durable, core.views().origins.erasure_ledger());
+        let image = &mut self.durable;
+        let ledger = core.views().origins.erasure_ledger();
         if image.removals.ledger == ledger {
             return false;
         }
-        ledger
-            .iter()
-            .for_each(|(_, dropped)| image.removals.ever_pruned.merge(&dropped.pruned));
+
+        for (_, dropped) in ledger.iter() {
+            image.removals.ever_pruned.merge(&dropped.pruned);
+        }
+
         image.removals.ledger = ledger;
         let before = std::mem::take(&mut image.removals.hidden);
         let all = image.all();
-        all.iter().for_each(|entry| image.mark_hidden(entry));
+        for entry in all.iter() {
+            image.mark_hidden(entry);
+        }
+
         let restored: BTreeSet<ChangeId> =
             before.difference(&image.removals.hidden).copied().collect();
         for entry in all
@@ -168,6 +177,7 @@ impl Disk {
         {
             self.reload(core, entry, setup);
         }
+
         // The node has no reason to repair a row that it deletes.
         let image = &self.durable;
         self.corrupt
@@ -188,6 +198,7 @@ impl Disk {
                     .iter()
                     .any(|(_, it)| it.touches(*log, Seq(*seq)))
         };
+
         let slots: Vec<_> = self
             .unreadable
             .iter()
@@ -197,9 +208,11 @@ impl Disk {
         if slots.is_empty() {
             return;
         }
+
         // Reading the node's own store would report the corruption to the node.
         let copy = MemoryDisk::new();
         copy.restore(&self.rows.image());
+
         let store = Store::open_memory(&copy).expect("an in-memory disk can be opened");
         let snapshot = store
             .reader()
@@ -219,16 +232,19 @@ impl Disk {
 
     /// Replaces `entry` in the model with the part of it that the store still has, after its statement became void.
     fn reload(&mut self, core: &NodeCore, entry: &CheckedEntry, setup: &Setup) {
-        let (log, seq, hash) = (entry.header().log, entry.header().seq.0, entry.hash());
+        let log = entry.header().log;
+        let seq = entry.header().seq.0;
+        let hash = entry.hash();
         if self.unreadable.contains(&(log, seq)) {
             return;
         }
+
         let image = &mut self.durable;
         let public = image
             .origin(&log)
             .and_then(|(_, origin)| Public::new(&origin.0).ok());
-        let stored = read_entry(core, entry).zip(public);
-        let stored = stored
+        let stored = read_entry(core, entry)
+            .zip(public)
             .and_then(|(stored, public)| stored.check(&public.with_scheme(setup.scheme())).ok());
         match (stored.map(Arc::new), image.hash(log, seq) == Some(hash)) {
             (Some(stored), true) => drop(image.entries.insert((log, seq), stored)),
@@ -241,7 +257,8 @@ impl Disk {
 
 /// Reads the store's copy of `entry`, or returns `None` if it is missing or corrupt.
 pub(crate) fn read_entry(core: &NodeCore, entry: &CheckedEntry) -> Option<Entry> {
-    let (log, seq) = (entry.header().log, entry.header().seq);
+    let log = entry.header().log;
+    let seq = entry.header().seq;
     let bytes = stray_bytes(&core.views().reader, log, seq, entry.hash()).ok()??;
     unpack_entry(&mut Packer::new(), &bytes).ok()
 }

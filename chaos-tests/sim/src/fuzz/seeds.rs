@@ -83,6 +83,7 @@ pub(super) fn charter(epochs: u64) -> Charter {
         grace_seconds: None,
         quota: Default::default(),
     };
+
     let sign = |epoch: &CharterEpoch| {
         let mut signed = SignedEpoch::draft(epoch.clone()).expect("valid epoch");
         signed.sign(&root());
@@ -97,11 +98,13 @@ pub(super) fn charter(epochs: u64) -> Charter {
             key: NodeKey([9; 32]),
             cutoff: last_valid.into_iter().collect(),
         }];
-        (epoch.epoch, epoch.previous) = (number, charter.hash());
+        epoch.epoch = number;
+        epoch.previous = charter.hash();
         charter
             .extend(sign(&epoch))
             .expect("the epoch extends the charter");
     }
+
     charter
 }
 
@@ -166,6 +169,7 @@ pub(super) fn changes() -> Vec<Change> {
             audience: None,
         })
     };
+
     let contact = Create {
         kind: RecordKind::Contact,
         writers: vec![member()],
@@ -273,6 +277,7 @@ pub(super) fn messages() -> Vec<Message> {
         clock: WallMs(9),
         software: "vatra 0.1.0".into(),
     };
+
     let want = Want {
         request: 1,
         log: log(),
@@ -281,6 +286,7 @@ pub(super) fn messages() -> Vec<Message> {
         classes: WantClasses::Urgent,
         budget: 1 << 20,
     };
+
     let encoded = changes().iter().map(Change::encode).collect();
     let entry = entry(0, encoded).expect("entry is within limits");
     let run = Run::of(&[entry.entry()]).expect("a single entry forms a run");
@@ -327,6 +333,7 @@ pub(super) fn bundle() -> Vec<u8> {
         receiver: None,
         logs: Vec::new(),
     };
+
     let secret = node();
     let mut writer = BundleWriter::begin(Vec::new(), &secret, &manifest, &charter)
         .expect("writing to memory cannot fail");

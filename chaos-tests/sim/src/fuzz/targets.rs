@@ -129,11 +129,16 @@ impl Target {
 /// Checks that any input that decrypts successfully yields the data that was originally sealed.
 fn sealed(bytes: &[u8]) {
     static KEY: LazyLock<ContentKey> = LazyLock::new(seeds::content_key);
+
     if let Ok(change) = KEY.open(&mut Packer::new(), bytes) {
         assert_eq!(change, seeds::changes()[0].encode());
     }
-    let (log, seq, key) = (KEY.log(), KEY.reference().announced, Some(KEY.reference()));
-    let (prev, changes) = (EntryHash([1; 32]), vec![Slot::Present(bytes.into())]);
+
+    let log = KEY.log();
+    let seq = KEY.reference().announced;
+    let key = Some(KEY.reference());
+    let prev = EntryHash([1; 32]);
+    let changes = vec![Slot::Present(bytes.into())];
     let draft = EntryDraft {
         realm: Realm::OPS,
         log,
@@ -144,6 +149,7 @@ fn sealed(bytes: &[u8]) {
         expires_hours: 0,
         key,
     };
+
     let entry = Entry {
         header: draft.header_for(&changes),
         signature: [0; 64],
@@ -184,12 +190,14 @@ fn entry(bytes: &[u8]) {
         return;
     };
     assert_eq!(header.encode(), *head, "header encoding is not canonical");
+
     let Some((signature, rest)) = rest.split_first_chunk::<64>() else {
         return;
     };
     let Ok(changes) = Entry::decode_changes(rest, header.change_count) else {
         return;
     };
+
     let entry = Entry {
         header,
         signature: *signature,
@@ -200,6 +208,7 @@ fn entry(bytes: &[u8]) {
         rest,
         "change encoding is not canonical"
     );
+
     let public = Public::new(&seeds::node().node_key().0).expect("valid key");
     if let Ok(checked) = entry.check(&public) {
         assert!(checked.entry().changes.len() <= ENTRY_CHANGES_MAX);
@@ -210,6 +219,7 @@ fn entry(bytes: &[u8]) {
             "a forged entry passed verification"
         );
     }
+
     // A member with a valid key can sign any change, so test the changes regardless of the signature.
     for slot in checked_changes(rest, header.change_count) {
         change(&slot);
@@ -231,16 +241,20 @@ fn frame(bytes: &[u8]) {
         return;
     };
     assert!(plain.len() <= FRAME_INFLATED_BYTES_MAX);
+
     let Ok(message) = codec::decode::<Message>(&plain, "a message") else {
         return;
     };
+
     assert_eq!(
         codec::decode::<Message>(&codec::encode(&message), "a message").as_ref(),
         Ok(&message)
     );
+
     if message.check().is_err() {
         return;
     }
+
     match message {
         Message::Entries(frame) => {
             let trust = Trust::new(seeds::charter(1));
@@ -260,6 +274,7 @@ fn change(bytes: &[u8]) {
     let Ok(change) = Change::decode(bytes) else {
         return;
     };
+
     assert!(bytes.len() <= CHANGE_BYTES_MAX);
     let known = !matches!(&change, Change::Unknown { .. });
     let ops = match &change {
@@ -271,6 +286,7 @@ fn change(bytes: &[u8]) {
         Change::Open(_) | Change::Tombstone(_) | Change::Unknown { .. } => &[],
     };
     assert!(ops.len() <= CHANGE_OPS_MAX);
+
     let newer = ops
         .iter()
         .any(|op| matches!(op, vatra_model::Op::Unknown { .. }));
@@ -281,6 +297,7 @@ fn change(bytes: &[u8]) {
             "change does not survive a round trip"
         );
     }
+
     let record = record_of(std::slice::from_ref(&change));
     let loaded = Record::load(&record.save()).expect("a saved record must load");
     assert_eq!(loaded.view(), record.view());
@@ -293,7 +310,8 @@ fn record_of(changes: &[Change]) -> Record {
     let first = seeds::first_change();
     for (number, change) in std::iter::once(&first).chain(changes).enumerate() {
         let id = ChangeId([u8::try_from(number + 1).unwrap_or(u8::MAX); 16]);
-        let (author, origin) = (seeds::member(), seeds::node().node_key());
+        let author = seeds::member();
+        let origin = seeds::node().node_key();
         let authored = AuthoredChange {
             id,
             author,
@@ -305,6 +323,7 @@ fn record_of(changes: &[Change]) -> Record {
         if number == 0 {
             assert_eq!(verdict, ApplyOutcome::Applied);
         }
+
         if verdict == ApplyOutcome::Applied {
             assert_eq!(
                 record.apply(authored),
@@ -313,6 +332,7 @@ fn record_of(changes: &[Change]) -> Record {
             );
         }
     }
+
     let _ = (
         record.view(),
         record.members_near_limit(),
@@ -324,10 +344,8 @@ fn record_of(changes: &[Change]) -> Record {
 fn charter(bytes: &[u8]) {
     if let Ok(charter) = Charter::decode(bytes) {
         let again = Charter::decode(&charter.encode()).expect("an encoded charter must decode");
-        assert_eq!(
-            (again.hash(), again.founding_hash()),
-            (charter.hash(), charter.founding_hash())
-        );
+        assert_eq!(again.hash(), charter.hash());
+        assert_eq!(again.founding_hash(), charter.founding_hash());
     }
     if let Ok(epoch) = SignedEpoch::decode(bytes) {
         assert_eq!(SignedEpoch::decode(&epoch.encode()).as_ref(), Ok(&epoch));
@@ -339,10 +357,12 @@ fn certificate(bytes: &[u8]) {
     let Ok(certificate) = SignedCertificate::decode(bytes) else {
         return;
     };
+
     assert_eq!(
         SignedCertificate::decode(&certificate.encode()).as_ref(),
         Ok(&certificate)
     );
+
     // Only the seed certificate has a valid signature.
     let admitted = seeds::charter(1).admit(&certificate).is_ok();
     assert!(
@@ -355,10 +375,12 @@ fn beacon(bytes: &[u8]) {
     let Ok(beacon) = codec::decode::<Beacon>(bytes, "a beacon") else {
         return;
     };
+
     assert_eq!(
         codec::decode::<Beacon>(&codec::encode(&beacon), "a beacon").as_ref(),
         Ok(&beacon)
     );
+
     let signed = SignedBeacon::sign(&beacon, &seeds::node());
     let trust = Trust::new(seeds::charter(1));
     if let Ok(Some(_)) = trust.check_beacon(signed) {
@@ -372,12 +394,14 @@ fn beacon(bytes: &[u8]) {
 
 fn bundle(bytes: &[u8]) {
     const INFLATED_BYTES_MAX: u64 = 16 << 20;
+
     let ours = seeds::charter(1);
     let limits = ReadLimits {
         inflated_bytes_max: INFLATED_BYTES_MAX,
     };
     if let Ok(mut reader) = BundleReader::open(bytes, Some(&ours), limits) {
-        let (mut entries, mut inflated) = (0, 0);
+        let mut entries = 0;
+        let mut inflated = 0;
         let complete = loop {
             match reader.next_item() {
                 Ok(Some(BundleItem::Entries(chunk))) => {
@@ -389,12 +413,14 @@ fn bundle(bytes: &[u8]) {
                 Err(_) => break false,
             }
         };
+
         assert!(inflated <= INFLATED_BYTES_MAX);
         assert!(
             !complete || (entries == reader.entry_count() && bytes.starts_with(&seeds::bundle())),
             "a forged bundle was read to the end"
         );
     }
+
     if let Ok(signed) = SignedReceipt::open(bytes) {
         assert_eq!(
             signed.receipt().sign(&seeds::node()),
@@ -408,9 +434,11 @@ fn saved(bytes: &[u8]) {
     let Ok(mut record) = Record::load(bytes) else {
         return;
     };
+
     let _ = (record.view(), record.members_near_limit(), record.missing());
     let change = &seeds::changes()[3];
-    let (author, origin) = (seeds::member(), seeds::node().node_key());
+    let author = seeds::member();
+    let origin = seeds::node().node_key();
     record.apply(AuthoredChange {
         id: ChangeId([0xaa; 16]),
         author,
@@ -434,6 +462,7 @@ fn import(bytes: &[u8]) {
             vatra_formats::import(bytes, format, &defaults).eq(imported.iter().cloned()),
             "import is not deterministic"
         );
+
         for item in imported {
             let Ok(ImportedItem::Alert(mut draft)) = item.result else {
                 continue;

@@ -97,6 +97,7 @@ impl World {
             expires_hours: 0,
             key: None,
         };
+
         let entry =
             Entry::sign(&draft, changes, secret).expect("the changes are within the size limit");
         self.ledger
@@ -139,6 +140,7 @@ impl World {
         for (index, peer) in self.peers_of(node).into_iter().enumerate() {
             self.send_crafted_entries(node, peer, &[both[index % 2].entry()]);
         }
+
         hostile.last = Some(both[0].clone());
     }
 
@@ -154,10 +156,12 @@ impl World {
             prev: before.unwrap_or(EntryHash::ZERO),
             hlc: own.hlc,
         };
+
         // Give up if the predecessor is not stored, because only the first entry may have a zero `prev`.
         if (next.seq == 0) != (next.prev == EntryHash::ZERO) {
             return;
         }
+
         let mut chain = Vec::new();
         for _ in 0..4 {
             let change = self.craft_alert(node, hostile);
@@ -169,10 +173,12 @@ impl World {
             };
             chain.push(entry);
         }
+
         let peers = self.peers_of(node);
         let Some(&peer) = hostile.rng.pick(&peers) else {
             return;
         };
+
         let plain: Vec<&Entry> = chain.iter().map(|entry| entry.entry()).collect();
         self.send_crafted_entries(node, peer, &plain);
     }
@@ -186,6 +192,7 @@ impl World {
             prev,
             ..own
         };
+
         let change = self.craft_alert(node, hostile);
         let entry = self.sign_crafted(&hostile.secret, &next, vec![change]);
         self.send_to_all(node, &[entry]);
@@ -226,17 +233,21 @@ impl World {
             };
             self.append(node, hostile, vec![Change::Edit(edit).encode()], None);
         }
-        let (disk, key) = (self.nodes[node].disk.durable(), self.nodes[node].key());
+
+        let disk = self.nodes[node].disk.durable();
+        let key = self.nodes[node].key();
         let is_others = |log: &&LogId| disk.origin(log).is_some_and(|(_, origin)| origin != key);
         let logs: Vec<LogId> = disk.logs.keys().filter(is_others).copied().collect();
         let Some(log) = hostile.rng.pick(&logs).copied() else {
             return;
         };
+
         let own = self.next_own_entry(node, hostile);
         let row = &self.nodes[node].disk.durable().logs[&log];
         if row.head.height == 0 {
             return;
         }
+
         let descriptor = row.descriptor.clone();
         let next = NextEntry {
             log,
@@ -244,6 +255,7 @@ impl World {
             prev: row.head.head,
             hlc: own.hlc,
         };
+
         let change = self.craft_alert(node, hostile);
         let draft = EntryDraft {
             realm: Realm::OPS,
@@ -255,6 +267,7 @@ impl World {
             expires_hours: 0,
             key: None,
         };
+
         // The entry is not added to the ledger, so the S3 checker reports any node that stores it.
         let entry = Entry::sign(&draft, vec![change], &hostile.secret)
             .expect("the change is within the size limit");
@@ -355,6 +368,7 @@ impl World {
             prev: EntryHash::ZERO,
             ..self.next_own_entry(node, hostile)
         };
+
         let change = self.craft_alert(node, hostile);
         let entry = self.sign_crafted(secret, &next, vec![change]);
         let runs = Run::of(&[entry.entry()]).into_iter().collect();
@@ -382,6 +396,7 @@ impl World {
             runs: vec![],
         };
         self.claim(node, &mut frame);
+
         for peer in self.peers_of(node) {
             self.send_raw(
                 node,
@@ -394,7 +409,8 @@ impl World {
 
     /// Replaces the certificates of other nodes in `frame` with certificates issued by the attacker's member.
     fn claim(&mut self, node: usize, frame: &mut EntriesFrame) {
-        let (member, own) = (self.nodes[node].site.member, self.nodes[node].key());
+        let member = self.nodes[node].site.member;
+        let own = self.nodes[node].key();
         let is_connected = u64::from(self.has_connected_peer(node));
         for descriptor in &mut frame.logs {
             let signed = SignedCertificate::decode(&descriptor.certificate)
@@ -434,6 +450,7 @@ impl World {
             .iter()
             .map(|bytes| Slot::Present(bytes.as_slice().into()))
             .collect();
+
         let draft = EntryDraft {
             realm: Realm::OPS,
             log: own.log,
@@ -444,6 +461,7 @@ impl World {
             expires_hours: 0,
             key: None,
         };
+
         let signature = hostile
             .secret
             .sign(LABEL_ENTRY, &draft.header_for(&slots).encode());
@@ -459,12 +477,14 @@ impl World {
                 .collect(),
             changes_len: None,
         };
+
         let run = Run {
             log: own.log,
             first: own.seq,
             prev: own.prev,
             entries: vec![entry],
         };
+
         let frame = EntriesFrame {
             request: None,
             logs: vec![self.own_descriptor(node)],
@@ -494,6 +514,7 @@ impl World {
             .collect();
         certificate.member = *hostile.rng.pick(&others).expect("a federation has members");
         certificate.serial = u64::MAX;
+
         let forged = certificate
             .sign(&hostile.secret)
             .expect("the site and node names are valid")
@@ -502,6 +523,7 @@ impl World {
             certificate: forged.as_slice().into(),
             ..self.own_descriptor(node)
         };
+
         let own = self.next_own_entry(node, hostile);
         let entry = {
             let change = self.craft_alert(node, hostile);

@@ -11,15 +11,17 @@ impl World {
     /// Sends random bytes, a truncated frame and messages with invalid fields.
     pub(super) fn send_malformed(&mut self, node: usize, hostile: &mut HostileNode) {
         let mut noise = vec![0; hostile.rng.between(0, 300) as usize];
-        noise
-            .iter_mut()
-            .for_each(|byte| *byte = hostile.rng.below(256) as u8);
+        for byte in &mut noise {
+            *byte = hostile.rng.below(256) as u8;
+        }
+
         let mut truncated = self
             .pack(&Message::Have {
                 heights: vec![(LogId([1; 16]), 5); 20],
             })
             .to_vec();
         truncated.truncate(hostile.rng.below(truncated.len() as u64) as usize);
+
         let part = RunEntry {
             hlc: 0,
             class: 99,
@@ -29,6 +31,7 @@ impl World {
             changes: Vec::new(),
             changes_len: Some(u32::MAX),
         };
+
         let run = Run {
             log: LogId([2; 16]),
             first: u64::MAX,
@@ -40,6 +43,7 @@ impl World {
             logs: Vec::new(),
             runs: vec![run; 50],
         };
+
         let own = self.nodes[node]
             .replica()
             .map(vatra_replica::Replica::own_log)
@@ -50,11 +54,13 @@ impl World {
             prev: EntryHash::ZERO,
             entries: Vec::new(),
         };
+
         for peer in self.peers_of(node) {
             let lane = hostile.rng.below(LANES as u64) as usize;
             for bytes in [noise.clone(), truncated.clone()] {
                 self.send_frame(node, peer, lane, Frame::Packed(bytes.into()));
             }
+
             self.send_raw(node, peer, lane, Message::Entries(frame.clone()));
             let request = Some(u32::MAX);
             let nothing = EntriesFrame {
@@ -93,6 +99,7 @@ impl World {
             .map(|log| (log, u64::MAX - hostile.rng.below(100)))
             .collect();
         heights.extend((0..20).map(|_| (LogId(hostile.rng.nonce()), 1 << 60)));
+
         for peer in self.peers_of(node) {
             self.send_raw(
                 node,
@@ -115,6 +122,7 @@ impl World {
             .map(|(log, row)| (*log, heads(row) + hostile.rng.below(2), EntryHash([9; 32])))
             .collect();
         invented.push((LogId(hostile.rng.nonce()), u64::MAX, EntryHash([8; 32])));
+
         for peer in self.peers_of(node) {
             let digest = FrontierDigest {
                 complete: true,

@@ -16,11 +16,13 @@ impl World {
         let disk = self.nodes[node].disk.durable();
         let mut entries = disk.all();
         hostile.rng.shuffle(&mut entries);
+
         let mut named = Vec::new();
         for entry in entries.iter().take(NAMED_ENTRIES_MAX) {
             let Some((member, origin)) = disk.origin(&entry.header().log) else {
                 continue;
             };
+
             for decoded in changes::decode(entry, member, origin) {
                 let index = entry
                     .changes()
@@ -34,6 +36,7 @@ impl World {
                 }));
             }
         }
+
         self.send_statement(
             node,
             hostile,
@@ -50,18 +53,20 @@ impl World {
         let Some(replica) = self.nodes[node].replica() else {
             return;
         };
-        let (disk, epoch) = (
-            self.nodes[node].disk.durable(),
-            replica.trust().charter().current(),
-        );
+
+        let disk = self.nodes[node].disk.durable();
+        let epoch = replica.trust().charter().current();
         let mut pruned = Pruned::default();
         for (&(log, seq), entry) in disk.entries.iter().filter(|((_, seq), _)| *seq > 0) {
             let count = entry.header().change_count;
-            (0..count).for_each(|index| pruned.add_change(log, Seq(seq), index, count));
+            for index in 0..count {
+                pruned.add_change(log, Seq(seq), index, count);
+            }
             if hostile.rng.permille(900) {
                 pruned.add_header(log, Seq(seq));
             }
         }
+
         let statement = Statement::Checkpoint {
             epoch: epoch.epoch,
             ranges: pruned.ranges().collect(),

@@ -89,7 +89,8 @@ pub fn run(
     thread::scope(|scope| {
         for _ in 0..jobs.clamp(1, requests.len().max(1)) {
             let sender = sender.clone();
-            let (next, stopped) = (&next, &stopped);
+            let next = &next;
+            let stopped = &stopped;
             scope.spawn(move || {
                 while !stopped.load(Ordering::Relaxed) {
                     let index = next.fetch_add(1, Ordering::Relaxed);
@@ -102,6 +103,7 @@ pub fn run(
                 }
             });
         }
+
         drop(sender);
         let result = in_order(&receiver, requests, &mut on_outcome);
         stopped.store(true, Ordering::Relaxed);
@@ -126,5 +128,6 @@ fn in_order(
             next += 1;
         }
     }
+
     Ok(())
 }

@@ -230,6 +230,7 @@ impl Scenario {
         })?;
         let span = root.span();
         let mut root = Spanned::new(span, DeValue::Table(root.into_inner()));
+
         // Check the version first. A file of another version would otherwise be rejected for its unknown keys.
         Keys::of("", root.clone())?.take::<Schema>("schema")?;
         let steps = match root.get_mut() {
@@ -239,20 +240,22 @@ impl Scenario {
                 .cloned(),
             _ => None,
         };
+
         let mut scenario: Scenario = read("", root)?;
         for (index, step) in steps.into_iter().flatten().enumerate() {
             scenario
                 .steps
                 .push(Step::read(&format!("step[{}]", index + 1), step)?);
         }
+
         // The default rule has the lowest precedence, wherever it appears in the file.
         scenario
             .links
             .sort_by_key(|(links, _)| *links != Links::Default);
-        scenario
-            .links
-            .iter_mut()
-            .for_each(|(_, line)| *line = line.resolved());
+        for (_, line) in scenario.links.iter_mut() {
+            *line = line.resolved();
+        }
+
         renamed::update_counters(&mut scenario);
         scenario.validate()?;
         Ok(scenario)
@@ -272,9 +275,10 @@ impl Scenario {
 impl fmt::Display for Scenario {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&toml::to_string(self).map_err(|_| fmt::Error)?)?;
-        self.steps
-            .iter()
-            .try_for_each(|step| write!(f, "\n[[step]]\n{step}"))
+        for step in &self.steps {
+            write!(f, "\n[[step]]\n{step}")?;
+        }
+        Ok(())
     }
 }
 

@@ -60,11 +60,13 @@ impl NetworkFaults {
             } else {
                 cut_by.remove(&fault_id)
             };
+
             if was_open != cut_by.is_empty() {
                 network.set_cut(*direction, switch.is_cut);
                 count += u64::from(switch.is_cut);
             }
         }
+
         count
     }
 
@@ -188,6 +190,7 @@ pub fn switches(
         }
     };
     let cut = |is_selected: &dyn Fn(usize, usize) -> bool| vec![switch(0, true, is_selected)];
+
     // Links that have an end outside `nodes` are unaffected.
     let keep_only = |are_neighbours: &dyn Fn(usize, usize) -> bool| {
         let position = |node| nodes.iter().position(|other| *other == node);
@@ -197,6 +200,7 @@ pub fn switches(
                 .is_some_and(|(a, b)| !are_neighbours(a, b) && !are_neighbours(b, a))
         })
     };
+
     let duration_ms = step.duration.map_or(0, Span::ms);
     Some(match &step.action {
         Action::Partition { groups } => cut(&|a, b| {
@@ -230,7 +234,8 @@ pub fn switches(
         }
         // Nodes are disconnected one by one in the first half, and reconnected in a different order in the second half.
         Action::Swizzle { .. } => {
-            let (mut order, mut all) = (nodes.to_vec(), Vec::new());
+            let mut order = nodes.to_vec();
+            let mut all = Vec::new();
             for (is_cut, begin) in [(true, 0), (false, duration_ms / 2)] {
                 rng.shuffle(&mut order);
                 for node in &order {
@@ -241,6 +246,7 @@ pub fn switches(
                     ));
                 }
             }
+
             all
         }
         _ => return None,
@@ -260,6 +266,7 @@ pub fn largest_component(network: &impl Network, nodes: &[usize]) -> Vec<usize> 
         }
         Vec::from_iter(part)
     };
+
     nodes
         .iter()
         .rev()

@@ -35,6 +35,7 @@ pub(super) fn capture<T>(
     work: impl FnOnce() -> Result<T, Box<dyn Any + Send>>,
 ) -> Result<T, CaughtPanic> {
     static HOOK: Once = Once::new();
+
     HOOK.call_once(|| {
         let before = std::panic::take_hook();
         std::panic::set_hook(Box::new(move |info| {
@@ -51,6 +52,7 @@ pub(super) fn capture<T>(
     IS_CAPTURING.with_borrow_mut(|is| *is = true);
     let outcome = work();
     IS_CAPTURING.with_borrow_mut(|is| *is = false);
+
     outcome.map_err(|payload| {
         let location = LOCATION
             .with_borrow_mut(Option::take)

@@ -80,6 +80,7 @@ impl Plan {
             conditional: Vec::new(),
             keep_broken: resolver.keep_broken(seed),
         };
+
         let mut duplicates: BTreeMap<String, u64> = BTreeMap::new();
         for step in &scenario.steps {
             let text = step.to_string();
@@ -89,12 +90,14 @@ impl Plan {
             *number += 1;
             resolver.step(&mut rng, step, &mut plan);
         }
+
         if let Some(swarm) = &scenario.swarm {
             let mut rng = SimRng::new(seed, "swarm");
             for step in swarm::steps(swarm, scenario, &mut rng) {
                 resolver.step(&mut rng, &step, &mut plan);
             }
         }
+
         plan.timed.sort_by_key(|occurrence| occurrence.at);
         plan.timed.truncate(OCCURRENCES_MAX);
         plan
@@ -152,6 +155,7 @@ pub fn links_of(scenario: &Scenario) -> Vec<(String, String)> {
     if let Some(links) = &scenario.mesh.links {
         return links.iter().filter_map(Links::pair).collect();
     }
+
     match scenario.mesh.topology {
         Topology::Full => all.map(|(a, b)| pair(a, b)).collect(),
         Topology::Line => all
@@ -211,6 +215,7 @@ impl Resolver<'_> {
 
     fn action(&mut self, rng: &mut SimRng, action: &Action) -> Action {
         let mut resolved = action.clone();
+
         // The period of a flap stays a range, because it is sampled again for each change.
         let is_flap = matches!(action, Action::Flap { .. });
         for argument in resolved.open() {
@@ -231,6 +236,7 @@ impl Resolver<'_> {
                 Open::Links(_) | Open::Span(_) => {}
             }
         }
+
         resolved
     }
 
@@ -261,6 +267,7 @@ impl Resolver<'_> {
             taken.extend(names.iter().flatten().cloned());
             resolved.push(names);
         }
+
         let rest = |names: Option<Vec<String>>| {
             Nodes::Named(names.unwrap_or_else(|| {
                 all.iter()
@@ -269,6 +276,7 @@ impl Resolver<'_> {
                     .collect()
             }))
         };
+
         // Drop empty groups.
         resolved
             .into_iter()
@@ -297,6 +305,7 @@ impl Resolver<'_> {
             })
             .map(str::to_owned)
             .collect();
+
         match &self.scenario.core.keep_broken {
             Some(Nodes::Named(names)) => names.clone(),
             Some(other) => self.retain_while_connected(choose(&mut rng, other, &honest)),
@@ -325,6 +334,7 @@ impl Resolver<'_> {
                 broken.pop();
             }
         }
+
         broken
     }
 }
@@ -335,6 +345,7 @@ pub fn are_connected(names: &[&str], links: &[(String, String)]) -> bool {
     let Some(first) = names.first() else {
         return false;
     };
+
     let mut reached = vec![*first];
     let mut next = 0;
     while let Some(from) = reached.get(next).copied() {
@@ -348,6 +359,7 @@ pub fn are_connected(names: &[&str], links: &[(String, String)]) -> bool {
             }
         }
     }
+
     reached.len() == names.len()
 }
 

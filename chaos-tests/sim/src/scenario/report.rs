@@ -81,6 +81,7 @@ pub fn text(outcome: &Outcome, verbose: bool) -> String {
         outcome.seed,
         headline(outcome.verdict)
     );
+
     let _ = writeln!(
         out,
         "{FAINT}{}; history {}{FAINT:#}",
@@ -90,11 +91,13 @@ pub fn text(outcome: &Outcome, verbose: bool) -> String {
             .get(..16)
             .unwrap_or(&outcome.history_hash)
     );
+
     if verbose {
         for line in &outcome.timeline {
             let _ = writeln!(out, "  {}", truncate(line, WIDTH - 2));
         }
     }
+
     out.push('\n');
     for invariant in INVARIANTS {
         let status = outcome.status(invariant);
@@ -110,6 +113,7 @@ pub fn text(outcome: &Outcome, verbose: bool) -> String {
             status.as_str(),
             invariant.statement
         );
+
         if let Some(reason) = outcome
             .untested
             .get(invariant.id)
@@ -121,14 +125,17 @@ pub fn text(outcome: &Outcome, verbose: bool) -> String {
                 truncate(reason, WIDTH - 7)
             );
         }
+
         write_evidence(&mut out, outcome, invariant.id);
     }
+
     write_evidence(&mut out, outcome, "expect");
     out.push('\n');
     write_figures(&mut out, outcome);
     if outcome.verdict != Verdict::Pass {
         let _ = writeln!(out, "\n{BOLD}to reproduce:{BOLD:#} {}", outcome.reproduce);
     }
+
     out
 }
 
@@ -137,14 +144,17 @@ fn write_evidence(out: &mut String, outcome: &Outcome, id: &str) {
     // Show the shortest evidence first, because it is usually the clearest.
     let mut found: Vec<&Violation> = outcome.violations.iter().filter(of).collect();
     found.sort_by_key(|violation| (violation.message.lines().count(), violation.at_ms));
+
     for violation in found.iter().take(EVIDENCE_MAX) {
         let at = violation.at_ms as f64 / 1_000.0;
         let mut lines = violation.message.lines();
         let first = with_node_names(lines.next().unwrap_or_default(), &outcome.nodes);
+
         // Wrap the first line instead of truncating it, because it has the IDs that `sim why` takes.
         for line in wrap_words(&format!("at {at:.3} s: {first}"), WIDTH - 7) {
             let _ = writeln!(out, "       {line}");
         }
+
         for line in lines.take(EVIDENCE_LINES_MAX) {
             let _ = writeln!(
                 out,
@@ -153,6 +163,7 @@ fn write_evidence(out: &mut String, outcome: &Outcome, id: &str) {
             );
         }
     }
+
     if found.len() > EVIDENCE_MAX {
         let _ = writeln!(out, "       and {} more", found.len() - EVIDENCE_MAX);
     }
@@ -171,11 +182,13 @@ fn write_figures(out: &mut String, outcome: &Outcome) {
             effect.counter, effect.was, effect.wanted
         );
     }
+
     let format_ms = |ms: Option<u64>| {
         ms.map_or("never".to_owned(), |ms| {
             format!("{:.2} s", ms as f64 / 1_000.0)
         })
     };
+
     for (index, line) in wrap_words(&node_roles(outcome), WIDTH - 15)
         .into_iter()
         .enumerate()
@@ -186,12 +199,14 @@ fn write_figures(out: &mut String, outcome: &Outcome) {
             if index == 0 { "healed" } else { "" }
         );
     }
+
     let _ = writeln!(
         out,
         "  converged    core after {}, all nodes after {}",
         format_ms(outcome.core_converged_ms),
         format_ms(outcome.all_converged_ms)
     );
+
     for (name, times) in outcome.timings.summary() {
         let Some([p50, p99, max]) = times.map(|times| times.map(|time| time.seconds() * 1e3))
         else {
@@ -203,6 +218,7 @@ fn write_figures(out: &mut String, outcome: &Outcome) {
             name.replace('_', " ")
         );
     }
+
     if outcome.backend == Backend::Sim {
         let _ = writeln!(
             out,
@@ -210,17 +226,20 @@ fn write_figures(out: &mut String, outcome: &Outcome) {
             outcome.copies_per_delivery
         );
     }
+
     if let Some(traffic) = &outcome.traffic {
         let idle = traffic.idle_metered_bits;
         let idle = idle.map_or_else(String::new, |bits| {
             format!("; {bits:.0} bit/s on the busiest idle metered link")
         });
-        let (copies, bytes) = (traffic.spread.copies, traffic.spread.bytes);
+        let copies = traffic.spread.copies;
+        let bytes = traffic.spread.bytes;
         let _ = writeln!(
             out,
             "  healthy      {copies:.3} copies per delivery, {bytes:.2} bytes sent per byte delivered{idle}"
         );
     }
+
     let counted: Vec<String> = outcome
         .counters
         .iter()
@@ -233,6 +252,7 @@ fn write_figures(out: &mut String, outcome: &Outcome) {
             if index == 0 { "counters" } else { "" }
         );
     }
+
     for (index, line) in outcome
         .limitations
         .iter()
@@ -264,6 +284,7 @@ fn node_roles(outcome: &Outcome) -> String {
     for (role, names) in &outcome.outside {
         let _ = write!(text, "; {role}: {}", list(names));
     }
+
     text
 }
 
@@ -280,6 +301,7 @@ fn wrap_words(text: &str, width: usize) -> Vec<String> {
             None => lines.push(word.to_owned()),
         }
     }
+
     lines
 }
 
@@ -295,6 +317,7 @@ fn wrap_list(items: &[String], width: usize) -> Vec<String> {
             _ => lines.push(item.clone()),
         }
     }
+
     lines
 }
 
@@ -309,6 +332,7 @@ pub fn with_node_names(text: &str, nodes: &[String]) -> String {
         let digits = from.bytes().take_while(u8::is_ascii_digit).count();
         let (number, tail) = from.split_at(digits);
         out.push_str(number);
+
         if let Some(name) = number
             .parse::<usize>()
             .ok()
@@ -316,8 +340,10 @@ pub fn with_node_names(text: &str, nodes: &[String]) -> String {
         {
             let _ = write!(out, " ({name})");
         }
+
         rest = tail;
     }
+
     out.push_str(rest);
     out
 }
@@ -358,6 +384,7 @@ pub fn json_report(outcome: &Outcome, scenario: &str) -> Value {
             )
         })
         .collect();
+
     let [writes, deliveries, healed] = outcome.timings.summary().map(|(_, times)| {
         let [p50, p99, max] = times?.map(|time| time.seconds() * 1e3);
         Some(json!({ "p50": p50, "p99": p99, "max": max }))

@@ -61,6 +61,7 @@ pub fn shrink(
 ) -> Result<Minimised, ShrinkError> {
     let deadline = Instant::now() + budget;
     let fixed = Plan::new(scenario, seed).fixed(scenario, seed);
+
     // Drop `required_effects`: a failure is just as useful if fewer faults take effect.
     let fixed = Scenario {
         required_effects: Vec::new(),
@@ -77,9 +78,11 @@ pub fn shrink(
         };
         outcome = simulated::run(&best, seed)?;
     }
+
     if !fails(&outcome) {
         return Err(ShrinkError::Passes);
     }
+
     let invariants = outcome
         .violations
         .iter()
@@ -95,6 +98,7 @@ pub fn shrink(
         on_progress,
     };
     while search.round() {}
+
     let timed_out = search.is_past_deadline();
     Ok(Minimised {
         scenario: search.best,
@@ -118,10 +122,12 @@ impl Search<'_> {
         if self.is_past_deadline() || smaller == self.best || smaller.validate().is_err() {
             return false;
         }
+
         self.runs += 1;
         let Ok(outcome) = simulated::run(&smaller, self.seed) else {
             return false;
         };
+
         let same = outcome
             .violations
             .iter()
@@ -132,6 +138,7 @@ impl Search<'_> {
             self.outcome = outcome;
             return true;
         }
+
         false
     }
 
@@ -162,6 +169,7 @@ impl Search<'_> {
                     at += size;
                 }
             }
+
             size = if size == 1 { 0 } else { size.div_ceil(2) };
         }
     }
@@ -184,6 +192,7 @@ impl Search<'_> {
                 break;
             }
         }
+
         while self.best.duration.0 > 200_000 {
             let duration = Span((self.best.duration.0 / 2).next_multiple_of(1_000));
             let ends = |step: &Step| matches!(&step.when, When::At(at) if at.high > duration);
@@ -238,6 +247,7 @@ impl Search<'_> {
             workload: work.clone(),
             ..best.clone()
         });
+
         work.alerts = Pace {
             count: (best.workload.alerts.count / 2).max(1),
             ..best.workload.alerts
@@ -256,11 +266,14 @@ impl Search<'_> {
             },
             ..best.clone()
         });
+
         if best.mesh.topology != Topology::Full || best.mesh.links.is_some() {
             let mut full_mesh = best.clone();
-            (full_mesh.mesh.topology, full_mesh.mesh.links) = (Topology::Full, None);
+            full_mesh.mesh.topology = Topology::Full;
+            full_mesh.mesh.links = None;
             candidates.push(full_mesh);
         }
+
         for index in 0..best.links.len() {
             let mut links = best.links.clone();
             links.remove(index);
@@ -269,6 +282,7 @@ impl Search<'_> {
                 ..best.clone()
             });
         }
+
         for candidate in candidates {
             // All candidates derive from the same scenario, so adopt only one. The next round tries the others.
             if self.attempt(candidate) {
@@ -301,6 +315,7 @@ fn halve_restart(step: &Step) -> Option<Step> {
     else {
         return None;
     };
+
     *restart_after = Some(Between::just(half(restart_after.as_ref()?.low)?));
     Some(shorter)
 }
@@ -324,6 +339,7 @@ fn without_node(scenario: &Scenario, name: &str) -> Scenario {
             .cloned()
             .collect::<Vec<String>>()
     };
+
     let mut smaller = scenario.clone();
     smaller.mesh.nodes = keep(&scenario.mesh.nodes);
     smaller.mesh.observers = keep(&scenario.mesh.observers);
@@ -332,12 +348,14 @@ fn without_node(scenario: &Scenario, name: &str) -> Scenario {
     if let Some(links) = &mut smaller.mesh.links {
         links.retain(|link| !link.names().any(|other| other == name));
     }
+
     smaller
         .links
         .retain(|(links, _)| !links.names().any(|other| other == name));
     if let Some(Nodes::Named(names)) = &scenario.core.keep_broken {
         smaller.core.keep_broken = Some(Nodes::Named(keep(names)));
     }
+
     smaller.steps = scenario
         .steps
         .iter()
@@ -350,6 +368,7 @@ fn step_without(step: &Step, name: &str) -> Option<Step> {
     if matches!(&step.when, When::Once(condition) if condition.node.as_deref() == Some(name)) {
         return None;
     }
+
     let mut smaller = step.clone();
     let without = |nodes: &Nodes| match nodes {
         Nodes::Named(names) => {
@@ -362,6 +381,7 @@ fn step_without(step: &Step, name: &str) -> Option<Step> {
         }
         other => Some(other.clone()),
     };
+
     for argument in smaller.action.open() {
         match argument {
             Open::Nodes(nodes) => *nodes = without(nodes)?,
@@ -375,5 +395,6 @@ fn step_without(step: &Step, name: &str) -> Option<Step> {
             Open::Links(_) | Open::Span(_) => {}
         }
     }
+
     Some(smaller)
 }

@@ -113,6 +113,7 @@ fn execute(simulation: &mut Simulation, plan: &Plan) -> Result<Outcome, HarnessP
             });
         }
     };
+
     Ok(outcome(
         simulation,
         &convergence,
@@ -129,6 +130,7 @@ fn outcome(simulation: &Simulation, convergence: &Convergence, wall_s: f64) -> O
         .map(|text| parse_violation(text, simulation))
         .collect();
     violations.extend(simulation.violations.iter().cloned());
+
     // If the run ended before its steps did, fall back to the final value of the counter.
     let actual = |name: &str| {
         simulation
@@ -142,6 +144,7 @@ fn outcome(simulation: &Simulation, convergence: &Convergence, wall_s: f64) -> O
         .iter()
         .map(|(name, expected)| EffectCheck::new(name, expected, actual(name)))
         .collect();
+
     let counted = COUNTERS
         .iter()
         .map(|counter| (counter.name.to_owned(), (counter.read)(simulation)));
@@ -153,6 +156,7 @@ fn outcome(simulation: &Simulation, convergence: &Convergence, wall_s: f64) -> O
         .filter(|sample| sample.at_us <= scenario.duration.0)
         .copied()
         .collect();
+
     Outcome {
         scenario: scenario.name.clone(),
         file: None,

@@ -84,6 +84,7 @@ pub fn steps(swarm: &Swarm, scenario: &Scenario, rng: &mut SimRng) -> Vec<Step> 
             at = Span(at.0 + sample_span(rng, swarm.period).0);
         }
     }
+
     for kind in ONCE.into_iter().filter(|kind| swarm.kinds.contains(kind)) {
         // Retention starts early, so that there is time to prune.
         let (first, last) = if kind == SwarmKind::Retention {
@@ -97,6 +98,7 @@ pub fn steps(swarm: &Swarm, scenario: &Scenario, rng: &mut SimRng) -> Vec<Step> 
         ));
         steps.extend(fault(kind, at, scenario, rng));
     }
+
     steps
 }
 
@@ -209,6 +211,7 @@ fn fault(kind: SwarmKind, at: Span, scenario: &Scenario, rng: &mut SimRng) -> Ve
                 name: None,
                 node: node.clone(),
             };
+
             let import = Action::Import {
                 damage: None,
                 name: None,
@@ -282,12 +285,14 @@ fn rollback(at: Span, back: Span, scenario: &Scenario, rng: &mut SimRng) -> Vec<
     if back >= scenario.duration {
         return Vec::new();
     }
+
     // Label the snapshot with its time, because several rollbacks can overlap.
     let name = Some(Label(format!("copy-{}", at.ms())));
     let copy = Action::SnapshotDisk {
         name: name.clone(),
         node: node.clone(),
     };
+
     let restore = Action::RestoreDisk {
         name,
         node,
@@ -451,5 +456,6 @@ fn rules(rng: &mut SimRng, nodes: &[String]) -> Vec<(Links, LineChange)> {
             slow_profile.line(),
         ));
     }
+
     lines
 }

@@ -43,6 +43,7 @@ pub fn events(scenario: &Scenario) -> Result<Vec<Event>, FileError> {
     let Some(trace) = &scenario.workload.trace else {
         return Ok(Vec::new());
     };
+
     let invalid = |message: String| {
         FileError::at("workload.trace.file", format!("{}: {message}", trace.file))
     };
@@ -55,19 +56,25 @@ pub fn events(scenario: &Scenario) -> Result<Vec<Event>, FileError> {
         .collect::<Result<Vec<Line>, _>>();
     let mut lines = lines.map_err(|error| invalid(error.to_string()))?;
     lines.sort_by_key(|line| line.t);
-    let (mut alerts, mut countries, mut events) = (Vec::new(), Vec::new(), Vec::new());
-    let (mut before, mut at_us) = (None, 0);
+
+    let mut alerts = Vec::new();
+    let mut countries = Vec::new();
+    let mut events = Vec::new();
+    let mut before = None;
+    let mut at_us = 0;
     for line in lines {
         let pause_us =
             (line.t.0 - before.replace(line.t.0).unwrap_or(line.t.0)) * 1_000 / trace.speed.0;
         at_us += pause_us.min(trace.pause_max.map_or(u64::MAX, |limit| limit.0));
+
         let is_issue = !alerts.contains(&line.alert);
         let alert = intern(&mut alerts, line.alert);
         let node = line
             .cc
             .filter(|_| !is_issue)
             .map_or(alert, |country| intern(&mut countries, country));
-        let (node, bytes) = (node % scenario.mesh.nodes.len(), line.bytes.min(BYTES_MAX));
+        let node = node % scenario.mesh.nodes.len();
+        let bytes = line.bytes.min(BYTES_MAX);
         events.push(Event {
             at_ms: at_us / 1_000,
             node,
@@ -76,6 +83,7 @@ pub fn events(scenario: &Scenario) -> Result<Vec<Event>, FileError> {
             bytes,
         });
     }
+
     Ok(events)
 }
 

@@ -194,9 +194,11 @@ impl Outcome {
         {
             return InvariantStatus::Fail;
         }
+
         if invariant.checked_by.is_empty() || self.untested.contains_key(invariant.id) {
             return InvariantStatus::NotTested;
         }
+
         InvariantStatus::Pass
     }
 
@@ -267,10 +269,12 @@ impl Outcome {
                 "convergence time after the last heal by a step",
             ),
         ];
+
         for (invariant, expected, actual, metric) in times {
             let Some(expected) = expected else {
                 continue;
             };
+
             match actual {
                 Some(actual) if expected.holds(&actual) => {}
                 Some(actual) => self.add_final_violation(

@@ -72,12 +72,14 @@ impl World {
             self.network_rng.between(DIAL_US.0, DIAL_US.1)
         };
         let at = self.now_us + wait;
+
         if self.has_bug(Bug::NeverRedial) && !is_immediate {
             return;
         }
         let Some(link) = self.link_mut(a, b) else {
             return;
         };
+
         if !link.is_dialing && link.is_wanted {
             link.is_dialing = true;
             let at = at.max(link.banned_until);
@@ -90,6 +92,7 @@ impl World {
         let Some(link) = self.link_mut(a, b) else {
             return;
         };
+
         link.is_dialing = false;
         let open =
             link.is_wanted && !link.pipes.iter().any(Pipe::is_cut) && link.banned_until <= now;
@@ -97,6 +100,7 @@ impl World {
         if ends_up == [true, true] {
             return;
         }
+
         self.monitor.on_dial(a, b);
         let running = self.nodes[a].is_running() && self.nodes[b].is_running();
         if !open
@@ -107,6 +111,7 @@ impl World {
         {
             return self.schedule_dial(a, b, false);
         }
+
         for (node, peer) in [(a, b), (b, a)] {
             if self.is_up(node, peer) {
                 // The peer reconnected before this end noticed that the old connection was dead.
@@ -114,9 +119,11 @@ impl World {
                 self.drain();
             }
         }
+
         let link = self.link_mut(a, b).expect("looked up above");
         link.number += 1;
         link.pipes.iter_mut().for_each(Pipe::clear);
+
         let number = link.number;
         let there = link.pipes[end(a, b)].shape.delay_us;
         let back = link.pipes[end(b, a)].shape.delay_us;
@@ -131,6 +138,7 @@ impl World {
                 number,
             },
         );
+
         self.schedule(
             now + there + back,
             Event::Up {
@@ -146,7 +154,8 @@ impl World {
     ///
     /// Nodes of another federation are admitted deliberately, to test that the core also rejects them.
     fn is_admitted(&self, node: usize, peer: usize) -> bool {
-        let (ours, theirs) = (&self.nodes[node].site, &self.nodes[peer].site);
+        let ours = &self.nodes[node].site;
+        let theirs = &self.nodes[peer].site;
         let known = |replica: &vatra_replica::Replica| {
             replica.trust().node(&theirs.key).is_some()
                 || replica.trust().charter().admit(&theirs.certificate).is_ok()
@@ -168,9 +177,11 @@ impl World {
                 .deferred
                 .push(Event::Up { node, peer, number });
         }
+
         let link = self.link_mut(node, peer).expect("looked up above");
         let cost = link.cost.unwrap_or(default_cost);
         link.up[end(node, peer)] = true;
+
         let timeout_us = self.random_idle_timeout();
         let cut_number = self.pipe(peer, node).cut_number;
         if self.pipe(peer, node).is_cut() || !self.nodes[peer].is_running() {
@@ -184,8 +195,10 @@ impl World {
                 },
             );
         }
+
         self.nodes[node].reset_connection(peer);
         self.history.record(self.now_us, node, b"up");
+
         let key = self.nodes[peer].key();
         self.inbox
             .push_back((node, Input::LinkUp { peer: key, cost }));
@@ -214,6 +227,7 @@ impl World {
         let Some(link) = self.link(node, peer) else {
             return;
         };
+
         if link.number == number && self.is_up(node, peer) {
             let link = self.link(node, peer).expect("looked up above");
             let rtt: u64 = link
@@ -234,6 +248,7 @@ impl World {
         let Some(link) = self.link(node, peer) else {
             return;
         };
+
         let number = link.number;
         let cut_number = self.pipe(peer, node).cut_number;
         self.schedule(
@@ -266,6 +281,7 @@ impl World {
         {
             return;
         }
+
         if self.nodes[node].is_paused {
             return self.nodes[node].deferred.push(Event::IdleTimeout {
                 node,
@@ -274,6 +290,7 @@ impl World {
                 cut_number,
             });
         }
+
         let other_is_up = self.is_up(peer, node) && self.nodes[peer].is_running();
         let pipe = self.pipe(peer, node);
         if !other_is_up || (pipe.is_cut() && pipe.cut_number == cut_number) {
@@ -289,6 +306,7 @@ impl World {
         let Some(link) = self.link_mut(a, b) else {
             return;
         };
+
         let before = std::mem::replace(&mut link.cost, cost);
         if before.unwrap_or(default_cost) != cost.unwrap_or(default_cost) {
             for (node, peer) in [(a, b), (b, a)] {
@@ -304,14 +322,17 @@ impl World {
         let Some(link) = self.link_mut(node, peer) else {
             return;
         };
+
         link.up[end(node, peer)] = false;
         let number = link.number;
         if link.pipes.iter().any(Pipe::is_cut) {
             link.record_cause(Cause::Cut);
         }
+
         self.discard_queued(node, peer);
         let pipe = self.pipe(node, peer);
-        let (is_cut, delay) = (pipe.is_cut(), pipe.shape.delay_us);
+        let is_cut = pipe.is_cut();
+        let delay = pipe.shape.delay_us;
         self.nodes[node].reset_connection(peer);
         self.monitor
             .requests
@@ -319,11 +340,13 @@ impl World {
             .or_default()
             .on_disconnect();
         self.history.record(self.now_us, node, b"down");
+
         let key = self.nodes[peer].key();
         self.inbox.push_back((node, Input::LinkDown { peer: key }));
         if !self.is_up(peer, node) {
             return self.schedule_dial(node, peer, false);
         }
+
         if is_cut {
             self.schedule_idle_timeout(peer, node);
         } else {
@@ -345,9 +368,11 @@ impl World {
         let Some(link) = self.link_mut(node, peer) else {
             return;
         };
+
         if link.up != [false; 2] {
             link.record_cause(Cause::Kill);
         }
+
         link.up[end(node, peer)] = false;
         self.discard_queued(node, peer);
         self.schedule_idle_timeout(peer, node);
@@ -358,6 +383,7 @@ impl World {
         let Some(link) = self.link_mut(node, peer) else {
             return;
         };
+
         let pipe = &mut link.pipes[end(node, peer)];
         let waiting = pipe.backlog().0 as u64;
         pipe.clear();
@@ -370,12 +396,14 @@ impl World {
         if !self.is_up(from, to) {
             return false;
         }
+
         let bytes = frame.bytes();
         let unbounded = self.has_bug(Bug::UnboundedQueue);
         let pipe = self.pipe(from, to);
         if !pipe.has_capacity(lane, bytes) && !unbounded {
             return false;
         }
+
         self.tally.frame_bytes += bytes as u64;
         self.monitor.on_frame_sent(from, bytes);
         self.pipe(from, to).queue(lane, frame);
@@ -402,6 +430,7 @@ impl World {
             else {
                 return;
             };
+
             if let Some((in_flight, at)) = step.completed {
                 self.schedule(
                     at,
@@ -413,9 +442,11 @@ impl World {
                     },
                 );
             }
+
             if let Some(at) = step.free_at {
                 return self.schedule(at, Event::PipeFree { from, to, number });
             }
+
             is_free = true;
         }
     }
@@ -439,6 +470,7 @@ impl World {
                 },
             );
         }
+
         if current && self.nodes[to].is_paused {
             // Defer before checking the connection, because the event that brings it up may be deferred too.
             return self.nodes[to].deferred.push(Event::Arrive {
@@ -448,6 +480,7 @@ impl World {
                 in_flight,
             });
         }
+
         if !current || !self.is_up(to, from) {
             let is_dead = self.nodes[to].core.is_none();
             if let Some(link) = self.link_mut(from, to) {
@@ -459,18 +492,22 @@ impl World {
             self.tally.lost += 1;
             return;
         }
+
         if self.pipe(from, to).is_cut() {
             return self.pipe(from, to).stall(in_flight);
         }
+
         if in_flight.is_corrupt {
             self.decode_corrupted(from, to, &in_flight);
         }
+
         let duplicate_permille = self.pipe(from, to).shape.duplicate_permille;
         let again = self
             .network_rng
             .permille(duplicate_permille)
             .then(|| in_flight.clone());
         self.receive(from, to, in_flight);
+
         if let Some(in_flight) = again.filter(|_| self.is_up(to, from)) {
             self.tally.duplicates += 1;
             self.receive(from, to, in_flight);
@@ -481,6 +518,7 @@ impl World {
         let Some(link) = self.link(from, to) else {
             return;
         };
+
         let number = link.number;
         for in_flight in self.pipe(from, to).heal() {
             self.schedule(

@@ -118,12 +118,14 @@ impl World {
         if self.nodes[node].core.is_none() {
             return;
         }
+
         self.tally.crashes += 1;
         self.history.record(self.now_us, node, b"crash");
         self.snapshot_session(node);
         self.monitor.writes[node].clear_pending();
         self.nodes[node].kill();
         self.nodes[node].disk.accepts_torn_batches = self.has_bug(Bug::TornBatchAccepted);
+
         let lost = self.nodes[node].disk.crash(keep);
         self.tally.lost_batches += lost.batches;
         self.tally.count_faults("torn_writes", lost.torn);
@@ -154,11 +156,13 @@ impl World {
         if self.nodes[node].core.is_some() || self.nodes[node].is_retired {
             return;
         }
+
         self.history.record(self.now_us, node, b"start");
         self.monitor.recoveries[node].start(self.now_us);
         let is_torn = self.nodes[node].disk.open();
         self.tally
             .count_faults("torn_writes_found", u64::from(is_torn));
+
         // Operators configure each node with the certificates of its direct peers.
         let linked = self
             .peers_of(node)
@@ -175,6 +179,7 @@ impl World {
             }
             return self.violation(format!("node {node} failed to start: {error:#} (L4)"));
         }
+
         self.drop_corrupt(node);
         self.nodes[node].rebuild_oracle(&self.setup);
         self.resume_subscriber(node);
@@ -184,6 +189,7 @@ impl World {
         for peer in self.peers_of(node) {
             self.schedule_dial(node, peer, true);
         }
+
         self.inbox.push_back((node, Input::Tick));
         self.scrub(node);
         self.drain();
@@ -222,11 +228,13 @@ impl World {
         self.nodes[node].may_fork |=
             restores_fence || self.nodes[node].disk.hides_rollback(&backup.image);
         self.expect_rollback(node, &backup.image);
+
         if restores_fence {
             self.nodes[node].disk.roll_back(backup);
         } else {
             self.nodes[node].disk.restore(backup);
         }
+
         self.drop_unrecoverable();
     }
 
@@ -298,6 +306,7 @@ impl World {
             self.violations
                 .extend(checks::s13_deletion::everywhere(self));
         }
+
         elapsed_ms
     }
 
@@ -319,6 +328,7 @@ impl World {
                 "the core {core:?} has not converged after {ms_max} ms (L2)\n{state}"
             ));
         }
+
         self.assert_invariants();
         elapsed_ms.unwrap_or(ms_max)
     }
@@ -344,6 +354,7 @@ impl World {
         if self.violations.is_empty() {
             return;
         }
+
         let first: Vec<&str> = self
             .violations
             .iter()

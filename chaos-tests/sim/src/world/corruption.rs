@@ -30,6 +30,7 @@ impl World {
             .filter(|(log, seq)| !disk.is_pruned(log, *seq));
         let mut slots: Vec<(LogId, u64)> = kept.copied().collect();
         self.fault_rng.shuffle(&mut slots);
+
         for slot in slots.into_iter().take(rows) {
             let bit = self.fault_rng.below(1 << 20) as usize;
             if self.nodes[node].disk.corrupt.insert(slot) {
@@ -56,21 +57,25 @@ impl World {
         let Some(core) = &self.nodes[node].core else {
             return;
         };
+
         let reader = &core.views().reader;
         for space in Space::ALL {
             let mut after = None;
             loop {
-                let page = reader.scrub(space, after.as_deref(), PageLimits::rows(PAGE_ROWS_MAX));
-                let page = page.expect("an in-memory store is readable");
+                let page = reader
+                    .scrub(space, after.as_deref(), PageLimits::rows(PAGE_ROWS_MAX))
+                    .expect("an in-memory store is readable");
                 if !page.has_more {
                     break;
                 }
                 after = page.last;
             }
         }
+
         if reader.needs_rebuild() {
             return self.repair_store(node, self.nodes[node].run);
         }
+
         self.nodes[node].disk.has_corrupt_index = false;
         self.inbox.push_back((node, Input::Tick));
         self.drain();
@@ -78,7 +83,8 @@ impl World {
 
     /// Schedules a rebuild if the node has encountered corrupt rows other than entries.
     pub(crate) fn schedule_repair(&mut self, node: usize) {
-        let (run, core) = (self.nodes[node].run, &self.nodes[node].core);
+        let run = self.nodes[node].run;
+        let core = &self.nodes[node].core;
         if core
             .as_ref()
             .is_some_and(|core| core.views().reader.needs_rebuild())
@@ -92,6 +98,7 @@ impl World {
         if self.nodes[node].run != run || self.nodes[node].core.is_none() {
             return;
         }
+
         // The rows derived from an unreadable entry cannot be found when it is erased or pruned, which takes a rebuild.
         let disk = &self.nodes[node].disk;
         let is_expected =
@@ -99,6 +106,7 @@ impl World {
         if !is_expected {
             self.violation(format!("node {node} reports intact rows as corrupt (O1)"));
         }
+
         self.tally.count_fault("index_repairs");
         self.rebuild_store(node);
     }
@@ -106,13 +114,16 @@ impl World {
     /// Stops `node`, rebuilds its store from the readable rows, and restarts it.
     fn rebuild_store(&mut self, node: usize) {
         self.crash(node, Keep::Unsynced);
+
         // Unreadable entries are dropped. Catch-up restores those that other nodes store.
         let unreadable = self.nodes[node].disk.unreadable.clone();
         self.drop_rows(node, unreadable);
+
         let stopped = &mut self.nodes[node];
         let now = stopped.now(self.now_us).wall;
         let site = &stopped.site;
-        let (scheme, crash_marker) = (self.setup.scheme(), Box::default());
+        let scheme = self.setup.scheme();
+        let crash_marker = Box::default();
         let owner = StoreOwner {
             certificate: &site.certificate,
             charter: &site.charter,
@@ -132,12 +143,12 @@ impl World {
         let Some(core) = &self.nodes[index].core else {
             return;
         };
-        let (reader, lane) = (
-            core.views().reader.clone(),
-            lane_of(request.response_lane()),
-        );
+
+        let reader = core.views().reader.clone();
+        let lane = lane_of(request.response_lane());
         let corrupt_before = reader.corrupt_count();
-        let (mut frames, mut rest) = (Vec::new(), Some(request));
+        let mut frames = Vec::new();
+        let mut rest = Some(request);
         while let Some(request) = rest {
             let result = serve(&reader, &mut self.packer, request, |_, frame| {
                 frames.push(frame);
@@ -151,12 +162,14 @@ impl World {
                 None
             });
         }
+
         let corrupt_reads = reader.corrupt_count() - corrupt_before;
         self.tally.count_faults("flips_read", corrupt_reads);
         if corrupt_reads > 0 {
             // The core collects the corrupt entries from the store in its next round.
             self.inbox.push_back((index, Input::Tick));
         }
+
         for frame in &frames {
             if let ResponseFrame::Entries { entries, .. } = frame
                 && let Some(corrupt) = o1_corruption::first_corrupt(&self.nodes[index], entries)
@@ -164,9 +177,11 @@ impl World {
                 self.violation(format!("node {index} sent the corrupt row {corrupt} (O1)"));
             }
         }
+
         if self.has_bug(Bug::DuplicateResponses) {
             frames.extend(frames.clone());
         }
+
         self.nodes[index]
             .serving
             .entry((to, lane))
@@ -181,6 +196,7 @@ impl World {
         let Some(replica) = started.replica() else {
             return;
         };
+
         let is_missing = |(log, seq): &&(LogId, u64)| !replica.has_entry(log, Seq(*seq));
         let missing: BTreeSet<(LogId, u64)> = started
             .disk
@@ -197,7 +213,8 @@ impl World {
     pub(crate) fn discard_irreparable(&mut self, node: usize, among: &[usize]) {
         let has = |other: usize, slot: &(LogId, u64)| {
             // An entry on another branch of a fork is not a copy.
-            let (own, other) = (&self.nodes[node], &self.nodes[other]);
+            let own = &self.nodes[node];
+            let other = &self.nodes[other];
             let hash = own.disk.durable().hash(slot.0, slot.1);
             other.disk.durable().hash(slot.0, slot.1) == hash && !other.disk.corrupt.contains(slot)
         };
@@ -206,6 +223,7 @@ impl World {
                 .iter()
                 .any(|other| *other != node && has(*other, slot))
         };
+
         let is_stray =
             |(log, seq): &(LogId, u64)| self.nodes[node].disk.durable().is_stray(log, *seq);
         let corrupt = self.nodes[node].disk.corrupt.iter().copied();
@@ -215,6 +233,7 @@ impl World {
         if lost.is_empty() {
             return;
         }
+
         self.rebuild_store(node);
     }
 
@@ -226,9 +245,11 @@ impl World {
             .filter(|slot| stored.contains_key(slot))
             .copied()
             .collect();
+
         if self.has_bug(Bug::CorruptRowServed) {
             return;
         }
+
         self.nodes[node]
             .disk
             .corrupt
@@ -236,9 +257,11 @@ impl World {
         if present.is_empty() {
             return;
         }
+
         self.tally.count_faults("flips_found", present.len() as u64);
         let mut image = self.nodes[node].disk.durable().clone();
         image.entries.retain(|slot, _| !present.contains(slot));
+
         // Entries that other nodes store must be recovered. The others are lost with their rows.
         self.mark_recoverable(node, &image);
         self.nodes[node].disk.remove_entries(&present);

@@ -41,11 +41,13 @@ impl World {
         {
             self.nodes[index].before_hello = p2_durability::BeforeHello::of(&self.nodes[index]);
         }
+
         let activity = inputs.last().map_or("a round", o4_no_panic::name);
         let Some(outputs) = self.run_core(index, activity, |core, now| core.round(now, inputs))
         else {
             return;
         };
+
         let stored = outputs.iter().find_map(|output| match output {
             Output::Stored(batch) => Some(batch.clone()),
             _ => None,
@@ -86,13 +88,16 @@ impl World {
         let now = node.now(now_us);
         let core = node.core.as_mut()?;
         let failed_writes = node.disk.failed_write_count();
+
         if fails {
             node.disk.fail_writes(Some(ReadOnlyReason::Io));
         }
+
         let result = catch_unwind(AssertUnwindSafe(|| {
             let outputs = work(core, now);
             (outputs, core.deadline(now))
         }));
+
         let failed_writes = node.disk.failed_write_count() - failed_writes;
         if fails {
             node.disk
@@ -101,12 +106,14 @@ impl World {
                 node.rejects_writes_until_us = node.rejects_writes_until_us.max(now_us + REOPEN_US);
             }
         }
+
         let fault = if node.disk.is_full {
             "full_disks"
         } else {
             "write_errors"
         };
         self.tally.count_faults(fault, failed_writes);
+
         match result {
             Ok((outputs, deadline)) => {
                 self.schedule_tick(index, deadline.0.max(now.mono.0 + 1) * 1000);
@@ -129,6 +136,7 @@ impl World {
             "slow_syncs",
             u64::from(self.nodes[index].slow_sync_us.is_some()),
         );
+
         let wait = self.fault_rng.between(low, high);
         let own = self.nodes[index].key();
         for entry in &batch.entries {
@@ -150,6 +158,7 @@ impl World {
                 ));
             }
         }
+
         self.nodes[index].disk.write(batch);
         let outputs = self.execute_early_outputs(index, outputs);
         self.nodes[index].outputs = Some(outputs);
@@ -168,13 +177,16 @@ impl World {
         let Some(batch) = self.nodes[index].sync(&self.setup) else {
             return;
         };
+
         let key = self.nodes[index].key();
         for entry in &batch.entries {
-            let (log, seq) = (entry.header().log, entry.header().seq.0);
+            let log = entry.header().log;
+            let seq = entry.header().seq.0;
             self.history.record(self.now_us, index, &entry.hash().0);
             if batch.repaired.contains(&entry.hash()) {
                 continue;
             }
+
             let origin = self.nodes[index].disk.durable().origin(&log);
             if origin.is_some_and(|(_, origin)| origin == key) {
                 self.tally.written += 1;
@@ -188,6 +200,7 @@ impl World {
                 self.tally.delivered_bytes += entry_bytes(entry) as u64;
                 self.latencies.delivered(index, self.now_us, (log, seq));
             }
+
             if self.nodes[index]
                 .disk
                 .durable()
@@ -199,14 +212,17 @@ impl World {
                 ));
             }
         }
+
         for fork in &batch.forks {
             self.tally.forks += 1;
             self.history.record(self.now_us, index, &fork.log.0);
         }
+
         let outputs = self.nodes[index].outputs.take().unwrap_or_default();
         if !(self.has_bug(Bug::SyncOutputsDropped) && batch.id.is_multiple_of(7)) {
             self.execute_outputs(index, outputs);
         }
+
         self.work_on_backlog(index);
         self.round(index);
     }
@@ -283,7 +299,10 @@ impl World {
                     self.tally.acknowledged += 1;
                     self.monitor.on_write_completed(index, call);
                     self.monitor.recoveries[index].acknowledge();
-                    let (log, seq, node) = (written.log, written.seq, &mut self.nodes[index]);
+
+                    let log = written.log;
+                    let seq = written.seq;
+                    let node = &mut self.nodes[index];
                     match node.disk.durable().hash(log, seq.0) {
                         // A confirmation of deletions that signs nothing refers to no entry.
                         _ if !written.changed && written.position.0 == 0 => {}
@@ -301,6 +320,7 @@ impl World {
                 }
             }
         }
+
         let disk = self.nodes[index].disk.durable();
         let mut written = Vec::new();
         for result in &results {
@@ -313,6 +333,7 @@ impl World {
                 written.push(None);
             }
         }
+
         self.monitor.intents.on_response(index, call, &written);
         self.nodes[index].last_response = Some((call, results));
     }
@@ -335,6 +356,7 @@ impl World {
         let Some(message) = self.rewrite(index, to, message) else {
             return;
         };
+
         let is_repeat = self.nodes[index].is_repeat(&message);
         if self.is_honest(index)
             && !is_repeat
@@ -345,12 +367,14 @@ impl World {
                 kind(&message)
             ));
         }
+
         self.tally.message(kind(&message));
         self.monitor
             .requests
             .entry((index, to))
             .or_default()
             .on_sent(&message);
+
         let frame = self.encode(message);
         self.tally.control_bytes += frame.bytes() as u64;
         if !self.send_frame(index, to, CONTROL, frame) && self.is_up(index, to) {
@@ -371,6 +395,7 @@ impl World {
             while pushed.len() > PUSHED_MAX {
                 pushed.pop_front();
             }
+
             let group: Vec<&Entry> = group.iter().map(|entry| entry.entry()).collect();
             if !self.send_entries(index, to, None, lane_of(class), &group) && self.is_up(index, to)
             {
@@ -427,6 +452,7 @@ impl World {
         if self.nodes[index].is_paused {
             return;
         }
+
         for lane in 1..crate::network::LANES {
             while self.is_up(index, to) && self.pipe(index, to).queued(lane) < RESPONSES_QUEUED_MAX
             {
@@ -448,9 +474,11 @@ impl World {
                         self.send_frame(index, to, lane, frame)
                     }
                 };
+
                 if !sent {
                     break;
                 }
+
                 if let Some(frames) = self.nodes[index].serving.get_mut(&(to, lane)) {
                     frames.pop_front();
                 }

@@ -34,6 +34,7 @@ impl World {
             .iter()
             .map(|(name, count)| ((*name).to_owned(), *count))
             .collect();
+
         let pipes = self.pipe_counts();
         let counted = [
             ("crashes", self.tally.crashes),
@@ -51,6 +52,7 @@ impl World {
         for (name, count) in counted.into_iter().filter(|(_, count)| *count > 0) {
             *all.entry(name.to_owned()).or_insert(0) += count;
         }
+
         all
     }
 
@@ -59,7 +61,9 @@ impl World {
     pub fn pipe_counts(&self) -> PipeCounts {
         let mut sum = PipeCounts::default();
         for link in self.links.values() {
-            link.pipes.iter().for_each(|pipe| sum += pipe.counts);
+            for pipe in link.pipes.iter() {
+                sum += pipe.counts;
+            }
         }
         sum
     }
@@ -78,6 +82,7 @@ impl World {
         if !self.nodes[node].is_running() {
             return;
         }
+
         self.tally.count_fault("pauses");
         self.history.record(self.now_us, node, b"pause");
         self.nodes[node].is_paused = true;
@@ -91,11 +96,13 @@ impl World {
         if !self.nodes[node].is_paused {
             return;
         }
+
         self.history.record(self.now_us, node, b"resume");
         self.nodes[node].is_paused = false;
         for event in std::mem::take(&mut self.nodes[node].deferred) {
             self.schedule(self.now_us, event);
         }
+
         self.monitor.restart_write_timers(node, self.now_us);
         self.inbox.push_back((node, Input::Tick));
         self.drain();
@@ -117,10 +124,12 @@ impl World {
         let twin = self.nodes.len();
         self.tally.count_fault("clones");
         self.history.record(self.now_us, node, b"clone");
+
         let original = &self.nodes[node];
         let mut copy = Node::new(original.site.clone(), original.skew_ms);
         copy.disk.roll_back(original.disk.backup());
         copy.acknowledged = original.acknowledged.clone();
+
         // Both nodes derive their random streams from the key and the run number, so the run numbers must differ.
         copy.run = 1_000 * (twin as u64 + 1);
         self.nodes.push(copy);
@@ -129,6 +138,7 @@ impl World {
             let shape = self.pipe(node, peer).shape;
             self.links.insert(peer, twin, Link::new(shape));
         }
+
         self.twins
             .entry(self.nodes[node].key())
             .or_insert_with(|| vec![node])
@@ -165,7 +175,8 @@ impl World {
     /// Reconnects the subscriber of `node` and resumes from its cursor.
     pub(crate) fn resume_subscriber(&mut self, node: usize) {
         let skips = self.has_bug(Bug::CursorSkips);
-        let (subscriber, node) = (&mut self.monitor.subscribers[node], &self.nodes[node]);
+        let subscriber = &mut self.monitor.subscribers[node];
+        let node = &self.nodes[node];
         let Some(core) = &node.core else { return };
         if skips {
             subscriber.skip(node.store, core)
@@ -220,6 +231,7 @@ impl World {
         let Some(actual) = self.nodes[node].disk.take_platter() else {
             return;
         };
+
         let lost = self.nodes[node]
             .disk
             .durable()
@@ -253,6 +265,7 @@ impl World {
         if !self.nodes[to].is_running() {
             return;
         }
+
         self.tally.count_fault("bundles");
         let image = self.nodes[from].disk.durable();
         let entries = image.bundle_entries();
@@ -265,6 +278,7 @@ impl World {
             let Some(replica) = self.nodes[to].replica() else {
                 return;
             };
+
             // Skip logs that the receiver does not trust, such as those of a member that it does not know.
             let logs: Vec<_> = descriptors
                 .iter()
@@ -293,6 +307,7 @@ impl World {
         let Some(twins) = self.twins.get(key) else {
             return Some(first);
         };
+
         Some(
             twins
                 .iter()

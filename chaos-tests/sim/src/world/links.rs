@@ -70,7 +70,8 @@ pub(crate) struct Links(Vec<Option<Link>>);
 /// Returns the index of a pair in a triangular matrix, or `None` if `a == b`. Pairs are ordered by their larger index,
 /// so adding a node moves no existing pair.
 fn slot(a: usize, b: usize) -> Option<usize> {
-    let (small, large) = (a.min(b), a.max(b));
+    let small = a.min(b);
+    let large = a.max(b);
     (small != large).then(|| large * (large - 1) / 2 + small)
 }
 
@@ -126,6 +127,7 @@ mod tests {
         for (a, b) in [(2, 0), (1, 4), (0, 1), (3, 3)] {
             links.insert(a, b, Link::new(Shape::NEAR));
         }
+
         assert_eq!(
             links.pairs(),
             [(0, 1), (0, 2), (1, 4)],
@@ -135,11 +137,10 @@ mod tests {
         assert!(
             links.get(2, 1).is_none() && links.get(3, 3).is_none() && links.get(9, 8).is_none()
         );
+
         links.retain(|a, b| (a, b) != (0, 2));
-        assert_eq!(
-            (links.pairs(), links.values().count()),
-            (vec![(0, 1), (1, 4)], 2)
-        );
+        assert_eq!(links.pairs(), vec![(0, 1), (1, 4)]);
+        assert_eq!(links.values().count(), 2);
         assert!(Links::default().pairs().is_empty());
     }
 }

@@ -50,9 +50,12 @@ impl World {
         if !is_complete || !state.is_running() || state.disk.is_full {
             return false;
         }
+
         self.crash(node, Keep::Unsynced);
-        let (member, key) = (self.nodes[node].site.member, self.nodes[node].key());
+        let member = self.nodes[node].site.member;
+        let key = self.nodes[node].key();
         let disk = self.nodes[node].disk.durable();
+
         // Include entries beyond gaps and forks, so that everything that the node wrote stays valid.
         let mut last_valid = std::collections::BTreeMap::new();
         for (log, seq, hash) in disk
@@ -62,6 +65,7 @@ impl World {
         {
             last_valid.insert(log, (log, Seq(seq), hash));
         }
+
         self.federation.revoke_key_of(
             member,
             key,
@@ -78,7 +82,8 @@ impl World {
     ///
     /// With an odd seed, the node's own member revokes the key without a new epoch.
     pub fn revoke_key(&mut self, node: usize, via: usize) {
-        let (member, key) = (self.nodes[node].site.member, self.nodes[node].key());
+        let member = self.nodes[node].site.member;
+        let key = self.nodes[node].key();
         let cutoff = self.cutoff_of(via, |_, origin| origin == key);
         if self.setup.seed % 2 == 1 {
             self.federation.revoke_key_of(member, key, cutoff);
@@ -93,6 +98,7 @@ impl World {
                 epoch.revocations.sort_by_key(|revocation| revocation.key);
             });
         }
+
         self.expel(&[node], via);
     }
 
@@ -109,6 +115,7 @@ impl World {
         let mut trusted =
             Vec::from_iter(honest.map(|sibling| self.nodes[sibling].site.certificate.clone()));
         trusted.retain(|certificate| self.federation.charter().admit(certificate).is_ok());
+
         let is_trusted = |key| {
             trusted
                 .iter()
@@ -121,12 +128,14 @@ impl World {
             cutoff,
         };
         self.intend_cutoff(node, &cutoff);
+
         let sealing = self.federation.replace_root(cutoff);
         self.tally.count_fault("replaced_roots");
         for sibling in self.nodes_of_member(node) {
             if !self.is_honest(sibling) || self.nodes[sibling].is_retired {
                 continue;
             }
+
             let was_started = self.nodes[sibling].core.is_some();
             self.crash(sibling, Keep::Unsynced);
             self.nodes[sibling].site.sealing.push(sealing);
@@ -138,6 +147,7 @@ impl World {
                 self.start(sibling);
             }
         }
+
         self.expel(&[], via);
     }
 
@@ -165,6 +175,7 @@ impl World {
             .iter()
             .map(|(log, (last, _))| (*log, last.0 + 1))
             .collect();
+
         let keys = self
             .nodes_of_member(node)
             .into_iter()
@@ -177,6 +188,7 @@ impl World {
                     .all(|trusted| trusted.certificate().key != *key)
             })
             .collect();
+
         let epoch = self.federation.charter().current().epoch + 1;
         self.monitor.cutoffs.push(IntendedCutoff {
             epoch,
@@ -221,7 +233,8 @@ impl World {
         via: usize,
         ends: impl Iterator<Item = (LogId, Seq, EntryHash)>,
     ) -> Cutoff {
-        let (mut cutoff, disk) = (Cutoff::from_iter(ends), self.nodes[via].disk.durable());
+        let mut cutoff = Cutoff::from_iter(ends);
+        let disk = self.nodes[via].disk.durable();
         let hostile = self.hostile_logs();
         for (log, seq, hash) in disk
             .entry_keys()
@@ -237,6 +250,7 @@ impl World {
                 .filter(|(_, _, bytes)| bytes.and_then(Statement::decode).is_some());
             cutoff.statements.extend(statements.map(|(id, ..)| id));
         }
+
         cutoff
     }
 
@@ -269,12 +283,14 @@ impl World {
                 }
             }
         }
+
         self.drain();
         let state = &mut self.nodes[node];
         let old_key = state.key();
         state.site = self.federation.with_new_key(&state.site, state.run);
         state.disk.request_incarnation();
         self.index.insert(state.key(), node);
+
         match self.twins.get_mut(&old_key) {
             Some(twins) => {
                 twins.retain(|twin| *twin != node);

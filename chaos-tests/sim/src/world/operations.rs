@@ -53,12 +53,14 @@ impl World {
         if !node.is_running() {
             return None;
         }
+
         let call = node.next_token;
         node.next_token += 1;
         node.pending.insert(call);
         self.monitor
             .intents
             .on_call(index, call, node.site.member, &ops);
+
         let ops = self.misdirect_erasures(index, ops);
         let node = &mut self.nodes[index];
         node.inputs.push(CoreInput::Call {
@@ -66,6 +68,7 @@ impl World {
             ops,
             options: CallOptions::with_clearance(Tlp::Red),
         });
+
         self.monitor.on_write_started(index, call, self.now_us);
         self.inbox.push_back((index, Input::Tick));
         self.drain();
@@ -90,6 +93,7 @@ impl World {
             }
             self.run_for(1);
         }
+
         panic!(
             "seed {}: node {node} did not respond within {CALL_MS_MAX} ms",
             self.setup.seed
@@ -104,7 +108,8 @@ impl World {
     pub fn create_op(&mut self, node: usize, draft: &Value) -> LocalOp {
         let draft =
             AlertDraft::from_json(draft.to_string().as_bytes()).expect("the draft is valid");
-        let (class, member) = (draft.class(), self.nodes[node].site.member);
+        let class = draft.class();
+        let member = self.nodes[node].site.member;
         let AlertCreates { alert, parts } = draft
             .into_creates(member, self.work_rng.nonce())
             .expect("the draft is valid");
@@ -169,6 +174,8 @@ impl World {
     /// Connections stay up, and overdue events happen in their original order when the simulation continues.
     pub fn skip(&mut self, ms: u64) {
         self.now_us += ms * 1_000;
-        (0..self.nodes.len()).for_each(|node| self.monitor.restart_write_timers(node, self.now_us));
+        for node in 0..self.nodes.len() {
+            self.monitor.restart_write_timers(node, self.now_us);
+        }
     }
 }

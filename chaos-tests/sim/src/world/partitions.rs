@@ -77,7 +77,8 @@ impl World {
 
     /// Alternately cuts and heals a link every `period_ms`, and leaves it healed after `for_ms`.
     pub fn flap(&mut self, a: usize, b: usize, period_ms: u64, for_ms: u64) {
-        let (start, period) = (self.now_us, period_ms.max(1) * 1_000);
+        let start = self.now_us;
+        let period = period_ms.max(1) * 1_000;
         for step in 0..for_ms.div_ceil(period_ms.max(1)) {
             let at = start + step * period;
             let is_cut = step % 2 == 0;
@@ -98,6 +99,7 @@ impl World {
                 },
             );
         }
+
         let end = start + for_ms * 1_000;
         self.schedule(
             end,
@@ -143,6 +145,7 @@ impl World {
                         },
                     );
                 }
+
                 at += step_ms * 1_000;
             }
         }
@@ -163,6 +166,7 @@ impl World {
             .filter(|node| self.is_honest(*node))
             .collect();
         self.fault_rng.shuffle(&mut usable);
+
         let mut core: BTreeSet<usize> = usable.first().copied().into_iter().collect();
         while core.len() < size {
             let next = usable.iter().find(|node| {
@@ -174,6 +178,7 @@ impl World {
             let Some(next) = next else { break };
             core.insert(*next);
         }
+
         core.into_iter().collect()
     }
 

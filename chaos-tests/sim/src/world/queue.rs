@@ -72,6 +72,7 @@ mod tests {
             queue.push(at, Event::Tick { node });
         }
         assert_eq!(queue.next_at(), Some(1));
+
         let order = std::iter::from_fn(|| queue.pop());
         let order: Vec<_> = order
             .map(|(at, event)| (at, format!("{event:?}")))

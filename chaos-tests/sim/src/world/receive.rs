@@ -139,6 +139,7 @@ impl World {
                 *byte ^= flips;
             }
         }
+
         let has_bug = self.has_bug(Bug::DecoderPanics);
         let outcome = catch_unwind(AssertUnwindSafe(|| {
             let opened = self.open_copy(from, to, in_flight.lane, &bytes);
@@ -148,10 +149,13 @@ impl World {
             );
             opened
         }));
+
         match outcome {
-            Ok(Ok(forged)) => forged
-                .into_iter()
-                .for_each(|violation| self.violation(violation)),
+            Ok(Ok(forged)) => {
+                for violation in forged {
+                    self.violation(violation);
+                }
+            }
             Ok(Err(_)) => self.tally.count_fault("rejected_frames"),
             Err(panic) => {
                 self.violation(o4_no_panic::describe(to, "a corrupt frame", panic.as_ref()))
@@ -173,6 +177,7 @@ impl World {
         let Some(replica) = node.replica() else {
             return Ok(Vec::new());
         };
+
         match message {
             Message::Entries(frame) => {
                 let mut descriptors = node
@@ -188,6 +193,7 @@ impl World {
                         .get(&slot)
                         .is_some_and(|signed| signed.contains(&entry.hash()))
                 });
+
                 let forged = |header: &vatra_model::EntryHeader| {
                     format!(
                         "node {to} accepted the corrupt entry {}/{} (S3)",

@@ -20,6 +20,7 @@ fn backlog(seed: u64, entries: u64, shape: Shape) -> World {
         world.publish(0, Class::Routine);
         world.run_for(2);
     }
+
     world
 }
 
@@ -39,11 +40,13 @@ fn flash_overtakes_backlog_of_five_thousand() {
             })
             .expect("catch-up begins");
         world.publish(0, Class::Flash);
+
         let log = world.nodes[0]
             .replica()
             .expect("the node is running")
             .own_log();
         world.run_for(20);
+
         let seq = world.nodes[0].disk.durable().height(&log) - 1;
         let elapsed_ms = world
             .run_until(30_000, |world| stores(world, 1, log, seq))
@@ -52,11 +55,13 @@ fn flash_overtakes_backlog_of_five_thousand() {
             elapsed_ms <= 3_000,
             "seed {seed}: the flash took {elapsed_ms} ms"
         );
+
         let backlog = world.nodes[1].disk.durable().entries.len();
         assert!(
             backlog < 4_000,
             "seed {seed}: there was no backlog left to overtake ({backlog} entries)"
         );
+
         let settled = world.converge(300_000);
         let copies = world.tally.copies_per_delivery();
         assert!(
@@ -72,6 +77,7 @@ fn urgent_entry_inside_backlog_is_fetched_first() {
         let mut world = backlog(seed, 600, Shape::SATELLITE);
         world.publish(0, Class::Flash);
         world.run_for(10);
+
         let log = world.nodes[0]
             .replica()
             .expect("the node is running")
@@ -81,10 +87,12 @@ fn urgent_entry_inside_backlog_is_fetched_first() {
             world.publish(0, Class::Routine);
             world.run_for(2);
         }
+
         world.heal_all();
         world
             .run_until(20_000, |world| world.is_up(1, 0))
             .expect("the nodes connect");
+
         let elapsed_ms = world
             .run_until(60_000, |world| stores(world, 1, log, seq))
             .expect("the flash arrives");
@@ -106,15 +114,18 @@ fn large_backlog_is_fetched_once_from_several_peers() {
         world.run_for(2_000);
         world.isolate(&[3]);
         world.run_for(4_000);
+
         for _ in 0..3_000 {
             for node in 0..3 {
                 world.publish(node, Class::Routine);
             }
             world.run_for(3);
         }
+
         world.run_for(2_000);
         let before = (world.tally.copies, world.tally.deliveries);
         world.heal_all();
+
         let linked = world
             .run_until(10_000, |world| world.is_up(3, 0))
             .expect("the nodes connect");
@@ -145,6 +156,7 @@ fn false_heights_cause_no_stall_or_request_storm() {
         world
             .run_until(10_000, |world| world.is_up(2, 0) && world.is_up(2, 1))
             .expect("the nodes connect");
+
         // Node 1 claims impossible heights for the log of node 0 and for a nonexistent log.
         let liar = world.nodes[1].key();
         let log = world.nodes[0]
@@ -152,6 +164,7 @@ fn false_heights_cause_no_stall_or_request_storm() {
             .expect("the node is running")
             .own_log();
         let before = world.tally.messages_of("want");
+
         for round in 0..20_u8 {
             let heights = vec![(log, u64::MAX), (LogId([round; 16]), 1 << 60)];
             world.feed(
@@ -164,12 +177,15 @@ fn false_heights_cause_no_stall_or_request_storm() {
             world.run_for(100);
             world.publish(0, Class::Routine);
         }
+
         world.converge(10_000);
         let wants = world.tally.messages_of("want") - before;
         assert!(wants < 20 * 2 * 70, "seed {seed}: {wants} requests");
+
         world.run_for(30_000);
         let calm = world.tally.messages_of("want");
         world.run_for(60_000);
+
         let later = world.tally.messages_of("want") - calm;
         assert!(
             later < 200,
@@ -186,7 +202,8 @@ fn idle_mesh_sends_little_traffic() {
         world.work_for(20, 50);
         world.converge(5_000);
         world.run_for(15_000);
-        let (messages, copies) = (world.tally.messages_total(), world.tally.copies);
+        let messages = world.tally.messages_total();
+        let copies = world.tally.copies;
         world.run_for(60_000);
         let rate = (world.tally.messages_total() - messages) as f64 / 60.0 / 20.0;
         assert!(
@@ -235,6 +252,7 @@ fn healthy_mesh_sends_each_entry_once() {
                 world.publish(number % nodes, Class::Routine);
                 world.run_for(30);
             }
+
             world.converge(5_000);
             let copies = world.tally.copies_per_delivery();
             let cost = world.tally.messages_total() as f64 / world.tally.deliveries as f64;
@@ -265,6 +283,7 @@ fn burst_on_slow_link_is_not_fetched_while_pushed() {
                 world.publish(0, Class::Routine);
                 world.run_for(4);
             }
+
             let elapsed_ms = world.converge(200_000);
             let copies = world.tally.copies_per_delivery();
             println!(

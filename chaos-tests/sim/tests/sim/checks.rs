@@ -59,6 +59,7 @@ fn sending_before_durable_is_detected() {
         None
     );
     assert!(checks::p2_durability::in_message(&world.nodes[0], &have(height + 1)).is_some());
+
     let fresh = World::new(Setup::new(2, 1));
     let entries: Vec<_> = world.nodes[0]
         .disk
@@ -75,6 +76,7 @@ fn convergence_failure_is_detected() {
     let mut world = settled();
     world.isolate(&[2]);
     world.publish(2, Class::Routine);
+
     let failed = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| world.converge(3_000)));
     let text = failed.expect_err("a partitioned world cannot converge");
     let text = text
@@ -94,6 +96,7 @@ fn stray_without_fork_is_detected() {
     twin.publish(0, Class::Flash);
     twin.publish(0, Class::Flash);
     twin.run_for(1_000);
+
     let other = twin.nodes[0].disk.backup();
     let mut backup = world.nodes[0].disk.backup();
     for (&(log, seq), entry) in &other.image.entries {
@@ -108,10 +111,12 @@ fn stray_without_fork_is_detected() {
                 .insert((log, seq, entry.hash()), entry.clone());
         }
     }
+
     assert!(
         !backup.image.strays.is_empty(),
         "the two worlds wrote identical entries"
     );
+
     world.nodes[0].disk.restore(backup);
     assert!(
         mentions(&checks::all(&world), "(S5)"),
@@ -134,6 +139,7 @@ fn write_failure_after_restart_is_detected() {
         "{:?}",
         world.violations
     );
+
     world.run_for(3_000);
     assert!(
         mentions(&world.violations, "(L4)"),
@@ -149,6 +155,7 @@ fn excess_traffic_is_detected() {
         shape: Shape::SATELLITE,
         ..Setup::new(1, 3)
     });
+
     // Until all nodes know the topology, two of them may push the same entry.
     world.run_for(150_000);
     let before = world.tally.clone();
@@ -158,12 +165,14 @@ fn excess_traffic_is_detected() {
         r4_traffic::check(&before, &world.tally),
         Vec::<String>::new()
     );
+
     let mut doubled = world.tally.clone();
     doubled.copies += doubled.deliveries;
     assert!(mentions(
         &r4_traffic::check(&before, &doubled),
         "copies were transmitted per delivery (R4)"
     ));
+
     doubled.frame_bytes += 2 * doubled.delivered_bytes;
     assert!(mentions(
         &r4_traffic::check(&before, &doubled),
@@ -214,15 +223,18 @@ fn repeated_empty_responses_are_detected() {
                 classes,
                 budget: 1,
             }));
+
             // Every second request receives entries.
             if request % 2 == 0 {
                 tracker.on_entries(request);
             }
             tracker.on_done(request);
+
             // A second `Done` matches no outstanding request and must not be counted.
             tracker.on_done(request);
             world.run_for(10);
         }
+
         world.run_for(1_000);
         world.violations
     };

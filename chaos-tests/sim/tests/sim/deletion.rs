@@ -40,6 +40,7 @@ impl Fixture {
             [federation.add_site(OWNER), federation.add_site(OWNER)],
             [STOLEN, NEW]
         );
+
         let sites = federation.sites().to_vec();
         let mut world = World::with_sites(Setup::new(seed, sites.len()), federation, sites);
         world.crash(NEW, Keep::Unsynced);
@@ -51,6 +52,7 @@ impl Fixture {
             });
         });
         world.run_for(3_000);
+
         let mut fixture = Fixture {
             world,
             records: Vec::new(),
@@ -62,6 +64,7 @@ impl Fixture {
                 ResponseDraft::from_json(br#"{"note": "checked"}"#).expect("valid response"),
             );
             fixture.call(READER, LocalOp::Respond { record, draft });
+
             let views = fixture.world.core(OWNER).views();
             let changes = views
                 .changes_of(&views.reader.snapshot().expect("readable"), record)
@@ -74,6 +77,7 @@ impl Fixture {
                 .extend(own.map(|(entry, index)| entry.change_ref(*index)));
             fixture.records.push(record);
         }
+
         // A later alert keeps the height of the owner's log above the entries that the tests delete.
         fixture.publish(None);
         fixture
@@ -139,11 +143,10 @@ impl Fixture {
 
     /// Revokes the stolen key with all its entries.
     fn revoke(&mut self) {
-        let (key, only_of) = (
-            self.world.nodes[STOLEN].key(),
-            Some(self.world.nodes[STOLEN].site.member),
-        );
+        let key = self.world.nodes[STOLEN].key();
+        let only_of = Some(self.world.nodes[STOLEN].site.member);
         self.world.retire(STOLEN);
+
         let revocation = Revocation {
             name: String::new(),
             only_of,
@@ -219,11 +222,13 @@ impl Fixture {
                 self.world.core(nodes[0]).replica().frontier(),
                 "node {node}"
             );
+
             let progress = core.views().origins.deletion_progress();
             assert!(
                 progress.missing.is_empty() && progress.suspended.is_empty(),
                 "node {node}: {progress:?}"
             );
+
             let report =
                 vatra_store::fsck::verify(&core.views().reader, &mut ()).expect("readable");
             assert!(
@@ -246,16 +251,19 @@ fn grace_period_counts_running_time_across_restarts() {
             },
         );
     }
+
     assert_eq!(
         HONEST.map(|node| (fixture.visible(node), fixture.stored(node))),
         [(0, 2); 3]
     );
+
     fixture.world.crash(RELAY, Keep::Unsynced);
     fixture.wait(GRACE_MS * 6 / 10);
     fixture.world.restart(READER);
     fixture.world.start(RELAY);
     fixture.wait(GRACE_MS * 3 / 10);
     assert_eq!(HONEST.map(|node| fixture.stored(node)), [2; 3]);
+
     fixture.wait(GRACE_MS * 2 / 10);
     assert_eq!(
         HONEST.map(|node| fixture.stored(node)),
@@ -294,11 +302,13 @@ fn checkpoint_over_active_alerts_is_reported_and_undone_by_revocation() {
                 }
             }
         }
+
         assert_eq!(HONEST.map(|node| fixture.visible(node)), [0; 3]);
         assert_eq!(
             HONEST.map(|node| fixture.events(node, EventType::AlertRetracted)),
             [2, 2, 1]
         );
+
         fixture.wait(GRACE_MS);
         fixture.world.restart(READER);
         fixture.wait(GRACE_MS);
@@ -334,6 +344,7 @@ fn no_honest_key_repeats_statement_during_grace_period() {
                 .iter()
                 .map(|record| fixture.world.view(READER, *record)),
         );
+
         // This alert gives the owner's node a reason to sign a checkpoint of its own.
         let record = fixture.publish(None);
         fixture.call(
@@ -346,6 +357,7 @@ fn no_honest_key_repeats_statement_during_grace_period() {
         fixture.forge_removal(is_checkpoint);
         fixture.wait(GRACE_MS / 2);
         assert!(fixture.world.view(READER, record).is_none());
+
         fixture.revoke();
         assert_eq!(
             Vec::from_iter(
@@ -356,6 +368,7 @@ fn no_honest_key_repeats_statement_during_grace_period() {
             ),
             views
         );
+
         fixture.assert_settled(&HONEST);
         fixture.world.assert_invariants();
     }
@@ -372,15 +385,15 @@ fn deleted_bytes_are_refetched_from_member_that_was_away() {
         fixture.revoke();
         fixture.world.restart(READER);
         for node in [OWNER, READER] {
-            assert_eq!(
-                (fixture.stored(node), fixture.is_missing_entries(node)),
-                (0, true)
-            );
+            assert_eq!(fixture.stored(node), 0);
+            assert!(fixture.is_missing_entries(node));
         }
+
         fixture.world.start(RELAY);
         fixture.world.run_for(30_000);
         assert_eq!(HONEST.map(|node| fixture.visible(node)), [2, 2, 1]);
         assert_eq!(fixture.digests()[OWNER], fixture.digests()[READER]);
+
         fixture.assert_settled(&HONEST);
         fixture.world.assert_invariants();
     }

@@ -27,6 +27,7 @@ fn world(seed: u64, siblings: usize) -> World {
     for _ in 0..siblings {
         federation.add_site(OWNER);
     }
+
     let sites = federation.sites().to_vec();
     let mut world = World::with_sites(Setup::new(seed, sites.len()), federation, sites);
     world.run_for(2_000);
@@ -54,6 +55,7 @@ fn publish(world: &mut World, fields: Value) -> RecordId {
         .as_object_mut()
         .expect("an object")
         .extend(fields.as_object().cloned().expect("an object"));
+
     let op = world.create_op(OWNER, &draft);
     let record = call(world, OWNER, op);
     world.converge(10_000);
@@ -139,11 +141,9 @@ fn ending_reaches_chain_of_concurrent_copies_without_its_reason() {
         heal(&mut world);
 
         let seen = alert(&world, NEWCOMER, last).expect("the newcomer reads the last copy");
-        assert_eq!(
-            (seen.status, seen.cancel_disputed, seen.timeline.len()),
-            (status, false, 1),
-            "{seen:?}"
-        );
+        assert_eq!(seen.status, status, "{seen:?}");
+        assert!(!seen.cancel_disputed, "{seen:?}");
+        assert_eq!(seen.timeline.len(), 1, "{seen:?}");
         assert!(!format!("{seen:?} {:?}", alert(&world, NEWCOMER, copy)).contains("secret"));
         let old = format!(
             "{:?} {:?}",
@@ -168,12 +168,14 @@ fn forwarded_ending_is_disputed_by_updates_that_it_missed_and_is_not_repeated() 
             json!({"audience": audience, "writers": audience}),
         )
     });
+
     world.isolate(&[OWNER]);
     patch(&mut world, OWNER, before, json!({"title": "Confirmed"}));
     let copies =
         [before, after, kept].map(|record| readdress(&mut world, record, &[READER, NEWCOMER]));
     let without_co_writer = readdress(&mut world, dropped, &[NEWCOMER]);
     patch(&mut world, OWNER, copies[1], json!({"title": "Confirmed"}));
+
     for (node, record) in [
         (SIBLING, before),
         (SIBLING, after),
@@ -182,6 +184,7 @@ fn forwarded_ending_is_disputed_by_updates_that_it_missed_and_is_not_repeated() 
     ] {
         end(&mut world, node, record, AlertStatus::Cancelled);
     }
+
     heal(&mut world);
     let disputed = Some((AlertStatus::Active, true));
     assert_eq!(
@@ -226,16 +229,18 @@ fn clocks_of_one_member_neither_cause_nor_prevent_pruning() {
     let record = publish(&mut world, json!({"expires": expires}));
     enable_pruning(&mut world);
     let site = [OWNER, 3, 4, 5];
-    site.iter()
-        .for_each(|node| world.jump_clock(*node, 90 * DAY_MS));
+    for node in &site {
+        world.jump_clock(*node, 90 * DAY_MS);
+    }
     world.run_for(4 * RETENTION_MS);
     assert_eq!(
         state(&world, READER, record),
         Some((AlertStatus::Active, false))
     );
 
-    site.iter()
-        .for_each(|node| world.jump_clock(*node, -90 * DAY_MS));
+    for node in &site {
+        world.jump_clock(*node, -90 * DAY_MS);
+    }
     world.jump_clock(READER, -365 * DAY_MS);
     end(&mut world, OWNER, record, AlertStatus::Cancelled);
     world.run_for(4 * RETENTION_MS);
@@ -291,6 +296,7 @@ fn prune_and_delete(world: &mut World) {
 fn world_with_tombstones(seed: u64) -> (World, [RecordId; 3]) {
     let mut world = world(seed, 1);
     world.isolate(&[SIBLING]);
+
     let records = [0, 1, 2].map(|item| import(&mut world, OWNER, item).expect("the item is new"));
     end(&mut world, OWNER, records[0], AlertStatus::Cancelled);
     end(&mut world, OWNER, records[1], AlertStatus::Resolved);
@@ -300,6 +306,7 @@ fn world_with_tombstones(seed: u64) -> (World, [RecordId; 3]) {
         records.map(|record| state(&world, READER, record)),
         [None; 3]
     );
+
     (world, records)
 }
 
@@ -309,7 +316,9 @@ fn tombstones_refuse_imports_at_every_node_until_a_person_republishes() {
     heal(&mut world);
     world.restart(OWNER);
     world.run_for(2_000);
-    let (cancelled, resolved) = (AlertStatus::Cancelled, AlertStatus::Resolved);
+
+    let cancelled = AlertStatus::Cancelled;
+    let resolved = AlertStatus::Resolved;
     let refusals = [
         LocalError::Tombstoned(cancelled),
         LocalError::Tombstoned(resolved),
@@ -321,6 +330,7 @@ fn tombstones_refuse_imports_at_every_node_until_a_person_republishes() {
             refusals.clone().map(Err)
         );
     }
+
     assert!(
         import(&mut world, READER, 0).is_ok(),
         "another member's import is a different record"
@@ -335,6 +345,7 @@ fn tombstones_refuse_imports_at_every_node_until_a_person_republishes() {
     else {
         unreachable!()
     };
+
     create.initiator = Initiator::Person;
     call(
         &mut world,
@@ -346,14 +357,13 @@ fn tombstones_refuse_imports_at_every_node_until_a_person_republishes() {
         },
     );
     world.converge(10_000);
+
     let update = world.import_op(OWNER, 0, 2);
     call(&mut world, OWNER, update);
     world.converge(10_000);
     let seen = alert(&world, READER, records[0]).expect("the alert is published again");
-    assert_eq!(
-        (seen.status, seen.title.as_str()),
-        (AlertStatus::Active, "Item 0, revision 2")
-    );
+    assert_eq!(seen.status, AlertStatus::Active);
+    assert_eq!(seen.title.as_str(), "Item 0, revision 2");
 }
 
 #[test]
@@ -364,13 +374,16 @@ fn tombstone_defeats_import_of_lagging_node_in_either_order() {
         [0, 1, 2].map(|item| import(&mut world, SIBLING, item)),
         records.map(Ok)
     );
+
     // The reader has the tombstones first and the sibling the imports. Neither of them is the tombstones' signer.
     world.transfer_bundles(SIBLING, READER);
     world.run_for(500);
+
     // A real bundle also carries the charter, without which the checkpoints are not valid.
     world.install_charter(SIBLING);
     world.transfer_bundles(READER, SIBLING);
     world.run_for(500);
+
     for (record, status) in records.into_iter().zip([
         AlertStatus::Cancelled,
         AlertStatus::Resolved,
@@ -383,8 +396,10 @@ fn tombstone_defeats_import_of_lagging_node_in_either_order() {
         assert_eq!(state(&world, READER, record), Some((status, false)));
         assert_eq!(events_and_listed(&world, READER, record).1, Some(status));
         let (events, listed) = events_and_listed(&world, SIBLING, record);
-        assert_eq!((events.len(), listed), (2, Some(status)), "{events:?}");
+        assert_eq!(events.len(), 2, "{events:?}");
+        assert_eq!(listed, Some(status), "{events:?}");
     }
+
     world.heal_all();
     world
         .run_until(RETENTION_MS / 2, |world| {
@@ -397,6 +412,7 @@ fn tombstone_defeats_import_of_lagging_node_in_either_order() {
         [None; 2],
         "it is erased again"
     );
+
     heal(&mut world);
 }
 
@@ -404,6 +420,7 @@ fn tombstone_defeats_import_of_lagging_node_in_either_order() {
 fn revoking_the_signer_of_a_tombstone_reactivates_the_import() {
     let mut world = world(7, 1);
     world.isolate(&[SIBLING]);
+
     let record = import(&mut world, OWNER, 0).expect("the item is new");
     world.erase(OWNER, record);
     world.run_for(2_000);
@@ -415,6 +432,7 @@ fn revoking_the_signer_of_a_tombstone_reactivates_the_import() {
         state(&world, READER, record),
         Some((AlertStatus::Cancelled, false))
     );
+
     world.revoke_key(OWNER, SIBLING);
     world.install_charter(READER);
     world.run_for(2_000);
@@ -452,6 +470,7 @@ fn undone_erasure_leaves_an_ordinary_import() {
         events_and_listed(&world, READER, record).1,
         Some(AlertStatus::Active)
     );
+
     let snapshot = world
         .core(READER)
         .views()
@@ -491,6 +510,7 @@ fn imports_are_pruned_when_the_quota_admits_no_more_endings() {
         }
     });
     world.run_for(2_000);
+
     let text = "x".repeat(15_000);
     let mut records = Vec::new();
     for item in 0..100 {
@@ -503,6 +523,7 @@ fn imports_are_pruned_when_the_quota_admits_no_more_endings() {
         else {
             unreachable!()
         };
+
         create.ops.push(Op::Set {
             field: "body".to_owned(),
             value: vatra_model::Value::Text(text.clone()),
@@ -521,6 +542,7 @@ fn imports_are_pruned_when_the_quota_admits_no_more_endings() {
                 .map(|at| at.record),
         );
     }
+
     let ended = records.iter().take_while(|record| {
         let mut patch = AlertPatch::from_json(json!({"instruction": text}).to_string().as_bytes())
             .expect("a valid patch");
@@ -562,12 +584,14 @@ fn backdated_ending_is_not_pruned_before_its_key_can_be_revoked() {
     world.skip(3_600_000);
     world.jump_clock(SIBLING, -1_800_000);
     end(&mut world, SIBLING, records[0], AlertStatus::Cancelled);
+
     let tombstone = Tombstone {
         record: records[1],
         status: AlertStatus::Cancelled,
         erased: None,
         audience: None,
     };
+
     let changes = vec![Change::Tombstone(tombstone).encode()];
     world.feed(
         SIBLING,
@@ -583,6 +607,7 @@ fn backdated_ending_is_not_pruned_before_its_key_can_be_revoked() {
         records.map(|record| state(&world, READER, record)),
         [Some((AlertStatus::Cancelled, false)); 2]
     );
+
     world.run_for(2 * RETENTION_MS);
     assert_eq!(
         records.map(|record| state(&world, READER, record)),

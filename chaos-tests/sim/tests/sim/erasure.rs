@@ -70,13 +70,18 @@ impl Harness {
             seconds: u32::try_from(RETENTION_MS / 1_000)?,
             waived: Vec::new(),
         };
+
         let mut world = World::new(Setup::new(seed, MEMBERS));
         world.amend_charter(0, |epoch| {
-            (epoch.retention, epoch.grace_seconds) = (Some(retention), Some(GRACE_SECONDS))
+            epoch.retention = Some(retention);
+            epoch.grace_seconds = Some(GRACE_SECONDS);
         });
+
         // The stores that these tests wipe and restore predate the epoch.
-        (0..MEMBERS)
-            .for_each(|node| world.nodes[node].site.charter = world.federation.charter().clone());
+        for node in 0..MEMBERS {
+            world.nodes[node].site.charter = world.federation.charter().clone();
+        }
+
         world.run_for(2_000);
         let rng = SimRng::new(seed, "erasure");
         let mut harness = Harness {
@@ -95,6 +100,7 @@ impl Harness {
             harness.apply(step, node)?;
             harness.world.run_for(200);
         }
+
         harness.backups = harness
             .world
             .nodes
@@ -134,6 +140,7 @@ impl Harness {
         {
             let draft = json!({"kind": "outage", "title": "Grid", "severity": "severe", "sectors": ["energy"], "tlp": "green",
                 "audience": (kind != Kind::Open).then_some(["M00", "M01"]), "exercise": (kind == Kind::Exercise).then_some("LANTERN")});
+
             // The two alerts share one entry, but may later be ended or erased independently.
             let ops = vec![
                 self.world.create_op(node, &draft),
@@ -187,16 +194,15 @@ impl Harness {
                 self.world.setup.seed
             );
         }
+
         self.world.crash(node, Keep::Unsynced);
     }
 
     /// Returns whether `node` applies a statement that it cannot relay, because it knows it only from before a restore.
     fn has_statement_without_entry(&self, node: usize) -> bool {
         let views = self.world.core(node).views();
-        let (ledger, snapshot) = (
-            views.origins.erasure_ledger(),
-            views.reader.snapshot().expect("readable store"),
-        );
+        let ledger = views.origins.erasure_ledger();
+        let snapshot = views.reader.snapshot().expect("readable store");
         ledger
             .all_statements()
             .any(|(_, by, _)| views.valid_entry(&snapshot, by).is_none())
@@ -219,6 +225,7 @@ impl Harness {
                     self.call(node, vec![LocalOp::ConfirmDeletions]);
                 }
             }
+
             self.world.skip(ms / 3);
             self.world.run_for(4_000);
         }
@@ -275,6 +282,7 @@ impl Harness {
                 self.replicate_and_stop(node);
                 self.world.restore(node, self.backups[node].clone());
                 self.start_isolated(node);
+
                 for (change, erased) in origins_before
                     .erasure_ledger()
                     .iter()
@@ -298,6 +306,7 @@ impl Harness {
             }
             Step::Clone => self.clone_host(node)?,
         }
+
         Ok(())
     }
 
@@ -308,6 +317,7 @@ impl Harness {
         self.world.isolate(&[clone]);
         self.world.heal(clone, (node + 1) % MEMBERS);
         self.world.run_for(5_000);
+
         for (step, node) in [
             (Step::Publish, node),
             (Step::Publish, clone),
@@ -315,6 +325,7 @@ impl Harness {
         ] {
             self.apply(step, node)?;
         }
+
         self.replicate_and_stop(clone);
         self.world.retire(clone);
         Ok(())
@@ -322,16 +333,18 @@ impl Harness {
 
     /// Returns the records for which `node` has a readable change, by scanning its entries rather than its indexes.
     fn stored(&self, node: usize) -> Result<BTreeSet<RecordId>> {
-        let (views, mut records) = (self.world.core(node).views(), BTreeSet::new());
+        let views = self.world.core(node).views();
+        let mut records = BTreeSet::new();
         let mut keys = Vec::new();
         self.world.nodes[node].disk.for_each_row(|space, key, _| {
-            keys.extend((space == Space::Entries).then(|| key.to_vec()))
+            if space == Space::Entries {
+                keys.push(key.to_vec());
+            }
         });
+
         for key in keys {
-            let (log, seq) = (
-                LogId(key[..16].try_into()?),
-                Seq(u64::from_be_bytes(key[16..].try_into()?)),
-            );
+            let log = LogId(key[..16].try_into()?);
+            let seq = Seq(u64::from_be_bytes(key[16..].try_into()?));
             let entry = views.entry(&views.reader.snapshot()?, log, seq)?;
             for change in
                 (0..entry.entry.header.change_count).filter_map(|index| entry.change(index).ok())
@@ -348,9 +361,11 @@ impl Harness {
                         == (self.alerts[&record].1 == Kind::Exercise),
                     "{record} is in the wrong realm"
                 );
+
                 records.insert(record);
             }
         }
+
         Ok(records)
     }
 
@@ -359,7 +374,9 @@ impl Harness {
         // Entries past a fork are never pruned.
         let is_pruned = is_old && first.views().origins.forks().is_empty();
         for (node, core) in (0..MEMBERS).map(|node| (node, self.world.core(node))) {
-            let (stored, views, mut visible) = (self.stored(node)?, core.views(), 0);
+            let stored = self.stored(node)?;
+            let views = core.views();
+            let mut visible = 0;
             for (record, (owner, kind, expected_state)) in self
                 .alerts
                 .iter()
@@ -384,8 +401,10 @@ impl Harness {
                     view.iter()
                         .all(|view| view.summary().is_exercise == (*kind == Kind::Exercise))
                 );
+
                 visible += usize::from(view.is_some());
             }
+
             let logs = |core: &vatra_core::NodeCore| {
                 core.replica()
                     .status(self.world.nodes[node].now(self.world.now_us()))
@@ -398,6 +417,7 @@ impl Harness {
                         .all(|known| (known.log, known.head) != (log.log, log.head))
                 }))
             };
+
             ensure!(
                 core.replica().frontier() == first.replica().frontier(),
                 "node {node} has {:?}, node 0 has {:?}",
@@ -413,6 +433,7 @@ impl Harness {
                     && Listing::load(views)?.oldest_first(None).count() == visible,
                 "node {node} has the wrong alert count"
             );
+
             views.events(Position(0), 10_000)?;
             let faults = vatra_store::fsck::verify(&views.reader, &mut RowsOnly)?;
             ensure!(
@@ -420,6 +441,7 @@ impl Harness {
                 "the store of node {node} is corrupt: {faults:?}"
             );
         }
+
         Ok(())
     }
 
@@ -437,9 +459,13 @@ impl Harness {
             let pause = 1 << self.rng.below(12);
             self.world.run_for(pause);
         }
+
         self.heal_and_settle();
         self.check_with_retry(false).context("after healing")?;
-        (0..3).try_for_each(|_| self.apply(Step::Age, 0))?;
+        for _ in 0..3 {
+            self.apply(Step::Age, 0)?;
+        }
+
         self.check_with_retry(true)
             .context("after the retention period")?;
         self.apply(Step::Wipe, 1)?;
@@ -462,16 +488,15 @@ fn run_permutations(orders: std::ops::Range<usize>) -> Result<()> {
     let mut failed = Vec::new();
     for order in orders {
         let node = order % MEMBERS;
-        let (mut left, mut rest) = (
-            vec![
-                (Step::Erase, 0),
-                (Step::Age, 0),
-                (Step::Cut, 1),
-                (Step::Restore, node),
-                (Step::Clone, order % 2),
-            ],
-            order,
-        );
+        let mut left = vec![
+            (Step::Erase, 0),
+            (Step::Age, 0),
+            (Step::Cut, 1),
+            (Step::Restore, node),
+            (Step::Clone, order % 2),
+        ];
+        let mut rest = order;
+
         // Decode `order` in the factorial number system to select a permutation of the five steps.
         let steps = Vec::from_iter((1..=left.len()).rev().map(|count| {
             let step = left.remove(rest % count);
@@ -485,6 +510,7 @@ fn run_permutations(orders: std::ops::Range<usize>) -> Result<()> {
                 .map(|error| format!("order {order}: {error:#}: {steps:?}")),
         );
     }
+
     ensure!(failed.is_empty(), "{}", failed.join("\n"));
     Ok(())
 }
@@ -495,10 +521,12 @@ fn random_erasure_sequences_converge() -> Result<()> {
         Age, Backup, Clone, Cut, End, Erase, Heal, NewHost, Publish, Respond, Restart, Restore,
         Wipe,
     };
+
     let all = [
         Publish, Publish, Respond, End, End, Erase, Erase, Age, Age, Cut, Heal, Heal, Heal,
         Restart, Backup, Restore, NewHost, Wipe, Clone,
     ];
+
     let mut failed = Vec::new();
     for seed in vatra_sim::seeds(0, 20) {
         let mut harness = Harness::new(seed)?;
@@ -513,6 +541,7 @@ fn random_erasure_sequences_converge() -> Result<()> {
                 .map(|error| format!("seed {seed}: {error:#}: {steps:?}")),
         );
     }
+
     ensure!(failed.is_empty(), "{}", failed.join("\n"));
     Ok(())
 }
@@ -522,9 +551,9 @@ fn pruning_waits_for_member_until_charter_waives_it() -> Result<()> {
     let mut harness = Harness::new(1)?;
     harness.apply(Step::Cut, 2)?;
     let before = harness.alerts.clone();
-    [Step::Publish, Step::End, Step::End, Step::Age, Step::Age]
-        .into_iter()
-        .try_for_each(|step| harness.apply(step, 0))?;
+    for step in [Step::Publish, Step::End, Step::End, Step::Age, Step::Age] {
+        harness.apply(step, 0)?;
+    }
     let (&record, _) = harness
         .alerts
         .iter()
@@ -533,10 +562,9 @@ fn pruning_waits_for_member_until_charter_waives_it() -> Result<()> {
     ensure!(harness.world.view(1, record).is_some());
 
     harness.world.amend_charter(0, |epoch| {
-        epoch
-            .retention
-            .iter_mut()
-            .for_each(|retention| retention.waived = vec![epoch.members[2].code])
+        for retention in epoch.retention.iter_mut() {
+            retention.waived = vec![epoch.members[2].code];
+        }
     });
     harness.world.run_for(1_000);
     harness.apply(Step::Age, 0)?;

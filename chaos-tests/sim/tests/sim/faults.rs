@@ -15,22 +15,26 @@ fn both_sides_of_partition_accept_writes_and_converge() {
         world.run_for(1_000);
         world.isolate(&[0]);
         world.run_for(4_000);
+
         for node in 0..3 {
             assert!(
                 !world.is_up(0, node) && !world.is_up(node, 0),
                 "seed {seed}: the partition was not detected"
             );
         }
+
         world.work_for(60, 50);
         assert!(
             !world.has_converged(),
             "seed {seed}: entries crossed the partition"
         );
+
         let local = world.nodes[0].acknowledged.len();
         assert!(
             local > 5,
             "seed {seed}: only {local} writes were acknowledged during the partition"
         );
+
         world.heal_all();
         world.converge(SETTLE_MS);
     }
@@ -46,12 +50,14 @@ fn nodes_converge_after_one_way_cuts_and_flapping_links() {
         world.run_for(1_000);
         world.cut_one_way(0, 1);
         world.work_for(20, 100);
+
         for round in 0..8 {
             world.cut(1, 2);
             world.work_for(5, 100 + 100 * round);
             world.heal(1, 2);
             world.work_for(5, 100);
         }
+
         world.heal_all();
         world.converge(SETTLE_MS);
     }
@@ -65,6 +71,7 @@ fn crashes_during_writes_lose_no_acknowledged_entry() {
             ..Setup::new(seed, 3)
         });
         world.run_for(1_000);
+
         for round in 0..6 {
             world.work_for(12, 10);
             let victim = (seed as usize + round) % 3;
@@ -73,6 +80,7 @@ fn crashes_during_writes_lose_no_acknowledged_entry() {
             world.start(victim);
             world.work_for(6, 20);
         }
+
         world.converge(SETTLE_MS);
         assert!(world.tally.crashes == 6, "seed {seed}");
     }
@@ -90,11 +98,13 @@ fn nodes_converge_after_simultaneous_power_loss() {
         for node in 0..3 {
             world.crash(node, Keep::Nothing);
         }
+
         world.run_for(500);
         for node in [2, 0, 1] {
             world.start(node);
             world.run_for(700);
         }
+
         world.work_for(10, 10);
         world.converge(SETTLE_MS);
     }
@@ -112,6 +122,7 @@ fn full_disk_rejects_writes_and_recovers_automatically() {
             world.tally.rejection > 0,
             "seed {seed}: the full disk rejected no write"
         );
+
         world.run_for(12_000);
         world.fill_disk(1, false);
         world.work_for(10, 40);
@@ -165,16 +176,19 @@ fn peers_reveal_restore_that_fence_misses() {
         world.run_for(1_000);
         world.publish(0, Class::Routine);
         world.work_for(20, 20);
+
         let old = world.nodes[0].disk.backup();
         for _ in 0..5 {
             world.publish(0, Class::Routine);
             world.run_for(30);
         }
+
         world.converge(SETTLE_MS);
         world.crash(0, Keep::Unsynced);
         world.restore(0, old);
         world.start(0);
         world.run_for(3_000);
+
         let noticed = world
             .replica_events
             .iter()
@@ -183,6 +197,7 @@ fn peers_reveal_restore_that_fence_misses() {
             noticed,
             "seed {seed}: the node did not learn from its peers that it had lost entries"
         );
+
         world.publish(0, Class::Routine);
         world.converge(SETTLE_MS);
     }
@@ -206,15 +221,18 @@ fn entries_beyond_gap_survive_restart() {
         world.run_for(1_000);
         world.isolate(&[1]);
         world.run_for(4_000);
+
         for _ in 0..600 {
             world.publish(0, Class::Routine);
             world.run_for(3);
         }
+
         world.heal_all();
         let linked = world.run_until(10_000, |world| {
             world.is_up(0, 1) && world.nodes[1].disk.durable().entries.len() > 100
         });
         assert!(linked.is_some(), "seed {seed}: catch-up did not begin");
+
         // A flash alert overtakes the catch-up and is stored beyond the gap.
         world.publish(0, Class::Flash);
         let gap = world.run_until(10_000, |world| {
@@ -222,6 +240,7 @@ fn entries_beyond_gap_survive_restart() {
             disk.entries.len() as u64 > disk.logs.values().map(|row| row.head.height).sum::<u64>()
         });
         assert!(gap.is_some(), "seed {seed}: no gap occurred");
+
         world.crash_randomly(1);
         world.run_for(3_000);
         world.start(1);
@@ -242,10 +261,12 @@ fn nodes_converge_after_random_faults() {
         .map(|seed| seed.parse().expect("each line starts with a seed"))
         .collect();
     let wanted = seeds(1_000, 12);
+
     // A single seed was selected with `VATRA_SIM_SEED`, so skip the regression seeds.
     if wanted.len() == 1 {
         all.clear();
     }
+
     all.extend(wanted);
     for seed in all {
         run_random_faults(seed);
@@ -260,6 +281,7 @@ fn run_random_faults(seed: u64) {
         Topology::Line,
         Topology::Star,
     ][(seed / 4 % 4) as usize];
+
     let shape = if seed.is_multiple_of(2) {
         Shape::ROUGH
     } else {
@@ -272,12 +294,14 @@ fn run_random_faults(seed: u64) {
         sync_us: (300, 20_000),
         ..Setup::new(seed, nodes)
     };
+
     let mut world = World::new(setup);
     world.run_for(500);
     for _ in 0..25 {
         world.inject_random_fault();
         world.work_for(6, 150);
     }
+
     world.end_all_faults();
     world.converge(30_000);
 }
@@ -295,9 +319,11 @@ fn entries_beyond_permanent_gap_reach_all_nodes() {
         world.publish(0, Class::Routine);
         world.converge(SETTLE_MS);
         world.crash(0, Keep::Unsynced);
+
         let old = world.nodes[0].disk.backup();
         world.start(0);
         world.run_for(3_000);
+
         // Routine alerts saturate a slow link, the flash alert overtakes them, and then the node crashes.
         world.isolate(&[2]);
         world.reshape(
@@ -313,6 +339,7 @@ fn entries_beyond_permanent_gap_reach_all_nodes() {
             world.publish(0, Class::Routine);
             world.run_for(5);
         }
+
         world.publish(0, Class::Flash);
         let log = world.nodes[0]
             .replica()
@@ -325,12 +352,14 @@ fn entries_beyond_permanent_gap_reach_all_nodes() {
                 .any(|(stored, seq)| *stored == log && *seq > disk.height(&log))
         });
         assert!(gap.is_some(), "seed {seed}: the flash did not overtake");
+
         world.crash(0, Keep::Nothing);
         world.restore(0, old);
         world.start(0);
         world.heal_all();
         world.reshape(0, 1, Shape::NEAR);
         world.converge(60_000);
+
         let stored = world.nodes[2]
             .disk
             .durable()

@@ -21,10 +21,12 @@ fn fork_of_node_0(seed: u64, branch: usize, second: usize) -> World {
     world.run_for(2_000);
     world.work_for(20, 40);
     world.converge(SETTLE_MS);
+
     let image = world.nodes[0].disk.backup();
     world.isolate(&[1]);
     world.run_for(4_000);
     publish(&mut world, 0, branch);
+
     world.run_for(2_000);
     world.crash(0, Keep::Nothing);
     world.roll_back(0, image);
@@ -36,6 +38,7 @@ fn fork_of_node_0(seed: u64, branch: usize, second: usize) -> World {
         world.is_up(0, 1),
         "seed {seed}: node 1 is not connected to confirm the head"
     );
+
     publish(&mut world, 0, second);
     world.run_for(2_000);
     world
@@ -51,6 +54,7 @@ fn undetected_rollback_forks_log_without_loss() {
             world.tally.forks, 0,
             "seed {seed}: no node can have detected the fork yet"
         );
+
         let old = world.nodes[0]
             .replica()
             .expect("the node is running")
@@ -58,6 +62,7 @@ fn undetected_rollback_forks_log_without_loss() {
         world.heal_all();
         world.run_for(6_000);
         world.converge(SETTLE_MS);
+
         for node in &world.nodes {
             let fork = node.disk.durable().forks.get(&old);
             assert!(
@@ -65,23 +70,27 @@ fn undetected_rollback_forks_log_without_loss() {
                 "seed {seed}: a node has not recorded the fork"
             );
         }
+
         let replica = world.nodes[0].replica().expect("the node is running");
         assert_ne!(
             replica.own_log(),
             old,
             "seed {seed}: the origin still writes to its forked log"
         );
+
         world.publish(0, Class::Flash);
         world.converge(SETTLE_MS);
         assert_eq!(
             world.tally.rejection, 0,
             "seed {seed}: a write was rejected"
         );
+
         // The state survives a restart of every node.
         for node in 0..3 {
             world.crash_randomly(node);
             world.start(node);
         }
+
         world.work_for(20, 40);
         world.converge(SETTLE_MS);
     }
@@ -94,6 +103,7 @@ fn isolated_start_after_rollback_does_not_fork() {
         world.run_for(2_000);
         world.work_for(20, 40);
         world.converge(SETTLE_MS);
+
         let image = world.nodes[0].disk.backup();
         publish(&mut world, 0, 10);
         world.converge(SETTLE_MS);
@@ -101,16 +111,14 @@ fn isolated_start_after_rollback_does_not_fork() {
         world.roll_back(0, image);
         world.isolate(&[0]);
         world.start(0);
+
         publish(&mut world, 0, 10);
         publish(&mut world, 1, 10);
         world.heal_all();
         world.run_for(6_000);
         world.converge(SETTLE_MS);
-        assert_eq!(
-            (world.tally.forks, world.tally.rejection),
-            (0, 0),
-            "seed {seed}"
-        );
+        assert_eq!(world.tally.forks, 0, "seed {seed}");
+        assert_eq!(world.tally.rejection, 0, "seed {seed}");
     }
 }
 
@@ -124,6 +132,7 @@ fn fork_proof_reaches_distant_and_late_nodes() {
         world.run_for(3_000);
         world.work_for(20, 40);
         world.converge(SETTLE_MS);
+
         // Node 2 sends one branch only to the nodes on its left, and the other only to those on its right.
         let image = world.nodes[2].disk.backup();
         world.cut(2, 3);
@@ -137,6 +146,7 @@ fn fork_proof_reaches_distant_and_late_nodes() {
         world.start(2);
         world.run_for(8_000);
         publish(&mut world, 2, 7);
+
         world.run_for(2_000);
         world.crash_randomly(4);
         world.heal_all();

@@ -31,5 +31,6 @@ fn fuzz_targets_survive_regression_inputs() -> anyhow::Result<()> {
         }
         assert!(replayed > 0, "{target} has no regression inputs");
     }
+
     Ok(())
 }

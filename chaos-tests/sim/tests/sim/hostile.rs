@@ -18,6 +18,7 @@ fn world_under_attack(seed: u64, acts: &[Act]) -> World {
     world.work_for(10, 50);
     world.make_hostile(NODES - 1, acts);
     world.work_for(15, 150);
+
     // A partitioned node returns and must catch up, at first from the hostile node only.
     world.isolate(&[0]);
     world.work_for(20, 200);
@@ -35,6 +36,7 @@ fn honest_entries_reach_all(world: &mut World, name: &str) {
     let seed = world.setup.seed;
     world.publish(0, Class::Flash);
     world.run_for(30);
+
     let log = world.nodes[0]
         .replica()
         .expect("the node is running")

@@ -40,6 +40,7 @@ fn publish_to(world: &mut World, subset: u64, number: u64, class: Class) -> vatr
         ..create(world, &[0, 1], number)
     });
     let record = record_id(world.nodes[0].site.member, &create);
+
     world.publish_op(
         0,
         LocalOp::Create {
@@ -72,9 +73,11 @@ fn compare_gossip(count: u64) {
             publish_to(&mut world, number % audiences, number, Class::Routine);
             world.run_for(500);
         }
+
         let gossip = world.tally.control_bytes - before;
         settle(&mut world);
         assert_eq!(sealed_records(&world, 1).len() as u64, 2 * count);
+
         let heights = Vec::from_iter(
             core(&world, 2)
                 .replica()
@@ -88,6 +91,7 @@ fn compare_gossip(count: u64) {
             [1 + audiences + 2 * count],
             "one log with one announcement per audience"
         );
+
         gossip
     });
     println!("{many} bytes of gossip for {count} audiences, {one} for one");
@@ -111,6 +115,7 @@ fn flash_alert_and_its_key_overtake_backlog_and_are_confirmed() {
     );
     world.isolate(&[1]);
     world.run_for(12_000);
+
     // The alert's key is announced after 750 kB of other announcements, and before 400 kB of bulk entries. The whole
     // backlog takes more than 35 s to transfer.
     for number in 0..128 {
@@ -121,6 +126,7 @@ fn flash_alert_and_its_key_overtake_backlog_and_are_confirmed() {
         publish_to(&mut world, number % 64, number, Class::Bulk);
         world.run_for(500);
     }
+
     for number in 0..100_u64 {
         let change = (0..125)
             .flat_map(|part| derive_bytes(number << 20 | part, "bulk"))
@@ -136,13 +142,13 @@ fn flash_alert_and_its_key_overtake_backlog_and_are_confirmed() {
         );
         world.run_for(20);
     }
+
     let record = publish_to(&mut world, 62, 1_000, Class::Flash);
     world.run_for(100);
-    let (log, seq) = (
-        core(&world, 0).replica().own_log(),
-        Seq(core(&world, 0).replica().next_seq().0 - 1),
-    );
+    let log = core(&world, 0).replica().own_log();
+    let seq = Seq(core(&world, 0).replica().next_seq().0 - 1);
     world.heal_all();
+
     let is_shown = |world: &World| {
         let views = core(world, 1).views();
         views.reader.snapshot().is_ok_and(|snapshot| {
@@ -154,6 +160,7 @@ fn flash_alert_and_its_key_overtake_backlog_and_are_confirmed() {
     world
         .run_until(12_000, is_shown)
         .expect("the alert does not wait for the backlog");
+
     let is_confirmed = |world: &World| {
         core(world, 0)
             .replica()
@@ -185,6 +192,7 @@ fn trial_decryption_is_rate_limited_per_origin_and_not_repeated() {
         keys[0].0.log(),
         keys.iter().map(|(key, _)| (key, useless.clone())),
     );
+
     let logs = vec![
         core(&world, 0)
             .replica()
@@ -192,6 +200,7 @@ fn trial_decryption_is_rate_limited_per_origin_and_not_repeated() {
             .check_log(keys[0].1.clone())
             .expect("the log is valid"),
     ];
+
     for entry in &entries {
         world
             .ledger
@@ -199,6 +208,7 @@ fn trial_decryption_is_rate_limited_per_origin_and_not_repeated() {
             .or_default()
             .insert(entry.hash());
     }
+
     world.cut(0, 1);
     world.feed(
         0,
@@ -210,13 +220,16 @@ fn trial_decryption_is_rate_limited_per_origin_and_not_repeated() {
         },
     );
     world.run_for(2_000);
+
     let own = publish(&mut world, &[0, 2], 0);
     world.run_for(100);
     assert!(
         sealed_records(&world, 0).contains_key(&own) && core(&world, 0).has_unprojected_entries()
     );
+
     world.run_for(10_000);
     assert!(!core(&world, 0).has_unprojected_entries());
+
     let sealing_keys = world.nodes[0].site.sealing.clone();
     restart_with(&mut world, 0, sealing_keys);
     world.run_for(1_000);
@@ -236,6 +249,7 @@ fn key_is_announced_again_after_failed_write() {
     world.run_for(2_000);
     world.fill_disk(0, false);
     world.run_for(20_000);
+
     let record = publish(&mut world, &[0, 1], 1);
     settle(&mut world);
     assert!(sealed_records(&world, 1).keys().eq([&record]));
@@ -251,6 +265,7 @@ fn announcements_of_ended_exercises_are_pruned_with_their_log() {
             waived: Vec::new(),
         }),
     );
+
     let audience = [0, 1].map(|node| world.nodes[node].site.member.to_string());
     for number in 0..6 {
         let draft = serde_json::json!({"kind": "outage", "title": "Grid", "severity": "severe", "sectors": ["energy"],
@@ -263,6 +278,7 @@ fn announcements_of_ended_exercises_are_pruned_with_their_log() {
         let patch = Box::new(AlertPatch::status(AlertStatus::Resolved));
         assert!(world.call(0, vec![LocalOp::PatchAlert { record, patch }])[0].is_ok());
     }
+
     settle(&mut world);
     let log = core(&world, 0).replica().own_log();
     let rows = |world: &World, node| {
@@ -275,11 +291,14 @@ fn announcements_of_ended_exercises_are_pruned_with_their_log() {
         ["key/", "tried/", "closed/"]
             .map(|prefix| count(prefix).expect("the store is readable").rows.len())
     };
-    assert_eq!((rows(&world, 1), rows(&world, 2)), ([6, 0, 0], [0, 6, 12]));
+    assert_eq!(rows(&world, 1), [6, 0, 0]);
+    assert_eq!(rows(&world, 2), [0, 6, 12]);
+
     for _ in 0..3 {
         world.skip(8 * 86_400_000);
         world.run_for(60_000);
     }
+
     for node in 0..3 {
         assert_eq!(rows(&world, node), [0; 3], "node {node}");
         assert!(

@@ -18,6 +18,7 @@ fn library_is_complete_and_scenarios_declare_required_faults() {
         .filter_map(|path| Some(path.file_stem()?.to_str()?.to_owned()))
         .collect();
     files.sort();
+
     let mut own: Vec<&str> = LIBRARY.iter().map(|(name, _)| *name).collect();
     own.sort_unstable();
     assert_eq!(
@@ -25,6 +26,7 @@ fn library_is_complete_and_scenarios_declare_required_faults() {
         "the directory and library.rs list different scenarios"
     );
     assert!(own.len() >= 15);
+
     for (name, text) in LIBRARY {
         let scenario = Scenario::read(name, text).unwrap_or_else(|error| panic!("{error}"));
         assert_eq!(
@@ -37,6 +39,7 @@ fn library_is_complete_and_scenarios_declare_required_faults() {
             !scenario.why.is_empty() && !scenario.required_effects.is_empty(),
             "{name}"
         );
+
         let printed = scenario.to_string();
         let again =
             Scenario::read(name, &printed).unwrap_or_else(|error| panic!("{error}\n{printed}"));

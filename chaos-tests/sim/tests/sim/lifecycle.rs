@@ -23,6 +23,7 @@ fn federation(seed: u64) -> World {
         world.publish(node, Class::Routine);
         world.run_for(20);
     }
+
     world.converge(10_000);
     world
 }
@@ -107,6 +108,7 @@ fn revocation_restores_alerts_that_stolen_key_hid() {
             "{act:?}: {:?}",
             alert_counts(&world)
         );
+
         world.assert_honest_invariants("before the revocation");
         wait_days(&mut world, 2);
         world.revoke_key(SIBLING, 1);
@@ -129,6 +131,7 @@ fn old_root_key_cannot_publish_through_lagging_node() {
             world.core(2).state().alerts > 12,
             "the lagging node accepts the alerts"
         );
+
         world.heal_all();
         world.run_for(20_000);
         world.assert_honest_invariants("after the heal");
@@ -149,6 +152,7 @@ fn rotated_keys_keep_alerts_and_erasures() {
     let mut world = federation(1);
     let record = import(&mut world, 1, 1).expect("the item is new");
     world.erase(1, record);
+
     for _ in 0..3 {
         world.rekey(1);
         world.run_for(5_000);
@@ -156,6 +160,7 @@ fn rotated_keys_keep_alerts_and_erasures() {
         world.publish(1, Class::Routine);
         world.run_for(5_000);
     }
+
     world.converge(10_000);
     assert_eq!(alert_counts(&world), [15; 3]);
 }
@@ -171,6 +176,7 @@ fn import_at_partitioned_node_does_not_revive_alert() {
             [2, 3].map(|revision| import(&mut world, SIBLING, revision)),
             [Some(record); 2]
         );
+
         world.heal_all();
         world.run_for(10_000);
         world.converge(10_000);
@@ -187,6 +193,7 @@ fn import_after_pruning_does_not_revive_alert() {
         world.run_for(1_000);
         wait_days(&mut world, 20);
         assert!(world.view(SIBLING, record).is_none(), "the alert is pruned");
+
         import(&mut world, SIBLING, 2);
         world.run_for(1_000);
         world.converge(10_000);

@@ -59,15 +59,15 @@ fn late_serial_and_update_from_the_source_do_not_dispute_a_cancellation() {
             serial: "UA-2026-000001".to_owned(),
         },
     );
+
     let import = world.import_op(second, 1, 2);
     call(&mut world, second, import);
     world.heal_all();
     world.converge(SETTLE_MS);
+
     let view = alert(&world, 1, record);
-    assert_eq!(
-        (view.status, view.title.as_str()),
-        (AlertStatus::Cancelled, "Item 1, revision 2")
-    );
+    assert_eq!(view.status, AlertStatus::Cancelled);
+    assert_eq!(view.title.as_str(), "Item 1, revision 2");
     assert!(
         view.serial.is_some() && view.conflicts.is_empty(),
         "{view:?}"
@@ -94,6 +94,7 @@ fn co_writer_that_revokes_its_key_does_not_undo_the_owners_cancellation() {
     );
     world.run_for(2_000);
     assert_eq!(alert(&world, 0, record).title, "Theirs");
+
     call(
         &mut world,
         0,
@@ -105,11 +106,11 @@ fn co_writer_that_revokes_its_key_does_not_undo_the_owners_cancellation() {
     world.revoke_key(1, 2);
     world.heal_all();
     world.converge(SETTLE_MS);
+
     for node in [0, 2] {
         let view = alert(&world, node, record);
-        assert_eq!(
-            (view.status, view.title.as_str(), view.body),
-            (AlertStatus::Cancelled, "False alarm", None)
-        );
+        assert_eq!(view.status, AlertStatus::Cancelled);
+        assert_eq!(view.title.as_str(), "False alarm");
+        assert_eq!(view.body, None);
     }
 }

@@ -40,6 +40,7 @@ fn every_topology_delivers_to_all_nodes() {
             world.run_for(1_000);
             world.work_for(60, 60);
             world.converge(SETTLE_MS);
+
             let copies = world.tally.copies_per_delivery();
             assert!(
                 copies < 1.6,
@@ -102,11 +103,13 @@ fn clock_skew_does_not_affect_accepted_entries() {
             world.publish(number % 3, Class::ALL[number % 4]);
             world.run_for(70);
         }
+
         world.crash_randomly(1);
         world.heal_all();
         world.run_for(500);
         world.start(1);
         world.converge(SETTLE_MS);
+
         let slots: Vec<_> = world.nodes[2]
             .disk
             .durable()

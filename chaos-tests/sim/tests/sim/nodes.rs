@@ -22,8 +22,10 @@ fn paused_process_resumes_and_converges() {
             !world.is_up(0, 1),
             "seed {seed}: the pause was not detected"
         );
+
         world.resume(1);
         world.work_for(10, 30);
+
         // A short pause is not detected at all.
         let connections = world.tally.connections;
         world.run_for(5_000);
@@ -72,12 +74,14 @@ fn lying_disk_recovers_entries_from_peers() {
             world.publish(0, Class::Routine);
             world.run_for(60);
         }
+
         world.run_for(1_000);
         world.crash_randomly(0);
         assert!(
             fault_count(&world, "lied_entries") > 0,
             "seed {seed}: the lying disk lost no entries"
         );
+
         world.start(0);
         world.run_for(3_000);
         world.work_for(10, 50);
@@ -94,6 +98,7 @@ fn corrupt_rows_are_detected_and_refetched() {
         world.converge(SETTLE_MS);
         let entry_count = world.nodes[1].disk.durable().entries.len();
         world.flip_bits(1, 10);
+
         // A node that catches up in the meantime must not be served the corrupt rows.
         world.wipe(2);
         world.start(2);
@@ -105,16 +110,12 @@ fn corrupt_rows_are_detected_and_refetched() {
             world.nodes[1].disk.durable().entries.len() >= entry_count,
             "seed {seed}: the rows were not repaired"
         );
-        let (detected, repaired) = (
-            fault_count(&world, "flips_found"),
-            fault_count(&world, "flips_repaired"),
-        );
-        assert_eq!(
-            (detected, repaired),
-            (10, 10),
-            "seed {seed}: {:?}",
-            world.fault_counts()
-        );
+
+        let detected = fault_count(&world, "flips_found");
+        let repaired = fault_count(&world, "flips_repaired");
+        assert_eq!(detected, 10, "seed {seed}: {:?}", world.fault_counts());
+        assert_eq!(repaired, 10, "seed {seed}: {:?}", world.fault_counts());
+
         // A restart detects further corruption, including rows that the startup itself reads.
         world.flip_bits(1, entry_count / 2);
         world.crash_randomly(1);
@@ -172,6 +173,7 @@ fn bundles_deliver_entries_across_partition() {
             world.transfer_bundles(from, to);
             world.run_for(3_000);
         }
+
         // Both halves store every entry, although no link between them ever worked.
         world.converge(SETTLE_MS);
         assert!(
@@ -184,6 +186,7 @@ fn bundles_deliver_entries_across_partition() {
 #[test]
 fn every_partition_shape_takes_effect_and_heals() {
     type Cut = fn(&mut World);
+
     let cuts: [(&str, Cut); 9] = [
         ("partition", |world| {
             world.partition(&[vec![0, 1], vec![2, 3, 4]])
@@ -197,6 +200,7 @@ fn every_partition_shape_takes_effect_and_heals() {
         ("flap", |world| world.flap(0, 1, 400, 8_000)),
         ("swizzle", |world| world.swizzle(600)),
     ];
+
     for (name, cut) in cuts {
         for seed in seeds(580, 2) {
             let mut world = World::new(Setup::new(seed, 5));
@@ -205,10 +209,12 @@ fn every_partition_shape_takes_effect_and_heals() {
             cut(&mut world);
             world.work_for(40, 200);
             world.run_for(6_000);
+
             // Except for full partitions, every shape leaves an indirect path.
             if !matches!(name, "partition" | "deaf" | "mute") {
                 world.converge(SETTLE_MS);
             }
+
             world.heal_all();
             world.run_for(6_000);
             world.converge(SETTLE_MS);
@@ -216,6 +222,7 @@ fn every_partition_shape_takes_effect_and_heals() {
                 fault_count(&world, "dropped_by_cut") > 0,
                 "seed {seed}, {name}: the cut blocked no frame"
             );
+
             let goes_unnoticed = name == "flap";
             assert!(
                 goes_unnoticed || world.tally.connections > connections,
@@ -236,6 +243,7 @@ fn frames_lost_to_kills_and_cuts_are_counted_separately() {
             world.work_for(20, 30);
             world.start(node);
         }
+
         world.run_for(6_000);
         let counts = world.fault_counts();
         assert!(
@@ -247,6 +255,7 @@ fn frames_lost_to_kills_and_cuts_are_counted_separately() {
             0,
             "seed {seed}: {counts:?}"
         );
+
         let killed = fault_count(&world, "dropped_by_kill");
         world.isolate(&[1]);
         world.work_for(40, 100);
@@ -275,6 +284,7 @@ fn healed_subset_converges_while_other_faults_persist() {
             world.inject_random_fault();
             world.work_for(6, 150);
         }
+
         let core = world.random_core(4);
         world.heal_core(&core);
         world.work_for(10, 50);
@@ -293,6 +303,7 @@ fn nodes_converge_over_corrupting_and_reordering_links() {
         world.run_for(1_000);
         world.work_for(180, 60);
         world.converge(30_000);
+
         for fault in [
             "burst_losses",
             "corrupt_packets",
@@ -326,10 +337,12 @@ fn nodes_converge_despite_mtu_black_hole() {
         );
         world.isolate(&[1]);
         world.run_for(4_000);
+
         for _ in 0..200 {
             world.publish(0, Class::Routine);
             world.run_for(2);
         }
+
         world.heal_all();
         world.converge(SETTLE_MS);
         assert!(

@@ -21,6 +21,7 @@ fn visible_indicators(world: &World, node: usize, alert: RecordId) -> (BTreeSet<
         .map(|part| views.record(&part.id)?.stored_part())
         .collect();
     let missing = parts.iter().filter(|part| part.is_none()).count();
+
     let in_parts = parts
         .into_iter()
         .flatten()
@@ -55,16 +56,20 @@ fn large_alerts_replicate_completely_despite_cuts_and_crashes() {
         world.run_for(1_500);
         let member = world.nodes[0].site.member;
         world.isolate(&[1]);
+
         let op = workload::large_alert(&mut SimRng::new(seed, "parts"), member, 700);
         world.publish_op(0, op);
         world.run_for(300);
+
         let [alert] = large_alerts(&world, 0)[..] else {
             panic!("seed {seed}: the alert is not visible at its origin")
         };
         let mut expected = visible_indicators(&world, 0, alert).0;
         assert_eq!(expected.len(), 700, "seed {seed}");
+
         for step in 0..8 {
-            let (added, removed) = (1_000 * (step + 1)..1_000 * (step + 1) + 60, 90 * step);
+            let added = 1_000 * (step + 1)..1_000 * (step + 1) + 60;
+            let removed = 90 * step;
             world.publish_op(
                 0,
                 workload::change_indicators(alert, added.clone(), removed),
@@ -76,6 +81,7 @@ fn large_alerts_replicate_completely_despite_cuts_and_crashes() {
             world.start(2);
             world.work_for(3, 50);
         }
+
         world.heal_all();
         world.converge(SETTLE_MS);
         for node in 0..4 {
@@ -97,9 +103,11 @@ fn revocation_retracts_parts() {
         let op = workload::large_alert(&mut SimRng::new(seed, "parts"), member, 400);
         world.publish_op(3, op);
         world.converge(SETTLE_MS);
+
         let [alert] = large_alerts(&world, 0)[..] else {
             panic!("seed {seed}: the alert did not replicate")
         };
+
         let before = visible_indicators(&world, 0, alert).0;
         let log = world.nodes[3]
             .replica()
@@ -113,6 +121,7 @@ fn revocation_retracts_parts() {
             before,
             "seed {seed}"
         );
+
         let revocation = Revocation {
             name: String::new(),
             only_of: None,
@@ -129,6 +138,7 @@ fn revocation_retracts_parts() {
         world.crash_randomly(3);
         world.publish(1, Class::Flash);
         world.converge(SETTLE_MS);
+
         for node in 0..3 {
             assert_eq!(
                 visible_indicators(&world, node, alert),

@@ -28,6 +28,7 @@ fn busy_mesh(
     delays.run_for(&mut world, 15);
     world.latencies.start();
     world.tally = Default::default();
+
     for number in 0..alerts {
         world.publish(number * 7 % nodes, Class::Routine);
         world.run_for(50);
@@ -35,6 +36,7 @@ fn busy_mesh(
             delays.measure(&mut world);
         }
     }
+
     world.converge(10_000);
     (world, delays)
 }
@@ -58,10 +60,8 @@ fn assert_single_copy_on_shortest_path(
             let (world, delays) = busy_mesh(seed, nodes, topology, has_random_delays, alerts);
             let copies = world.tally.copies_per_delivery();
             let stretch = delays.latency_stretch(&world, 990);
-            let (p50, p99) = (
-                world.latencies.quantile_ms(500),
-                world.latencies.quantile_ms(990),
-            );
+            let p50 = world.latencies.quantile_ms(500);
+            let p99 = world.latencies.quantile_ms(990);
             println!(
                 "{nodes} nodes, {topology:?}: {copies:.3} copies, p50 {p50} ms, p99 {p99} ms, stretch {stretch:.2}"
             );
@@ -111,7 +111,9 @@ fn announcements_do_not_grow_quadratically() {
             per_node,
         )
     };
-    let ((small, _), (large, bytes)) = (control(8), control(24));
+
+    let (small, _) = control(8);
+    let (large, bytes) = control(24);
     assert!(
         large <= 2.0 * small,
         "tripling the nodes raised announcements per node from {small} to {large}"
@@ -135,6 +137,7 @@ fn tree_parent(world: &World, arrivals: &[(usize, u64)], node: usize) -> usize {
             .find(|(reader, _)| *reader == node)
             .map_or(0, |(_, us)| *us)
     };
+
     let before =
         (0..world.nodes.len()).filter(|peer| *peer != node && world.is_linked(node, *peer));
     let gap = |peer: &usize| {
@@ -159,6 +162,7 @@ fn failed_tree_edge_costs_one_timeout_and_loses_nothing() {
         });
         let mut delays = LinkDelays::randomise(&mut world);
         delays.run_for(&mut world, 15);
+
         let publish = |world: &mut World| {
             world.latencies.start();
             world.publish(0, Class::Routine);
@@ -171,12 +175,14 @@ fn failed_tree_edge_costs_one_timeout_and_loses_nothing() {
         };
         publish(&mut world);
         world.run_for(3_000);
+
         let arrivals: Vec<(usize, u64)> = world
             .latencies
             .deliveries()
             .iter()
             .map(|(_, to, us)| (*to, *us))
             .collect();
+
         // Cut the edge over which the farthest node receives the entries of node 0. The cut is not detected at first.
         let (victim, _) = *arrivals
             .iter()
@@ -184,13 +190,16 @@ fn failed_tree_edge_costs_one_timeout_and_loses_nothing() {
             .expect("the entry was delivered");
         let parent = tree_parent(&world, &arrivals, victim);
         world.cut(parent, victim);
+
         let rtt_ms = 2 * 40;
         for round in 0..12 {
             let (log, seq) = publish(&mut world);
-            let elapsed_ms = world.run_until(5_000, |world| stores(world, victim, log, seq));
-            let elapsed_ms = elapsed_ms.unwrap_or_else(|| {
-                panic!("seed {seed}: entry {round} never reached node {victim}")
-            });
+            let elapsed_ms = world
+                .run_until(5_000, |world| stores(world, victim, log, seq))
+                .unwrap_or_else(|| {
+                    panic!("seed {seed}: entry {round} never reached node {victim}")
+                });
+
             // The bound covers batching, the announcement, the wait for a push, the request and the response. Once the
             // topology map is updated, entries arrive by push again.
             let wait = 250 + 150 + 2 * rtt_ms + 3 * rtt_ms / 2 + 100;
@@ -198,12 +207,15 @@ fn failed_tree_edge_costs_one_timeout_and_loses_nothing() {
                 elapsed_ms <= wait,
                 "seed {seed}: entry {round} took {elapsed_ms} ms without its tree edge; the limit is {wait} ms"
             );
+
             cut += u64::from(elapsed_ms > 150);
             world.run_for(300);
         }
+
         world.heal_all();
         world.converge(10_000);
     }
+
     assert!(cut > 0, "no tree edge was cut");
 }
 
@@ -222,6 +234,7 @@ fn idle_metered_link_carries_almost_no_traffic() {
             world.run_for(120_000);
             let bytes = world.tally.frame_bytes;
             world.run_for(3_600_000);
+
             let links = if nodes == 2 { 1.0 } else { 11.0 };
             let bits = (world.tally.frame_bytes - bytes) as f64 * 8.0 / 3_600.0 / links;
             println!(

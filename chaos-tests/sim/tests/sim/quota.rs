@@ -65,6 +65,7 @@ fn force(world: &mut World, node: usize, class: Class) -> RecordId {
     let LocalOp::Create { create, .. } = large_alert(world, node, "minor") else {
         unreachable!("a create")
     };
+
     let record = record_id(world.nodes[node].site.member, &create);
     world.feed(
         node,
@@ -97,6 +98,7 @@ fn every_acknowledged_alert_replicates_to_a_node_that_was_partitioned() {
         [],
         "a restart does not reset the usage"
     );
+
     let flash = fill(&mut world, 0, "extreme");
     assert!(
         routine.len() > 60 && flash.len() >= 3,
@@ -104,6 +106,7 @@ fn every_acknowledged_alert_replicates_to_a_node_that_was_partitioned() {
         routine.len(),
         flash.len()
     );
+
     let written = end(&mut world, routine[0], AlertStatus::Cancelled)
         .expect("a cancellation uses the reserve");
     world.heal_all();
@@ -121,6 +124,7 @@ fn every_acknowledged_alert_replicates_to_a_node_that_was_partitioned() {
             .all(|record| world.view(2, *record).is_some())
     );
     assert!(r2_disk::is_reached(&world) && publish(&mut world, 1, "minor").is_ok());
+
     world.converge(60_000);
     world.assert_invariants();
 }
@@ -130,6 +134,7 @@ fn flood_is_bounded_and_flash_alerts_pass_the_gap_until_the_quota_is_raised() {
     let mut world = with_small_quota(2);
     let flood = Vec::from_iter((0..100).map(|_| force(&mut world, 0, Class::Routine)));
     world.isolate(&[2]);
+
     let flash = force(&mut world, 0, Class::Flash);
     world.restart(2);
     world.heal_all();
@@ -139,6 +144,7 @@ fn flood_is_bounded_and_flash_alerts_pass_the_gap_until_the_quota_is_raised() {
             |node| world.view(*node, flash).is_some() && world.view(*node, flood[99]).is_none()
         )
     );
+
     (0..10).for_each(|_| _ = force(&mut world, 0, Class::Flash));
     world.run_for(2_000);
     assert!(
@@ -153,6 +159,7 @@ fn flood_is_bounded_and_flash_alerts_pass_the_gap_until_the_quota_is_raised() {
             .quota_usage()
             .any(|usage| usage.is_blocked)
     );
+
     world.amend_charter(1, |epoch| epoch.quota.node_bytes = 2 * SHARE);
     world.converge(60_000);
     world.assert_invariants();
@@ -185,15 +192,18 @@ fn voided_entries_release_their_quota() {
     let mut world = with_small_quota(4);
     (0..10).for_each(|_| _ = force(&mut world, 0, Class::Routine));
     world.converge(60_000);
+
     let valid = used(&world, 1, 0);
     world.isolate(&[2]);
     (0..20).for_each(|_| _ = force(&mut world, 0, Class::Routine));
     world.run_for(1_000);
     assert!(used(&world, 1, 0) > 2 * valid);
+
     world.revoke_key(0, 2);
     world.heal_all();
     world.converge(60_000);
     assert_eq!(used(&world, 1, 0), valid);
+
     world.restart(1);
     assert_eq!(used(&world, 1, 0), valid);
     world.assert_invariants();
@@ -210,14 +220,18 @@ fn erased_and_pruned_alerts_release_their_quota() {
         }
         world.converge(60_000);
     };
-    records[..3]
-        .iter()
-        .for_each(|record| world.erase(0, *record));
+
+    for record in records[..3].iter() {
+        world.erase(0, *record);
+    }
+
     pass_days(&mut world);
     assert!((2..=4).contains(&fill(&mut world, 0, "minor").len()));
-    records[3..13].iter().for_each(|record| {
-        drop(end(&mut world, *record, AlertStatus::Resolved).expect("an ending"))
-    });
+
+    for record in records[3..13].iter() {
+        drop(end(&mut world, *record, AlertStatus::Resolved).expect("an ending"));
+    }
+
     world.set_retention(
         0,
         Some(Retention {
@@ -227,6 +241,7 @@ fn erased_and_pruned_alerts_release_their_quota() {
     );
     pass_days(&mut world);
     assert!((8..=11).contains(&fill(&mut world, 0, "minor").len()));
+
     world.converge(60_000);
     world.assert_invariants();
 }

@@ -122,6 +122,7 @@ fn import_entry(world: &mut World, node: usize, log: LogDescriptor, entry: Arc<C
             .check_log(log)
             .expect("the log belongs to a member"),
     ];
+
     world
         .ledger
         .entry((entry.header().log, entry.header().seq.0))
@@ -142,9 +143,11 @@ fn import_entry(world: &mut World, node: usize, log: LogDescriptor, entry: Arc<C
 #[test]
 fn only_audience_reads_sealed_records_under_random_faults() {
     for seed in seeds(1, 12) {
-        let (mut world, mut rng) = (line(seed, 4), SimRng::new(seed, "sealed work"));
+        let mut world = line(seed, 4);
+        let mut rng = SimRng::new(seed, "sealed work");
         let mut records = vec![(publish(&mut world, &[0, 3], 0), [0, 3])];
         settle(&mut world);
+
         for step in 1..120 {
             let pair = [0; 2].map(|_| rng.below(4) as usize);
             let (record, [owner, reader]) = *rng
@@ -169,14 +172,17 @@ fn only_audience_reads_sealed_records_under_random_faults() {
                 7 => world.work_anywhere(),
                 _ => world.inject_random_fault(),
             }
+
             world.run_for(rng.below(300));
         }
+
         world.end_all_faults();
         settle(&mut world);
         let all: BTreeMap<RecordId, View> = (0..4)
             .flat_map(|node| sealed_records(&world, node))
             .collect();
         assert!(all.len() > 5, "seed {seed}");
+
         for node in 0..4 {
             let mut wanted = all.clone();
             wanted.retain(|_, view| {
@@ -197,17 +203,21 @@ fn entries_charter_and_key_apply_in_any_order() {
     let mut original = line(1, 3);
     let new_key = original.federation.rekey(2);
     original.install_charter(0);
+
     let record = publish(&mut original, &[0, 1, 2], 0);
     settle(&mut original);
     original.publish_op(0, retitle(record, 1));
     original.publish_op(1, respond(record, 2));
     settle(&mut original);
+
     let disk = original.nodes[0].disk.durable();
     let (own, responses): (Vec<_>, Vec<_>) = disk.all().into_iter().partition(|entry| {
         disk.origin(&entry.header().log)
             .is_some_and(|(_, key)| key == original.nodes[0].key())
     });
-    assert_eq!((own.len(), responses.len()), (4, 3));
+    assert_eq!(own.len(), 4);
+    assert_eq!(responses.len(), 3);
+
     let wanted = sealed_records(&original, 0);
     for number in 0..720 {
         let mut world = World::with_sites(
@@ -215,7 +225,8 @@ fn entries_charter_and_key_apply_in_any_order() {
             vatra_sim::federation::Federation::new("simulated", 1, 1),
             vec![original.nodes[2].site.clone()],
         );
-        let (mut steps, mut digits) = (Vec::from_iter(0..6), number);
+        let mut steps = Vec::from_iter(0..6);
+        let mut digits = number;
         while let count @ 1.. = steps.len() {
             let entries = match steps.remove(digits % count) {
                 0 => &own[..2],
@@ -235,6 +246,7 @@ fn entries_charter_and_key_apply_in_any_order() {
                     &[]
                 }
             };
+
             for entry in entries {
                 import_entry(
                     &mut world,
@@ -243,8 +255,10 @@ fn entries_charter_and_key_apply_in_any_order() {
                     entry.clone(),
                 );
             }
+
             digits /= count;
         }
+
         world.run_for(100);
         assert_eq!(sealed_records(&world, 0), wanted, "order {number}");
     }
@@ -254,18 +268,22 @@ fn entries_charter_and_key_apply_in_any_order() {
 fn partitioned_writer_seals_to_new_key_after_learning_it() {
     let mut world = line(2, 3);
     world.isolate(&[0]);
-    let (old_key, new_key) = (world.nodes[2].site.sealing[0], world.federation.rekey(2));
+    let old_key = world.nodes[2].site.sealing[0];
+    let new_key = world.federation.rekey(2);
     world.install_charter(2);
+
     let before = publish(&mut world, &[0, 2], 0);
     world.run_for(5_000);
     world.heal_all();
     settle(&mut world);
+
     let after = publish(&mut world, &[0, 2], 1);
     settle(&mut world);
     assert!(
         sealed_records(&world, 2).keys().eq([&before]),
         "the old key must decrypt only the earlier record"
     );
+
     restart_with(&mut world, 2, vec![old_key, new_key]);
     settle(&mut world);
     assert!(
@@ -278,9 +296,11 @@ fn partitioned_writer_seals_to_new_key_after_learning_it() {
 fn changes_received_without_old_key_apply_once_key_returns() {
     let mut world = line(5, 2);
     let record = publish(&mut world, &[0, 1], 0);
-    let (old_key, new_key) = (world.nodes[1].site.sealing[0], world.federation.rekey(1));
+    let old_key = world.nodes[1].site.sealing[0];
+    let new_key = world.federation.rekey(1);
     world.install_charter(1);
     settle(&mut world);
+
     restart_with(&mut world, 1, vec![new_key]);
     world.publish_op(0, retitle(record, 1));
     world.run_for(20_000);
@@ -307,18 +327,18 @@ fn both_branches_of_forked_log_are_decrypted() {
             [(&key, key.announcement().encode()), (&key, change)],
         )
     });
+
     world.nodes[0].may_fork = true;
     for entry in branches.concat() {
         import_entry(&mut world, 1, descriptor.clone(), entry);
     }
+
     settle(&mut world);
     let keys = world.nodes[1].site.sealing.clone();
     restart_with(&mut world, 1, keys);
     settle(&mut world);
-    assert_eq!(
-        (sealed_records(&world, 1).len(), sealed_records(&world, 1)),
-        (2, sealed_records(&world, 0))
-    );
+    assert_eq!(sealed_records(&world, 1).len(), 2);
+    assert_eq!(sealed_records(&world, 1), sealed_records(&world, 0));
 }
 
 /// Crafts the key that the first of `nodes` announces to all of them, at entry `seq` of the log of `incarnation`.
@@ -328,10 +348,8 @@ pub(crate) fn forged_key(
     incarnation: u64,
     seq: u64,
 ) -> (ContentKey, LogDescriptor) {
-    let (certificate, incarnation) = (
-        &world.nodes[nodes[0]].site.certificate,
-        Incarnation(incarnation),
-    );
+    let certificate = &world.nodes[nodes[0]].site.certificate;
+    let incarnation = Incarnation(incarnation);
     let readers = Readers::from_charter(&audience(world, nodes), world.federation.charter(), &[]);
     let key = ContentKey::derive(
         &[9; 32],
@@ -359,7 +377,9 @@ pub(crate) fn signed<'k>(
         .with_scheme(world.setup.fidelity.scheme());
     let mut prev = EntryHash::ZERO;
     let sign = |(seq, (key, change))| {
-        let (realm, hlc, class) = (vatra_model::Realm::OPS, Hlc(1 + seq), Class::Routine);
+        let realm = vatra_model::Realm::OPS;
+        let hlc = Hlc(1 + seq);
+        let class = Class::Routine;
         let draft = EntryDraft {
             realm,
             log,
@@ -370,11 +390,13 @@ pub(crate) fn signed<'k>(
             expires_hours: 0,
             key,
         };
+
         let entry = Entry::sign(&draft, vec![change], &secret)
             .expect("the change is within the size limit");
         prev = entry.hash();
         Arc::new(entry)
     };
+
     let first = (None, Change::Unknown { kind: 99 }.encode());
     let sealed = changes
         .into_iter()
@@ -390,6 +412,7 @@ fn all_readers_suppress_invalid_sealed_changes_identically() {
     let mut world = line(4, 3);
     let record = publish(&mut world, &[0, 2], 0);
     settle(&mut world);
+
     let before = sealed_records(&world, 0)[&record].clone();
     let entries = world.nodes[1].disk.durable().all();
     let foreign: Vec<Vec<u8>> = entries
@@ -397,6 +420,7 @@ fn all_readers_suppress_invalid_sealed_changes_identically() {
         .flat_map(|entry| entry.changes())
         .filter_map(|(.., bytes)| bytes.map(<[u8]>::to_vec))
         .collect();
+
     let [(good, good_name), (odd, odd_name), (copied, copied_name)] =
         [1, 2, 3].map(|incarnation| forged_key(&world, &[1, 0, 2], incarnation, 1));
     let seal = |key: &ContentKey, change: Change| key.seal(&mut Packer::new(), &change.encode());
@@ -415,6 +439,7 @@ fn all_readers_suppress_invalid_sealed_changes_identically() {
         seen: Seen::default(),
         audience: None,
     });
+
     let KeyAnnouncement { wraps, head } = odd.announcement();
     let one_wrap_more = KeyAnnouncement {
         wraps: [wraps, vec![7; 80]].concat(),
@@ -453,6 +478,7 @@ fn all_readers_suppress_invalid_sealed_changes_identically() {
             import_entry(&mut world, 0, descriptor.clone(), entry);
         }
     }
+
     settle(&mut world);
     for reader in [0, 2] {
         let mut reasons = Vec::from_iter(
@@ -474,11 +500,13 @@ fn all_readers_suppress_invalid_sealed_changes_identically() {
             ]
         );
         assert_eq!(
-            (
-                sealed_records(&world, reader).len(),
-                &sealed_records(&world, reader)[&record]
-            ),
-            (2, &before),
+            sealed_records(&world, reader).len(),
+            2,
+            "only the attacker's valid alert takes effect"
+        );
+        assert_eq!(
+            &sealed_records(&world, reader)[&record],
+            &before,
             "only the attacker's valid alert takes effect"
         );
     }

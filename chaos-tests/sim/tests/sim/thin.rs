@@ -30,6 +30,7 @@ fn backlog(seed: u64, entries: u64, shape: Shape, cost: Cost) -> World {
         world.publish(0, Class::Routine);
         world.run_for(2);
     }
+
     world
 }
 
@@ -42,14 +43,14 @@ fn catch_up_saturates_slow_link_without_duplicates() {
             world
                 .run_until(30_000, |world| world.is_up(1, 0) && world.is_up(0, 1))
                 .expect("the nodes connect");
-            let (bytes, copies, deliveries) = (
-                world.tally.frame_bytes,
-                world.tally.copies,
-                world.tally.deliveries,
-            );
+
+            let bytes = world.tally.frame_bytes;
+            let copies = world.tally.copies;
+            let deliveries = world.tally.deliveries;
             let elapsed_ms = world.converge(600_000);
             let utilisation =
                 (world.tally.frame_bytes - bytes) as f64 / (8_000.0 * elapsed_ms as f64 / 1_000.0);
+
             let copies =
                 (world.tally.copies - copies) as f64 / (world.tally.deliveries - deliveries) as f64;
             println!(
@@ -85,6 +86,7 @@ fn flash_overtakes_hundred_megabytes_on_every_hop() {
         world.run_for(3_000);
         world.cut(1, 2);
         world.run_for(4_000);
+
         for number in 0..1_600_u64 {
             // Use incompressible bytes.
             let change: Vec<u8> = (0..2_000_u64)
@@ -99,6 +101,7 @@ fn flash_overtakes_hundred_megabytes_on_every_hop() {
             world.feed(0, publication);
             world.run_for(20);
         }
+
         world
             .run_until(60_000, |world| {
                 world.nodes[1].disk.durable().entries.len() >= 1_600
@@ -110,6 +113,7 @@ fn flash_overtakes_hundred_megabytes_on_every_hop() {
                 world.nodes[3].disk.durable().entries.len() >= 5
             })
             .expect("catch-up begins");
+
         for round in 0..3 {
             world.publish(0, Class::Flash);
             let log = world.nodes[0]
@@ -117,6 +121,7 @@ fn flash_overtakes_hundred_megabytes_on_every_hop() {
                 .expect("the node is running")
                 .own_log();
             world.run_for(20);
+
             let seq = world.nodes[0].disk.durable().height(&log) - 1;
             let took = world
                 .run_until(30_000, |world| stores(world, 3, log, seq))
@@ -125,6 +130,7 @@ fn flash_overtakes_hundred_megabytes_on_every_hop() {
             assert!(took <= 3_000, "seed {seed}: flash {round} took {took} ms");
             world.run_for(5_000);
         }
+
         let done = world.nodes[3].disk.durable().entries.len();
         assert!(
             done < 400,
@@ -166,11 +172,13 @@ fn lying_unresponsive_peer_cannot_block_catch_up() {
         world.crash(3, vatra_sim::disk::Keep::Nothing);
         world.isolate(&[2]);
         world.run_for(5_000);
+
         for _ in 0..300 {
             world.publish(0, Class::Routine);
             world.publish(1, Class::Priority);
             world.run_for(5);
         }
+
         // The liar connects first and claims to have every entry, plus many that do not exist.
         let liar = world.nodes[3].key();
         let hello = Box::new(forged_hello(&world, 3));
@@ -188,6 +196,7 @@ fn lying_unresponsive_peer_cannot_block_catch_up() {
                 message: hello,
             },
         );
+
         let logs: Vec<LogId> = (0..2)
             .map(|n| {
                 world.nodes[n]
@@ -207,10 +216,12 @@ fn lying_unresponsive_peer_cannot_block_catch_up() {
         );
         world.run_for(500);
         world.heal_all();
+
         let before = (world.tally.copies, world.tally.deliveries);
         world
             .run_until(10_000, |world| world.is_up(2, 0) && world.is_up(2, 1))
             .expect("the nodes connect");
+
         let is_incomplete = |world: &World| {
             logs.iter()
                 .any(|log| (1..300).any(|seq| !stores(world, 2, *log, seq)))
@@ -226,6 +237,7 @@ fn lying_unresponsive_peer_cannot_block_catch_up() {
             "seed {seed}: the liar delayed catch-up by {elapsed_ms} ms"
         );
         assert!(copies <= 1.05, "seed {seed}: {copies} copies of each entry");
+
         let status = world.nodes[2]
             .replica()
             .expect("the node is running")

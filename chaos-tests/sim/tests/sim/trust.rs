@@ -71,6 +71,7 @@ fn revoked_node_is_disconnected_and_keeps_earlier_entries() {
         world.work_for(30, 30);
         world.publish(3, Class::Routine);
         world.converge(SETTLE_MS);
+
         let revoked = world.nodes[3].key();
         let log = world.nodes[3]
             .replica()
@@ -89,12 +90,14 @@ fn revoked_node_is_disconnected_and_keeps_earlier_entries() {
         });
         world.install_charter(0);
         world.run_for(4_000);
+
         for peer in 0..3 {
             assert!(
                 !world.is_up(peer, 3),
                 "seed {seed}: node {peer} is connected to a revoked node"
             );
         }
+
         let rejected_before = world.tally.rejection;
         world.install_charter(3);
         world.publish(3, Class::Flash);
@@ -103,9 +106,11 @@ fn revoked_node_is_disconnected_and_keeps_earlier_entries() {
             world.tally.rejection > rejected_before,
             "seed {seed}: a node accepted a write although it knows that it is revoked"
         );
+
         world.crash_randomly(3);
         world.work_for(20, 30);
         world.run_for(5_000);
+
         for node in 0..3 {
             assert_eq!(
                 world.nodes[node].disk.durable().height(&log),
@@ -113,6 +118,7 @@ fn revoked_node_is_disconnected_and_keeps_earlier_entries() {
                 "seed {seed}: the entries before the revocation were lost"
             );
         }
+
         world.converge(SETTLE_MS);
     }
 }
@@ -129,7 +135,9 @@ fn revocation_converges_in_every_arrival_order() {
         [2, 0, 1],
         [2, 1, 0],
     ];
-    let (mut past, mut visible_counts) = (0, BTreeSet::new());
+
+    let mut past = 0;
+    let mut visible_counts = BTreeSet::new();
     for number in 0..2 * orders.len().pow(3) {
         let of_node = [number % 6, number / 6 % 6, number / 36 % 6].map(|order| orders[order]);
         let is_by_member = number >= orders.len().pow(3);
@@ -137,11 +145,13 @@ fn revocation_converges_in_every_arrival_order() {
         for node in 0..4 {
             world.isolate(&[node]);
         }
+
         world.run_for(1_500);
         world.publish(3, Class::Flash);
         world.run_for(100);
         world.publish(3, Class::Flash);
         world.run_for(100);
+
         let log = world.nodes[3]
             .replica()
             .expect("the node is running")
@@ -152,13 +162,13 @@ fn revocation_converges_in_every_arrival_order() {
             .last_chunk()
             .expect("the node wrote two entries")
             .clone();
+
         let opening = entries[..entries.len() - 2].to_vec();
         let descriptor = disk.logs[&log].descriptor.clone();
-        let (key, last_valid) = (
-            world.nodes[3].key(),
-            vec![(log, before.header().seq, before.hash())],
-        );
+        let key = world.nodes[3].key();
+        let last_valid = vec![(log, before.header().seq, before.hash())];
         world.crash_randomly(3);
+
         if is_by_member {
             world.federation.revoke_own_key(3, last_valid);
         } else {
@@ -172,6 +182,7 @@ fn revocation_converges_in_every_arrival_order() {
                 .federation
                 .next_epoch(|epoch| epoch.revocations = vec![revocation]);
         }
+
         for (node, order) in of_node.into_iter().enumerate() {
             for step in order {
                 let entries = match step {
@@ -182,6 +193,7 @@ fn revocation_converges_in_every_arrival_order() {
                     1 => [&opening[..], std::slice::from_ref(&before)].concat(),
                     _ => vec![after.clone()],
                 };
+
                 let trust = world.nodes[node]
                     .replica()
                     .expect("the node is running")
@@ -202,8 +214,10 @@ fn revocation_converges_in_every_arrival_order() {
                 );
                 world.run_for(20);
             }
+
             past += world.nodes[node].disk.durable().past_end().count();
         }
+
         world.heal_all();
         world.converge(SETTLE_MS);
         for node in 0..3 {
@@ -215,6 +229,7 @@ fn revocation_converges_in_every_arrival_order() {
             visible_counts.insert(world.nodes[node].oracle.visible().count());
         }
     }
+
     assert!(
         past > 200,
         "only {past} entries past the end were stored before the revocation arrived"
@@ -235,6 +250,7 @@ fn new_member_entries_are_accepted_in_any_arrival_order() {
         let mut sites: Vec<Site> = federation.sites().to_vec();
         federation.next_epoch(|epoch| epoch.members = full.charter().current().members.clone());
         sites[3].charter = federation.charter().clone();
+
         let mut world = World::with_sites(
             Setup {
                 topology: Topology::Line,
@@ -245,6 +261,7 @@ fn new_member_entries_are_accepted_in_any_arrival_order() {
         );
         world.run_for(2_000);
         assert_eq!(epoch_of(&world, 0), 1, "seed {seed}");
+
         world.install_charter(1);
         world.publish(3, Class::Routine);
         world.run_for(10_000);
@@ -262,18 +279,21 @@ fn foreign_federation_node_is_rejected() {
         let other = Federation::new("foreign", seed, 2);
         let mut sites: Vec<Site> = federation.sites().to_vec();
         sites.push(other.sites()[1].clone());
+
         let mut world = World::with_sites(Setup::new(seed, 4), federation, sites);
         world.run_for(2_000);
         world.publish(3, Class::Flash);
         world.publish(0, Class::Flash);
         world.work_for(10, 100);
         world.run_for(5_000);
+
         for node in 0..3 {
             assert!(
                 !world.is_up(node, 3),
                 "seed {seed}: node {node} is connected to a foreign node"
             );
         }
+
         let own = world.nodes[3]
             .replica()
             .expect("the node is running")
@@ -291,6 +311,7 @@ fn foreign_federation_node_is_rejected() {
                 "seed {seed}: node {index} stores entries of another federation"
             );
         }
+
         world.assert_invariants();
     }
 }
@@ -302,11 +323,14 @@ fn node_survives_protocol_violations() {
         world.run_for(2_000);
         world.work_for(10, 20);
         world.converge(SETTLE_MS);
-        let (peer, unknown_peer) = (world.nodes[1].key(), vatra_model::NodeKey([7; 32]));
+
+        let peer = world.nodes[1].key();
+        let unknown_peer = vatra_model::NodeKey([7; 32]);
         let log = world.nodes[0]
             .replica()
             .expect("the node is running")
             .own_log();
+
         let hello = |version: u16, certificate: &SignedCertificate| Hello {
             version,
             version_min: version,
@@ -319,6 +343,7 @@ fn node_survives_protocol_violations() {
             clock: WallMs(u64::MAX),
             software: "x".repeat(1000),
         };
+
         let own = &world.nodes[1].site.certificate;
         let other = &world.nodes[2].site.certificate;
         let want = |from, to| Want {
@@ -329,6 +354,7 @@ fn node_survives_protocol_violations() {
             classes: vatra_model::wire::WantClasses::All,
             budget: u32::MAX,
         };
+
         let messages = vec![
             Message::Hello(hello(PROTOCOL_VERSION, own)),
             Message::Hello(hello(PROTOCOL_VERSION, other)),
@@ -366,6 +392,7 @@ fn node_survives_protocol_violations() {
                 heads: vec![(LogId([6; 16]), u64::MAX, vatra_model::EntryHash([1; 32]))],
             }),
         ];
+
         for message in messages {
             for from in [peer, unknown_peer] {
                 world.feed(
@@ -384,8 +411,10 @@ fn node_survives_protocol_violations() {
                     },
                 );
             }
+
             world.run_for(100);
         }
+
         world.feed(0, Input::LinkDown { peer: unknown_peer });
         world.feed(0, Input::Persisted { batch: 999 });
         let rejections = world
@@ -397,6 +426,7 @@ fn node_survives_protocol_violations() {
             "seed {seed}: {:?}",
             world.replica_events
         );
+
         world.work_for(20, 50);
         world.converge(30_000);
     }
@@ -419,6 +449,7 @@ fn incompatible_protocol_version_closes_link() {
         clock: WallMs(0),
         software: String::new(),
     };
+
     world.feed(
         0,
         Input::LinkUp {
@@ -434,6 +465,7 @@ fn incompatible_protocol_version_closes_link() {
         },
     );
     assert!(!world.is_up(0, 1), "the connection is still up");
+
     world.run_for(40_000);
     world.work_for(5, 50);
     world.converge(SETTLE_MS);
@@ -455,14 +487,12 @@ fn observer_reads_but_cannot_write() {
             .collect();
         let mut world = World::with_sites(Setup::new(seed, 3), federation, sites);
         world.run_for(2_000);
+
         world.publish(0, Class::Flash);
         world.publish(2, Class::Flash);
         world.converge(SETTLE_MS);
-        assert_eq!(
-            (world.tally.rejection, world.tally.acknowledged),
-            (1, 1),
-            "seed {seed}"
-        );
+        assert_eq!(world.tally.rejection, 1, "seed {seed}");
+        assert_eq!(world.tally.acknowledged, 1, "seed {seed}");
         assert_eq!(
             world.nodes[2].oracle.visible().count(),
             1,
@@ -478,10 +508,12 @@ fn duplicated_and_reordered_entries_converge() {
         world.run_for(2_000);
         world.work_for(60, 30);
         world.converge(SETTLE_MS);
+
         let mut fresh = World::new(Setup::new(seed, 2));
         fresh.run_for(2_000);
         fresh.isolate(&[1]);
         fresh.run_for(4_000);
+
         // Deliver the entries of the first world to the second one by one, in random order and with duplicates.
         let mut entries: Vec<_> = world.nodes[0]
             .disk
@@ -493,6 +525,7 @@ fn duplicated_and_reordered_entries_converge() {
         entries.extend(entries.clone().into_iter().step_by(3));
         let mut rng = vatra_sim::rng::SimRng::new(seed, "disorder");
         rng.shuffle(&mut entries);
+
         let descriptors: Vec<_> = world.nodes[0]
             .disk
             .durable()
@@ -500,9 +533,11 @@ fn duplicated_and_reordered_entries_converge() {
             .values()
             .map(|row| row.descriptor.clone())
             .collect();
+
         for (slot, signed) in &world.ledger {
             fresh.ledger.entry(*slot).or_default().extend(signed);
         }
+
         for entry in &entries {
             let trust = fresh.nodes[1]
                 .replica()
@@ -516,6 +551,7 @@ fn duplicated_and_reordered_entries_converge() {
                         .expect("the logs belong to members")
                 })
                 .collect();
+
             let entries = vec![entry.clone()];
             fresh.feed(
                 1,
@@ -528,6 +564,7 @@ fn duplicated_and_reordered_entries_converge() {
             );
             fresh.run_for(7);
         }
+
         assert_eq!(
             fresh.nodes[1].disk.durable().frontier(),
             world.nodes[0].disk.durable().frontier(),
@@ -538,6 +575,7 @@ fn duplicated_and_reordered_entries_converge() {
             world.nodes[0].oracle.digest(),
             "seed {seed}"
         );
+
         // Entries imported out of band are relayed once the link returns.
         fresh.heal_all();
         fresh.converge(SETTLE_MS);
@@ -546,6 +584,7 @@ fn duplicated_and_reordered_entries_converge() {
             world.nodes[0].disk.durable().frontier(),
             "seed {seed}"
         );
+
         let refused = fresh.replica_events.iter().find(|(_, event)| {
             matches!(
                 event,

@@ -50,6 +50,7 @@ fn fault_counts(more: &str, counters: &[&str]) -> Vec<u64> {
         .collect();
     let outcome = run(&scenario(&format!("{more}[required_effects]\n{wanted}")));
     assert_eq!(outcome.verdict, Verdict::Pass, "{:?}", outcome.violations);
+
     outcome
         .effects
         .iter()
@@ -71,9 +72,11 @@ fn harness_faults_are_not_counted() {
         "restarts",
     ];
     assert_eq!(fault_counts("", &counters), [0; 5]);
+
     let cut = step("3s", "do = \"isolate\"\nnode = \"c\"\nfor = \"4s\"");
     let cut = fault_counts(&cut, &counters);
     assert!(cut[0] > 0 && cut[2] == 8, "{cut:?}");
+
     let kill = step("3s", "do = \"kill\"\nnode = \"c\"\nrestart_after = \"1s\"");
     let kill = fault_counts(&kill, &counters);
     assert!(
@@ -92,14 +95,11 @@ fn cable_cut_without_partition_is_void() {
     whole
         .steps
         .retain(|step| !matches!(step.action, Action::Partition { .. }));
+
     let outcome = run(&whole);
     assert_eq!(outcome.verdict, Verdict::Void, "{:?}", outcome.effects);
-    assert_eq!(
-        (outcome.effects[0].was, outcome.effects[1].holds),
-        (0, true),
-        "{:?}",
-        outcome.effects
-    );
+    assert_eq!(outcome.effects[0].was, 0, "{:?}", outcome.effects);
+    assert!(outcome.effects[1].holds, "{:?}", outcome.effects);
 }
 
 #[test]
@@ -125,6 +125,7 @@ fn bundle_import_counter_increments_only_when_entries_are_ingested() {
         [0, 1],
         "the exporter already has all entries"
     );
+
     let kill = step("8500ms", "do = \"kill\"\nnode = \"c\"");
     let dead = format!("{isolate}{pack}{kill}{}", read("9s", "c", ""));
     assert_eq!(
@@ -167,18 +168,21 @@ fn no_op_step_is_not_counted() {
     ] {
         assert_eq!(one(text, counter), count, "{text}");
     }
+
     let wipe = |at: &str| step(at, "do = \"wipe_disk\"\nnode = \"c\"");
     assert_eq!(
         fault_counts(&format!("{}{}", wipe("5s"), wipe("6s")), &["wiped_disks"]),
         [1],
         "the disk was already empty"
     );
+
     let isolate = |at: &str| step(at, "do = \"isolate\"\nnode = \"c\"\nfor = \"5s\"");
     assert_eq!(
         fault_counts(&format!("{}{}", isolate("5s"), isolate("6s")), &["cuts"]),
         [8],
         "the links were already cut"
     );
+
     let lie = |at: &str| step(at, "do = \"disk\"\nnode = \"c\"\nfault = \"lie\"");
     assert_eq!(
         fault_counts(&format!("{}{}", lie("5s"), lie("6s")), &["lies"]),
@@ -193,24 +197,28 @@ fn hostile_member_counts_only_once_able_to_act() {
     let act = step("6s", "do = \"byz\"\nnode = \"e\"\nact = \"malformed\"");
     let acts = fault_counts(&act, &counters);
     assert!(acts[0] == 1 && acts[1] > 5, "{acts:?}");
+
     let kill = step("5s", "do = \"kill\"\nnode = \"e\"");
     assert_eq!(
         fault_counts(&format!("{kill}{act}"), &counters),
         [0, 0],
         "the node is down"
     );
+
     let revoke = step("5s", "do = \"revoke\"\nkey = \"e\"");
     assert_eq!(
         fault_counts(&format!("{revoke}{act}"), &counters),
         [0, 0],
         "the node stopped when its key was revoked"
     );
+
     let start = step("8s", "do = \"start\"\nnode = \"e\"");
     let late = fault_counts(&format!("{kill}{act}{start}"), &counters);
     assert!(
         late[0] == 1 && late[1] > 5,
         "the node attacks once it is started: {late:?}"
     );
+
     // An attacker with a stolen key keeps running, but no node is connected to it any more.
     let early = step("4s", "do = \"byz\"\nnode = \"e\"\nact = \"write_on\"");
     let thief = format!("{early}{revoke}{}", act.replace("6s", "11s"));
@@ -224,21 +232,25 @@ fn unexercised_invariants_are_reported_as_not_tested() {
         let scenario = Scenario::read("five", &text).unwrap_or_else(|error| panic!("{error}"));
         let outcome = run(&scenario);
         assert_eq!(outcome.verdict, Verdict::Pass, "{:?}", outcome.violations);
+
         for invariant in INVARIANTS
             .iter()
             .filter(|invariant| outcome.untested.contains_key(invariant.id))
         {
             assert_eq!(outcome.status(invariant), InvariantStatus::NotTested);
         }
+
         outcome.untested
     };
     let quiet = untested("");
+
     // R2 and R4 are never checked if a member may be hostile.
     let never = [
         "L4", "O1", "R2", "R4", "S11", "S12", "S13", "S5", "S6", "S9",
     ];
     assert_eq!(quiet.keys().map(String::as_str).collect::<Vec<_>>(), never);
     assert_eq!(quiet["S5"], "no log was forked");
+
     let byz =
         |at: &str, act: &str| step(at, &format!("do = \"byz\"\nnode = \"e\"\nact = \"{act}\""));
     let revoke = step("6s", "do = \"revoke\"\nkey = \"e\"");
@@ -271,14 +283,18 @@ fn unexercised_invariants_are_reported_as_not_tested() {
             "{steps}tried {tried_now:?}"
         );
     }
+
     let revoked = untested(&step("6s", "do = \"revoke\"\nkey = \"e\""));
     assert_eq!(
         revoked["S11"],
         "no node stored an entry that a key wrote after its revocation"
     );
+
     let mut plain = scenario("");
-    (plain.workload.updates, plain.workload.retracts) = (Share(0), Share(0));
+    plain.workload.updates = Share(0);
+    plain.workload.retracts = Share(0);
     assert_eq!(run(&plain).untested["S7"], "no record was edited");
+
     let mut alone = scenario("");
     alone.mesh.links = Some(Vec::new());
     assert_eq!(
@@ -292,12 +308,14 @@ fn report_lists_role_of_every_node() {
     let mut scenario = scenario(&step("5s", "do = \"leave\"\nnode = \"d\""));
     scenario.mesh.nodes.push("f".to_owned());
     scenario.core.keep_broken = Some(Nodes::Named(vec!["c".to_owned()]));
+
     let links = ["a<->b", "a<->c", "a<->d", "a<->e"];
     scenario.mesh.links = Some(
         links
             .map(|link| link.parse().expect("the link is valid"))
             .to_vec(),
     );
+
     let text = report::text(&run(&scenario), false);
     let line = "  healed       a, b; kept broken: c; hostile: e; no members: d; unlinked: f\n";
     assert!(text.contains(line), "{text}");
@@ -310,6 +328,7 @@ fn random_fault_selection_leaves_connected_core() {
     scenario.mesh.topology = Topology::Line;
     scenario.mesh.byzantine = vec!["b".to_owned(), "d".to_owned()];
     scenario.mesh.nodes.push("f".to_owned());
+
     // Only e and f are linked without a hostile node between them.
     for seed in 0..50 {
         let generated = Plan::new(&scenario, seed)

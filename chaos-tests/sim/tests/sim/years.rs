@@ -83,6 +83,7 @@ fn synchronise(world: &mut World) {
             return;
         }
     }
+
     panic!("the nodes have not converged");
 }
 
@@ -94,10 +95,12 @@ fn idle_traffic(world: &mut World) -> Vec<u64> {
             links.map(|(a, b)| world.pipe_counts_of(a, b).bytes + world.pipe_counts_of(b, a).bytes),
         )
     };
+
     // Let recently changed heights drop out of pulses and beacons.
     world.run_for(220_000);
     let before = totals(world);
     world.run_for(600_000);
+
     totals(world)
         .iter()
         .zip(before)
@@ -115,12 +118,14 @@ fn check_cursor(world: &World, issuer: usize, resolver: usize) -> usize {
     let Ok(ResumePoint::Portable(parts)) = text.parse() else {
         panic!("invalid cursor {text}")
     };
+
     let views = world.core(resolver).views();
     let lineage = Lineage::load(
         views,
         &views.reader.snapshot().expect("the store is readable"),
         None,
     );
+
     let frontier = world.core(issuer).replica().frontier();
     let heights: Heights = frontier
         .0
@@ -132,6 +137,7 @@ fn check_cursor(world: &World, issuer: usize, resolver: usize) -> usize {
         "the cursor skips or repeats events"
     );
     assert!(text.len() <= 4_096, "{} bytes", text.len());
+
     text.len()
 }
 
@@ -145,7 +151,10 @@ fn aged_federation_refuses_nothing_and_stays_small() {
     if let Ok(restarts) = std::env::var("SIM_YEARS_RESTARTS") {
         size.restarts = restarts.parse().expect("SIM_YEARS_RESTARTS is a number");
     }
-    let (members, nodes, started) = (size.members, 2 * size.members, std::time::Instant::now());
+
+    let members = size.members;
+    let nodes = 2 * size.members;
+    let started = std::time::Instant::now();
     let mut world = new_federation(members);
     let new_traffic = idle_traffic(&mut world);
     let codes = Vec::from_iter(
@@ -153,6 +162,7 @@ fn aged_federation_refuses_nothing_and_stays_small() {
             .iter()
             .map(|node| node.site.member.to_string()),
     );
+
     // Every audience includes the first member, so that one node writes to all of them.
     let audience = |number: usize| {
         let included = codes
@@ -161,7 +171,9 @@ fn aged_federation_refuses_nothing_and_stays_small() {
             .filter(|(index, _)| (2 * number + 3) >> index & 1 == 1);
         Vec::from_iter(included.map(|(_, code)| code.clone()))
     };
-    let (sibling, mut records) = (members + RESTARTED, Vec::new());
+
+    let sibling = members + RESTARTED;
+    let mut records = Vec::new();
     for quarter in 0..size.quarters {
         let share =
             |total: usize| total * quarter / size.quarters..total * (quarter + 1) / size.quarters;
@@ -170,12 +182,14 @@ fn aged_federation_refuses_nothing_and_stays_small() {
             world.restart(RESTARTED);
             records.push(publish(&mut world, RESTARTED, None, None));
         }
+
         // The resolver is ahead by the incarnations of this quarter.
         check_cursor(&world, sibling, RESTARTED);
         world.heal_all();
         for number in share(size.audiences) {
             records.push(publish(&mut world, sibling, Some(&audience(number)), None));
         }
+
         for number in share(size.exercises) {
             records.push(publish(
                 &mut world,
@@ -184,19 +198,23 @@ fn aged_federation_refuses_nothing_and_stays_small() {
                 Some(format!("DRILL-{number}")),
             ));
         }
+
         records.extend((0..nodes).map(|node| publish(&mut world, node, Some(&codes), None)));
         synchronise(&mut world);
         for member in 0..members {
             world.rekey(member);
             world.run_for(200);
         }
+
         synchronise(&mut world);
         check_cursor(&world, RESTARTED, sibling);
         world.skip(QUARTER_MS);
         println!("quarter {quarter} done after {:.0?}", started.elapsed());
     }
+
     let logs = world.core(1).replica().known_logs().count();
     assert!(logs > size.restarts, "{logs} logs");
+
     let cursor_bytes = check_cursor(&world, sibling, RESTARTED);
     let aged_traffic = idle_traffic(&mut world);
     let ratio = |aged: u64, new: u64| aged * 100 / new;
@@ -206,6 +224,7 @@ fn aged_federation_refuses_nothing_and_stays_small() {
         .map(|(aged, new)| ratio(*aged, *new))
         .max()
         .expect("links");
+
     let total = ratio(aged_traffic.iter().sum(), new_traffic.iter().sum());
     println!(
         "{logs} logs, cursor {cursor_bytes} bytes, idle traffic {total} % of new, worst link {worst} %"
@@ -214,6 +233,7 @@ fn aged_federation_refuses_nothing_and_stays_small() {
         worst < 120,
         "an idle link carries {worst} % of the traffic of a new federation"
     );
+
     // A beacon lists few logs, yet the heights at nodes without a direct link are known.
     let replica = world.core(1).replica();
     assert!(
@@ -231,6 +251,7 @@ fn aged_federation_refuses_nothing_and_stays_small() {
         records.push(publish(&mut world, node, None, None));
         synchronise(&mut world);
     }
+
     let cursor_bytes = check_cursor(&world, sibling, RESTARTED);
     world.revoke_key(RESTARTED, sibling);
     world.converge(120_000);
@@ -240,6 +261,7 @@ fn aged_federation_refuses_nothing_and_stays_small() {
             .all(|record| world.view(sibling, *record).is_some()),
         "an alert was lost"
     );
+
     println!(
         "{} alerts, cursor after rotation {cursor_bytes} bytes, {:.0?}",
         records.len(),

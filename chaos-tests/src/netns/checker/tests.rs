@@ -63,6 +63,7 @@ fn violated_invariants(injected: Vec<Event>, more: &[Alert]) -> Vec<String> {
         bitten: BTreeMap::new(),
         counters: BTreeMap::new(),
     });
+
     let lines = (300_000..)
         .zip(events)
         .map(|(at, event)| serde_json::json!(Record { at, event }).to_string() + "\n");
@@ -71,6 +72,7 @@ fn violated_invariants(injected: Vec<Event>, more: &[Alert]) -> Vec<String> {
         outcome.verdict == Verdict::Pass,
         outcome.violations.is_empty()
     );
+
     BTreeSet::from_iter(
         outcome
             .violations
@@ -83,10 +85,10 @@ fn violated_invariants(injected: Vec<Event>, more: &[Alert]) -> Vec<String> {
 
 #[test]
 fn checker_detects_injected_violations() {
-    let (new, shown) = (write(Verb::Publish, 4, 4), |alert| {
-        read(1, Reader::Subscriber(0), "f", alert)
-    });
-    let (published, arrived) = (|| Event::Write(new.clone()), || shown(alert(4, &[], false)));
+    let new = write(Verb::Publish, 4, 4);
+    let shown = |alert| read(1, Reader::Subscriber(0), "f", alert);
+    let published = || Event::Write(new.clone());
+    let arrived = || shown(alert(4, &[], false));
     let states = vec![("f".into(), "a".into()), ("f".into(), "b".into())];
     let cases: Vec<(Vec<Event>, &[&str])> = vec![
         (vec![], &[]),
@@ -172,6 +174,7 @@ fn checker_detects_injected_violations() {
             &["O4"],
         ),
     ];
+
     for (injected, invariants) in cases {
         assert_eq!(
             violated_invariants(injected.clone(), &[]),
@@ -179,6 +182,7 @@ fn checker_detects_injected_violations() {
             "{injected:?}"
         );
     }
+
     assert_eq!(
         violated_invariants(vec![published(), arrived()], &[alert(4, &[], false)]),
         ["L2"],

@@ -52,12 +52,11 @@ fn release(
 #[test]
 fn submission_cannot_overwrite_or_relabel_a_restricted_alert() -> anyhow::Result<()> {
     let lab = lone_node()?;
-    let (ua, platform, wallboard) = (
-        lab.client(UA),
-        token(&lab, UA, "platform --role subscriber --tlp red")?,
-        token(&lab, UA, "wallboard --role subscriber --tlp clear")?,
-    );
+    let ua = lab.client(UA);
+    let platform = token(&lab, UA, "platform --role subscriber --tlp red")?;
+    let wallboard = token(&lab, UA, "wallboard --role subscriber --tlp clear")?;
     let junior = token(&lab, UA, "junior --role contributor --tlp green")?;
+
     let released = release(
         ua,
         &submit(&platform, indicator("Secret", 1, RED))?,
@@ -67,6 +66,7 @@ fn submission_cannot_overwrite_or_relabel_a_restricted_alert() -> anyhow::Result
     let id = released["alerts"][0].as_str().unwrap_or_default();
     let mut withdrawal = indicator("Harmless", 3, CLEAR);
     withdrawal["revoked"] = true.into();
+
     for (object, action) in [
         (indicator("Harmless", 2, CLEAR), "update"),
         (withdrawal, "cancel"),
@@ -79,12 +79,14 @@ fn submission_cannot_overwrite_or_relabel_a_restricted_alert() -> anyhow::Result
             "{shown}"
         );
         assert_eq!(release(ua, &submission, "LT", 403)?["field"], "tlp");
+
         let preview = junior
             .get(&format!("/api/v1/inbox/{submission}"))?
             .expect_status(200)?;
         let seen = json!([preview, release(&junior, &submission, "LT", 409)?]).to_string();
         assert!(!seen.contains(id) && !seen.contains("Secret"), "{seen}");
     }
+
     let state = || {
         ua.alert(id)
             .map(|view| json!([view["title"], view["tlp"], view["status"]]))
@@ -116,17 +118,16 @@ fn submission_cannot_overwrite_or_relabel_a_restricted_alert() -> anyhow::Result
 #[test]
 fn submission_is_bound_by_the_submitting_token() -> anyhow::Result<()> {
     let lab = lone_node()?;
-    let (ua, tool) = (
-        lab.client(UA),
-        token(
-            &lab,
-            UA,
-            "tool --role subscriber --tlp clear --may-address LT",
-        )?,
-    );
+    let ua = lab.client(UA);
+    let tool = token(
+        &lab,
+        UA,
+        "tool --role subscriber --tlp clear --may-address LT",
+    )?;
     let submission = submit(&tool, indicator("First", 1, RED))?;
     assert_eq!(release(ua, &submission, "PL", 403)?["field"], "audience");
     assert_eq!(ua.alert_count()?, 0);
+
     let first = release(ua, &submission, "LT", 200)?;
     let second = release(ua, &submit(&tool, indicator("Second", 2, RED))?, "LT", 200)?;
     assert_eq!(
@@ -139,13 +140,12 @@ fn submission_is_bound_by_the_submitting_token() -> anyhow::Result<()> {
 #[test]
 fn each_draft_is_announced_and_released_with_its_own_audience() -> anyhow::Result<()> {
     let lab = lone_node()?;
-    let (ua, tool) = (
-        lab.client(UA),
-        token(&lab, UA, "tool --role subscriber --tlp red")?,
-    );
+    let ua = lab.client(UA);
+    let tool = token(&lab, UA, "tool --role subscriber --tlp red")?;
     let junior = token(&lab, UA, "junior --role contributor --tlp green")?;
     let mut secret = indicator("Secret", 1, RED);
     secret["id"] = "indicator--8e2e2d2b-17d4-4cbf-938f-000000000002".into();
+
     let bundle = json!({"type": "bundle", "objects": [indicator("Open", 1, CLEAR), secret]})
         .to_string()
         .into_bytes();
@@ -186,6 +186,7 @@ fn each_draft_is_announced_and_released_with_its_own_audience() -> anyhow::Resul
     let [open, secret] = [0, 1].map(|index| text(&items[index], "id"));
     ua.post(&format!("/api/v1/inbox/{secret}/release"), &json!({}))?
         .expect_status(422)?;
+
     let open = junior
         .post(&format!("/api/v1/inbox/{open}/release"), &json!({}))?
         .expect_status(200)?;
@@ -200,6 +201,7 @@ fn each_draft_is_announced_and_released_with_its_own_audience() -> anyhow::Resul
         ]),
         json!(["pending", 1, 1])
     );
+
     let secret = release(ua, &secret, "LT", 200)?;
     let audience = |it: &Value| {
         ua.alert(it["alerts"][0].as_str().unwrap_or_default())

@@ -87,6 +87,7 @@ fn websocket_crosses_proxy_and_nginx() -> anyhow::Result<()> {
         let mut lab = internet.federation("wss://198.51.100.2/vatra")?;
         issue_certificate(&internet.lt, &lab)?;
         start_proxy(&internet, &lab)?;
+
         // This is the example in the manual.
         let manual = include_str!("../../../../docs/operations/network.md");
         let location = manual
@@ -94,6 +95,7 @@ fn websocket_crosses_proxy_and_nginx() -> anyhow::Result<()> {
             .nth(1)
             .and_then(|rest| rest.split("```").next())
             .unwrap_or_default();
+
         let temporary = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"]
             .map(|name| format!("{name}_temp_path .;"));
         let server = format!(
@@ -107,6 +109,7 @@ fn websocket_crosses_proxy_and_nginx() -> anyhow::Result<()> {
             lab.dir().join("nginx.conf"),
             format!("user root; pid pid; events {{}} http {{ {http} }}"),
         )?;
+
         internet.lt.sh(&format!(
             "nginx -p {} -c nginx.conf -e nginx.log",
             lab.dir().display()
@@ -136,6 +139,7 @@ fn node_accepts_websocket_on_its_own_tls_port() -> anyhow::Result<()> {
             "forward",
             "tcp dport 443 accept; tcp sport 443 accept; drop",
         )?;
+
         let tls = "[mesh.tls]\nlisten = '0.0.0.0:443'\ncertificate_file = '../tls.pem'\nkey_file = '../tls.key'";
         configure(&lab, LT, "", tls)?;
         configure(&lab, UA, "ca_file = '../tls.pem'", "")?;

@@ -84,6 +84,7 @@ fn serve(state: &Mutex<State>, mut stream: &TcpStream) -> Option<()> {
     };
     let mut body = vec![0; header("content-length").map_or(Some(0), |length| length.parse().ok())?];
     reader.read_exact(&mut body).ok()?;
+
     let body: Value = serde_json::from_slice(&body).unwrap_or_default();
     let path = head.first()?.split(' ').nth(1)?;
     let target = body["uuid"]
@@ -102,6 +103,7 @@ fn serve(state: &Mutex<State>, mut stream: &TcpStream) -> Option<()> {
         429 => (429, "Retry-After: 3600".to_owned(), ""),
         _ => (status, format!("ETag: {etag}"), content.as_str()),
     };
+
     let authorization = header("authorization").map(str::to_owned);
     state.lock().requests.push(Request {
         target,
@@ -109,6 +111,7 @@ fn serve(state: &Mutex<State>, mut stream: &TcpStream) -> Option<()> {
         body,
         status,
     });
+
     let length = content.len();
     let response = format!(
         "HTTP/1.1 {status} \r\n{extra}\r\nConnection: close\r\nContent-Length: {length}\r\n\r\n{content}"

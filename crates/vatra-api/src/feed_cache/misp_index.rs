@@ -54,7 +54,8 @@ impl IndexEntry {
 
     /// Appends the event's lines of `hashes.csv`.
     pub(crate) fn write_hashes(&self, kept: Option<Uuid>, text: &mut String) {
-        let (mut buffer, mut digits) = (Uuid::encode_buffer(), Uuid::encode_buffer());
+        let mut buffer = Uuid::encode_buffer();
+        let mut digits = Uuid::encode_buffer();
         let uuid: &str = kept
             .unwrap_or(self.derived_uuid)
             .hyphenated()
@@ -91,7 +92,8 @@ struct Entries {
 impl MispIndex {
     /// Removes the entries that have not been used recently. Does nothing if called again within the same hour.
     pub(crate) fn expire(&self, now: WallMs) {
-        let (mut entries, hour) = (self.0.lock(), now.0 / 3_600_000);
+        let mut entries = self.0.lock();
+        let hour = now.0 / 3_600_000;
         if std::mem::replace(&mut entries.hour, hour) != hour {
             entries
                 .by_record
@@ -126,6 +128,7 @@ impl MispIndex {
             hour,
         } = &mut *self.0.lock();
         *bytes -= by_record.remove(&record).map_or(0, |(old, _)| old.bytes());
+
         if *bytes + entry.bytes() <= BYTES_MAX {
             *bytes += entry.bytes();
             by_record.insert(record, (entry, *hour));
@@ -139,9 +142,11 @@ mod tests {
 
     #[test]
     fn cache_obeys_version_clearance_size_and_age() {
-        let (index, version) = (MispIndex::default(), (WallMs(1), 0));
+        let index = MispIndex::default();
+        let version = (WallMs(1), 0);
         let insert = |number: u8| {
-            let (manifest, hashes) = ("x".repeat(700).into(), Box::default());
+            let manifest = "x".repeat(700).into();
+            let hashes = Box::default();
             let entry = IndexEntry {
                 version,
                 label: Tlp::Amber,
@@ -151,17 +156,20 @@ mod tests {
             };
             index.insert(RecordId([number; 16]), Arc::new(entry));
         };
+
         let has = |number: u8, version, clearance| {
             index
                 .get(RecordId([number; 16]), version, clearance)
                 .is_some()
         };
+
         [1, 2, 1, 3].into_iter().for_each(insert);
         assert_eq!(
             [1, 2, 3].map(|number| has(number, version, Tlp::Amber)),
             [true, true, false]
         );
         assert!(!has(1, version, Tlp::Green) && !has(1, (WallMs(2), 0), Tlp::Amber));
+
         index.expire(WallMs((UNUSED_HOURS_MAX + 1) * 3_600_000));
         insert(3);
         assert_eq!(

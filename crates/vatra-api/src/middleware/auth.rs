@@ -205,6 +205,7 @@ impl State {
                 .map(|token| valid.push((token, true)))
                 .is_some()
         });
+
         let mut old = std::mem::take(&mut self.entries);
         for (token, is_session) in valid
             .into_iter()
@@ -232,10 +233,8 @@ impl State {
             hashes.filter_map(|hash| Some((hash.clone(), *self.last_used.get(&hash)?))),
         );
         for (sha256, entry) in &self.entries {
-            let (hash, at) = (
-                hex::encode(sha256),
-                WallMs(entry.last_used.load(Ordering::Relaxed)),
-            );
+            let hash = hex::encode(sha256);
+            let at = WallMs(entry.last_used.load(Ordering::Relaxed));
             let parent = match self.sessions.get(&hash).map(|session| &session.credential) {
                 Some(Credential::Token(parent)) => Some(parent.clone()),
                 _ => None,
@@ -247,6 +246,7 @@ impl State {
                     .or_insert(at);
             }
         }
+
         times
     }
 
@@ -255,6 +255,7 @@ impl State {
         if headers.contains_key(AUTHORIZATION) || !headers.contains_key(SESSION_HEADER) {
             return bearer(headers);
         }
+
         let cookie = self
             .config
             .oidc
@@ -282,6 +283,7 @@ impl Authenticator {
             count: 0,
             logged_at: None,
         });
+
         let mut state = State {
             config,
             sessions: saved.sessions,
@@ -289,6 +291,7 @@ impl Authenticator {
             last_used: saved.last_used,
         };
         state.rebuild(wall());
+
         Authenticator {
             state: RwLock::new(state),
             has_changed: true.into(),
@@ -320,7 +323,8 @@ impl Authenticator {
         name: &str,
         credential: Credential,
     ) -> Result<Option<(String, WallMs)>, Problem> {
-        let (secret, created) = (random_secret()?, wall());
+        let secret = random_secret()?;
+        let created = wall();
         let sha256: [u8; 32] = Sha256::digest(&secret).into();
         self.update(created, |state| {
             let session = Session {
@@ -334,6 +338,7 @@ impl Authenticator {
                 state.sessions.insert(hex::encode(sha256), session);
             }
         });
+
         Ok(self
             .state
             .read()
@@ -366,6 +371,7 @@ impl Authenticator {
             .entries
             .values()
             .any(|entry| entry.token.has_expired(now));
+
         // A clock that was ahead may have been corrected since.
         let is_valid_again =
             |token: &Token| !token.has_expired(now) && !state.entries.contains_key(&token.sha256);
@@ -379,7 +385,8 @@ impl Authenticator {
     pub(crate) fn take_changed_state(&self) -> Option<AccessState> {
         self.has_changed.swap(false, Ordering::Relaxed).then(|| {
             let state = self.state.read();
-            let (sessions, revoked) = (state.sessions.clone(), state.config.revoked.clone());
+            let sessions = state.sessions.clone();
+            let revoked = state.config.revoked.clone();
             AccessState {
                 sessions,
                 last_used: state.last_used(),
@@ -400,8 +407,10 @@ impl Authenticator {
                 requests = failures.count,
                 "rejected requests without a valid token"
             );
-            (failures.count, failures.logged_at) = (0, Some(Instant::now()));
+            failures.count = 0;
+            failures.logged_at = Some(Instant::now());
         }
+
         failures
             .bucket
             .take(now(), AUTH_FAILURE_RATE, 1)
@@ -411,7 +420,8 @@ impl Authenticator {
     /// Authenticates a request. Fails with 401 if its credentials are missing, unknown or expired, and with 429 if it
     /// exceeds their rate limit.
     pub(crate) fn authenticate(&self, headers: &HeaderMap) -> Result<Caller, Problem> {
-        let (state, now) = (self.state.read(), wall());
+        let state = self.state.read();
+        let now = wall();
         let sha256: [u8; 32] = Sha256::digest(state.secret(headers)?).into();
         let Some(entry) = state
             .entries
@@ -424,11 +434,13 @@ impl Authenticator {
                 None => Problem::unauthorized("unknown token"),
             });
         };
+
         entry.check_rate(self.rate)?;
         if entry.last_used.load(Ordering::Relaxed).abs_diff(now.0) >= LAST_USED_STEP_MS {
             entry.last_used.store(now.0, Ordering::Relaxed);
             self.has_changed.store(true, Ordering::Relaxed);
         }
+
         Ok(entry.caller.clone())
     }
 
@@ -525,6 +537,7 @@ pub(crate) fn bearer(headers: &HeaderMap) -> Result<&[u8], Problem> {
             "expected exactly one Authorization: Bearer <token> header",
         ));
     };
+
     let value = value.as_bytes();
     let token = value
         .split_at_checked(7)

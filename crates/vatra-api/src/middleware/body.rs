@@ -28,6 +28,7 @@ pub(crate) async fn collect_body(
         memory.grow(data.len())?;
         bytes.extend_from_slice(&data);
     }
+
     Ok((bytes.freeze(), memory))
 }
 

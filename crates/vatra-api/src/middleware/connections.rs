@@ -49,15 +49,18 @@ impl UnauthenticatedConnections {
         let number = queue.next_number;
         queue.next_number += 1;
         queue.signals.insert(number, Arc::clone(&eviction));
+
         let oldest = if queue.signals.len() > self.max {
             queue.signals.pop_first()
         } else {
             None
         };
+
         drop(queue);
         if let Some((_, eviction)) = &oldest {
             eviction.notify_one();
         }
+
         let state = ConnectionState {
             number,
             address,
@@ -120,6 +123,7 @@ impl Connection {
                 .signals
                 .remove(&self.0.number);
         }
+
         Ok(())
     }
 }

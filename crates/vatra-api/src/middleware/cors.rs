@@ -48,6 +48,7 @@ impl AllowedOrigins {
         {
             return Ok(());
         }
+
         Err(
             Problem::forbidden("cross-origin requests from this origin are not allowed")
                 .with_field("Origin")
@@ -71,6 +72,7 @@ impl AllowedOrigins {
         self.allowed_origin(headers)?;
         let mut response = Response::new(Body::empty());
         *response.status_mut() = StatusCode::NO_CONTENT;
+
         let cors = response.headers_mut();
         cors.extend(self.response_headers(headers));
         cors.insert(
@@ -105,15 +107,18 @@ fn is_own_origin(origin: &str, headers: &HeaderMap, is_encrypted: bool) -> bool 
     if is_encrypted {
         return origin.strip_prefix("https://") == Some(host);
     }
+
     let Some(authority) = origin
         .strip_prefix("http://")
         .or_else(|| origin.strip_prefix("https://"))
     else {
         return false;
     };
+
     let Ok(uri) = format!("http://{authority}").parse::<Uri>() else {
         return false;
     };
+
     let name = uri
         .host()
         .unwrap_or_default()
@@ -142,6 +147,7 @@ mod tests {
         assert!(check("http://[::1]:4101", "[::1]:4101"));
         assert!(check("http://localhost:4101", "localhost:4101"));
         assert!(check("https://console.example", "127.0.0.1:4101"));
+
         for (origin, host) in [
             ("http://evil.example", "127.0.0.1:4101"),
             ("http://evil.example:4101", "evil.example:4101"),
@@ -151,6 +157,7 @@ mod tests {
         ] {
             assert!(!check(origin, host), "{origin} at {host}");
         }
+
         assert!(
             AllowedOrigins::new(Vec::new())
                 .check(&HeaderMap::new(), false)

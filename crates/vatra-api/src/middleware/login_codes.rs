@@ -29,6 +29,7 @@ impl LoginCodes {
         if pending.len() >= CODES_MAX {
             pending.remove(0);
         }
+
         pending.push(PendingLogin {
             sha256: Sha256::digest(code).into(),
             token,
@@ -60,17 +61,20 @@ mod tests {
     #[test]
     fn login_code_is_single_use_and_expires() {
         let token = || ("desk".to_owned(), "00".to_owned());
-        let (logins, now) = (LoginCodes::default(), Instant::now());
+        let logins = LoginCodes::default();
+        let now = Instant::now();
         logins.offer("one", token(), now);
         assert_eq!(logins.redeem("other", now), None);
         assert_eq!(logins.redeem("one", now), Some(token()));
         assert_eq!(logins.redeem("one", now), None, "code was already used");
+
         logins.offer("two", token(), now);
         assert_eq!(
             logins.redeem("two", now + CODE_TTL),
             None,
             "code has expired"
         );
+
         for number in 0..=CODES_MAX {
             logins.offer(&number.to_string(), token(), now);
         }

@@ -45,6 +45,7 @@ impl EncodeLabelSet for RouteLabels {
             text.write_str(value)?;
             text.finish()?;
         }
+
         Ok(())
     }
 }
@@ -90,6 +91,7 @@ impl ApiMetrics {
             "Time until the response begins, in seconds, by route",
             latency.clone(),
         );
+
         ApiMetrics {
             latency,
             responses: register_metric(
@@ -140,8 +142,9 @@ impl ApiMetrics {
 
     /// Records the status and latency of a response. `route` is an index into the route table.
     pub(crate) fn observe(&self, route: &'static Route, status: StatusCode, elapsed: Duration) {
-        let (method, route, status_class) =
-            (route.method.as_str(), route.path, status.as_u16() / 100);
+        let method = route.method.as_str();
+        let route = route.path;
+        let status_class = status.as_u16() / 100;
         self.responses
             .get_or_create(&RouteLabels {
                 method,
@@ -149,6 +152,7 @@ impl ApiMetrics {
                 status_class,
             })
             .inc();
+
         self.latency
             .get_or_create(&RouteLabels {
                 method,

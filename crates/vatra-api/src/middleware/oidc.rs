@@ -145,10 +145,8 @@ impl Provider {
         config: &Arc<OidcConfig>,
         secret: &str,
     ) -> Result<String, SignInError> {
-        let (state, nonce) = (
-            CsrfToken::new(derive(secret, "state")),
-            Nonce::new(derive(secret, "nonce")),
-        );
+        let state = CsrfToken::new(derive(secret, "state"));
+        let nonce = Nonce::new(derive(secret, "nonce"));
         let verifier = PkceCodeVerifier::new(derive(secret, "verifier"));
         let discovered = self.discover(config).await?;
         let request = discovered.0.authorize_url(
@@ -179,11 +177,13 @@ impl Provider {
                 "the sign-in was started in another browser or tab",
             ));
         }
+
         let _permit = self
             .exchanges
             .acquire()
             .await
             .map_err(|error| unavailable(&error))?;
+
         let discovered = self.discover(config).await?;
         let (client, http) = &*discovered;
         let send = |request| send(http.clone(), request);
@@ -200,6 +200,7 @@ impl Provider {
                 }
                 error => unavailable(&error),
             })?;
+
         let id_token = response
             .id_token()
             .ok_or_else(|| rejected("invalid ID token", "the provider sent none"))?;
@@ -211,6 +212,7 @@ impl Provider {
             .map_err(|error| rejected("invalid ID token", error))?
             .subject()
             .clone();
+
         // The names of the claims are configurable, so read them from the verified payload.
         let payload = id_token
             .to_string()
@@ -219,6 +221,7 @@ impl Provider {
             .and_then(|part| BASE64_URL_SAFE_NO_PAD.decode(part).ok());
         let mut sources: Vec<Value> =
             Vec::from_iter(payload.and_then(|json| serde_json::from_slice(&json).ok()));
+
         // With the code flow, a provider may return these claims only from the UserInfo endpoint (Core, section 5.4).
         if [&config.name_claim, &config.groups_claim]
             .iter()
@@ -232,6 +235,7 @@ impl Provider {
                 .map_err(|error| unavailable(&error))?;
             sources.extend(serde_json::to_value(info).ok());
         }
+
         let groups = match claim(&sources, &config.groups_claim) {
             Some(Value::Array(groups)) => groups
                 .iter()
@@ -240,6 +244,7 @@ impl Provider {
                 .collect(),
             single => Vec::from_iter(single.and_then(Value::as_str).map(str::to_owned)),
         };
+
         let name = claim(&sources, &config.name_claim)
             .and_then(Value::as_str)
             .unwrap_or(&subject)
@@ -279,6 +284,7 @@ async fn discover(config: &Arc<OidcConfig>) -> Discovered {
     let issuer = IssuerUrl::new(config.issuer.clone()).map_err(|error| unavailable(&error))?;
     let redirect =
         RedirectUrl::new(config.redirect_url.clone()).map_err(|error| unavailable(&error))?;
+
     let metadata =
         CoreProviderMetadata::discover_async(issuer, &|request| send(http.clone(), request)).await;
     let metadata = metadata.map_err(|error| unavailable(&error))?;
@@ -287,10 +293,9 @@ async fn discover(config: &Arc<OidcConfig>) -> Discovered {
             "its authorization endpoint does not use HTTPS".to_owned(),
         ));
     }
-    let (id, secret) = (
-        ClientId::new(config.client_id.clone()),
-        config.client_secret.clone().map(ClientSecret::new),
-    );
+
+    let id = ClientId::new(config.client_id.clone());
+    let secret = config.client_secret.clone().map(ClientSecret::new);
     Ok(Arc::new((
         CoreClient::from_provider_metadata(metadata, id, secret).set_redirect_uri(redirect),
         http,
@@ -318,12 +323,14 @@ async fn send(client: reqwest::Client, request: HttpRequest) -> io::Result<HttpR
     if !OidcConfig::is_secure_url(&request.uri().to_string()) {
         return Err(io::Error::other("one of its endpoints does not use HTTPS"));
     }
+
     let mut response = client
         .execute(request.try_into().map_err(io::Error::other)?)
         .await
         .map_err(io::Error::other)?;
     let mut result = HttpResponse::new(Vec::new());
     (*result.status_mut(), *result.headers_mut()) = (response.status(), response.headers().clone());
+
     while let Some(chunk) = response.chunk().await.map_err(io::Error::other)? {
         if result.body().len() + chunk.len() > RESPONSE_BYTES_MAX {
             return Err(io::Error::other(format!(
@@ -332,6 +339,7 @@ async fn send(client: reqwest::Client, request: HttpRequest) -> io::Result<HttpR
         }
         result.body_mut().extend_from_slice(&chunk);
     }
+
     Ok(result)
 }
 
@@ -388,15 +396,14 @@ mod tests {
             redirect_url: url.to_owned(),
             ..OidcConfig::default()
         };
-        let (one, other) = (
-            config("https://node.example:4443/"),
-            config("https://node.example:4444/"),
-        );
+        let one = config("https://node.example:4443/");
+        let other = config("https://node.example:4444/");
         let line = Cookie::Session.set(&one, "secret", 60);
         assert!(
             line.starts_with("__Host-") && line.ends_with("HttpOnly; SameSite=Strict; Secure"),
             "{line}"
         );
+
         let sent = format!("theme=dark; {}", line.split(';').next().unwrap());
         let headers = HeaderMap::from_iter([(COOKIE, sent.parse().unwrap())]);
         assert_eq!(Cookie::Session.read(&one, &headers), Some("secret"));

@@ -79,7 +79,8 @@ impl Reservation {
 
     /// Reserves `amount` more units. Fails with 503 if that would exceed the client's fair share.
     pub(crate) fn grow(&mut self, amount: usize) -> Result<(), Problem> {
-        let (resource, max) = (self.pool.resource, self.pool.max.load(Ordering::Relaxed));
+        let resource = self.pool.resource;
+        let max = self.pool.max.load(Ordering::Relaxed);
         let mut usage = self.pool.usage();
         let reserved = usage
             .by_caller
@@ -93,6 +94,7 @@ impl Reservation {
             );
             return Err(Problem::busy(detail).with_limit(max as u64));
         }
+
         usage.total += amount;
         usage
             .by_caller
@@ -164,6 +166,7 @@ mod tests {
             shares.push(share);
         }
         assert!(take_all(&pool, "a").is_empty());
+
         shares.clear();
         assert_eq!(
             take_all(&pool, "b").len(),

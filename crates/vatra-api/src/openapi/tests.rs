@@ -20,7 +20,8 @@ fn generated_reference_is_up_to_date() {
 /// Within `/api/v1`, routes, parameters and fields may be added, but not removed or renamed.
 #[test]
 fn document_contains_everything_that_version_0_1_promised() {
-    let (document, mut current) = (document(), BTreeSet::new());
+    let document = document();
+    let mut current = BTreeSet::new();
     for (path, methods) in document["paths"].as_object().unwrap() {
         for (method, operation) in methods.as_object().unwrap() {
             let parameters = operation["parameters"]
@@ -35,6 +36,7 @@ fn document_contains_everything_that_version_0_1_promised() {
             );
         }
     }
+
     for (name, schema) in document["components"]["schemas"].as_object().unwrap() {
         current.extend(
             schema["properties"]
@@ -44,6 +46,7 @@ fn document_contains_everything_that_version_0_1_promised() {
                 .map(|(field, _)| format!("{name} {field}")),
         );
     }
+
     // Each line is a route or schema, a colon, and its parameters or fields.
     let lines = include_str!("../../golden/api-0.1.txt")
         .lines()
@@ -71,6 +74,7 @@ fn document_matches_route_table_and_roles() {
             ));
         }
     }
+
     let expected: BTreeSet<_> = ROUTES
         .iter()
         .map(|route| {
@@ -110,6 +114,7 @@ fn all_references_resolve() {
             _ => {}
         }
     }
+
     assert!(count > 50, "only {count} references");
 }
 
@@ -124,7 +129,8 @@ fn string_schemas_agree_with_validation() {
     fn agree<T: JsonSchema>(texts: &str, check: impl Fn(&str) -> CheckResult) {
         let schema = Schemas::new().request::<T>();
         let validator = jsonschema::validator_for(&schema).unwrap();
-        let (accepted, rejected) = (Cell::new(0), Cell::new(0));
+        let accepted = Cell::new(0);
+        let rejected = Cell::new(0);
         proptest!(ProptestConfig::with_cases(2000), |(text in texts)| {
             match validator.is_valid(&json!(text)) {
                 true => {
@@ -139,6 +145,7 @@ fn string_schemas_agree_with_validation() {
             "{accepted:?} accepted, {rejected:?} rejected by {schema}"
         );
     }
+
     let any = "[a-zA-Z0-9:.@ \t\n\r\u{b}\u{0}\u{7f}\u{85}\u{a0}\u{2028}\u{feff}їк-]{0,6}";
     agree::<Line>(any, |text| check::line("", text));
     agree::<Text<100>>(any, |text| check::text("", text, 100));

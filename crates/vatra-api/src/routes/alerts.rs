@@ -73,8 +73,10 @@ pub(crate) async fn put(
             "external_id in the body does not match the id in the path",
         ));
     }
+
     draft.external_id = Some(id.0);
     draft.check()?;
+
     let alert = NewAlert {
         draft,
         nonce: None,

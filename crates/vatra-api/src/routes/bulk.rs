@@ -53,10 +53,12 @@ pub(crate) async fn create(
     } else {
         OnExisting::Keep
     };
+
     let headers = call.request.headers();
     check_content_type(headers, TYPES)?;
     check_content_encoding(headers)?;
     check_content_length(&call.request, BULK_BODY_BYTES_MAX)?;
+
     let key = key.map(|key| Arc::from(key.0));
     let pools = &call.api.shared.pools;
     let slot = pools.bulk.acquire(&call.caller, 1)?;
@@ -78,6 +80,7 @@ pub(crate) async fn create(
         in_flight: FuturesOrdered::new(),
         state: State::Reading,
     };
+
     let task = async move {
         intake.run().await;
         drop(slot);
@@ -136,6 +139,7 @@ impl BulkTask {
     async fn run(mut self) {
         loop {
             self.fill_group();
+
             // A group with a very large line waits until no other group of this request is in flight.
             let in_flight_max = if self.group.bytes > BULK_GROUP_BYTES_MAX {
                 1
@@ -143,6 +147,7 @@ impl BulkTask {
                 BULK_GROUPS_IN_FLIGHT
             };
             let may_launch = self.in_flight.len() < in_flight_max;
+
             // Submit a partial group only if the node is idle or the body has ended. Otherwise let it fill up.
             let is_due = self.group.is_full()
                 || self.in_flight.is_empty()
@@ -152,10 +157,12 @@ impl BulkTask {
                 self.in_flight.push_back(self.publisher.spawn(group));
                 continue;
             }
+
             let is_over = matches!(self.state, State::Ended(_));
             if is_over && self.in_flight.is_empty() && self.group.lines.is_empty() {
                 break;
             }
+
             tokio::select! {
                 Some(results) = self.in_flight.next(), if !self.in_flight.is_empty() => self.send_results(results),
                 frame = tokio::time::timeout(self.timeout, self.body.frame()), if !is_over && !self.group.is_full() => {
@@ -163,6 +170,7 @@ impl BulkTask {
                 }
             }
         }
+
         if let State::Ended(Some((line, problem))) = &self.state {
             self.publisher.api.shared.metrics.bulk_lines_rejected.inc();
             self.results.push_last(rejected_line(*line, problem));
@@ -178,6 +186,7 @@ impl BulkTask {
             let Some((number, line)) = self.splitter.next_line() else {
                 return;
             };
+
             if number > BULK_LINES_MAX {
                 let detail = format!(
                     "a bulk request may have at most {BULK_LINES_MAX} lines; this line and all following lines \
@@ -186,6 +195,7 @@ impl BulkTask {
                 self.discard_rest(number, limit_exceeded(detail, BULK_LINES_MAX));
                 return;
             }
+
             if !line.is_blank() {
                 self.group.push(number, line);
             }
@@ -203,6 +213,7 @@ impl BulkTask {
             Some(Some(Ok(frame))) => {
                 let Ok(data) = frame.into_data() else { return };
                 self.body_bytes += data.len() as u64;
+
                 if self.body_bytes > BULK_BODY_BYTES_MAX {
                     let detail = format!(
                         "a bulk request may have at most {BULK_BODY_BYTES_MAX} bytes; the remainder was ignored"
@@ -275,12 +286,10 @@ impl GroupPublisher {
     /// Parses and publishes a group on its own task, so that parsing can use several CPUs.
     fn spawn(&self, group: Group) -> BoxFuture<'static, Bytes> {
         let numbers: Vec<u64> = group.lines.iter().map(|(number, _)| *number).collect();
-        let (api, caller, key, on_existing) = (
-            self.api.clone(),
-            self.caller.clone(),
-            self.key.clone(),
-            self.on_existing,
-        );
+        let api = self.api.clone();
+        let caller = self.caller.clone();
+        let key = self.key.clone();
+        let on_existing = self.on_existing;
         let metrics = api.shared.metrics.clone();
         let work = async move {
             // A parsed line takes several times its size in memory, so limit the number of large groups across all
@@ -293,6 +302,7 @@ impl GroupPublisher {
             };
             publish(&api, &caller, key.as_deref(), on_existing, group).await
         };
+
         let task = tokio::spawn(work.in_current_span());
         Box::pin(async move {
             task.await.unwrap_or_else(|_panic| {
@@ -333,6 +343,7 @@ async fn publish(
             Err(problem) => outcomes.push((number, Some(problem))),
         }
     }
+
     let node = &api.shared.node;
     let mut writes = Vec::new();
     if !alerts.is_empty() {
@@ -342,6 +353,7 @@ async fn publish(
         )
         .await;
     }
+
     let mut writes = writes.into_iter();
     let mut text = Vec::with_capacity(outcomes.len() * 80);
     let metrics = &api.shared.metrics;
@@ -367,6 +379,7 @@ async fn publish(
             }
         }
     }
+
     text.into()
 }
 

@@ -42,6 +42,7 @@ pub(crate) async fn export(
             "the for parameter cannot be combined with a receipt in the request body",
         ));
     }
+
     let slot = call.api.shared.pools.bundles.acquire(&call.caller, 1)?;
     let export_request = BundleRequest {
         since: since.map(|file| file.0),
@@ -57,6 +58,7 @@ pub(crate) async fn export(
         entries_max = download.entries_max,
         "exporting bundle"
     );
+
     let chunks = stream::unfold((download.chunks, slot), async |(mut chunks, slot)| {
         let chunk: BundleChunk = chunks.recv().await?;
         Some((chunk, (chunks, slot)))
@@ -78,9 +80,11 @@ pub(crate) async fn import(mut call: Call, _: ImportBundle) -> Handled<Lines<Bun
     check_content_encoding(headers)?;
     check_content_length(&call.request, bytes_max)
         .map_err(|problem| problem.with_field(LIMIT_FIELD).with_remedy(LIMIT_REMEDY))?;
+
     let slot = call.api.shared.pools.bundles.acquire(&call.caller, 1)?;
     let body = std::mem::take(call.request.body_mut());
-    let (api, caller) = (call.api, call.caller);
+    let api = call.api;
+    let caller = call.caller;
     let (sender, chunks) = mpsc::channel(BUNDLE_CHUNKS_BUFFERED);
     let (started_tx, started_rx) = oneshot::channel();
     tokio::spawn(receive(
@@ -90,15 +94,18 @@ pub(crate) async fn import(mut call: Call, _: ImportBundle) -> Handled<Lines<Bun
         bytes_max,
         api.shared.config.body_timeout,
     ));
+
     // Wait for the first body frame before responding. A client that sent `Expect: 100-continue` treats an earlier
     // response as a rejection and never sends the body.
     let _ = started_rx.await;
     let (sender, lines) = mpsc::channel(BUNDLE_CHUNKS_BUFFERED);
+
     // Import on a separate task, so that it completes even if the client disconnects.
     tokio::spawn(async move {
         run_import(&api, &caller, BundleUpload { chunks }, &sender).await;
         drop(slot);
     });
+
     let lines = stream::unfold(lines, async |mut lines| {
         let line: Bytes = lines.recv().await?;
         Some((Ok::<_, std::convert::Infallible>(line), lines))
@@ -124,13 +131,16 @@ async fn receive(
     bytes_max: u64,
     timeout: Duration,
 ) {
-    let (mut bytes, mut started) = (0, Some(started));
+    let mut bytes = 0;
+    let mut started = Some(started);
     let error = loop {
         let frame = tokio::time::timeout(timeout, body.frame()).await;
+
         // The receiver is gone if the client has disconnected.
         if let Some(started) = started.take() {
             let _ = started.send(());
         }
+
         match frame {
             Ok(None) => return,
             Ok(Some(Ok(frame))) => {
@@ -161,6 +171,7 @@ async fn run_import(api: &Api, caller: &Caller, upload: BundleUpload, lines: &mp
     let (progress, latest) = watch::channel(None);
     let mut ticks = tokio::time::interval(PROGRESS_INTERVAL);
     ticks.reset();
+
     let import = api.shared.node.admin().import_bundle(upload, progress);
     let mut import = std::pin::pin!(import);
     let outcome = loop {
@@ -175,9 +186,12 @@ async fn run_import(api: &Api, caller: &Caller, upload: BundleUpload, lines: &mp
             }
         }
     };
+
     let last = match outcome {
         Ok(imported) => {
-            let (new, duplicate, rejected) = (imported.new, imported.duplicate, imported.rejected);
+            let new = imported.new;
+            let duplicate = imported.duplicate;
+            let rejected = imported.rejected;
             tracing::info!(
                 caller = caller.name(),
                 bundle = imported.bundle,
@@ -186,6 +200,7 @@ async fn run_import(api: &Api, caller: &Caller, upload: BundleUpload, lines: &mp
                 rejected,
                 "imported bundle"
             );
+
             encode_line(&BundleLine {
                 result: Some(imported),
                 ..BundleLine::default()
@@ -199,6 +214,7 @@ async fn run_import(api: &Api, caller: &Caller, upload: BundleUpload, lines: &mp
             })
         }
     };
+
     // Sending fails only if the client has disconnected.
     let _ = lines.send(last).await;
 }

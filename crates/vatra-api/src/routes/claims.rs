@@ -18,6 +18,7 @@ pub(crate) async fn claim(call: Call, ClaimAlert { id, body }: ClaimAlert) -> Ha
     if by.trim().is_empty() || by.chars().any(char::is_control) {
         return Err(Problem::field("by", "by must be a single non-empty line"));
     }
+
     if by.len() > CLAIMANT_BYTES_MAX {
         let detail = format!(
             "by must be at most {CLAIMANT_BYTES_MAX} bytes (got {})",
@@ -25,6 +26,7 @@ pub(crate) async fn claim(call: Call, ClaimAlert { id, body }: ClaimAlert) -> Ha
         );
         return Err(Problem::field("by", detail).with_limit(CLAIMANT_BYTES_MAX as u64));
     }
+
     require_alert(call.reader(), id).await?;
     let request = ClaimRequest {
         by,

@@ -101,11 +101,10 @@ pub(crate) async fn roster(
         "{{\"member\":\"{member}\",\"last_seen_at\":{},",
         json!(roster.last_seen_at)
     );
+
     let first = to_chunk(roster.page);
-    let (limit, more) = (
-        query.limit,
-        more_records(&call.api, &call.caller, RecordList::Contacts, query),
-    );
+    let limit = query.limit;
+    let more = more_records(&call.api, &call.caller, RecordList::Contacts, query);
     page_reply(&call.api, &call.caller, &start, limit, first, more)
 }
 

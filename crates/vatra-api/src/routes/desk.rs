@@ -53,8 +53,10 @@ pub(crate) async fn board(
             .add("status", "active")
             .map_err(filter_problem)?;
     }
+
     // Each chunk sorts all matches, so read the page in one.
-    (query.is_by_urgency, query.bytes_max) = (!newest_first, PAGE_BYTES_MAX);
+    query.is_by_urgency = !newest_first;
+    query.bytes_max = PAGE_BYTES_MAX;
     record_page(&call, RecordList::Board, query).await
 }
 

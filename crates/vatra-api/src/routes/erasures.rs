@@ -37,6 +37,7 @@ pub(crate) async fn delete_now(call: Call, DeleteNow { id, body }: DeleteNow) ->
         signature,
     } = body;
     call.node().records().erasure(id).await?;
+
     let invalid = |field: &str, problem: String| {
         ServiceError::from(DraftError::new(field, problem, "use `vatra erase --now`"))
     };
@@ -47,6 +48,7 @@ pub(crate) async fn delete_now(call: Call, DeleteNow { id, body }: DeleteNow) ->
         )
         .into());
     }
+
     let signature = hex::FromHex::from_hex(signature).map_err(|_| {
         invalid(
             "signature",

@@ -43,6 +43,7 @@ pub(crate) async fn start(
             Tlp::Green,
         )
     };
+
     let alert = NewAlert {
         draft,
         nonce: None,
@@ -52,6 +53,7 @@ pub(crate) async fn start(
         .records()
         .create_alert(&call.caller, alert, IfMatch::default())
         .await?;
+
     let started = call
         .node()
         .records()
@@ -76,12 +78,14 @@ pub(crate) async fn control(
             ),
         ));
     }
+
     let exercise = call
         .node()
         .records()
         .controlled_exercise(&call.caller, &exercise.0)
         .await?;
     let now = wall();
+
     // Keep command times strictly increasing, even if this node's clock is behind the previous command.
     let at = exercise
         .commands
@@ -100,6 +104,7 @@ pub(crate) async fn control(
         }],
         remove: Vec::new(),
     };
+
     call.node()
         .records()
         .update_alert(
@@ -109,6 +114,7 @@ pub(crate) async fn control(
             IfMatch::default(),
         )
         .await?;
+
     let controlled = call
         .node()
         .records()

@@ -59,6 +59,7 @@ pub(crate) async fn add_comment(
     if text.trim().is_empty() {
         return Err(Problem::field("text", "text is empty").with_remedy("write a comment"));
     }
+
     let comment = CommentDraft {
         id: key.map(|key| hex::encode(&idempotent_nonce(&call.caller, &key.0, 0)[..8])),
         by: by.unwrap_or_else(|| call.caller.name().to_owned()),
@@ -70,6 +71,7 @@ pub(crate) async fn add_comment(
         ..ResponseDraft::default()
     };
     draft.check()?;
+
     Ok(Reply::json(
         &call
             .node()
@@ -113,9 +115,11 @@ pub(crate) async fn upload(
         .unwrap_or(OCTET_STREAM)
         .trim()
         .to_ascii_lowercase();
+
     // A browser reports a response that arrives before the end of its upload as a network error, so receive first.
     call.receive_body_up_to(FILE_BYTES_MAX).await?;
     require_alert(call.reader(), id).await?;
+
     let content = call.raw_body().await?;
     if let Some(expected) = sha256 {
         let hashed = content.clone();
@@ -128,6 +132,7 @@ pub(crate) async fn upload(
             return Err(Problem::field("sha256", detail).with_remedy("upload the whole file again"));
         }
     }
+
     Ok(Reply::json(
         &call
             .node()
@@ -156,6 +161,7 @@ pub(crate) async fn download(
         .records()
         .download(&call.caller, id, sha256.to_ascii_lowercase())
         .await?;
+
     // RFC 6266, section 4.3.
     let disposition = format!(
         "attachment; filename*=UTF-8''{}",

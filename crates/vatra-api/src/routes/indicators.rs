@@ -26,6 +26,7 @@ pub(crate) async fn look_up(
         let problem = Problem::field("values", detail).with_limit(LOOKUP_VALUES_MAX as u64);
         return Err(problem.with_remedy("split the list over several requests"));
     }
+
     if let Some(index) = body
         .values
         .iter()
@@ -36,12 +37,14 @@ pub(crate) async fn look_up(
             .with_limit(PATTERN_BYTES_MAX as u64)
             .with_remedy("remove it"));
     }
+
     let filter = parse_filters(&filters)?;
     if let Some(name) = filter.first_that_needs_view() {
         let problem = Problem::parameter(name, format!("{name} is not supported in a lookup"));
         return Err(problem
             .with_remedy("use GET /api/v1/alerts?indicator=VALUE, which accepts all filters"));
     }
+
     let _slot = call.api.shared.pools.searches.acquire(&call.caller, 1)?;
     let query = LookupQuery {
         values: body.values,
@@ -60,6 +63,7 @@ pub(crate) async fn extract(
         let problem = Problem::field("text", detail).with_limit(EXTRACT_BYTES_MAX as u64);
         return Err(problem.with_remedy("import it as a file with `vatra alert import`"));
     }
+
     let _slot = call.api.shared.pools.searches.acquire(&call.caller, 1)?;
     let Extraction {
         found,
@@ -73,6 +77,7 @@ pub(crate) async fn extract(
         line: found.line as u64,
         warning: found.warning,
     });
+
     let rejected = rejected.into_iter().map(|it| RejectedIndicator {
         text: it.text,
         line: it.line as u64,

@@ -32,15 +32,15 @@ pub(crate) async fn create_code(call: Call, _: OfferLogin) -> Handled<LoginCode>
         return Err(Problem::forbidden("a session cannot open another session")
             .with_remedy("use an API token"));
     }
-    let (code, token) = (
-        random_secret()?,
-        hex::encode(Sha256::digest(bearer(call.request.headers())?)),
-    );
+
+    let code = random_secret()?;
+    let token = hex::encode(Sha256::digest(bearer(call.request.headers())?));
     call.api.shared.logins.offer(
         &code,
         (call.caller.name().to_owned(), token),
         Instant::now(),
     );
+
     Ok(Reply::json(&LoginCode {
         code,
         valid_for_seconds: CODE_TTL.as_secs(),
@@ -75,6 +75,7 @@ pub(crate) async fn exchange_code(
         )
         .await);
     };
+
     shared.save_access_state().await;
     Ok(Reply::json(&LoginToken { token, expires }))
 }
@@ -83,6 +84,7 @@ pub(crate) async fn options(call: Call, _: ReadLoginOptions) -> Handled<LoginOpt
     let Some(oidc) = call.api.shared.authenticator.oidc() else {
         return Ok(Reply::json(&LoginOptions::default()));
     };
+
     let secret = Cookie::Session.read(&oidc, call.request.headers());
     let is_signed_in =
         secret.is_some_and(|secret| call.api.shared.authenticator.is_session(secret));
@@ -93,7 +95,9 @@ pub(crate) async fn options(call: Call, _: ReadLoginOptions) -> Handled<LoginOpt
 }
 
 pub(crate) async fn begin_sso(call: Call, _: BeginSso) -> Handled<SsoRedirect> {
-    let (shared, oidc, secret) = (call.api.shared.clone(), oidc(&call)?, random_secret()?);
+    let shared = call.api.shared.clone();
+    let oidc = oidc(&call)?;
+    let secret = random_secret()?;
     match shared.provider.authorization_url(&oidc, &secret).await {
         Ok(url) => {
             let cookie = Cookie::Login.set(&oidc, &secret, SSO_SECONDS);
@@ -109,7 +113,9 @@ pub(crate) async fn complete_sso(
         body: SsoCallback { code, state },
     }: CompleteSso,
 ) -> Handled<SessionEnd> {
-    let (shared, oidc, address) = (call.api.shared.clone(), oidc(&call)?, call.caller.address());
+    let shared = call.api.shared.clone();
+    let oidc = oidc(&call)?;
+    let address = call.caller.address();
     let secret = Cookie::Login
         .read(&oidc, call.request.headers())
         .map(str::to_owned);
@@ -128,6 +134,7 @@ pub(crate) async fn complete_sso(
             })
         }
     };
+
     let mut person = match person {
         Ok(person) => person,
         Err(error) => return Err(fail(call, Operation::CompleteSso, error).await),
@@ -148,16 +155,19 @@ pub(crate) async fn complete_sso(
         )
         .await);
     }
+
     person
         .groups
         .retain(|group| oidc.groups.iter().any(|rule| rule.name == *group));
-    let subjects = [format!("sub={}", person.subject)].into_iter();
-    let subjects = subjects
+
+    let subjects = [format!("sub={}", person.subject)]
+        .into_iter()
         .chain(
             oidc.rule_for(&person.groups)
                 .map(|rule| format!("group={}", rule.name)),
         )
         .collect();
+
     let credential = Credential::Provider {
         issuer: oidc.issuer.clone(),
         groups: person.groups,
@@ -168,6 +178,7 @@ pub(crate) async fn complete_sso(
         &Operation::CompleteSso.id(),
         subjects,
     );
+
     let Some((secret, expires)) = session else {
         shared.node.audit_request(
             AuditEvent {
@@ -177,16 +188,19 @@ pub(crate) async fn complete_sso(
             AuditClass::Routine,
             address,
         );
+
         let problem = Problem::forbidden(format!(
             "{} is not in any group that has access to this node",
             person.name
         ));
         return Err(problem.with_remedy("ask an administrator to check the groups in [api.oidc]"));
     };
+
     shared
         .node
         .audit_request(event, AuditClass::Essential, address);
     shared.save_access_state().await;
+
     let cookie = Cookie::Session.set(&oidc, &secret, expires.0.saturating_sub(wall().0) / 1000);
     let reply = Reply::json(&SessionEnd {
         expires: Some(expires),
@@ -198,12 +212,14 @@ pub(crate) async fn complete_sso(
 pub(crate) async fn sign_out(call: Call, _: SignOut) -> Handled<SessionEnd> {
     let shared = call.api.shared.clone();
     let has_ended = shared.authenticator.close_session(call.request.headers());
+
     // The browser may have a cookie of its own while this tab uses a token.
     let oidc = shared
         .authenticator
         .oidc()
         .filter(|_| call.caller.name().starts_with(SSO_PREFIX));
     shared.save_access_state().await;
+
     let reply = Reply::json(&SessionEnd {
         expires: has_ended.then(wall),
     });
@@ -224,6 +240,7 @@ pub(crate) async fn revoke(
             format!("must have 1 to {NAME_CHARS_MAX} printable characters"),
         ));
     }
+
     let revoked = call.node().admin().revoke_token(name.clone()).await?;
     call.api.shared.save_access_state().await;
     Ok(Reply::json(&TokenRevocation {

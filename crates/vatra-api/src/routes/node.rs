@@ -61,6 +61,7 @@ pub(crate) async fn logs(
         }
         _ => {}
     }
+
     let query = LogsQuery {
         node,
         entry: log.zip(seq.map(Seq)),
@@ -89,6 +90,7 @@ pub(crate) async fn metrics(call: Call, _: ReadMetrics) -> Handled<Raw> {
     shared
         .metrics
         .update_stream_stats(shared.node.stream_stats());
+
     // Serve the registered metrics even if the node cannot report its status.
     let status = call
         .node()
@@ -98,10 +100,8 @@ pub(crate) async fn metrics(call: Call, _: ReadMetrics) -> Handled<Raw> {
         .map(|status| status_metrics(&status))
         .unwrap_or_default();
     let format = Format::negotiate(call.request.headers());
-    let (sinks, sources) = (
-        sink_metrics(call.node().subscriptions().list()),
-        source_metrics(call.node().sources().list()),
-    );
+    let sinks = sink_metrics(call.node().subscriptions().list());
+    let sources = source_metrics(call.node().sources().list());
     let text = format.encode(&[&shared.registry, &status, &sinks, &sources]);
     Ok(Reply::encoded(
         format.media_type(),
@@ -119,10 +119,12 @@ pub(crate) async fn ready(call: Call, Ready { max_lag }: Ready) -> Handled<Raw> 
             "timed out waiting for the node's readiness state".to_owned(),
         ));
     };
+
     let behind = readiness.behind_seconds;
     if !readiness.is_serving {
         return Err(not_ready("the node is not serving requests".to_owned()));
     }
+
     match max_lag {
         Some(max) if behind > max => Err(not_ready(format!(
             "replication lag is {behind} s, which exceeds max_lag of {max} s"

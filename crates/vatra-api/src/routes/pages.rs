@@ -54,7 +54,9 @@ pub(crate) fn page_reply<T>(
     first: Chunk,
     read: ReadChunk,
 ) -> Handled<T> {
-    let (api, caller, total) = (api.clone(), caller.clone(), first.total);
+    let api = api.clone();
+    let caller = caller.clone();
+    let total = first.total;
     let mut writer = PageWriter {
         api,
         caller,
@@ -66,12 +68,14 @@ pub(crate) fn page_reply<T>(
         has_items: false,
         is_index_behind: false,
     };
+
     let mut text = format!("{start}\"items\":[").into_bytes();
     writer.write(first, &mut text);
     if writer.is_complete() {
         writer.write_trailer(&mut text);
         return Ok(Reply::encoded(JSON, text));
     }
+
     let first = writer.charge(text)?;
     let rest = stream::unfold(Some(writer), async |writer| {
         let mut writer = writer?;
@@ -98,6 +102,7 @@ impl PageWriter {
             text.extend_from_slice(&item);
             self.bytes_left = self.bytes_left.saturating_sub(item.len());
         }
+
         self.next = chunk.next;
         self.is_index_behind |= chunk.is_index_behind;
     }
@@ -119,9 +124,11 @@ impl PageWriter {
             }
             Err(problem) => Err(problem),
         };
+
         chunk.unwrap_or_else(|problem| {
             tracing::info!(caller = self.caller.name(), %problem, "page ended early");
-            (self.next, self.items_left) = (Some(begin), 0);
+            self.next = Some(begin);
+            self.items_left = 0;
             let mut end = Vec::new();
             self.write_trailer(&mut end);
             end.into()
@@ -170,7 +177,8 @@ pub(crate) fn record_page<T>(
     list: RecordList,
     query: ListQuery,
 ) -> impl Future<Output = Handled<T>> + use<T> {
-    let (api, caller) = (call.api.clone(), call.caller.clone());
+    let api = call.api.clone();
+    let caller = call.caller.clone();
     async move {
         let first = read_records(&api, &caller, list, query.clone()).await?;
         page_reply(
@@ -191,7 +199,8 @@ pub(crate) fn more_records(
     list: RecordList,
     query: ListQuery,
 ) -> ReadChunk {
-    let (api, caller) = (api.clone(), caller.clone());
+    let api = api.clone();
+    let caller = caller.clone();
     Box::new(move |before, limit| {
         // A grouped list needs a full scan to know which items it has already returned.
         let query = ListQuery {
@@ -200,7 +209,8 @@ pub(crate) fn more_records(
             wants_total: query.is_grouped,
             ..query.clone()
         };
-        let (api, caller) = (api.clone(), caller.clone());
+        let api = api.clone();
+        let caller = caller.clone();
         async move { read_records(&api, &caller, list, query).await }.boxed()
     })
 }

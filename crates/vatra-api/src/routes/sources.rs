@@ -28,6 +28,7 @@ pub(crate) async fn put(call: Call, PutSource { name, body }: PutSource) -> Hand
         ))
         .with_field("tlp"));
     }
+
     Ok(Reply::json(
         &call.node().sources().put(&call.caller, name, body).await?,
     ))
@@ -61,7 +62,8 @@ fn redact_for(caller: &Caller, mut source: SourceStatus) -> SourceStatus {
             failure.reason = "the reason requires a higher clearance".to_owned();
         }
         for problem in &mut source.problems {
-            (problem.item, problem.reason) = (String::new(), String::new());
+            problem.item = String::new();
+            problem.reason = String::new();
         }
     }
     source

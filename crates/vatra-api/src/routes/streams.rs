@@ -130,18 +130,22 @@ impl EventWriter {
         if std::mem::take(&mut self.needs_retry_field) {
             first = [SSE_RETRY, &first[..]].concat().into();
         }
+
         let Some(second) = self.try_next_frame() else {
             return Some(first);
         };
+
         let mut chunk = BytesMut::with_capacity(first.len().max(STREAM_CHUNK_BYTES) + second.len());
         chunk.extend_from_slice(&first);
         chunk.extend_from_slice(&second);
+
         while chunk.len() < STREAM_CHUNK_BYTES {
             let Some(more) = self.try_next_frame() else {
                 break;
             };
             chunk.extend_from_slice(&more);
         }
+
         Some(chunk.freeze())
     }
 

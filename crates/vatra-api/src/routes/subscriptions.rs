@@ -43,12 +43,14 @@ pub(crate) async fn put(
     Filter::default()
         .with(&request.filter)
         .map_err(|error| Problem::field("filter", error.to_string()))?;
+
     if request.token.is_some() == request.sink.is_some() {
         return Err(Problem::field(
             "token",
             "exactly one of token and sink is required",
         ));
     }
+
     if let Some(sink) = &request.sink {
         if !call.caller.is_cleared_for(sink.tlp) {
             return Err(Problem::forbidden(format!(
@@ -58,18 +60,21 @@ pub(crate) async fn put(
             ))
             .with_field("tlp"));
         }
+
         if sink.audit && !request.filter.is_empty() {
             return Err(
                 Problem::field("filter", "an audit sink receives the whole audit log")
                     .with_remedy("remove the filter"),
             );
         }
+
         // Build the sink only to validate its configuration.
         Sink::new(sink, "")?;
         if sink.kind == SinkKind::Email && request.filter.is_empty() {
             request.filter.push("class=flash".to_owned());
         }
     }
+
     let subscription = call
         .node()
         .subscriptions()
@@ -140,6 +145,7 @@ async fn control(
     let is_audit_sink = |item: &NamedSubscription| {
         item.name == name && item.sink.as_ref().is_some_and(|sink| sink.audit)
     };
+
     // Otherwise a lesser token could stop the forwarding of its own actions.
     if call.caller.role() >= Role::Operator
         && call.node().subscriptions().list().iter().any(is_audit_sink)
@@ -151,6 +157,7 @@ async fn control(
             ));
         }
     }
+
     let subscription = call
         .node()
         .subscriptions()

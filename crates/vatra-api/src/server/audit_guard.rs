@@ -41,6 +41,7 @@ impl<'s> AuditGuard<'s> {
             Operation::LookUpIndicators | Operation::ExtractIndicators => false,
             _ => !call.request.method().is_safe(),
         };
+
         let objects = match route.operation {
             // Omit external ids, which could reveal the subject of a sealed alert.
             Operation::PutAlert => Vec::new(),
@@ -59,6 +60,7 @@ impl<'s> AuditGuard<'s> {
                 .map(|(_, value)| object_name(value))
                 .collect(),
         };
+
         AuditGuard {
             state,
             route,
@@ -99,6 +101,7 @@ impl<'s> AuditGuard<'s> {
                         .map(|AuditDetail(detail)| detail),
                 );
                 self.log_action("done");
+
                 if self.requires(Role::Operator) {
                     self.state.node.flush_audit().await;
                 }
@@ -110,7 +113,8 @@ impl<'s> AuditGuard<'s> {
                 StatusCode::FORBIDDEN => self.log_refusal("forbidden"),
                 StatusCode::CONFLICT | StatusCode::TOO_MANY_REQUESTS => self.log_refusal("failed"),
                 StatusCode::NOT_FOUND => {
-                    let (operation, path) = (self.route.operation, self.objects.first());
+                    let operation = self.route.operation;
+                    let path = self.objects.first();
                     let Some(path) = path else { return };
                     if let Some(object) =
                         super::hidden_objects::find(&self.state.node, &self.caller, operation, path)

@@ -59,6 +59,7 @@ fn replacement_for(response: &[u8]) -> Option<Bytes> {
         .windows(21)
         .take(256)
         .any(|part| part.eq_ignore_ascii_case(b"\r\ncontent-length: 0\r\n"));
+
     let too_large = |status, subject: &str| {
         let detail = format!(
             "{subject} is too large: the request line and headers may total at most {HEADER_BYTES_MAX} bytes"
@@ -92,11 +93,13 @@ impl<T: AsyncWrite + Unpin> HeadErrorRewriter<T> {
                 .and_then(|part| replacement_for(part))
                 .unwrap_or_default();
         }
+
         self.has_partial_request = false;
         if self.replacement.is_empty() {
             self.is_at_start = false;
             return Pin::new(&mut self.io).poll_write_vectored(context, parts);
         }
+
         while !self.replacement.is_empty() {
             let written = ready!(Pin::new(&mut self.io).poll_write(context, &self.replacement))?;
             if written == 0 {
@@ -104,7 +107,9 @@ impl<T: AsyncWrite + Unpin> HeadErrorRewriter<T> {
             }
             self.replacement.advance(written);
         }
+
         self.is_at_start = false;
+
         // Report hyper's original bytes as written, so that it does not send them again.
         Poll::Ready(Ok(parts.iter().map(|part| part.len()).sum()))
     }

@@ -48,7 +48,8 @@ const PREFIX_ROUTES: &[Route] = &[
 ];
 
 const fn prefix_route(path: &'static str, operation: Operation) -> Route {
-    let (access, class) = (Access::Role(Role::Subscriber), RequestClass::Standard);
+    let access = Access::Role(Role::Subscriber);
+    let class = RequestClass::Standard;
     Route {
         method: Method::GET,
         path,
@@ -79,6 +80,7 @@ impl Api {
             let methods = paths.remove(route.path).unwrap_or_default();
             paths.insert(route.path, methods.merge(on(filter, handler(route))));
         }
+
         let mut router = Router::new();
         for (path, methods) in paths {
             let allowed = allowed_methods(path);
@@ -92,11 +94,13 @@ impl Api {
                 };
             router = router.route(path, methods.fallback(other_method));
         }
+
         for tree in PREFIX_ROUTES {
             for end in ["", "/", "/{*rest}"] {
                 router = router.route(&format!("{}{end}", tree.path), any(handler(tree)));
             }
         }
+
         router
             .merge(crate::console::router())
             .fallback(no_such_route)
@@ -114,6 +118,7 @@ impl Api {
         if accepts_basic_auth {
             basic_as_bearer(request.headers_mut());
         }
+
         let started = Instant::now();
         let shared = Arc::clone(&self.shared);
         let cors_headers = shared.origins.response_headers(request.headers());
@@ -138,12 +143,14 @@ impl Api {
                 problem_response(&Problem::fault("internal error while handling the request"))
             }
         };
+
         if accepts_basic_auth && response.status() == StatusCode::UNAUTHORIZED {
             response.headers_mut().append(
                 "www-authenticate",
                 axum::http::HeaderValue::from_static("Basic realm=\"vatra\""),
             );
         }
+
         response.headers_mut().extend(cors_headers);
         shared
             .metrics
@@ -177,6 +184,7 @@ impl Api {
                     "origin not allowed",
                 );
             })?;
+
         let caller = match route.access {
             Access::Open => Caller::new("", Role::Subscriber, Tlp::Clear),
             Access::Role(_) => {
@@ -185,6 +193,7 @@ impl Api {
                     .await?
             }
         };
+
         // Proxies and resolvers log URLs, so do not let operators get used to putting a powerful token there.
         if is_token_in_url && caller.role() > Role::Subscriber {
             let problem = Problem::forbidden("only a subscriber token may be sent in the URL");
@@ -192,6 +201,7 @@ impl Api {
                 "revoke this token, and create one with `vatra token add --role subscriber`",
             ));
         }
+
         let params = params.map_err(|_| Problem::bad_request("request path is not valid UTF-8"))?;
         let params = params
             .iter()
@@ -204,6 +214,7 @@ impl Api {
             request,
             body: None,
         };
+
         let audit = AuditGuard::begin(&shared, route, &call);
         let mut result = with_address(address, Api::execute(&shared, route, call)).await;
         audit.end(&mut result).await;
@@ -225,6 +236,7 @@ impl Api {
             shared.metrics.auth_rejections.inc();
             return Err(problem);
         }
+
         let _slot = match route.class {
             RequestClass::Probe => None,
             RequestClass::Standard => {
@@ -245,6 +257,7 @@ impl Api {
                     .map(|body| Body::new(body.map_frame(move |frame| slot.while_held(frame)))));
             }
         };
+
         match tokio::time::timeout(
             shared.config.request_timeout,
             dispatch(call, route.operation),
@@ -290,6 +303,7 @@ impl ApiState {
         if let Some(connection) = connection {
             connection.assign_to(&caller, &self.pools.connections)?;
         }
+
         Ok(caller)
     }
 }
@@ -309,6 +323,7 @@ impl Pools {
         let Some(bytes) = bytes.filter(|bytes| *bytes > SMALL_RESPONSE_BYTES) else {
             return Ok(response);
         };
+
         let share = self.memory.acquire(caller, bytes)?;
         let (head, body) = response.into_parts();
         let body = body

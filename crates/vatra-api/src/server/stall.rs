@@ -47,6 +47,7 @@ impl<T: Unpin> StallGuard<T> {
             self.timer = None;
             return written;
         }
+
         let timeout = self.timeout;
         let timer = self.timer.get_or_insert_with(|| Box::pin(sleep(timeout)));
         ready!(timer.as_mut().poll(context));

@@ -22,11 +22,13 @@ pub(super) async fn accept(tls: Arc<Tls>, mut stream: TcpStream) -> Option<TlsSt
         .await
         .ok()
         .filter(|bytes| *bytes == 1)?;
+
     if first != [HANDSHAKE] {
         let problem = Problem::bad_request("this port requires TLS: use https://");
         let _best_effort = stream.write_all(&raw_problem_response(&problem)).await;
         return None;
     }
+
     let config = tokio::task::spawn_blocking(move || tls.server_config())
         .await
         .ok()??;

@@ -74,6 +74,7 @@ impl CollectionKind {
         let (CollectionKind::Alerts(_), Some(alert)) = (self, record.alert(publisher)) else {
             return [entry.added; 2];
         };
+
         let last = record.dates.last().copied().unwrap_or(entry.added);
         let indicators = record
             .dates
@@ -125,6 +126,7 @@ struct Placed<'o> {
 /// The places of the indicators do not depend on the other objects, which can change while a client pages through them.
 fn place(objects: &[stix::Object], [has_indicators, has_others]: [bool; 2]) -> Vec<Placed<'_>> {
     const INDICATOR_MICROS: usize = 700;
+
     let shared = objects
         .iter()
         .take_while(|object| object.get("object_marking_refs").is_none())
@@ -133,6 +135,7 @@ fn place(objects: &[stix::Object], [has_indicators, has_others]: [bool; 2]) -> V
         .iter()
         .rposition(|object| stix::is_indicator_or_observable(object))
         .map_or(0, |last| last + 1);
+
     // If there are more objects than microseconds, several share each.
     let spread = |index: usize, count: usize, micros: usize| index * micros / count.max(micros);
     let selected = objects
@@ -390,6 +393,7 @@ impl Page<'_> {
             {
                 continue;
             }
+
             if self.items.len() == self.query.limit || self.bytes >= PAGE_BYTES_MAX {
                 // Keep objects with the same `date_added` on one page. A client that pages by `added_after` would
                 // otherwise skip some.
@@ -402,6 +406,7 @@ impl Page<'_> {
                 self.has_more = true;
                 return;
             }
+
             let text = match self.resource {
                 Resource::Envelope => serde_json::to_string(object).unwrap_or_default(),
                 Resource::Manifest => {
@@ -421,16 +426,19 @@ impl Page<'_> {
         else {
             return taxii_response(StatusCode::OK, "{}".to_owned());
         };
+
         let more = if self.has_more {
             format!("true,\"next\":\"{}\"", self.query.next_cursor(*position))
         } else {
             "false".to_owned()
         };
+
         let field = if self.resource == Resource::Versions {
             "versions"
         } else {
             "objects"
         };
+
         let items = Vec::from_iter(self.items.iter().map(|(.., text)| text.as_str())).join(",");
         let dates = [
             ("x-taxii-date-added-first", first.to_string()),

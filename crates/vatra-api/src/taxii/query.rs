@@ -67,10 +67,12 @@ impl Query {
                 )
             })
         };
+
         let mut values = |name: &'static str| -> Result<Option<BTreeSet<String>>, Problem> {
             let Some(text) = parameters.take::<String>(name)? else {
                 return Ok(None);
             };
+
             let set = BTreeSet::from_iter(text.split(',').map(str::to_owned));
             let has_duplicates = name == "match[version]"
                 && text.contains(',')
@@ -81,19 +83,18 @@ impl Query {
                     format!("{name} contains an empty or duplicate value"),
                 ));
             }
+
             Ok(Some(set))
         };
-        let (ids, types, versions) = (
-            values("match[id]")?,
-            values("match[type]")?,
-            values("match[version]")?.unwrap_or_default(),
-        );
+
+        let ids = values("match[id]")?;
+        let types = values("match[type]")?;
+        let versions = values("match[version]")?.unwrap_or_default();
         let wants_stix_2_1 =
             values("match[spec_version]")?.is_none_or(|wanted| wanted.contains("2.1"));
         let times = versions
             .iter()
-            .filter(|version| !matches!(version.as_str(), "first" | "last" | "all"));
-        let times = times
+            .filter(|version| !matches!(version.as_str(), "first" | "last" | "all"))
             .map(|text| time("match[version]", text))
             .collect::<Result<Vec<_>, _>>()?;
         let mut query = Query {
@@ -119,11 +120,13 @@ impl Query {
                 .as_fields()
                 .0,
         };
+
         if let Some(next) = parameters.take::<String>("next")? {
             query.resume_from(&next).ok_or_else(|| {
                 Problem::parameter("next", "invalid next: use the value from the previous page")
             })?;
         }
+
         Ok(query)
     }
 
@@ -132,6 +135,7 @@ impl Query {
             return None;
         };
         let position = (WallMs(added.parse().ok()?), index.parse().ok()?);
+
         // Times from another store are meaningless here. Restart from the beginning, so that the client misses nothing.
         if store != self.store.to_string() {
             self.added_after = WallUs(0);
@@ -139,6 +143,7 @@ impl Query {
             // OpenCTI passes the last `next` of one collection on to the following ones, where it would hide objects.
             self.after = position;
         }
+
         Some(())
     }
 

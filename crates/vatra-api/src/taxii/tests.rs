@@ -24,9 +24,9 @@ impl Alerts {
     /// Returns an archive with one alert for each element of `indicators`, which is its number of indicators.
     fn with(indicators: &[usize]) -> Alerts {
         let mut alerts = Alerts::default();
-        (1..)
-            .zip(indicators)
-            .for_each(|(number, count)| alerts.store(number, *count, "green"));
+        for (number, count) in (1..).zip(indicators) {
+            alerts.store(number, *count, "green");
+        }
         alerts
     }
 
@@ -73,19 +73,23 @@ impl Alerts {
 
     /// Returns the ids on all pages from the one that `first` selects, continuing with `next` or with `added_after`.
     fn read_pages(&self, first: &str, limit: usize, uses_next: bool) -> Vec<String> {
-        let (mut ids, mut cursor) = (Vec::new(), first.to_owned());
+        let mut ids = Vec::new();
+        let mut cursor = first.to_owned();
         loop {
             let (page, last) = self.manifest(&format!("limit={limit}&{cursor}"));
             let objects = page["objects"].as_array().map_or(&[][..], Vec::as_slice);
             assert!(objects.len() <= limit);
+
             ids.extend(
                 objects
                     .iter()
                     .map(|object| object["id"].as_str().unwrap().to_owned()),
             );
+
             let Some(next) = page["next"].as_str() else {
                 return ids;
             };
+
             cursor = if uses_next {
                 format!("next={next}")
             } else {
@@ -141,6 +145,7 @@ impl RecordPages for &Alerts {
             is_edited: false,
             summary: view.summary(),
         };
+
         let readable = self
             .0
             .iter()
@@ -165,10 +170,17 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(24))]
 
     #[test]
-    fn pages_contain_each_object_once(sizes in prop::collection::vec(0_usize..9, 0..6), limit in 1_usize..12, uses_next: bool) {
+    fn pages_contain_each_object_once(
+        sizes in prop::collection::vec(0_usize..9, 0..6),
+        limit in 1_usize..12, uses_next: bool,
+    ) {
         let alerts = Alerts::with(&sizes);
-        let (whole, paged) = (alerts.read_pages("", 1_000, true), alerts.read_pages("", limit, uses_next));
-        prop_assert_eq!(of_type(&whole, "indicator").len(), sizes.iter().sum::<usize>());
+        let whole = alerts.read_pages("", 1_000, true);
+        let paged = alerts.read_pages("", limit, uses_next);
+        prop_assert_eq!(
+            of_type(&whole, "indicator").len(),
+            sizes.iter().sum::<usize>()
+        );
         prop_assert_eq!(of_type(&whole, "report").len(), sizes.len());
         for kind in ["indicator", "report"] {
             prop_assert_eq!(of_type(&paged, kind), of_type(&whole, kind));
@@ -191,6 +203,7 @@ fn alert_that_changes_between_pages_is_served_again() {
     let mut alerts = Alerts::with(&[1, 1, 1]);
     let (first, _) = alerts.manifest("limit=1&match[type]=indicator");
     alerts.store(1, 2, "green");
+
     let rest = alerts.read_pages(
         &format!("next={}", first["next"].as_str().unwrap()),
         2,

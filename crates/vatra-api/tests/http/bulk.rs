@@ -76,10 +76,12 @@ fn valid_lines_are_accepted_despite_invalid_lines_and_retry_is_idempotent() {
         flash["class"] = "flash".into();
         flash.to_string()
     };
+
     let mut long = alert("long");
     long["body"] = "x".repeat(BULK_LINE_BYTES_MAX).into();
     let mut unknown = alert("unknown");
     unknown["colour"] = "red".into();
+
     let texts = [
         flash("one"),
         "{".to_owned(),
@@ -91,6 +93,7 @@ fn valid_lines_are_accepted_despite_invalid_lines_and_retry_is_idempotent() {
         "[".repeat(1000),
         flash("last"),
     ];
+
     let body = texts.join("\r\n");
     let headers = [NDJSON, ("Idempotency-Key", "import-7")];
     let send = || -> Vec<Value> {
@@ -106,6 +109,7 @@ fn valid_lines_are_accepted_despite_invalid_lines_and_retry_is_idempotent() {
         .iter()
         .map(|a| (a["line"].as_u64().unwrap(), a["problem"]["status"].as_u64()))
         .collect();
+
     let expected = [
         (1, None),
         (2, Some(400)),
@@ -118,11 +122,10 @@ fn valid_lines_are_accepted_despite_invalid_lines_and_retry_is_idempotent() {
     assert_eq!(statuses[6..], [(8, Some(400)), (9, None)]);
     assert_eq!(results[2]["problem"]["field"], "colour");
     assert_eq!(server.alert_count(), earlier + 2);
+
     let again = send();
-    assert_eq!(
-        (&again[0]["created"], &again[0]["id"]),
-        (&Value::Bool(false), &results[0]["id"])
-    );
+    assert_eq!(&again[0]["created"], &Value::Bool(false));
+    assert_eq!(&again[0]["id"], &results[0]["id"]);
     assert_eq!(server.alert_count(), earlier + 2);
 }
 
@@ -141,6 +144,7 @@ fn results_are_streamed_while_request_is_open() {
         let result: Value = serde_json::from_slice(&exchange.chunk().unwrap()).unwrap();
         assert_eq!(result["line"], number + 1);
     }
+
     exchange.socket.write_all(b"0\r\n\r\n").unwrap();
     assert!(exchange.chunk().is_none());
 }
@@ -148,6 +152,7 @@ fn results_are_streamed_while_request_is_open() {
 #[test]
 fn line_limit_is_enforced_and_reported() {
     let server = Server::start(&TestConfig::default());
+
     // Use the shortest lines that produce a result, so that the line limit is reached before the size limit.
     let body = "1\n".repeat(BULK_LINES_MAX as usize + 10);
     let exchange = server
@@ -156,6 +161,7 @@ fn line_limit_is_enforced_and_reported() {
     let response = exchange.into_response();
     let last: Value = serde_json::from_str(response.text().lines().last().unwrap()).unwrap();
     assert_eq!(last["problem"]["status"], 413, "{last}");
+
     let line = last["line"].as_u64().unwrap();
     assert!(line <= BULK_LINES_MAX + 1);
     assert_eq!(
@@ -163,10 +169,12 @@ fn line_limit_is_enforced_and_reported() {
         line,
         "every earlier line must have a result"
     );
+
     let large = server
         .admin()
         .send("POST", PATH, &[NDJSON, ("Content-Length", "99999999")], b"");
-    assert_eq!((large.status, large.problem_field()), (413, None));
+    assert_eq!(large.status, 413);
+    assert_eq!(large.problem_field(), None);
 }
 
 #[test]
@@ -190,10 +198,8 @@ fn stalled_body_is_reported_at_its_line() {
         .collect();
     assert_eq!(results.len(), 2, "{results:?}");
     assert!(results[0]["id"].is_string());
-    assert_eq!(
-        (&results[1]["line"], &results[1]["problem"]["status"]),
-        (&Value::from(2), &Value::from(408))
-    );
+    assert_eq!(&results[1]["line"], &Value::from(2));
+    assert_eq!(&results[1]["problem"]["status"], &Value::from(408));
     assert_eq!(server.alert_count(), 1);
 }
 

@@ -133,11 +133,8 @@ fn invalid_export_requests_are_rejected_before_streaming() {
         (EXPORT.to_owned(), RECEIPT, b"foreign", 422, Some("since")),
     ] {
         let response = operator.send("POST", &path, &[header], body);
-        assert_eq!(
-            (response.status, response.problem_field().as_deref()),
-            (status, field),
-            "{path}"
-        );
+        assert_eq!(response.status, status, "{path}");
+        assert_eq!(response.problem_field().as_deref(), field, "{path}");
     }
 }
 
@@ -247,10 +244,12 @@ fn import_supports_expect_100_continue() {
         );
         let mut stream = TcpStream::connect(server.address).unwrap();
         stream.write_all(head.as_bytes()).unwrap();
+
         let mut line = String::new();
         BufReader::new(stream).read_line(&mut line).unwrap();
         line
     };
+
     assert!(
         first_line(1000).starts_with("HTTP/1.1 100 "),
         "100 Continue must precede the response"
@@ -272,6 +271,7 @@ fn concurrent_bundle_transfers_are_limited() {
     };
     let server = Server::start(&plan);
     let operator = server.client(Role::Operator);
+
     // An upload that sends less than its declared length keeps its slot.
     let head = format!(
         "POST {IMPORT} HTTP/1.1\r\nHost: x\r\nAuthorization: Bearer token-operator\r\nContent-Type: {}\r\n\

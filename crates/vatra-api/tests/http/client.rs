@@ -49,11 +49,13 @@ impl Response {
             "{}",
             self.text()
         );
+
         let problem = self.json();
         assert_eq!(problem["status"], self.status, "{problem}");
         for name in ["type", "title", "detail"] {
             assert!(problem[name].is_string(), "{name} is missing in {problem}");
         }
+
         problem["field"].as_str().map(str::to_owned)
     }
 }
@@ -113,6 +115,7 @@ impl Exchange {
                 .find(|(key, _)| key == name)
                 .map(|(_, value)| value.clone())
         };
+
         let mut body = Vec::new();
         let mut chunks = Vec::new();
         if find("transfer-encoding").as_deref() == Some("chunked") {
@@ -124,6 +127,7 @@ impl Exchange {
             body.resize(length.parse().unwrap(), 0);
             self.reader.read_exact(&mut body).unwrap();
         }
+
         Response {
             status,
             headers,
@@ -155,9 +159,11 @@ impl Client {
         if !self.token.is_empty() {
             head.push_str(&format!("Authorization: Bearer {}\r\n", self.token));
         }
+
         for (name, value) in headers {
             head.push_str(&format!("{name}: {value}\r\n"));
         }
+
         head
     }
 
@@ -233,6 +239,7 @@ impl Client {
         let mut exchange = self.open("GET", path, headers, b"");
         let (status, _) = exchange.head();
         assert_eq!(status, 200, "{path}");
+
         Events {
             exchange,
             text: Vec::new(),
@@ -278,6 +285,7 @@ impl Events {
                 if !self.is_sse {
                     return Some((String::new(), serde_json::from_str(&message).unwrap()));
                 }
+
                 let field = |name: &str| {
                     message
                         .lines()
@@ -287,8 +295,10 @@ impl Events {
                 if let Some(data) = field("data: ") {
                     return Some((field("id: ").unwrap(), serde_json::from_str(&data).unwrap()));
                 }
+
                 continue;
             }
+
             let chunk = self.exchange.chunk()?;
             self.text.extend(chunk);
         }

@@ -29,6 +29,7 @@ pub(crate) fn check(method: &str, target: &str, actual: &Response) {
             "{method} {path} is not documented"
         );
     };
+
     let status = actual.status.to_string();
     let responses = &operation["responses"];
     let response = responses.get(&status).unwrap_or(&responses["default"]);
@@ -36,6 +37,7 @@ pub(crate) fn check(method: &str, target: &str, actual: &Response) {
         Some(reference) => DOCUMENT.pointer(&reference[1..]).unwrap(),
         None => response,
     };
+
     let media_type = actual
         .header("content-type")
         .unwrap()
@@ -46,6 +48,7 @@ pub(crate) fn check(method: &str, target: &str, actual: &Response) {
     let content = response["content"]
         .get(media_type)
         .unwrap_or_else(|| panic!("{media_type} is not documented for {context}"));
+
     let values = match media_type {
         "application/json" | "application/problem+json" => vec![actual.json()],
         "application/x-ndjson" => actual
@@ -56,6 +59,7 @@ pub(crate) fn check(method: &str, target: &str, actual: &Response) {
             .collect(),
         _ => return,
     };
+
     let validator = validator(&content["schema"]);
     for value in values {
         let errors: Vec<String> = validator
@@ -66,6 +70,7 @@ pub(crate) fn check(method: &str, target: &str, actual: &Response) {
             errors.is_empty(),
             "{context} returned {value}, which violates the schema: {errors:#?}"
         );
+
         let id = operation["operationId"].as_str().unwrap();
         let copy = if actual.status < 300 {
             round_trip(id, &value)
@@ -119,12 +124,14 @@ vatra_api_types::handlers!(round_trip);
 /// Looks up the OpenAPI operation for a request method and path.
 fn operation(method: &str, path: &str) -> Option<&'static Value> {
     let matches_template = |template: &str| {
-        let (template, path) = (template.split('/'), path.split('/'));
+        let template = template.split('/');
+        let path = path.split('/');
         template.clone().count() == path.clone().count()
             && template
                 .zip(path)
                 .all(|(part, given)| part.starts_with('{') || part == given)
     };
+
     let paths = DOCUMENT["paths"].as_object().unwrap();
     let exact = paths.get(path);
     exact
@@ -166,12 +173,15 @@ fn request_examples_match_schema_and_are_accepted() {
             let Some(example) = content.get("example") else {
                 continue;
             };
+
             let validator = validator(&content["schema"]);
             assert!(validator.is_valid(example), "{method} {path}: {example}");
+
             if path == "/login/oidc/callback" {
                 // Only an identity provider can issue a valid code. The browser tests cover this route.
                 continue;
             }
+
             let record = if path.contains("contacts") {
                 admin
                     .json("POST", "/api/v1/contacts", &json!({"name": "Desk"}))
@@ -184,12 +194,14 @@ fn request_examples_match_schema_and_are_accepted() {
             } else {
                 admin.publish("An alert").into()
             };
+
             let path = path.replace("{id}", record.as_str().unwrap());
             let mut example = example.clone();
             if path == "/login" {
                 example["code"] =
                     admin.json("POST", "/api/v1/login-codes", &json!({})).json()["code"].clone();
             }
+
             let response = admin.json(&method.to_uppercase(), &path, &example);
             assert!(
                 matches!(response.status, 200 | 201),
@@ -199,5 +211,6 @@ fn request_examples_match_schema_and_are_accepted() {
             tried += 1;
         }
     }
+
     assert!(tried >= 9, "only {tried} examples");
 }

@@ -25,6 +25,7 @@ fn invalid_input_is_rejected_by_name_without_side_effects() {
         alert[field] = value;
         alert.to_string()
     };
+
     let deep = format!("{}{}", "[".repeat(100), "]".repeat(100));
     let large = with("body", "x".repeat(BODY_BYTES_MAX).into());
     let path = |suffix: &str| format!("/api/v1/alerts/{id}{suffix}");
@@ -282,6 +283,7 @@ fn invalid_headers_are_rejected() {
     let body = alert("x").to_string();
     let long_key = "k".repeat(256);
     type Headers<'a> = &'a [(&'a str, &'a str)];
+
     let cases: &[(Headers<'_>, u16, Option<&str>)] = &[
         (&[], 415, Some("Content-Type")),
         (&[("Content-Type", "text/plain")], 415, Some("Content-Type")),
@@ -319,13 +321,11 @@ fn invalid_headers_are_rejected() {
     ];
     for (headers, status, field) in cases {
         let response = client.send("POST", "/api/v1/alerts", headers, body.as_bytes());
-        assert_eq!(
-            (response.status, response.problem_field().as_deref()),
-            (*status, *field),
-            "{headers:?}"
-        );
+        assert_eq!(response.status, *status, "{headers:?}");
+        assert_eq!(response.problem_field().as_deref(), *field, "{headers:?}");
         assert_eq!(response.header("access-control-allow-origin"), None);
     }
+
     let own = format!("http://{}", server.address);
     assert_eq!(
         client
@@ -338,6 +338,7 @@ fn invalid_headers_are_rejected() {
             .status,
         201
     );
+
     let allowed = client
         .send("PUT", "/api/v1/alerts", &[], b"")
         .header("allow")
@@ -355,6 +356,7 @@ fn allowlisted_origin_receives_cors_headers() {
         },
         ..TestConfig::default()
     });
+
     let page = ("Origin", "https://console.example");
     let preflight = |origin| {
         server
@@ -369,10 +371,9 @@ fn allowlisted_origin_receives_cors_headers() {
             .find(|(key, _)| key == name)
             .map(|(_, value)| value.as_str())
     };
-    assert_eq!(
-        (status, header("access-control-allow-origin")),
-        (204, Some(page.1))
-    );
+
+    assert_eq!(status, 204);
+    assert_eq!(header("access-control-allow-origin"), Some(page.1));
     assert_eq!(header("access-control-allow-methods"), Some("POST, GET"));
     assert!(
         header("access-control-allow-headers")
@@ -380,15 +381,11 @@ fn allowlisted_origin_receives_cors_headers() {
             .contains("authorization")
     );
     assert_eq!(preflight(("Origin", "https://evil.example")).0, 405);
+
     for (path, status) in [("/api/v1/alerts", 200), ("/api/v1/alerts?colour=red", 400)] {
         let response = server.admin().send("GET", path, &[page], b"");
-        assert_eq!(
-            (
-                response.status,
-                response.header("access-control-allow-origin")
-            ),
-            (status, Some(page.1))
-        );
+        assert_eq!(response.status, status);
+        assert_eq!(response.header("access-control-allow-origin"), Some(page.1));
     }
 }
 
@@ -407,22 +404,29 @@ fn idempotency_key_prevents_duplicates() {
         for field in ["id", "position", "log", "seq"] {
             assert!(!json[field].is_null(), "{field} is missing in {json}");
         }
+
         (
             response.status,
             json["created"].as_bool(),
             json["id"].as_str().unwrap().to_owned(),
         )
     };
+
     let (status, created, id) = post(Role::Admin, &key, "One");
-    assert_eq!((status, created), (201, Some(true)));
+    assert_eq!(status, 201);
+    assert_eq!(created, Some(true));
     assert_eq!(
         post(Role::Admin, &key, "One"),
         (200, Some(false), id.clone())
     );
+
     let (status, _, other) = post(Role::Contributor, &key, "One");
     assert_eq!(
-        (status, other == id),
-        (201, false),
+        status, 201,
+        "idempotency keys must be scoped to their token"
+    );
+    assert!(
+        other != id,
         "idempotency keys must be scoped to their token"
     );
     assert_eq!(post(Role::Admin, &[JSON], "One").0, 201);
@@ -442,13 +446,15 @@ fn panic_and_timeout_are_reported_counted_and_isolated() {
     let fault = server
         .panics
         .during(|| client.json("POST", "/api/v1/alerts", &alert("panic")));
-    assert_eq!((fault.status, fault.problem_field()), (500, None));
+    assert_eq!(fault.status, 500);
+    assert_eq!(fault.problem_field(), None);
 
     // The node must read the list of exercises before it can publish an alert of one.
     let mut slow = alert("slow");
     slow["exercise"] = "drill".into();
     let late = server.with_reads_stalled(|| client.json("POST", "/api/v1/alerts", &slow));
-    assert_eq!((late.status, late.header("retry-after")), (503, Some("1")));
+    assert_eq!(late.status, 503);
+    assert_eq!(late.header("retry-after"), Some("1"));
     client.publish("well");
     let metrics = client.get("/metrics");
     assert!(
@@ -469,6 +475,7 @@ fn slow_body_and_exceeded_rate_limit_are_rejected() {
         token_requests_burst: 3,
         ..TestConfig::default().api
     };
+
     let server = Server::start(&TestConfig {
         api,
         ..TestConfig::default()
@@ -476,11 +483,14 @@ fn slow_body_and_exceeded_rate_limit_are_rejected() {
     let client = server.admin();
     let head = client.head("POST", "/api/v1/alerts", &[JSON, ("Content-Length", "100")]);
     let response = Exchange::open(server.address, &format!("{head}\r\n{{")).into_response();
-    assert_eq!((response.status, response.problem_field()), (408, None));
+    assert_eq!(response.status, 408);
+    assert_eq!(response.problem_field(), None);
+
     let statuses: Vec<u16> = (0..3)
         .map(|_| client.get("/api/v1/status").status)
         .collect();
     assert_eq!(statuses, [200, 200, 429]);
+
     let rejected = client.get("/api/v1/status");
     assert!(rejected.header("retry-after").is_some() && rejected.json()["limit"] == 1);
     assert_eq!(
@@ -495,8 +505,10 @@ fn cut_and_heal_requests_reach_node() {
     let operator = server.client(Role::Operator);
     let cut = json!({"members": "all", "seconds": 30, "reason": "drill"});
     assert_eq!(operator.json("POST", "/api/v1/links/cut", &cut).json(), cut);
+
     // An empty list stands for all members.
     assert_eq!(server.status()["cuts"][0]["members"], json!([]));
+
     // Healing works with and without a body.
     assert_eq!(
         operator.send("POST", "/api/v1/links/heal", &[], b"").json(),

@@ -43,15 +43,18 @@ fn idle_connection_flood_does_not_block_probes_or_clients() {
     let silent: Vec<_> = (0..100)
         .map(|_| TcpStream::connect(server.address).unwrap())
         .collect();
+
     for probe in ["/livez", "/readyz"] {
         assert_eq!(server.with_token("").get(probe).status, 200);
     }
+
     admin.publish("still taken");
     assert_eq!(
         stream.next_record()["data"]["title"],
         "still taken",
         "an authenticated connection must not be evicted"
     );
+
     let mut first = &silent[0];
     assert_eq!(
         first.read(&mut [0]).unwrap_or_default(),
@@ -74,7 +77,8 @@ fn incomplete_body_holds_no_request_slot() {
 #[test]
 fn one_client_cannot_take_every_slot() {
     let server = Server::start(&with_api(|api| {
-        (api.bulk_max, api.connections_max) = (4, 16)
+        api.bulk_max = 4;
+        api.connections_max = 16;
     }));
     let greedy = server.client(Role::Contributor);
     let bulk = || {
@@ -83,16 +87,16 @@ fn one_client_cannot_take_every_slot() {
     };
     let held = [bulk(), bulk(), bulk()];
     assert_eq!(held.each_ref().map(|(status, _)| *status), [200, 200, 503]);
+
     let other = server.admin().send(
         "POST",
         "/api/v1/alerts/bulk",
         &[("Content-Type", "application/x-ndjson")],
         alert("x").to_string().as_bytes(),
     );
-    assert_eq!(
-        (other.status, other.text().contains("\"created\":true")),
-        (200, true)
-    );
+    assert_eq!(other.status, 200);
+    assert!(other.text().contains("\"created\":true"));
+
     let followers: Vec<_> = (0..16)
         .map(|_| {
             let mut exchange = greedy.open("GET", "/api/v1/stream", &[], b"");
@@ -119,10 +123,13 @@ fn large_page_is_size_limited_and_streamed_on_demand() {
         large["body"] = "x".repeat(60_000).into();
         assert_eq!(client.json("POST", "/api/v1/alerts", &large).status, 201);
     }
+
     let unread: Vec<_> = (0..50)
         .map(|_| client.open("GET", "/api/v1/alerts?limit=1000", &[], b""))
         .collect();
-    let (mut titles, mut cursor, mut pages) = (Vec::new(), String::new(), 0);
+    let mut titles = Vec::new();
+    let mut cursor = String::new();
+    let mut pages = 0;
     loop {
         let response = client.get(&format!("/api/v1/alerts?limit=1000{cursor}"));
         assert!(
@@ -130,6 +137,7 @@ fn large_page_is_size_limited_and_streamed_on_demand() {
             "{} bytes",
             response.body.len()
         );
+
         let page = response.json();
         titles.extend(
             page["items"]
@@ -139,15 +147,19 @@ fn large_page_is_size_limited_and_streamed_on_demand() {
                 .map(|item| item["title"].to_string()),
         );
         assert_eq!(page["total"], 60);
+
         pages += 1;
         match &page["next"] {
             Value::String(next) => cursor = format!("&cursor={next}"),
             _ => break,
         }
     }
+
     titles.sort();
     titles.dedup();
-    assert_eq!((titles.len(), pages), (60, 4));
+    assert_eq!(titles.len(), 60);
+    assert_eq!(pages, 4);
+
     for late in unread {
         assert!(
             late.into_response().json()["next"].is_string(),

@@ -51,6 +51,7 @@ fn pagination_is_stable_while_alerts_arrive() {
         arriving += 1;
         client.publish(&format!("meanwhile {arriving}"));
     });
+
     let ids: Vec<String> = items
         .iter()
         .map(|item| item["id"].as_str().unwrap().to_owned())
@@ -72,15 +73,18 @@ fn pagination_is_stable_while_alerts_arrive() {
 fn lists_are_filtered_and_sorted_newest_first() {
     let server = Server::start(&TestConfig::default());
     let client = server.admin();
+
     // The record IDs that UA derives from these two external IDs have the same reference code.
     let mut minor = alert("Grid down");
     minor["external_id"] = "case-2421553".into();
     assert_eq!(client.json("POST", "/api/v1/alerts", &minor).status, 201);
+
     let mut extreme = alert("Water plant");
     extreme["external_id"] = "case-2825035".into();
     extreme["severity"] = "extreme".into();
     extreme["sectors"] = json!(["water"]);
     assert_eq!(client.json("POST", "/api/v1/alerts", &extreme).status, 201);
+
     let titles = |query: &str| -> Vec<String> {
         let page = client.get(&format!("/api/v1/alerts{query}")).json();
         page["items"]
@@ -96,6 +100,7 @@ fn lists_are_filtered_and_sorted_newest_first() {
     assert_eq!(titles("?text=GRID"), ["Grid down"]);
     assert_eq!(titles("?since=1"), ["Water plant"]);
     assert_eq!(titles("?owner=LT"), Vec::<String>::new());
+
     let id = client.get("/api/v1/alerts").json()["items"][0]["id"]
         .as_str()
         .unwrap()
@@ -119,11 +124,10 @@ fn removed_contacts_are_listed_only_with_status_filter() {
             .status,
         200
     );
+
     let roster = client.get("/api/v1/roster/UA").json();
-    assert_eq!(
-        (&roster["member"], &roster["items"][0]["agency"]),
-        (&json!("UA"), &json!("CERT"))
-    );
+    assert_eq!(&roster["member"], &json!("UA"));
+    assert_eq!(&roster["items"][0]["agency"], &json!("CERT"));
     assert!(roster["last_seen_at"].is_string());
     assert_eq!(client.send("DELETE", &path, &[], b"").status, 200);
     assert_eq!(client.get("/api/v1/contacts").json()["total"], 0);
@@ -156,30 +160,28 @@ fn alert_view_history_and_reach_are_served() {
             .status,
         200
     );
+
     let view = client.get(&path).json();
-    assert_eq!(
-        (&view["title"], &view["status"]),
-        (&json!("Two"), &json!("resolved"))
-    );
+    assert_eq!(&view["title"], &json!("Two"));
+    assert_eq!(&view["status"], &json!("resolved"));
+
     let first = client.get(&format!("{path}/history?limit=3")).json();
-    assert_eq!(
-        (first["items"].as_array().unwrap().len(), &first["total"]),
-        (3, &json!(4))
-    );
+    assert_eq!(first["items"].as_array().unwrap().len(), 3);
+    assert_eq!(&first["total"], &json!(4));
     assert_eq!(
         first["items"][1]["ops"][0],
         json!({"op": "set", "field": "title", "value": "Two"})
     );
+
     let rest = client
         .get(&format!(
             "{path}/history?cursor={}",
             first["next"].as_str().unwrap()
         ))
         .json();
-    assert_eq!(
-        (rest["items"].as_array().unwrap().len(), &rest["next"]),
-        (1, &Value::Null)
-    );
+    assert_eq!(rest["items"].as_array().unwrap().len(), 1);
+    assert_eq!(&rest["next"], &Value::Null);
+
     let reach = client.get(&format!("{path}/reach")).json();
     assert_eq!(of_member(&reach["members"], "UA")["delivered"], true);
     assert_eq!(of_member(&reach["members"], "LT")["delivered"], false);
@@ -270,16 +272,14 @@ fn logs_are_filtered_by_node_or_entry() {
     let server = Server::start(&TestConfig::default());
     // The log's opening entry precedes the alert.
     server.admin().publish("One");
+
     let logs = server.admin().get("/api/v1/logs").json();
     let log = &logs["logs"][0];
-    let (id, node) = (
-        log["log"].as_str().unwrap().to_owned(),
-        log["node"].as_str().unwrap().to_owned(),
-    );
-    assert_eq!(
-        (&log["entries"], &log["incarnation"]),
-        (&json!(2), &server.status()["incarnation"])
-    );
+    let id = log["log"].as_str().unwrap().to_owned();
+    let node = log["node"].as_str().unwrap().to_owned();
+    assert_eq!(&log["entries"], &json!(2));
+    assert_eq!(&log["incarnation"], &server.status()["incarnation"]);
+
     let hash = log["last"]["hash"].as_str().unwrap();
     assert_eq!(hex::decode(hash).unwrap().len(), 32);
     assert_eq!(log["last"], json!({"seq": 1, "hash": hash}));
@@ -290,6 +290,7 @@ fn logs_are_filtered_by_node_or_entry() {
             .json(),
         logs
     );
+
     let other = "ab".repeat(32);
     assert_eq!(
         server
@@ -298,11 +299,13 @@ fn logs_are_filtered_by_node_or_entry() {
             .json(),
         json!({"logs": []})
     );
+
     let one = server
         .admin()
         .get(&format!("/api/v1/logs?log={id}&seq=0"))
         .json();
     assert_eq!(one["logs"][0]["last"]["seq"], 0);
+
     for (query, status, field) in [
         (format!("log={id}"), 400, "seq"),
         ("seq=3".to_owned(), 400, "log"),

@@ -87,6 +87,7 @@ fn every_route_requires_its_minimum_role() {
                 (Access::Role(_), None) => Some(401),
                 (Access::Role(needed), Some(role)) => (role < needed).then_some(403),
             };
+
             let mut exchange =
                 server
                     .with_token(token)
@@ -127,12 +128,14 @@ fn router_and_openapi_document_have_same_routes() {
         })
         .collect();
     assert_eq!(described.len(), ROUTES.len());
+
     for route in ROUTES {
         assert!(
             described.contains(&(route.method.to_string(), route.path.to_owned())),
             "{}",
             route.path
         );
+
         let path = path_of(route, &records);
         for method in ["GET", "POST", "PUT", "PATCH", "DELETE"] {
             let known = described.contains(&(method.to_owned(), route.path.to_owned()));
@@ -156,6 +159,7 @@ fn records_above_clearance_are_hidden() {
         assert_eq!(server.admin().get(&path).status, 200, "{path}");
         assert_eq!(low.get(&path).status, 404, "{path}");
     }
+
     for path in ["/api/v1/alerts", "/api/v1/contacts", "/api/v1/roster/UA"] {
         assert_eq!(server.admin().get(path).json()["total"], 1, "{path}");
         assert_eq!(
@@ -170,30 +174,19 @@ fn records_above_clearance_are_hidden() {
 fn probes_expose_only_health() {
     let server = Server::start(&TestConfig::default());
     let anonymous = server.with_token("");
-    assert_eq!(
-        (
-            anonymous.get("/livez").status,
-            anonymous.get("/livez").text()
-        ),
-        (200, "live\n".to_owned())
-    );
-    assert_eq!(
-        (
-            anonymous.get("/readyz").status,
-            anonymous.get("/readyz").text()
-        ),
-        (200, "ready\n".to_owned())
-    );
+    assert_eq!(anonymous.get("/livez").status, 200);
+    assert_eq!(anonymous.get("/livez").text(), "live\n".to_owned());
+    assert_eq!(anonymous.get("/readyz").status, 200);
+    assert_eq!(anonymous.get("/readyz").text(), "ready\n".to_owned());
     assert_eq!(
         anonymous.get("/readyz?max_lag=0").status,
         200,
         "a lag that equals the maximum is acceptable"
     );
+
     let bad = anonymous.get("/readyz?max_lag=soon");
-    assert_eq!(
-        (bad.status, bad.problem_field().as_deref()),
-        (400, Some("max_lag"))
-    );
+    assert_eq!(bad.status, 400);
+    assert_eq!(bad.problem_field().as_deref(), Some("max_lag"));
 }
 
 #[test]
@@ -205,7 +198,8 @@ fn lagging_node_is_not_ready_beyond_maximum_lag() {
     });
 
     let behind = anonymous.get("/readyz?max_lag=1");
-    assert_eq!((behind.status, behind.problem_field()), (503, None));
+    assert_eq!(behind.status, 503);
+    assert_eq!(behind.problem_field(), None);
     assert_eq!(anonymous.get("/readyz?max_lag=3600").status, 200);
     assert_eq!(anonymous.get("/readyz").status, 200);
 }

@@ -20,6 +20,7 @@ fn read_to_end(mut socket: &TcpStream) -> Vec<u8> {
             "connection was not closed"
         );
     }
+
     bytes
 }
 
@@ -47,14 +48,12 @@ fn slow_or_malformed_request_head_returns_problem() {
     ] {
         let mut exchange = Exchange::open(server.address, &request);
         let response = exchange.read_response();
-        assert_eq!(
-            (response.status, response.problem_field()),
-            (status, None),
-            "{request:.40}"
-        );
+        assert_eq!(response.status, status, "{request:.40}");
+        assert_eq!(response.problem_field(), None, "{request:.40}");
         assert_eq!(response.header("connection"), Some("close"));
         assert!(read_to_end(&exchange.socket).is_empty());
     }
+
     let idle = TcpStream::connect(server.address).unwrap();
     assert!(
         read_to_end(&idle).is_empty(),
@@ -79,6 +78,7 @@ fn ambiguous_body_length_is_rejected_and_closes_connection() {
                 format!("{head}\r\n0\r\n\r\nGET /livez HTTP/1.1\r\nHost: x\r\n\r\n").as_bytes(),
             )
             .unwrap();
+
         let response = String::from_utf8_lossy(&read_to_end(&socket)).into_owned();
         assert!(
             response.starts_with("HTTP/1.1 400"),
@@ -123,6 +123,7 @@ fn shutdown_drains_in_flight_requests() {
             ("Transfer-Encoding", "chunked"),
         ],
     );
+
     let line = format!("{}\n", crate::client::alert("x"));
     let mut exchange = Exchange::open(
         server.address,
@@ -130,6 +131,7 @@ fn shutdown_drains_in_flight_requests() {
     );
     assert_eq!(exchange.head().0, 200);
     assert!(exchange.chunk().is_some());
+
     let mut socket = exchange.socket.try_clone().unwrap();
     let finish = std::thread::spawn(move || {
         socket
@@ -137,6 +139,7 @@ fn shutdown_drains_in_flight_requests() {
             .unwrap();
         exchange.chunk()
     });
+
     server.stop();
     assert!(finish.join().unwrap().is_some());
     assert!(read_to_end(&idle).is_empty());

@@ -23,7 +23,9 @@ fn stream_resumes_from_last_event_id_without_loss_or_duplicates() {
     for title in &titles[..20] {
         client.publish(title);
     }
-    let (mut seen, mut last) = (Vec::new(), None::<String>);
+
+    let mut seen = Vec::new();
+    let mut last = None::<String>;
     let mut published = 20;
     while seen.len() < titles.len() {
         let headers: Vec<(&str, &str)> = last
@@ -36,8 +38,10 @@ fn stream_resumes_from_last_event_id_without_loss_or_duplicates() {
                 client.publish(&titles[published]);
                 published += 1;
             }
+
             let (id, event) = events.next_with_id().unwrap();
             assert_eq!(event["cursor"], id.as_str());
+
             last = Some(id);
             if event["subject"].is_string() {
                 seen.push(event);
@@ -47,6 +51,7 @@ fn stream_resumes_from_last_event_id_without_loss_or_duplicates() {
             }
         }
     }
+
     assert_eq!(titles_of(&seen), titles);
 }
 
@@ -56,6 +61,7 @@ fn sse_and_ndjson_carry_same_cloud_events() {
     let client = server.admin();
     let id = client.publish("One");
     client.send("POST", &format!("/api/v1/alerts/{id}/cancel"), &[], b"");
+
     let collect = |path: &str| -> Vec<Value> {
         let mut events = client.follow(path, &[]);
         (0..2).map(|_| events.next_record()).collect()
@@ -64,11 +70,11 @@ fn sse_and_ndjson_carry_same_cloud_events() {
     assert_eq!(sse, collect("/api/v1/stream.ndjson?from=start"));
     let kinds: Vec<&Value> = sse.iter().map(|event| &event["type"]).collect();
     assert_eq!(kinds, ["vatra.alert.created", "vatra.alert.cancelled"]);
+
     for event in sse {
-        assert_eq!(
-            (event["subject"].as_str(), event["data"]["id"].as_str()),
-            (Some(&*id), Some(&*id))
-        );
+        assert_eq!(event["subject"].as_str(), Some(&*id));
+        assert_eq!(event["data"]["id"].as_str(), Some(&*id));
+
         // The attributes that CloudEvents 1.0 requires, and its rule for attribute names.
         assert_eq!(event["specversion"], "1.0");
         assert!(
@@ -76,6 +82,7 @@ fn sse_and_ndjson_carry_same_cloud_events() {
                 .iter()
                 .all(|name| event[name].as_str().is_some_and(|text| !text.is_empty()))
         );
+
         let mut names = event.as_object().unwrap().keys();
         assert!(
             names.all(|name| name
@@ -92,6 +99,7 @@ fn invalid_last_event_id_resets_stream() {
     let server = Server::start(&TestConfig::default());
     let client = server.admin();
     client.publish("One");
+
     let store = server.store_id();
     let foreign = format!("{}.1", "8".repeat(32));
     let beyond = format!("{store}.999");
@@ -99,10 +107,8 @@ fn invalid_last_event_id_resets_stream() {
     for cursor in ["nonsense", "p1.x", &foreign, &beyond, &long] {
         let mut events = client.follow("/api/v1/stream?from=now", &[("Last-Event-ID", cursor)]);
         let reset = events.next().unwrap();
-        assert_eq!(
-            (&reset["type"], &reset["cursor"]),
-            (&json!("vatra.reset"), &json!(format!("{store}.0")))
-        );
+        assert_eq!(&reset["type"], &json!("vatra.reset"));
+        assert_eq!(&reset["cursor"], &json!(format!("{store}.0")));
         assert!(reset["data"]["reason"].is_string(), "{reset}");
         assert_eq!(
             events.next_record()["data"]["title"],
@@ -110,6 +116,7 @@ fn invalid_last_event_id_resets_stream() {
             "no event may be lost"
         );
     }
+
     let mut events = client.follow(&format!("/api/v1/stream?cursor={foreign}"), &[]);
     assert_eq!(events.next().unwrap()["type"], "vatra.reset");
 }
@@ -119,6 +126,7 @@ fn first_sse_block_has_retry_field_and_event() {
     let server = Server::start(&TestConfig::default());
     let mut exchange = server.admin().open("GET", "/api/v1/stream", &[], b"");
     assert_eq!(exchange.head().0, 200);
+
     let first = String::from_utf8(exchange.chunk().unwrap().to_vec()).unwrap();
     assert!(
         first.starts_with("retry: 1000\nid: ") && first.contains("\ndata: {"),
@@ -133,16 +141,13 @@ fn filtered_stream_emits_left_event_on_cancellation() {
     let mut events = client.follow("/api/v1/stream?status=active", &[]);
     let id = client.publish("One");
     assert_eq!(events.next_record()["type"], "vatra.alert.created");
+
     client.send("POST", &format!("/api/v1/alerts/{id}/cancel"), &[], b"");
     let left = events.next_record();
-    assert_eq!(
-        (&left["type"], &left["cause"]),
-        (&json!("vatra.alert.left"), &json!("vatra.alert.cancelled"))
-    );
-    assert_eq!(
-        (&left["subject"], &left["data"]["status"]),
-        (&json!(id), &json!("cancelled"))
-    );
+    assert_eq!(&left["type"], &json!("vatra.alert.left"));
+    assert_eq!(&left["cause"], &json!("vatra.alert.cancelled"));
+    assert_eq!(&left["subject"], &json!(id));
+    assert_eq!(&left["data"]["status"], &json!("cancelled"));
 }
 
 #[test]
@@ -159,6 +164,7 @@ fn checkpoints_advance_cursor_past_filtered_events() {
     let store = server.store_id();
     let mut events = client.follow("/api/v1/stream?severity=extreme", &[]);
     assert_eq!(events.next().unwrap()["cursor"], format!("{store}.0"));
+
     client.publish("minor");
     loop {
         let event = events.next().unwrap();
@@ -176,6 +182,7 @@ fn records_above_clearance_are_not_streamed() {
     let mut clear = crate::client::alert("clear");
     clear["tlp"] = "clear".into();
     server.admin().json("POST", "/api/v1/alerts", &clear);
+
     let mut events = server
         .with_token("token-low")
         .follow("/api/v1/stream.ndjson?from=start", &[]);
@@ -194,6 +201,7 @@ fn slow_subscriber_receives_lagged_event_and_resumes() {
     });
     let client = server.admin();
     let store = server.store_id();
+
     // Enough large events to overflow the socket buffers.
     let count = 200;
     let mut slow = client.follow("/api/v1/stream.ndjson?from=now", &[]);
@@ -206,18 +214,22 @@ fn slow_subscriber_receives_lagged_event_and_resumes() {
             "other subscribers must not be blocked"
         );
     }
+
     // This sleep is the behaviour under test: the subscriber stops reading for longer than `lag_after`.
     std::thread::sleep(Duration::from_millis(2_500));
-    let (mut seen, mut last) = (Vec::new(), Value::Null);
+    let mut seen = Vec::new();
+    let mut last = Value::Null;
     while let Some(event) = slow.next() {
         if event["subject"].is_string() {
             seen.push(event.clone());
         }
         last = event;
     }
+
     assert_eq!(last["type"], "vatra.lagged", "{last}");
     assert_eq!(last["data"]["from"], format!("{store}.{}", seen.len()));
     assert_eq!(last["data"]["to"], format!("{store}.{count}"));
+
     let cursor = last["cursor"].as_str().unwrap();
     let mut again = client.follow(&format!("/api/v1/stream.ndjson?cursor={cursor}"), &[]);
     while seen.len() < count {
@@ -229,6 +241,7 @@ fn slow_subscriber_receives_lagged_event_and_resumes() {
             .map(|number| format!("number {number}"))
             .collect::<Vec<_>>()
     );
+
     let status = client.get("/api/v1/status").json();
     assert_eq!(status["streams"]["lagged"], 1);
 }
@@ -252,8 +265,10 @@ fn subscriber_limit_is_enforced() {
     for events in &mut open {
         assert!(events.next().is_some());
     }
+
     let rejected = client.get("/api/v1/stream");
-    assert_eq!((rejected.status, rejected.problem_field()), (503, None));
+    assert_eq!(rejected.status, 503);
+    assert_eq!(rejected.problem_field(), None);
     assert_eq!(
         (rejected.header("retry-after"), &rejected.json()["limit"]),
         (Some("1"), &json!(2))

@@ -37,7 +37,9 @@ impl CoWriterText {
         if lineage.iter().all(|alert| alert.writers.len() == 1) {
             return Ok(CoWriterText::default());
         }
-        let (mut own, mut values) = (BTreeSet::new(), BTreeSet::new());
+
+        let mut own = BTreeSet::new();
+        let mut values = BTreeSet::new();
         for alert in &lineage {
             let is_copy = lineage
                 .iter()
@@ -60,11 +62,13 @@ impl CoWriterText {
                         }) => ops,
                         _ => continue,
                     };
+
                     let set = if is_own { &mut own } else { &mut values };
                     set.extend(ops.into_iter().filter_map(written));
                 }
             }
         }
+
         values.retain(|value| !own.contains(value));
         Ok(CoWriterText {
             values,
@@ -83,6 +87,7 @@ impl CoWriterText {
         if self.values.is_empty() {
             return Ok(Vec::new());
         }
+
         if !self.keeps("title", String::new(), Value::Text(draft.title.clone())) {
             return Err(LocalError::Forbidden(DraftError::new(
                 "title",
@@ -90,6 +95,7 @@ impl CoWriterText {
                 "update the alert with a title of your own, then readdress it",
             )));
         }
+
         for (field, text) in [
             ("body", &mut draft.body),
             ("instruction", &mut draft.instruction),
@@ -98,6 +104,7 @@ impl CoWriterText {
                 .take()
                 .filter(|text| self.keeps(field, String::new(), Value::Text(text.clone())));
         }
+
         draft.translations.retain(|lang, text| {
             let stored = Translation {
                 outdated: false,
@@ -109,6 +116,7 @@ impl CoWriterText {
                 Value::Text(write_element(&stored)),
             )
         });
+
         self.retain_keys("countries", &mut draft.countries);
         self.retain_keys("classification", &mut draft.classification);
         self.retain_keys("vulnerabilities", &mut draft.vulnerabilities);
@@ -154,6 +162,7 @@ fn lineage(
         if earlier.owner != alert.owner || lineage.iter().any(|known| known.id == id) {
             continue;
         }
+
         if lineage.len() == LINEAGE_MAX {
             let problem = format!(
                 "leads to {LINEAGE_MAX} or more earlier alerts, whose authors cannot be checked"
@@ -164,9 +173,11 @@ fn lineage(
                 "publish a new alert",
             )));
         }
+
         unvisited.extend(&earlier.supersedes);
         lineage.push(*earlier);
     }
+
     Ok(lineage)
 }
 

@@ -87,7 +87,8 @@ impl NodeCore {
         original: RecordId,
         copy: RecordId,
     ) -> Result<Progress, LocalError> {
-        let (views, member) = (self.views().clone(), self.me.member);
+        let views = self.views().clone();
+        let member = self.me.member;
         let Some(View::Alert(copy)) = views.view(snapshot, copy)? else {
             return Ok(if has_position(snapshot, copy)? {
                 Progress::Watching
@@ -95,20 +96,22 @@ impl NodeCore {
                 Progress::Obsolete
             });
         };
+
         if copy.owner != member {
             return Ok(Progress::Obsolete);
         }
         let Some(View::Alert(original)) = views.view(snapshot, original)? else {
             return Ok(Progress::Watching);
         };
+
         let is_writable = original.owner == member && self.admission_error().is_none();
         let Some(status) = concurrent_ending(&original).filter(|_| is_writable) else {
             return Ok(Progress::Watching);
         };
-        let (of_copy, of_original) = (
-            ValidChange::all(&views, snapshot, copy.id)?,
-            ValidChange::all(&views, snapshot, original.id)?,
-        );
+
+        let of_copy = ValidChange::all(&views, snapshot, copy.id)?;
+        let of_original = ValidChange::all(&views, snapshot, original.id)?;
+
         // Forward an ending once. If people have reactivated the copy since, it stays active.
         if of_copy
             .iter()
@@ -116,6 +119,7 @@ impl NodeCore {
         {
             return Ok(Progress::Watching);
         }
+
         let creates = of_copy
             .iter()
             .filter(|stored| matches!(stored.change, Change::Create(_)));
@@ -138,6 +142,7 @@ impl NodeCore {
             .and_then(View::as_alert)
             .is_some_and(|alert| alert.cancel_disputed)
             || !of_original.iter().any(|change| change.sets(&copy, status));
+
         let mut changes = Vec::new();
         if is_disputed {
             changes.push(Change::Edit(edit(
@@ -147,6 +152,7 @@ impl NodeCore {
                 vec![status_op(AlertStatus::Active)],
             )?));
         }
+
         // Every node of the member derives the same timeline entry, so that it appears once. It has the time of the
         // readdressing, because the original may have several endings, of which each node has seen a different one.
         let note = TimelineEntry {
@@ -156,6 +162,7 @@ impl NodeCore {
                 "The version that this alert replaces was {status} while it was being readdressed."
             ),
         };
+
         let patch = AlertPatch {
             timeline: SetPatch::Change {
                 add: vec![note],
@@ -167,6 +174,7 @@ impl NodeCore {
         let Some(writes) = patch_writes(patch, class, self.editor(), &unedited, &view, &[])? else {
             return Ok(Progress::Watching);
         };
+
         changes.extend(writes.own);
         tracing::info!(original = %original.id, copy = %copy.id, %status, "forwarding an ending to a readdressed copy");
         self.queue_changes(now, writes.class, changes)

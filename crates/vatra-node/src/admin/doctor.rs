@@ -293,6 +293,7 @@ impl Incarnations {
                 .ok()??;
             Some((incarnation, unpack_header(&bytes).ok()?.0.hlc.wall()))
         };
+
         let foreign = own_logs.iter().filter_map(written).collect();
         Ok(Incarnations {
             local,
@@ -317,18 +318,22 @@ mod tests {
         let entries: Vec<_> = (1..=2)
             .map(|number| fixture.entry(UA, &[Change::Create(create(number))]))
             .collect();
-        let (log, written_at) = (entries[1].header().log, entries[1].header().hlc.wall());
+        let log = entries[1].header().log;
+        let written_at = entries[1].header().hlc.wall();
         fixture.ingest(entries);
+
         let read = |fixture: &ProjectorFixture| {
             Incarnations::read(&fixture.projector.views, &[(log, 2), (LogId([9; 16]), 0)])
                 .expect("in-memory store is readable")
         };
         assert_eq!(read(&fixture).foreign, [(Incarnation(1), written_at)]);
+
         let incarnation = incarnations::IncarnationInfo {
             number: Incarnation(1),
             opened: WallMs(1),
             reason: None,
         };
+
         let mut commit = Commit::default();
         incarnations::append(&mut commit, Vec::new(), incarnation);
         fixture

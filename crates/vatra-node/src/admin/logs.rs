@@ -49,6 +49,7 @@ impl Admin {
                     .or(query.count_from)
                     .is_none_or(|(log, _)| log == status.log)
         };
+
         // A cutoff must list a hidden log too, or voiding the checkpoint would not restore it.
         let requested: Vec<LogStatus> = replica
             .logs
@@ -65,6 +66,7 @@ impl Admin {
                 return Err(ServiceError::new(ServiceErrorKind::NotFound, detail).with_field("seq"));
             }
         }
+
         let views = self.driver.views.clone();
         read_store(move || {
             let ledger = views.origins.erasure_ledger();
@@ -103,6 +105,7 @@ fn head(views: &Views, status: &LogStatus, query: LogsQuery) -> anyhow::Result<O
         return Ok(None);
     };
     let signed = SignedCertificate::decode(&descriptor.certificate)?;
+
     // Read the hash from the store, because the core may still be resolving the log's last entry.
     let seq = entry
         .map(|(_, seq)| seq)
@@ -126,6 +129,7 @@ fn head(views: &Views, status: &LogStatus, query: LogsQuery) -> anyhow::Result<O
         Ok(LogEntry { seq, hash })
     });
     let last = last.transpose()?;
+
     // A member cutoff needs the entries past the end too, in case it makes a unilateral revocation lapse.
     let ended = views.origins.end_of(&status.log).map(|end| end.height());
     let reached_fork = status
@@ -158,23 +162,28 @@ fn head(views: &Views, status: &LogStatus, query: LogsQuery) -> anyhow::Result<O
 
 /// Counts the changes in the valid entries of `log` from the sequence number `from`, including strays.
 fn count_contents(views: &Views, log: LogId, from: Seq) -> anyhow::Result<LogContents> {
-    let (snapshot, mut contents) = (views.reader.snapshot()?, LogContents::default());
-    let (mut entries, mut next) = (Vec::new(), Some(from));
+    let snapshot = views.reader.snapshot()?;
+    let mut contents = LogContents::default();
+    let mut entries = Vec::new();
+    let mut next = Some(from);
     while let Some(from) = next.filter(|_| entries.len() < COUNTED_ENTRIES_MAX) {
         let page = snapshot.entries(log, from, Seq(u64::MAX), PAGE)?;
         entries.extend(page.rows.iter().map(|row| (log, row.seq)));
         next = page.last.and_then(Seq::next).filter(|_| page.has_more);
     }
+
     contents.truncated = next.is_some();
     let strays = strays::listed(&views.reader, log)?
         .into_iter()
         .filter(|stray| stray.seq >= from.0);
     entries.extend(strays.map(|stray| (stray_log(log, stray.hash), Seq(stray.seq))));
+
     for (stored, seq) in entries {
         let entry = views.entry(&snapshot, stored, seq)?;
         if entry.entry.header.is_announcement() {
             continue;
         }
+
         let indexes = (0..entry.entry.header.change_count).filter(|_| !views.is_past_end(&entry));
         for change in indexes
             .filter(|index| !entry.is_dropped(*index))
@@ -191,5 +200,6 @@ fn count_contents(views: &Views, log: LogId, from: Seq) -> anyhow::Result<LogCon
             }
         }
     }
+
     Ok(contents)
 }

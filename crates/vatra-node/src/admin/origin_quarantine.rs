@@ -59,10 +59,12 @@ impl Admin {
                 "name another member or another node",
             ));
         }
+
         let active = self.context.site().read(|state| state.quarantined());
         if active.contains_key(&origin) {
             return Ok(());
         }
+
         if active.len() >= QUARANTINES_MAX {
             let detail =
                 format!("the site has reached its limit of {QUARANTINES_MAX} quarantined origins");
@@ -71,12 +73,14 @@ impl Admin {
             return Err(origin_error(ServiceErrorKind::Conflict, detail, remedy)
                 .with_limit(QUARANTINES_MAX as u64));
         }
+
         let logs = self.context.replica_status().await?.0.logs.into_iter();
         let mut heights = Vec::from_iter(
             logs.filter(|log| origin.includes(log.member, log.origin))
                 .map(|log| (log.log, log.head.height)),
         );
         heights.sort_unstable_by_key(|(_, height)| Reverse(*height));
+
         let heights = heights.into_iter().take(QUARANTINE_LOGS_MAX).collect();
         let by = caller.name().to_owned();
         self.set_rule(
@@ -95,10 +99,8 @@ impl Admin {
 
     /// Ends the quarantine of the origin that `text` names. Fails with `NotFound` if there is none.
     pub async fn release_origin(&self, text: &str) -> Result<(), ServiceError> {
-        let (trust, active) = (
-            self.context.trust(),
-            self.context.site().read(|state| state.quarantined()),
-        );
+        let trust = self.context.trust();
+        let active = self.context.site().read(|state| state.quarantined());
         let Some(origin) = active
             .into_keys()
             .find(|origin| is_named(&trust, *origin, text))
@@ -110,6 +112,7 @@ impl Admin {
                 "use a name from `vatra quarantine list`",
             ));
         };
+
         self.set_rule(origin, QuarantineRule::default()).await
     }
 
@@ -133,6 +136,7 @@ impl Admin {
                 },
             )
         };
+
         self.context
             .site()
             .read(|state| state.quarantined())
@@ -149,6 +153,7 @@ impl Admin {
         if self.context.site().set_quarantine_rule(origin, rule).await {
             return Ok(());
         }
+
         let detail =
             "the change is in effect, but could not be saved and may be lost if the node restarts";
         Err(
@@ -190,6 +195,7 @@ fn resolve(trust: &Trust, text: &str) -> Result<QuarantinedOrigin, ServiceError>
         .members
         .iter()
         .map(|member| QuarantinedOrigin::Member(member.code));
+
     let nodes = trust
         .nodes()
         .filter(|node| !trust.charter().is_revoked(node.member, &node.key));

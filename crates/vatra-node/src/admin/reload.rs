@@ -109,9 +109,11 @@ impl Reloader {
                         return Ok(());
                     }
                 }
+
                 Ok(replace_file(&path, &bytes)?)
             }
         };
+
         let written = tokio::task::spawn_blocking(write)
             .await
             .map_err(anyhow::Error::from);
@@ -122,6 +124,7 @@ impl Reloader {
                 "failed to update charter file; the store contains the current charter"
             );
         }
+
         self.config
             .send_modify(|config| Arc::make_mut(config).charter = charter);
     }
@@ -216,6 +219,7 @@ impl Reloader {
         if merged.charter.is_none() {
             return Ok(false);
         }
+
         let weight = Weight {
             bytes: bytes.len(),
             ..Weight::SMALL

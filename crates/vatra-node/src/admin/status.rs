@@ -141,15 +141,19 @@ impl Admin {
 
     /// Returns this node's view of the site's Raft group.
     fn site_group(&self) -> SiteGroup {
-        let (group, trust) = (self.context.site().status(), self.context.trust());
-        let members = group.members.iter().map(|&(key, votes)| SiteMember {
-            name: trust
-                .node(&key)
-                .map_or_else(|| key.short(), |node| node.node.clone()),
-            votes,
-            is_leader: group.leader == Some(key),
-        });
-        let mut members: Vec<SiteMember> = members.collect();
+        let group = self.context.site().status();
+        let trust = self.context.trust();
+        let mut members: Vec<SiteMember> = group
+            .members
+            .iter()
+            .map(|&(key, votes)| SiteMember {
+                name: trust
+                    .node(&key)
+                    .map_or_else(|| key.short(), |node| node.node.clone()),
+                votes,
+                is_leader: group.leader == Some(key),
+            })
+            .collect();
         members.sort_by(|a, b| a.name.cmp(&b.name));
         SiteGroup {
             has_quorum: group.has_quorum,

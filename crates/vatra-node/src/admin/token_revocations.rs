@@ -12,7 +12,8 @@ impl Admin {
     /// Revokes the existing tokens and sessions named `name` at every node of the site. Returns the time up to which
     /// they are revoked, once the revocation is durable and in effect on this node.
     pub async fn revoke_token(&self, name: String) -> Result<WallMs, ServiceError> {
-        let (site, mut config) = (self.context.site(), self.context.config_changes());
+        let site = self.context.site();
+        let mut config = self.context.config_changes();
         let (count, earlier) = site.read(|state| {
             (
                 state.revoked_tokens.len(),
@@ -26,6 +27,7 @@ impl Admin {
                 .with_limit(REVOKED_TOKENS_MAX as u64);
             return Err(error.with_remedy("run `vatra token remove` without --site on each node"));
         }
+
         // The clock may have been set back since the token was created.
         let created = config
             .borrow()
@@ -40,6 +42,7 @@ impl Admin {
             .wait_for(|config| config.api.revoked.get(&name) >= Some(&at))
             .await
             .map_err(|_| shutdown_error())?;
+
         if !is_durable {
             let detail = "the revocation is in effect, but could not be saved and may be lost if the node restarts";
             return Err(
@@ -48,6 +51,7 @@ impl Admin {
                 ),
             );
         }
+
         Ok(at)
     }
 }

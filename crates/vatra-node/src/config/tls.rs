@@ -142,15 +142,21 @@ impl Tls {
         if current.checked_at.elapsed() < max_age {
             return current;
         }
+
         current.checked_at = Instant::now();
+
         // Read the versions before the contents, so that a change during loading is detected by the next check.
         let versions = self.files.versions();
         if versions == current.versions && current.error.is_none() {
             return current;
         }
+
         current.versions = versions;
         match self.files.load() {
-            Ok(loaded) => (current.loaded, current.error) = (Some(loaded), None),
+            Ok(loaded) => {
+                current.loaded = Some(loaded);
+                current.error = None;
+            }
             // A renewal replaces the certificate and key separately, so a mismatch may be temporary.
             Err(error) => {
                 let error = Some(error.to_string());
@@ -163,6 +169,7 @@ impl Tls {
                 current.error = error;
             }
         }
+
         current
     }
 }
@@ -190,6 +197,7 @@ impl TlsFiles {
                 format!("no valid PEM private key found: {error}"),
             )
         })?;
+
         let provider = Arc::new(ring::default_provider());
         let builder = ServerConfig::builder_with_provider(Arc::clone(&provider))
             .with_protocol_versions(&[&TLS13])
@@ -203,12 +211,14 @@ impl TlsFiles {
                         .add(certificate)
                         .map_err(|error| file_error(file, error))?;
                 }
+
                 let verifier =
                     WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider).build();
                 builder
                     .with_client_cert_verifier(verifier.map_err(|error| file_error(file, error))?)
             }
         };
+
         let mut config = builder
             .with_single_cert(chain, key)
             .map_err(|error| match error {
@@ -222,6 +232,7 @@ impl TlsFiles {
                 error => file_error(&self.certificate, error),
             })?;
         config.alpn_protocols = vec![b"http/1.1".to_vec()];
+
         Ok(LoadedConfig {
             config: Arc::new(config),
             not_before,
@@ -247,6 +258,7 @@ fn read(file: &Path) -> Result<Vec<u8>, TlsError> {
             format!("PEM file is too large: {bytes} bytes, maximum {FILE_BYTES_MAX}"),
         ));
     }
+
     fs::read(file).map_err(|error| file_error(file, error))
 }
 

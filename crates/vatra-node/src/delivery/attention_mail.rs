@@ -48,9 +48,11 @@ impl Subscriptions {
         mut sink: Sink,
         filter: Filter,
     ) -> Infallible {
-        let (mut stored, mut sent) = (self.context.position_changes(), Vec::new());
+        let mut stored = self.context.position_changes();
+        let mut sent = Vec::new();
         loop {
             sleep(INTERVAL_MIN).await;
+
             // A failed read is logged where it occurs.
             if let Ok(attention) = self.desk.attention_for_sink(reader, filter.clone()).await {
                 let mut new = Vec::from_iter(
@@ -66,6 +68,7 @@ impl Subscriptions {
                 {
                     item.kind = AttentionKind::InstructionChanged;
                 }
+
                 match sink.send_attention(&new).await {
                     Ok(()) => sent = attention.items,
                     Err(error) => {
@@ -74,6 +77,7 @@ impl Subscriptions {
                     }
                 }
             }
+
             let _ = timeout(INTERVAL_MAX, stored.changed()).await;
         }
     }

@@ -59,6 +59,7 @@ impl Subscriptions {
         config: &SinkConfig,
     ) {
         let node = self.context.config();
+
         // Store only a hash, because the path of a webhook URL is often secret.
         let reader = serde_json::json!([config.url, config.subject, subscription.place.at]);
         let forwarder = Forwarder {
@@ -71,22 +72,25 @@ impl Subscriptions {
             dir: node.dir.clone(),
             reader: hex::encode(Sha256::digest(reader.to_string())),
         };
-        let (path, reader) = (
-            cursor_path(&forwarder.dir, &forwarder.name),
-            forwarder.reader.clone(),
-        );
+
+        let path = cursor_path(&forwarder.dir, &forwarder.name);
+        let reader = forwarder.reader.clone();
         let mut cursor = spawn_blocking(move || Cursor::load(&path, &reader))
             .await
             .unwrap_or_default();
-        let (mut sink, mut report, mut failures) = (None, Report::default(), 0);
+        let mut sink = None;
+        let mut report = Report::default();
+        let mut failures = 0;
         loop {
             let before = cursor.clone();
             let result = forwarder
                 .forward_batch(&mut sink, &self.context.name, &mut cursor)
                 .await;
             if result.is_ok() || cursor != before {
-                (report.failing, failures) = (None, 0);
+                report.failing = None;
+                failures = 0;
             }
+
             if let Err(error) = &result {
                 let reason = format!("{error:#}");
                 if report.record_failure(&reason) {
@@ -94,6 +98,7 @@ impl Subscriptions {
                 }
                 failures += 1;
             }
+
             match report.failing.clone() {
                 Some(failure) => self
                     .context
@@ -102,6 +107,7 @@ impl Subscriptions {
                     .insert(forwarder.name.clone(), failure),
                 None => self.context.audit().sink_failures().remove(&forwarder.name),
             };
+
             if !matches!(result, Ok(BATCH_LINES)) {
                 sleep(BACKOFF.delay(failures)).await;
             }
@@ -122,28 +128,31 @@ impl Forwarder {
             Some(sink) => sink,
             None => sink.insert(Sink::new(&self.config, node)?),
         };
-        let (dir, from) = (self.dir.clone(), cursor.clone());
+
+        let dir = self.dir.clone();
+        let from = cursor.clone();
         let batch = spawn_blocking(move || from.read_after(&dir, BATCH_LINES)).await?;
         let batch = batch.context("failed to read the audit log")?;
         let lines = Vec::from_iter(batch.iter().map(|(line, _)| serde_json::json!(line)));
-        let (mut sent, mut failure) = (0, None);
+        let mut sent = 0;
+        let mut failure = None;
         while sent < lines.len() && failure.is_none() {
             match sink.send_audit_lines(self.origin, &lines[sent..]).await {
                 Ok(count) => sent += count,
                 Err(reason) => failure = Some(anyhow!(reason)),
             }
         }
+
         if let Some((_, last)) = batch[..sent].last() {
             cursor.clone_from(last);
-            let (last, path, reader) = (
-                last.clone(),
-                cursor_path(&self.dir, &self.name),
-                self.reader.clone(),
-            );
+            let last = last.clone();
+            let path = cursor_path(&self.dir, &self.name);
+            let reader = self.reader.clone();
             spawn_blocking(move || last.save(&path, &reader))
                 .await?
                 .context("failed to save the cursor")?;
         }
+
         failure.map_or(Ok(sent), Err)
     }
 }

@@ -121,6 +121,7 @@ impl Connectors {
                 .with_field("name")
                 .with_remedy(USE_READING_NODE));
         }
+
         Ok(())
     }
 
@@ -178,6 +179,7 @@ impl Connectors {
                 name: name.to_owned(),
             })
             .await?;
+
         for _ in 0..ATTEMPTS_MAX {
             let site = self.context.site();
             let (known, based_on) = site.read(|state| {
@@ -209,6 +211,7 @@ impl Connectors {
                     )
                 }
             };
+
             match self.context.propose(command).await? {
                 Outcome::Done => return result.ok_or_else(|| not_found_error(name)),
                 Outcome::Stale => {}
@@ -218,6 +221,7 @@ impl Connectors {
                 other => return Err(outcome_error(&other, "subscriptions")),
             }
         }
+
         Err(ServiceError::new(
             ServiceErrorKind::Conflict,
             format!("subscription {name} is being changed by another client"),
@@ -270,6 +274,7 @@ fn check_size(name: &str, subscription: &Subscription) -> Result<(), ServiceErro
     if bytes <= SETTINGS_BYTES_MAX {
         return Ok(());
     }
+
     let field = if subscription.is_sink() {
         "sink"
     } else {

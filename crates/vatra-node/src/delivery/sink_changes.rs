@@ -49,15 +49,18 @@ impl Subscriptions {
                 .with_field("tlp")
                 .with_remedy(USE_READING_NODE));
         }
+
         if !authority.is_relay() && authority.current_key().is_none() {
             let detail = "this node does not have the member's current sealing key, so it cannot create a sink";
             return Err(forbidden(detail)
                 .with_field("sink")
                 .with_remedy("install the key with `vatra node key add`"));
         }
+
         let Some(allowed) = &authority.config.allowed_destinations else {
             return Ok(());
         };
+
         vatra_sinks::check_destinations(config, allowed).map_err(|error| {
             forbidden(format!("{} {}", error.field, error.problem))
                 .with_field(error.field)
@@ -85,12 +88,14 @@ impl Subscriptions {
             .as_ref()
             .filter(|opened| !opened.is_trusted)
             .and(inspection.obstacle.as_ref());
+
         let cannot_open = || {
             let reason = inspection.obstacle.as_deref().unwrap_or_default();
             forbidden(format!("this node cannot change sink {name}: {reason}")).with_field("name").with_remedy(
                 "send the request to a node that can deliver the sink, or remove the sink and add it again",
             )
         };
+
         let Some(reason) = inspection.hold.as_ref().or(untrusted) else {
             match &inspection.opened {
                 Some(opened) => self
@@ -103,6 +108,7 @@ impl Subscriptions {
             }
             return Ok(Update::Put(Box::new(new)));
         };
+
         match action {
             SubscriptionAction::Pause if inspection.hold.is_some() => Ok(Update::Keep),
             SubscriptionAction::Resume => {
@@ -119,6 +125,7 @@ impl Subscriptions {
                     return Err(forbidden(format!("sink {name} needs approval: {reason}"))
                         .with_remedy(remedy));
                 }
+
                 self.check_new_sink(config)?;
                 new.is_unconfirmed = false;
                 self.connectors.create(
@@ -156,6 +163,7 @@ impl Subscriptions {
         let ConnectorKind::Sink(kind) = summary.kind else {
             return None;
         };
+
         let deliverer = self.context.site().deliverer(name);
         // After a key rotation, the creator has a version with its new key before the other nodes do.
         let hold = inspection
@@ -173,6 +181,7 @@ impl Subscriptions {
                 .clone()
                 .filter(|_| deliverer == Deliverer::NoCandidate || summary.audit),
         };
+
         let Report {
             failing,
             dead_letters,
@@ -182,6 +191,7 @@ impl Subscriptions {
         } else {
             failing
         };
+
         // A node is not expected to forward its log to the audit sinks of nodes that it cannot trust or decrypt.
         let is_expected = summary.audit
             && inspection.opened.is_none()
@@ -199,6 +209,7 @@ impl Subscriptions {
             | Deliverer::Undecided
             | Deliverer::Unconfirmed => None,
         };
+
         let status = SinkStatus {
             kind,
             receiver: summary.receiver,

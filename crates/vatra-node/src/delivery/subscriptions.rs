@@ -253,6 +253,7 @@ impl Subscriptions {
             SubscriptionAction::Replay(since) => self.progress_at(&self.point_before(since).await?),
             _ => StreamPosition::default(),
         };
+
         let control = |known: Option<&Subscription>, version| {
             let known = known.ok_or_else(|| not_found_error(&name))?;
             self.connectors.check_may_change(&name, known)?;
@@ -273,6 +274,7 @@ impl Subscriptions {
                     .to_string();
                 }
             }
+
             if known.is_sink() {
                 self.control_sink(caller, &name, known, new, action)
             } else {
@@ -290,6 +292,7 @@ impl Subscriptions {
             portable,
             at,
         } = subscription.place.clone();
+
         let (sink, hold) = self.describe_sink(name, subscription).unzip();
         let here = self
             .local_cursor(&subscription.place)
@@ -323,12 +326,10 @@ impl Subscriptions {
         known: &Subscription,
         request: &SubscriptionRequest,
     ) -> bool {
-        let (settings, inspection) = (
-            Settings::of(known),
-            known
-                .is_sink()
-                .then(|| self.connectors.inspect(name, known)),
-        );
+        let settings = Settings::of(known);
+        let inspection = known
+            .is_sink()
+            .then(|| self.connectors.inspect(name, known));
         let config = inspection
             .as_ref()
             .and_then(|inspection| inspection.opened.as_ref()?.config());
@@ -386,6 +387,7 @@ impl Subscriptions {
         } else {
             self.context.stream_point().await?
         };
+
         // Cover the keys that this node lacks too, so that another node does not deliver their old events.
         point.keys.extend(
             self.context
@@ -404,10 +406,8 @@ impl Subscriptions {
         name: &str,
         from_start: bool,
     ) -> Result<Subscription, ServiceError> {
-        let (place, client) = (
-            self.initial_place(from_start).await?,
-            Some(caller.name().to_owned()),
-        );
+        let place = self.initial_place(from_start).await?;
+        let client = Some(caller.name().to_owned());
         let settings = Settings {
             token: client.clone(),
             ..Settings::default()
@@ -425,6 +425,7 @@ impl Subscriptions {
                 Update::Put(Box::new(new))
             })
         };
+
         let subscription = self.connectors.update(name, subscribe).await?;
         if subscription.client == client {
             self.context.audit().record(AuditEvent::done(
@@ -433,6 +434,7 @@ impl Subscriptions {
                 vec![name.to_owned()],
             ));
         }
+
         Ok(subscription)
     }
 
@@ -444,10 +446,12 @@ impl Subscriptions {
     ) -> Result<Subscription, ServiceError> {
         let subscription = self.connectors.find(name)?;
         check_owner(caller, &subscription)?;
+
         // Never move the cursor backwards, even with two consumers under one name or a delayed acknowledgement.
         if self.local_cursor(&subscription.place) >= Some(cursor) {
             return Ok(subscription);
         }
+
         let generation = self
             .opened
             .lock()
@@ -478,6 +482,7 @@ impl Subscriptions {
             portable: self.cursors.advance(name, position, point),
             at: wall(),
         };
+
         match self
             .context
             .propose(Command::Acknowledge {

@@ -104,11 +104,13 @@ impl Desk {
     pub(super) async fn situation(&self) -> Result<Situation, ServiceError> {
         let trust = self.context.trust();
         let origins = self.context.site().read(|state| state.quarantined());
-        let quarantined = origins.into_keys().filter_map(|origin| match origin {
-            QuarantinedOrigin::Member(member) => Some(member),
-            QuarantinedOrigin::Node(node) => trust.member(&node),
-        });
-        let quarantined = quarantined.collect();
+        let quarantined = origins
+            .into_keys()
+            .filter_map(|origin| match origin {
+                QuarantinedOrigin::Member(member) => Some(member),
+                QuarantinedOrigin::Node(node) => trust.member(&node),
+            })
+            .collect();
 
         let frontiers = self.mesh.member_frontiers().await?;
         let unreachable = self.mesh.unreachable_members().await?;

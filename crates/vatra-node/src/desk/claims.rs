@@ -80,6 +80,7 @@ impl Desk {
             // Nothing but this node's own clock says that the claim has expired, so replacing it needs a takeover.
             at.earliest = at.earliest.min(known.since);
         }
+
         let claim = Command::Claim {
             alert,
             by,
@@ -87,6 +88,7 @@ impl Desk {
             at,
             takes_over,
         };
+
         match self.context.propose(claim).await? {
             Outcome::Claimed(claim) => Ok(api_claim(claim)),
             Outcome::Held(claim) => {
@@ -207,6 +209,7 @@ mod tests {
             let TimeBounds { earliest, latest } = time_bounds(own.map(WallMs), siblings, others);
             (earliest.0, latest.0)
         };
+
         // The true time is 100.
         assert_eq!(
             bounds([150; 2], &[-50, -50], &[]),

@@ -144,6 +144,7 @@ impl Desk {
                 &mut report.changed_since_answer,
             ),
         ];
+
         for (belongs, list) in lists {
             if !belongs || list.len() >= DUTY_ALERTS_MAX {
                 continue;
@@ -178,6 +179,7 @@ fn records_in(report: &DutyReport) -> Vec<(RecordId, Tlp)> {
     ] {
         records.extend(list.iter().map(|alert| (alert.id, alert.tlp)));
     }
+
     records.extend(
         report
             .on_call

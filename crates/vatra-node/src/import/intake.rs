@@ -240,10 +240,8 @@ impl Intake<'_> {
             // The alert has been ended in Vatra.
             ServiceErrorKind::Conflict if error.field.is_none() => self.report.counts.skipped += 1,
             ServiceErrorKind::Invalid => {
-                let (field, detail) = (
-                    error.field.clone().unwrap_or_default(),
-                    error.detail.clone(),
-                );
+                let field = error.field.clone().unwrap_or_default();
+                let detail = error.detail.clone();
                 let problem = ImportProblem {
                     field,
                     detail,
@@ -263,16 +261,19 @@ impl Intake<'_> {
                 )));
             }
         }
+
         Ok(())
     }
 
     async fn publish(&mut self, drafts: Vec<AlertDraft>) -> Result<(), PollError> {
-        let (mut ids, mut alerts) = (Vec::new(), Vec::new());
+        let mut ids = Vec::new();
+        let mut alerts = Vec::new();
         for mut draft in drafts {
             if let Err(error) = draft.normalize() {
                 self.count_refusal(id_of(&draft), &error.into())?;
                 continue;
             }
+
             ids.push(id_of(&draft).to_owned());
             alerts.push(NewAlert {
                 draft,
@@ -280,6 +281,7 @@ impl Intake<'_> {
                 on_existing: OnExisting::Update,
             });
         }
+
         let results = self
             .sources
             .records
@@ -293,6 +295,7 @@ impl Intake<'_> {
                 Ok(_) => counts.unchanged += 1,
                 Err(error) => self.count_refusal(id, error)?,
             }
+
             match result.map(|written| written.kept) {
                 Ok(kept) if kept.is_empty() => self.report.clear_problem(id),
                 Ok(kept) => self.report.add_problem(
@@ -303,6 +306,7 @@ impl Intake<'_> {
                 Err(_) => {}
             }
         }
+
         Ok(())
     }
 
@@ -496,6 +500,7 @@ impl Intake<'_> {
         let (Some(first), Some(last)) = (filters.first(), filters.last()) else {
             return Ok(Vec::new());
         };
+
         let prefix = String::from_iter(
             first
                 .chars()

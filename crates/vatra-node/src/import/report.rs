@@ -62,10 +62,8 @@ impl Report {
     /// Records a problem with `item`, in place of an earlier one.
     pub(super) fn add_problem(&mut self, item: &str, reason: &str, at: WallMs) {
         self.clear_problem(item);
-        let (item, reason) = (
-            excerpt(item, ITEM_BYTES_MAX),
-            excerpt(reason, REASON_BYTES_MAX),
-        );
+        let item = excerpt(item, ITEM_BYTES_MAX);
+        let reason = excerpt(reason, REASON_BYTES_MAX);
         self.problems.push(SourceProblem { item, reason, at });
         self.problems
             .drain(..self.problems.len().saturating_sub(PROBLEMS_MAX));
@@ -90,7 +88,9 @@ impl Report {
     ) {
         let delay = match result {
             Ok(()) => {
-                (self.failing, self.failures, self.last_success) = (None, 0, Some(now));
+                self.failing = None;
+                self.failures = 0;
+                self.last_success = Some(now);
                 interval
             }
             Err(error) => {
@@ -100,10 +100,12 @@ impl Report {
                     reason: excerpt(&error.reason, REASON_BYTES_MAX),
                     withdrawal: None,
                 });
+
                 let backoff = BACKOFF_MIN
                     .min(interval)
                     .saturating_mul(2_u32.saturating_pow(self.failures));
                 self.failures = self.failures.saturating_add(1);
+
                 // One broken document must not delay the new ones.
                 let backoff_max = if error.is_partial {
                     interval
@@ -130,27 +132,31 @@ mod tests {
             report.finish(&result, Duration::from_secs(300), WallMs(0));
             report.next_poll.unwrap().0 / 1000
         };
+
         let mut error = PollError::temporary("down");
         let delays = Vec::from_iter((0..100).map(|_| delay_seconds(Err(error.clone()))));
-        assert_eq!(
-            (&delays[..7], delays[99]),
-            (&[30, 60, 120, 240, 480, 900, 900][..], 900)
-        );
+        assert_eq!(&delays[..7], &[30, 60, 120, 240, 480, 900, 900][..]);
+        assert_eq!(delays[99], 900);
+
         error.is_partial = true;
         assert_eq!(delay_seconds(Err(error.clone())), 300);
         assert_eq!(
             [delay_seconds(Ok(())), delay_seconds(Err(error.clone()))],
             [300, 30]
         );
+
         error.retry_after = Some(Duration::MAX);
         assert_eq!(delay_seconds(Err(error)), 3600);
     }
 
     #[test]
     fn report_fits_into_site_state() {
-        let (mut report, text) = (Report::default(), "\"\\\nї".repeat(1_000));
-        (0..100)
-            .for_each(|number| report.add_problem(&format!("{number}{text}"), &text, WallMs(0)));
+        let mut report = Report::default();
+        let text = "\"\\\nї".repeat(1_000);
+        for number in 0..100 {
+            report.add_problem(&format!("{number}{text}"), &text, WallMs(0));
+        }
+
         report.finish(
             &Err(PollError::temporary(&text)),
             Duration::from_secs(1),
@@ -160,6 +166,7 @@ mod tests {
             report.problems.len() == PROBLEMS_MAX
                 && report.encode().len() + 200 <= vatra_site::REPORT_BYTES_MAX
         );
+
         report.expire_problems(WallMs(PROBLEM_RETENTION_MS));
         assert!(report.problems.is_empty());
     }

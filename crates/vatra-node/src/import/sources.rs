@@ -216,10 +216,8 @@ impl Sources {
     }
 
     fn describe(&self, key: &str, source: &Subscription) -> Result<SourceStatus, ServiceError> {
-        let (name, inspection) = (
-            source_name(key).unwrap_or(key),
-            self.connectors.inspect(key, source),
-        );
+        let name = source_name(key).unwrap_or(key);
+        let inspection = self.connectors.inspect(key, source);
         let summary = inspection
             .settings
             .sink
@@ -228,11 +226,13 @@ impl Sources {
         let ConnectorKind::Source(kind) = summary.kind else {
             return Err(not_found_error(name));
         };
+
         let config = inspection
             .opened
             .as_ref()
             .and_then(|opened| opened.source());
         let deliverer = self.context.site().deliverer(key);
+
         // After a key rotation, the creator has a version with its new key before the other nodes do.
         let paused = inspection
             .hold
@@ -256,6 +256,7 @@ impl Sources {
             ),
             Deliverer::Outdated | Deliverer::Undecided => (None, None),
         };
+
         let mut report = Report::of(source);
         report.expire_problems(wall());
         Ok(SourceStatus {

@@ -71,8 +71,9 @@ impl MeshView {
         let mut members = Vec::new();
         let mut are_complete = true;
         for member in &trust.charter().current().members {
-            let nodes = trust.nodes().filter(|node| node.member == member.code);
-            let nodes: Vec<Heights> = nodes
+            let nodes: Vec<Heights> = trust
+                .nodes()
+                .filter(|node| node.member == member.code)
                 .filter_map(|node| known.heights.remove(&node.key))
                 .collect();
 

@@ -98,6 +98,7 @@ impl MeshView {
                 peer_policy::desired_peers(&self.context.trust(), self.mesh.node()).into_iter();
             peers.extend(wanted.filter(|key| !config.peer_keys().any(|listed| listed == *key)));
         }
+
         peers
     }
 

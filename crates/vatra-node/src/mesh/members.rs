@@ -158,6 +158,7 @@ impl MeshView {
         if member == replica.member {
             return Some(wall());
         }
+
         let nodes = replica
             .nodes
             .iter()
@@ -179,6 +180,7 @@ impl MeshView {
                 .find(|status| status.node == node)
                 .and_then(|status| status.incarnation),
         };
+
         let forks = replica.logs.iter().filter_map(|log| {
             let seq = log.forked?;
             let name = trust
@@ -238,12 +240,14 @@ fn member_status<'a>(
             best().filter_map(|node| node.since).max()
         }
     };
+
     let reason = match reachability {
         Reachability::Own | Reachability::Linked => None,
         _ => best()
             .max_by_key(|node| node.since)
             .and_then(|node| node.reason.clone()),
     };
+
     let last_seen: Option<WallMs> = nodes.iter().filter_map(|node| node.last_seen_at).max();
     let (forks, strays) = forks.fold((0, 0), |(forks, strays), fork| {
         (forks + 1, strays + fork.strays)
@@ -297,11 +301,13 @@ mod tests {
     #[test]
     fn member_reachability_is_that_of_best_node() {
         use Reachability::{Linked, Relayed, Unreachable};
+
         assert_eq!(
             member(vec![]),
             (Unreachable, None, None),
             "the member has no known node"
         );
+
         let down = || node(Unreachable, Some(9), Some("silent"));
         assert_eq!(
             member(vec![

@@ -36,10 +36,11 @@ impl MeshView {
             let of_member = nodes.iter().filter(|(code, _)| *code == member.code);
             let delivery: Vec<NodeReach> =
                 of_member.map(|(_, node)| delivery(node, &logs)).collect();
-            let holders = delivery
+            let holders: Vec<NodeKey> = delivery
                 .iter()
-                .filter(|node| node.state == Delivery::Delivered);
-            let holders: Vec<NodeKey> = holders.map(|node| node.node).collect();
+                .filter(|node| node.state == Delivery::Delivered)
+                .map(|node| node.node)
+                .collect();
             let is_addressed = key
                 .as_ref()
                 .is_none_or(|key| key.readers().audience().contains(member.code));
@@ -93,6 +94,7 @@ fn delivery(node: &NodeStatus, logs: &[(Seq, LogReach)]) -> NodeReach {
             (seq.0 + 1).saturating_sub(height).max(1)
         }
     };
+
     let was_seen = node.last_seen_at.is_some()
         || logs
             .iter()
@@ -159,6 +161,7 @@ mod tests {
             let reach = delivery(&node, logs);
             (reach.state, reach.missing)
         };
+
         let linked = || node(Reachability::Linked, Some(5));
         assert_eq!(
             state(linked(), &[log(3, Some(4)), log(0, Some(9))]),
@@ -173,6 +176,7 @@ mod tests {
             (Delivery::Behind, Some(4)),
             "the node has not reported this log"
         );
+
         let gone = || node(Reachability::Unreachable, Some(5));
         assert_eq!(
             state(gone(), &[log(3, Some(4))]),

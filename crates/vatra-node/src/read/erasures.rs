@@ -138,11 +138,14 @@ fn names_only(views: &Views, snapshot: &Snapshot, statement: &Statement, record:
     let Statement::Erase { changes, .. } = statement else {
         return false;
     };
-    let (mut created, mut edited) = (BTreeSet::from([record]), BTreeSet::new());
+
+    let mut created = BTreeSet::from([record]);
+    let mut edited = BTreeSet::new();
     for (change, _) in changes {
         let Some(entry) = views.valid_entry(snapshot, change) else {
             return false;
         };
+
         match entry.change(change.index) {
             Ok(Change::Create(create)) => {
                 let id = record_id(entry.origin.member, &create);
@@ -160,5 +163,6 @@ fn names_only(views: &Views, snapshot: &Snapshot, statement: &Statement, record:
             _ => return false,
         }
     }
+
     edited.is_subset(&created)
 }

@@ -87,6 +87,7 @@ impl MissedRanges {
         {
             self.drop_delivered_notices();
         }
+
         match role {
             RowRole::Received => self.last_received = Some((position, at)),
             RowRole::Notice => self.notices.push_back(position),
@@ -106,6 +107,7 @@ impl MissedRanges {
         let Some((position, at)) = self.last_received.take() else {
             return;
         };
+
         self.notices.retain(|notice| *notice > position);
         while self
             .statement_notices
@@ -223,6 +225,7 @@ impl EventProvider for NodeEvents {
                 .map_or(durable.max(after), |event| event.position);
             return self.filtered(events, end);
         }
+
         let (events, end) = match self.views.events(after, limit) {
             // The engine was reopened during the read because the disk failed or recovered. Retry rather than end the
             // stream.
@@ -254,11 +257,13 @@ impl EventProvider for NodeEvents {
                 .collect()
         };
         rows.sort_by_key(|row| Reverse(row.summary.severity));
+
         let mut events = Vec::new();
         for row in rows {
             let (latest, _) = self
                 .views
                 .events(Position(row.latest.0.saturating_sub(1)), 1)?;
+
             // The subscriber has only seen another alert about this item, so present this one as newly created.
             events.extend(
                 latest
@@ -273,6 +278,7 @@ impl EventProvider for NodeEvents {
                     }),
             );
         }
+
         Ok(events)
     }
 
@@ -299,6 +305,7 @@ impl EventProvider for NodeEvents {
                 .map(|row| row.created)
                 .collect()
         };
+
         positions
             .into_iter()
             .filter_map(|position| self.event_at(position).transpose())
@@ -325,6 +332,7 @@ impl EventProvider for NodeEvents {
             keys: part.keys.clone(),
         };
         let frontier = Vec::from_iter(frontier.iter().map(expand));
+
         let mut missed = MissedRanges::default();
         let mut at = Position(0);
         while at < to {
@@ -339,6 +347,7 @@ impl EventProvider for NodeEvents {
                         .keys()
                         .any(|public| tags.contains(&KeyTag::of(public)))
                 };
+
                 let has_entry = |part: &&CursorPart| {
                     part.heights
                         .get(&row.log)
@@ -347,9 +356,11 @@ impl EventProvider for NodeEvents {
                 let is_received = frontier.iter().filter(has_entry).any(was_readable);
                 missed.add(row.position, row.received, RowRole::of(row, is_received));
             }
+
             let Some(last) = page.last else { break };
             at = last;
         }
+
         Ok(missed.into_ranges())
     }
 
@@ -375,7 +386,9 @@ mod tests {
     /// `h` is a received change, `l` a missed row, `x` a retraction, `r` a restoration and `n` another notice. A space
     /// starts a new commit, and `+` one that is two hours later.
     fn ranges(rows: &str) -> Vec<(u64, u64)> {
-        let (mut missed, mut position, mut at) = (MissedRanges::default(), 0, WallMs(0));
+        let mut missed = MissedRanges::default();
+        let mut position = 0;
+        let mut at = WallMs(0);
         for row in rows.chars() {
             let role = match row {
                 'h' => RowRole::Received,
@@ -392,9 +405,11 @@ mod tests {
                     continue;
                 }
             };
+
             position += 1;
             missed.add(Position(position), at, role);
         }
+
         missed
             .into_ranges()
             .into_iter()

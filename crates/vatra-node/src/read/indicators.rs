@@ -93,6 +93,7 @@ impl Pager<'_> {
                 part,
                 iid: indicator.iid.clone(),
             };
+
             let is_duplicate = !self.seen.insert(indicator.iid.clone());
             if is_duplicate
                 || self
@@ -103,13 +104,16 @@ impl Pager<'_> {
             {
                 continue;
             }
+
             if self.page.items.len() >= self.query.limit || self.bytes >= PAGE_BYTES_MAX {
                 return true;
             }
+
             self.bytes += write_element(&indicator).len();
             self.page.items.push(indicator);
             self.last = Some(cursor);
         }
+
         false
     }
 }

@@ -122,8 +122,11 @@ impl Records {
         }
 
         let trust = self.context.trust();
-        let members = status.members.members().iter();
-        let members = members.filter(|member| trust.charter().current().member(**member).is_some());
+        let members = status
+            .members
+            .members()
+            .iter()
+            .filter(|member| trust.charter().current().member(**member).is_some());
         draft.audience = Some(members.map(ToString::to_string).collect());
         draft.expires = Some(draft.expires.unwrap_or(status.until).min(status.until));
 

@@ -290,7 +290,8 @@ fn widening_error(
 
 fn create_op(member: MemberCode, mut alert: NewAlert) -> Result<LocalOp, ServiceError> {
     alert.draft.bind_translations();
-    let (class, is_partial) = (alert.draft.class(), alert.draft.source_partial);
+    let class = alert.draft.class();
+    let is_partial = alert.draft.source_partial;
     let AlertCreates {
         alert: create,
         parts,

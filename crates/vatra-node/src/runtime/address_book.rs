@@ -40,16 +40,15 @@ impl AddressBook {
                 Some(bytes) => codec::decode(&bytes, "address book").unwrap_or_default(),
                 None => Vec::new(),
             };
+
         let row = |(node, member, addresses): (NodeKey, String, Vec<SocketAddr>)| -> Option<Row> {
             Some((node, (member.parse().ok()?, addresses)))
         };
         let names = reader
             .meta(MetaKey::RESOLVED_NAMES)?
             .and_then(|bytes| codec::decode(&bytes, "resolved names").ok());
-        let (nodes, names) = (
-            rows.into_iter().filter_map(row).collect(),
-            names.unwrap_or_default(),
-        );
+        let nodes = rows.into_iter().filter_map(row).collect();
+        let names = names.unwrap_or_default();
         Ok(AddressBook {
             nodes,
             names,
@@ -70,6 +69,7 @@ impl AddressBook {
             charter.current().member(*member).is_some() && !charter.is_revoked(*member, node)
         });
         self.is_dirty |= self.nodes.len() != before;
+
         for (node, addresses) in announced.filter(|(_, addresses)| !addresses.is_empty()) {
             let Some(member) = trust.member(&node) else {
                 continue;
@@ -115,7 +115,10 @@ impl AddressBook {
         if !self.is_dirty || !is_due {
             return None;
         }
-        (self.is_dirty, self.last_write) = (false, Some(now));
+
+        self.is_dirty = false;
+        self.last_write = Some(now);
+
         let row = |(node, (member, addresses)): (&NodeKey, &(MemberCode, Vec<SocketAddr>))| {
             (*node, member.to_string(), addresses.clone())
         };

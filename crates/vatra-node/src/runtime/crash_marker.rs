@@ -107,7 +107,8 @@ pub(crate) struct CrashMarkerFile {
 
 impl Default for CrashMarkerFile {
     fn default() -> CrashMarkerFile {
-        let (path, boot) = (PathBuf::new(), [0; BOOT_BYTES]);
+        let path = PathBuf::new();
+        let boot = [0; BOOT_BYTES];
         CrashMarkerFile {
             file: None,
             activity: Activity::Idle,
@@ -137,11 +138,9 @@ impl CrashMarkerFile {
             tracing::warn!(file = %path.display(), %error, "failed to read the crash marker");
             CrashMarkerFile::default()
         });
-        (
-            crash_marker.path,
-            crash_marker.boot,
-            crash_marker.follows_abort,
-        ) = (path.to_owned(), boot, has_aborted);
+        crash_marker.path = path.to_owned();
+        crash_marker.boot = boot;
+        crash_marker.follows_abort = has_aborted;
         crash_marker.reset();
         crash_marker
     }
@@ -224,6 +223,7 @@ impl CrashMarker for CrashMarkerFile {
         if self.isolated_remaining == 0 {
             return;
         }
+
         let before = (self.suspects.len(), self.unattributed_crashes);
         for entry in entries {
             self.suspects.remove(entry);
@@ -233,6 +233,7 @@ impl CrashMarker for CrashMarkerFile {
                 break;
             }
         }
+
         if (self.suspects.len(), self.unattributed_crashes) != before {
             self.reset();
         }
@@ -250,6 +251,7 @@ fn read(file: File, boot: [u8; BOOT_BYTES], has_aborted: bool) -> io::Result<Cra
     let mut bytes = Vec::new();
     file.take(FILE_BYTES_MAX as u64 + 1)
         .read_to_end(&mut bytes)?;
+
     let invalid = |problem| io::Error::new(ErrorKind::InvalidData, problem);
     let rest = bytes
         .strip_prefix(MAGIC)
@@ -271,11 +273,13 @@ fn read(file: File, boot: [u8; BOOT_BYTES], has_aborted: bool) -> io::Result<Cra
             crashes[0],
         );
     }
+
     let activity = decode(activity, boot);
     if let Activity::Entry(entry) = activity {
         let count = crash_marker.suspects.entry(entry).or_default();
         *count = count.saturating_add(if has_aborted { ABORT_SCORE } else { KILL_SCORE });
     }
+
     match activity {
         Activity::Entry(entry) if has_aborted => {
             let entry = hex::encode(&entry.0[..8]);
@@ -299,12 +303,14 @@ fn read(file: File, boot: [u8; BOOT_BYTES], has_aborted: bool) -> io::Result<Cra
             );
         }
     }
+
     if crash_marker.unattributed_crashes > 0
         || !crash_marker.suspects.is_empty()
         || activity == Activity::Several
     {
         crash_marker.isolated_remaining = ISOLATED_ENTRIES;
     }
+
     Ok(crash_marker)
 }
 
@@ -314,6 +320,7 @@ fn encode(activity: Activity, boot: [u8; BOOT_BYTES]) -> [u8; ACTIVITY_BYTES] {
         Activity::Entry(entry) => (1, entry.0),
         Activity::Several => (2, [0; HASH_BYTES]),
     };
+
     let mut bytes = [0; ACTIVITY_BYTES];
     bytes[0] = kind;
     bytes[1..=BOOT_BYTES].copy_from_slice(&boot);
@@ -367,6 +374,7 @@ mod tests {
             crash_marker.begin(GOOD);
             crash_marker.begin_group(1);
         };
+
         for _ in 0..20 {
             let crash_marker = after_kill(&path, |crash_marker| {
                 crash_marker.begin(GOOD);
@@ -377,6 +385,7 @@ mod tests {
                 "entries must be committed one at a time"
             );
         }
+
         let is_poison: Vec<bool> = (0..6)
             .map(|_| after_kill(&path, begin).is_poison(&GOOD))
             .collect();
@@ -397,13 +406,8 @@ mod tests {
             crash_marker.end();
             crash_marker.begin_group(2);
         });
-        assert_eq!(
-            (
-                crash_marker.unattributed_crashes,
-                crash_marker.suspects.len()
-            ),
-            (0, 0)
-        );
+        assert_eq!(crash_marker.unattributed_crashes, 0);
+        assert_eq!(crash_marker.suspects.len(), 0);
     }
 
     #[test]
@@ -416,6 +420,7 @@ mod tests {
             "one crash may be a coincidence"
         );
         assert_eq!(crash_marker.chunk_entries_max(), 1);
+
         let crash_marker = after_crash(&path, |crash_marker| crash_marker.begin(POISON));
         assert!(crash_marker.is_poison(&POISON) && !crash_marker.is_poison(&GOOD));
         let crash_marker = after_crash(&path, |_| ());
@@ -423,6 +428,7 @@ mod tests {
             crash_marker.is_poison(&POISON),
             "an exit while idle must not clear the score"
         );
+
         let crash_marker = after_crash(&path, |crash_marker| crash_marker.mark_stored(&[POISON]));
         assert!(
             !crash_marker.is_poison(&POISON),
@@ -441,6 +447,7 @@ mod tests {
         };
         let crash_marker = after_crash(&path, work);
         assert!(!crash_marker.is_poison(&POISON) && !crash_marker.is_poison(&GOOD));
+
         let work = |crash_marker: &mut CrashMarkerFile| {
             crash_marker.begin(GOOD);
             crash_marker.begin_group(1);
@@ -462,26 +469,17 @@ mod tests {
                 crash_marker.begin(GOOD);
                 crash_marker.end();
             });
-            assert_eq!(
-                (
-                    crash_marker.is_poison(&GOOD),
-                    crash_marker.chunk_entries_max()
-                ),
-                (false, usize::MAX)
-            );
+            assert!(!crash_marker.is_poison(&GOOD));
+            assert_eq!(crash_marker.chunk_entries_max(), usize::MAX);
         }
+
         for _ in 0..3 {
             let crash_marker = after_crash(&path, |crash_marker| {
                 crash_marker.boot = *b"another life of the system, before  ";
                 crash_marker.begin(GOOD);
             });
-            assert_eq!(
-                (
-                    crash_marker.is_poison(&GOOD),
-                    crash_marker.chunk_entries_max()
-                ),
-                (false, usize::MAX)
-            );
+            assert!(!crash_marker.is_poison(&GOOD));
+            assert_eq!(crash_marker.chunk_entries_max(), usize::MAX);
         }
     }
 
@@ -494,8 +492,10 @@ mod tests {
             crash_marker.begin_group(2);
         });
         assert_eq!(crash_marker.chunk_entries_max(), 1);
+
         crash_marker.mark_stored(&vec![GOOD; ISOLATED_ENTRIES]);
         assert_eq!(crash_marker.chunk_entries_max(), usize::MAX);
+
         drop(crash_marker);
         assert_eq!(CrashMarkerFile::open(&path).chunk_entries_max(), usize::MAX);
     }
@@ -515,6 +515,7 @@ mod tests {
             );
             fs::remove_file(&path).expect("failed to remove file");
         }
+
         let mut unwritable =
             CrashMarkerFile::open(&dir.path().join("no such directory/crash-marker"));
         unwritable.begin(GOOD);

@@ -66,6 +66,7 @@ impl Drills {
         let since = wall();
         let mut state = self.lock();
         state.count += 1;
+
         let until = WallMs(since.0.saturating_add(ms));
         let drill = Drill {
             members,
@@ -78,6 +79,7 @@ impl Drills {
         state.drill = Some(drill.clone());
         self.mesh.set_cut(Some(self.affected(&drill.members)));
         drop(state);
+
         let members = match drill.members.is_empty() {
             true => "all".to_owned(),
             false => drill
@@ -90,6 +92,7 @@ impl Drills {
         tracing::warn!(members, until = %drill.until, reason = drill.reason, by = drill.by,
             "drill started; links are cut");
         let drills = Arc::clone(self);
+
         // The number prevents this timer from ending a later drill that has replaced this one.
         let number = drill.number;
         tokio::spawn(async move {
@@ -114,6 +117,7 @@ impl Drills {
             self.mesh.set_cut(None);
             tracing::info!("drill ended; links are healed");
         }
+
         ends
     }
 
@@ -122,6 +126,7 @@ impl Drills {
         if members.is_empty() {
             return PeerSet::All;
         }
+
         let trust = self.trust.read().clone();
         let nodes: BTreeSet<NodeKey> = trust
             .nodes()

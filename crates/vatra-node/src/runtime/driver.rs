@@ -175,7 +175,9 @@ impl DriverHandle {
             // Evict earlier events, so that they are read from the store with the retraction applied.
             self.recent.invalidate_to(position);
         }
+
         let mut listing = self.listing.write();
+
         // Use the same time that a restart would load from the stream rows.
         let at = update.events.first().map_or(at, |event| event.received_at);
         let mut summaries = update.summaries;
@@ -188,10 +190,12 @@ impl DriverHandle {
             ))
         }));
         summaries.sort_by_key(|(_, position, _)| *position);
+
         let has_removals =
             update.stale_to.is_some() || !update.hidden.is_empty() || !update.pruned.is_empty();
         let has_changes = has_removals || !summaries.is_empty();
         let first = summaries.first().map(|(_, position, _)| *position);
+
         let responses = update
             .events
             .iter()
@@ -200,20 +204,26 @@ impl DriverHandle {
         for (record, position, summary) in summaries {
             listing.apply(record, position, at, summary, responses.contains(&position));
         }
+
         if let Some(first) = first {
             self.withhold_quarantined(&mut listing, first);
         }
-        update.hidden.iter().for_each(|record| listing.hide(record));
-        update
-            .pruned
-            .iter()
-            .for_each(|record| listing.remove(record));
+
+        for record in update.hidden.iter() {
+            listing.hide(record);
+        }
+
+        for record in update.pruned.iter() {
+            listing.remove(record);
+        }
+
         self.listing_changes
             .fetch_add(has_changes.into(), Ordering::Release);
         drop(listing);
         if has_removals {
             self.search.note_removal();
         }
+
         let last = update.events.last().map(|event| event.position);
         self.recent.add(update.events);
         self.state.send_replace(update.state);
@@ -269,6 +279,7 @@ impl Driver {
         let published_to = *shared.durable.borrow();
         let mut quarantine_changes = shared.site.quarantine_changes();
         quarantine_changes.mark_changed();
+
         Driver {
             shared,
             clock,
@@ -299,6 +310,7 @@ impl Driver {
         {
             self.round(items.drain(..));
             self.update_neighbours();
+
             let gauge = |count: usize| i64::try_from(count).unwrap_or(i64::MAX);
             self.shared
                 .metrics
@@ -308,12 +320,15 @@ impl Driver {
                 .metrics
                 .rejected_logs
                 .set(gauge(self.core.replica().rejected_logs()));
+
             if quota_due <= Instant::now() {
                 quota_due = Instant::now() + std::time::Duration::from_secs(1);
                 self.shared.metrics.set_quota(self.core.replica());
             }
+
             self.shared.pulse.send_replace(Instant::now());
         }
+
         // Save the address book before exiting.
         self.neighbours.address_book.expedite();
         self.persist_peer_state(Instant::now());
@@ -323,6 +338,7 @@ impl Driver {
             }
             self.round(std::iter::empty());
         }
+
         self.shared.mailbox.close();
         self.shared.serve_queue.close();
         self.shared.scrub.close();
@@ -428,6 +444,7 @@ impl Driver {
                 } else {
                     self.core.commit_rows(&commit)
                 };
+
                 // The site may already have shut down.
                 let _ = done.send(result.map_err(|error| error.to_string()));
                 return None;
@@ -458,6 +475,7 @@ impl Driver {
         if !self.quarantine_changes.has_changed().unwrap_or(false) {
             return;
         }
+
         self.quarantine_changes.mark_unchanged();
         if self
             .core
@@ -484,6 +502,7 @@ impl Driver {
         if self.shared.node_changes.receiver_count() <= 1 {
             return;
         }
+
         let replica = self.core.replica();
         let now = AnnouncedState {
             links: self.neighbours.links.keys().copied().collect(),
@@ -495,6 +514,7 @@ impl Driver {
         if now == self.announced {
             return;
         }
+
         let reach_changed = now.frontiers != self.announced.frontiers;
         let status_changed = AnnouncedState {
             frontiers: BTreeMap::new(),
@@ -503,6 +523,7 @@ impl Driver {
             frontiers: BTreeMap::new(),
             ..std::mem::take(&mut self.announced)
         };
+
         self.announced = now;
         self.shared.node_changes.send_modify(|node_changes| {
             node_changes.status += u64::from(status_changed);

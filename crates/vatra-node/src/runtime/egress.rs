@@ -111,8 +111,10 @@ pub(super) fn frames_of(entries: &[Arc<CheckedEntry>]) -> Vec<&[Arc<CheckedEntry
         }
         bytes += len;
     }
+
     if from < entries.len() {
         groups.push(&entries[from..]);
     }
+
     groups
 }

@@ -45,6 +45,7 @@ impl<T> FairQueue<T> {
         if self.peers.len() >= PEERS_MAX {
             self.peers.retain(|_, peer| !peer.items.is_empty());
         }
+
         let now = self.virtual_time;
         let peer = self.peers.entry(peer).or_insert_with(|| Peer {
             used: now,
@@ -54,6 +55,7 @@ impl<T> FairQueue<T> {
             // Advance a peer that was idle to the virtual time, so that it cannot bank credit.
             peer.used = peer.used.max(now);
         }
+
         peer.items.push_back(item);
         self.len += 1;
     }
@@ -98,11 +100,15 @@ mod tests {
     #[test]
     fn expensive_peer_yields_to_cheap_peer() {
         let mut queue = FairQueue::default();
-        (0..1_000).for_each(|number| queue.push(FLOOD, number));
+        for number in 0..1_000 {
+            queue.push(FLOOD, number);
+        }
         assert_eq!(step(&mut queue), Some(0));
+
         for number in 0..40 {
             queue.push(HONEST, 10_000 + number);
         }
+
         let next: Vec<u32> = (0..40).filter_map(|_| step(&mut queue)).collect();
         let honest = next.iter().filter(|item| **item >= 10_000).count();
         assert!(
@@ -120,8 +126,15 @@ mod tests {
             queue.push(FLOOD, number);
             assert_eq!(step(&mut queue), Some(number));
         }
-        (0..200).for_each(|number| queue.push(HONEST, number));
-        (0..10).for_each(|number| queue.push(FLOOD, 1_000 + number));
+
+        for number in 0..200 {
+            queue.push(HONEST, number);
+        }
+
+        for number in 0..10 {
+            queue.push(FLOOD, 1_000 + number);
+        }
+
         let first: Vec<u32> = (0..120).filter_map(|_| step(&mut queue)).collect();
         assert!(
             first.iter().any(|item| *item >= 1_000),
@@ -138,6 +151,7 @@ mod tests {
             queue.push(NodeKey(key), number);
             assert_eq!(queue.next().map(|(_, item)| item), Some(number));
         }
+
         assert!(queue.is_empty() && queue.next().is_none());
         assert!(queue.peers.len() <= PEERS_MAX);
     }

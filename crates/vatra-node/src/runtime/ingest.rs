@@ -79,9 +79,11 @@ impl Ingest {
         metrics: Arc<Metrics>,
         origin_rate: OriginRate,
     ) -> Ingest {
-        let (rate_limiter, packer) = (PushRateLimiter::new(origin_rate), Packer::new());
-        let (descriptors, last_logged, response_origins) =
-            (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
+        let rate_limiter = PushRateLimiter::new(origin_rate);
+        let packer = Packer::new();
+        let descriptors = BTreeMap::new();
+        let last_logged = BTreeMap::new();
+        let response_origins = BTreeMap::new();
         Ingest {
             mailbox,
             trust,
@@ -107,17 +109,21 @@ impl Ingest {
                 };
                 queue.push(frame.node, frame);
             }
+
             // Queued frames still count against the transport's receive budget, which bounds this queue.
             while let Some(frame) = frames.try_recv() {
                 queue.push(frame.node, frame);
             }
+
             let Some((peer, frame)) = queue.next() else {
                 continue;
             };
+
             let urgency = urgency_of(frame.lane);
             let started = Instant::now();
             let items = self.check(frame);
             queue.charge(&peer, started.elapsed());
+
             for (weight, item) in items {
                 if !self.mailbox.post(urgency, weight, item) {
                     return;
@@ -129,7 +135,9 @@ impl Ingest {
     /// Decodes and verifies a frame, and returns the resulting mailbox items with their weights. The list is empty if
     /// the frame was rejected or needs no processing by the core.
     pub(crate) fn check(&mut self, frame: Frame) -> Vec<(Weight, DriverInput)> {
-        let (node, link, lane) = (frame.node, frame.link, frame.lane);
+        let node = frame.node;
+        let link = frame.link;
+        let lane = frame.lane;
         let _link = trace::link_span(&self.trust, &node, lane).entered();
 
         let started = Instant::now();
@@ -144,6 +152,7 @@ impl Ingest {
         {
             self.metrics.slow_frames.inc();
         }
+
         match opened {
             Ok(inputs) => {
                 let mut items = Vec::with_capacity(inputs.len());
@@ -196,9 +205,11 @@ impl Ingest {
             .map_err(|e| malformed(e.to_string()))?;
         #[cfg(test)]
         assert_ne!(plain, b"panic, please", "deliberate test panic");
+
         let message: Message =
             codec::decode(&plain, "message").map_err(|e| malformed(e.to_string()))?;
         message.check().map_err(|e| malformed(e.to_string()))?;
+
         let trust = self.trust.read().clone();
         Ok(match message {
             // On the control lane, entries would overtake all other traffic and be verified on the async runtime's
@@ -214,6 +225,7 @@ impl Ingest {
                     self.response_origins
                         .retain(|(kept, _), _| *kept == link || links.is_live(*kept));
                 }
+
                 let descriptors = self.descriptors.entry((link, lane)).or_default();
                 let mut received = descriptors.verify(&trust, frame)?;
                 let is_relayed = |entry: &&mut Arc<CheckedEntry>| {
@@ -222,14 +234,17 @@ impl Ingest {
                 for entry in received.entries.iter_mut().filter(is_relayed) {
                     Arc::make_mut(entry).discard_compressed_changes();
                 }
+
                 // Rate-limit only entries that this node did not request: pushes and unsolicited transfers.
                 if received
                     .request
                     .is_none_or(|request| request == UNSOLICITED)
                 {
-                    let (before, now) = (received.entries.len(), Instant::now());
-                    let (rate_limiter, mailbox, urgency) =
-                        (&mut self.rate_limiter, &self.mailbox, urgency_of(lane));
+                    let before = received.entries.len();
+                    let now = Instant::now();
+                    let rate_limiter = &mut self.rate_limiter;
+                    let mailbox = &self.mailbox;
+                    let urgency = urgency_of(lane);
                     received.entries.retain(|entry| {
                         descriptors
                             .origin(&entry.header().log)
@@ -243,10 +258,12 @@ impl Ingest {
                                     )
                             })
                     });
+
                     self.metrics
                         .throttled
                         .inc_by((before - received.entries.len()) as u64);
                 }
+
                 let last = received
                     .entries
                     .last()
@@ -262,10 +279,12 @@ impl Ingest {
                     }
                     self.response_origins.insert((link, request), origin);
                 }
+
                 let items = items_of(node, descriptors, received.request, received.entries);
                 if let Some(reject) = &received.skipped {
                     self.report_rejection(node, reject);
                 }
+
                 items
             }
             Message::Beacon(signed) => {
@@ -321,6 +340,7 @@ impl Ingest {
         {
             return Ok(Some(known.clone()));
         }
+
         let checked = trust.check_beacon(signed)?;
         if let Some(checked) = checked
             .as_ref()
@@ -329,6 +349,7 @@ impl Ingest {
             self.recent_beacons.truncate(CACHED_BEACONS_MAX - 1);
             self.recent_beacons.push_front(checked.clone());
         }
+
         Ok(checked)
     }
 
@@ -392,10 +413,12 @@ fn items_of(
             Vec::new(),
         )
     };
+
     for entry in entries {
         let Some(origin) = descriptors.origin(&entry.header().log) else {
             continue;
         };
+
         let items = by_origin.entry(origin).or_default();
         if items
             .last()
@@ -403,6 +426,7 @@ fn items_of(
         {
             items.push(fresh(origin));
         }
+
         let (weight, of_item) = items.last_mut().expect("pushed above");
         weight.changes += entry.entry().changes.len()
             * if request.is_some() {
@@ -413,10 +437,12 @@ fn items_of(
         weight.bytes += entry.header().changes_len as usize;
         of_item.push(entry);
     }
+
     if by_origin.is_empty() {
         // An empty response must still reach the replica.
         by_origin.insert(node, vec![fresh(node)]);
     }
+
     let input = |(weight, entries): OriginBatch| {
         (
             weight,

@@ -140,15 +140,14 @@ async fn post(mailbox: &Mailbox<DriverInput>, node: NodeKey, item: DriverInput) 
 ///
 /// LAN addresses are reported if `announces_lan` is set, and only while the site has other nodes.
 pub(crate) async fn report_links(mesh: Mesh, shared: Arc<DriverHandle>, announces_lan: bool) {
-    let (mailbox, mut ticks) = (
-        shared.mailbox.clone(),
-        tokio::time::interval(RTT_REPORT_INTERVAL),
-    );
+    let mailbox = shared.mailbox.clone();
+    let mut ticks = tokio::time::interval(RTT_REPORT_INTERVAL);
     let mut reported = (Vec::new(), Vec::new());
     loop {
         ticks.tick().await;
         let links = mesh.links();
         let seen_at = by_frequency(links.iter().filter_map(|link| link.seen_at));
+
         // Keep the last addresses while there are no links. They remain the best guess, and no peer would receive an
         // update.
         let observed = if seen_at.is_empty() {
@@ -156,6 +155,7 @@ pub(crate) async fn report_links(mesh: Mesh, shared: Arc<DriverHandle>, announce
         } else {
             seen_at
         };
+
         let trust = shared.trust.read().clone();
         let has_siblings = trust
             .nodes()
@@ -174,6 +174,7 @@ pub(crate) async fn report_links(mesh: Mesh, shared: Arc<DriverHandle>, announce
             )
             .await;
         }
+
         for link in links {
             let rtt_ms = u32::try_from(link.rtt.as_millis()).unwrap_or(u32::MAX);
             post(
@@ -186,6 +187,7 @@ pub(crate) async fn report_links(mesh: Mesh, shared: Arc<DriverHandle>, announce
             )
             .await;
         }
+
         if mailbox.is_closed() {
             return;
         }
@@ -195,7 +197,9 @@ pub(crate) async fn report_links(mesh: Mesh, shared: Arc<DriverHandle>, announce
 /// Returns the distinct addresses, most frequently reported first.
 fn by_frequency(addresses: impl Iterator<Item = SocketAddr>) -> Vec<SocketAddr> {
     let mut counts: BTreeMap<SocketAddr, usize> = BTreeMap::new();
-    addresses.for_each(|address| *counts.entry(address).or_default() += 1);
+    for address in addresses {
+        *counts.entry(address).or_default() += 1;
+    }
     let mut addresses: Vec<SocketAddr> = counts.keys().copied().collect();
     addresses.sort_by_key(|address| std::cmp::Reverse(counts[address]));
     addresses

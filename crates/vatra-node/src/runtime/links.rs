@@ -165,6 +165,7 @@ impl Links {
         {
             frame.use_compressed(entry, compressed);
         }
+
         let reusable = last
             .as_ref()
             .filter(|last| last.frame.logs == frame.logs && last.frame.request == request);
@@ -193,7 +194,8 @@ mod tests {
 
     #[test]
     fn rejection_updates_reason_but_keeps_disconnect_time() {
-        let (links, node) = (Links::default(), NodeKey([1; 32]));
+        let links = Links::default();
+        let node = NodeKey([1; 32]);
         let disconnect = |at: u64, reason: &str| Disconnect {
             at: WallMs(at),
             reason: reason.to_owned(),
@@ -203,6 +205,7 @@ mod tests {
                 .last_disconnect(&node)
                 .map(|disconnect| (disconnect.at.0, disconnect.reason))
         };
+
         links.up(node, LinkId(1));
         links.record_rejection(node, disconnect(1, "surplus"));
         assert_eq!(
@@ -210,6 +213,7 @@ mod tests {
             None,
             "a rejected duplicate connection is ignored while a link is up"
         );
+
         links.down(node, LinkId(1));
         links.record_disconnect(node, disconnect(2, "silent"));
         links.record_rejection(node, disconnect(3, "refused"));

@@ -139,15 +139,18 @@ impl<T> Queue<T> {
             self.turns
                 .rotate_left(usize::from(self.have_imports_yielded));
         }
+
         let producer = self.turns.pop_front()?;
         let queue = self.producers.get_mut(&producer)?;
         let (weight, item) = queue.items.pop_front()?;
         queue.bytes -= weight.bytes;
+
         if queue.items.is_empty() {
             self.producers.remove(&producer);
         } else {
             self.turns.push_back(producer);
         }
+
         self.bytes -= weight.bytes;
         self.items -= 1;
         Some((weight, item))
@@ -211,12 +214,14 @@ impl<T> Mailbox<T> {
         if state.is_closed {
             return false;
         }
+
         state.queues[urgency as usize].push(weight, item);
         let must_wake = std::mem::take(&mut state.is_reader_asleep);
         drop(state);
         if must_wake {
             self.not_empty.notify_one();
         }
+
         true
     }
 
@@ -239,9 +244,11 @@ impl<T> Mailbox<T> {
             self.not_empty.wait_for(&mut state, left);
             state.is_reader_asleep = false;
         }
+
         if state.is_empty() {
             return false;
         }
+
         let mut changes = 0;
         for queue in &mut state.queues {
             while changes < changes_max {
@@ -252,11 +259,13 @@ impl<T> Mailbox<T> {
                 items.push(item);
             }
         }
+
         let has_senders = state.senders > 0;
         drop(state);
         if has_senders {
             self.not_full.notify_all();
         }
+
         true
     }
 
@@ -301,6 +310,7 @@ impl<T> State<T> {
                 .get(&weight.producer)
                 .is_none_or(|imports| imports.items.len() < IMPORT_ITEMS_MAX);
         }
+
         queue.items == 0
             || (queue.items < QUEUE_ITEMS_MAX && queue.bytes + weight.bytes <= QUEUE_BYTES_MAX)
     }
@@ -325,6 +335,7 @@ mod tests {
             assert!(mailbox.post(Urgency::Bulk, Weight::SMALL, number));
         }
         assert!(mailbox.post(Urgency::Urgent, Weight::SMALL, 100));
+
         let mut items = Vec::new();
         assert!(mailbox.receive(soon(), 2, &mut items));
         assert_eq!(items, [100, 0]);
@@ -339,10 +350,13 @@ mod tests {
                 Ok(())
             );
         }
+
         assert_eq!(mailbox.try_post(Urgency::Local, Weight::SMALL, 7), Err(7));
         assert_eq!(mailbox.try_post(Urgency::Control, Weight::SMALL, 8), Ok(()));
+
         mailbox.close();
         assert!(!mailbox.post(Urgency::Control, Weight::SMALL, 9));
+
         let mut items = Vec::new();
         while mailbox.receive(soon(), usize::MAX, &mut items) {}
         assert_eq!(items.len(), QUEUE_ITEMS_MAX + 1);
@@ -367,6 +381,7 @@ mod tests {
             ),
             Err(2)
         );
+
         let mut items = Vec::new();
         assert!(mailbox.receive(soon(), 1, &mut items));
         assert_eq!(
@@ -400,9 +415,11 @@ mod tests {
         for number in 0..100 {
             put(flood, number);
         }
+
         put(honest, 1_000);
         put(other, 2_000);
         put(honest, 1_001);
+
         let mut items = Vec::new();
         assert!(mailbox.receive(soon(), 60, &mut items));
         assert_eq!(
@@ -410,6 +427,7 @@ mod tests {
             [0, 1_000, 2_000, 1, 1_001, 2],
             "every producer is served before the flooding one is served again"
         );
+
         items.clear();
         while mailbox.len() > 0 {
             assert!(mailbox.receive(soon(), 60, &mut items));
@@ -424,14 +442,14 @@ mod tests {
     #[test]
     fn imports_get_capacity_and_turns_during_catch_up() {
         let mailbox = Mailbox::default();
-        let (peer, import) = (
-            Weight::small(Producer::of(NodeKey([1; 32]))),
-            Weight::small(Producer::IMPORTS),
-        );
+        let peer = Weight::small(Producer::of(NodeKey([1; 32])));
+        let import = Weight::small(Producer::IMPORTS);
         while mailbox.try_post(Urgency::Bulk, peer, "fetched").is_ok() {}
+
         let taken = std::iter::repeat_with(|| mailbox.try_post(Urgency::Bulk, import, "imported"));
         assert_eq!(taken.take_while(Result::is_ok).count(), IMPORT_ITEMS_MAX);
         assert!(mailbox.post(Urgency::Local, Weight::SMALL, "single"));
+
         let mut items = Vec::new();
         assert!(mailbox.receive(soon(), 7, &mut items));
         assert_eq!(
@@ -451,6 +469,7 @@ mod tests {
             bytes: QUEUE_BYTES_MAX / 2,
             producer: flood,
         };
+
         assert!(!mailbox.is_crowded_by(Urgency::Bulk, flood));
         assert_eq!(mailbox.try_post(Urgency::Bulk, share, 1), Ok(()));
         assert!(mailbox.is_crowded_by(Urgency::Bulk, flood));
@@ -458,6 +477,7 @@ mod tests {
             !mailbox.is_crowded_by(Urgency::Bulk, honest)
                 && !mailbox.is_crowded_by(Urgency::Urgent, flood)
         );
+
         let mut count = 0;
         while !mailbox.is_crowded_by(Urgency::Bulk, honest) {
             count += 1;
@@ -466,10 +486,12 @@ mod tests {
                 Ok(())
             );
         }
+
         assert!(
             (1_000..QUEUE_ITEMS_MAX / 2 + 1).contains(&count),
             "a producer may fill about half of the free capacity: {count}"
         );
+
         let third = Producer::of(NodeKey([3; 32]));
         assert!(
             !mailbox.is_crowded_by(Urgency::Bulk, third),
@@ -483,10 +505,12 @@ mod tests {
         for number in 0..QUEUE_ITEMS_MAX {
             assert!(mailbox.post(Urgency::Bulk, Weight::SMALL, number));
         }
+
         let sender = {
             let mailbox = mailbox.clone();
             std::thread::spawn(move || mailbox.post(Urgency::Bulk, Weight::SMALL, usize::MAX))
         };
+
         let mut items = Vec::new();
         while items.len() <= QUEUE_ITEMS_MAX {
             assert!(mailbox.receive(soon(), 10, &mut items));

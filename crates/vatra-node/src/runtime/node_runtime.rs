@@ -57,12 +57,14 @@ pub(crate) async fn start_mesh(config: &NodeConfig) -> anyhow::Result<(Mesh, Mes
             .map(FallbackSettings::load)
             .transpose()?,
     };
+
     let (mesh, events) = vatra_transport::start(mesh)
         .await
         .context("failed to start the transport (check [mesh] in node.toml)")?;
     if let Some(error) = mesh.tcp_listen_error() {
         tracing::warn!(error, "accepting links only over QUIC");
     }
+
     Ok((mesh, events))
 }
 
@@ -89,7 +91,8 @@ impl NodeRuntime {
         registry: &mut Registry,
     ) -> anyhow::Result<NodeRuntime> {
         let (driver, store_id) = NodeRuntime::assemble(config, &mesh, registry)?;
-        let (shared, clock) = (driver.shared.clone(), driver.clock);
+        let shared = driver.shared.clone();
+        let clock = driver.clock;
         let (faults, faults_rx) = watch::channel(None);
         let origin_rate = OriginRate::new(config.limits.origin_entries_per_second.into());
         let (threads, tasks) = start_threads(
@@ -101,6 +104,7 @@ impl NodeRuntime {
             &faults,
             config,
         )?;
+
         let drills = Arc::new(Drills::new(mesh.clone(), shared.trust.clone()));
         Ok(NodeRuntime {
             shared,
@@ -128,6 +132,7 @@ impl NodeRuntime {
         registry.register_collector(Box::new(crate::maintenance::BackupCollector(
             config.dir.clone(),
         )));
+
         // Opening the core creates the fence, so check for it first.
         let ledger = ledger_file::load(&config.dir, fence_path(&config.dir).exists());
         let disk = Arc::new(DiskWait::new(&metrics));
@@ -147,6 +152,7 @@ impl NodeRuntime {
             reader: reader.clone(),
             packer: Mutex::default(),
         };
+
         let reason = incarnations::read(reader)?
             .pop()
             .and_then(|current| current.reason);
@@ -159,12 +165,14 @@ impl NodeRuntime {
         let site = Arc::new(Site::start(Arc::new(host), me.key, history));
         let serials = Arc::new(SerialNumbers::new(site.clone(), me));
         core.set_serial_allocator(serials.clone());
+
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
         core.set_workers(
             Workers::start(cores.min(WORKERS_MAX), "vatra-worker")
                 .context("failed to start worker threads")?,
         );
         core.restore_quarantined(site.read(|state| state.quarantined()))?;
+
         let served = ServedFile::load(&config.dir);
         let bounds = ClockBounds {
             not_before: core.not_before(),
@@ -197,9 +205,11 @@ impl NodeRuntime {
             has_unchecked_sinks: false.into(),
             serials,
         });
+
         shared.withhold_quarantined(&mut shared.listing.write(), vatra_model::Position(0));
         let address_book = AddressBook::load(reader)?;
         mesh.restore_names(address_book.names().clone());
+
         let policy = PeerPolicy::new(config.mesh.peers, &config.peers);
         Ok((
             Driver::new(shared, clock, core, mesh.clone(), policy, address_book),
@@ -235,6 +245,7 @@ impl NodeRuntime {
         self.shared.mailbox.close();
         self.mesh.shutdown().await;
         self.tasks.shutdown().await;
+
         let threads = self.threads;
         let joined = tokio::task::spawn_blocking(move || {
             for thread in threads {
@@ -242,6 +253,7 @@ impl NodeRuntime {
                 let _ = thread.join();
             }
         });
+
         if tokio::time::timeout(Duration::from_secs(1), joined)
             .await
             .is_err()

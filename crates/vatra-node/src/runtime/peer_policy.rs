@@ -45,10 +45,10 @@ impl PeerPolicy {
             .listed
             .iter()
             .map(|peer| peer.certificate.certificate())
-            .map(|node| (node.member, node.key));
-        let listed = listed
+            .map(|node| (node.member, node.key))
             .filter(|(member, key)| !trust.charter().is_revoked(*member, key))
             .map(|(_, key)| key);
+
         let known = trust
             .nodes()
             .map(|certificate| certificate.key)
@@ -92,16 +92,19 @@ impl PeerPolicy {
         if self.discovery == PeerDiscovery::Listed {
             return listed.collect();
         }
+
         let wanted = desired_peers(trust, own);
         let is_dialled =
             |node: &NodeKey| wanted.contains(node) || !(is_starting || reachable.contains(node));
-        let (mut siblings, mut others) = (Vec::new(), Vec::new());
+        let mut siblings = Vec::new();
+        let mut others = Vec::new();
         for (node, addresses) in announced.filter(|(node, _)| is_dialled(node)) {
             let peers = if are_siblings(trust, &own, node) {
                 &mut siblings
             } else {
                 &mut others
             };
+
             let addresses = addresses.iter().map(|address| (*address).into());
             peers.extend(addresses.map(|address| PeerAddress {
                 node: Some(*node),
@@ -109,6 +112,7 @@ impl PeerPolicy {
                 dial: true,
             }));
         }
+
         let reached: BTreeSet<MemberCode> = reachable
             .iter()
             .filter_map(|node| trust.member(node))
@@ -119,19 +123,22 @@ impl PeerPolicy {
             .member(&own)
             .map(|own| neighbours(own, &codes))
             .unwrap_or_default();
+
         let is_small = codes.len() <= FULL_MESH_NODES_MAX;
         let members = members.filter(|member| {
             is_small
                 || first.contains(&member.code)
                 || !(is_starting || reached.contains(&member.code))
         });
-        let of_charter = members.flat_map(|member| &member.addresses);
-        let of_charter = of_charter.filter_map(|address| address.parse().ok());
-        let of_charter = of_charter.map(|address| PeerAddress {
-            node: None,
-            address,
-            dial: true,
-        });
+        let of_charter = members
+            .flat_map(|member| &member.addresses)
+            .filter_map(|address| address.parse().ok())
+            .map(|address| PeerAddress {
+                node: None,
+                address,
+                dial: true,
+            });
+
         siblings
             .into_iter()
             .chain(listed)
@@ -158,12 +165,14 @@ pub(crate) fn desired_peers(trust: &Trust, own: NodeKey) -> BTreeSet<NodeKey> {
             .filter(|key| *key != own)
             .collect()
     };
+
     let Some(member) = trust
         .member(&own)
         .filter(|_| nodes.len() > FULL_MESH_NODES_MAX)
     else {
         return others(nodes);
     };
+
     let siblings = nodes.iter().copied().filter(|(code, _)| *code == member);
     others(siblings.chain(neighbours((member, own), &nodes)).collect())
 }
@@ -178,6 +187,7 @@ fn neighbours<T: Copy + Ord>(own: T, nodes: &BTreeSet<T>) -> BTreeSet<T> {
     let Some(index) = nodes.iter().position(|node| **node == own) else {
         return BTreeSet::new();
     };
+
     let distances = std::iter::successors(Some(1), |distance| Some(distance * 2))
         .take_while(|step| *step < nodes.len());
     distances
@@ -222,6 +232,7 @@ impl Bans {
             ban.is_active = true;
             has_changed = true;
         }
+
         has_changed
     }
 
@@ -262,10 +273,8 @@ mod tests {
 
         let listed = PeerPolicy::new(PeerDiscovery::Listed, &nodes[0].peers);
         let admission = listed.admission(&trust, key(0), BTreeSet::new());
-        assert_eq!(
-            (admission.allowed, admission.admits_others),
-            (BTreeSet::from([key(1)]), false)
-        );
+        assert_eq!(admission.allowed, BTreeSet::from([key(1)]));
+        assert!(!admission.admits_others);
         let empty = BTreeSet::new();
         assert_eq!(
             listed
@@ -276,10 +285,8 @@ mod tests {
 
         let by_charter = PeerPolicy::new(PeerDiscovery::Charter, &[]);
         let admission = by_charter.admission(&trust, key(0), BTreeSet::from([key(2)]));
-        assert_eq!(
-            (admission.allowed, admission.admits_others),
-            (BTreeSet::new(), true)
-        );
+        assert_eq!(admission.allowed, BTreeSet::new());
+        assert!(admission.admits_others);
         assert_eq!(
             admission.denied,
             BTreeSet::from([key(2)]),
@@ -300,6 +307,7 @@ mod tests {
                 .map(|number: u8| NodeKey([number.wrapping_mul(37); 32]))
                 .collect();
             assert_eq!(nodes.len(), usize::from(count));
+
             let mut links: BTreeMap<NodeKey, BTreeSet<NodeKey>> = BTreeMap::new();
             for node in &nodes {
                 let dialled = neighbours(*node, &nodes);
@@ -309,6 +317,7 @@ mod tests {
                     links.entry(other).or_default().insert(*node);
                 }
             }
+
             assert!(links.values().all(|links| links.len() >= 6), "{count}");
             let first = *nodes.first().unwrap();
             let mut reached = BTreeSet::from([first]);
@@ -321,14 +330,17 @@ mod tests {
                     .collect();
                 hops += 1;
             }
+
             assert!(hops <= 4, "{count} nodes are {hops} hops apart");
         }
     }
 
     #[test]
     fn ban_starts_after_delay_and_expires() {
-        let (start, second) = (Instant::now(), Duration::from_secs(1));
-        let (mut bans, peer) = (Bans::default(), NodeKey([1; 32]));
+        let start = Instant::now();
+        let second = Duration::from_secs(1);
+        let mut bans = Bans::default();
+        let peer = NodeKey([1; 32]);
         bans.add(peer, start + second, start + 3 * second);
         assert!(!bans.update(start) && bans.active().is_empty());
         assert!(bans.update(start + second) && bans.active() == BTreeSet::from([peer]));

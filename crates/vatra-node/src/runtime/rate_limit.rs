@@ -62,6 +62,7 @@ impl PushRateLimiter {
             burst: per_second * BURST_WINDOW.as_secs(),
             per_second,
         };
+
         let is_full = |buckets: &BTreeMap<(NodeKey, NodeKey), TokenBucket>| {
             let of_peer = buckets.range((peer, NodeKey([0; 32]))..=(peer, NodeKey([0xff; 32])));
             of_peer.count() >= ORIGINS_MAX || buckets.len() >= BUCKETS_MAX
@@ -72,6 +73,7 @@ impl PushRateLimiter {
                 return false;
             }
         }
+
         let cost = changes.div_ceil(CHANGES_PER_TOKEN).max(1) as u64;
         // Allow an overdraft, or a large entry could never fit in a small bucket.
         self.buckets
@@ -104,6 +106,7 @@ mod tests {
         assert_eq!(take(2, 1), 600, "origins have separate buckets");
         assert_eq!(take(1, 3), 20);
         assert_eq!(take(1, 1_000), 600);
+
         rate.store(20, Ordering::Relaxed);
         assert_eq!(take(1, 1_001), 20, "a new rate applies immediately");
     }
@@ -145,10 +148,12 @@ mod tests {
                 number < ORIGINS_MAX
             );
         }
+
         let replays = (0..5_000)
             .filter(|_| limiter.admits(PEER, key(1), 1, start))
             .count();
         assert_eq!(replays, 59);
+
         let other = NodeKey([8; 32]);
         assert!(
             limiter.admits(other, key(1), 1, start),

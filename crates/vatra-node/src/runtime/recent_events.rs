@@ -49,6 +49,7 @@ impl RecentEvents {
             window.bytes += event.view.len();
             window.events.push_back(event);
         }
+
         while window.events.len() > EVENTS_MAX || window.bytes > BYTES_MAX {
             let Some(oldest) = window.events.pop_front() else {
                 break;
@@ -97,6 +98,7 @@ impl RecentEvents {
         if after < window.after {
             return None;
         }
+
         let from = window
             .events
             .partition_point(|event| event.position <= after);
@@ -107,6 +109,7 @@ impl RecentEvents {
             // A commit is visible in the store shortly before its events reach the window.
             return None;
         }
+
         let newest: HashMap<_, _> = window
             .events
             .range(from..)
@@ -119,9 +122,11 @@ impl RecentEvents {
                 .get(&event.record)
                 .filter(|newer| newer.position > event.position)
             {
-                (event.view, event.summary) = (newer.view.clone(), newer.summary);
+                event.view = newer.view.clone();
+                event.summary = newer.summary;
             }
         }
+
         Some(events)
     }
 }

@@ -57,7 +57,8 @@ impl Scrub {
     /// Compacts the store in `dir` after an erasure, or once a fifth of it has been pruned. Runs until `close` is
     /// called.
     pub(crate) fn run_compaction(&self, reader: &Reader, dir: &Path, search: &SearchIndex) {
-        let (mut pause, mut before) = (COMPACT_CHECK_INTERVAL, 0);
+        let mut pause = COMPACT_CHECK_INTERVAL;
+        let mut before = 0;
         while !self.sleep(pause) {
             let dropped = garbage(reader).unwrap_or(0);
             // Wait until the count is stable, so that compaction does not start in the middle of pruning.
@@ -66,18 +67,23 @@ impl Scrub {
                 && reader
                     .counts()
                     .is_ok_and(|counts| dropped > counts.changes / 4);
-            (pause, before) = (COMPACT_CHECK_INTERVAL, dropped);
+            pause = COMPACT_CHECK_INTERVAL;
+            before = dropped;
             if !is_due {
                 continue;
             }
+
             // Purge the search index first, because compaction resets the count that records the need for both.
             if !search.purge() {
                 continue;
             }
-            let (started, bytes) = (Instant::now(), reader.disk_bytes());
+
+            let started = Instant::now();
+            let bytes = reader.disk_bytes();
             let compacted =
                 crate::maintenance::check_space(dir, bytes).and_then(|()| Ok(reader.compact()?));
             pause += started.elapsed() * COMPACT_PAUSE_FACTOR;
+
             match compacted {
                 Ok(()) => tracing::info!(
                     before = bytes,
@@ -97,7 +103,8 @@ impl Scrub {
 
     /// Scrubs all key spaces. Returns the total and corrupt row counts, or `None` if the scrub was closed.
     fn pass(&self, reader: &Reader) -> Option<(u64, u64)> {
-        let (mut rows, mut corrupt) = (0, 0);
+        let mut rows = 0;
+        let mut corrupt = 0;
         for space in Space::ALL {
             let mut after: Option<Vec<u8>> = None;
             loop {
@@ -113,17 +120,20 @@ impl Scrub {
                 if batch.inconsistent > 0 {
                     tracing::error!(%space, rows = batch.inconsistent, "derived rows are corrupt");
                 }
+
                 rows += batch.rows;
                 corrupt += batch.corrupt;
                 if !batch.has_more {
                     break;
                 }
+
                 after = batch.last;
                 if self.sleep(started.elapsed() * PAUSE_FACTOR) {
                     return None;
                 }
             }
         }
+
         Some((rows, corrupt))
     }
 

@@ -59,6 +59,7 @@ impl SearchIndex {
         if state.indexed_to < Some(end) {
             state.wanted = state.wanted.max(Some(end));
             self.changed.notify_all();
+
             if may_wait
                 && state
                     .indexed_to
@@ -69,6 +70,7 @@ impl SearchIndex {
                 self.changed.wait_while_for(&mut state, is_coming, WAIT_MAX);
             }
         }
+
         let is_behind = state.indexed_to < Some(end) || state.problem.is_some();
         IndexSnapshot {
             searchers: state.searchers.iter().flatten().cloned().collect(),

@@ -42,6 +42,7 @@ impl ServeQueue {
         if queue.len() >= REQUESTS_PER_PEER_MAX {
             return false;
         }
+
         let before = queue
             .iter()
             .take_while(|other| other.class() <= request.class())
@@ -80,6 +81,7 @@ impl ServeQueue {
                 None => self.arrived.wait(&mut state),
             }
         }
+
         None
     }
 
@@ -108,6 +110,7 @@ impl ServeQueue {
                 .paused
                 .insert(peer, Instant::now() + BACKPRESSURE_DELAY);
         }
+
         drop(state);
         self.arrived.notify_one();
     }
@@ -121,6 +124,7 @@ impl State {
     fn pop(&mut self) -> Option<(NodeKey, Request)> {
         let now = Instant::now();
         self.paused.retain(|_, until| *until > now);
+
         let free = |(peer, queue): &(&NodeKey, &VecDeque<Request>)| {
             !queue.is_empty() && !self.busy.contains(*peer) && !self.paused.contains_key(*peer)
         };
@@ -188,10 +192,12 @@ mod tests {
     #[test]
     fn peers_are_served_round_robin_and_urgent_requests_first() {
         let serve_queue = ServeQueue::default();
-        let (a, b) = (NodeKey([1; 32]), NodeKey([2; 32]));
+        let a = NodeKey([1; 32]);
+        let b = NodeKey([2; 32]);
         for request in 1..=3 {
             assert!(serve_queue.push(a, want(request, false)));
         }
+
         for (request, classes) in [
             (4, WantClasses::Priority),
             (5, WantClasses::Flash),
@@ -207,6 +213,7 @@ mod tests {
             };
             assert!(serve_queue.push(a, Request::Range(urgent)));
         }
+
         assert!(serve_queue.push(b, want(1, false)));
         assert_eq!(
             requests(&serve_queue, 7),
@@ -217,7 +224,8 @@ mod tests {
     #[test]
     fn paused_peer_does_not_block_others() {
         let serve_queue = ServeQueue::default();
-        let (a, b) = (NodeKey([1; 32]), NodeKey([2; 32]));
+        let a = NodeKey([1; 32]);
+        let b = NodeKey([2; 32]);
         assert!(serve_queue.push(a, want(1, false)) && serve_queue.push(b, want(2, false)));
         let (first, rest) = serve_queue.next().expect("queue is open");
         serve_queue.requeue(first, rest);
@@ -240,12 +248,14 @@ mod tests {
         let serve_queue = ServeQueue::default();
         let a = NodeKey([1; 32]);
         assert!(serve_queue.push(a, want(1, false)));
+
         let (peer, rest) = serve_queue.next().expect("queue is open");
         serve_queue.remove_peer(a);
         assert!(
             serve_queue.push(a, want(7, false)),
             "the new link sends a new request"
         );
+
         serve_queue.requeue(peer, rest);
         assert_eq!(requests(&serve_queue, 1), [(1, 7)]);
         assert!(serve_queue.push(a, want(8, false)));
@@ -260,9 +270,11 @@ mod tests {
             assert!(serve_queue.push(a, want(request, false)));
         }
         assert!(!serve_queue.push(a, want(9, false)));
+
         serve_queue.remove_peer(a);
         assert!(serve_queue.push(a, want(10, false)));
         assert_eq!(requests(&serve_queue, 1), [(1, 10)]);
+
         serve_queue.close();
         assert_eq!(serve_queue.next(), None);
     }

@@ -82,12 +82,14 @@ pub(crate) fn open_store_at(config: &NodeConfig, path: &Path) -> Result<Store, O
         cache_bytes: config.store.cache_mib << 20,
         compress_entry: vatra_projection::entry_codec::compress_entry,
     };
+
     if config.store.engine == EngineKind::Memory {
         return Store::open_memory(&MemoryDisk::new()).map_err(|source| OpenError::Engine {
             dir: path.to_owned(),
             source,
         });
     }
+
     Store::open(path, options)
 }
 

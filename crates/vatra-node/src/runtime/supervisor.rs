@@ -57,7 +57,8 @@ pub(super) fn start_threads(
 ) -> anyhow::Result<(Vec<JoinHandle<()>>, JoinSet<()>)> {
     let me = config.certificate.certificate();
     let ingest = || {
-        let (mailbox, trust) = (shared.mailbox.clone(), shared.trust.clone());
+        let mailbox = shared.mailbox.clone();
+        let trust = shared.trust.clone();
         Ingest::new(
             mailbox,
             trust,
@@ -66,6 +67,7 @@ pub(super) fn start_threads(
             origin_rate.clone(),
         )
     };
+
     let egress = || Egress {
         mesh: mesh.clone(),
         links: shared.links.clone(),
@@ -73,12 +75,14 @@ pub(super) fn start_threads(
         metrics: shared.metrics.clone(),
         trust: shared.trust.clone(),
     };
+
     let guard = |component: &'static str, must_not_exit: bool| FaultGuard {
         component,
         metrics: shared.metrics.clone(),
         faults: faults.clone(),
         must_not_exit,
     };
+
     let MeshEvents {
         links: link_events,
         control,
@@ -94,6 +98,7 @@ pub(super) fn start_threads(
             work.await;
         });
     };
+
     // The control lane runs as a task, because site messages need a Tokio runtime.
     let control_ingest = Ingest {
         site: Some((shared.site.clone(), me.clone())),
@@ -115,6 +120,7 @@ pub(super) fn start_threads(
             config.mesh.announces_lan,
         )),
     );
+
     task(
         "the serial number task",
         Box::pin(shared.serials.clone().run(shared.clone(), me.clone())),
@@ -127,8 +133,11 @@ pub(super) fn start_threads(
         "the claim erasure task",
         Box::pin(erase_claims(shared.clone())),
     );
-    let (serve_queue, reader) = (shared.serve_queue.clone(), shared.views.reader.clone());
-    let (ingest_urgent, ingest_bulk) = (ingest(), ingest());
+
+    let serve_queue = shared.serve_queue.clone();
+    let reader = shared.views.reader.clone();
+    let ingest_urgent = ingest();
+    let ingest_bulk = ingest();
     let mut threads = vec![
         spawn(guard("vatra-driver", true), move || driver.run())?,
         spawn(guard("vatra-urgent", false), move || {
@@ -136,27 +145,37 @@ pub(super) fn start_threads(
         })?,
         spawn(guard("vatra-bulk", false), move || ingest_bulk.run(bulk))?,
     ];
-    let (scrub, stored) = (shared.scrub.clone(), reader.clone());
+
+    let scrub = shared.scrub.clone();
+    let stored = reader.clone();
     threads.push(spawn(guard("vatra-scrub", false), move || {
         scrub.run(&stored)
     })?);
+
     if reader.engine() == vatra_store::EngineKind::Redb {
-        let (shared, stored, dir) = (shared.clone(), reader.clone(), config.store.path.clone());
+        let shared = shared.clone();
+        let stored = reader.clone();
+        let dir = config.store.path.clone();
         let compact = move || shared.scrub.run_compaction(&stored, &dir, &shared.search);
         threads.push(spawn(guard("vatra-compact", false), compact)?);
     }
+
     let is_on_disk = config.store.engine != crate::config::EngineKind::Memory;
     let indexer = Indexer::new(
         shared.clone(),
         is_on_disk.then(|| config.store.index_path()),
     );
     threads.push(spawn(guard("vatra-index", false), move || indexer.run())?);
+
     for _ in 0..SERVE_THREADS {
-        let (server, serve_queue, reader) = (egress(), serve_queue.clone(), reader.clone());
+        let server = egress();
+        let serve_queue = serve_queue.clone();
+        let reader = reader.clone();
         threads.push(spawn(guard("vatra-answer", false), move || {
             server.run(&serve_queue, &reader)
         })?);
     }
+
     Ok((threads, tasks))
 }
 
@@ -194,6 +213,7 @@ mod tests {
             faults,
             must_not_exit,
         };
+
         // The guard reports how the thread exited.
         let _ = spawn(guard, work).expect("thread starts").join();
         (

@@ -33,11 +33,13 @@ fn flip(dir: &Path, bytes: &[u8]) {
         for at in &offsets {
             content[at + bytes.len() / 2] ^= 1;
         }
+
         if !offsets.is_empty() {
             std::fs::write(&path, content).expect("writable");
         }
         found += offsets.len();
     }
+
     assert!(
         found > 0,
         "the bytes to corrupt were not found in the store"
@@ -56,11 +58,13 @@ async fn populate_store(dir: &Path) {
         .iter()
         .map(|made| made.as_ref().expect("operation succeeds").record)
         .collect();
+
     let patch = |json: &str| {
         Box::new(
             vatra_model::draft::AlertPatch::from_json(json.as_bytes()).expect("patch is valid"),
         )
     };
+
     let response = vatra_model::draft::ResponseDraft::from_json(br#"{"assessment":"affected"}"#)
         .expect("response is valid");
     let contact = vatra_model::draft::ContactDraft::from_json(br#"{"name":"Duty desk"}"#);
@@ -89,6 +93,7 @@ async fn populate_store(dir: &Path) {
     ];
     let done = call(&node, ops).await;
     assert!(done.iter().all(Result::is_ok), "{done:?}");
+
     node.stop().await;
 }
 
@@ -119,6 +124,7 @@ async fn fsck_passes_clean_store_and_detects_bit_flip() {
         entries.rows[0].bytes.clone()
     };
     flip(&ua, &entry);
+
     let corrupt = check(&ua);
     let spaces: Vec<Space> = corrupt
         .report
@@ -142,6 +148,7 @@ async fn assert_log_is_abandoned(
     let dir = lab_directory();
     let ua = dir.path().join("lab/ua-1");
     populate_store(&ua).await;
+
     let config = NodeConfig::load(&ua).expect("lab node configuration loads");
     let (log, target) = {
         let reader = startup::open_store(&config).expect("store opens").reader();
@@ -150,6 +157,7 @@ async fn assert_log_is_abandoned(
     };
     flip(&ua, &target);
     assert_eq!(check(&ua).is_repairable(), is_entry);
+
     let node = start(&ua).await;
     let after = call(&node, vec![draft("after")]).await;
     let written = after[0]
@@ -159,6 +167,7 @@ async fn assert_log_is_abandoned(
         written.log, log,
         "a log whose end is unknown must be abandoned"
     );
+
     node.stop().await;
 }
 
@@ -179,10 +188,12 @@ fn packed(dir: &Path, log: LogId, seqs: &[u64]) -> Vec<Vec<u8>> {
 async fn corrupt_entries_are_refetched_from_peer() {
     let dir = lab_directory();
     let [ua_dir, lt_dir] = ["ua-1", "lt-1"].map(|name| dir.path().join("lab").join(name));
-    let (ua, lt) = (start(&ua_dir).await, start(&lt_dir).await);
+    let ua = start(&ua_dir).await;
+    let lt = start(&lt_dir).await;
     let state = |node: &NodeRuntime| *node.shared.state.borrow();
     call(&ua, vec![draft("first")]).await;
     wait_until("the nodes are linked", || state(&lt).alerts == 1).await;
+
     // Entry 0 opens the log, and the log row records the height in steps of 256.
     let mut written = None;
     for number in 1..300 {
@@ -191,6 +202,7 @@ async fn corrupt_entries_are_refetched_from_peer() {
             .remove(0)
             .ok();
     }
+
     let log = written.expect("operation succeeds").log;
     wait_until("all alerts have replicated", || {
         state(&lt).digest == state(&ua).digest
@@ -208,6 +220,7 @@ async fn corrupt_entries_are_refetched_from_peer() {
     for bytes in packed(&ua_dir, log, &[50, 51]) {
         flip(&ua_dir, &bytes);
     }
+
     let corrupt = check(&lt_dir);
     assert!(
         corrupt.is_repairable(),
@@ -215,7 +228,9 @@ async fn corrupt_entries_are_refetched_from_peer() {
         corrupt.report.findings,
         corrupt.global_findings
     );
-    let (ua, lt) = (start(&ua_dir).await, start(&lt_dir).await);
+
+    let ua = start(&ua_dir).await;
+    let lt = start(&lt_dir).await;
     wait_until("the origin has repaired its own entries", || {
         ua.shared.metrics.repaired.get() == 2
     })
@@ -230,18 +245,21 @@ async fn corrupt_entries_are_refetched_from_peer() {
     .await;
     assert_eq!(ua.shared.views.reader.corrupt_count(), 0);
     assert_eq!(state(&lt).digest, digest);
+
     let after = call(&ua, vec![draft("after")]).await;
     assert_eq!(
         after[0].as_ref().expect("operation succeeds").log,
         log,
         "the origin must continue in the same log"
     );
+
     wait_until("replication resumes", || {
         state(&lt).alerts == 301 && state(&lt).digest == state(&ua).digest
     })
     .await;
     lt.stop().await;
     ua.stop().await;
+
     for dir in [&ua_dir, &lt_dir] {
         let clean = check(dir);
         assert!(
@@ -266,6 +284,7 @@ fn read_events(node: &NodeRuntime, mut after: Position) -> (Vec<ChangeId>, Posit
         if end == after {
             return (read, end);
         }
+
         after = end;
     }
 }
@@ -274,7 +293,8 @@ fn read_events(node: &NodeRuntime, mut after: Position) -> (Vec<ChangeId>, Posit
 async fn skipped_events_are_reemitted_after_repair() {
     let dir = lab_directory();
     let [ua_dir, lt_dir] = ["ua-1", "lt-1"].map(|name| dir.path().join("lab").join(name));
-    let (ua, lt) = (start(&ua_dir).await, start(&lt_dir).await);
+    let ua = start(&ua_dir).await;
+    let lt = start(&lt_dir).await;
     let mut made = Vec::new();
     for number in 0..300 {
         made.push(
@@ -284,8 +304,10 @@ async fn skipped_events_are_reemitted_after_repair() {
                 .expect("operation succeeds"),
         );
     }
+
     // Entry 0 opens the log, so the fifth alert is in entry 5.
-    let (record, log) = (made[4].record, made[4].log);
+    let record = made[4].record;
+    let log = made[4].log;
     let patch = vatra_model::draft::AlertPatch::from_json(br#"{"status":"cancelled"}"#)
         .expect("patch is valid");
     call(
@@ -298,15 +320,20 @@ async fn skipped_events_are_reemitted_after_repair() {
     .await
     .remove(0)
     .expect("operation succeeds");
+
     let digest = |node: &NodeRuntime| node.shared.state.borrow().digest;
     wait_until("all alerts have replicated", || digest(&lt) == digest(&ua)).await;
+
     // The digest and the metrics change shortly before the driver notifies subscribers.
     let is_announced = |node: &NodeRuntime| {
         node.shared.views.reader.last_position().ok() == Some(*node.shared.durable.borrow())
     };
     wait_until("subscribers are notified", || is_announced(&lt)).await;
+
     let (all, end) = read_events(&lt, Position(0));
-    assert_eq!((all.len() as u64, end), (301, *lt.shared.durable.borrow()));
+    assert_eq!(all.len() as u64, 301);
+    assert_eq!(end, *lt.shared.durable.borrow());
+
     lt.stop().await;
     ua.stop().await;
     let seqs = [5, 6, 100];
@@ -319,23 +346,28 @@ async fn skipped_events_are_reemitted_after_repair() {
     let lt = start(&lt_dir).await;
     let (before, cursor) = read_events(&lt, Position(0));
     assert_eq!(
-        (before.len(), cursor),
-        (298, end),
+        before.len(),
+        298,
         "corruption must not block the subscriber"
     );
+    assert_eq!(cursor, end, "corruption must not block the subscriber");
+
     lt.stop().await;
-    let (ua, lt) = (start(&ua_dir).await, start(&lt_dir).await);
+    let ua = start(&ua_dir).await;
+    let lt = start(&lt_dir).await;
     wait_until("the events are re-emitted", || {
         lt.shared.metrics.core.reemitted.get() == seqs.len() as u64
     })
     .await;
     wait_until("subscribers are notified again", || is_announced(&lt)).await;
+
     let (mut again, end) = read_events(&lt, cursor);
     let mut skipped: Vec<ChangeId> = all
         .iter()
         .filter(|change| !before.contains(change))
         .copied()
         .collect();
+
     // An event is re-emitted when its entry is repaired, and entries are repaired in the order in which they are read.
     again.sort_unstable();
     skipped.sort_unstable();
@@ -348,6 +380,7 @@ async fn skipped_events_are_reemitted_after_repair() {
         end,
         "subscribers must be notified"
     );
+
     let snapshot = lt.shared.views.reader.snapshot().expect("readable");
     for position in cursor.0 + 1..=end.0 {
         let row = snapshot
@@ -366,11 +399,14 @@ async fn skipped_events_are_reemitted_after_repair() {
             "the summary must reflect the current view"
         );
     }
+
     let due = vatra_projection::reemit::due(&snapshot, Position(0), 10).expect("readable");
     assert_eq!((due, digest(&lt)), ((Vec::new(), false), digest(&ua)));
+
     drop(snapshot);
     lt.stop().await;
     ua.stop().await;
+
     let clean = check(&lt_dir);
     assert!(
         clean.report.is_clean() && clean.global_findings.is_empty(),
@@ -402,6 +438,7 @@ fn visible_state(node: &NodeRuntime) -> (Records, [u8; 32]) {
             .entry(row.record)
             .or_insert((view.digest_item().to_vec(), row.received.0));
     }
+
     (records, node.shared.state.borrow().digest)
 }
 
@@ -435,6 +472,7 @@ async fn store_is_rebuilt_from_entries() {
         repaired.kept.join("FORMAT").exists(),
         "the old store must be kept"
     );
+
     let clean = check(&ua);
     assert!(
         clean.is_clean(),
@@ -442,10 +480,12 @@ async fn store_is_rebuilt_from_entries() {
         clean.report.findings,
         clean.global_findings
     );
+
     let node = start(&ua).await;
     let after = visible_state(&node);
     assert_eq!(after.1, before.1, "the digest must be unchanged");
     assert!(after.0.keys().eq(before.0.keys()));
+
     for (record, (view, received)) in &after.0 {
         let (view_before, received_before) = &before.0[record];
         assert_eq!(view, view_before);

@@ -21,6 +21,7 @@ fn charter_revoking(key: NodeKey, last_valid: Vec<(LogId, Seq, EntryHash)>) -> C
         sealing: SealingPublicKey::new([1; _]),
         addresses: vec![],
     };
+
     let revocations = vec![Revocation {
         name: String::new(),
         only_of: None,
@@ -39,6 +40,7 @@ fn charter_revoking(key: NodeKey, last_valid: Vec<(LogId, Seq, EntryHash)>) -> C
         grace_seconds: None,
         quota: Default::default(),
     };
+
     let mut signed = SignedEpoch::draft(epoch).expect("epoch is valid");
     signed.sign(&root);
     Charter::from_first_epoch(signed).expect("a majority has signed")
@@ -58,6 +60,7 @@ async fn entries_past_revocation_are_listed_with_records() {
                 .expect("operation succeeds"),
         );
     }
+
     node.stop().await;
     let config = NodeConfig::load(&ua).expect("lab node configuration loads");
     let key = config.certificate.certificate().key;
@@ -70,6 +73,7 @@ async fn entries_past_revocation_are_listed_with_records() {
             .into_iter();
         logs.map(|stored| (log, stored.row.descriptor))
     };
+
     // Entry 0 opens the log, so the third alert is in entry 3.
     let third = reader
         .entry(log, Seq(3))
@@ -82,18 +86,18 @@ async fn entries_past_revocation_are_listed_with_records() {
         logs(),
     )
     .expect("read");
+
     let mut records = vec![made[3].record, made[4].record];
     records.sort_unstable();
-    assert_eq!(
-        (past.len(), past[0].entries, past[0].records.clone()),
-        (1, 2, records)
-    );
+    assert_eq!(past.len(), 1);
+    assert_eq!(past[0].entries, 2);
+    assert_eq!(past[0].records.clone(), records);
+
     let all = revoked::scan(&reader, &charter_revoking(key, Vec::new()), logs()).expect("read");
-    assert_eq!(
-        (all[0].entries, all[0].records.len(), &*all[0].name),
-        (6, 5, "ua-1"),
-        "every entry of the key is invalid"
-    );
+    assert_eq!(all[0].entries, 6, "every entry of the key is invalid");
+    assert_eq!(all[0].records.len(), 5, "every entry of the key is invalid");
+    assert_eq!(&*all[0].name, "ua-1", "every entry of the key is invalid");
+
     let other = revoked::scan(
         &reader,
         &charter_revoking(NodeKey([9; 32]), Vec::new()),

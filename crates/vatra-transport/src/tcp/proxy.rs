@@ -94,9 +94,11 @@ impl ProxyServer {
         if let Some(value) = &self.authorisation {
             request.extend([b"Proxy-Authorization: ", value.as_bytes(), b"\r\n"].concat());
         }
+
         request.extend(b"\r\n");
         stream.write_all(&request).await?;
         stream.flush().await?;
+
         // The peer sends nothing before this node does, so a successful response is not followed by other data.
         let mut header = Vec::new();
         loop {
@@ -104,6 +106,7 @@ impl ProxyServer {
             if (&mut *stream).take(limit).read_buf(&mut header).await? == 0 {
                 return Err(io::Error::other("the proxy sent no complete response"));
             }
+
             let mut fields = [httparse::EMPTY_HEADER; FIELDS_MAX];
             let mut response = httparse::Response::new(&mut fields);
             let parsed = response
@@ -112,6 +115,7 @@ impl ProxyServer {
             let Some(status) = response.code.filter(|_| parsed.is_complete()) else {
                 continue;
             };
+
             let explanation = match status {
                 200..300 => return Ok(()),
                 // tinyproxy responds to a wrong password with 401.
@@ -160,6 +164,7 @@ mod tests {
         ] {
             assert_eq!(Proxy::new(url, ""), Err(ParseProxyError), "{url}");
         }
+
         let proxy = Proxy::new("https://user:secret@proxy.example", "").expect("valid proxy");
         assert_eq!(format!("{proxy:?}"), "Proxy(proxy.example:443)");
     }
@@ -176,6 +181,7 @@ mod tests {
             .write_all(&response)
             .await
             .expect("the pipe should have capacity");
+
         let proxy = Proxy::new("proxy.example:3128", "").expect("valid proxy");
         let error = proxy
             .server

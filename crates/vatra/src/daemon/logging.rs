@@ -97,6 +97,7 @@ pub(crate) fn start(format: LogFormat, level: LogLevel) -> anyhow::Result<LogCon
         }
         Err(_) => None,
     };
+
     let has_env_filter = env_filter.is_some();
     let (filter, control) = reload::Layer::new(env_filter.unwrap_or_else(|| filter(level)));
     let lines = fmt::layer()
@@ -128,12 +129,14 @@ fn filter(level: LogLevel) -> Targets {
         LogLevel::Debug => LevelFilter::DEBUG,
         LogLevel::Trace => LevelFilter::TRACE,
     };
+
     // openraft logs an error for every heartbeat to an unreachable node.
     let raft = if level > LevelFilter::INFO {
         LevelFilter::INFO
     } else {
         LevelFilter::OFF
     };
+
     // The indexer reports the failures of tantivy itself.
     Targets::new()
         .with_default(level)

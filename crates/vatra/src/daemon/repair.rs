@@ -45,6 +45,7 @@ impl AutoRepair {
                 keep_alive: None,
             };
         }
+
         let keep_alive = Some(keep_alive());
         AutoRepair {
             has_failed: !repair(config),
@@ -80,6 +81,7 @@ impl AutoRepair {
             if self.may_rebuild(config) {
                 return;
             }
+
             if !is_logged {
                 let old_store = maintenance::earlier_repair(config);
                 tracing::error!(
@@ -89,6 +91,7 @@ impl AutoRepair {
                          --repair`"
                 );
             }
+
             is_logged = true;
         }
     }
@@ -121,7 +124,8 @@ fn repair(config: &NodeConfig) -> bool {
             entries,
             lost,
         }) => {
-            let (elapsed, old_store) = (started.elapsed(), kept.display());
+            let elapsed = started.elapsed();
+            let old_store = kept.display();
             tracing::warn!(entries, lost, ?elapsed, %old_store, "rebuilt store; check the disk, then delete the old store");
             true
         }

@@ -49,6 +49,7 @@ pub(super) fn bind(config: &vatra_node::config::ApiConfig) -> anyhow::Result<Vec
             Some(Arc::clone(&tls.certificate)),
         ));
     }
+
     Ok(listeners)
 }
 

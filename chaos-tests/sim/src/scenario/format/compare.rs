@@ -110,6 +110,7 @@ impl FromStr for Condition {
             Some((node, counter)) => (Some(node.to_owned()), counter),
             None => (None, name),
         };
+
         let is_counter = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '_';
         let is_node = node.as_deref().is_none_or(is_name);
         if counter.is_empty() || !counter.chars().all(is_counter) || !is_node {
@@ -117,6 +118,7 @@ impl FromStr for Condition {
                 "\"{name}\" is not a valid counter name"
             )));
         }
+
         Ok(Condition {
             node,
             counter: counter.to_owned(),

@@ -33,6 +33,7 @@ impl fmt::Display for FileError {
         if !self.key.is_empty() {
             write!(f, ": {}", self.key)?;
         }
+
         write!(f, ": {}", self.message)
     }
 }
@@ -85,7 +86,10 @@ fn line_of(text: &str, key: &str) -> usize {
     let Ok(root) = DeTable::parse(text) else {
         return 1;
     };
-    let (mut table, mut rest, mut offset) = (root.get_ref(), key, 0);
+
+    let mut table = root.get_ref();
+    let mut rest = key;
+    let mut offset = 0;
     let follows = |rest: &str, name: &str| {
         rest.strip_prefix(name)
             .is_some_and(|behind| behind.is_empty() || behind.starts_with(['.', '[']))
@@ -94,6 +98,7 @@ fn line_of(text: &str, key: &str) -> usize {
         let mut value = value.get_ref();
         offset = name.span().start;
         rest = &rest[name.get_ref().len()..];
+
         if let Some((index, behind)) = rest.strip_prefix('[').and_then(|rest| rest.split_once(']'))
             && let Some(item) = index
                 .parse::<usize>()
@@ -102,9 +107,11 @@ fn line_of(text: &str, key: &str) -> usize {
         {
             (value, offset, rest) = (item.get_ref(), item.span().start, behind);
         }
+
         let Some(inner) = value.as_table() else { break };
         (table, rest) = (inner, rest.trim_start_matches('.'));
     }
+
     line_at(text, offset)
 }
 
@@ -126,6 +133,7 @@ pub(super) fn read<T: DeserializeOwned>(
             });
             message = MISSING;
         }
+
         FileError::at(
             key_of(at, &path),
             extend_message(message, || expected_at::<T>(whole, &path)),
@@ -192,8 +200,7 @@ impl<'t> Keys<'t> {
         let typo = self
             .table
             .keys()
-            .find(|other| nearest(other.get_ref(), [key]).is_some());
-        let typo = typo
+            .find(|other| nearest(other.get_ref(), [key]).is_some())
             .map(|typo| format!("; is \"{typo}\" a misspelling of it?"))
             .unwrap_or_default();
         let key = format!("{}.{key}", self.at);
@@ -259,6 +266,7 @@ fn expected_at<T: DeserializeOwned>(
             _ => return None,
         };
     }
+
     *target = INVALID_VALUE;
     let error = serde_path_to_error::deserialize::<_, T>(ValueDeserializer::from(value)).err()?;
     let is_there = key_of("", &keys(error.path())) == key_of("", path);
@@ -313,6 +321,7 @@ fn distance(a: &str, b: &str) -> usize {
             row[j + 1] = replaced.min(row[j] + 1).min(diagonal + 1);
         }
     }
+
     row[b.len()]
 }
 

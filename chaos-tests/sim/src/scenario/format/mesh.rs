@@ -171,10 +171,12 @@ impl SizeDistribution {
         } else {
             range.high.0
         };
+
         // Each doubling of the upper bound has probability one half.
         while high < range.high.0 && rng.permille(500) {
             high = high.saturating_mul(2);
         }
+
         usize::try_from(rng.between(range.low.0, high.min(range.high.0))).unwrap_or(0)
     }
 }

@@ -42,6 +42,7 @@ fn factor(unit: &str, units: Units) -> Result<u64, ParseError> {
 /// remaining text.
 fn number(text: &str) -> Result<(u128, u32, &str), ParseError> {
     const DIGITS_MAX: usize = 18;
+
     let end = text
         .find(|c: char| !c.is_ascii_digit() && c != '.')
         .unwrap_or(text.len());
@@ -53,6 +54,7 @@ fn number(text: &str) -> Result<(u128, u32, &str), ParseError> {
     if digits.len() > DIGITS_MAX {
         return Err(ParseError::new("the number has more than 18 digits"));
     }
+
     let value = format!("{whole}{part}")
         .parse()
         .map_err(|_| ParseError::new("not a number"))?;
@@ -75,10 +77,12 @@ fn sum(text: &str, units: Units, finest: &'static str, max: u64) -> Result<u64, 
         if !(value * factor).is_multiple_of(tens) {
             return Err(ParseError(format!("the smallest unit is {finest}")));
         }
+
         total += value * factor / tens;
         if total > u128::from(max) {
             return Err(ParseError(format!("the maximum is {}", print(max, units))));
         }
+
         rest = tail.trim_start();
         if rest.is_empty() {
             return Ok(u64::try_from(total).unwrap_or(max));
@@ -209,6 +213,7 @@ impl FromStr for Offset {
         };
         // Sixty years is enough to move any run's clock to before 1970.
         const MAX_US: u64 = 60 * 366 * 86_400_000_000;
+
         let value = sum(rest, TIMES, "a microsecond", MAX_US)?;
         Ok(Offset(sign * i64::try_from(value).unwrap_or(i64::MAX)))
     }
@@ -272,6 +277,7 @@ impl FromStr for Pace {
 
     fn from_str(text: &str) -> Result<Pace, ParseError> {
         const COUNT_MAX: u32 = 100_000;
+
         let (count, unit) = text.split_once('/').unwrap_or((text, ""));
         let (count, scale, rest) = number(count.trim())?;
         if !rest.trim().is_empty() {
@@ -280,15 +286,17 @@ impl FromStr for Pace {
                 rest.trim()
             )));
         }
+
         if scale > 0 {
             return Err(ParseError::new(
                 "the count must be an integer; use /m or /h for lower rates",
             ));
         }
+
         let count = u32::try_from(count)
             .ok()
-            .filter(|count| *count <= COUNT_MAX);
-        let count = count.ok_or_else(|| ParseError(format!("the maximum is {COUNT_MAX}")))?;
+            .filter(|count| *count <= COUNT_MAX)
+            .ok_or_else(|| ParseError(format!("the maximum is {COUNT_MAX}")))?;
         Ok(Pace {
             count,
             per_us: factor(unit.trim(), PACES)?,
@@ -333,7 +341,9 @@ impl<T: Copy + Ord + FromStr<Err = ParseError>> FromStr for Between<T> {
         let Some((low, high)) = text.split_once("..") else {
             return Ok(Between::just(text.parse()?));
         };
-        let (low, high) = (low.parse()?, high.parse()?);
+
+        let low = low.parse()?;
+        let high = high.parse()?;
         if high < low {
             Err(ParseError::new("the range ends before it starts"))
         } else {

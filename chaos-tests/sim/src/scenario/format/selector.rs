@@ -43,6 +43,7 @@ impl Nodes {
         if let [one] = items.as_slice() {
             return Ok(one.clone());
         }
+
         let names = items.into_iter().map(|item| match item {
             Nodes::Named(names) => Ok(names),
             several => Err(ParseError::new(format!(
@@ -73,6 +74,7 @@ fn name(text: &str) -> Result<String, ParseError> {
     if is_name(text) {
         return Ok(text.to_owned());
     }
+
     let form = "use a lower-case letter followed by up to 15 lower-case letters, digits or hyphens";
     Err(ParseError::new(format!(
         "\"{text}\" is not a valid name: {form}"
@@ -89,6 +91,7 @@ impl FromStr for Nodes {
                 rest.split(',').map(name).collect::<Result<_, _>>()?,
             ));
         }
+
         if let Some(count) = text
             .strip_prefix("random(")
             .and_then(|rest| rest.strip_suffix(')'))
@@ -102,6 +105,7 @@ impl FromStr for Nodes {
                 ParseError::new(format!("\"{count}\" is not a node count from 1 to 64"))
             });
         }
+
         match text {
             "" => Err(ParseError::new("the value is empty")),
             "*" => Ok(Nodes::All),
@@ -191,6 +195,7 @@ impl FromStr for Links {
             "random" => return Ok(Links::Random),
             _ => {}
         }
+
         let both = text.contains("<->");
         let (from, to) = text
             .split_once(if both { "<->" } else { "->" })
@@ -202,10 +207,12 @@ impl FromStr for Links {
                 name(text).map(Some)
             }
         };
-        let (from, to) = (end(from)?, end(to)?);
+        let from = end(from)?;
+        let to = end(to)?;
         if from.is_some() && from == to {
             return Err(ParseError::new("both ends are the same"));
         }
+
         Ok(Links::Matching { from, to, both })
     }
 }

@@ -51,9 +51,11 @@ impl fmt::Display for Step {
             }
             When::Once(condition) => writeln!(f, "when = \"{condition}\"")?,
         }
+
         if let Some(lasts) = &self.duration {
             writeln!(f, "for = \"{lasts}\"")?;
         }
+
         self.action.fmt(f)
     }
 }
@@ -78,6 +80,7 @@ impl Step {
             }
             verb => Action::read(verb, &mut keys)?,
         };
+
         keys.finish()?;
         let step = Step {
             when,
@@ -114,9 +117,11 @@ impl Step {
             }
             _ => {}
         }
+
         if self.action.nodes() == Some(Nodes::Named(Vec::new())) {
             return Some(("node", "the list is empty".to_owned()));
         }
+
         let (key, message) = match &self.action {
             Action::Set { line, .. } if *line == LineChange::default() => (
                 "",
@@ -171,10 +176,13 @@ impl Step {
 
 impl When {
     fn read(keys: &mut Keys<'_>) -> Result<When, FileError> {
-        let (at, when): (Option<_>, Option<_>) = (keys.take("at")?, keys.take("when")?);
-        let (from, to): (Option<Span>, Option<Span>) = (keys.take("from")?, keys.take("to")?);
+        let at: Option<_> = keys.take("at")?;
+        let when: Option<_> = keys.take("when")?;
+        let from: Option<Span> = keys.take("from")?;
+        let to: Option<Span> = keys.take("to")?;
         let every: Option<Between<Span>> = keys.take("every")?;
         let keys: &Keys<'_> = keys;
+
         let repeats = from.is_some() || to.is_some() || every.is_some();
         let invalid =
             |key: &str, message: &str| Err(FileError::at(format!("{}.{key}", keys.at), message));
@@ -188,6 +196,7 @@ impl When {
                 return invalid("at", message);
             }
         }
+
         let missing = |key, expected| move || keys.missing(key, expected);
         let from = from.ok_or_else(missing(
             "at",
@@ -201,12 +210,14 @@ impl When {
             "every",
             "the interval between repetitions, such as \"5s..9s\"",
         ))?;
+
         if to < from {
             return invalid("to", "\"to\" is earlier than \"from\"");
         }
         if every.low < Span(1_000) {
             return invalid("every", "the interval must be at least 1ms");
         }
+
         Ok(When::Every { from, to, every })
     }
 }
@@ -217,6 +228,7 @@ impl fmt::Display for Action {
         for (key, value) in self.values() {
             writeln!(f, "{key} = {value}")?;
         }
+
         match self {
             Action::Set { line, .. } => {
                 f.write_str(&toml::to_string(line).map_err(|_| fmt::Error)?)

@@ -95,16 +95,16 @@ fn full_example_parses_and_round_trips() {
         kills = ">= 5"
         "#,
     );
-    assert_eq!(
-        (scenario.seed, scenario.duration, scenario.settle),
-        (42, Span(300_000_000), Span(15_000_000))
-    );
+    assert_eq!(scenario.seed, 42);
+    assert_eq!(scenario.duration, Span(300_000_000));
+    assert_eq!(scenario.settle, Span(15_000_000));
     assert_eq!(
         scenario.backends,
         [Backend::Sim, Backend::Netns, Backend::Compose]
     );
     assert_eq!(scenario.node_names().last(), Some("nato"));
     assert_eq!(scenario.mesh.version["lt"], Version::Previous);
+
     // The default rule comes first regardless of file order, and an explicit key overrides the profile.
     assert_eq!(scenario.links[0].0, Links::Default);
     assert_eq!(
@@ -132,9 +132,11 @@ fn full_example_parses_and_round_trips() {
             ..
         }
     ));
+
     let When::Once(condition) = &scenario.steps[2].when else {
         panic!("expected a conditional step")
     };
+
     assert_eq!(condition.to_string(), "ee.fork_proofs >= 1");
     assert_eq!(
         scenario.core.keep_broken,
@@ -551,6 +553,7 @@ fn errors_name_location_cause_and_alternatives() {
             "",
         ),
     ];
+
     let mut mismatches = String::new();
     for (more, first, second) in cases {
         let text = error(more);
@@ -558,6 +561,7 @@ fn errors_name_location_cause_and_alternatives() {
             mismatches += &format!("{more}\n{text}\nshould contain: {first} .. {second}\n\n");
         }
     }
+
     assert!(mismatches.is_empty(), "{mismatches}");
 }
 
@@ -588,6 +592,7 @@ fn top_level_errors_are_reported() {
             .contains("duration: missing key, expected a duration such as")
     );
     assert!(error("schema = 1\nname = \"x\"\nduration = \"1s\"").contains("mesh: missing key"));
+
     let seeded = SMALL.replace("name", "sed = 1\nname");
     assert!(error(&seeded).contains("x.toml:3: sed: unknown field `sed`"));
     let many = SMALL.replace("[\"ee\", \"lv\", \"lt\"]", "65");
@@ -595,14 +600,17 @@ fn top_level_errors_are_reported() {
         "mesh.nodes: invalid value: integer `65`, expected a list of names such as [\"ee\", \"lv\"], or a count \
          from 1 to 64"
     ));
+
     let twice = SMALL.replace("\"lt\"", "\"ee\"");
     assert!(error(&twice).contains("mesh.nodes: \"ee\": duplicate name"));
     let none = SMALL.replace("\"10s\"", "\"0s\"");
     assert!(error(&none).contains("the duration must be from 1ms"));
+
     let backend = SMALL.replace("name", "backends = [\"simm\"]\nname");
     assert!(error(&backend).contains(
         "backends[1]: unknown variant `simm`, expected one of `sim`, `netns`, `compose`; did you mean \"sim\"?"
     ));
+
     let twofold = format!("{SMALL}[mesh]\nnodes = 3");
     assert!(
         error(&twofold).contains("invalid TOML"),
@@ -618,12 +626,14 @@ fn node_count_expands_to_names_and_valid_cores_are_accepted() {
     assert_eq!(scenario.core.keep_broken, None);
     let all = read(&format!("{SMALL}[core]\nkeep_broken = []"));
     assert_eq!(all.core.keep_broken, Some(Nodes::Named(Vec::new())));
+
     // Two linked nodes are enough for a core.
     read(&format!("{SMALL}[core]\nkeep_broken = \"ee\""));
     read(&format!("{SMALL}[core]\nkeep_broken = \"random\""));
     read(&format!(
         "{SMALL}observers = [\"nato\"]\nbyzantine = [\"ee\"]\n[core]\nkeep_broken = \"lv\""
     ));
+
     // `keep_broken` is accepted if the mesh would have no core anyway.
     read(&SMALL.replace(
         "[\"ee\", \"lv\", \"lt\"]",
@@ -669,6 +679,7 @@ fn every_verb_round_trips() {
                     .map(|word| format!("\"{word}\""))
                     .expect("an enum value"),
             };
+
             let key = if parameter.kind == "LineChange" {
                 "loss"
             } else {
@@ -676,11 +687,14 @@ fn every_verb_round_trips() {
             };
             text.push_str(&format!("{key} = {value}\n"));
         }
+
         if row.lasting == Lasting::Must {
             text.push_str("for = \"1s\"\n");
         }
+
         let scenario = read(&text);
         assert_eq!(read(&scenario.to_string()), scenario, "{}", row.name);
+
         let keys = row
             .parameters
             .iter()
@@ -712,6 +726,7 @@ fn quantities_parse_common_notations() {
         Some(Span(3_000_000))
     );
     assert_eq!(Span(90_000_000).to_string(), "90s");
+
     for invalid in [
         "",
         "s",
@@ -727,31 +742,50 @@ fn quantities_parse_common_notations() {
     ] {
         assert!(invalid.parse::<Span>().is_err(), "{invalid}");
     }
+
     assert!("5s..1s".parse::<Between<Span>>().is_err());
     assert!("<= 5s x".parse::<Comparison<Span>>().is_err());
 }
 
 proptest! {
     #[test]
-    fn quantities_round_trip(number in 0_u64..=1_000_000_000_000, sign in any::<bool>(), unit in 0_usize..3) {
+    fn quantities_round_trip(
+        number in 0_u64..=1_000_000_000_000,
+        sign in any::<bool>(),
+        unit in 0_usize..3,
+    ) {
         round_trip(Span(number));
         round_trip(BitRate(number % BitRate::MAX.0));
         round_trip(Bytes(number % Bytes::MAX.0));
         round_trip(Share(number % 1_000_001));
-        round_trip(Offset(if sign { number as i64 } else { -(number as i64) }));
+        round_trip(Offset(if sign {
+            number as i64
+        } else {
+            -(number as i64)
+        }));
+
         let per_us = [1_000_000, 60_000_000, 3_600_000_000][unit];
-        round_trip(Pace { count: (number % 100_001) as u32, per_us });
+        round_trip(Pace {
+            count: (number % 100_001) as u32,
+            per_us,
+        });
     }
 
     #[test]
     fn ranges_and_comparisons_round_trip(low in 0_u64..10_000_000, more in 0_u64..10_000_000) {
-        let range = Between { low: Span(low), high: Span(low + more) };
+        let range = Between {
+            low: Span(low),
+            high: Span(low + more),
+        };
         prop_assert_eq!(range.to_string().parse(), Ok(range));
+
         for sign in ["<=", ">=", "==", "!=", "<", ">"] {
             let text = format!("{sign} {}", Span(low));
             let comparison: Comparison<Span> = text.parse().expect("valid comparison");
             prop_assert_eq!(comparison.to_string(), text);
-            let condition: Condition = format!("n1.links {sign} {low}").parse().expect("valid condition");
+            let condition: Condition = format!("n1.links {sign} {low}")
+                .parse()
+                .expect("valid condition");
             prop_assert_eq!(condition.to_string().parse(), Ok(condition));
         }
     }
@@ -767,6 +801,9 @@ proptest! {
         drop(text.parse::<Condition>());
         drop(text.parse::<SizeDistribution>());
         drop(Scenario::read("x.toml", &text));
-        drop(Scenario::read("x.toml", &format!("{SMALL}{key} = \"{}\"", text.replace(['"', '\\'], ""))));
+        drop(Scenario::read(
+            "x.toml",
+            &format!("{SMALL}{key} = \"{}\"", text.replace(['"', '\\'], "")),
+        ));
     }
 }

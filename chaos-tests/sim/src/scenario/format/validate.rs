@@ -24,17 +24,20 @@ impl Scenario {
         {
             return Err(FileError::at(key, message));
         }
+
         self.validate_references()?;
         if self.keep_broken_leaves_no_core() {
             let message = "no core remains that could converge; keep fewer nodes broken, so that at least two linked nodes \
                  outside mesh.byzantine are healed";
             return Err(FileError::at("core.keep_broken", message));
         }
+
         for (links, line) in &self.links {
             if let Some((key, message)) = line.invalid_key() {
                 return Err(FileError::at(format!("link.{links}.{key}"), message));
             }
         }
+
         trace::events(self)?;
         self.validate_steps()
     }
@@ -63,13 +66,15 @@ impl Scenario {
                 ));
             }
         }
+
         Ok(())
     }
 
     /// Evaluates the simple rules. Each result has whether the rule is violated, the offending key and the error
     /// message.
     fn rules(&self) -> [(bool, &'static str, String); 13] {
-        let (mesh, work) = (&self.mesh, &self.workload);
+        let mesh = &self.mesh;
+        let work = &self.workload;
         let count = mesh.nodes.len() + mesh.observers.len();
         let swarm = self.swarm.as_ref();
         let draws_hostile = swarm.is_some_and(|swarm| swarm.kinds.contains(&SwarmKind::Byz));
@@ -156,6 +161,7 @@ impl Scenario {
         for (links, _) in &self.links {
             self.require_nodes(&format!("link.{links}"), links.names())?;
         }
+
         self.require_nodes(
             "core.keep_broken",
             self.core.keep_broken.iter().flat_map(Nodes::names),
@@ -207,6 +213,7 @@ impl Scenario {
                 let message = format!("the step starts after the run ends at {}", self.duration);
                 return Err(FileError::at(key, message));
             }
+
             if let Some((verb, name)) = self.missing_prerequisite(&step.action) {
                 let named = name
                     .as_ref()
@@ -216,12 +223,14 @@ impl Scenario {
                     format!("this step has no input; add a \"{verb}\" step{named} before it");
                 return Err(FileError::at(key, message));
             }
+
             if let Some(honest) = self.not_byzantine(&step.action) {
                 let message =
                     format!("\"{honest}\" must be listed in mesh.byzantine to behave maliciously");
                 return Err(FileError::at(key, message));
             }
         }
+
         Ok(())
     }
 

@@ -104,7 +104,8 @@ impl Charts<'_> {
 
     /// Lays out the timeline of the steps, with one row per verb.
     fn steps(&self) -> Chart {
-        let (mut labels, mut rects) = (Vec::<(usize, String)>::new(), Vec::new());
+        let mut labels = Vec::<(usize, String)>::new();
+        let mut rects = Vec::new();
         for band in self.bands {
             let verb = band.description.split(' ').next().unwrap_or_default();
             let row = labels.iter().take_while(|(_, other)| other != verb).count();
@@ -113,6 +114,7 @@ impl Charts<'_> {
             }
             rects.push(self.band(band, "fault", row * 18 + 2, 12.0));
         }
+
         Chart {
             title: "Steps",
             height: labels.len() * 18,
@@ -126,17 +128,16 @@ impl Charts<'_> {
     }
 
     fn chart(&self, title: &'static str, unit: &str, bars: &[f64; BARS]) -> Chart {
-        let (top, width) = (
-            bars.iter().copied().fold(1.0, f64::max),
-            WIDTH / BARS as f64,
-        );
+        let top = bars.iter().copied().fold(1.0, f64::max);
+        let width = WIDTH / BARS as f64;
         let mut rects = Vec::from_iter(
             self.bands
                 .iter()
                 .map(|band| self.band(band, "shade", 0, 100.0)),
         );
         for (index, value) in bars.iter().enumerate().filter(|(_, value)| **value > 0.0) {
-            let (x, height) = (LEFT + width * index as f64, (100.0 * value / top).max(1.0));
+            let x = LEFT + width * index as f64;
+            let height = (100.0 * value / top).max(1.0);
             rects.push(Rect {
                 class: "bar",
                 x,
@@ -146,6 +147,7 @@ impl Charts<'_> {
                 title: format!("{value:.0} {unit}"),
             });
         }
+
         Chart {
             title,
             height: 100,
@@ -174,6 +176,7 @@ impl Charts<'_> {
                 .iter_mut()
                 .for_each(|bar| *bar += 1.0);
         }
+
         self.chart("Convergence: outstanding deliveries", "", &bars)
     }
 }
@@ -204,9 +207,11 @@ pub fn html(outcome: &Outcome, scenario: &str) -> String {
         ),
         layout.slowest("Maximum write latency", &timings.writes),
     ];
+
     let mut figures = String::new();
     write_figures(&mut figures, outcome);
-    let (verdict, timeline) = (headline(outcome.verdict), outcome.timeline.join("\n"));
+    let verdict = headline(outcome.verdict);
+    let timeline = outcome.timeline.join("\n");
     render(&Page {
         outcome,
         verdict,
@@ -230,16 +235,21 @@ pub fn junit(outcome: &Outcome) -> String {
             reason(outcome, it.id),
         )
     });
-    let ineffective = outcome.effects.iter().filter(|effect| !effect.holds);
-    let ineffective = ineffective.map(|effect| {
-        format!(
-            "{}: {} {}, expected {}\n",
-            headline(Verdict::Void),
-            effect.counter,
-            effect.was,
-            effect.wanted
-        )
-    });
+
+    let ineffective = outcome
+        .effects
+        .iter()
+        .filter(|effect| !effect.holds)
+        .map(|effect| {
+            format!(
+                "{}: {} {}, expected {}\n",
+                headline(Verdict::Void),
+                effect.counter,
+                effect.was,
+                effect.wanted
+            )
+        });
+
     let others = [
         ("expectations", reason(outcome, "expect")),
         ("faults took effect", String::from_iter(ineffective)),
@@ -255,6 +265,7 @@ pub fn junit(outcome: &Outcome) -> String {
             details,
         )
     });
+
     let cases = Vec::from_iter(of_invariants.chain(others));
     let [failures, skipped] = [InvariantStatus::Fail, InvariantStatus::NotTested]
         .map(|is| cases.iter().filter(|case| case.1 == is).count());

@@ -27,13 +27,17 @@ impl Simulation {
         if self.members[node] {
             return;
         }
-        (self.members[node], self.world.nodes[node].is_retired) = (true, false);
+
+        self.members[node] = true;
+        self.world.nodes[node].is_retired = false;
         self.count("joined", 1);
+
         let code = self.world.nodes[node].site.member;
         self.world
             .monitor
             .cutoffs
             .retain(|cutoff| cutoff.member != code);
+
         let member = self.world.federation.listing(node);
         self.world.federation.next_epoch(|epoch| {
             if !epoch.members.iter().any(|other| other.code == member.code) {
@@ -51,6 +55,7 @@ impl Simulation {
         if !self.members[node] {
             return;
         }
+
         let code = self.world.nodes[node].site.member;
         let is_full = |member: &CharterMember| member.role == MemberRole::Member;
         if !self
@@ -67,6 +72,7 @@ impl Simulation {
                 self.names[node]
             ));
         }
+
         self.members[node] = false;
         self.count("left", 1);
         self.world.remove_member(node, self.operator(node));
@@ -87,10 +93,12 @@ impl Simulation {
         if self.world.tally.fault_count("replaced_roots") == 0 {
             return;
         }
+
         for &node in nodes {
             let Some(replica) = self.world.nodes[node].replica() else {
                 continue;
             };
+
             let is_rejected = |peer: &usize| {
                 let certificate = &self.world.nodes[*peer].site.certificate;
                 self.members[*peer] && replica.trust().charter().admit(certificate).is_err()

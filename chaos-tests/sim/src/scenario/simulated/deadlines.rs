@@ -119,6 +119,7 @@ impl Simulation {
             if let Some((log, seq, _)) = deadline.entries.iter().find(is_missing) {
                 return Some(format!("{} is missing {log}/{seq}", self.names[node]));
             }
+
             let views = &self.world.nodes[node].oracle;
             if let Some(alert) = deadline
                 .alerts
@@ -128,6 +129,7 @@ impl Simulation {
                 return Some(format!("{} does not show alert {alert}", self.names[node]));
             }
         }
+
         None
     }
 

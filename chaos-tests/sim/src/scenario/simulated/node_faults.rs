@@ -66,6 +66,7 @@ impl Simulation {
         if !self.members[node] || self.clones.iter().any(|(_, clone, _)| *clone == node) {
             return;
         }
+
         let clone = self.world.clone_node(node);
         let name = format!("{}-copy", self.names[node]);
         self.log(&format!(
@@ -111,12 +112,14 @@ impl Simulation {
         let Some(image) = self.bundles.get(name).cloned() else {
             return self.log("import skipped: the bundle does not exist yet");
         };
+
         if !self.world.nodes[node].is_running() {
             return self.log(&format!(
                 "import skipped: {} is not running",
                 self.names[node]
             ));
         }
+
         let is_complete = damage != Some(Damage::Truncated);
         let mut read = BTreeSet::new();
         for _ in 0..times {
@@ -145,10 +148,12 @@ impl Simulation {
         if !is_complete {
             entries.truncate(entries.len() / 2);
         }
+
         for part in entries.chunks(IMPORT_BATCH_ENTRIES) {
             let Some(replica) = self.world.nodes[node].replica() else {
                 return;
             };
+
             // Skip logs that the importing node does not trust.
             let descriptors = image.logs.values().map(|row| row.descriptor.clone());
             let logs: Vec<_> = descriptors
@@ -157,6 +162,7 @@ impl Simulation {
             let known =
                 |entry: &&Arc<CheckedEntry>| logs.iter().any(|log| log.id == entry.header().log);
             let entries: Vec<_> = part.iter().filter(known).cloned().collect();
+
             let disk = self.world.nodes[node].disk.durable();
             let is_new = |entry: &&Arc<CheckedEntry>| {
                 disk.entry(entry.header().log, entry.header().seq.0, entry.hash())
@@ -195,10 +201,12 @@ impl Simulation {
         if !self.is_started(node) || !(self.members[node] || (0..self.names.len()).any(is_linked)) {
             return;
         }
+
         let mut count = 0;
         for active in self.acts.iter_mut().filter(|active| active.node == node) {
             count += u64::from(!std::mem::replace(&mut active.is_counted, true));
         }
+
         self.count("hostile_acts", count);
     }
 

@@ -48,16 +48,19 @@ impl Simulation {
         self.stop_workload();
         self.check_all();
         self.capture_step_counters();
+
         let mut convergence = Convergence::default();
         self.liveness(plan, &mut convergence);
         self.heal_all(&mut convergence);
         convergence.traffic = Some(self.measure_traffic(&convergence));
         self.check_all();
+
         if convergence.all_time.is_some() {
             self.world
                 .violations
                 .extend(checks::s13_deletion::everywhere(&self.world));
         }
+
         convergence
     }
 
@@ -97,6 +100,7 @@ impl Simulation {
         for (fault_id, _, _) in self.clones.clone() {
             self.stop_clones(fault_id);
         }
+
         let broken: Vec<usize> = plan
             .keep_broken
             .iter()
@@ -111,11 +115,13 @@ impl Simulation {
             self.list(&core),
             self.list(&broken)
         ));
+
         convergence.core = core.iter().map(|node| self.names[*node].clone()).collect();
         convergence.broken = broken
             .iter()
             .map(|node| self.names[*node].clone())
             .collect();
+
         for node in
             (0..self.names.len()).filter(|node| !core.contains(node) && !broken.contains(node))
         {
@@ -130,6 +136,7 @@ impl Simulation {
                 .or_default()
                 .push(self.names[node].clone());
         }
+
         let mut rng = SimRng::new(self.world.setup.seed, "what stays broken");
         let fault_id = self.next_fault_id();
         for node in 0..self.names.len() {
@@ -141,6 +148,7 @@ impl Simulation {
             }
             self.network_faults.isolate(&mut self.world, fault_id, node);
         }
+
         self.repair(&core, |from, to| core.contains(&from) && core.contains(&to));
         let began = self.world.now_ms();
         for &node in core
@@ -150,6 +158,7 @@ impl Simulation {
         {
             self.write(node);
         }
+
         self.run_until(began + POLL_INTERVAL_MS.min(self.scenario.settle.ms()));
         convergence.core_time =
             self.await_convergence(&core, began, self.scenario.settle.ms(), "the healed core");
@@ -160,14 +169,17 @@ impl Simulation {
         if convergence.core_time.is_none() {
             return;
         }
+
         let all: Vec<usize> = (0..self.names.len())
             .filter(|node| self.members[*node] && self.world.is_honest(*node))
             .collect();
         self.log("healed all nodes");
         self.repair(&all, |_, _| true);
+
         let began = self.world.now_ms();
         let settle = self.scenario.settle.ms().max(FINAL_SETTLE_MS_MIN);
         convergence.all_time = self.await_convergence(&all, began, settle, "the fully healed mesh");
+
         // Durability does not cover writes that a Byzantine member acknowledged.
         if convergence.all_time.is_some() && self.world.hostile_logs().is_empty() {
             let missing = checks::s1_acknowledged::everywhere(&self.world);
@@ -190,6 +202,7 @@ impl Simulation {
                 self.log(&format!("{subject} converged after {elapsed}"));
                 return Some(elapsed);
             }
+
             if now - began >= settle_ms {
                 let state = checks::l2_convergence::describe(&self.world);
                 let message = format!(
@@ -200,6 +213,7 @@ impl Simulation {
                     .push(Violation::new("L2", now, message.trim_end().to_owned()));
                 return None;
             }
+
             // Make the last check exactly at the deadline.
             self.run_until((now + POLL_INTERVAL_MS).min(began + settle_ms));
         }
@@ -216,6 +230,7 @@ impl Simulation {
                 nodes.contains(&node)
             });
         }
+
         let running = nodes
             .iter()
             .filter(|node| self.is_started(**node))
@@ -229,9 +244,11 @@ impl Simulation {
                 .filter(|(log, _, _)| !hostile.contains(log));
             (node.pending.is_empty(), own.collect::<Vec<_>>())
         });
+
         let Some((is_idle, first)) = stored.next() else {
             return true;
         };
+
         is_idle && stored.all(|(is_idle, other)| is_idle && other == first)
     }
 

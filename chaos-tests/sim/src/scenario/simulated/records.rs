@@ -17,20 +17,20 @@ impl Simulation {
         if !self.can_write(node) {
             return;
         }
+
         let cancel = |record| LocalOp::PatchAlert {
             record,
             patch: Box::new(AlertPatch::status(AlertStatus::Cancelled)),
         };
+
         let erase = |record| LocalOp::Erase {
             record,
             reason: "personal data".to_owned(),
         };
         let (counter, ops): (_, Vec<LocalOp>) = match action {
             Action::ImportSource { items, .. } => {
-                let (items, revision) = (
-                    items.map_or(SOURCE_ITEMS, |items| items.0),
-                    self.world.now_ms(),
-                );
+                let items = items.map_or(SOURCE_ITEMS, |items| items.0);
+                let revision = self.world.now_ms();
                 (
                     "source_items",
                     (0..items)
@@ -61,6 +61,7 @@ impl Simulation {
             _ => unreachable!("the caller passes only these verbs"),
         };
         self.count(counter, ops.len() as u64);
+
         if !ops.is_empty() {
             self.world.submit(node, ops);
         }

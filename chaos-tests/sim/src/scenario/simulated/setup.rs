@@ -53,7 +53,9 @@ pub(super) fn build_world(scenario: &Scenario, plan: &Plan, seed: u64) -> Initia
             }
         });
     }
+
     let mut sites = federation.sites().to_vec();
+
     // A node cannot start with a charter that does not list it. Later joiners get the real charter when they join.
     let full = Federation::new("simulated", seed, names.len());
     for (index, site) in sites.iter_mut().enumerate() {
@@ -64,6 +66,7 @@ pub(super) fn build_world(scenario: &Scenario, plan: &Plan, seed: u64) -> Initia
         };
         site.charter = charter.clone();
     }
+
     let cost = configured_conditions(scenario, "", "").cost;
     let setup = Setup {
         cost: cost_of(cost),
@@ -71,6 +74,7 @@ pub(super) fn build_world(scenario: &Scenario, plan: &Plan, seed: u64) -> Initia
     };
     let mut world = World::with_sites(setup, federation, sites);
     world.latencies.start();
+
     let linked = links_of(scenario);
     let index = |name: &str| names.iter().position(|other| other == name);
     let pairs: Vec<(usize, usize)> = linked
@@ -79,22 +83,26 @@ pub(super) fn build_world(scenario: &Scenario, plan: &Plan, seed: u64) -> Initia
         .map(|(a, b)| (a.min(b), a.max(b)))
         .collect();
     world.links.retain(|a, b| pairs.contains(&(a, b)));
+
     for (a, b) in pairs {
         for (from, to) in [(a, b), (b, a)] {
             let line = configured_conditions(scenario, &names[from], &names[to]);
             world.set_conditions((from, to), line);
         }
     }
+
     for (node, name) in names.iter().enumerate() {
         if joiners.contains(name) {
             world.crash(node, Keep::Nothing);
             world.nodes[node].disk = Disk::default();
         }
     }
+
     // The crashes above are part of the setup, so reset the recovery checks (L4).
     for (node, recovery) in world.monitor.recoveries.iter_mut().enumerate() {
         *recovery = Recovery::initial(world.nodes[node].core.is_some());
     }
+
     let writers = is_observer.iter().map(|is| !is).collect();
     let members = names.iter().map(|name| !joiners.contains(name)).collect();
     InitialState {

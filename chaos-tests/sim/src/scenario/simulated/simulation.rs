@@ -130,12 +130,15 @@ impl Simulation {
             conditional: plan.conditional,
             next: 0,
         };
+
         for occurrence in plan.timed {
             simulation.schedule(occurrence.at.ms(), Task::Begin(Box::new(occurrence)));
         }
+
         if !simulation.conditional.is_empty() {
             simulation.schedule(POLL_INTERVAL_MS, Task::Poll);
         }
+
         simulation
     }
 
@@ -229,6 +232,7 @@ impl Simulation {
             self.log(&format!("condition met: {condition}"));
             self.begin(occurrence);
         }
+
         self.check_deadlines();
         if !self.conditional.is_empty() || !self.deadlines.is_empty() {
             let at = self.world.now_ms() + POLL_INTERVAL_MS;

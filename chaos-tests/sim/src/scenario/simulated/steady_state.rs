@@ -51,6 +51,7 @@ impl Simulation {
         if convergence.all_time.is_none() {
             return Err("the mesh did not converge");
         }
+
         let members: Vec<usize> = (0..self.names.len())
             .filter(|node| self.members[*node])
             .collect();
@@ -59,6 +60,7 @@ impl Simulation {
         {
             return Err("a member was Byzantine");
         }
+
         let writers: Vec<usize> = members
             .iter()
             .copied()
@@ -67,6 +69,7 @@ impl Simulation {
         if writers.is_empty() || members.len() < 2 {
             return Err("the mesh has no writer or no second node");
         }
+
         let is_metered = !r4_traffic::metered(&self.world).is_empty();
         let is_pruning_slowly = is_metered
             && self
@@ -95,31 +98,34 @@ impl Simulation {
             ));
             return Err("the mesh did not become quiescent");
         }
+
         let before = self.world.tally.clone();
         for writer in writers.iter().cycle().take(WRITES) {
             self.write(*writer);
             self.run_for(PAUSE_MS);
         }
-        let (began, settle) = (
-            self.world.now_ms(),
-            self.scenario.settle.ms().max(SETTLE_MS_MIN),
-        );
+
+        let began = self.world.now_ms();
+        let settle = self.scenario.settle.ms().max(SETTLE_MS_MIN);
         if self
             .await_convergence(&members, began, settle, "the healthy mesh")
             .is_none()
         {
             return Err("the mesh did not converge after the measurement writes");
         }
+
         self.run_for(DRAIN_MS);
         if self.world.tally.unsolicited > before.unsolicited {
             return Err("entries beyond an unfillable gap were sent to all nodes");
         }
+
         let found = r4_traffic::check(&before, &self.world.tally);
         let spread = r4_traffic::amplification(&before, &self.world.tally)
             .ok_or("too few deliveries to measure")?;
-        found
-            .into_iter()
-            .for_each(|message| self.world.violation(message));
+        for message in found {
+            self.world.violation(message);
+        }
+
         let idle_metered_bits = self.measure_idle();
         Ok(Traffic {
             spread,
@@ -130,7 +136,8 @@ impl Simulation {
     /// Runs until no entry has been sent for `quiet_ms`. Returns `false` after `wait_ms`.
     fn await_quiescence(&mut self, quiet_ms: u64, wait_ms: u64) -> bool {
         let began = self.world.now_ms();
-        let (mut copies, mut since) = (self.world.tally.copies, began);
+        let mut copies = self.world.tally.copies;
+        let mut since = began;
         while self.world.now_ms() - since < quiet_ms {
             self.run_for(1_000);
             if self.world.tally.copies != copies {
@@ -140,6 +147,7 @@ impl Simulation {
                 return false;
             }
         }
+
         true
     }
 
@@ -148,13 +156,16 @@ impl Simulation {
         if r4_traffic::metered(&self.world).is_empty() {
             return None;
         }
+
         self.run_for(METERED_DRAIN_MS);
         let before = r4_traffic::metered(&self.world);
         self.run_for(IDLE_MS);
+
         let (peak, found) = r4_traffic::check_idle(&self.world, &before, IDLE_MS as f64 / 1_000.0);
-        found
-            .into_iter()
-            .for_each(|message| self.world.violation(message));
+        for message in found {
+            self.world.violation(message);
+        }
+
         peak
     }
 

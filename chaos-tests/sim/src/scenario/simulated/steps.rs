@@ -22,6 +22,7 @@ impl Simulation {
             let at = self.world.now_ms() + duration.ms();
             self.schedule(at, Task::End(fault_id));
         }
+
         let action = occurrence.action.clone();
         let cuts = switches(
             &occurrence,
@@ -31,9 +32,11 @@ impl Simulation {
             self.step_rng(&action),
         );
         self.active_steps.insert(fault_id, occurrence);
+
         let Some(cuts) = cuts else {
             return self.perform(fault_id, &action);
         };
+
         for switch in cuts {
             match switch.after_ms {
                 0 => self.switch(fault_id, &switch),
@@ -52,29 +55,37 @@ impl Simulation {
                 self.network_faults
                     .reshape(&mut self.world, &self.scenario, &self.names);
             }
-            Action::Pause { .. } => nodes.iter().for_each(|node| self.world.pause(*node)),
+            Action::Pause { .. } => {
+                for node in nodes.iter() {
+                    self.world.pause(*node);
+                }
+            }
             Action::Disk {
                 delay,
                 fault,
                 share,
                 ..
             } => {
-                nodes
-                    .iter()
-                    .for_each(|node| self.start_disk_fault(*node, *fault, *delay, *share));
+                for node in nodes.iter() {
+                    self.start_disk_fault(*node, *fault, *delay, *share);
+                }
             }
-            Action::Clone { .. } => nodes
-                .iter()
-                .for_each(|node| self.start_clone(fault_id, *node)),
+            Action::Clone { .. } => {
+                for node in nodes.iter() {
+                    self.start_clone(fault_id, *node);
+                }
+            }
             Action::Clock {
                 drift,
                 jump,
                 offset,
                 ..
             } => self.change_clocks(fault_id, &nodes, [*offset, *jump, *drift]),
-            Action::Byz { act, .. } => nodes
-                .iter()
-                .for_each(|node| self.start_act(fault_id, *node, *act)),
+            Action::Byz { act, .. } => {
+                for node in nodes.iter() {
+                    self.start_act(fault_id, *node, *act);
+                }
+            }
             _ => self.perform_instant(&nodes, action),
         }
     }
@@ -108,14 +119,18 @@ impl Simulation {
                 }
             }),
             Action::Start { .. } | Action::PowerOn { .. } => {
-                nodes.iter().for_each(|node| self.start(*node))
+                for node in nodes {
+                    self.start(*node);
+                }
             }
             Action::Bitflip { count, rows, .. } => {
                 let count = count.map_or(1, |count| usize::try_from(count.0).unwrap_or(1));
-                nodes.iter().for_each(|node| match rows {
-                    Some(Rows::Index) => self.world.flip_index_bits(*node, count),
-                    Some(Rows::Entries) | None => self.world.flip_bits(*node, count),
-                });
+                for node in nodes {
+                    match rows {
+                        Some(Rows::Index) => self.world.flip_index_bits(*node, count),
+                        Some(Rows::Entries) | None => self.world.flip_bits(*node, count),
+                    }
+                }
             }
             Action::Bundle { name, .. } => self.export_bundle(nodes, name),
             Action::Import {
@@ -125,13 +140,15 @@ impl Simulation {
                 ..
             } => {
                 let times = times.map_or(1, |times| times.0);
-                nodes
-                    .iter()
-                    .for_each(|node| self.import(*node, name, *damage, times));
+                for node in nodes {
+                    self.import(*node, name, *damage, times);
+                }
             }
-            Action::Write { .. } => nodes
-                .iter()
-                .for_each(|node| self.write_alerts(*node, action)),
+            Action::Write { .. } => {
+                for node in nodes {
+                    self.write_alerts(*node, action);
+                }
+            }
             Action::SnapshotDisk { name, .. } | Action::Backup { name, .. } => {
                 for &node in nodes {
                     let image = self.world.nodes[node].disk.backup();
@@ -156,19 +173,43 @@ impl Simulation {
                     self.world.wipe(node);
                 }
             }
-            Action::Join { .. } => nodes.iter().for_each(|node| self.join(*node)),
-            Action::Leave { .. } => nodes.iter().for_each(|node| self.leave(*node)),
-            Action::Revoke { .. } => nodes.iter().for_each(|node| self.revoke(*node)),
-            Action::ReplaceRoot { .. } => nodes.iter().for_each(|node| self.replace_root(*node)),
-            Action::RotateKey { .. } => nodes.iter().for_each(|node| self.rotate_key(*node)),
-            Action::Rekey { .. } => nodes.iter().for_each(|node| self.rekey(*node)),
+            Action::Join { .. } => {
+                for node in nodes {
+                    self.join(*node);
+                }
+            }
+            Action::Leave { .. } => {
+                for node in nodes {
+                    self.leave(*node);
+                }
+            }
+            Action::Revoke { .. } => {
+                for node in nodes {
+                    self.revoke(*node);
+                }
+            }
+            Action::ReplaceRoot { .. } => {
+                for node in nodes {
+                    self.replace_root(*node);
+                }
+            }
+            Action::RotateKey { .. } => {
+                for node in nodes {
+                    self.rotate_key(*node);
+                }
+            }
+            Action::Rekey { .. } => {
+                for node in nodes {
+                    self.rekey(*node);
+                }
+            }
             Action::Retention { grace, period } => {
                 self.set_retention(period.low, grace.map(|grace| grace.low))
             }
             Action::ImportSource { .. } | Action::Cancel { .. } | Action::Erase { .. } => {
-                nodes
-                    .iter()
-                    .for_each(|node| self.change_records(*node, action));
+                for node in nodes {
+                    self.change_records(*node, action);
+                }
             }
             Action::Heal { link, node } => self.heal(link.as_ref(), node.is_none(), nodes),
             Action::Check { within, .. } => self.check(nodes, *within),
@@ -181,6 +222,7 @@ impl Simulation {
         let Some(occurrence) = self.active_steps.remove(&fault_id) else {
             return;
         };
+
         self.log(&format!("end of {}", occurrence.action.brief()));
         let nodes = self.nodes_of(&occurrence.action);
         match occurrence.action {
@@ -189,12 +231,22 @@ impl Simulation {
                 self.network_faults
                     .reshape(&mut self.world, &self.scenario, &self.names);
             }
-            Action::Disk { fault, .. } => nodes
-                .iter()
-                .for_each(|node| self.end_disk_fault(*node, fault)),
-            Action::Pause { .. } => nodes.iter().for_each(|node| self.world.resume(*node)),
+            Action::Disk { fault, .. } => {
+                for node in nodes.iter() {
+                    self.end_disk_fault(*node, fault);
+                }
+            }
+            Action::Pause { .. } => {
+                for node in nodes.iter() {
+                    self.world.resume(*node);
+                }
+            }
             Action::Clone { .. } => self.stop_clones(fault_id),
-            Action::Byz { .. } => nodes.iter().for_each(|node| self.stop_act(fault_id, *node)),
+            Action::Byz { .. } => {
+                for node in nodes.iter() {
+                    self.stop_act(fault_id, *node);
+                }
+            }
             Action::Clock { .. } => {
                 self.drifting.remove(&fault_id);
                 for (node, skew_ms) in self.clocks.remove(&fault_id).unwrap_or_default() {
@@ -258,6 +310,7 @@ impl Simulation {
     /// Schedules another start of `node` if it has just tried to start from `run` and failed.
     pub(super) fn retry_failed_start(&mut self, node: usize, run: u64) {
         const RESTART_DELAY_MS: u64 = 2_000;
+
         let state = &self.world.nodes[node];
         if state.core.is_none() && state.run != run {
             self.schedule(
@@ -295,6 +348,7 @@ impl Simulation {
                 ));
                 continue;
             };
+
             self.take_down(&[node], restart_after, |simulation, node| {
                 simulation.world.crash_randomly(node)
             });
@@ -314,6 +368,7 @@ impl Simulation {
             .map(|node| (*node, self.world.nodes[*node].skew_ms))
             .collect();
         self.clocks.insert(fault_id, before.clone());
+
         for (node, skew_before) in before {
             let mut gain_us = 0;
             let skew = &mut self.world.nodes[node].skew_ms;
@@ -323,11 +378,13 @@ impl Simulation {
             if let Some(jump) = jump {
                 *skew = skew.saturating_add(offset_ms(jump));
             }
+
             if let Some(drift) = drift {
                 gain_us = drift.0 / 3_600;
                 self.drifting.insert(fault_id);
                 self.drift(fault_id, node, gain_us, 0);
             }
+
             let is_skewed = gain_us != 0 || self.world.nodes[node].skew_ms != skew_before;
             // The clock of a stopped non-member is never read, so changing it has no effect.
             self.count(
@@ -348,6 +405,7 @@ impl Simulation {
         if !self.drifting.contains(&fault_id) {
             return;
         }
+
         let remainder_us = remainder_us + gain_us;
         self.world.nodes[node].skew_ms += remainder_us / 1_000;
         let at = self.world.now_ms() + 1_000;
@@ -386,6 +444,7 @@ impl Simulation {
         self.network_faults.clear(&mut self.world, is_selected);
         self.network_faults
             .reshape(&mut self.world, &self.scenario, &self.names);
+
         for &node in nodes {
             self.world.nodes[node].skew_ms = 0;
             if self.members[node] {
@@ -394,6 +453,7 @@ impl Simulation {
                 self.count_acts(node);
             }
         }
+
         self.admit_new_roots(nodes);
     }
 

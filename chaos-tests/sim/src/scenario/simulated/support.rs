@@ -85,6 +85,7 @@ pub fn check(scenario: &Scenario) -> Result<(), FileError> {
         let message = "the list does not include \"sim\"";
         return Err(FileError::at("backends", message));
     }
+
     if !scenario.mesh.version.is_empty() {
         return Err(unsupported_error(
             "mesh.version",
@@ -92,6 +93,7 @@ pub fn check(scenario: &Scenario) -> Result<(), FileError> {
             PROCESS_BACKENDS,
         ));
     }
+
     check_workload(scenario)?;
     for (index, step) in scenario.steps.iter().enumerate() {
         let key = format!("step[{}]", index + 1);
@@ -101,6 +103,7 @@ pub fn check(scenario: &Scenario) -> Result<(), FileError> {
         }
         check_action(&key, &step.action)?;
     }
+
     counters(scenario)
 }
 
@@ -116,6 +119,7 @@ fn check_workload(scenario: &Scenario) -> Result<(), FileError> {
             PROCESS_BACKENDS,
         ));
     }
+
     if work.readers.count > 0 {
         return Err(unsupported_error(
             "workload.readers",
@@ -123,6 +127,7 @@ fn check_workload(scenario: &Scenario) -> Result<(), FileError> {
             PROCESS_BACKENDS,
         ));
     }
+
     let (SizeDistribution::Uniform(size) | SizeDistribution::Zipf(size)) = work.size;
     check_size("workload.size", size.high)
 }
@@ -164,17 +169,20 @@ fn check_action(key: &str, action: &Action) -> Result<(), FileError> {
             &[],
         ));
     }
+
     if let Action::Write {
         size: Some(size), ..
     } = action
     {
         check_size(&format!("{key}.size"), *size)?;
     }
+
     let Some(Unsupported { verb, only, reason }) =
         UNSUPPORTED.iter().find(|entry| entry.matches(action))
     else {
         return Ok(());
     };
+
     let feature = match only {
         None => format!("the verb \"{verb}\": {reason}"),
         Some((key, word)) => format!("\"{verb}\" with {key} = \"{word}\": {reason}"),
@@ -196,9 +204,11 @@ pub fn counters(scenario: &Scenario) -> Result<(), FileError> {
     for (name, _) in &scenario.required_effects {
         exists(format!("required_effects.{name}"), name, &all)?;
     }
+
     for (name, _) in &scenario.expect.metrics {
         exists(format!("expect.metric.{name}"), name, &all)?;
     }
+
     for (index, step) in scenario.steps.iter().enumerate() {
         if let When::Once(condition) = &step.when {
             let known = if condition.node.is_some() {
@@ -213,5 +223,6 @@ pub fn counters(scenario: &Scenario) -> Result<(), FileError> {
             )?;
         }
     }
+
     Ok(())
 }

@@ -20,6 +20,7 @@ pub(super) fn untested(
             .iter()
             .any(|node| node.disk.durable().past_end().next().is_some())
     };
+
     let has_forged_clock = world.tally.fault_count(Act::ClockLies.name()) > 0;
     let reasons = [
         ("S5", world.tally.forks == 0, "no log was forked"),
@@ -77,12 +78,14 @@ pub(super) fn untested(
             "no origin reached its storage quota",
         ),
     ];
+
     let mut untested = BTreeMap::new();
     for (invariant, _, reason) in reasons.into_iter().filter(|(_, applies, _)| *applies) {
         untested
             .entry(invariant.to_owned())
             .or_insert_with(|| reason.to_owned());
     }
+
     let traffic_reason = match convergence.traffic {
         Some(Ok(_)) => None,
         Some(Err(reason)) => Some(reason),

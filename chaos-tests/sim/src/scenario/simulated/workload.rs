@@ -68,12 +68,14 @@ impl Simulation {
         let op = match self.work.replayed.get(&event.alert) {
             _ if !self.can_write(node) => None,
             None if event.is_issue => {
-                let (body, nonce) = (self.work.rng.hex_digits(event.bytes), self.work.rng.nonce());
+                let body = self.work.rng.hex_digits(event.bytes);
+                let nonce = self.work.rng.nonce();
                 let create = Box::new(self.create(node, Class::Priority, body, nonce, None));
                 self.work.replayed.insert(
                     event.alert,
                     record_id(self.world.nodes[node].site.member, &create),
                 );
+
                 Some(LocalOp::Create {
                     create,
                     parts: Vec::new(),
@@ -84,9 +86,11 @@ impl Simulation {
                 .copied()
                 .and_then(|alert| self.edit_of(node, alert, false)),
         };
+
         let Some(op) = op else {
             return self.schedule(self.world.now_ms() + 100, Task::Replay(event));
         };
+
         self.work.number += 1;
         self.count("replayed", 1);
         self.submit(node, op);
@@ -110,6 +114,7 @@ impl Simulation {
         if self.work.is_over {
             return;
         }
+
         let writable: Vec<usize> = (0..self.names.len())
             .filter(|node| self.can_write(*node))
             .collect();
@@ -137,10 +142,8 @@ impl Simulation {
 
     fn submit(&mut self, node: usize, op: LocalOp) {
         self.count("writes", 1);
-        let (token, run) = (
-            self.world.nodes[node].next_token,
-            self.world.nodes[node].run,
-        );
+        let token = self.world.nodes[node].next_token;
+        let run = self.world.nodes[node].run;
         let at_us = self.world.now_ms() * 1_000;
         self.world.publish_op(node, op);
         self.work.pending.push(Pending {
@@ -149,6 +152,7 @@ impl Simulation {
             token,
             at_us,
         });
+
         if self.work.pending.len() == 1 {
             let at = self.world.now_ms() + 1;
             self.schedule(at, Task::PollWrites);
@@ -165,6 +169,7 @@ impl Simulation {
                 self.work.interrupted += 1;
                 continue;
             }
+
             if !node.pending.contains(&pending.token) {
                 self.work.latencies.push(Sample {
                     at_us: pending.at_us,
@@ -172,9 +177,12 @@ impl Simulation {
                 });
                 continue;
             }
+
             still_pending.push(pending);
         }
+
         self.work.pending = still_pending;
+
         if let Some(youngest) = self.work.pending.iter().map(|pending| pending.at_us).max() {
             let wait_ms = ((now_us - youngest) / 8_000).max(1);
             let at = self.world.now_ms() + wait_ms;
@@ -184,10 +192,8 @@ impl Simulation {
 
     /// Chooses the next operation on `node`: an update, a cancellation or a new alert.
     fn next_op(&mut self, node: usize) -> LocalOp {
-        let (updates, retracts) = (
-            self.scenario.workload.updates,
-            self.scenario.workload.retracts,
-        );
+        let updates = self.scenario.workload.updates;
+        let retracts = self.scenario.workload.retracts;
         let roll = self.work.rng.below(1_000_000);
         let edited = if roll < updates.0 {
             self.edit(node, false)
@@ -208,6 +214,7 @@ impl Simulation {
             .then(|| self.work.rng.below(self.names.len() as u64) as usize)
             .filter(|reader| self.members[*reader]);
         self.count("sealed", u64::from(reader.is_some()));
+
         let create = self.create(node, class, "x".repeat(size), nonce, reader);
         LocalOp::Create {
             create: Box::new(create),
@@ -230,6 +237,7 @@ impl Simulation {
             Class::Priority => Severity::Moderate,
             Class::Routine | Class::Bulk => Severity::Minor,
         };
+
         let title = format!("Alert {} of {}", self.work.number, self.names[node]);
         let mut draft = AlertDraft::new(
             AlertKind::Incident,
@@ -240,16 +248,16 @@ impl Simulation {
         );
         draft.class = Some(class);
         draft.body = Some(body);
+
         if let Some(reader) = reader {
-            (draft.tlp, draft.audience) = (
-                Tlp::Amber,
-                Some(
-                    [node, reader]
-                        .map(|node| self.world.nodes[node].site.member.to_string())
-                        .into(),
-                ),
+            draft.tlp = Tlp::Amber;
+            draft.audience = Some(
+                [node, reader]
+                    .map(|node| self.world.nodes[node].site.member.to_string())
+                    .into(),
             );
         }
+
         draft
             .into_create(self.world.nodes[node].site.member, nonce)
             .expect("sizes are validated when the scenario is loaded")
@@ -267,9 +275,11 @@ impl Simulation {
         else {
             return;
         };
+
         if !self.can_write(node) {
             return;
         }
+
         let mut rng = self.step_rng(action);
         let class = class.unwrap_or(Class::Routine);
         let size = usize::try_from(size.map_or(300, |size| size.0)).unwrap_or(0);
@@ -289,6 +299,7 @@ impl Simulation {
                 },
             );
         }
+
         if let Some(within) = within {
             self.expect_visible(written, within.low);
         }
@@ -306,7 +317,8 @@ impl Simulation {
     }
 
     fn edit_of(&mut self, node: usize, chosen: RecordId, retracts: bool) -> Option<LocalOp> {
-        let (state, number) = (&self.world.nodes[node], self.work.number);
+        let state = &self.world.nodes[node];
+        let number = self.work.number;
         workload::edit(
             &mut self.work.rng,
             state.site.member,

@@ -67,6 +67,7 @@ impl Session {
                 Token::new(&self.name, sha256, rule.role, rule.clearance)
             }
         };
+
         let expires = self.expires.min(self.created.plus(config.session_ms));
         Some(Token {
             sha256,
@@ -94,10 +95,12 @@ pub(super) fn evict(sessions: &mut BTreeMap<String, Session>) {
     if sessions.len() < SESSIONS_MAX {
         return;
     }
+
     let mut counts = BTreeMap::<&str, usize>::new();
-    sessions
-        .values()
-        .for_each(|session| *counts.entry(&session.name).or_default() += 1);
+    for session in sessions.values() {
+        *counts.entry(&session.name).or_default() += 1;
+    }
+
     let victim = sessions
         .iter()
         .max_by_key(|(_, it)| (counts[&*it.name], std::cmp::Reverse(it.created)));

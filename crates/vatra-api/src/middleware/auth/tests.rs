@@ -23,6 +23,7 @@ fn config(tokens: &[Token]) -> AccessConfig {
         ],
         ..OidcConfig::default()
     };
+
     AccessConfig {
         tokens: tokens.to_vec(),
         oidc: Some(Arc::new(oidc)),
@@ -89,6 +90,7 @@ fn authentication_requires_known_token_and_sufficient_role() {
     );
     assert_eq!(status("bearer b", Role::Admin).unwrap().name(), "boss");
     assert_eq!(status("Bearer r", Role::Contributor).unwrap_err(), 403);
+
     for bad in [
         "Bearer x",
         "Bearer ",
@@ -99,6 +101,7 @@ fn authentication_requires_known_token_and_sufficient_role() {
     ] {
         assert_eq!(status(bad, Role::Subscriber).unwrap_err(), 401, "{bad:?}");
     }
+
     assert_eq!(
         authenticator
             .authenticate(&HeaderMap::new())
@@ -107,6 +110,7 @@ fn authentication_requires_known_token_and_sufficient_role() {
             .as_u16(),
         401
     );
+
     let mut twice = headers("Bearer r");
     twice.append(AUTHORIZATION, "Bearer b".parse().unwrap());
     assert_eq!(
@@ -138,16 +142,16 @@ fn repeated_auth_failures_are_delayed() {
 #[test]
 fn changed_or_removed_token_is_revoked() {
     let authenticator = authenticator(2);
-    let (reader, boss) = (
-        admit(&authenticator, "r").unwrap(),
-        admit(&authenticator, "b").unwrap(),
-    );
+    let reader = admit(&authenticator, "r").unwrap();
+    let boss = admit(&authenticator, "b").unwrap();
     let weaker = Token {
         clearance: Tlp::Clear,
         ..token("reader", "r", Role::Subscriber)
     };
+
     authenticator.configure(config(&[token("boss", "b", Role::Admin), weaker]));
-    assert_eq!((is_revoked(&reader), is_revoked(&boss)), (true, false));
+    assert!(is_revoked(&reader));
+    assert!(!is_revoked(&boss));
     assert_eq!(admit(&authenticator, "r").unwrap().clearance(), Tlp::Clear);
     assert!(admit(&authenticator, "b").is_ok());
     assert_eq!(
@@ -155,6 +159,7 @@ fn changed_or_removed_token_is_revoked() {
         429,
         "reloading tokens must not reset the rate limit"
     );
+
     authenticator.configure(config(&[]));
     assert_eq!(admit(&authenticator, "b").unwrap_err(), 401);
     assert!(is_revoked(&boss));
@@ -162,12 +167,14 @@ fn changed_or_removed_token_is_revoked() {
 
 #[test]
 fn expiry_ends_tokens_sessions_and_their_streams() {
-    let (authenticator, soon) = (authenticator(100), wall().plus(HOUR));
+    let authenticator = authenticator(100);
+    let soon = wall().plus(HOUR);
     let expiring = Token {
         expires: Some(soon),
         ..token("reader", "r", Role::Subscriber)
     };
     authenticator.configure(config(&[expiring, token("boss", "b", Role::Admin)]));
+
     let (short, ends) = authenticator
         .open_session("reader", of_token("r"))
         .unwrap()
@@ -177,12 +184,14 @@ fn expiry_ends_tokens_sessions_and_their_streams() {
         .unwrap()
         .unwrap();
     assert_eq!(ends, soon, "a session does not outlast its token");
+
     let callers = ["r", &short, &long, "b"].map(|secret| admit(&authenticator, secret).unwrap());
     authenticator.remove_expired(soon);
     assert_eq!(
         callers.each_ref().map(is_revoked),
         [true, true, false, false]
     );
+
     authenticator.remove_expired(wall().plus(17 * HOUR));
     assert_eq!(
         callers.each_ref().map(is_revoked),
@@ -207,6 +216,7 @@ fn session_survives_a_restart_but_not_its_token() {
     let (secret, _) = before.open_session("boss", of_token("b")).unwrap().unwrap();
     let saved = serde_json::to_string(&before.take_changed_state().unwrap()).unwrap();
     assert!(!saved.contains(&secret) && before.take_changed_state().is_none());
+
     let after = Authenticator::new(
         two_tokens(),
         serde_json::from_str(&saved).unwrap(),
@@ -220,6 +230,7 @@ fn session_survives_a_restart_but_not_its_token() {
             .last_used
             .contains_key(&hex::encode(Sha256::digest("b")))
     );
+
     after.configure(config(&[token("boss", "a new secret", Role::Admin)]));
     after.configure(two_tokens());
     assert_eq!(admit(&after, &secret).unwrap_err(), 401);
@@ -234,15 +245,16 @@ fn first_matching_group_decides_until_the_person_is_revoked() {
             .unwrap(),
         None
     );
+
     let (secret, _) = authenticator
         .open_session("sso:oksana", of_provider(&["staff", "duty"]))
         .unwrap()
         .unwrap();
     let caller = admit(&authenticator, &secret).unwrap();
-    assert_eq!(
-        (caller.role(), caller.clearance(), &*caller.actor()),
-        (Role::Operator, Tlp::Amber, "user sso:oksana")
-    );
+    assert_eq!(caller.role(), Role::Operator);
+    assert_eq!(caller.clearance(), Tlp::Amber);
+    assert_eq!(&*caller.actor(), "user sso:oksana");
+
     authenticator.configure(AccessConfig {
         revoked: [("sso:oksana".to_owned(), wall())].into(),
         ..two_tokens()
@@ -261,8 +273,7 @@ fn session_limit_evicts_the_name_with_the_most_sessions() {
     let mut open = BTreeMap::from_iter((1..1024).map(|at| (at.to_string(), session("flood", at))));
     open.insert("0".to_owned(), session("desk", 0));
     sessions::evict(&mut open);
-    assert_eq!(
-        (open.len(), open.contains_key("0"), open.contains_key("1")),
-        (1023, true, false)
-    );
+    assert_eq!(open.len(), 1023);
+    assert!(open.contains_key("0"));
+    assert!(!open.contains_key("1"));
 }

@@ -94,6 +94,7 @@ impl LineSplitter {
                 return None;
             }
         };
+
         self.number += 1;
         Some((self.number - 1, line))
     }
@@ -124,6 +125,7 @@ mod tests {
             splitter.feed(chunk);
             lines.extend(std::iter::from_fn(|| splitter.next_line()));
         }
+
         splitter.end();
         lines.extend(std::iter::from_fn(|| splitter.next_line()));
         lines
@@ -162,20 +164,32 @@ mod tests {
             text in "[a-c\n]{0,60}",
             boundaries in prop::collection::vec(0..60_usize, 0..8),
         ) {
-            let mut boundaries: Vec<usize> = boundaries.into_iter().map(|boundary| boundary.min(text.len())).collect();
+            let mut boundaries: Vec<usize> = boundaries
+                .into_iter()
+                .map(|boundary| boundary.min(text.len()))
+                .collect();
             boundaries.sort_unstable();
+
             let mut pieces = Vec::new();
             let mut from = 0;
             for boundary in boundaries {
                 pieces.push(&text.as_bytes()[from..boundary]);
                 from = boundary;
             }
+
             pieces.push(&text.as_bytes()[from..]);
             let expected: Vec<(u64, Line)> = (1..)
                 .zip(text.split_terminator('\n'))
                 .map(|(number, line)| {
                     let is_long = line.len() > MAX;
-                    (number, if is_long { Line::TooLong } else { Line::Complete(Bytes::copy_from_slice(line.as_bytes())) })
+                    (
+                        number,
+                        if is_long {
+                            Line::TooLong
+                        } else {
+                            Line::Complete(Bytes::copy_from_slice(line.as_bytes()))
+                        },
+                    )
                 })
                 .collect();
             prop_assert_eq!(split(&pieces), expected);

@@ -68,6 +68,7 @@ impl ResultSender {
                 detail,
             ));
         }
+
         outcome
     }
 
@@ -114,8 +115,10 @@ mod tests {
             .take_while(|_| sender.push(chunk.clone()).is_ok())
             .count();
         assert_eq!(accepted, 24, "one client may use half of the memory");
+
         sender.push_last(b"why".to_vec());
         drop(sender);
+
         let chunks: Vec<_> = queue.collect().await;
         assert_eq!(
             chunks.len(),

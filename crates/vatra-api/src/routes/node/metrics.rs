@@ -40,6 +40,7 @@ pub(crate) fn sink_metrics(subscriptions: Vec<NamedSubscription>) -> Registry {
             family.get_or_create(&[("sink", name.clone())]).set(value);
         }
     }
+
     registry
 }
 
@@ -55,6 +56,7 @@ pub(crate) fn source_metrics(sources: Vec<SourceStatus>) -> Registry {
         }
         registry.register(name, help, family);
     };
+
     register(
         "failing",
         "1 if the last poll failed or no node can poll the source",
@@ -105,6 +107,7 @@ impl Format {
             });
             weights.fold(0.0, f32::max)
         };
+
         let open = weight("application/openmetrics-text");
         if open > 0.0 && open >= weight("text/plain") {
             Format::OpenMetrics
@@ -159,6 +162,7 @@ fn to_classic(text: &str) -> String {
             classic.push('\n');
         }
     }
+
     classic
 }
 
@@ -181,6 +185,7 @@ pub(crate) fn status_metrics(status: &Status) -> Registry {
         "Software version",
         Info::new([("version", status.version.clone())]),
     );
+
     let mut by_member = |name: &str, help: &str, values: Vec<(String, u64)>| {
         let family = Family::<MemberLabels, Gauge>::default();
         for (member, value) in values {
@@ -190,6 +195,7 @@ pub(crate) fn status_metrics(status: &Status) -> Registry {
         }
         registry.register(name, help, family);
     };
+
     let behind = |amount: fn(&ReplicationLag) -> u64| -> Vec<(String, u64)> {
         status
             .behind
@@ -197,6 +203,7 @@ pub(crate) fn status_metrics(status: &Status) -> Registry {
             .map(|(member, behind)| (member.to_string(), amount(behind)))
             .collect()
     };
+
     by_member(
         "behind_seconds",
         "Time for which this node has been missing entries of the member, in seconds",
@@ -207,6 +214,7 @@ pub(crate) fn status_metrics(status: &Status) -> Registry {
         "Entries of the member that this node is missing",
         behind(|b| b.entries),
     );
+
     let reached = |minimum: Reachability| -> Vec<(String, u64)> {
         let members = status
             .members
@@ -221,6 +229,7 @@ pub(crate) fn status_metrics(status: &Status) -> Registry {
             })
             .collect()
     };
+
     by_member(
         "member_reachable",
         "1 if the member is reachable, directly or through other nodes",
@@ -231,16 +240,15 @@ pub(crate) fn status_metrics(status: &Status) -> Registry {
         "1 if this node has a direct link to a node of the member",
         reached(Reachability::Linked),
     );
+
     let links = Family::<Vec<(&str, String)>, Gauge>::default();
     for (link, transport) in status
         .links
         .iter()
         .filter_map(|link| Some((link, link.transport?)))
     {
-        let (member, node) = (
-            link.member.to_string(),
-            link.name.clone().unwrap_or_else(|| link.node.short()),
-        );
+        let member = link.member.to_string();
+        let node = link.name.clone().unwrap_or_else(|| link.node.short());
         links
             .get_or_create(&vec![
                 ("member", member),
@@ -249,11 +257,13 @@ pub(crate) fn status_metrics(status: &Status) -> Registry {
             ])
             .set(1);
     }
+
     registry.register(
         "link_transport",
         "1 for each established link, with the protocol that carries it",
         links,
     );
+
     let findings = Family::<FindingLabels, Gauge>::default();
     for issue in &status.issues {
         let label = FindingLabels {
@@ -262,6 +272,7 @@ pub(crate) fn status_metrics(status: &Status) -> Registry {
         };
         findings.get_or_create(&label).inc();
     }
+
     registry.register(
         "finding",
         "Health check findings that require operator action, by code and severity",
@@ -283,9 +294,11 @@ mod tests {
             headers.insert(ACCEPT, accept.parse().unwrap());
             Format::negotiate(&headers)
         };
+
         assert_eq!(Format::negotiate(&HeaderMap::new()), Format::Classic);
         let prometheus = "application/openmetrics-text;version=1.0.0;q=0.5,text/plain;version=0.0.4;q=0.2,*/*;q=0.1";
         assert_eq!(format(prometheus), Format::OpenMetrics);
+
         for classic in [
             "*/*",
             "text/plain;version=0.0.4",
@@ -302,6 +315,7 @@ mod tests {
         registry.register("taken", "What was taken", Counter::<u64>::default());
         registry.register("open", "What is open", Gauge::<i64>::default());
         registry.register("build", "Of what", Info::new([("version", "1")]));
+
         let text = Format::Classic.encode(&[&registry]).unwrap();
         let expected = "# HELP taken_total What was taken.\n# TYPE taken_total counter\ntaken_total 0\n\
             # HELP open What is open.\n# TYPE open gauge\nopen 0\n\

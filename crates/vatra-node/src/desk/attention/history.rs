@@ -42,10 +42,9 @@ impl History {
             let Ok(change) = entry.change(index) else {
                 continue;
             };
-            let (member, at) = (
-                entry.origin.member,
-                change.authored_at(entry.entry.header.hlc),
-            );
+
+            let member = entry.origin.member;
+            let at = change.authored_at(entry.entry.header.hlc);
             let ops = match change {
                 Change::Create(create) => create.ops,
                 Change::Edit(edit)
@@ -55,6 +54,7 @@ impl History {
                 }
                 _ => continue,
             };
+
             for op in ops {
                 let (field, value) = match op {
                     Op::Set { field, value } if FIELDS.contains(&field.as_str()) => (field, value),
@@ -63,6 +63,7 @@ impl History {
                     }
                     _ => continue,
                 };
+
                 let text = if let Value::Text(text) = value {
                     Some(text)
                 } else {
@@ -78,6 +79,7 @@ impl History {
                 });
             }
         }
+
         History(writes)
     }
 

@@ -47,6 +47,7 @@ impl Rules<'_> {
         if alert.writers == [self.own] {
             return Vec::new();
         }
+
         let acknowledged = self.response().filter(|it| it.acknowledged.is_some());
         if alert.owner != self.own && acknowledged.is_none() && self.cleared("new").is_none() {
             let key = format!(
@@ -55,6 +56,7 @@ impl Rules<'_> {
                 alert.status,
                 alert.instruction_tag()
             );
+
             let text = alert.instruction.as_deref().map(truncated);
             let is_edited = alert.modified_at.to_ms() > alert.issued_at;
             let raised_at = is_edited
@@ -71,22 +73,26 @@ impl Rules<'_> {
             };
             return Vec::from_iter(is_announced(alert.class, alert.kind).then_some(item));
         }
+
         let answered = acknowledged.and_then(|it| it.answered.as_ref());
         if answered.is_some_and(|it| it.version == alert.version_tag())
             && alert.end_reason.is_none()
         {
             return Vec::new();
         }
+
         let mut items = Vec::from_iter(self.status_change());
         if !alert.status.is_terminal() {
             items.extend(self.raised_severity(answered.map(|it| it.severity.as_str())));
             items.extend(self.changed_instruction(answered.map(|it| it.instruction.as_str())));
         }
+
         items
     }
 
     fn status_change(&self) -> Option<AttentionItem> {
-        let (alert, status) = (self.alert, self.alert.status.as_str());
+        let alert = self.alert;
+        let status = self.alert.status.as_str();
         let known = self
             .cleared_part("ended", 0)
             .or(self.cleared_part("new", 1))
@@ -97,6 +103,7 @@ impl Rules<'_> {
             return is_reopened
                 .then(|| self.item(AttentionKind::Reopened, format!("ended={status}"), None));
         }
+
         let last = self
             .history
             .changes("status", None)
@@ -111,7 +118,8 @@ impl Rules<'_> {
     }
 
     fn raised_severity(&self, acknowledged: Option<&str>) -> Option<AttentionItem> {
-        let (writes, current) = (self.history.changes("severity", None), self.alert.severity);
+        let writes = self.history.changes("severity", None);
+        let current = self.alert.severity;
         let (seen, seen_at) = self.last_seen(
             "severity",
             acknowledged.or(self.cleared_part("new", 0)),
@@ -121,12 +129,13 @@ impl Rules<'_> {
             .iter()
             .rev()
             .nth(1)
-            .filter(|_| self.is_unseen(&writes, seen_at));
-        let earlier = earlier.and_then(|it| Severity::find(it.text.as_ref()?));
+            .filter(|_| self.is_unseen(&writes, seen_at))
+            .and_then(|it| Severity::find(it.text.as_ref()?));
         let previous = Severity::find(&seen)
             .into_iter()
             .chain(earlier)
             .find(|severity| *severity < current)?;
+
         let item = self.item_for(
             AttentionKind::SeverityRaised,
             format!("severity={current}"),
@@ -139,10 +148,8 @@ impl Rules<'_> {
     }
 
     fn changed_instruction(&self, acknowledged: Option<&str>) -> Option<AttentionItem> {
-        let (writes, tag) = (
-            self.history.changes("instruction", None),
-            self.alert.instruction_tag(),
-        );
+        let writes = self.history.changes("instruction", None);
+        let tag = self.alert.instruction_tag();
         let (seen, seen_at) = self.last_seen(
             "instruction",
             acknowledged.or(self.cleared_part("new", 2)),
@@ -159,6 +166,7 @@ impl Rules<'_> {
         } else {
             return None;
         };
+
         let current = self.alert.instruction.as_deref();
         Some(AttentionItem {
             text: current.map(truncated),
@@ -222,10 +230,8 @@ impl Rules<'_> {
             if is_for_us && response.assistance == Some(Assistance::Requested) {
                 let last = self.last_change(["assistance", "assistance_text"], Some(member));
                 let key = format!("assistance:{member}={}", last.map_or("", |it| &it.id));
-                let (at, text) = (
-                    last.map_or(response.modified_at, |it| it.at),
-                    response.assistance_text.as_deref(),
-                );
+                let at = last.map_or(response.modified_at, |it| it.at);
+                let text = response.assistance_text.as_deref();
                 let item = self.open_item(AttentionKind::Assistance, key, member);
                 items.extend(item.map(|item| AttentionItem {
                     at,
@@ -233,6 +239,7 @@ impl Rules<'_> {
                     ..item
                 }));
             }
+
             let mut questions = Vec::from_iter(
                 response
                     .comments
@@ -240,6 +247,7 @@ impl Rules<'_> {
                     .filter(|comment| comment.to == Some(self.own)),
             );
             questions.sort_by_key(|comment| std::cmp::Reverse((comment.number, comment.at)));
+
             let open = questions.into_iter().filter_map(|comment| {
                 // With the hash, a question returns to the list if a modified node replaces its text.
                 let key = format!(
@@ -256,6 +264,7 @@ impl Rules<'_> {
             });
             items.extend(open.take(QUESTIONS_MAX));
         }
+
         items
     }
 
@@ -270,6 +279,7 @@ impl Rules<'_> {
         let Some(deadline_ms) = config.deadline_ms(alert.class).filter(|_| is_awaited) else {
             return Vec::new();
         };
+
         let item = |&member: &MemberCode| {
             if alert
                 .responses
@@ -278,6 +288,7 @@ impl Rules<'_> {
             {
                 return None;
             }
+
             let since = self
                 .last_change(["severity", "class"], None)
                 .map_or(alert.issued_at, |it| it.at);
@@ -296,7 +307,8 @@ impl Rules<'_> {
 
     /// Returns those of `readers` that must be called if they are unreachable and lack this version, and the item for them.
     pub(super) fn calls(&self, readers: impl Iterator<Item = MemberCode>) -> Option<Calls> {
-        let (alert, version) = (self.alert, self.alert.version_tag());
+        let alert = self.alert;
+        let version = self.alert.version_tag();
         let must_know = |member: &MemberCode| {
             let has_acknowledged = alert
                 .responses
@@ -413,8 +425,10 @@ fn word_diff(old: &str, new: &str) -> Vec<DiffSpan> {
     let diff = TextDiff::configure()
         .timeout(DIFF_TIMEOUT)
         .diff_words(old, new);
-    let (mut spans, mut same, mut removed, mut added) =
-        (Vec::new(), String::new(), String::new(), String::new());
+    let mut spans = Vec::new();
+    let mut same = String::new();
+    let mut removed = String::new();
+    let mut added = String::new();
     let mut flush = |same: &mut String, removed: &mut String, added: &mut String| {
         let runs = [DiffSpan::Removed, DiffSpan::Added, DiffSpan::Same].into_iter();
         let texts = [
@@ -428,11 +442,13 @@ fn word_diff(old: &str, new: &str) -> Vec<DiffSpan> {
                 .map(|(run, text)| run(text)),
         );
     };
+
     for change in diff.iter_all_changes() {
         if change.tag() == ChangeTag::Equal {
             same.push_str(change.value());
             continue;
         }
+
         // Join changes that only a space separates, so that a rewritten phrase reads as one replacement.
         if same == " " && !(removed.is_empty() && added.is_empty()) {
             removed.push(' ');
@@ -441,6 +457,7 @@ fn word_diff(old: &str, new: &str) -> Vec<DiffSpan> {
         } else if !same.is_empty() {
             flush(&mut same, &mut removed, &mut added);
         }
+
         if change.tag() == ChangeTag::Delete {
             &mut removed
         } else {
@@ -448,6 +465,7 @@ fn word_diff(old: &str, new: &str) -> Vec<DiffSpan> {
         }
         .push_str(change.value());
     }
+
     flush(&mut same, &mut removed, &mut added);
     spans
 }
@@ -488,15 +506,21 @@ mod tests {
     proptest! {
         #[test]
         fn diff_contains_both_versions(old in "[abї \n]{0,100}", new in "[abї \n]{0,100}") {
-            let (mut before, mut after) = (String::new(), String::new());
+            let mut before = String::new();
+            let mut after = String::new();
             for span in word_diff(&old, &new) {
                 match span {
-                    DiffSpan::Same(text) => (before, after) = (before + &text, after + &text),
+                    DiffSpan::Same(text) => {
+                        before += &text;
+                        after += &text;
+                    }
                     DiffSpan::Removed(text) => before += &text,
                     DiffSpan::Added(text) => after += &text,
                 }
             }
-            prop_assert_eq!((before, after), (old, new));
+
+            prop_assert_eq!(before, old);
+            prop_assert_eq!(after, new);
         }
     }
 }

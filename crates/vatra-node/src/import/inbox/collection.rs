@@ -108,6 +108,7 @@ impl Group {
             #[serde(borrow)]
             objects: Vec<&'a RawValue>,
         }
+
         let invalid = || {
             Problem::field(
                 "objects",
@@ -119,7 +120,9 @@ impl Group {
                 true => invalid(),
                 false => Problem::bad_request(format!("request body is not valid JSON: {error}")),
             })?;
-        let (mut group, mut versions) = (Group::default(), Vec::new());
+
+        let mut group = Group::default();
+        let mut versions = Vec::new();
         for raw in envelope.objects {
             let fields: BTreeMap<String, &RawValue> =
                 serde_json::from_str(raw.get()).map_err(|_| invalid())?;
@@ -129,6 +132,7 @@ impl Group {
                 .or_else(|| text("created"))
                 .unwrap_or_else(|| at.to_string());
             versions.push(json!({"id": id, "version": version}).to_string());
+
             let mut refs = Vec::new();
             for (name, value) in &fields {
                 if name.ends_with("_ref") {
@@ -139,15 +143,18 @@ impl Group {
                     );
                 }
             }
+
             group.objects.push(Arc::new(Object {
                 id,
                 refs,
                 json: raw.get().to_owned(),
             }));
         }
+
         if versions.is_empty() {
             return Err(invalid());
         }
+
         group.index();
         group.bundle = envelope.id.filter(|_| group.own.len() > 1);
         Ok((group, format!("[{}]", versions.join(","))))
@@ -155,12 +162,14 @@ impl Group {
 
     /// Removes repeated objects, and derives `own` and `missing`.
     fn index(&mut self) {
-        let (all, mut seen) = (std::mem::take(&mut self.objects), BTreeSet::new());
+        let all = std::mem::take(&mut self.objects);
+        let mut seen = BTreeSet::new();
         self.objects = all
             .iter()
             .filter(|object| seen.insert(object.json.as_str()))
             .cloned()
             .collect();
+
         let ids = BTreeSet::from_iter(all.iter().map(|object| &object.id));
         self.own = ids
             .iter()
@@ -210,6 +219,7 @@ impl Group {
                 .is_some_and(|old| old.iter().all(|value| values.contains(value)));
             external_ids.contains(&old.external_id) || (has_values && Some(old.tlp) <= label)
         };
+
         let (contained, kept): (Vec<_>, Vec<_>) = std::mem::take(&mut self.drafts)
             .into_iter()
             .partition(is_contained);
@@ -265,7 +275,9 @@ impl Collection {
             all.drafts.extend(group.drafts.iter().cloned());
             all.bundle = all.bundle.take().or_else(|| group.bundle.clone());
         }
+
         all.index();
+
         // The second round finds the markings of the identities that the first one adds.
         for _ in 0..2 {
             let mut wanted =
@@ -275,9 +287,11 @@ impl Collection {
                 .extend(known.filter(|object| wanted.remove(&object.id)).cloned());
             all.index();
         }
+
         if !all.is_within_limits() {
             return (new, None);
         }
+
         let envelope = (all.objects.len() > new.objects.len()).then(|| {
             let id = all
                 .bundle
@@ -296,7 +310,9 @@ impl Collection {
         group.requests.push(Arc::new(request));
         self.0.retain(|other| other.own.is_disjoint(&group.own));
         self.0.extend(Some(group).filter(Group::is_within_limits));
-        let (mut objects, mut bytes) = (0, 0);
+
+        let mut objects = 0;
+        let mut bytes = 0;
         let fitting = self.0.iter().rev().take_while(|group| {
             (objects, bytes) = (objects + group.objects.len(), bytes + group.bytes());
             objects <= OBJECTS_MAX && bytes <= BYTES_MAX

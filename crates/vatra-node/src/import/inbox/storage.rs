@@ -112,12 +112,15 @@ impl InboxStorage {
                     index.insert(request.to_owned(), entries.map_while(Result::ok).collect());
                 }
             }
+
             Ok(index)
         };
+
         let mut index = self.index.lock();
         if index.is_none() && self.path.exists() {
             *index = Some(load().map_err(unavailable)?);
         }
+
         Ok(MutexGuard::map(index, Option::get_or_insert_default))
     }
 
@@ -181,6 +184,7 @@ impl InboxStorage {
                 new.has_submitter_of(old) && !is_older && !needs_old
             })
         };
+
         Ok(self
             .index()?
             .values()
@@ -200,7 +204,8 @@ impl InboxStorage {
         versions: &[u8],
         replaced: &BTreeSet<String>,
     ) -> Result<(), Problem> {
-        let (mut index, now) = (self.index()?, wall());
+        let mut index = self.index()?;
+        let now = wall();
         let stays = |entry: &Entry| match entry.submission.decided_at {
             Some(at) => now <= at.plus(DECIDED_RETENTION_MS),
             None => !replaced.contains(&entry.submission.id),
@@ -214,16 +219,20 @@ impl InboxStorage {
                 Vec::from_iter(entries.iter().filter(|entry| stays(entry)).cloned()),
             )
         }));
+
         if let Some(first) = new.first() {
-            let (mut count, mut bytes) = (new.len(), envelope.len());
+            let mut count = new.len();
+            let mut bytes = envelope.len();
             for entries in index.values() {
                 let mut waiting = entries
                     .iter()
                     .filter(|it| it.is_pending() && it.has_submitter_of(first) && stays(it));
                 if let Some(entry) = waiting.next() {
-                    (count, bytes) = (count + 1 + waiting.count(), bytes + entry.submission.bytes);
+                    count = count + 1 + waiting.count();
+                    bytes += entry.submission.bytes;
                 }
             }
+
             if count > PENDING_MAX || bytes > PENDING_BYTES_MAX {
                 let detail = format!(
                     "the inbox quota of {PENDING_MAX} drafts or 64 MiB per submitter is exhausted"
@@ -232,29 +241,35 @@ impl InboxStorage {
                     Problem::busy(detail).with_remedy("release or reject the pending submissions")
                 );
             }
+
             // Write the state file last, because it makes the submissions visible.
             self.write(request, "envelope", envelope)?;
             self.write(request, "versions", versions)?;
             self.save(&mut index, request, new)?;
         }
-        changed
-            .into_iter()
-            .try_for_each(|(request, entries)| self.save(&mut index, &request, entries))
+
+        for (request, entries) in changed {
+            self.save(&mut index, &request, entries)?;
+        }
+        Ok(())
     }
 
     pub(super) fn decide(&self, decided: &Submission) -> Result<(), Problem> {
         if let Some(collection) = self.collections.lock().get_mut(&decided.by) {
             collection.close(&decided.id);
         }
+
         let mut index = self.index()?;
         let (request, entries) = request_of(&index, &decided.id)?;
-        let (request, mut entries) = (request.clone(), entries.clone());
+        let request = request.clone();
+        let mut entries = entries.clone();
         for entry in entries
             .iter_mut()
             .filter(|entry| entry.submission.id == decided.id)
         {
             entry.submission = decided.clone();
         }
+
         self.save(&mut index, &request, entries)
     }
 
@@ -274,6 +289,7 @@ impl InboxStorage {
             index.insert(request.to_owned(), entries);
             if is_pending { &[] } else { &["envelope"] }
         };
+
         unused.iter().try_for_each(|extension| {
             match fs::remove_file(self.file(request, extension)) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => Err(unavailable(error)),

@@ -46,7 +46,8 @@ fn parse_envelope(
         federation: Some(federation.to_owned()),
         ..ImportDefaults::default()
     };
-    let (mut importer, mut items) = (import(envelope, Format::Stix, &defaults), Vec::new());
+    let mut importer = import(envelope, Format::Stix, &defaults);
+    let mut items = Vec::new();
     for Imported {
         location,
         external_id,
@@ -72,6 +73,7 @@ fn parse_envelope(
                     ));
             }
         };
+
         if items.len() == DRAFTS_MAX {
             return Err(Problem::field(
                 "objects",
@@ -79,8 +81,10 @@ fn parse_envelope(
             )
             .with_remedy("send them in several requests"));
         }
+
         items.push((external_id, draft));
     }
+
     Ok(Parsed {
         items,
         left_out: importer.skipped().clone(),
@@ -94,13 +98,12 @@ pub(super) fn read_items(
     federation: &str,
     unlabelled_tlp: Option<Tlp>,
 ) -> Result<Parsed, Problem> {
-    let (envelope, only) = (
-        storage.envelope_of(&submission.id)?,
-        submission.external_id.as_deref(),
-    );
+    let envelope = storage.envelope_of(&submission.id)?;
+    let only = submission.external_id.as_deref();
     if !submission.from_source {
         return parse_envelope(&envelope, federation, unlabelled_tlp, only);
     }
+
     let read = || {
         let all: BTreeMap<String, &RawValue> = serde_json::from_slice(&envelope).ok()?;
         Some(vec![(
@@ -172,11 +175,14 @@ pub(super) fn submit(
     federation: &str,
     body: &[u8],
 ) -> Result<Value, Problem> {
-    let (by, at) = (caller.name(), wall());
+    let by = caller.name();
+    let at = wall();
     let hash = |bytes: &[u8]| named_uuid(&[by.as_bytes(), bytes]).to_string();
-    let ((group, versions), body_hash) = (Group::parse(body, at)?, hash(body));
+    let (group, versions) = Group::parse(body, at)?;
+    let body_hash = hash(body);
     let mut collections = storage.collections.lock();
     collections.retain(|_, collection| collection.expire(at));
+
     let collection = collections.entry(by.to_owned()).or_default();
     if let Some(repeated) = collection
         .requests()
@@ -189,12 +195,11 @@ pub(super) fn submit(
             &storage.request(&repeated.id)?,
         ));
     }
+
     let (mut group, combined) = collection.combine(group);
     let envelope = combined.as_ref().map_or(body, String::as_bytes);
-    let (id, items) = (
-        hash(envelope),
-        parse_envelope(envelope, federation, Some(Tlp::Green), None)?.items,
-    );
+    let id = hash(envelope);
+    let items = parse_envelope(envelope, federation, Some(Tlp::Green), None)?.items;
     let new = entries(
         &id,
         caller,
@@ -203,6 +208,7 @@ pub(super) fn submit(
             .iter()
             .map(|(external_id, draft)| (external_id, draft)),
     );
+
     let drafts = new
         .iter()
         .zip(&items)
@@ -218,6 +224,7 @@ pub(super) fn submit(
             &(&absorbed | &superseded),
         )?;
     }
+
     let status = status_of(&id, at, &versions, &storage.request(&id)?);
     collection.insert(
         group,
@@ -240,7 +247,8 @@ pub(super) fn submit_from_source(
     mut items: Items,
     published: &BTreeSet<String>,
 ) -> Result<(), Problem> {
-    let (mut latest, mut obsolete) = (BTreeMap::new(), BTreeSet::new());
+    let mut latest = BTreeMap::new();
+    let mut obsolete = BTreeSet::new();
     let is_moot =
         |id: &String, draft: &Option<AlertDraft>| draft.is_none() && !published.contains(id);
     for Entry {
@@ -250,18 +258,22 @@ pub(super) fn submit_from_source(
         let Some(external_id) = submission.external_id else {
             continue;
         };
+
         if items
             .get(&external_id)
             .is_some_and(|draft| is_moot(&external_id, draft))
         {
             obsolete.insert(submission.id);
         }
+
         latest.insert(external_id, digest);
     }
+
     items
         .retain(|id, draft| !is_moot(id, draft) && latest.get(id) != Some(&digest(draft.as_ref())));
     let envelope = serde_json::to_vec(&items).map_err(|error| Problem::fault(error.to_string()))?;
     let request = named_uuid(&[source.as_bytes(), &wall().0.to_be_bytes(), &envelope]).to_string();
+
     // Only an administrator can configure a source, so only the reviewer's permissions limit its release.
     let mut new = entries(
         &request,
@@ -269,8 +281,10 @@ pub(super) fn submit_from_source(
         envelope.len(),
         items.iter(),
     );
-    new.iter_mut()
-        .for_each(|entry| entry.submission.from_source = true);
+    for entry in new.iter_mut() {
+        entry.submission.from_source = true;
+    }
+
     obsolete.extend(storage.superseded_by(&new)?);
     storage.add(&request, new, &envelope, b"[]", &obsolete)
 }
@@ -309,6 +323,7 @@ fn status_of(id: &str, at: WallMs, versions: &str, submissions: &[Submission]) -
             .iter()
             .filter_map(|it| Some((it.external_id.as_deref()?, it))),
     );
+
     // An object that is only a part of a draft counts as rejected only if all drafts were.
     let states = [
         SubmissionState::Pending,
@@ -323,6 +338,7 @@ fn status_of(id: &str, at: WallMs, versions: &str, submissions: &[Submission]) -
         "id": id, "status": if is_pending { "pending" } else { "complete" }, "request_timestamp": WallUs::new(at, 0),
         "total_count": objects.len(), "success_count": 0, "failure_count": 0, "pending_count": 0,
     });
+
     let mut lists = BTreeMap::<_, Vec<Value>>::new();
     for mut object in objects {
         let submission = by_object
@@ -334,6 +350,7 @@ fn status_of(id: &str, at: WallMs, versions: &str, submissions: &[Submission]) -
             Some(SubmissionState::Released) | None => ("success_count", "successes"),
             Some(SubmissionState::Rejected) => ("failure_count", "failures"),
         };
+
         let decision =
             submission.map(|it| it.decision.as_deref().unwrap_or("awaiting manual review"));
         object["message"] = decision
@@ -341,9 +358,12 @@ fn status_of(id: &str, at: WallMs, versions: &str, submissions: &[Submission]) -
             .into();
         lists.entry(names).or_default().push(object);
     }
+
     for ((count, list), objects) in lists {
-        (status[count], status[list]) = (objects.len().into(), objects.into());
+        status[count] = objects.len().into();
+        status[list] = objects.into();
     }
+
     status
 }
 

@@ -83,6 +83,7 @@ impl Targets {
             audience: alert.audience.clone(),
             refusal: self.check(alert).err().map(|error| error.detail),
         };
+
         readable
             .filter(|alert| is_affected(alert))
             .map(describe)
@@ -107,6 +108,7 @@ impl Targets {
             self.with_id(external_id)
                 .filter(|alert| alert.audience.as_ref() == audience),
         );
+
         // With a different audience, the draft would become a separate alert instead of a new version.
         if same.is_empty()
             && let Some(other) = self.with_id(external_id).min_by_key(|alert| alert.tlp)
@@ -117,6 +119,7 @@ impl Targets {
                 .with_field("audience")
                 .with_remedy("specify the same audience with --to"));
         }
+
         same.into_iter()
             .find(|alert| is_updatable(alert))
             .map(|alert| self.check(alert).map(|()| alert))
@@ -150,6 +153,7 @@ impl Targets {
     /// Checks that both the reviewer and the submitting token may change `alert`.
     fn check(&self, alert: &AlertView) -> Result<(), ServiceError> {
         self.check_reviewer_clearance(alert)?;
+
         // A tool may revise what it submitted itself, unless the label has been raised since.
         let is_own = self
             .earlier
@@ -168,6 +172,7 @@ impl Targets {
                     alert.tlp
                 )));
         }
+
         let audience = alert.audience.as_ref();
         check_addressable(
             audience,

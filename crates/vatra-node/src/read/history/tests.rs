@@ -14,7 +14,9 @@ use crate::read::lists::tests::with_records;
 
 /// Reads a record's history in pages of two. Returns the change IDs and the total that each page reported.
 fn read_history(fixture: &ProjectorFixture, record: RecordId) -> (Vec<ChangeId>, Vec<u64>) {
-    let (mut changes, mut totals, mut after) = (Vec::new(), Vec::new(), None);
+    let mut changes = Vec::new();
+    let mut totals = Vec::new();
+    let mut after = None;
 
     loop {
         let query = HistoryQuery {
@@ -29,6 +31,7 @@ fn read_history(fixture: &ProjectorFixture, record: RecordId) -> (Vec<ChangeId>,
         changes.extend(page.items.iter().map(|item| item.change));
         totals.push(page.total);
         assert!(totals.len() < 20, "paging must terminate");
+
         match page.next {
             Some(next) => after = Some(next),
             None => return (changes, totals),
@@ -46,6 +49,7 @@ fn record_with_forged_edit(fixture: &mut ProjectorFixture) -> (RecordId, [Arc<Ch
     let record = record_id(member(UA), &shared);
     let created = fixture.entry(UA, &[Change::Create(shared)]);
     let response = fixture.entry(LT, &[response_edit(record, "in time")]);
+
     let forged = fixture.entry(LT, &[title_edit(record, vec![id_of(&created)], "a lie")]);
     let dependent = fixture.entry(
         UA,
@@ -62,10 +66,12 @@ fn history_omits_revoked_change_and_its_dependants() {
     let (record, [created, response, forged, dependent]) = record_with_forged_edit(&mut fixture);
     let ids = [&created, &response, &forged, &dependent].map(|entry| id_of(entry));
     assert_eq!(read_history(&fixture, record), (ids.to_vec(), vec![4, 4]));
+
     fixture.ingest_charter(&revoking_charter(LT, Some(&response)));
     let (changes, totals) = read_history(&fixture, record);
     assert_eq!(changes, ids[..2]);
     assert!(totals.iter().all(|total| *total == 2), "{totals:?}");
+
     // UA repeats its edit, this time depending only on valid changes.
     let again = fixture.entry(UA, &[title_edit(record, vec![ids[0]], "again")]);
     fixture.ingest(vec![again.clone()]);
@@ -85,6 +91,7 @@ fn corrupt_entry_past_revocation_does_not_break_history() {
     let (record, [created, response, forged, _]) = record_with_forged_edit(&mut fixture);
     let charter = revoking_charter(LT, Some(&response));
     fixture.ingest_charter(&charter);
+
     let row = EntryRow {
         log: log_of(LT),
         seq: forged.header().seq,
@@ -121,11 +128,13 @@ fn reemitted_change_appears_once_at_latest_position() {
         read_history(&fixture, record).0,
         [id_of(&past), id_of(&response)]
     );
+
     fixture.ingest_charter(&revoking_charter(UA, None));
     let again = batch_from_another_node(named);
     let made = again.entries[0].clone();
     fixture.commit_chunk(&again);
     fixture.finish();
+
     let (changes, totals) = read_history(&fixture, record);
     assert_eq!(changes, [id_of(&made), id_of(&response)]);
     assert!(totals.iter().all(|total| *total == 2), "{totals:?}");

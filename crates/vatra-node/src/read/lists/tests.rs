@@ -81,7 +81,8 @@ fn read_all_pages(
     mut query: ListQuery,
     read: impl Fn(&ListQuery) -> Page<PageItem>,
 ) -> (Vec<usize>, Vec<u64>) {
-    let (mut sizes, mut totals) = (Vec::new(), Vec::new());
+    let mut sizes = Vec::new();
+    let mut totals = Vec::new();
     loop {
         let page = read(&query);
         sizes.push(page.items.len());
@@ -106,6 +107,7 @@ fn pages_contain_each_record_once_and_report_total() {
         read_all_pages(query(None, 5), read),
         (vec![5, 5], vec![10; 2])
     );
+
     let one = read(&query(None, 1)).items[0].view.json.len();
     let small = ListQuery {
         bytes_max: 3 * one - 9,
@@ -116,15 +118,14 @@ fn pages_contain_each_record_once_and_report_total() {
         (vec![3, 3, 3, 1], vec![10; 4]),
         "a page must end with the item that reaches the byte limit"
     );
+
     let rest = ListQuery {
         wants_total: false,
         before: read(&query(None, 8)).next,
         ..query(None, 1)
     };
-    assert_eq!(
-        (read(&rest).items.len(), read(&rest).next.is_some()),
-        (1, true)
-    );
+    assert_eq!(read(&rest).items.len(), 1);
+    assert!(read(&rest).next.is_some());
 }
 
 #[test]
@@ -146,6 +147,7 @@ fn index_matches_are_paged_like_other_lists() {
             list.page().expect("readable")
         })
     };
+
     assert_eq!(
         read_all_pages(query(None, 2), read),
         (vec![2, 2, 1], vec![5; 3])
@@ -187,6 +189,7 @@ fn truncated_search_continues_on_next_page() {
             })
         }
     };
+
     assert_eq!(
         read_all_pages(query(Some("t"), 4), read(10)),
         (vec![4, 4, 2], vec![10; 3]),
@@ -221,9 +224,11 @@ fn cached_list_item_is_refreshed_after_change() {
     };
     let before = read(&fixture, &listing);
     assert_eq!(read(&fixture, &listing), before);
+
     let (record, _) = before[1];
     let entry = fixture.entry(LT, &[response_edit(record, "seen here")]);
     fixture.ingest(vec![entry]);
+
     let after = read(
         &fixture,
         &RwLock::new(Listing::load(&fixture.projector.views).expect("readable")),
@@ -243,26 +248,17 @@ fn since_filters_by_position_or_time() {
         };
         page(&fixture, &listing, &query).total
     };
+
     let last = listing
         .read()
         .newest_first(None)
         .next()
         .expect("listing is not empty")
         .latest;
-    assert_eq!(
-        (
-            total_since(Since::Position(Position(0))),
-            total_since(Since::Position(Position(last.0 - 1)))
-        ),
-        (5, 1)
-    );
-    assert_eq!(
-        (
-            total_since(Since::Time(begun)),
-            total_since(Since::Time(WallMs(wall().0 + 60_000)))
-        ),
-        (5, 0)
-    );
+    assert_eq!(total_since(Since::Position(Position(0))), 5);
+    assert_eq!(total_since(Since::Position(Position(last.0 - 1))), 1);
+    assert_eq!(total_since(Since::Time(begun)), 5);
+    assert_eq!(total_since(Since::Time(WallMs(wall().0 + 60_000))), 0);
 }
 
 #[test]
@@ -280,6 +276,7 @@ fn corrupt_entry_does_not_fail_list() {
         .expect("readable")
         .expect("stream row exists");
     drop(snapshot);
+
     let entries = vec![EntryRow {
         log: row.log,
         seq: row.seq,
@@ -292,6 +289,7 @@ fn corrupt_entry_does_not_fail_list() {
             ..Commit::default()
         })
         .expect("in-memory commit succeeds");
+
     let page = page(&fixture, &listing, &query(None, 20));
     assert_eq!(page.items.len(), 8);
 }

@@ -37,8 +37,10 @@ pub(super) struct Neighbours {
 
 impl Neighbours {
     pub(super) fn new(policy: PeerPolicy, address_book: AddressBook) -> Neighbours {
-        let (started_at, reachable) = (Instant::now(), (Instant::now(), BTreeSet::new()));
-        let (links, bans) = (BTreeMap::new(), Bans::default());
+        let started_at = Instant::now();
+        let reachable = (Instant::now(), BTreeSet::new());
+        let links = BTreeMap::new();
+        let bans = Bans::default();
         Neighbours {
             links,
             policy,
@@ -63,9 +65,11 @@ impl Driver {
         if now.duration_since(self.neighbours.reachable.0) < HOUSEKEEPING_INTERVAL {
             return;
         }
+
         self.neighbours.reachable.0 = now;
         self.persist_peer_state(now);
         self.announce_node_changes();
+
         let has_settled = self.neighbours.selected_during_startup
             && self.neighbours.started_at.elapsed() >= STARTUP_PERIOD;
         if has_settled || self.core.replica().reachable() != self.neighbours.reachable.1 {
@@ -93,7 +97,8 @@ impl Driver {
         let replica = self.core.replica();
         let reachable = replica.reachable();
         let neighbours = &mut self.neighbours;
-        let (own, own_addresses) = (self.mesh.node(), self.mesh.interface_addresses());
+        let own = self.mesh.node();
+        let own_addresses = self.mesh.interface_addresses();
         let announced = replica
             .addresses(|node| are_siblings(trust, &own, node))
             .map(|(node, mut addresses)| {
@@ -103,10 +108,9 @@ impl Driver {
             });
         neighbours.address_book.learn(trust, announced);
         neighbours.selected_during_startup = neighbours.started_at.elapsed() < STARTUP_PERIOD;
-        let (addresses, is_starting) = (
-            neighbours.address_book.iter(),
-            neighbours.selected_during_startup,
-        );
+
+        let addresses = neighbours.address_book.iter();
+        let is_starting = neighbours.selected_during_startup;
         self.mesh.set_peers(neighbours.policy.peers(
             trust,
             own,
@@ -123,24 +127,26 @@ impl Driver {
         if !self.core.is_writable() {
             return;
         }
+
         self.neighbours
             .address_book
             .set_names(self.mesh.resolved_names());
+
         let mut commit = self
             .neighbours
             .address_book
             .take_pending_commit(now)
             .unwrap_or_default();
-        let (incarnation, is_complete) = (
-            self.core.replica().incarnation(),
-            self.core.replica().has_complete_own_logs(),
-        );
+
+        let incarnation = self.core.replica().incarnation();
+        let is_complete = self.core.replica().has_complete_own_logs();
         if self.neighbours.confirmed_incarnation != Some(incarnation) && is_complete {
             mark_own_logs_complete(&mut commit, incarnation);
         }
         if commit.meta.is_empty() {
             return;
         }
+
         match self.core.commit_rows(&commit) {
             Ok(()) => {
                 self.neighbours.confirmed_incarnation = Some(incarnation).filter(|_| is_complete)

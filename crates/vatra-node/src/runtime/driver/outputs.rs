@@ -45,10 +45,12 @@ impl Driver {
             Output::Push { class, .. } => Some(*class),
             _ => None,
         });
+
         let before = self.published_to;
-        outputs
-            .into_iter()
-            .for_each(|output| self.handle_output(output));
+        for output in outputs {
+            self.handle_output(output);
+        }
+
         // Include trailing rows that are not events, such as the parts of a large alert. Subscribers advance over them,
         // and a cursor beyond the announced end would be rejected.
         self.published_to = self.published_to.max(self.core.last_position());
@@ -81,6 +83,7 @@ impl Driver {
                     Request::Range(want) => want.request,
                     Request::Strays { request, .. } => *request,
                 };
+
                 // The peer's request queue is full. `more` tells it to repeat the request later.
                 if !self.shared.serve_queue.push(peer, request) {
                     self.shared.metrics.shed.inc();
@@ -102,6 +105,7 @@ impl Driver {
                     .take(REJECT_REASON_BYTES_MAX / 4)
                     .collect();
                 self.send(peer, &Message::Rejected { reason: truncated });
+
                 let close_at = Instant::now() + CLOSE_GRACE;
                 self.neighbours
                     .bans
@@ -131,6 +135,7 @@ impl Driver {
             let Some(origin) = self.shared.views.origins.get(&entry.header().log) else {
                 continue;
             };
+
             for statement in entry
                 .entry()
                 .changes
@@ -187,6 +192,7 @@ impl Driver {
                 options: CallOptions::with_clearance(Tlp::Red),
                 reply: oneshot::channel().0,
             };
+
             // If the node is overloaded, the report has no arrival time for this alert.
             let _ = self.shared.mailbox.try_post(
                 Urgency::Bulk,
@@ -226,16 +232,19 @@ impl Driver {
                     .iter()
                     .map(|entry| (entry.entry(), entry.compressed_changes())),
             );
+
             let mut last = None;
             for peer in peers {
                 let _link = trace::link_span(&shared.trust, peer, Lane::from(class)).entered();
-                let (mesh, origins) = (&self.mesh, &*shared.views.origins);
+                let mesh = &self.mesh;
+                let origins = &*shared.views.origins;
                 let sender = &mut Sender {
                     mesh,
                     packer: &mut self.packer,
                     origins,
                     compress_harder: false,
                 };
+
                 match shared.links.send_entries(
                     sender,
                     *peer,
@@ -322,6 +331,7 @@ impl Driver {
             Event::CharterInstalled { epoch } => {
                 tracing::info!(epoch, "applied charter update");
                 self.shared.charter_changed.notify_one();
+
                 let charter = self.core.replica().trust().charter();
                 let state = format!(
                     "epoch {epoch} with {} revoked keys, state {}",

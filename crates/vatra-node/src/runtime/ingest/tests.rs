@@ -24,6 +24,7 @@ fn ingest() -> Ingest {
         sealing: SealingPublicKey::new([1; _]),
         addresses: Vec::new(),
     };
+
     let epoch = CharterEpoch {
         epoch: 1,
         previous: [0; 32],
@@ -38,6 +39,7 @@ fn ingest() -> Ingest {
     };
     let mut signed = SignedEpoch::draft(epoch).expect("epoch is valid");
     signed.sign(&root);
+
     let trust = Trust::new(Charter::from_first_epoch(signed).expect("all members have signed"));
     let metrics = Arc::new(Metrics::register(&mut Registry::default()));
     Ingest::new(
@@ -69,6 +71,7 @@ fn entries_on_control_lane_are_rejected() {
         opened.as_deref(),
         Ok([(_, Input::Entries { .. })])
     ));
+
     let rejected = ingest.open_guarded(LinkId(1), Lane::Control, NODE, &entries());
     assert!(
         matches!(rejected, Err(Reject::Unexpected(_))),
@@ -105,6 +108,7 @@ fn malformed_frames_are_rejected_without_panic() {
             "{bytes:?}"
         );
     }
+
     assert_eq!(ingest.metrics.core.projector.panics.get(), 0);
 }
 
@@ -119,6 +123,7 @@ fn response_frame(request: u32) -> (NodeKey, Vec<u8>) {
         not_before: WallMs(0),
         serial: 1,
     };
+
     let incarnation = Incarnation(1);
     let log = certificate.log(incarnation);
     let signed = certificate
@@ -128,7 +133,9 @@ fn response_frame(request: u32) -> (NodeKey, Vec<u8>) {
         certificate: signed.encode().into(),
         incarnation,
     };
-    let (prev, class) = (EntryHash::ZERO, Class::Routine);
+
+    let prev = EntryHash::ZERO;
+    let class = Class::Routine;
     let draft = EntryDraft {
         realm: vatra_model::Realm::OPS,
         log,
@@ -139,6 +146,7 @@ fn response_frame(request: u32) -> (NodeKey, Vec<u8>) {
         expires_hours: 0,
         key: None,
     };
+
     let entry = Entry::sign(&draft, vec![b"a change".to_vec()], &origin).expect("small");
     let entries_frame = SentDescriptors::default()
         .frame(Some(request), [entry.entry()], |_| Some(descriptor.clone()));
@@ -157,16 +165,19 @@ fn done_is_queued_behind_entries_of_its_response() {
             more: false,
         }))
     };
+
     let producer = |opened: Result<Vec<(Weight, Input)>, Reject>| {
         let opened = opened.expect("frame is valid");
         assert_eq!(opened.len(), 1);
         opened[0].0.producer
     };
+
     let (origin, entries) = response_frame(7);
     assert_eq!(
         producer(ingest.open_guarded(LinkId(1), Lane::Bulk, NODE, &entries)),
         Producer::of(origin)
     );
+
     // A response without entries is queued under the peer itself.
     assert_eq!(
         producer(ingest.open_guarded(LinkId(1), Lane::Bulk, NODE, &done(8))),
@@ -188,6 +199,7 @@ fn response_tracking_overflow_clears_only_offending_link() {
             .open_guarded(LinkId(2), Lane::Bulk, NODE, &entries)
             .is_ok()
     );
+
     for request in 0..=RESPONSES_MAX as u32 {
         assert!(
             ingest
@@ -195,6 +207,7 @@ fn response_tracking_overflow_clears_only_offending_link() {
                 .is_ok()
         );
     }
+
     let kept: Vec<_> = ingest.response_origins.keys().copied().collect();
     assert_eq!(kept, [(LinkId(1), RESPONSES_MAX as u32), (LinkId(2), 7)]);
 }

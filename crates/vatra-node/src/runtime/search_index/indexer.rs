@@ -81,7 +81,9 @@ impl Indexer {
 
     /// Maintains the index until it is closed. No failure of the index stops the node.
     pub(crate) fn run(mut self) {
-        let (shared, mut indexes, mut failures) = (self.shared.clone(), None, 0);
+        let shared = self.shared.clone();
+        let mut indexes = None;
+        let mut failures = 0;
         let search = &shared.search;
         while !search.state.lock().is_closed {
             let purges = search.state.lock().purges.0;
@@ -89,12 +91,16 @@ impl Indexer {
                 failures = 0;
                 continue;
             };
+
             failures += 1;
             let problem = format!("{error:#}");
             indexes = None;
             search.update(|state| {
-                (state.searchers, state.indexed_to, state.is_corrupt) = (None, None, false)
+                state.searchers = None;
+                state.indexed_to = None;
+                state.is_corrupt = false;
             });
+
             // If it was the store that failed, keep the files unless they must be purged.
             let must_delete = error.is::<IndexError>() || purges > search.state.lock().purges.1;
             let is_deleted = must_delete
@@ -106,6 +112,7 @@ impl Indexer {
             if failures <= 2 {
                 tracing::warn!(error = problem, "search index is unusable; rebuilding it");
             }
+
             if failures > 1 {
                 search.update(|state| (state.problem, state.purges.1) = (Some(problem), purges));
                 search.changed.wait_while_for(
@@ -125,11 +132,13 @@ impl Indexer {
             Some(indexes) => indexes,
             None => open.insert(self.open()?),
         };
+
         let space = self.check_space();
         let mut state = search.state.lock();
         if state.is_corrupt {
             return Err(IndexError::Corrupt.into());
         }
+
         // Keep serving what is indexed. A purge may proceed, because it frees space or deletes the index.
         let has_work = state.indexed_to < Some(*shared.durable.borrow());
         if let Some(Err(error)) = (has_work && purges == state.purges.1).then_some(space) {
@@ -140,6 +149,7 @@ impl Indexer {
                 .wait_while_for(&mut state, |state| !state.is_closed, POLL_INTERVAL);
             return Ok(());
         }
+
         let must_reconcile = state.indexed_to.is_none()
             || purges > state.purges.1
             || (state.is_stale && indexes.reconcile_after <= Instant::now());
@@ -163,13 +173,16 @@ impl Indexer {
         // After a reload or a failed search in the meantime, the next step must start again.
         state.indexed_to =
             Some(indexes.read_to).filter(|_| state.reloads == reloads && !state.is_corrupt);
-        (state.purges.1, state.has_stale_files) = (purges, false);
+        state.purges.1 = purges;
+        state.has_stale_files = false;
         state.problem = indexes
             .is_full
             .then(|| format!("sealed alerts exceed its limit of {SEALED_BYTES_MAX} bytes"));
+
         let backlog = shared.durable.borrow().0.saturating_sub(indexes.read_to.0);
         shared.metrics.search_backlog.set(backlog.cast_signed());
         search.changed.notify_all();
+
         if indexes.read_to >= end {
             // A search may ask for a commit that the driver has not announced yet, so always wait a moment.
             search
@@ -177,8 +190,10 @@ impl Indexer {
                 .wait_for(&mut state, Duration::from_millis(1));
             let is_idle =
                 |state: &mut super::State| !state.is_urgent() && state.indexed_to.is_some();
+
             // Leave the CPU and memory to an import or catch-up for as long as no search needs the index.
-            let (began, mut seen) = (Instant::now(), *shared.durable.borrow());
+            let began = Instant::now();
+            let mut seen = *shared.durable.borrow();
             while search
                 .changed
                 .wait_while_for(&mut state, is_idle, POLL_INTERVAL)
@@ -190,6 +205,7 @@ impl Indexer {
                 if !is_busy || state.is_stale || began.elapsed() >= DEFERRAL_MAX {
                     break;
                 }
+
                 shared
                     .metrics
                     .search_backlog
@@ -206,7 +222,8 @@ impl Indexer {
                 .map_or_else(Index::in_memory, Index::open)?,
             Index::in_memory()?,
         ];
-        let (reconcile_after, verified_at) = (Instant::now(), Instant::now());
+        let reconcile_after = Instant::now();
+        let verified_at = Instant::now();
         Ok(Indexes {
             both,
             read_to: Position(0),
@@ -222,6 +239,7 @@ impl Indexer {
         let Some(Ok(disk)) = self.path.as_deref().map(rustix::fs::statvfs) else {
             return Ok(());
         };
+
         let [free, total] =
             [disk.f_bavail, disk.f_blocks].map(|blocks| blocks.saturating_mul(disk.f_frsize));
         let reserved = RESERVED_BYTES.min(total / 8);
@@ -241,7 +259,8 @@ impl Indexer {
 
     /// Indexes the alerts that have stream rows up to `end`, or the first [`COMMIT_ROWS_MAX`] of those rows.
     fn follow(&mut self, indexes: &mut Indexes, end: Position) -> anyhow::Result<()> {
-        let (shared, mut keys) = (self.shared.clone(), BTreeSet::new());
+        let shared = self.shared.clone();
+        let mut keys = BTreeSet::new();
         let mut read_to = indexes.read_to;
         while read_to < end && read_to.0 - indexes.read_to.0 < COMMIT_ROWS_MAX as u64 {
             let page = shared
@@ -260,6 +279,7 @@ impl Indexer {
                 .filter(|_| page.has_more)
                 .map_or(end, |last| last.min(end));
         }
+
         self.index(indexes, &Vec::from_iter(keys))?;
         indexes.read_to = read_to;
         Ok(())
@@ -267,13 +287,15 @@ impl Indexer {
 
     /// Purges the documents that differ from their list rows, and indexes the alerts that then have no document.
     fn reconcile(&mut self, indexes: &mut Indexes, end: Position) -> anyhow::Result<()> {
-        let (shared, started) = (self.shared.clone(), Instant::now());
+        let shared = self.shared.clone();
+        let started = Instant::now();
         let mut current = Vec::new();
         for index in &mut indexes.both {
             let mut documents = Vec::new();
             index
                 .searcher()
                 .for_each_document(|key, version| documents.push((key, version)))?;
+
             for chunk in documents.chunks(ROWS_PER_LOCK) {
                 let listing = shared.listing.read();
                 let is_current = |(key, version): &&(u64, u32)| {
@@ -285,15 +307,19 @@ impl Indexer {
                     chunk.iter().partition(is_current);
                 drop(listing);
                 current.extend(kept.into_iter().map(|(key, _)| *key));
-                outdated
-                    .into_iter()
-                    .try_for_each(|(key, _)| index.remove(*key))?;
+                for (key, _) in outdated {
+                    index.remove(*key)?;
+                }
             }
+
             index.purge()?;
         }
+
         current.sort_unstable();
         indexes.reconcile_after = Instant::now() + started.elapsed() * PAUSE_FACTOR;
-        (indexes.key_max, indexes.is_full) = (current.last().copied().unwrap_or(0), false);
+        indexes.key_max = current.last().copied().unwrap_or(0);
+        indexes.is_full = false;
+
         let mut missing = Vec::new();
         let mut after = Some(Position(0));
         while let Some(from) = after.take() {
@@ -306,11 +332,13 @@ impl Indexer {
                 );
             }
         }
+
         drop(current);
         if !missing.is_empty() {
             // Until they are added, the new searchers lack alerts that the previous ones had.
             shared.search.state.lock().indexed_to = None;
         }
+
         self.commit(indexes)?;
         self.index(indexes, &missing)?;
         indexes.read_to = end;
@@ -323,6 +351,7 @@ impl Indexer {
         for batch in keys.chunks(BATCH_ALERTS) {
             self.check_space()?;
             let started = Instant::now();
+
             // Read the rows before taking the snapshot, so that no document is older than its version.
             let listing = shared.listing.read();
             let rows = Vec::from_iter(
@@ -331,6 +360,7 @@ impl Indexer {
                     .filter_map(|key| listing.created_at(Position(*key)).copied()),
             );
             drop(listing);
+
             let snapshot = shared.views.reader.snapshot()?;
             for row in rows
                 .iter()
@@ -343,40 +373,45 @@ impl Indexer {
                     // A corrupt record gets a new stream row once it is repaired.
                     view => view.ok().flatten(),
                 };
+
                 let index = &mut indexes.both[usize::from(row.summary.is_sealed)];
                 if row.created.0 <= indexes.key_max {
                     index.remove(row.created.0)?;
                 }
+
                 indexes.key_max = indexes.key_max.max(row.created.0);
                 if row.summary.is_sealed && index.memory_bytes() > SEALED_BYTES_MAX {
                     indexes.is_full = true;
                 } else if let Some(View::Alert(alert)) = view {
                     index.add(row.created.0, version_of(row), &alert)?;
                 }
+
                 if index.uncommitted_bytes() > COMMIT_BYTES_MAX {
                     self.commit(indexes)?;
                 }
             }
+
             drop(snapshot);
             if batch.len() == BATCH_ALERTS && !self.yield_to_ingestion(started.elapsed()) {
                 break;
             }
         }
+
         Ok(())
     }
 
     /// Throttles indexing during an import or catch-up, unless urgent work is pending. Returns `false` once closed.
     fn yield_to_ingestion(&mut self, worked: Duration) -> bool {
-        let (search, now) = (
-            &self.shared.search,
-            (Instant::now(), *self.shared.durable.borrow()),
-        );
+        let search = &self.shared.search;
+        let now = (Instant::now(), *self.shared.durable.borrow());
         let (since, from) = self.load_sample;
+
         // A large commit may take longer than one batch, so measure over at least a second.
         let seconds = now.0.duration_since(since).as_secs_f64().max(1.0);
         if seconds > 1.0 {
             self.load_sample = now;
         }
+
         let mut state = search.state.lock();
         if (now.1.0 - from.0) as f64 > BUSY_ROWS_PER_SECOND * seconds {
             search.changed.wait_while_for(
@@ -385,6 +420,7 @@ impl Indexer {
                 PAUSE_MAX.min(worked * PAUSE_FACTOR),
             );
         }
+
         !state.is_closed
     }
 }

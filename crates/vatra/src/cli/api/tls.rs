@@ -37,10 +37,12 @@ impl TlsArgs {
         let Some(address) = address.filter(|_| !self.plain && !is_from_node_dir) else {
             return Ok(());
         };
+
         let host = host(&address);
         if host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback()) {
             return Ok(());
         }
+
         Err(usage(format!(
             "{url}: the token would be sent unencrypted; use https://, or pass --plain in a test lab"
         )))

@@ -68,11 +68,13 @@ impl Inbox {
             .unwrap()
             .into_iter()
             .filter(|it| it.state == SubmissionState::Pending);
+
         let describe = |submission: Submission| {
             let items = read_items(&self.0, &submission, "ours", Some(Tlp::Green))
                 .unwrap()
                 .items;
             assert_eq!(items.len(), 1);
+
             format!(
                 "{}: {}",
                 submission.title,
@@ -133,7 +135,8 @@ fn collection_mixes_neither_labels_nor_submitters() {
 
 #[test]
 fn marking_from_an_earlier_request_applies() {
-    let (inbox, marking) = (Inbox::new(), id("marking-definition", 1));
+    let inbox = Inbox::new();
+    let marking = id("marking-definition", 1);
     let definition = json!({"type": "marking-definition", "id": marking, "definition_type": "tlp", "definition": {"tlp": "red"}});
     assert_eq!(inbox.push("tool", &definition)["status"], "complete");
     assert_eq!(
@@ -157,6 +160,7 @@ fn changed_draft_gets_a_new_id_and_decided_objects_do_not_return() {
             .iter()
             .all(|submission| submission.id != reviewed)
     );
+
     inbox.reject_all();
     inbox.push("tool", &indicator(2, GREEN));
     assert_eq!(inbox.drafts(), ["indicator 2: 1"]);
@@ -175,7 +179,8 @@ fn partial_version_does_not_replace_collected_indicators() {
 #[test]
 fn only_alerts_of_this_federation_are_skipped() {
     for (federation, drafts) in [("ours", 0), ("theirs", 1)] {
-        let (inbox, mut report) = (Inbox::new(), report(&[1]));
+        let inbox = Inbox::new();
+        let mut report = report(&[1]);
         report["labels"] = json!([format!("vatra:origin=\"{federation}/UA\"")]);
         inbox.push("tool", &report);
         assert_eq!(inbox.drafts().len(), drafts, "{federation}");
@@ -204,6 +209,7 @@ fn collection_is_bounded_in_size_and_time() {
         };
         collection.insert(group, request);
     }
+
     assert_eq!(
         Vec::from_iter(collection.requests().map(|request| &*request.id)),
         ["1"]
@@ -225,6 +231,7 @@ fn source_replaces_and_withdraws_its_waiting_drafts() {
             Tlp::Green,
         )
     };
+
     let published = BTreeSet::from(["published".to_owned()]);
     let send = |id: &str, title: Option<&str>| {
         submit_from_source(
@@ -237,6 +244,7 @@ fn source_replaces_and_withdraws_its_waiting_drafts() {
     };
     send("rejected", Some("Rejected"));
     inbox.reject_all();
+
     for (id, title) in [
         ("rejected", "Rejected"),
         ("a", "Old"),
