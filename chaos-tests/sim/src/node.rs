@@ -249,10 +249,10 @@ impl Node {
             .is_some_and(|core| self.disk.adopt_removals(core, setup))
         {
             self.recompute_oracle(setup);
-        } else if setup.views {
-            batch
-                .iter()
-                .for_each(|batch| self.apply_all_to_oracle(&batch.entries));
+        } else if setup.views
+            && let Some(batch) = &batch
+        {
+            self.apply_all_to_oracle(&batch.entries);
         }
 
         batch

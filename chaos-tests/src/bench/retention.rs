@@ -142,7 +142,8 @@ fn simulate(days: u64, retention: Option<Retention>) -> Result<u64> {
         .disk
         .for_each_row(|_, key, value| bytes += key.len() + value.len());
 
-    let (alerts, frontier) = (core.state().alerts, core.replica().frontier());
+    let alerts = core.state().alerts;
+    let frontier = core.replica().frontier();
     println!(
         "{days} days: {alerts} alerts in {} kB of rows; frontier of {} logs, {} B; startup {start:.1?}",
         bytes / 1_000,

@@ -72,9 +72,10 @@ impl Receiver {
             let body = String::from_utf8(body).ok()?;
             let status_of = self.state().status_of;
             let status = Some(status_of(&body)).filter(|status| *status > 0)?;
-            self.state()
-                .accepted
-                .extend((status == 200).then_some(body));
+            if status == 200 {
+                self.state().accepted.push(body);
+            }
+
             stream
                 .write_all(format!("HTTP/1.1 {status} \r\nContent-Length: 0\r\n\r\n").as_bytes())
                 .ok()?;

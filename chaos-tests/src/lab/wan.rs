@@ -74,15 +74,14 @@ struct PathState {
 
 impl PathState {
     fn new(rng: SimRng) -> PathState {
-        let (shape, counts) = Default::default();
         PathState {
-            shape,
+            shape: Default::default(),
             rng,
             is_cut: false,
             is_in_burst: false,
             free_at: 0,
             last_arrival: 0,
-            counts,
+            counts: Default::default(),
         }
     }
 

@@ -161,17 +161,19 @@ pub fn check_history(history: &str) -> anyhow::Result<(Outcome, Scenario)> {
         ..Outcome::default()
     };
 
-    let mut is_counted =
-        |name: &str| {
-            let is_counted = COUNTED
-                .split_whitespace()
-                .chain(METRICS.map(|(counter, _)| counter))
-                .any(|known| known == name);
-            outcome.limitations.extend((!is_counted).then(|| {
-                format!("{name}, which the scenario requires: only the simulator counts it")
-            }));
-            is_counted
-        };
+    let mut is_counted = |name: &str| {
+        let is_counted = COUNTED
+            .split_whitespace()
+            .chain(METRICS.map(|(counter, _)| counter))
+            .any(|known| known == name);
+        if !is_counted {
+            let limitation =
+                format!("{name}, which the scenario requires: only the simulator counts it");
+            outcome.limitations.push(limitation);
+        }
+
+        is_counted
+    };
     scenario.expect.metrics.retain(|(name, _)| is_counted(name));
 
     let effects = scenario
@@ -194,12 +196,11 @@ pub fn check_history(history: &str) -> anyhow::Result<(Outcome, Scenario)> {
         });
     }
 
-    let (writes, cancels, exercised) = Default::default();
     let mut checker = Checker {
-        writes,
-        cancels,
+        writes: Default::default(),
+        cancels: Default::default(),
         nodes: nodes.iter().map(|_| NodeObservations::default()).collect(),
-        exercised,
+        exercised: Default::default(),
         outcome,
     };
     for Record { at, event } in &records {
@@ -212,11 +213,10 @@ pub fn check_history(history: &str) -> anyhow::Result<(Outcome, Scenario)> {
 
         if let Event::Write(write) = event {
             checker.writes.insert(write.mark, (write, *at));
-            checker
-                .cancels
-                .entry(write.alert)
-                .or_default()
-                .extend((write.verb == Verb::Cancel).then_some(write.mark));
+            let cancels = checker.cancels.entry(write.alert).or_default();
+            if write.verb == Verb::Cancel {
+                cancels.push(write.mark);
+            }
         }
     }
 
@@ -368,8 +368,8 @@ impl<'h> Checker<'h> {
                 .push(format!("{:9.3} s  {text}", Span(at).seconds())),
             Event::Step(band) => self.outcome.timings.steps.push(band.clone()),
             Event::Write(write) if write.is_fair => {
-                let (latency_us, Write { node, status, .. }) =
-                    (at.saturating_sub(write.began), write);
+                let Write { node, status, .. } = write;
+                let latency_us = at.saturating_sub(write.began);
                 self.outcome.timings.writes.push(Sample {
                     at_us: write.began,
                     latency_us,

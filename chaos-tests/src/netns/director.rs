@@ -179,18 +179,17 @@ impl Director {
             args.report.join(history::FILE),
         )?));
         let previous = args.previous.clone();
-        let (began, counts, marks, failure, is_over) = Default::default();
         let run = Arc::new(Run {
             scenario,
             federation,
             machines,
             previous,
-            began,
+            began: Default::default(),
             history,
-            counts,
-            marks,
-            failure,
-            is_over,
+            counts: Default::default(),
+            marks: Default::default(),
+            failure: Default::default(),
+            is_over: Default::default(),
         });
 
         run.record(Event::Began {
@@ -212,17 +211,16 @@ impl Director {
             (0..names.len()).map(worker).collect()
         });
 
-        let (network_faults, tasks, replayed) = Default::default();
         Ok(Director {
             run,
             names,
             wan,
-            network_faults,
-            tasks,
+            network_faults: Default::default(),
+            tasks: Default::default(),
             last_id: 0,
             operators,
             writers,
-            replayed,
+            replayed: Default::default(),
             deadline: 0,
         })
     }
@@ -374,10 +372,11 @@ impl Director {
         self.wait_for(&self.operators)?;
         let step_counters = self.counters();
 
-        run.machines
-            .iter()
-            .filter(|copy| copy.original != copy.index)
-            .try_for_each(|copy| copy.retire(&run))?;
+        for machine in &run.machines {
+            if machine.original != machine.index {
+                machine.retire(&run)?;
+            }
+        }
 
         let members = Vec::from_iter(run.members().map(|machine| machine.index));
         let core = members
@@ -519,9 +518,9 @@ impl Director {
             }),
             (_, Action::Check { within, .. }) => {
                 run.count("checks", 1);
-                within.iter().for_each(|within| {
-                    self.set_deadline(nodes.iter().copied(), Vec::new(), within.low.0)
-                });
+                if let Some(within) = within {
+                    self.set_deadline(nodes.iter().copied(), Vec::new(), within.low.0);
+                }
             }
             (
                 _,
@@ -537,13 +536,13 @@ impl Director {
                     let marks = Vec::from_iter(
                         (0..alerts.map_or(1, |count| count.0)).map(|_| run.next_mark()),
                     );
-                    within.iter().for_each(|within| {
+                    if let Some(within) = within {
                         self.set_deadline(
                             run.members().map(|machine| machine.index),
                             marks.clone(),
                             within.low.0,
-                        )
-                    });
+                        );
+                    }
 
                     let class = class.unwrap_or(Class::Routine);
                     let size = size.map_or(300, |size| size.0 as usize);

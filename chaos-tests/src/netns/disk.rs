@@ -59,16 +59,15 @@ pub(super) struct Device {
 
 impl Device {
     fn new(durable: File, rng: SimRng) -> Device {
-        let (cache, faults, counts) = Default::default();
         Device {
             durable,
-            cache,
+            cache: Default::default(),
             rng,
             armed: None,
             has_power: true,
             has_failed: false,
-            faults,
-            counts,
+            faults: Default::default(),
+            counts: Default::default(),
         }
     }
 

@@ -52,10 +52,11 @@ fn certified_by_pl(lab: &Lab, certificate: NodeCertificate) -> anyhow::Result<St
 }
 
 fn ensure_contains(output: &str, parts: &[&str]) -> anyhow::Result<()> {
-    parts.iter().try_for_each(|part| {
+    for part in parts {
         ensure!(output.contains(part), "{part:?} is missing from:\n{output}");
-        Ok(())
-    })
+    }
+
+    Ok(())
 }
 
 #[test]

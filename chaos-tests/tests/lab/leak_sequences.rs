@@ -159,14 +159,13 @@ impl Model {
             site.token(0, "desk", "contributor", "red")?,
             site.token(FOREIGN, "desk", "contributor", "red")?,
         ];
-        let (markers, alerts, sinks, backups) = Default::default();
         Ok(Model {
             site,
             injected,
-            markers,
-            alerts,
-            sinks,
-            backups,
+            markers: Default::default(),
+            alerts: Default::default(),
+            sinks: Default::default(),
+            backups: Default::default(),
             down: None,
             operators,
             contributors,

@@ -106,10 +106,8 @@ impl Event {
             }
         }
 
-        (self.timestamp, self.info) = (
-            event["timestamp"].as_u64().unwrap_or(0),
-            text(event, "info"),
-        );
+        self.timestamp = event["timestamp"].as_u64().unwrap_or(0);
+        self.info = text(event, "info");
     }
 }
 

@@ -12,7 +12,7 @@ use vatra_model::erasure::{
 };
 use vatra_model::pacing::Backoff;
 use vatra_model::view::View;
-use vatra_model::{Change, MonoMs, Position, RecordId};
+use vatra_model::{Change, MonoMs, RecordId};
 use vatra_projection::ProjectionError;
 use vatra_projection::projector::is_in_grace_period;
 use vatra_projection::views::has_position;

@@ -53,7 +53,8 @@
 //! let set_severity = |severity: &str| {
 //!     let ops = vec![Op::Set { field: "severity".into(), value: Value::Text(severity.into()) }];
 //!     let deps = vec![ChangeId([0; 16])];
-//!     let (seen, initiator) = (Seen::default(), Initiator::Person);
+//!     let seen = Seen::default();
+//!     let initiator = Initiator::Person;
 //!     Change::Edit(Edit { record: id, section: SectionId::Core, deps, seen, ops, initiator, audience: None })
 //! };
 //! let changes = [Change::Create(create), set_severity("extreme"), set_severity("minor")];
@@ -61,7 +62,9 @@
 //! // Apply the changes in reverse order. The edits are buffered until the create arrives.
 //! let mut record = Record::new(id);
 //! for n in [2_u8, 1, 0] {
-//!     let (origin, hlc, change) = (NodeKey([1; 32]), Hlc(u64::from(n)), &changes[usize::from(n)]);
+//!     let origin = NodeKey([1; 32]);
+//!     let hlc = Hlc(u64::from(n));
+//!     let change = &changes[usize::from(n)];
 //!     record.apply(AuthoredChange { id: ChangeId([n; 16]), author, origin, hlc, change });
 //! }
 //!

@@ -46,7 +46,8 @@
 //! use vatra_replica::{Effect, Input, Now, Replica, ReplicaConfig, Restored};
 //!
 //! // A federation with one member. Real keys and seeds must be random.
-//! let (root, secret) = (Secret::from_seed(&[1; 32]), Secret::from_seed(&[2; 32]));
+//! let root = Secret::from_seed(&[1; 32]);
+//! let secret = Secret::from_seed(&[2; 32]);
 //! let code: MemberCode = "UA".parse().unwrap();
 //! let member = CharterMember {
 //!     code,

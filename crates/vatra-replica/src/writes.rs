@@ -326,7 +326,7 @@ impl Replica {
         effects: &mut Vec<Effect>,
     ) {
         let mut entries = Vec::new();
-        let mut entry_sources = Vec::new();
+        let mut entry_ingresses = Vec::new();
         for (entry, ingress) in batch.entries.iter().zip(ingresses) {
             let hash = entry.hash();
             let is_apart = batch.strays.contains(&hash)
@@ -336,11 +336,11 @@ impl Replica {
             // A revocation that arrived during the write may have invalidated the entry.
             if !is_apart && self.logs.covers(entry) {
                 entries.push(entry.clone());
-                entry_sources.push(*ingress);
+                entry_ingresses.push(*ingress);
             }
         }
 
-        self.broadcast(now, &entries, &entry_sources, effects);
+        self.broadcast(now, &entries, &entry_ingresses, effects);
     }
 
     /// Completes the repair of an entry whose replacement is now durable.

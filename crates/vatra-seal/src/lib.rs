@@ -33,16 +33,20 @@
 //! // Real secrets and seeds must come from a secure random number generator.
 //! let ua: MemberCode = "UA".parse()?;
 //! let lt: MemberCode = "LT".parse()?;
-//! let (ua_secret, lt_secret) = ([1; 32], [2; 32]);
+//! let ua_secret = [1; 32];
+//! let lt_secret = [2; 32];
 //!
 //! // In entry 1 of its log, UA announces a key that only UA and LT can unwrap.
 //! let audience = Audience::try_from(vec![ua, lt])?;
 //! let readers = Readers::with_keys(&audience, |member| {
 //!     Some(public_key(if member == ua { &ua_secret } else { &lt_secret }))
 //! });
-//! let (log, seq) = (LogId([4; 16]), Seq(1));
+//! let log = LogId([4; 16]);
+//! let seq = Seq(1);
 //! let writer = ContentKey::derive(&[3; 32], log, seq, readers);
-//! let (realm, key, prev) = (writer.realm(), Some(writer.reference()), EntryHash([5; 32]));
+//! let realm = writer.realm();
+//! let key = Some(writer.reference());
+//! let prev = EntryHash([5; 32]);
 //! let draft = EntryDraft { realm, log, seq, prev, hlc: Hlc(1), class: Class::Flash, expires_hours: 0, key };
 //! let entry = Entry::sign(&draft, writer.announcement().to_changes(), &Secret::from_seed(&[6; 32]))?;
 //! let mut packer = Packer::new();

@@ -322,19 +322,19 @@ impl World {
         }
 
         let disk = self.nodes[index].disk.durable();
-        let mut written = Vec::new();
+        let mut outcomes = Vec::new();
         for result in &results {
             if let Ok(written) = result
                 && written.changed
                 && let Some(hash) = disk.hash(written.log, written.seq.0)
             {
-                written.push(Some((written, (written.log, written.seq.0, hash))));
+                outcomes.push(Some((written, (written.log, written.seq.0, hash))));
             } else {
-                written.push(None);
+                outcomes.push(None);
             }
         }
 
-        self.monitor.intents.on_response(index, call, &written);
+        self.monitor.intents.on_response(index, call, &outcomes);
         self.nodes[index].last_response = Some((call, results));
     }
 

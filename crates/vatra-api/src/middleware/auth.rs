@@ -260,7 +260,7 @@ impl State {
             .config
             .oidc
             .as_ref()
-            .and_then(|oidc| Cookie::Session.read(&oidc, headers));
+            .and_then(|oidc| Cookie::Session.read(oidc, headers));
         cookie
             .map(str::as_bytes)
             .ok_or_else(|| Problem::unauthorized("the session has ended"))

@@ -329,7 +329,8 @@ async fn send(client: reqwest::Client, request: HttpRequest) -> io::Result<HttpR
         .await
         .map_err(io::Error::other)?;
     let mut result = HttpResponse::new(Vec::new());
-    (*result.status_mut(), *result.headers_mut()) = (response.status(), response.headers().clone());
+    *result.status_mut() = response.status();
+    *result.headers_mut() = response.headers().clone();
 
     while let Some(chunk) = response.chunk().await.map_err(io::Error::other)? {
         if result.body().len() + chunk.len() > RESPONSE_BYTES_MAX {

@@ -157,7 +157,8 @@ impl Query {
         }
     }
 
-    pub(super) fn next_cursor(&self, (added, index): ObjectPosition) -> String {
+    pub(super) fn next_cursor(&self, position: ObjectPosition) -> String {
+        let (added, index) = position;
         format!("{}.{}.{}.{index}", self.store, self.scope, added.0)
     }
 

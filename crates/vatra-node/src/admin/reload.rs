@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot, watch};
 use vatra_api_types::{ReloadResult, ServiceError, ServiceErrorKind};
+use vatra_model::charter::Charter;
 use vatra_replica::Input;
 use vatra_store::replace_file;
 
@@ -90,39 +91,17 @@ impl Reloader {
     /// left alone.
     async fn sync_charter_file(&self) {
         let charter = self.shared.trust.read().charter().clone();
-        let (dir, path) = (
-            self.config.borrow().dir.clone(),
-            self.config.borrow().charter_file.clone(),
-        );
-        let write = {
-            let charter = charter.clone();
-            move || -> anyhow::Result<()> {
-                let _lock = lock_files(&dir)?;
-                let bytes = charter.encode();
-                if path.exists() {
-                    let merged = charter.merged(&read_charter(&path)?.encode())?;
-                    anyhow::ensure!(
-                        merged.diverged.is_none(),
-                        "the charter file has diverged from the current charter"
-                    );
-                    if merged.charter.is_some() || !merged.peer_is_behind {
-                        return Ok(());
-                    }
-                }
+        let config = self.config.borrow().clone();
 
-                Ok(replace_file(&path, &bytes)?)
-            }
-        };
-
-        let written = tokio::task::spawn_blocking(write)
-            .await
-            .map_err(anyhow::Error::from);
-        if let Err(error) = written.and_then(|written| written) {
+        let current = charter.clone();
+        let written = tokio::task::spawn_blocking(move || write_charter(&config, &current)).await;
+        if let Err(error) = written.unwrap_or_else(|error| Err(error.into())) {
             let error = format!("{error:#}");
-            return tracing::warn!(
+            tracing::warn!(
                 error,
                 "failed to update charter file; the store contains the current charter"
             );
+            return;
         }
 
         self.config
@@ -233,6 +212,24 @@ impl Reloader {
             .map(|()| true)
             .map_err(|_| "the node is overloaded; reload again".to_owned())
     }
+}
+
+fn write_charter(config: &NodeConfig, charter: &Charter) -> anyhow::Result<()> {
+    let _lock = lock_files(&config.dir)?;
+    let path = &config.charter_file;
+
+    if path.exists() {
+        let merged = charter.merged(&read_charter(path)?.encode())?;
+        anyhow::ensure!(
+            merged.diverged.is_none(),
+            "the charter file has diverged from the current charter"
+        );
+        if merged.charter.is_some() || !merged.peer_is_behind {
+            return Ok(());
+        }
+    }
+
+    Ok(replace_file(path, &charter.encode())?)
 }
 
 fn log_result(result: &Result<ReloadResult, ServiceError>) {

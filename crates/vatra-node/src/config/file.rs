@@ -147,7 +147,7 @@ impl ConfigFile {
             None => ProxySetting::Environment,
             Some(url) if url.get_ref().is_empty() => ProxySetting::Disabled,
             Some(url) => match Proxy::new(url.get_ref(), &mesh.no_proxy.join(",")) {
-                Ok(proxy) => ProxySetting::Configured(proxy),
+                Ok(proxy) => ProxySetting::Configured(Box::new(proxy)),
                 Err(error) => return Err(self.config.secret_error("mesh.proxy", url, error)),
             },
         };

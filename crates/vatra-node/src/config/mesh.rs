@@ -45,7 +45,7 @@ pub enum ProxySetting {
     /// No proxy is used.
     Disabled,
     /// The proxy in `node.toml`.
-    Configured(Proxy),
+    Configured(Box<Proxy>),
 }
 
 impl FallbackSettings {
@@ -72,7 +72,7 @@ impl FallbackSettings {
         let proxy = match &self.proxy {
             ProxySetting::Environment => proxy_from_environment(),
             ProxySetting::Disabled => None,
-            ProxySetting::Configured(proxy) => Some(proxy.clone()),
+            ProxySetting::Configured(proxy) => Some(Proxy::clone(proxy)),
         };
         Ok(FallbackConfig {
             proxy,

@@ -118,7 +118,7 @@ impl MeshView {
                 site: certificate.site.clone(),
                 own: key == replica.node,
                 last_seen_at: last_seen.map(|at| self.context.clock.wall_of(at)),
-                missing_entries: missing_entries,
+                missing_entries,
             });
         }
         nodes.sort_by_key(|node| node.key);

@@ -78,7 +78,7 @@ fn read(
         }
         last_seqs.insert(by.log, by.seq);
 
-        if let Some(entry) = views.valid_entry(&snapshot, &by)
+        if let Some(entry) = views.valid_entry(&snapshot, by)
             && let Some(Statement::Erase { reason, .. }) = entry.statement(by.index)
         {
             readable.push((entry.entry.header.hlc, entry.origin.member, reason));

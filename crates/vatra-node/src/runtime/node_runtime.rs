@@ -139,7 +139,8 @@ impl NodeRuntime {
         let (mut core, store_id) = start_core(config, &metrics, disk.clone(), clock.now())?;
         let reader = &core.views().reader.clone();
         let end = reader.last_position()?;
-        let (mailbox, links): (Arc<Mailbox<DriverInput>>, Arc<Links>) = Default::default();
+        let mailbox = Arc::<Mailbox<DriverInput>>::default();
+        let links = Arc::<Links>::default();
         let trust = Arc::new(RwLock::new(Arc::new(core.replica().trust().clone())));
         let me = config.certificate.certificate();
         let host = SiteHost {

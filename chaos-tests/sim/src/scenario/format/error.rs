@@ -105,11 +105,14 @@ fn line_of(text: &str, key: &str) -> usize {
                 .ok()
                 .and_then(|index| value.get(index.checked_sub(1)?))
         {
-            (value, offset, rest) = (item.get_ref(), item.span().start, behind);
+            value = item.get_ref();
+            offset = item.span().start;
+            rest = behind;
         }
 
         let Some(inner) = value.as_table() else { break };
-        (table, rest) = (inner, rest.trim_start_matches('.'));
+        table = inner;
+        rest = rest.trim_start_matches('.');
     }
 
     line_at(text, offset)

@@ -172,9 +172,9 @@ impl Charts<'_> {
             latency_us: took_us,
         } in deliveries
         {
-            bars[self.bar_of(*at_us)..self.bar_of(at_us + took_us)]
-                .iter_mut()
-                .for_each(|bar| *bar += 1.0);
+            for bar in &mut bars[self.bar_of(*at_us)..self.bar_of(at_us + took_us)] {
+                *bar += 1.0;
+            }
         }
 
         self.chart("Convergence: outstanding deliveries", "", &bars)

@@ -141,7 +141,8 @@ impl Simulation {
         while self.world.now_ms() - since < quiet_ms {
             self.run_for(1_000);
             if self.world.tally.copies != copies {
-                (copies, since) = (self.world.tally.copies, self.world.now_ms());
+                copies = self.world.tally.copies;
+                since = self.world.now_ms();
             }
             if self.world.now_ms() - began > wait_ms {
                 return false;

@@ -1,7 +1,7 @@
 use futures::FutureExt;
 
 use super::*;
-use crate::middleware::oidc::GroupRule;
+use vatra_node::config::GroupRule;
 
 const HOUR: u64 = 3_600_000;
 

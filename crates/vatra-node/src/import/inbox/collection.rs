@@ -314,7 +314,8 @@ impl Collection {
         let mut objects = 0;
         let mut bytes = 0;
         let fitting = self.0.iter().rev().take_while(|group| {
-            (objects, bytes) = (objects + group.objects.len(), bytes + group.bytes());
+            objects += group.objects.len();
+            bytes += group.bytes();
             objects <= OBJECTS_MAX && bytes <= BYTES_MAX
         });
         let excess = self.0.len() - fitting.count();

@@ -290,12 +290,15 @@ impl InboxStorage {
             if is_pending { &[] } else { &["envelope"] }
         };
 
-        unused.iter().try_for_each(|extension| {
-            match fs::remove_file(self.file(request, extension)) {
-                Err(error) if error.kind() != io::ErrorKind::NotFound => Err(unavailable(error)),
-                _ => Ok(()),
+        for extension in unused {
+            if let Err(error) = fs::remove_file(self.file(request, extension))
+                && error.kind() != io::ErrorKind::NotFound
+            {
+                return Err(unavailable(error));
             }
-        })
+        }
+
+        Ok(())
     }
 
     /// Writes a file atomically and durably. The caller must hold the index.

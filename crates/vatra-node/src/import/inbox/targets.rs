@@ -92,9 +92,12 @@ impl Targets {
 
     /// Returns the alerts that a withdrawal applies to. Fails unless all active ones may be changed.
     pub(super) fn to_cancel(&self, external_id: &str) -> Result<Vec<&AlertView>, ServiceError> {
-        self.with_id(external_id)
-            .filter(|alert| !alert.status.is_terminal())
-            .try_for_each(|alert| self.check(alert))?;
+        for alert in self.with_id(external_id) {
+            if !alert.status.is_terminal() {
+                self.check(alert)?;
+            }
+        }
+
         Ok(self.with_id(external_id).collect())
     }
 

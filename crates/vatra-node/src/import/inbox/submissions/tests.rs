@@ -93,7 +93,7 @@ impl Inbox {
         for submission in self.0.list().unwrap() {
             let decided = Submission {
                 state: SubmissionState::Rejected,
-                decided_at: Some(now()),
+                decided_at: Some(wall()),
                 ..submission
             };
             self.0.decide(&decided).unwrap();
