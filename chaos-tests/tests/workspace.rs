@@ -641,7 +641,7 @@ struct Import {
 impl Layers {
     fn of(name: &str) -> Layers {
         let src = root().join("crates").join(name).join("src");
-        let root = fs::read_to_string(src.join("lib.rs")).unwrap();
+        let root = fs::read_to_string(src.join("lib.rs")).expect("the crate has a root");
         Layers { src, root }
     }
 
@@ -656,14 +656,19 @@ impl Layers {
         let mut imports = Vec::new();
 
         for path in rust_files(&self.src) {
-            let relative = path.strip_prefix(&self.src).unwrap().to_str().unwrap();
-            let module = relative.split(['/', '.']).next().unwrap();
+            let relative = path
+                .strip_prefix(&self.src)
+                .expect("the file is in src")
+                .to_string_lossy();
+            let module = relative.split(['/', '.']).next().unwrap_or_default();
             if module == "lib" {
                 continue;
             }
 
-            let own = self.layer_of(module).unwrap();
-            for line in fs::read_to_string(&path).unwrap().lines() {
+            let own = self.layer_of(module).expect("the root declares the module");
+            let text = fs::read_to_string(&path).expect("the file is readable");
+
+            for line in text.lines() {
                 for used in modules_named_in(line).filter(|used| *used != module) {
                     let location = format!("{relative}: {line}");
                     let Some(used) = self.layer_of(used) else {
