@@ -190,10 +190,8 @@ impl Api {
                 saving: Arc::default(),
                 origins: AllowedOrigins::new(origins),
                 logins: LoginCodes::default(),
-
                 feeds: FeedCache::default(),
                 allowlist: Mutex::new((0, config.allowlist.clone())),
-
                 bundle_bytes_max: config.bundle_bytes_max.into(),
                 pools,
                 large_groups: Semaphore::new(BULK_LARGE_GROUPS_IN_FLIGHT),

@@ -64,20 +64,13 @@ impl Selection {
         for (name, value) in
             in_path.chain(parameters.iter().map(|(name, value)| (&**name, &**value)))
         {
+            if !keys.contains(&name) {
+                return Err(unknown_filter(name, keys));
+            }
+
             let invalid =
                 |expected: &str| Problem::parameter(name, format!("{name} must be {expected}"));
             match name {
-                _ if !keys.contains(&name) => {
-                    let name = String::from_iter(name.chars().take(80));
-                    let remedy = match keys {
-                        [] => "this file has no filters".to_owned(),
-                        _ => format!("supported filters: {}", keys.join(", ")),
-                    };
-                    return Err(
-                        Problem::parameter(&name, format!("unknown filter {name:?}"))
-                            .with_remedy(remedy),
-                    );
-                }
                 "days" => {
                     let days = value.parse().ok().filter(|days| *days > 0);
                     selection.days = Some(days.ok_or_else(|| invalid("a number from 1 to 65535"))?);
@@ -96,7 +89,7 @@ impl Selection {
             selection.path += &format!("/{name}={value}");
         }
 
-        if let Some(filter) = selection.filter.as_mut().filter(|_| is_exercise) {
+        if is_exercise && let Some(filter) = &mut selection.filter {
             filter.add("realm", "exercise").map_err(filter_problem)?;
         }
 
@@ -117,6 +110,16 @@ impl Selection {
             (now.0 / HOUR_MS).saturating_sub(u64::from(days) * 24) * HOUR_MS
         }))
     }
+}
+
+/// Builds the error for a filter `name` that is not among the supported `keys`.
+fn unknown_filter(name: &str, keys: &[&str]) -> Problem {
+    let name = String::from_iter(name.chars().take(80));
+    let remedy = match keys {
+        [] => "this file has no filters".to_owned(),
+        _ => format!("supported filters: {}", keys.join(", ")),
+    };
+    Problem::parameter(&name, format!("unknown filter {name:?}")).with_remedy(remedy)
 }
 
 #[cfg(test)]

@@ -161,11 +161,8 @@ pub(crate) async fn serve(call: Call) -> Result<Response, Problem> {
             .query()
             .map(|query| format!("?{query}"))
             .unwrap_or_default();
-        return Ok((
-            StatusCode::PERMANENT_REDIRECT,
-            [(LOCATION, format!("{}/{query}", uri.path()))],
-        )
-            .into_response());
+        let location = format!("{}/{query}", uri.path());
+        return Ok((StatusCode::PERMANENT_REDIRECT, [(LOCATION, location)]).into_response());
     };
 
     check_accept(call.request.headers())?;
@@ -179,14 +176,12 @@ pub(crate) async fn serve(call: Call) -> Result<Response, Problem> {
     let resource = match &segments[..] {
         ["taxii2"] => {
             let title = format!("Vatra at {}", call.node().identity().node);
-            let root = format!(
-                "/api/{}{conditions}/",
-                if call.caller.is_for_exercises() {
-                    "exercise"
-                } else {
-                    "ops"
-                }
-            );
+            let name = if call.caller.is_for_exercises() {
+                "exercise"
+            } else {
+                "ops"
+            };
+            let root = format!("/api/{name}{conditions}/");
             json!({"title": title, "default": root, "api_roots": [root]})
         }
         ["api", "ops"] => root("Operations"),

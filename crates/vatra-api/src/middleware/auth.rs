@@ -233,13 +233,17 @@ impl State {
             hashes.filter_map(|hash| Some((hash.clone(), *self.last_used.get(&hash)?))),
         );
         for (sha256, entry) in &self.entries {
-            let hash = hex::encode(sha256);
             let at = WallMs(entry.last_used.load(Ordering::Relaxed));
+            if at.0 == 0 {
+                continue;
+            }
+
+            let hash = hex::encode(sha256);
             let parent = match self.sessions.get(&hash).map(|session| &session.credential) {
                 Some(Credential::Token(parent)) => Some(parent.clone()),
                 _ => None,
             };
-            for hash in parent.into_iter().chain([hash]).filter(|_| at.0 > 0) {
+            for hash in parent.into_iter().chain([hash]) {
                 times
                     .entry(hash)
                     .and_modify(|known| *known = at.max(*known))

@@ -219,13 +219,17 @@ impl Provider {
             .split('.')
             .nth(1)
             .and_then(|part| BASE64_URL_SAFE_NO_PAD.decode(part).ok());
-        let mut sources: Vec<Value> =
-            Vec::from_iter(payload.and_then(|json| serde_json::from_slice(&json).ok()));
+        let mut sources: Vec<Value> = Vec::new();
+        if let Some(json) = payload
+            && let Ok(claims) = serde_json::from_slice::<Value>(&json)
+        {
+            sources.push(claims);
+        }
 
         // With the code flow, a provider may return these claims only from the UserInfo endpoint (Core, section 5.4).
-        if [&config.name_claim, &config.groups_claim]
-            .iter()
-            .any(|name| claim(&sources, name).is_none())
+        let lacks_claim = claim(&sources, &config.name_claim).is_none()
+            || claim(&sources, &config.groups_claim).is_none();
+        if lacks_claim
             && let Ok(request) =
                 client.user_info(response.access_token().clone(), Some(subject.clone()))
         {
@@ -233,7 +237,9 @@ impl Provider {
                 .request_async(&send)
                 .await
                 .map_err(|error| unavailable(&error))?;
-            sources.extend(serde_json::to_value(info).ok());
+            if let Ok(claims) = serde_json::to_value(info) {
+                sources.push(claims);
+            }
         }
 
         let groups = match claim(&sources, &config.groups_claim) {
@@ -242,7 +248,8 @@ impl Provider {
                 .filter_map(Value::as_str)
                 .map(str::to_owned)
                 .collect(),
-            single => Vec::from_iter(single.and_then(Value::as_str).map(str::to_owned)),
+            Some(Value::String(group)) => vec![group.clone()],
+            _ => Vec::new(),
         };
 
         let name = claim(&sources, &config.name_claim)

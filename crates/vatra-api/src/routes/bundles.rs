@@ -68,9 +68,11 @@ pub(crate) async fn export(
         HeaderName::from_static(ENTRIES_HEADER),
         download.entries_max,
     );
-    Ok(receiver.iter().fold(reply, |reply, member| {
-        reply.with_audit_detail(format!("for {member}"))
-    }))
+
+    match receiver {
+        Some(member) => Ok(reply.with_audit_detail(format!("for {member}"))),
+        None => Ok(reply),
+    }
 }
 
 pub(crate) async fn import(mut call: Call, _: ImportBundle) -> Handled<Lines<BundleLine>> {

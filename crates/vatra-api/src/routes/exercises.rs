@@ -87,10 +87,11 @@ pub(crate) async fn control(
     let now = wall();
 
     // Keep command times strictly increasing, even if this node's clock is behind the previous command.
-    let at = exercise
-        .commands
-        .last()
-        .map_or(now, |(last, _)| now.max(last.plus(1)));
+    let at = match exercise.commands.last() {
+        Some((last, _)) => now.max(last.plus(1)),
+        None => now,
+    };
+
     let mut patch = if command == (ControlCommand::Stop {}) {
         AlertPatch::status(AlertStatus::Resolved)
     } else {

@@ -145,28 +145,21 @@ pub(crate) async fn complete_sso(
             "the name from the identity provider is not printable or exceeds {NAME_CHARS_MAX} characters"
         );
         let detail = format!("{detail}; ask an administrator to change api.oidc.name_claim");
-        return Err(fail(
-            call,
-            Operation::CompleteSso,
-            SignInError::Rejected {
-                reason: "invalid name",
-                detail,
-            },
-        )
-        .await);
+        let error = SignInError::Rejected {
+            reason: "invalid name",
+            detail,
+        };
+        return Err(fail(call, Operation::CompleteSso, error).await);
     }
 
     person
         .groups
         .retain(|group| oidc.groups.iter().any(|rule| rule.name == *group));
 
-    let subjects = [format!("sub={}", person.subject)]
-        .into_iter()
-        .chain(
-            oidc.rule_for(&person.groups)
-                .map(|rule| format!("group={}", rule.name)),
-        )
-        .collect();
+    let mut subjects = vec![format!("sub={}", person.subject)];
+    if let Some(rule) = oidc.rule_for(&person.groups) {
+        subjects.push(format!("group={}", rule.name));
+    }
 
     let credential = Credential::Provider {
         issuer: oidc.issuer.clone(),
@@ -201,7 +194,8 @@ pub(crate) async fn complete_sso(
         .audit_request(event, AuditClass::Essential, address);
     shared.save_access_state().await;
 
-    let cookie = Cookie::Session.set(&oidc, &secret, expires.0.saturating_sub(wall().0) / 1000);
+    let lifetime_seconds = expires.0.saturating_sub(wall().0) / 1000;
+    let cookie = Cookie::Session.set(&oidc, &secret, lifetime_seconds);
     let reply = Reply::json(&SessionEnd {
         expires: Some(expires),
     })
@@ -214,10 +208,12 @@ pub(crate) async fn sign_out(call: Call, _: SignOut) -> Handled<SessionEnd> {
     let has_ended = shared.authenticator.close_session(call.request.headers());
 
     // The browser may have a cookie of its own while this tab uses a token.
-    let oidc = shared
-        .authenticator
-        .oidc()
-        .filter(|_| call.caller.name().starts_with(SSO_PREFIX));
+    let is_sso = call.caller.name().starts_with(SSO_PREFIX);
+    let oidc = if is_sso {
+        shared.authenticator.oidc()
+    } else {
+        None
+    };
     shared.save_access_state().await;
 
     let reply = Reply::json(&SessionEnd {

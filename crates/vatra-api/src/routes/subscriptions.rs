@@ -168,10 +168,8 @@ async fn control(
 
 /// Replaces the record ids of dead letters with placeholders if the client's clearance is lower than the sink's.
 fn redact_for(caller: &Caller, mut subscription: NamedSubscription) -> NamedSubscription {
-    if let Some(sink) = subscription
-        .sink
-        .as_mut()
-        .filter(|sink| !caller.is_cleared_for(sink.tlp))
+    if let Some(sink) = &mut subscription.sink
+        && !caller.is_cleared_for(sink.tlp)
     {
         let placeholders = (0_u128..).map(|number| RecordId(number.to_be_bytes()));
         sink.dead_letters = placeholders

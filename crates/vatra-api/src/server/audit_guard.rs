@@ -89,17 +89,15 @@ impl<'s> AuditGuard<'s> {
                     .headers()
                     .get("location")
                     .and_then(|path| path.to_str().ok());
-                self.objects.extend(
-                    location
-                        .and_then(|path| path.rsplit('/').next())
-                        .map(str::to_owned),
-                );
-                self.objects.extend(
-                    response
-                        .extensions_mut()
-                        .remove()
-                        .map(|AuditDetail(detail)| detail),
-                );
+                if let Some(path) = location
+                    && let Some(id) = path.rsplit('/').next()
+                {
+                    self.objects.push(id.to_owned());
+                }
+                if let Some(AuditDetail(detail)) = response.extensions_mut().remove::<AuditDetail>()
+                {
+                    self.objects.push(detail);
+                }
                 self.log_action("done");
 
                 if self.requires(Role::Operator) {
@@ -114,8 +112,10 @@ impl<'s> AuditGuard<'s> {
                 StatusCode::CONFLICT | StatusCode::TOO_MANY_REQUESTS => self.log_refusal("failed"),
                 StatusCode::NOT_FOUND => {
                     let operation = self.route.operation;
-                    let path = self.objects.first();
-                    let Some(path) = path else { return };
+                    let Some(path) = self.objects.first() else {
+                        return;
+                    };
+
                     if let Some(object) =
                         super::hidden_objects::find(&self.state.node, &self.caller, operation, path)
                             .await
@@ -124,7 +124,6 @@ impl<'s> AuditGuard<'s> {
                         self.log("forbidden", AuditClass::Restricted);
                     }
                 }
-
                 status if status.is_server_error() && is_pending => self.log_action("unknown"),
                 _ => {}
             },

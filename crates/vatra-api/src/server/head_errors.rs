@@ -59,6 +59,9 @@ fn replacement_for(response: &[u8]) -> Option<Bytes> {
         .windows(21)
         .take(256)
         .any(|part| part.eq_ignore_ascii_case(b"\r\ncontent-length: 0\r\n"));
+    if !has_no_body {
+        return None;
+    }
 
     let too_large = |status, subject: &str| {
         let detail = format!(
@@ -68,7 +71,6 @@ fn replacement_for(response: &[u8]) -> Option<Bytes> {
             .with_limit(HEADER_BYTES_MAX as u64)
     };
     let problem = match status {
-        _ if !has_no_body => return None,
         b"400" => Problem::bad_request("request line or header is not valid HTTP/1.1"),
         b"414" => too_large(StatusCode::URI_TOO_LONG, "request URI"),
         b"431" => too_large(

@@ -84,14 +84,16 @@ impl Api {
         let mut router = Router::new();
         for (path, methods) in paths {
             let allowed = allowed_methods(path);
-            let other_method =
-                async move |State(api): State<Api>, method: Method, headers: HeaderMap| {
-                    let preflight = (method == Method::OPTIONS)
-                        .then(|| api.shared.origins.preflight(&headers, &allowed));
-                    preflight
-                        .flatten()
-                        .ok_or_else(|| problem_response(&Problem::method_not_allowed(&allowed)))
+            let other_method = async move |State(api): State<Api>,
+                                           method: Method,
+                                           headers: HeaderMap| {
+                let preflight = if method == Method::OPTIONS {
+                    api.shared.origins.preflight(&headers, &allowed)
+                } else {
+                    None
                 };
+                preflight.ok_or_else(|| problem_response(&Problem::method_not_allowed(&allowed)))
+            };
             router = router.route(path, methods.fallback(other_method));
         }
 
@@ -167,9 +169,13 @@ impl Api {
         mut request: Request,
     ) -> Result<Response, Problem> {
         let shared = Arc::clone(&self.shared);
-        let uri = (route.operation == Operation::Feed).then(|| request.uri().clone());
-        let is_token_in_url =
-            uri.is_some_and(|uri| parameter_as_bearer(&uri, request.headers_mut()).is_some());
+        let is_token_in_url = if route.operation == Operation::Feed {
+            let uri = request.uri().clone();
+            parameter_as_bearer(&uri, request.headers_mut()).is_some()
+        } else {
+            false
+        };
+
         let connection: Option<Connection> = request.extensions().get().cloned();
         let is_encrypted = connection.as_ref().is_some_and(Connection::is_encrypted);
         let address = connection.as_ref().map(Connection::address);

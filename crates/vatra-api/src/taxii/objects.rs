@@ -138,13 +138,13 @@ fn place(objects: &[stix::Object], [has_indicators, has_others]: [bool; 2]) -> V
 
     // If there are more objects than microseconds, several share each.
     let spread = |index: usize, count: usize, micros: usize| index * micros / count.max(micros);
-    let selected = objects
-        .iter()
-        .enumerate()
-        .filter(|(index, _)| match *index < split {
-            true => has_indicators || (has_others && *index < shared),
-            false => has_others,
-        });
+    let selected = objects.iter().enumerate().filter(|(index, _)| {
+        if *index < split {
+            has_indicators || (has_others && *index < shared)
+        } else {
+            has_others
+        }
+    });
     let placed = selected.map(|(index, object)| {
         let micros = match index.checked_sub(split) {
             None => spread(index, split, INDICATOR_MICROS),

@@ -92,33 +92,45 @@ impl Query {
         let versions = values("match[version]")?.unwrap_or_default();
         let wants_stix_2_1 =
             values("match[spec_version]")?.is_none_or(|wanted| wanted.contains("2.1"));
+
         let times = versions
             .iter()
             .filter(|version| !matches!(version.as_str(), "first" | "last" | "all"))
             .map(|text| time("match[version]", text))
             .collect::<Result<Vec<_>, _>>()?;
+        let has_only_times = !times.is_empty() && times.len() == versions.len();
+
+        let added_after = match parameters.take::<String>("added_after")? {
+            Some(text) => time("added_after", &text)?,
+            None => WallUs(0),
+        };
+
+        let limit = match parameters.take::<u64>("limit")? {
+            Some(0) => return Err(Problem::parameter("limit", "limit must be at least 1")),
+            Some(limit) => usize::try_from(limit)
+                .unwrap_or(usize::MAX)
+                .min(PAGE_ITEMS_MAX),
+            None => PAGE_ITEMS_MAX,
+        };
+
+        let ids = match id {
+            Some(id) => Some(BTreeSet::from([id.to_owned()])),
+            None => ids,
+        };
+        let (scope, ..) =
+            named_uuid(&[collection.as_bytes(), selection.path.as_bytes()]).as_fields();
         let mut query = Query {
-            added_after: parameters
-                .take::<String>("added_after")?
-                .map_or(Ok(WallUs(0)), |text| time("added_after", &text))?,
+            added_after,
             after: (WallMs(0), 0),
-            limit: match parameters.take::<u64>("limit")? {
-                Some(0) => return Err(Problem::parameter("limit", "limit must be at least 1")),
-                limit => limit
-                    .and_then(|limit| usize::try_from(limit).ok())
-                    .unwrap_or(usize::MAX)
-                    .min(PAGE_ITEMS_MAX),
-            },
-            ids: id.map(|id| BTreeSet::from([id.to_owned()])).or(ids),
+            limit,
+            ids,
             is_single_object: id.is_some(),
             types,
-            versions: (!times.is_empty() && times.len() == versions.len()).then_some(times),
+            versions: has_only_times.then_some(times),
             wants_stix_2_1,
             filter: selection.filter,
             store,
-            scope: named_uuid(&[collection.as_bytes(), selection.path.as_bytes()])
-                .as_fields()
-                .0,
+            scope,
         };
 
         if let Some(next) = parameters.take::<String>("next")? {

@@ -99,11 +99,14 @@ impl Format {
             let ranges = accepted.iter().flat_map(|value| value.split(','));
             let weights = ranges.filter_map(|range| {
                 let mut parts = range.split(';').map(str::trim);
-                let is_match = parts.next()?.eq_ignore_ascii_case(wanted);
-                let weight = parts
-                    .find_map(|part| part.strip_prefix("q="))
-                    .map_or(Some(1.0), |q| q.parse::<f32>().ok());
-                weight.filter(|_| is_match)
+                if !parts.next()?.eq_ignore_ascii_case(wanted) {
+                    return None;
+                }
+
+                match parts.find_map(|part| part.strip_prefix("q=")) {
+                    Some(weight) => weight.parse::<f32>().ok(),
+                    None => Some(1.0),
+                }
             });
             weights.fold(0.0, f32::max)
         };
@@ -186,6 +189,14 @@ pub(crate) fn status_metrics(status: &Status) -> Registry {
         Info::new([("version", status.version.clone())]),
     );
 
+    register_members(&mut registry, status);
+    register_links(&mut registry, status);
+    register_findings(&mut registry, status);
+    registry
+}
+
+/// Registers the replication lag and the reachability of each member.
+fn register_members(registry: &mut Registry, status: &Status) {
     let mut by_member = |name: &str, help: &str, values: Vec<(String, u64)>| {
         let family = Family::<MemberLabels, Gauge>::default();
         for (member, value) in values {
@@ -240,22 +251,24 @@ pub(crate) fn status_metrics(status: &Status) -> Registry {
         "1 if this node has a direct link to a node of the member",
         reached(Reachability::Linked),
     );
+}
 
+/// Registers the transport of each established link.
+fn register_links(registry: &mut Registry, status: &Status) {
     let links = Family::<Vec<(&str, String)>, Gauge>::default();
-    for (link, transport) in status
-        .links
-        .iter()
-        .filter_map(|link| Some((link, link.transport?)))
-    {
+    for link in &status.links {
+        let Some(transport) = link.transport else {
+            continue;
+        };
+
         let member = link.member.to_string();
         let node = link.name.clone().unwrap_or_else(|| link.node.short());
-        links
-            .get_or_create(&vec![
-                ("member", member),
-                ("node", node),
-                ("transport", transport.as_str().into()),
-            ])
-            .set(1);
+        let labels = vec![
+            ("member", member),
+            ("node", node),
+            ("transport", transport.as_str().into()),
+        ];
+        links.get_or_create(&labels).set(1);
     }
 
     registry.register(
@@ -263,7 +276,10 @@ pub(crate) fn status_metrics(status: &Status) -> Registry {
         "1 for each established link, with the protocol that carries it",
         links,
     );
+}
 
+/// Registers the number of health check findings, by code and severity.
+fn register_findings(registry: &mut Registry, status: &Status) {
     let findings = Family::<FindingLabels, Gauge>::default();
     for issue in &status.issues {
         let label = FindingLabels {
@@ -278,7 +294,6 @@ pub(crate) fn status_metrics(status: &Status) -> Registry {
         "Health check findings that require operator action, by code and severity",
         findings,
     );
-    registry
 }
 
 #[cfg(test)]
