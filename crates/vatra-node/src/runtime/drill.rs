@@ -80,21 +80,18 @@ impl Drills {
         self.mesh.set_cut(Some(self.affected(&drill.members)));
         drop(state);
 
-        let members = match drill.members.is_empty() {
-            true => "all".to_owned(),
-            false => drill
-                .members
-                .iter()
-                .map(ToString::to_string)
-                .collect::<Vec<_>>()
-                .join(","),
+        let members = if drill.members.is_empty() {
+            "all".to_owned()
+        } else {
+            let codes: Vec<String> = drill.members.iter().map(ToString::to_string).collect();
+            codes.join(",")
         };
         tracing::warn!(members, until = %drill.until, reason = drill.reason, by = drill.by,
             "drill started; links are cut");
-        let drills = Arc::clone(self);
 
         // The number prevents this timer from ending a later drill that has replaced this one.
         let number = drill.number;
+        let drills = Arc::clone(self);
         tokio::spawn(async move {
             tokio::time::sleep(Duration::from_millis(ms)).await;
             drills.end(Some(number));

@@ -154,17 +154,20 @@ impl DriverHandle {
 
     /// Applies the quarantine rules to the records in `listing` that were created at `from` or later.
     pub(crate) fn withhold_quarantined(&self, listing: &mut Listing, from: Position) {
-        let snapshot = (!self.origin_filter.rules().is_empty())
-            .then(|| self.views.reader.snapshot().ok())
-            .flatten();
+        let snapshot = if self.origin_filter.rules().is_empty() {
+            None
+        } else {
+            self.views.reader.snapshot().ok()
+        };
+
         // A record that cannot be read here cannot be served either.
         listing.withhold(from, |row| {
-            u8::try_from(
-                self.origin_filter
-                    .rule_for(&self.views, snapshot.as_ref()?, row.record, row.latest)
-                    .ok()??,
-            )
-            .ok()
+            let snapshot = snapshot.as_ref()?;
+            let rule = self
+                .origin_filter
+                .rule_for(&self.views, snapshot, row.record, row.latest)
+                .ok()??;
+            u8::try_from(rule).ok()
         });
     }
 
@@ -182,13 +185,11 @@ impl DriverHandle {
         let at = update.events.first().map_or(at, |event| event.received_at);
         let mut summaries = update.summaries;
         let hiding = update.events.iter().filter(|event| event.summary.is_none());
-        summaries.extend(hiding.filter_map(|event| {
-            Some((
-                event.record,
-                event.position,
-                listing.get(event.record)?.summary,
-            ))
-        }));
+        for event in hiding {
+            if let Some(row) = listing.get(event.record) {
+                summaries.push((event.record, event.position, row.summary));
+            }
+        }
         summaries.sort_by_key(|(_, position, _)| *position);
 
         let has_removals =
@@ -410,16 +411,12 @@ impl Driver {
             }
             DriverInput::Call {
                 ops,
-                options: terms,
+                options,
                 reply,
             } => {
                 let call = self.allocate_id();
                 self.callers.insert(call, reply);
-                CoreInput::Call {
-                    call,
-                    ops,
-                    options: terms,
-                }
+                CoreInput::Call { call, ops, options }
             }
             DriverInput::Import {
                 logs,

@@ -16,7 +16,7 @@ use vatra_model::certificate::NodeCertificate;
 use vatra_model::codec;
 use vatra_model::limits::FRAME_INFLATED_BYTES_MAX;
 use vatra_model::pack::Packer;
-use vatra_model::wire::{Message, SignedBeacon};
+use vatra_model::wire::{EntriesFrame, Message, SignedBeacon};
 use vatra_model::{Change, CheckedEntry, NodeKey};
 use vatra_replica::{CheckedBeacon, Input, ReceivedDescriptors, Reject, Trust, UNSOLICITED};
 use vatra_site::Site;
@@ -217,86 +217,17 @@ impl Ingest {
             Message::Entries(_) if lane == Lane::Control => {
                 return Err(Reject::Unexpected("entries on the control lane"));
             }
-            Message::Entries(frame) => {
-                if self.descriptors.len() >= DESCRIPTOR_LANES_MAX {
-                    let links = &self.links;
-                    self.descriptors
-                        .retain(|(kept, _), _| *kept == link || links.is_live(*kept));
-                    self.response_origins
-                        .retain(|(kept, _), _| *kept == link || links.is_live(*kept));
-                }
-
-                let descriptors = self.descriptors.entry((link, lane)).or_default();
-                let mut received = descriptors.verify(&trust, frame)?;
-                let is_relayed = |entry: &&mut Arc<CheckedEntry>| {
-                    descriptors.origin(&entry.header().log) != Some(node)
-                };
-                for entry in received.entries.iter_mut().filter(is_relayed) {
-                    Arc::make_mut(entry).discard_compressed_changes();
-                }
-
-                // Rate-limit only entries that this node did not request: pushes and unsolicited transfers.
-                if received
-                    .request
-                    .is_none_or(|request| request == UNSOLICITED)
-                {
-                    let before = received.entries.len();
-                    let now = Instant::now();
-                    let rate_limiter = &mut self.rate_limiter;
-                    let mailbox = &self.mailbox;
-                    let urgency = urgency_of(lane);
-                    received.entries.retain(|entry| {
-                        descriptors
-                            .origin(&entry.header().log)
-                            .is_some_and(|origin| {
-                                !mailbox.is_crowded_by(urgency, Producer::of(origin))
-                                    && rate_limiter.admits(
-                                        node,
-                                        origin,
-                                        entry.entry().changes.len(),
-                                        now,
-                                    )
-                            })
-                    });
-
-                    self.metrics
-                        .throttled
-                        .inc_by((before - received.entries.len()) as u64);
-                }
-
-                let last = received
-                    .entries
-                    .last()
-                    .and_then(|entry| descriptors.origin(&entry.header().log));
-                if let (Some(request), Some(origin)) = (received.request, last) {
-                    if self
-                        .response_origins
-                        .range((link, 0)..=(link, u32::MAX))
-                        .count()
-                        >= RESPONSES_MAX
-                    {
-                        self.response_origins.retain(|(of, _), _| *of != link);
-                    }
-                    self.response_origins.insert((link, request), origin);
-                }
-
-                let items = items_of(node, descriptors, received.request, received.entries);
-                if let Some(reject) = &received.skipped {
-                    self.report_rejection(node, reject);
-                }
-
-                items
-            }
+            Message::Entries(frame) => self.open_entries(link, lane, node, &trust, frame)?,
             Message::Beacon(signed) => {
-                let beacon = self.check_beacon(&trust, signed)?;
-                let input = |beacon| Input::Beacon {
+                let Some(beacon) = self.check_beacon(&trust, signed)? else {
+                    return Ok(Vec::new());
+                };
+
+                let input = Input::Beacon {
                     peer: node,
                     beacon: Box::new(beacon),
                 };
-                beacon
-                    .map(|beacon| (Weight::small(Producer::of(node)), input(beacon)))
-                    .into_iter()
-                    .collect()
+                vec![(Weight::small(Producer::of(node)), input)]
             }
             Message::Site { bytes } => {
                 let site = self
@@ -324,6 +255,75 @@ impl Ingest {
                 vec![(Weight::small(Producer::of(origin.unwrap_or(node))), input)]
             }
         })
+    }
+
+    /// Verifies a frame of entries from `node`, applies the rate limit, and splits the rest into mailbox items.
+    fn open_entries(
+        &mut self,
+        link: LinkId,
+        lane: Lane,
+        node: NodeKey,
+        trust: &Trust,
+        frame: EntriesFrame,
+    ) -> Result<Vec<(Weight, Input)>, Reject> {
+        if self.descriptors.len() >= DESCRIPTOR_LANES_MAX {
+            let links = &self.links;
+            self.descriptors
+                .retain(|(kept, _), _| *kept == link || links.is_live(*kept));
+            self.response_origins
+                .retain(|(kept, _), _| *kept == link || links.is_live(*kept));
+        }
+
+        let descriptors = self.descriptors.entry((link, lane)).or_default();
+        let mut received = descriptors.verify(trust, frame)?;
+        let is_relayed =
+            |entry: &&mut Arc<CheckedEntry>| descriptors.origin(&entry.header().log) != Some(node);
+        for entry in received.entries.iter_mut().filter(is_relayed) {
+            Arc::make_mut(entry).discard_compressed_changes();
+        }
+
+        // Rate-limit only entries that this node did not request: pushes and unsolicited transfers.
+        if received
+            .request
+            .is_none_or(|request| request == UNSOLICITED)
+        {
+            let before = received.entries.len();
+            let now = Instant::now();
+            let rate_limiter = &mut self.rate_limiter;
+            let mailbox = &self.mailbox;
+            let urgency = urgency_of(lane);
+            received.entries.retain(|entry| {
+                let Some(origin) = descriptors.origin(&entry.header().log) else {
+                    return false;
+                };
+
+                !mailbox.is_crowded_by(urgency, Producer::of(origin))
+                    && rate_limiter.admits(node, origin, entry.entry().changes.len(), now)
+            });
+
+            self.metrics
+                .throttled
+                .inc_by((before - received.entries.len()) as u64);
+        }
+
+        let last = received
+            .entries
+            .last()
+            .and_then(|entry| descriptors.origin(&entry.header().log));
+        if let (Some(request), Some(origin)) = (received.request, last) {
+            let tracked = self.response_origins.range((link, 0)..=(link, u32::MAX));
+            if tracked.count() >= RESPONSES_MAX {
+                self.response_origins.retain(|(of, _), _| *of != link);
+            }
+            self.response_origins.insert((link, request), origin);
+        }
+
+        let items = items_of(node, descriptors, received.request, received.entries);
+        if let Some(reject) = &received.skipped {
+            self.report_rejection(node, reject);
+        }
+
+        Ok(items)
     }
 
     /// Verifies a beacon, unless it is a copy of a recent one. Beacons are flooded, so most links deliver each of them.

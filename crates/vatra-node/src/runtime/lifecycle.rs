@@ -142,7 +142,8 @@ async fn post(mailbox: &Mailbox<DriverInput>, node: NodeKey, item: DriverInput) 
 pub(crate) async fn report_links(mesh: Mesh, shared: Arc<DriverHandle>, announces_lan: bool) {
     let mailbox = shared.mailbox.clone();
     let mut ticks = tokio::time::interval(RTT_REPORT_INTERVAL);
-    let mut reported = (Vec::new(), Vec::new());
+    let mut reported_observed = Vec::new();
+    let mut reported_lan = Vec::new();
     loop {
         ticks.tick().await;
         let links = mesh.links();
@@ -151,7 +152,7 @@ pub(crate) async fn report_links(mesh: Mesh, shared: Arc<DriverHandle>, announce
         // Keep the last addresses while there are no links. They remain the best guess, and no peer would receive an
         // update.
         let observed = if seen_at.is_empty() {
-            reported.0.clone()
+            reported_observed.clone()
         } else {
             seen_at
         };
@@ -165,27 +166,21 @@ pub(crate) async fn report_links(mesh: Mesh, shared: Arc<DriverHandle>, announce
         } else {
             Vec::new()
         };
-        if reported.0 != observed || reported.1 != lan {
-            reported = (observed.clone(), lan.clone());
-            post(
-                &mailbox,
-                mesh.node(),
-                DriverInput::Replica(Input::Addresses { observed, lan }),
-            )
-            .await;
+        if reported_observed != observed || reported_lan != lan {
+            reported_observed = observed.clone();
+            reported_lan = lan.clone();
+
+            let input = Input::Addresses { observed, lan };
+            post(&mailbox, mesh.node(), DriverInput::Replica(input)).await;
         }
 
         for link in links {
             let rtt_ms = u32::try_from(link.rtt.as_millis()).unwrap_or(u32::MAX);
-            post(
-                &mailbox,
-                link.node,
-                DriverInput::Replica(Input::RoundTrip {
-                    peer: link.node,
-                    rtt_ms,
-                }),
-            )
-            .await;
+            let input = Input::RoundTrip {
+                peer: link.node,
+                rtt_ms,
+            };
+            post(&mailbox, link.node, DriverInput::Replica(input)).await;
         }
 
         if mailbox.is_closed() {

@@ -212,10 +212,8 @@ impl NodeRuntime {
         mesh.restore_names(address_book.names().clone());
 
         let policy = PeerPolicy::new(config.mesh.peers, &config.peers);
-        Ok((
-            Driver::new(shared, clock, core, mesh.clone(), policy, address_book),
-            store_id,
-        ))
+        let driver = Driver::new(shared, clock, core, mesh.clone(), policy, address_book);
+        Ok((driver, store_id))
     }
 
     /// Waits until a thread or task of the node terminates unexpectedly, and returns the error.

@@ -76,19 +76,13 @@ impl PeerPolicy {
         reachable: &BTreeSet<NodeKey>,
         is_starting: bool,
     ) -> Vec<PeerAddress> {
-        let listed = self.listed.iter().filter_map(
-            |PeerConfig {
-                 certificate,
-                 address,
-                 dial,
-             }| {
-                Some(PeerAddress {
-                    node: Some(certificate.certificate().key),
-                    address: address.clone()?,
-                    dial: *dial,
-                })
-            },
-        );
+        let listed = self.listed.iter().filter_map(|peer| {
+            Some(PeerAddress {
+                node: Some(peer.certificate.certificate().key),
+                address: peer.address.clone()?,
+                dial: peer.dial,
+            })
+        });
         if self.discovery == PeerDiscovery::Listed {
             return listed.collect();
         }

@@ -34,8 +34,10 @@ struct State {
     is_stale: bool,
     /// The number of times that the listing has been replaced.
     reloads: u64,
-    /// The number of purges that have been requested, and the number of those that have been attempted.
-    purges: (u64, u64),
+    /// The number of purges that have been requested.
+    purges_requested: u64,
+    /// The number of requested purges that have been attempted.
+    purges_attempted: u64,
     /// Whether the files of an unusable index could not be deleted.
     has_stale_files: bool,
     /// Whether a search has failed, so that the index must be rebuilt.
@@ -100,13 +102,13 @@ impl SearchIndex {
     /// Blocks until the index files contain no terms of removed records or changes. Returns `false` if they still may.
     pub(crate) fn purge(&self) -> bool {
         let mut state = self.state.lock();
-        state.purges.0 += 1;
-        let number = state.purges.0;
+        state.purges_requested += 1;
+        let number = state.purges_requested;
         self.changed.notify_all();
         self.changed.wait_while(&mut state, |state| {
-            state.purges.1 < number && !state.is_closed
+            state.purges_attempted < number && !state.is_closed
         });
-        state.purges.1 >= number && !state.has_stale_files
+        state.purges_attempted >= number && !state.has_stale_files
     }
 
     /// Returns the reason why the index is incomplete and is not catching up, if so.
@@ -131,6 +133,6 @@ impl State {
         self.is_closed
             || self.is_corrupt
             || self.wanted > self.indexed_to
-            || self.purges.0 > self.purges.1
+            || self.purges_requested > self.purges_attempted
     }
 }

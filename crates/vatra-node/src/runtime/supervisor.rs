@@ -57,11 +57,9 @@ pub(super) fn start_threads(
 ) -> anyhow::Result<(Vec<JoinHandle<()>>, JoinSet<()>)> {
     let me = config.certificate.certificate();
     let ingest = || {
-        let mailbox = shared.mailbox.clone();
-        let trust = shared.trust.clone();
         Ingest::new(
-            mailbox,
-            trust,
+            shared.mailbox.clone(),
+            shared.trust.clone(),
             shared.links.clone(),
             shared.metrics.clone(),
             origin_rate.clone(),
@@ -112,14 +110,10 @@ pub(super) fn start_threads(
         shared.links.clone(),
     );
     task("the link event task", Box::pin(link_events));
-    task(
-        "the RTT reporting task",
-        Box::pin(lifecycle::report_links(
-            mesh.clone(),
-            shared.clone(),
-            config.mesh.announces_lan,
-        )),
-    );
+
+    let link_reports =
+        lifecycle::report_links(mesh.clone(), shared.clone(), config.mesh.announces_lan);
+    task("the RTT reporting task", Box::pin(link_reports));
 
     task(
         "the serial number task",

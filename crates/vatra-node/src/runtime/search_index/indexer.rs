@@ -11,12 +11,14 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
+use parking_lot::MutexGuard;
 use vatra_model::view::View;
 use vatra_model::{Position, RecordKind};
 use vatra_projection::listing::ListRow;
 use vatra_search::{Index, IndexError};
 use vatra_store::PAGE_ROWS_MAX;
 
+use super::State;
 use crate::bundles::RESERVED_BYTES;
 use crate::runtime::driver::DriverHandle;
 
@@ -86,7 +88,7 @@ impl Indexer {
         let mut failures = 0;
         let search = &shared.search;
         while !search.state.lock().is_closed {
-            let purges = search.state.lock().purges.0;
+            let purges = search.state.lock().purges_requested;
             let Err(error) = self.step(&mut indexes, purges) else {
                 failures = 0;
                 continue;
@@ -102,7 +104,8 @@ impl Indexer {
             });
 
             // If it was the store that failed, keep the files unless they must be purged.
-            let must_delete = error.is::<IndexError>() || purges > search.state.lock().purges.1;
+            let must_delete =
+                error.is::<IndexError>() || purges > search.state.lock().purges_attempted;
             let is_deleted = must_delete
                 && self
                     .path
@@ -114,7 +117,10 @@ impl Indexer {
             }
 
             if failures > 1 {
-                search.update(|state| (state.problem, state.purges.1) = (Some(problem), purges));
+                search.update(|state| {
+                    state.problem = Some(problem);
+                    state.purges_attempted = purges;
+                });
                 search.changed.wait_while_for(
                     &mut search.state.lock(),
                     |state| !state.is_closed,
@@ -141,7 +147,10 @@ impl Indexer {
 
         // Keep serving what is indexed. A purge may proceed, because it frees space or deletes the index.
         let has_work = state.indexed_to < Some(*shared.durable.borrow());
-        if let Some(Err(error)) = (has_work && purges == state.purges.1).then_some(space) {
+        if has_work
+            && purges == state.purges_attempted
+            && let Err(error) = space
+        {
             state.problem = Some(error.to_string());
             search.changed.notify_all();
             search
@@ -151,7 +160,7 @@ impl Indexer {
         }
 
         let must_reconcile = state.indexed_to.is_none()
-            || purges > state.purges.1
+            || purges > state.purges_attempted
             || (state.is_stale && indexes.reconcile_after <= Instant::now());
         state.is_stale &= !must_reconcile;
         let reloads = state.reloads;
@@ -171,9 +180,9 @@ impl Indexer {
 
         let mut state = search.state.lock();
         // After a reload or a failed search in the meantime, the next step must start again.
-        state.indexed_to =
-            Some(indexes.read_to).filter(|_| state.reloads == reloads && !state.is_corrupt);
-        state.purges.1 = purges;
+        let is_current = state.reloads == reloads && !state.is_corrupt;
+        state.indexed_to = is_current.then_some(indexes.read_to);
+        state.purges_attempted = purges;
         state.has_stale_files = false;
         state.problem = indexes
             .is_full
@@ -184,34 +193,9 @@ impl Indexer {
         search.changed.notify_all();
 
         if indexes.read_to >= end {
-            // A search may ask for a commit that the driver has not announced yet, so always wait a moment.
-            search
-                .changed
-                .wait_for(&mut state, Duration::from_millis(1));
-            let is_idle =
-                |state: &mut super::State| !state.is_urgent() && state.indexed_to.is_some();
-
-            // Leave the CPU and memory to an import or catch-up for as long as no search needs the index.
-            let began = Instant::now();
-            let mut seen = *shared.durable.borrow();
-            while search
-                .changed
-                .wait_while_for(&mut state, is_idle, POLL_INTERVAL)
-                .timed_out()
-            {
-                let before = std::mem::replace(&mut seen, *shared.durable.borrow());
-                let is_busy = seen.0.saturating_sub(before.0) as f64
-                    > BUSY_ROWS_PER_SECOND * POLL_INTERVAL.as_secs_f64();
-                if !is_busy || state.is_stale || began.elapsed() >= DEFERRAL_MAX {
-                    break;
-                }
-
-                shared
-                    .metrics
-                    .search_backlog
-                    .set(seen.0.saturating_sub(indexes.read_to.0).cast_signed());
-            }
+            wait_for_work(&shared, &mut state, indexes.read_to);
         }
+
         Ok(())
     }
 
@@ -274,10 +258,10 @@ impl Indexer {
                 .iter()
                 .map(|row| shared.views.origins.unmasked(*row).record);
             keys.extend(records.filter_map(|record| Some(listing.get(record)?.created.0)));
-            read_to = page
-                .last
-                .filter(|_| page.has_more)
-                .map_or(end, |last| last.min(end));
+            read_to = match page.last {
+                Some(last) if page.has_more => last.min(end),
+                _ => end,
+            };
         }
 
         self.index(indexes, &Vec::from_iter(keys))?;
@@ -326,10 +310,9 @@ impl Indexer {
             for row in shared.listing.read().all_after(from).take(ROWS_PER_LOCK) {
                 after = Some(row.created);
                 let is_alert = !row.is_hidden && row.summary.record_kind == RecordKind::Alert;
-                missing.extend(
-                    Some(row.created.0)
-                        .filter(|key| is_alert && current.binary_search(key).is_err()),
-                );
+                if is_alert && current.binary_search(&row.created.0).is_err() {
+                    missing.push(row.created.0);
+                }
             }
         }
 
@@ -403,17 +386,18 @@ impl Indexer {
     /// Throttles indexing during an import or catch-up, unless urgent work is pending. Returns `false` once closed.
     fn yield_to_ingestion(&mut self, worked: Duration) -> bool {
         let search = &self.shared.search;
-        let now = (Instant::now(), *self.shared.durable.borrow());
+        let now = Instant::now();
+        let end = *self.shared.durable.borrow();
         let (since, from) = self.load_sample;
 
         // A large commit may take longer than one batch, so measure over at least a second.
-        let seconds = now.0.duration_since(since).as_secs_f64().max(1.0);
+        let seconds = now.duration_since(since).as_secs_f64().max(1.0);
         if seconds > 1.0 {
-            self.load_sample = now;
+            self.load_sample = (now, end);
         }
 
         let mut state = search.state.lock();
-        if (now.1.0 - from.0) as f64 > BUSY_ROWS_PER_SECOND * seconds {
+        if (end.0 - from.0) as f64 > BUSY_ROWS_PER_SECOND * seconds {
             search.changed.wait_while_for(
                 &mut state,
                 |state| !state.is_urgent(),
@@ -422,6 +406,33 @@ impl Indexer {
         }
 
         !state.is_closed
+    }
+}
+
+/// Waits until the next step is due. `read_to` is the position up to which the stream has been indexed.
+fn wait_for_work(shared: &DriverHandle, state: &mut MutexGuard<'_, State>, read_to: Position) {
+    let changed = &shared.search.changed;
+
+    // A search may ask for a commit that the driver has not announced yet, so always wait a moment.
+    changed.wait_for(state, Duration::from_millis(1));
+
+    // Leave the CPU and memory to an import or catch-up for as long as no search needs the index.
+    let is_idle = |state: &mut State| !state.is_urgent() && state.indexed_to.is_some();
+    let began = Instant::now();
+    let mut seen = *shared.durable.borrow();
+    while changed
+        .wait_while_for(state, is_idle, POLL_INTERVAL)
+        .timed_out()
+    {
+        let before = std::mem::replace(&mut seen, *shared.durable.borrow());
+        let new_rows = seen.0.saturating_sub(before.0);
+        let is_busy = new_rows as f64 > BUSY_ROWS_PER_SECOND * POLL_INTERVAL.as_secs_f64();
+        if !is_busy || state.is_stale || began.elapsed() >= DEFERRAL_MAX {
+            break;
+        }
+
+        let backlog = seen.0.saturating_sub(read_to.0);
+        shared.metrics.search_backlog.set(backlog.cast_signed());
     }
 }
 
