@@ -129,19 +129,15 @@ pub fn check_history(history: &str) -> anyhow::Result<(Outcome, Scenario)> {
         bail!("the first line is missing")
     };
 
-    let ended = records.iter().find_map(|it| {
-        if let Event::Ended {
+    let ended = records.iter().find_map(|record| match &record.event {
+        Event::Ended {
             bitten: step_counters,
             counters,
-        } = &it.event
-        {
-            Some((it.at, step_counters, counters))
-        } else {
-            None
-        }
+        } => Some((record.at, step_counters, counters)),
+        _ => None,
     });
-
     let (end, step_counters, counters) = ended.context("the run did not finish")?;
+
     let mut scenario = Scenario::read("scenario in the history", scenario)?;
     let mut outcome = Outcome {
         backend: Backend::Netns,
@@ -161,6 +157,40 @@ pub fn check_history(history: &str) -> anyhow::Result<(Outcome, Scenario)> {
         ..Outcome::default()
     };
 
+    check_effects(&mut scenario, step_counters, &mut outcome);
+
+    let mut checker = Checker {
+        writes: Default::default(),
+        cancels: Default::default(),
+        nodes: nodes.iter().map(|_| NodeObservations::default()).collect(),
+        exercised: Default::default(),
+        outcome,
+    };
+    checker.index_writes(&records)?;
+
+    for record in records.iter() {
+        checker.observe(record);
+    }
+
+    for record in records.iter() {
+        checker.check_retrospectively(record, scenario.duration);
+    }
+
+    let panics = checker.count("vatra_panics_total");
+    checker.require("O4", end, panics == 0, || {
+        format!("{panics} panics; see the logs")
+    });
+
+    checker.record_untested();
+    Ok((checker.outcome.evaluate(&scenario), scenario))
+}
+
+/// Checks the effects that the scenario requires, and removes its expectations on counters that only the simulator has.
+fn check_effects(
+    scenario: &mut Scenario,
+    step_counters: &BTreeMap<String, u64>,
+    outcome: &mut Outcome,
+) {
     let mut is_counted = |name: &str| {
         let is_counted = COUNTED
             .split_whitespace()
@@ -186,72 +216,64 @@ pub fn check_history(history: &str) -> anyhow::Result<(Outcome, Scenario)> {
         })
         .collect();
 
-    if let (true, Some((name, wanted))) = (
-        outcome.effects.is_empty(),
-        scenario.required_effects.first(),
-    ) {
+    if outcome.effects.is_empty()
+        && let Some((name, wanted)) = scenario.required_effects.first()
+    {
         outcome.effects.push(EffectCheck {
             holds: false,
             ..EffectCheck::new(name, wanted, 0)
         });
     }
+}
 
-    let mut checker = Checker {
-        writes: Default::default(),
-        cancels: Default::default(),
-        nodes: nodes.iter().map(|_| NodeObservations::default()).collect(),
-        exercised: Default::default(),
-        outcome,
-    };
-    for Record { at, event } in &records {
-        if let Some(node) = event.nodes().into_iter().find(|node| *node >= nodes.len()) {
-            bail!(
-                "the history refers to node {node}, but has only {} nodes",
-                nodes.len()
-            );
-        }
-
-        if let Event::Write(write) = event {
-            checker.writes.insert(write.mark, (write, *at));
-            let cancels = checker.cancels.entry(write.alert).or_default();
-            if write.verb == Verb::Cancel {
-                cancels.push(write.mark);
-            }
-        }
-    }
-
-    for record in records.iter() {
-        checker.observe(record);
-    }
-
-    for record in records.iter() {
-        checker.check_retrospectively(record, scenario.duration);
-    }
-
-    let panics = checker.count("vatra_panics_total");
-    checker.require("O4", end, panics == 0, || {
-        format!("{panics} panics; see the logs")
-    });
-
-    for invariant in INVARIANTS
-        .iter()
-        .filter(|invariant| !checker.exercised.contains(invariant.id))
-    {
-        let is_checked = CHECKED.iter().any(|(id, _)| *id == invariant.id);
-        let reason = if is_checked {
-            "not exercised by this run"
-        } else {
-            "not observable by clients"
-        };
-        checker
-            .outcome
-            .untested
-            .insert(invariant.id.to_owned(), reason.to_owned());
-    }
-    Ok((checker.outcome.evaluate(&scenario), scenario))
+/// Describes a write in a violation message.
+fn describe(write: &Write) -> String {
+    format!(
+        "{:?} mark-{} on node {}",
+        write.verb, write.mark, write.node
+    )
 }
 
 impl<'h> Checker<'h> {
+    /// Indexes the writes and cancellations by mark. Fails if a record refers to an unknown node.
+    fn index_writes(&mut self, records: &'h [Record]) -> anyhow::Result<()> {
+        let node_count = self.nodes.len();
+        for Record { at, event } in records {
+            if let Some(node) = event.nodes().into_iter().find(|node| *node >= node_count) {
+                bail!("the history refers to node {node}, but has only {node_count} nodes");
+            }
+
+            if let Event::Write(write) = event {
+                self.writes.insert(write.mark, (write, *at));
+                let cancels = self.cancels.entry(write.alert).or_default();
+                if write.verb == Verb::Cancel {
+                    cancels.push(write.mark);
+                }
+            }
+        }
+
+        Ok(())
+    }
+
+    /// Records why each invariant that the run did not exercise is untested.
+    fn record_untested(&mut self) {
+        for invariant in INVARIANTS.iter() {
+            if self.exercised.contains(invariant.id) {
+                continue;
+            }
+
+            let is_checked = CHECKED.iter().any(|(id, _)| *id == invariant.id);
+            let reason = if is_checked {
+                "not exercised by this run"
+            } else {
+                "not observable by clients"
+            };
+            self.outcome
+                .untested
+                .insert(invariant.id.to_owned(), reason.to_owned());
+        }
+    }
+
     fn require(
         &mut self,
         invariant: &'static str,
@@ -260,14 +282,16 @@ impl<'h> Checker<'h> {
         message: impl FnOnce() -> String,
     ) {
         self.exercised.insert(invariant);
+        if holds {
+            return;
+        }
+
         let found = &mut self.outcome.violations;
-        if !holds
-            && found
-                .iter()
-                .filter(|other| other.invariant == invariant)
-                .count()
-                < VIOLATIONS_MAX
-        {
+        let recorded = found
+            .iter()
+            .filter(|other| other.invariant == invariant)
+            .count();
+        if recorded < VIOLATIONS_MAX {
             found.push(Violation::new(invariant, at / 1_000, message()));
         }
     }
@@ -278,28 +302,26 @@ impl<'h> Checker<'h> {
 
     /// Returns the marks of the writes that a view contains.
     fn marks_of(&self, alert: &Alert) -> Vec<u64> {
-        let cancels = self
-            .cancels
-            .get(&alert.mark)
-            .filter(|_| alert.is_cancelled)
-            .into_iter()
-            .flatten();
-        alert
-            .edits
-            .iter()
-            .chain(cancels)
-            .copied()
-            .chain([alert.mark])
-            .collect()
+        let mut marks = Vec::from_iter(alert.edits.iter().copied());
+        if alert.is_cancelled
+            && let Some(cancels) = self.cancels.get(&alert.mark)
+        {
+            marks.extend(cancels);
+        }
+        marks.push(alert.mark);
+        marks
     }
 
     fn may_read(&self, node: usize, alert: u64) -> bool {
+        let Some((write, _)) = self.writes.get(&alert) else {
+            return true;
+        };
+        let Some(reader) = write.sealed_for else {
+            return true;
+        };
+
         let member = |node: usize| self.outcome.nodes[node].trim_end_matches("-copy");
-        let pair = self
-            .writes
-            .get(&alert)
-            .and_then(|(write, _)| Some([write.node, write.sealed_for?]));
-        pair.is_none_or(|pair| pair.map(member).contains(&member(node)))
+        [member(write.node), member(reader)].contains(&member(node))
     }
 
     /// Checks the invariants that apply to any view: no fabricated data (S3) and confidentiality (S9).
@@ -367,48 +389,13 @@ impl<'h> Checker<'h> {
                 .timeline
                 .push(format!("{:9.3} s  {text}", Span(at).seconds())),
             Event::Step(band) => self.outcome.timings.steps.push(band.clone()),
-            Event::Write(write) if write.is_fair => {
-                let Write { node, status, .. } = write;
-                let latency_us = at.saturating_sub(write.began);
-                self.outcome.timings.writes.push(Sample {
-                    at_us: write.began,
-                    latency_us,
-                });
-
-                // These rejections are legitimate: the alert may have ended or been retracted, or the reader may not be
-                // a member.
-                let is_valid_response = write.is_acknowledged()
-                    || matches!((status, write.sealed_for), (404 | 409, _) | (422, Some(_)));
-                self.require("L1", at, is_valid_response && latency_us <= SECOND, || {
-                    format!(
-                        "node {node} responded to {:?} mark-{} with status {status} after {} ms",
-                        write.verb,
-                        write.mark,
-                        latency_us / 1_000
-                    )
-                });
-            }
+            Event::Write(write) if write.is_fair => self.check_response(at, write),
             Event::Read {
                 node,
                 reader,
                 id,
                 alert,
-            } => {
-                self.check_view(at, *node, alert);
-                let marks = self.marks_of(alert);
-                let (events, alerts) = self.nodes[*node].read.entry(*reader).or_default();
-                events.insert(id);
-                alerts.extend(marks);
-
-                if *reader == Reader::Subscriber(0) {
-                    for mark in self.marks_of(alert) {
-                        self.nodes[*node].marks.entry(mark).or_insert((at, at)).1 = at;
-                    }
-                    if at >= self.nodes[*node].intact_since {
-                        self.check_monotonicity(at, *node, alert);
-                    }
-                }
-            }
+            } => self.observe_read(at, *node, *reader, id, alert),
             Event::Started {
                 node,
                 took: latency_us,
@@ -441,17 +428,7 @@ impl<'h> Checker<'h> {
                 self.require("R3", at, *files <= 256, || {
                     format!("node {node} has {files} open files")
                 });
-                self.nodes[*node].dials.push((at, *dials));
-
-                let recent = self.nodes[*node]
-                    .dials
-                    .iter()
-                    .rev()
-                    .take_while(|(then, _)| at - then < 5 * SECOND);
-                let dials: u64 = recent.map(|(_, dials)| dials).sum();
-                self.require("L3", at, dials <= 100, || {
-                    format!("node {node} made {dials} connection attempts in 5 s")
-                });
+                self.check_dial_rate(at, *node, *dials);
             }
             Event::Agreed {
                 is_core,
@@ -480,6 +457,74 @@ impl<'h> Checker<'h> {
             | Event::Deadline { .. }
             | Event::Ended { .. } => {}
         }
+    }
+
+    /// Checks that an undisturbed node responded to a write correctly and in time (L1).
+    fn check_response(&mut self, at: u64, write: &Write) {
+        let Write { node, status, .. } = write;
+        let latency_us = at.saturating_sub(write.began);
+        self.outcome.timings.writes.push(Sample {
+            at_us: write.began,
+            latency_us,
+        });
+
+        // These rejections are legitimate: the alert may have ended or been retracted, or the reader may not be
+        // a member.
+        let is_valid_response = write.is_acknowledged()
+            || matches!((status, write.sealed_for), (404 | 409, _) | (422, Some(_)));
+        self.require("L1", at, is_valid_response && latency_us <= SECOND, || {
+            format!(
+                "node {node} responded to {:?} mark-{} with status {status} after {} ms",
+                write.verb,
+                write.mark,
+                latency_us / 1_000
+            )
+        });
+    }
+
+    /// Checks a view that `reader` received in the event `id`, and records its delivery.
+    fn observe_read(
+        &mut self,
+        at: u64,
+        node: usize,
+        reader: Reader,
+        id: &'h str,
+        alert: &'h Alert,
+    ) {
+        self.check_view(at, node, alert);
+
+        let marks = self.marks_of(alert);
+        let (events, alerts) = self.nodes[node].read.entry(reader).or_default();
+        events.insert(id);
+        alerts.extend(marks);
+
+        if reader != Reader::Subscriber(0) {
+            return;
+        }
+
+        for mark in self.marks_of(alert) {
+            let (_, last) = self.nodes[node].marks.entry(mark).or_insert((at, at));
+            *last = at;
+        }
+
+        if at >= self.nodes[node].intact_since {
+            self.check_monotonicity(at, node, alert);
+        }
+    }
+
+    /// Records a sample of connection attempts, and checks their number over the last 5 s (L3).
+    fn check_dial_rate(&mut self, at: u64, node: usize, new_dials: u64) {
+        let samples = &mut self.nodes[node].dials;
+        samples.push((at, new_dials));
+
+        let recent = samples
+            .iter()
+            .rev()
+            .take_while(|(then, _)| at - then < 5 * SECOND);
+        let dials: u64 = recent.map(|(_, dials)| dials).sum();
+        self.require("L3", at, dials <= 100, || {
+            format!("node {node} made {dials} connection attempts in 5 s")
+        });
     }
 
     fn check_convergence(
@@ -518,13 +563,10 @@ impl<'h> Checker<'h> {
             || states
                 .iter()
                 .any(|state| state.0.is_empty() || state.0 != states[0].0);
-        for invariant in ["S2", "S12"]
-            .into_iter()
-            .take(1 + usize::from(self.count("clock_changes") > 0))
-        {
-            self.require(invariant, at, are_alike, || {
-                format!("equal frontiers but different digests{lines}")
-            });
+        let message = || format!("equal frontiers but different digests{lines}");
+        self.require("S2", at, are_alike, message);
+        if self.count("clock_changes") > 0 {
+            self.require("S12", at, are_alike, message);
         }
     }
 
@@ -560,13 +602,14 @@ impl<'h> Checker<'h> {
                     && !required(alert).iter().all(|mark| received.contains(mark))
             });
 
-            let event = all_events
-                .difference(events)
-                .next()
-                .filter(|_| matches!(reader, Reader::Subscriber(_)));
-            let gap = alert
-                .map(|alert| format!("alert {}", alert.id))
-                .or(event.map(|id| format!("event {id}")));
+            let gap = if let Some(alert) = alert {
+                Some(format!("alert {}", alert.id))
+            } else if matches!(reader, Reader::Subscriber(_)) {
+                let missed = all_events.difference(events).next();
+                missed.map(|id| format!("event {id}"))
+            } else {
+                None
+            };
             self.require("S8", at, gap.is_none(), || {
                 format!(
                     "gap: {reader:?} on node {node} never received {}",
@@ -581,9 +624,11 @@ impl<'h> Checker<'h> {
     fn must_survive(&self, write: &Write) -> bool {
         let received = |node: usize| self.nodes[node].marks.get(&write.mark).copied();
         let has_kept = |node: usize| {
-            let stored_at = received(node)
-                .map(|(_, last)| last)
-                .max((node == write.node).then_some(write.began));
+            let mut stored_at = received(node).map(|(_, last)| last);
+            if node == write.node {
+                stored_at = stored_at.max(Some(write.began));
+            }
+
             self.nodes[node].final_marks.is_some()
                 && stored_at >= Some(self.nodes[node].intact_since)
         };
@@ -610,116 +655,117 @@ impl<'h> Checker<'h> {
 
     /// Second pass: checks one record against the complete history.
     fn check_retrospectively(&mut self, record: &Record, duration: Span) {
-        let describe = |write: &Write| {
-            format!(
-                "{:?} mark-{} on node {}",
-                write.verb, write.mark, write.node
-            )
-        };
         match &record.event {
             Event::Write(write) => {
-                let (present, missing) = self.holders(write.alert, write.mark);
-                // If the whole alert is lost, report only its publication and not each of its edits.
-                if self.must_survive(write)
-                    && (write.verb == Verb::Publish
-                        || !self.holders(write.alert, write.alert).0.is_empty())
-                {
-                    self.require("S1", record.at, !present.is_empty(), || {
-                        format!(
-                            "lost: {} was acknowledged, but no node shows it",
-                            describe(write)
-                        )
-                    });
+                self.check_replication(record.at, write);
+                if write.began <= duration.0 {
+                    self.record_deliveries(write);
                 }
-
-                if let (Some(present_on), Some(missing_on)) = (present.first(), missing.first()) {
-                    self.require("L2", record.at, false, || {
-                        format!(
-                            "stuck: {} reached node {present_on} but not node {missing_on}",
-                            describe(write)
-                        )
-                    });
-                }
-
-                if write.is_acknowledged()
-                    && self.nodes[write.node]
-                        .revoked
-                        .is_some_and(|(_, _, ended)| write.began > ended)
-                {
-                    self.require("S11", record.at, present.is_empty(), || {
-                        format!(
-                            "{} is visible although it was written after the node's revocation",
-                            describe(write)
-                        )
-                    });
-                }
-
-                let others = self
-                    .nodes
-                    .iter()
-                    .enumerate()
-                    .filter(|(node, _)| *node != write.node && write.began <= duration.0);
-                let times = others.filter_map(|(_, seen)| {
-                    seen.marks.get(&write.mark)?.0.checked_sub(write.began)
-                });
-                self.outcome
-                    .timings
-                    .deliveries
-                    .extend(times.map(|took_us| Sample {
-                        at_us: write.began,
-                        latency_us: took_us,
-                    }));
             }
             Event::Deadline {
                 nodes,
                 marks,
                 until,
-            } => {
-                let marks = BTreeSet::from_iter(marks);
-                let is_written = |mark: &&u64| {
-                    self.writes
-                        .get(mark)
-                        .is_some_and(|(write, _)| write.is_acknowledged())
-                };
-                self.require("L1", *until, marks.iter().all(is_written), || {
-                    "a write with a deadline was not acknowledged".to_owned()
-                });
-
-                let is_due = |write: &Write, at: u64| {
-                    marks.contains(&write.mark)
-                        || (marks.is_empty() && at < record.at && nodes.contains(&write.node))
-                };
-                let due = Vec::from_iter(
-                    self.writes
-                        .values()
-                        .filter(|(write, at)| is_due(write, *at) && self.must_survive(write))
-                        .map(|it| it.0),
-                );
-                for node in nodes {
-                    let seen = &self.nodes[*node];
-                    let is_late = |write: &&&Write| {
-                        self.may_read(*node, write.alert)
-                            && seen
-                                .marks
-                                .get(&write.mark)
-                                .is_none_or(|(first, _)| first > until)
-                    };
-                    if let Some(late) = due.iter().find(is_late).filter(|_| {
-                        !seen
-                            .downs
-                            .iter()
-                            .any(|down| (record.at..*until).contains(down))
-                    }) {
-                        self.require("L2", *until, false, || {
-                            format!(
-                                "late: {} did not reach node {node} by the deadline",
-                                describe(late)
-                            )
-                        });
-                    }
-                }
-            }
+            } => self.check_deadline(record.at, nodes, marks, *until),
             _ => {}
+        }
+    }
+
+    /// Checks which nodes show a write at the end: durability (S1), propagation (L2) and revocation (S11).
+    fn check_replication(&mut self, at: u64, write: &Write) {
+        let (present, missing) = self.holders(write.alert, write.mark);
+        // If the whole alert is lost, report only its publication and not each of its edits.
+        if self.must_survive(write)
+            && (write.verb == Verb::Publish || !self.holders(write.alert, write.alert).0.is_empty())
+        {
+            self.require("S1", at, !present.is_empty(), || {
+                format!(
+                    "lost: {} was acknowledged, but no node shows it",
+                    describe(write)
+                )
+            });
+        }
+
+        if let (Some(present_on), Some(missing_on)) = (present.first(), missing.first()) {
+            self.require("L2", at, false, || {
+                format!(
+                    "stuck: {} reached node {present_on} but not node {missing_on}",
+                    describe(write)
+                )
+            });
+        }
+
+        if write.is_acknowledged()
+            && let Some((_, _, revoked_at)) = self.nodes[write.node].revoked
+            && write.began > revoked_at
+        {
+            self.require("S11", at, present.is_empty(), || {
+                format!(
+                    "{} is visible although it was written after the node's revocation",
+                    describe(write)
+                )
+            });
+        }
+    }
+
+    /// Records the latency with which a write reached each other node.
+    fn record_deliveries(&mut self, write: &Write) {
+        for (node, seen) in self.nodes.iter().enumerate() {
+            if node != write.node
+                && let Some((first, _)) = seen.marks.get(&write.mark)
+                && let Some(latency_us) = first.checked_sub(write.began)
+            {
+                self.outcome.timings.deliveries.push(Sample {
+                    at_us: write.began,
+                    latency_us,
+                });
+            }
+        }
+    }
+
+    /// Checks a replication deadline (L1, L2). A node that was stopped between `set_at` and `until` is exempt.
+    fn check_deadline(&mut self, set_at: u64, nodes: &[usize], marks: &[u64], until: u64) {
+        let marks = BTreeSet::from_iter(marks);
+        let is_written = |mark: &&u64| {
+            self.writes
+                .get(mark)
+                .is_some_and(|(write, _)| write.is_acknowledged())
+        };
+        self.require("L1", until, marks.iter().all(is_written), || {
+            "a write with a deadline was not acknowledged".to_owned()
+        });
+
+        let mut due = Vec::new();
+        for &(write, completed_at) in self.writes.values() {
+            let is_due = if marks.is_empty() {
+                completed_at < set_at && nodes.contains(&write.node)
+            } else {
+                marks.contains(&write.mark)
+            };
+            if is_due && self.must_survive(write) {
+                due.push(write);
+            }
+        }
+
+        for &node in nodes {
+            let seen = &self.nodes[node];
+            let was_down = seen.downs.iter().any(|down| (set_at..until).contains(down));
+            if was_down {
+                continue;
+            }
+
+            let is_late = |write: &&Write| {
+                let received = seen.marks.get(&write.mark);
+                self.may_read(node, write.alert) && received.is_none_or(|(first, _)| *first > until)
+            };
+            if let Some(late) = due.iter().copied().find(is_late) {
+                self.require("L2", until, false, || {
+                    format!(
+                        "late: {} did not reach node {node} by the deadline",
+                        describe(late)
+                    )
+                });
+            }
         }
     }
 }
