@@ -29,7 +29,7 @@ use vatra_sim::scenario::trace;
 use super::InnerArgs;
 use super::clients::SECRET;
 use super::federation::{Federation, public_ip};
-use super::history::{self, Event, Reader};
+use super::history::{self, Alert, Event, Reader};
 use super::machine::Machine;
 use super::machine::MachineIdentity;
 use super::run::Run;
@@ -97,7 +97,7 @@ pub fn run_inner(args: &InnerArgs) -> anyhow::Result<()> {
 
     for machine in &run.machines {
         machine.kill(run)?;
-        for disk in machine.disk.iter() {
+        if let Some(disk) = &machine.disk {
             disk.unmount()?;
         }
     }
@@ -118,9 +118,8 @@ impl Director {
         let logs = args.report.join("logs");
         let joiners = plan.nodes_of("join");
         let cloned = plan.nodes_of("clone");
-        [&logs, &args.work.join("nodes")]
-            .into_iter()
-            .try_for_each(fs::create_dir_all)?;
+        fs::create_dir_all(&logs)?;
+        fs::create_dir_all(args.work.join("nodes"))?;
 
         let all_nodes = || scenario.node_names().enumerate();
         let founders = Vec::from_iter(
@@ -165,19 +164,12 @@ impl Director {
             machines.push(machine);
         }
 
-        let links = links_of(&scenario);
-        let all = 0..names.len();
-        let is_linked = |a: usize, b: usize| {
-            links.contains(&(names[originals[a]].clone(), names[originals[b]].clone()))
-        };
-        let pairs = all.clone().flat_map(|a| all.clone().map(move |b| (a, b)));
-        let directions =
-            Vec::from_iter(pairs.filter(|(a, b)| is_linked(*a, *b) || is_linked(*b, *a)));
-        let wan = Wan::router(all.map(public_ip).collect(), &directions, scenario.seed)?;
+        let directions = linked_directions(&scenario, &names, &originals);
+        let addresses = (0..names.len()).map(public_ip).collect();
+        let wan = Wan::router(addresses, &directions, scenario.seed)?;
 
-        let history = Mutex::new(BufWriter::new(File::create(
-            args.report.join(history::FILE),
-        )?));
+        let history_file = File::create(args.report.join(history::FILE))?;
+        let history = Mutex::new(BufWriter::new(history_file));
         let previous = args.previous.clone();
         let run = Arc::new(Run {
             scenario,
@@ -198,18 +190,8 @@ impl Director {
             reproduce: args.reproduce.clone(),
         });
 
-        let [operators, writers] = [4 * OCCURRENCES_MAX, WRITES_QUEUED_MAX].map(|capacity| {
-            let worker = |node| {
-                let (sender, jobs) = sync_channel::<Job>(capacity);
-                spawn(&run, node, move |run, machine| {
-                    for job in jobs {
-                        run.fail_on(job(run, machine));
-                    }
-                });
-                sender
-            };
-            (0..names.len()).map(worker).collect()
-        });
+        let operators = spawn_workers(&run, 4 * OCCURRENCES_MAX);
+        let writers = spawn_workers(&run, WRITES_QUEUED_MAX);
 
         Ok(Director {
             run,
@@ -253,7 +235,11 @@ impl Director {
             drop(worker.send(Box::new(move |_, _| Ok(done.send(())?))));
             is_done.recv()?;
         }
-        self.run.failure.lock().take().map_or(Ok(()), Err)
+
+        match self.run.failure.lock().take() {
+            Some(error) => Err(error),
+            None => Ok(()),
+        }
     }
 
     fn schedule(&mut self, at_ms: u64, task: Task) {
@@ -293,16 +279,14 @@ impl Director {
             let subscribers = (node..work.subscribers.0 as usize).step_by(count).count();
             let subscribers =
                 subscribers.max(1 + usize::from(plan.nodes_of("subscriber").contains(name)));
-            let hook = plan
-                .nodes_of("webhook")
-                .contains(name)
-                .then_some(Reader::Webhook);
-            let readers = (0..subscribers)
-                .map(Reader::Subscriber)
-                .chain(hook)
-                .chain(work.readers.interval().map(|_| Reader::Taxii));
-            for reader in readers {
-                self.add_reader(node, reader);
+            for number in 0..subscribers {
+                self.add_reader(node, Reader::Subscriber(number));
+            }
+            if plan.nodes_of("webhook").contains(name) {
+                self.add_reader(node, Reader::Webhook);
+            }
+            if work.readers.interval().is_some() {
+                self.add_reader(node, Reader::Taxii);
             }
 
             spawn(&run, node, |run, machine| run.fail_on(machine.watch(run)));
@@ -321,16 +305,10 @@ impl Director {
         spawn(&self.run, node, move |run, machine| match reader {
             Reader::Subscriber(_) | Reader::Replay => machine.subscribe(run, reader),
             Reader::Webhook => run.fail_on(machine.receive(run)),
-            Reader::Taxii => machine.poll(
-                run,
-                run.scenario
-                    .workload
-                    .readers
-                    .interval()
-                    .unwrap_or_default()
-                    .ms()
-                    * run.machines.len() as u64,
-            ),
+            Reader::Taxii => {
+                let interval = run.scenario.workload.readers.interval().unwrap_or_default();
+                machine.poll(run, interval.ms() * run.machines.len() as u64)
+            }
         });
     }
 
@@ -351,24 +329,7 @@ impl Director {
 
         self.schedule_write(0, run.rng("people"));
         run.began.get_or_init(Instant::now);
-        loop {
-            let end = run.scenario.duration.0.max(self.deadline);
-            let next = self
-                .tasks
-                .pop_first()
-                .filter(|((at_ms, _), _)| at_ms * 1_000 <= end);
-            std::thread::sleep(Duration::from_micros(
-                next.as_ref()
-                    .map_or(end, |((at_ms, _), _)| at_ms * 1_000)
-                    .saturating_sub(run.now()),
-            ));
-
-            let Some(((at_ms, fault_id), task)) = next else {
-                break;
-            };
-            self.act(at_ms, fault_id, task);
-            self.wait_for(&[])?;
-        }
+        self.run_timeline()?;
         self.wait_for(&self.operators)?;
         let step_counters = self.counters();
 
@@ -399,6 +360,29 @@ impl Director {
         self.wait_for(&[])
     }
 
+    /// Executes each task at its scheduled time, until the scenario's duration and the last deadline have passed.
+    fn run_timeline(&mut self) -> anyhow::Result<()> {
+        loop {
+            let end_us = self.run.scenario.duration.0.max(self.deadline);
+            match self.tasks.pop_first() {
+                Some(((at_ms, fault_id), task)) if at_ms * 1_000 <= end_us => {
+                    self.sleep_until(at_ms * 1_000);
+                    self.act(at_ms, fault_id, task);
+                    self.wait_for(&[])?;
+                }
+                _ => {
+                    self.sleep_until(end_us);
+                    return Ok(());
+                }
+            }
+        }
+    }
+
+    fn sleep_until(&self, at_us: u64) {
+        let remaining_us = at_us.saturating_sub(self.run.now());
+        std::thread::sleep(Duration::from_micros(remaining_us));
+    }
+
     fn schedule_write(&mut self, now_ms: u64, mut rng: SimRng) {
         if let Some(interval) = self.run.scenario.workload.alerts.interval() {
             self.schedule(now_ms + rng.below(2 * interval.ms() + 1), Task::Write(rng));
@@ -417,60 +401,60 @@ impl Director {
                 self.network_faults.switch(&mut self.wan, fault_id, &switch),
             ),
             Task::Start(node) => self.operate(node, |run, machine| machine.start(run)),
-            Task::End(fault_id, action) => {
-                run.note(format!("end of {}", action.brief()));
-                self.network_faults.end(&mut self.wan, fault_id);
-                self.network_faults
-                    .reshape(&mut self.wan, &run.scenario, &self.names);
-
-                let is_clone = matches!(action, Action::Clone { .. });
-                for node in self.nodes_of(&action) {
-                    self.operate(node, move |run, machine| {
-                        match machine.clone_machine(run).filter(|_| is_clone) {
-                            Some(copy) => copy.retire(run),
-                            None => {
-                                machine.change_faults(run, |faults| drop(faults.remove(&fault_id)))
-                            }
-                        }
-                    });
-                }
-            }
+            Task::End(fault_id, action) => self.end(fault_id, &action),
             Task::Write(mut rng) => {
                 let write_rng = SimRng::new(rng.next_u64(), "write");
                 let writable =
                     Vec::from_iter((0..self.names.len()).filter(|node| self.can_write(*node)));
-                let _is_queued = rng.pick(&writable).is_some_and(|node| {
-                    self.write(*node, |run, machine| machine.random_write(run, write_rng))
-                });
+                if let Some(node) = rng.pick(&writable) {
+                    self.write(*node, |run, machine| machine.random_write(run, write_rng));
+                }
                 self.schedule_write(now_ms, rng);
             }
-            Task::Replay(event) => {
-                let mark = *self
-                    .replayed
-                    .entry(event.alert)
-                    .or_insert_with(|| run.next_mark());
-                let replay = move |run: &Run, machine: &Machine| {
-                    if event.is_issue {
-                        machine.publish(
-                            run,
-                            mark,
-                            Class::Priority,
-                            &run.rng(&format!("text {mark}")).hex_digits(event.bytes),
-                            None,
-                        );
-                    }
-                    run.count(
-                        "replayed",
-                        (event.is_issue || machine.edit(run, mark, false)).into(),
-                    );
-                };
+            Task::Replay(event) => self.replay(now_ms, event),
+        }
+    }
 
-                let is_available =
-                    event.is_issue || run.machines[event.node].state().alerts.contains_key(&mark);
-                if !(is_available && self.can_write(event.node) && self.write(event.node, replay)) {
-                    self.schedule(now_ms + 100, Task::Replay(event));
-                }
-            }
+    /// Ends the faults that a step has injected.
+    fn end(&mut self, fault_id: FaultId, action: &Action) {
+        self.run.note(format!("end of {}", action.brief()));
+        self.network_faults.end(&mut self.wan, fault_id);
+        self.network_faults
+            .reshape(&mut self.wan, &self.run.scenario, &self.names);
+
+        let is_clone = matches!(action, Action::Clone { .. });
+        for node in self.nodes_of(action) {
+            self.operate(node, move |run, machine| match machine.clone_machine(run) {
+                Some(copy) if is_clone => copy.retire(run),
+                _ => machine.change_faults(run, |faults| drop(faults.remove(&fault_id))),
+            });
+        }
+    }
+
+    /// Queues the write for an event of the trace, or retries in 100 ms if its node cannot accept it yet.
+    fn replay(&mut self, now_ms: u64, event: trace::Event) {
+        let run = self.run.clone();
+        let mark = *self
+            .replayed
+            .entry(event.alert)
+            .or_insert_with(|| run.next_mark());
+        let replay = move |run: &Run, machine: &Machine| {
+            let is_replayed = if event.is_issue {
+                let body = run.rng(&format!("text {mark}")).hex_digits(event.bytes);
+                machine.publish(run, mark, Class::Priority, &body, None);
+                true
+            } else {
+                machine.edit(run, mark, false)
+            };
+            run.count("replayed", is_replayed.into());
+        };
+
+        let is_available =
+            event.is_issue || run.machines[event.node].state().alerts.contains_key(&mark);
+        let is_queued =
+            is_available && self.can_write(event.node) && self.write(event.node, replay);
+        if !is_queued {
+            self.schedule(now_ms + 100, Task::Replay(event));
         }
     }
 
@@ -532,10 +516,11 @@ impl Director {
                     ..
                 },
             ) => {
-                for node in Vec::from_iter(nodes.into_iter().filter(|node| self.can_write(*node))) {
-                    let marks = Vec::from_iter(
-                        (0..alerts.map_or(1, |count| count.0)).map(|_| run.next_mark()),
-                    );
+                let count = alerts.map_or(1, |count| count.0);
+                let writable =
+                    Vec::from_iter(nodes.into_iter().filter(|node| self.can_write(*node)));
+                for node in writable {
+                    let marks = Vec::from_iter((0..count).map(|_| run.next_mark()));
                     if let Some(within) = within {
                         self.set_deadline(
                             run.members().map(|machine| machine.index),
@@ -602,9 +587,8 @@ impl Director {
 
         for node in nodes {
             self.operate(*node, |run, machine| {
-                machine
-                    .change_faults(run, BTreeMap::clear)
-                    .and_then(|()| machine.start(run))
+                machine.change_faults(run, BTreeMap::clear)?;
+                machine.start(run)
             });
         }
     }
@@ -623,7 +607,14 @@ impl Director {
 
         // Do not query a disturbed node: if it is suspended, the request would block the timeline.
         let is_healthy = machine.state().undisturbed().is_some();
-        let status = || is_healthy.then(|| machine.client.status().ok()).flatten();
+        let status = || {
+            if is_healthy {
+                machine.client.status().ok()
+            } else {
+                None
+            }
+        };
+
         let value = match condition.counter.as_str() {
             "runs" => Some(machine.state().starts),
             "acknowledged" => Some(machine.state().acknowledged),
@@ -635,13 +626,7 @@ impl Director {
     }
 
     fn counters(&self) -> BTreeMap<String, u64> {
-        let mut sums = BTreeMap::new();
         let machines = &self.run.machines;
-        let disks = machines
-            .iter()
-            .flat_map(|machine| &machine.disk)
-            .flat_map(|disk| disk.device.lock().counts.clone());
-
         let files = machines
             .iter()
             .filter_map(|machine| fs::read_dir(&machine.dir).ok())
@@ -657,13 +642,19 @@ impl Director {
 
         let own = self.run.counts.lock().clone();
         let has_rot = own.contains_key("flips");
-        let disks = disks.chain(machines.iter().filter(|_| has_rot).flat_map(Machine::flips));
-        for (name, count) in own
-            .into_iter()
-            .chain(self.wan.counts())
-            .chain(disks)
-            .chain([("index_repairs", repairs as u64)])
-        {
+
+        let mut counts = Vec::from_iter(own);
+        counts.extend(self.wan.counts());
+        for disk in machines.iter().flat_map(|machine| &machine.disk) {
+            counts.extend(disk.device.lock().counts.clone());
+        }
+        if has_rot {
+            counts.extend(machines.iter().flat_map(Machine::flips));
+        }
+        counts.push(("index_repairs", repairs as u64));
+
+        let mut sums = BTreeMap::new();
+        for (name, count) in counts {
             *sums.entry(name.to_owned()).or_default() += count;
         }
 
@@ -725,119 +716,187 @@ impl Director {
     fn record_final_state(&self, time: Duration) -> anyhow::Result<()> {
         let run = &self.run;
         // A reader that has received this final alert has read the whole stream.
-        let last = run
-            .members()
-            .find(|machine| self.can_write(machine.index))
-            .map(|writer| (writer, run.next_mark()));
-        for (writer, mark) in last.iter() {
-            writer.publish(run, *mark, Class::Routine, "last", None);
+        let mut last_mark = None;
+        if let Some(writer) = run.members().find(|machine| self.can_write(machine.index)) {
+            let mark = run.next_mark();
+            writer.publish(run, mark, Class::Routine, "last", None);
+            last_mark = Some(mark);
         }
 
         for machine in run.members() {
-            let last = last.map(|(_, mark)| mark);
             self.add_reader(machine.index, Reader::Replay);
             self.operate(machine.index, move |run, machine| {
-                poll_until(time, || {
-                    last.is_none_or(|mark| machine.state().alerts.contains_key(&mark))
-                });
-
-                let corrupt_rows = || {
-                    machine.client.status().unwrap_or_default()["store"]["corrupt_rows"]
-                        .as_u64()
-                        .unwrap_or(0)
-                };
-                poll_until(time, || corrupt_rows() == 0);
-
-                // If the list request fails, the node is recorded as having no alerts.
-                let alerts = machine
-                    .list()
-                    .inspect_err(|error| run.note(format!("{}: {error:#}", machine.name)))
-                    .unwrap_or_default();
-                poll_until(time, || {
-                    machine.state().received.iter().all(|(reader, received)| {
-                        alerts
-                            .iter()
-                            .filter(|it| reader.must_receive(it))
-                            .all(|it| {
-                                received.contains(&it.mark)
-                                    && (*reader == Reader::Taxii || it.edits.is_subset(received))
-                            })
-                    })
-                });
-
-                let readers = machine.state().received.keys().copied().collect();
-                run.record(Event::Holds {
-                    node: machine.index,
-                    alerts,
-                    readers,
-                    corrupt_rows: corrupt_rows(),
-                });
+                record_alerts(run, machine, last_mark, time);
                 Ok(())
             });
         }
-
         self.wait_for(&self.operators)?;
+
         let has_rot = ["flips", "index_flips"]
             .iter()
             .any(|name| run.counts.lock().contains_key(name));
         for machine in &run.machines {
-            let node = machine.index;
-            let log = machine.node.lock().log()?;
-            if let Some(line) = log
-                .lines()
-                .find(|line| line.contains("panicked at crates/"))
-            {
-                run.record(Event::Died {
-                    node,
-                    how: line.to_owned(),
-                });
-            }
-
-            if log.contains(SECRET) {
-                run.record(Event::Leak {
-                    file: format!("the log of {}", machine.name),
-                });
-            }
-
+            search_log(run, machine)?;
             // Run fsck, because the node's own count omits corruption that it has not detected.
-            if has_rot
-                && machine.stop(run)?
-                && let Err(error) = run
-                    .federation
-                    .vatra(&format!("fsck --dir nodes/{}", machine.name))
-            {
-                run.record(Event::Died {
-                    node,
-                    how: format!("fsck found corruption at the end of the run: {error:#}"),
-                });
+            if has_rot {
+                run_fsck(run, machine)?;
             }
         }
 
         if run.scenario.workload.sealed.0 > 0 {
-            // The search includes backups and bundles.
-            let found = crate::lab::cli::run(
-                command("grep -rlaF --exclude=*.image")
-                    .arg(SECRET)
-                    .arg(&run.federation.work),
-            )?;
-            ensure!(
-                found
-                    .stderr
-                    .lines()
-                    .all(|line| line.contains("No such file")),
-                "failed to search files: {}",
-                found.stderr
-            );
-
-            for file in found.stdout.lines() {
-                run.record(Event::Leak {
-                    file: file.to_owned(),
-                });
-            }
+            search_files(run)?;
         }
 
         Ok(())
     }
+}
+
+/// Returns both directions of each link, as pairs of machine indices. A clone has the links of its original.
+fn linked_directions(
+    scenario: &Scenario,
+    names: &[String],
+    originals: &[usize],
+) -> Vec<(usize, usize)> {
+    let links = links_of(scenario);
+    let is_linked = |a: usize, b: usize| {
+        links.contains(&(names[originals[a]].clone(), names[originals[b]].clone()))
+    };
+
+    let mut directions = Vec::new();
+    for from in 0..names.len() {
+        for to in 0..names.len() {
+            if is_linked(from, to) || is_linked(to, from) {
+                directions.push((from, to));
+            }
+        }
+    }
+
+    directions
+}
+
+/// Records the alerts of a node, after waiting up to `timeout` each for the alert `last_mark`, for the repair of
+/// corrupt rows and for the node's readers.
+fn record_alerts(run: &Run, machine: &Machine, last_mark: Option<u64>, timeout: Duration) {
+    if let Some(mark) = last_mark {
+        poll_until(timeout, || machine.state().alerts.contains_key(&mark));
+    }
+
+    let corrupt_rows = || {
+        let status = machine.client.status().unwrap_or_default();
+        status["store"]["corrupt_rows"].as_u64().unwrap_or(0)
+    };
+    poll_until(timeout, || corrupt_rows() == 0);
+
+    // If the list request fails, the node is recorded as having no alerts.
+    let alerts = machine
+        .list()
+        .inspect_err(|error| run.note(format!("{}: {error:#}", machine.name)))
+        .unwrap_or_default();
+    poll_until(timeout, || have_readers_received(machine, &alerts));
+
+    let readers = machine.state().received.keys().copied().collect();
+    run.record(Event::Holds {
+        node: machine.index,
+        alerts,
+        readers,
+        corrupt_rows: corrupt_rows(),
+    });
+}
+
+/// Returns whether every reader of `machine` has received those of `alerts` that it must receive.
+fn have_readers_received(machine: &Machine, alerts: &[Alert]) -> bool {
+    let state = machine.state();
+    for (reader, received) in &state.received {
+        for alert in alerts {
+            let is_received = received.contains(&alert.mark)
+                && (*reader == Reader::Taxii || alert.edits.is_subset(received));
+            if reader.must_receive(alert) && !is_received {
+                return false;
+            }
+        }
+    }
+
+    true
+}
+
+/// Searches the log of a node for panics and sealed text.
+fn search_log(run: &Run, machine: &Machine) -> anyhow::Result<()> {
+    let log = machine.node.lock().log()?;
+    if let Some(line) = log
+        .lines()
+        .find(|line| line.contains("panicked at crates/"))
+    {
+        run.record(Event::Died {
+            node: machine.index,
+            how: line.to_owned(),
+        });
+    }
+
+    if log.contains(SECRET) {
+        run.record(Event::Leak {
+            file: format!("the log of {}", machine.name),
+        });
+    }
+
+    Ok(())
+}
+
+/// Stops a node and checks its store. Does nothing if the node is not running.
+fn run_fsck(run: &Run, machine: &Machine) -> anyhow::Result<()> {
+    if !machine.stop(run)? {
+        return Ok(());
+    }
+
+    let fsck = format!("fsck --dir nodes/{}", machine.name);
+    if let Err(error) = run.federation.vatra(&fsck) {
+        run.record(Event::Died {
+            node: machine.index,
+            how: format!("fsck found corruption at the end of the run: {error:#}"),
+        });
+    }
+
+    Ok(())
+}
+
+/// Searches the working directory, including backups and bundles, for sealed text.
+fn search_files(run: &Run) -> anyhow::Result<()> {
+    let found = crate::lab::cli::run(
+        command("grep -rlaF --exclude=*.image")
+            .arg(SECRET)
+            .arg(&run.federation.work),
+    )?;
+    ensure!(
+        found
+            .stderr
+            .lines()
+            .all(|line| line.contains("No such file")),
+        "failed to search files: {}",
+        found.stderr
+    );
+
+    for file in found.stdout.lines() {
+        run.record(Event::Leak {
+            file: file.to_owned(),
+        });
+    }
+
+    Ok(())
+}
+
+/// Spawns one worker per machine, each with a queue of `capacity` jobs.
+fn spawn_workers(run: &Arc<Run>, capacity: usize) -> Vec<SyncSender<Job>> {
+    let mut workers = Vec::new();
+    for node in 0..run.machines.len() {
+        let (sender, jobs) = sync_channel::<Job>(capacity);
+        spawn(run, node, move |run, machine| {
+            for job in jobs {
+                run.fail_on(job(run, machine));
+            }
+        });
+        workers.push(sender);
+    }
+
+    workers
 }
 
 /// Spawns a detached thread that works on one machine.
