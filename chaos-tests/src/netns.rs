@@ -69,7 +69,9 @@ pub fn run(
         request.file.as_deref().unwrap_or("FILE"),
         request.seed
     );
-    reproduce.extend(previous.map(|binary| format!(" --previous {}", binary.display())));
+    if let Some(binary) = previous {
+        reproduce.push_str(&format!(" --previous {}", binary.display()));
+    }
 
     let seconds = scenario.duration.ms() / 1_000;
     let mut command = system::in_new_namespaces(seconds + 4 * scenario.settle.ms() / 1_000 + 600);
@@ -113,18 +115,7 @@ pub fn run(
 
     if !status.success() {
         // Loop devices are not namespaced, and the run may have ended just after attaching one.
-        let devices = system::execute(&mut system::command(
-            "losetup --list --output NAME,BACK-FILE",
-        ))
-        .unwrap_or_default();
-        let ours = devices
-            .lines()
-            .filter(|line| line.contains(&*work.path().to_string_lossy()));
-        for line in ours {
-            drop(system::execute(
-                system::command("losetup --detach").args(line.split(' ').next()),
-            ));
-        }
+        detach_loop_devices(work.path());
     }
 
     ensure!(!interrupted.load(Ordering::Relaxed), "interrupted");
@@ -134,4 +125,19 @@ pub fn run(
         fs::read_to_string(errors)?.trim()
     );
     Ok(())
+}
+
+/// Detaches the loop devices whose backing file is in `work`. Ignores errors.
+fn detach_loop_devices(work: &Path) {
+    let mut list = system::command("losetup --list --output NAME,BACK-FILE");
+    let devices = system::execute(&mut list).unwrap_or_default();
+
+    for line in devices.lines() {
+        if line.contains(&*work.to_string_lossy()) {
+            let device = line.split(' ').next();
+            drop(system::execute(
+                system::command("losetup --detach").args(device),
+            ));
+        }
+    }
 }

@@ -197,7 +197,10 @@ impl Machine {
                 .map(|other| other.original)
                 .filter(|other| *other != self.original),
         );
-        let sealed_for = rng.pick(&others).copied().filter(|_| rng.hits(work.sealed));
+        let sealed_for = match rng.pick(&others) {
+            Some(reader) if rng.hits(work.sealed) => Some(*reader),
+            _ => None,
+        };
         let size = work.size.sample(&mut rng);
         self.publish(
             run,
@@ -231,14 +234,14 @@ impl Machine {
     /// `subscriber` steps affect only subscriber 1.
     pub(super) fn subscribe(&self, run: &Run, reader: Reader) {
         let mode = || {
-            let mode = self.state().fault(|action| {
-                if let Action::Subscriber { mode, .. } = action {
-                    Some(*mode)
-                } else {
-                    None
-                }
-            });
-            mode.filter(|_| reader == Reader::Subscriber(1))
+            if reader != Reader::Subscriber(1) {
+                return None;
+            }
+
+            self.state().fault(|action| match action {
+                Action::Subscriber { mode, .. } => Some(*mode),
+                _ => None,
+            })
         };
 
         let mut start = Start::First;

@@ -149,9 +149,9 @@ impl Federation {
             machine,
             &self.add_member_command(&run.scenario, machine.index),
         )?;
-        self.signers
-            .lock()
-            .extend(Some(machine.index).filter(|node| *node < run.scenario.mesh.nodes.len()));
+        if machine.index < run.scenario.mesh.nodes.len() {
+            self.signers.lock().push(machine.index);
+        }
         self.install_charter(&machine.dir)
     }
 

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -87,6 +88,11 @@ impl State {
             .find_map(|(_, action)| select(action))
     }
 
+    /// Returns whether `is_selected` holds for any active step.
+    fn has_fault(&self, is_selected: impl Fn(&Action) -> bool) -> bool {
+        self.faults.values().any(|(_, action)| is_selected(action))
+    }
+
     /// Returns a generation number if the node is currently required to respond promptly.
     ///
     /// Two equal results show that the node was undisturbed between the calls.
@@ -102,21 +108,21 @@ impl State {
             && self.pid.is_some()
             && !self.is_losing_power
             && self.disk_healed.is_none_or(|at| at.elapsed() > DISK_RETRY);
-        (serves && self.faults.values().all(|(_, action)| is_harmless(action)))
-            .then_some(self.starts + self.changes)
+        if !serves || self.has_fault(|action| !is_harmless(action)) {
+            return None;
+        }
+
+        Some(self.starts + self.changes)
     }
 
     /// Returns the soft limits on file size and open files that the active steps impose.
     fn limits(&self) -> [(Resource, &'static str, Option<u64>); 2] {
-        let size = self.fault(|action| {
-            matches!(
-                action,
-                Action::Disk {
-                    fault: DiskFault::Full,
-                    ..
-                }
-            )
-            .then_some(0)
+        let size = self.fault(|action| match action {
+            Action::Disk {
+                fault: DiskFault::Full,
+                ..
+            } => Some(0),
+            _ => None,
         });
 
         let files = self.fault(|action| {
@@ -130,6 +136,53 @@ impl State {
             (Resource::Fsize, "fsize", size),
             (Resource::Nofile, "nofile", files),
         ]
+    }
+
+    /// Applies the limits of the active steps to the process, if it is serving, and resets the other limits.
+    fn apply_limits(&self) {
+        let Some(pid) = self.pid else {
+            return;
+        };
+
+        for (resource, _, limit) in self.limits() {
+            let default_limit = getrlimit(resource);
+            let new_limit = Rlimit {
+                current: limit.or(default_limit.current),
+                ..default_limit
+            };
+            // Ignore errors: the process may have just exited.
+            let _ = prlimit(Some(pid), resource, new_limit);
+        }
+    }
+
+    /// Returns the faults that the active steps inject into the emulated disk.
+    fn disk_faults(&self) -> anyhow::Result<Faults> {
+        let mut faults = Faults::default();
+        for (_, action) in self.faults.values() {
+            let Action::Disk {
+                delay,
+                fault,
+                share,
+                ..
+            } = action
+            else {
+                continue;
+            };
+
+            match fault {
+                DiskFault::Slow | DiskFault::FsyncDelay => {
+                    faults.delay = delay
+                        .context("a slow disk has a delay after validation")?
+                        .low
+                }
+                DiskFault::Eio => faults.errors = share.unwrap_or_default(),
+                DiskFault::Flip => faults.flips = share.unwrap_or_default(),
+                DiskFault::Lie => faults.ignores_flushes = true,
+                DiskFault::Full => {}
+            }
+        }
+
+        Ok(faults)
     }
 }
 
@@ -157,46 +210,24 @@ impl Machine {
             name,
             original,
         } = identity;
-        let network = Namespace::new("net")?;
-        let wan_ip = public_ip(index);
-        let gateway = format!("10.78.{index}.1");
         let own = Ipv4Addr::new(10, 78, index as u8, 2);
-        let outside = format!(
-            "ip link add n{index} up type veth peer name eth0 netns {}; ip address add {gateway}/24 dev n{index}
-             ip route add {wan_ip} via {own}; ip rule add iif n{index} to 10.77.0.0/24 table {ROUTING_TABLE}",
-            network.pid()
-        );
-        execute(command("sh -ec").arg(outside))?;
-        let inside = format!(
-            "ip link set lo up; ip link set eth0 up; ip address add {own}/24 dev eth0; ip address add {wan_ip} dev eth0
-             ip route add 10.77.0.0/24 via {gateway} src {wan_ip}"
-        );
-        execute(network.command("sh -ec").arg(inside))?;
+        let network = create_network(index, own)?;
 
         let dir = federation.work.join("nodes").join(name);
         let public = public_address(original);
         let mesh = SocketAddr::from((Ipv4Addr::UNSPECIFIED, public.port()));
         let api = SocketAddr::from((own, 4101));
-        execute(
-            command("cp -a")
-                .arg(
-                    federation
-                        .work
-                        .join("lab")
-                        .join(federation.node_name(original)),
-                )
-                .arg(&dir),
-        )?;
+        let template = federation
+            .work
+            .join("lab")
+            .join(federation.node_name(original));
+        execute(command("cp -a").arg(template).arg(&dir))?;
 
+        let public_api = format!("{}:{}", public.ip(), public.port() + 1);
         let config = fs::read_to_string(dir.join("node.toml"))?
-            .replace(&public.to_string(), &mesh.to_string());
-        fs::write(
-            dir.join("node.toml"),
-            config.replace(
-                &format!("{}:{}", public.ip(), public.port() + 1),
-                &api.to_string(),
-            ),
-        )?;
+            .replace(&public.to_string(), &mesh.to_string())
+            .replace(&public_api, &api.to_string());
+        fs::write(dir.join("node.toml"), config)?;
         federation.install_charter(&dir)?;
         let log = logs.join(format!("{name}.log"));
         fs::write(&log, "")?;
@@ -211,18 +242,24 @@ impl Machine {
             false,
         )?;
 
-        let disk = needs
-            .contains(&Injector::Disks)
-            .then(|| Disk::new(&dir, fuse_namespace.clone(), SimRng::new(seed, name)))
-            .transpose()?;
+        let disk = if needs.contains(&Injector::Disks) {
+            let rng = SimRng::new(seed, name);
+            Some(Disk::new(&dir, fuse_namespace.clone(), rng)?)
+        } else {
+            None
+        };
+        let clock = if needs.contains(&Injector::Clocks) {
+            Some(dir.with_extension("clock"))
+        } else {
+            None
+        };
+
         Ok(Machine {
             index,
             name: name.to_owned(),
             original,
             client: Client::with_timeout(api, node.client().token(), REQUEST_SECONDS_MAX),
-            clock: needs
-                .contains(&Injector::Clocks)
-                .then(|| dir.with_extension("clock")),
+            clock,
             dir,
             disk,
             network,
@@ -240,13 +277,18 @@ impl Machine {
     }
 
     pub(super) fn signal(&self, signal: Signal) {
-        // Ignore errors: the process may have just exited.
-        let _ = self.state().pid.map(|pid| kill_process(pid, signal));
+        if let Some(pid) = self.state().pid {
+            // Ignore errors: the process may have just exited.
+            let _ = kill_process(pid, signal);
+        }
     }
 
     /// Mounts the machine's emulated disk, if it has one.
     pub(super) fn mount(&self) -> anyhow::Result<()> {
-        self.disk.as_ref().map_or(Ok(()), Disk::mount)
+        match &self.disk {
+            Some(disk) => disk.mount(),
+            None => Ok(()),
+        }
     }
 
     /// Starts the node and waits until it serves requests. Does nothing if it is already running or is not a member.
@@ -257,68 +299,17 @@ impl Machine {
 
         self.mount()?;
         self.set_clock(run.now())?;
-        let mut launch = self.network.command("prlimit");
-        launch
-            .args(
-                self.state()
-                    .limits()
-                    .iter()
-                    .filter_map(|(_, name, limit)| Some(format!("--{name}={}:", (*limit)?))),
-            )
-            .arg("env");
-
-        if let Some(clock) = &self.clock {
-            launch.args([
-                format!("LD_PRELOAD={}", faketime().display()),
-                format!("FAKETIME_TIMESTAMP_FILE={}", clock.display()),
-            ]);
-            launch.args([
-                "FAKETIME_CACHE_DURATION=1",
-                "FAKETIME_DONT_FAKE_MONOTONIC=1",
-            ]);
-        }
-
-        launch.env_remove("HTTPS_PROXY").env_remove("https_proxy");
-        launch.arg(
-            run.previous
-                .as_ref()
-                .filter(|_| self.state().runs_previous)
-                .unwrap_or(&run.federation.binary),
-        );
+        let launch = self.launch_command(run);
 
         let mut node = self.node.lock();
         let began = run.now();
         node.start_with(launch)?;
 
         let serves = || self.client.get("/livez").is_ok();
-        if poll_until(Duration::from_secs(READY_SECONDS_MAX), || {
-            serves() || node.reap().unwrap_or(true)
-        }) && node.is_running()
-        {
-            let mut state = self.state();
-            run.count("restarts", u64::from(state.starts > 0));
-            state.may_not_open = state
-                .fault(|action| {
-                    matches!(
-                        action,
-                        Action::Disk {
-                            fault: DiskFault::Flip,
-                            ..
-                        }
-                    )
-                    .then_some(())
-                })
-                .is_some();
-            state.pid = node.pid().and_then(|pid| Pid::from_raw(pid.cast_signed()));
-            state.starts += 1;
-
-            if state.starts > 1 && state.undisturbed().is_some() {
-                run.record(Event::Started {
-                    node: self.index,
-                    took: run.now() - began,
-                });
-            }
-
+        let timeout = Duration::from_secs(READY_SECONDS_MAX);
+        let has_settled = poll_until(timeout, || serves() || node.reap().unwrap_or(true));
+        if has_settled && node.is_running() {
+            self.record_start(run, &node, began);
             return Ok(());
         }
 
@@ -341,6 +332,62 @@ impl Machine {
         self.start(run)
     }
 
+    /// Builds the command that runs the node's binary in its namespace, with the active limits and the emulated clock.
+    fn launch_command(&self, run: &Run) -> Command {
+        let mut launch = self.network.command("prlimit");
+        let limits = self.state().limits();
+        for (_, name, limit) in limits {
+            if let Some(limit) = limit {
+                launch.arg(format!("--{name}={limit}:"));
+            }
+        }
+        launch.arg("env");
+
+        if let Some(clock) = &self.clock {
+            launch.args([
+                format!("LD_PRELOAD={}", faketime().display()),
+                format!("FAKETIME_TIMESTAMP_FILE={}", clock.display()),
+            ]);
+            launch.args([
+                "FAKETIME_CACHE_DURATION=1",
+                "FAKETIME_DONT_FAKE_MONOTONIC=1",
+            ]);
+        }
+
+        launch.env_remove("HTTPS_PROXY").env_remove("https_proxy");
+
+        let binary = match &run.previous {
+            Some(previous) if self.state().runs_previous => previous,
+            _ => &run.federation.binary,
+        };
+        launch.arg(binary);
+        launch
+    }
+
+    /// Marks the node as serving, and records how long it took since `began` if this was an undisturbed restart.
+    fn record_start(&self, run: &Run, node: &Node, began: u64) {
+        let mut state = self.state();
+        run.count("restarts", u64::from(state.starts > 0));
+        state.may_not_open = state.has_fault(|action| {
+            matches!(
+                action,
+                Action::Disk {
+                    fault: DiskFault::Flip,
+                    ..
+                }
+            )
+        });
+        state.pid = node.pid().and_then(|pid| Pid::from_raw(pid.cast_signed()));
+        state.starts += 1;
+
+        if state.starts > 1 && state.undisturbed().is_some() {
+            run.record(Event::Started {
+                node: self.index,
+                took: run.now() - began,
+            });
+        }
+    }
+
     /// Records an unexpected exit as a violation, unless an active disk fault or open-file limit excuses it.
     fn record_death(&self, run: &Run, cause: String) {
         let is_excused = |action: &Action| {
@@ -354,15 +401,14 @@ impl Machine {
             )
         };
 
-        match self
-            .state()
-            .fault(|action| is_excused(action).then_some(()))
-        {
-            Some(()) => run.note(format!("{}: {cause}", self.name)),
-            None => run.record(Event::Died {
+        let state = self.state();
+        if state.has_fault(is_excused) {
+            run.note(format!("{}: {cause}", self.name));
+        } else {
+            run.record(Event::Died {
                 node: self.index,
                 how: cause,
-            }),
+            });
         }
     }
 
@@ -383,7 +429,8 @@ impl Machine {
             None => shutdown(&mut node)?,
         }
 
-        node.kill().map(|()| true)
+        node.kill()?;
+        Ok(true)
     }
 
     pub(super) fn kill(&self, run: &Run) -> anyhow::Result<bool> {
@@ -421,61 +468,23 @@ impl Machine {
         change: impl FnOnce(&mut BTreeMap<FaultId, (u64, Action)>),
     ) -> anyhow::Result<()> {
         let mut state = self.state();
-        let mut faults = Faults::default();
-        state.disk_healed = state
-            .fault(|action| matches!(action, Action::Disk { .. }).then(Instant::now))
-            .or(state.disk_healed);
+        if state.has_fault(|action| matches!(action, Action::Disk { .. })) {
+            state.disk_healed = Some(Instant::now());
+        }
         change(&mut state.faults);
         state.changes += 1;
 
-        for (_, action) in state.faults.values() {
-            let Action::Disk {
-                delay,
-                fault,
-                share,
-                ..
-            } = action
-            else {
-                continue;
-            };
-
-            match fault {
-                DiskFault::Slow | DiskFault::FsyncDelay => {
-                    faults.delay = delay
-                        .context("a slow disk has a delay after validation")?
-                        .low
-                }
-                DiskFault::Eio => faults.errors = share.unwrap_or_default(),
-                DiskFault::Flip => faults.flips = share.unwrap_or_default(),
-                DiskFault::Lie => faults.ignores_flushes = true,
-                DiskFault::Full => {}
-            }
-        }
-
-        for (resource, _, limit) in state.limits() {
-            let default_limit = getrlimit(resource);
-            // Ignore errors: the process may have just exited.
-            let _ = state.pid.map(|pid| {
-                prlimit(
-                    Some(pid),
-                    resource,
-                    Rlimit {
-                        current: limit.or(default_limit.current),
-                        ..default_limit
-                    },
-                )
-            });
-        }
-
-        let is_paused = state
-            .fault(|action| matches!(action, Action::Pause { .. }).then_some(()))
-            .is_some();
+        let faults = state.disk_faults()?;
+        state.apply_limits();
+        let is_paused = state.has_fault(|action| matches!(action, Action::Pause { .. }));
         drop(state);
-        self.signal(if is_paused {
+
+        let signal = if is_paused {
             Signal::STOP
         } else {
             Signal::CONT
-        });
+        };
+        self.signal(signal);
         self.set_clock(run.now())?;
 
         let Some(disk) = &self.disk else {
@@ -560,16 +569,16 @@ impl Machine {
                 .split_once(" of entries")
         });
         let found = BTreeSet::from_iter(rows).len() as u64;
-        let left = (found > 0)
-            .then(|| self.client.status().ok()?["store"]["corrupt_rows"].as_u64())
-            .flatten();
-        [
-            ("flips_found", found),
-            (
-                "flips_repaired",
-                found.saturating_sub(left.unwrap_or(found)),
-            ),
-        ]
+
+        let mut repaired = 0;
+        if found > 0
+            && let Ok(status) = self.client.status()
+            && let Some(left) = status["store"]["corrupt_rows"].as_u64()
+        {
+            repaired = found.saturating_sub(left);
+        }
+
+        [("flips_found", found), ("flips_repaired", repaired)]
     }
 
     /// Samples the process's resource usage and metrics twice per second, enforces memory limits, and detects
@@ -643,4 +652,25 @@ impl Machine {
 
         Ok(())
     }
+}
+
+/// Creates the network namespace of machine `index`, with the private address `own` and a route to the WAN emulator.
+fn create_network(index: usize, own: Ipv4Addr) -> anyhow::Result<Namespace> {
+    let network = Namespace::new("net")?;
+    let wan_ip = public_ip(index);
+    let gateway = format!("10.78.{index}.1");
+    let outside = format!(
+        "ip link add n{index} up type veth peer name eth0 netns {}; ip address add {gateway}/24 dev n{index}
+         ip route add {wan_ip} via {own}; ip rule add iif n{index} to 10.77.0.0/24 table {ROUTING_TABLE}",
+        network.pid()
+    );
+    execute(command("sh -ec").arg(outside))?;
+
+    let inside = format!(
+        "ip link set lo up; ip link set eth0 up; ip address add {own}/24 dev eth0; ip address add {wan_ip} dev eth0
+         ip route add 10.77.0.0/24 via {gateway} src {wan_ip}"
+    );
+    execute(network.command("sh -ec").arg(inside))?;
+
+    Ok(network)
 }

@@ -35,61 +35,79 @@ impl Machine {
     ) -> anyhow::Result<()> {
         let federation = &run.federation;
         let is_member = self.state().is_member;
-        let activate = |counter| {
+        let activate = || {
             self.change_faults(run, |faults| {
-                drop(faults.insert(fault_id, (run.now(), action.clone())))
+                faults.insert(fault_id, (run.now(), action.clone()));
             })
-            .map(|()| (counter, true))
         };
 
         let (counter, took_effect) = match action {
             Action::Kill { .. } => ("kills", self.kill(run)?),
             Action::Stop { .. } => ("kills", self.stop(run)?),
             Action::Start { .. } | Action::PowerOn { .. } => return self.start(run),
-            Action::Pause { .. } => (activate("pauses")?.0, self.is_running()),
-            Action::Clock { .. } => activate("clock_changes")?,
-            Action::Byz { .. } => activate("hostile_acts")?,
-            Action::Cpu { .. } | Action::Memory { .. } | Action::Fds { .. } => activate("limited")?,
-            Action::Subscriber { .. } | Action::Webhook { .. } => activate("bad_readers")?,
+            Action::Pause { .. } => {
+                activate()?;
+                ("pauses", self.is_running())
+            }
+            Action::Clock { .. } => {
+                activate()?;
+                ("clock_changes", true)
+            }
+            Action::Byz { .. } => {
+                activate()?;
+                ("hostile_acts", true)
+            }
+            Action::Cpu { .. } | Action::Memory { .. } | Action::Fds { .. } => {
+                activate()?;
+                ("limited", true)
+            }
+            Action::Subscriber { .. } | Action::Webhook { .. } => {
+                activate()?;
+                ("bad_readers", true)
+            }
             Action::Disk { fault, .. } => {
                 self.state().may_not_open |= *fault == DiskFault::Flip;
-                (activate("lies")?.0, *fault == DiskFault::Lie)
+                activate()?;
+                ("lies", *fault == DiskFault::Lie)
             }
             Action::PowerLoss { keep, .. } => ("power_losses", self.cut_power(run, *keep)?),
             Action::Upgrade { version, .. } => {
                 self.stop(run)?;
                 let is_previous = *version == Version::Previous;
                 let was_previous = std::mem::replace(&mut self.state().runs_previous, is_previous);
-                self.start(run)
-                    .map(|()| ("upgrades", was_previous != is_previous))?
+                self.start(run)?;
+                ("upgrades", was_previous != is_previous)
             }
             Action::Join { .. } if !is_member => {
                 self.mount()?;
                 federation.join(run, self)?;
                 self.state().is_member = true;
-                self.start(run).map(|()| ("joined", true))?
+                self.start(run)?;
+                ("joined", true)
             }
-            Action::Leave { .. } if is_member => self
-                .retire(run)
-                .and_then(|()| federation.leave(run, self))
-                .map(|()| ("left", true))?,
+            Action::Leave { .. } if is_member => {
+                self.retire(run)?;
+                federation.leave(run, self)?;
+                ("left", true)
+            }
             Action::Revoke { .. } if is_member => {
                 // An honest node stops when it is revoked; a node with a stolen key keeps running.
                 self.state().is_member = false;
                 if !run.scenario.mesh.byzantine.contains(&self.name) {
                     self.stop(run)?;
                 }
-                federation.revoke(run, self).map(|()| ("revoked", true))?
+                federation.revoke(run, self)?;
+                ("revoked", true)
             }
             Action::ReplaceRoot { .. } if is_member => {
                 self.stop(run)?;
                 federation.replace_root(run, self)?;
-                self.start(run).map(|()| ("replaced_roots", true))?
+                self.start(run)?;
+                ("replaced_roots", true)
             }
             _ => {
-                return self
-                    .mount()
-                    .and_then(|()| self.perform_on_files(run, action));
+                self.mount()?;
+                return self.perform_on_files(run, action);
             }
         };
         run.count(counter, took_effect.into());
@@ -111,12 +129,14 @@ impl Machine {
                 return self.copy(run, "store", &work.join(artifact("snapshot", name)));
             }
             Action::Backup { name, .. } => {
-                return remove(&artifact("backup", name))
-                    .and_then(|_| vatra(format!("node backup --to {}", artifact("backup", name))));
+                let backup = artifact("backup", name);
+                remove(&backup)?;
+                return vatra(format!("node backup --to {backup}"));
             }
             Action::Bundle { name, .. } if self.is_running() => {
                 let file = format!("bundle-{}", label(name));
-                return remove(&file).and_then(|_| vatra(format!("bundle export {file}")));
+                remove(&file)?;
+                return vatra(format!("bundle export {file}"));
             }
             Action::Import {
                 damage,
@@ -127,25 +147,13 @@ impl Machine {
                 let Ok(bundle) = fs::read(work.join(format!("bundle-{}", label(name)))) else {
                     return Ok(());
                 };
-                return (0..times.map_or(1, |times| times.0))
-                    .try_for_each(|_| self.import(run, bundle.clone(), *damage));
-            }
-            Action::Clone { .. } => {
-                let Some(copy) = self.clone_machine(run).filter(|copy| !copy.is_running()) else {
-                    return Ok(());
-                };
 
-                self.copy(run, "store fence", &work.join(&copy.name))?;
-                copy.wipe(run)?;
-                execute(
-                    command("cp -a store fence")
-                        .arg(&copy.dir)
-                        .current_dir(work.join(&copy.name)),
-                )?;
-                copy.state().is_member = true;
-                run.count("clones", 1);
-                return copy.start(run);
+                for _ in 0..times.map_or(1, |times| times.0) {
+                    self.import(run, bundle.clone(), *damage)?;
+                }
+                return Ok(());
             }
+            Action::Clone { .. } => return self.start_clone(run),
             Action::RestoreDisk { name, .. } if work.join(artifact("snapshot", name)).exists() => {
                 self.kill(run)?;
                 fs::remove_dir_all(&store)?;
@@ -169,11 +177,9 @@ impl Machine {
                 let file = fs::File::options()
                     .write(true)
                     .open(store.join("store.redb"))?;
-                file.set_len(
-                    file.metadata()?.len()
-                        * (Share::MAX.0 - share.map_or(100_000, |share| share.0))
-                        / Share::MAX.0,
-                )?;
+                let removed = share.map_or(100_000, |share| share.0);
+                let kept_bytes = file.metadata()?.len() * (Share::MAX.0 - removed) / Share::MAX.0;
+                file.set_len(kept_bytes)?;
                 self.state().may_not_open = true;
             }
             Action::Bitflip { count, rows, .. } if store.exists() => {
@@ -195,6 +201,29 @@ impl Machine {
 
         // Files written by the harness must survive a later power loss.
         execute(command("sync -f").arg(&self.dir)).map(drop)
+    }
+
+    /// Starts this machine's clone on a copy of its store. Does nothing if there is no clone or it is already running.
+    fn start_clone(&self, run: &Run) -> anyhow::Result<()> {
+        let Some(copy) = self.clone_machine(run) else {
+            return Ok(());
+        };
+        if copy.is_running() {
+            return Ok(());
+        }
+
+        let snapshot = run.federation.work.join(&copy.name);
+        self.copy(run, "store fence", &snapshot)?;
+        copy.wipe(run)?;
+        execute(
+            command("cp -a store fence")
+                .arg(&copy.dir)
+                .current_dir(&snapshot),
+        )?;
+
+        copy.state().is_member = true;
+        run.count("clones", 1);
+        copy.start(run)
     }
 
     /// Returns the machine reserved for this machine's clone.
@@ -236,7 +265,8 @@ impl Machine {
             run.record(Event::Destroyed { node: self.index });
         }
 
-        disk.unmount().map(|()| ran)
+        disk.unmount()?;
+        Ok(ran)
     }
 
     /// Copies `files` while the process is suspended, like a snapshot of a virtual machine.
@@ -307,14 +337,8 @@ impl Machine {
         let last: serde_json::Value =
             serde_json::from_str(response.text.lines().last().unwrap_or("null"))?;
         match last["result"]["new"].as_u64() {
-            Some(new) => run.count(
-                if new > 0 {
-                    "imports"
-                } else {
-                    "duplicate_imports"
-                },
-                1,
-            ),
+            Some(0) => run.count("duplicate_imports", 1),
+            Some(_) => run.count("imports", 1),
             None => run.note(format!("{} rejected the bundle", self.name)),
         }
 
