@@ -329,6 +329,15 @@ impl Bench<'_> {
     }
 }
 
+/// A reading of a [`WireMeter`].
+#[derive(Clone, Copy)]
+struct WireBytes {
+    /// Bytes counted by the nodes' link counters.
+    links: f64,
+    /// Bytes counted at the network interface, if that counter could be installed.
+    interface: Option<f64>,
+}
+
 /// Meter for network traffic during a scenario.
 ///
 /// Reads the nodes' link counters and, where it can be installed, a counter on the network interface.
@@ -366,25 +375,25 @@ impl<'a> WireMeter<'a> {
     }
 
     /// Returns the bytes sent since the last reset, from the link counters and from the interface (if available).
-    fn read(&self) -> anyhow::Result<(f64, Option<f64>)> {
+    fn read(&self) -> anyhow::Result<WireBytes> {
         let own = wire::total_link_bytes(self.lab)?.saturating_sub(self.link_bytes);
         let interface = match &self.interface {
             Some((counter, since)) => Some(counter.bytes()?.saturating_sub(*since) as f64),
             None => None,
         };
-        Ok((own as f64, interface))
+        Ok(WireBytes {
+            links: own as f64,
+            interface,
+        })
     }
 }
 
 /// Divides both byte counts by `per` and returns them as the link figure and the interface figure.
-fn wire_figures(
-    own: Figure,
-    interface: Figure,
-    bytes: (f64, Option<f64>),
-    per: f64,
-) -> Vec<(Figure, f64)> {
-    let mut figures = vec![(own, bytes.0 / per)];
-    figures.extend(bytes.1.map(|bytes| (interface, bytes / per)));
+fn wire_figures(own: Figure, interface: Figure, bytes: WireBytes, per: f64) -> Vec<(Figure, f64)> {
+    let mut figures = vec![(own, bytes.links / per)];
+    if let Some(interface_bytes) = bytes.interface {
+        figures.push((interface, interface_bytes / per));
+    }
     figures
 }
 

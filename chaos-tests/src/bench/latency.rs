@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context;
 
-use super::{Figure, WireMeter, cpu_microseconds, wire_figures};
+use super::{Figure, WireBytes, WireMeter, cpu_microseconds, wire_figures};
 use crate::corpus::Corpus;
 use crate::lab::{Lab, Start, StreamSubscriber};
 
@@ -42,7 +42,7 @@ pub(super) struct LatencySamples {
     /// CPU time of all nodes per alert, in microseconds.
     pub(super) cpu: f64,
     /// Total network bytes, from the link counters and from the interface.
-    wire: (f64, Option<f64>),
+    wire: WireBytes,
 }
 
 struct Publication {

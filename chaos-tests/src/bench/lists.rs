@@ -32,25 +32,29 @@ pub(super) fn measure(
     dir: Option<&Path>,
 ) -> anyhow::Result<Vec<(Figure, f64)>> {
     let mut subjects = vec![Subject::start(corpus, None, dir)?];
-    subjects.extend(
-        baseline
-            .map(|binary| Subject::start(corpus, Some(binary), dir))
-            .transpose()?,
-    );
+    if let Some(binary) = baseline {
+        subjects.push(Subject::start(corpus, Some(binary), dir)?);
+    }
 
     let newest = [format!("/api/v1/alerts?limit={NEWEST_ALERTS}")];
-    let polling = compare(&subjects, |subject| {
+    let (polling_rate, polling_loss) = compare(&subjects, |subject| {
         Ok(subject.passes_per_second(&newest)? * NEWEST_ALERTS as f64)
     })?;
-    let paging = compare(&subjects, |subject| {
+    let (paging_rate, paging_loss) = compare(&subjects, |subject| {
         Ok(subject.passes_per_second(&subject.pages)? * ALERTS as f64)
     })?;
+
     let mut figures = vec![
-        (Figure::ListNewestRate, polling.0),
-        (Figure::ListAllRate, paging.0),
+        (Figure::ListNewestRate, polling_rate),
+        (Figure::ListAllRate, paging_rate),
     ];
-    figures.extend(polling.1.map(|loss| (Figure::ListNewestLoss, loss)));
-    figures.extend(paging.1.map(|loss| (Figure::ListAllLoss, loss)));
+    if let Some(loss) = polling_loss {
+        figures.push((Figure::ListNewestLoss, loss));
+    }
+    if let Some(loss) = paging_loss {
+        figures.push((Figure::ListAllLoss, loss));
+    }
+
     Ok(figures)
 }
 
@@ -68,19 +72,20 @@ fn compare(
         }
 
         rates.push(measured[0]);
-        losses.extend(
-            measured
-                .get(1)
-                .map(|baseline| (1.0 - measured[0] / baseline) * 100.0),
-        );
+        if let Some(baseline) = measured.get(1) {
+            losses.push((1.0 - measured[0] / baseline) * 100.0);
+        }
     }
 
     rates.sort_by(f64::total_cmp);
     losses.sort_by(f64::total_cmp);
-    Ok((
-        quantile(&rates, 0.5),
-        (!losses.is_empty()).then(|| quantile(&losses, 0.5)),
-    ))
+
+    let median_rate = quantile(&rates, 0.5);
+    if losses.is_empty() {
+        return Ok((median_rate, None));
+    }
+
+    Ok((median_rate, Some(quantile(&losses, 0.5))))
 }
 
 impl Subject {

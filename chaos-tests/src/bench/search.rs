@@ -49,9 +49,9 @@ pub(super) fn measure(options: &Options) -> anyhow::Result<Vec<(Figure, f64)>> {
         baseline = Some(summary(&loaded)?);
         // The baseline may have no filters.
         let is_comparable = has_reads && options.search_alerts <= MISP_ALERTS_MAX;
-        baseline_misp = is_comparable
-            .then(|| measure_misp(&loaded.lab, options.search_alerts))
-            .transpose()?;
+        if is_comparable {
+            baseline_misp = Some(measure_misp(&loaded.lab, options.search_alerts)?);
+        }
     }
 
     let loaded = load(options, None)?;
@@ -173,9 +173,13 @@ fn load(options: &Options, binary: Option<&Path>) -> anyhow::Result<Loaded> {
 }
 
 fn line(number: u64, vocabulary: &[String]) -> String {
-    let words =
-        (0..BODY_WORDS).map(|_| vocabulary[rand::random_range(0..vocabulary.len())].as_str());
-    let body = Vec::from_iter(words.chain((number == RARE_ALERT).then_some(RARE_WORD))).join(" ");
+    let random_word = || vocabulary[rand::random_range(0..vocabulary.len())].as_str();
+    let mut words = Vec::from_iter((0..BODY_WORDS).map(|_| random_word()));
+    if number == RARE_ALERT {
+        words.push(RARE_WORD);
+    }
+    let body = words.join(" ");
+
     let domain =
         |part| json!({"iid": format!("i{part}"), "type": "domain", "value": host(number, part)});
     let hash = json!({"iid": "i4", "type": "sha256", "value": hex::encode(Sha256::digest(number.to_string()))});
