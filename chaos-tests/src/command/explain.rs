@@ -224,7 +224,7 @@ pub(super) fn term(word: &str) -> Option<String> {
         }
     }
 
-    (!text.is_empty()).then_some(text)
+    if text.is_empty() { None } else { Some(text) }
 }
 
 fn meaning(word: &str) -> Option<String> {
@@ -315,10 +315,10 @@ fn verb(row: &Row) -> String {
         .iter()
         .filter(|unsupported| unsupported.verb == row.name)
     {
-        let subject = unsupported.only.map_or_else(
-            || "this verb".to_owned(),
-            |(key, word)| format!("{key} = \"{word}\""),
-        );
+        let subject = match unsupported.only {
+            Some((key, word)) => format!("{key} = \"{word}\""),
+            None => "this verb".to_owned(),
+        };
         let backends = PROCESS_BACKENDS.join(", ");
         let _ = writeln!(
             text,

@@ -105,7 +105,9 @@ pub(super) fn replay(args: &Replay) -> anyhow::Result<u8> {
         out::line(report::text(&outcome, args.verbose))?;
     }
 
-    if let Some(hash) = hash.filter(|hash| *hash != outcome.history_hash) {
+    if let Some(hash) = hash
+        && hash != outcome.history_hash
+    {
         anyhow::bail!(
             "the replay diverged from the report: history {}, expected {hash}; the report was written by a \
                  different build",
@@ -171,7 +173,7 @@ pub(super) fn shrink(args: &Shrink) -> anyhow::Result<u8> {
         "# {steps} steps, {nodes} nodes after {runs} runs; {stop_reason}"
     ));
 
-    for violation in outcome.violations.iter().take(1) {
+    if let Some(violation) = outcome.violations.first() {
         let message = report::with_node_names(
             violation.message.lines().next().unwrap_or_default(),
             &outcome.nodes,

@@ -100,7 +100,10 @@ impl<'r> Progress<'r> {
 
         let fails = matches!(outcome.verdict, Verdict::Safety | Verdict::Liveness);
         // Write the report before printing, which fails if standard output is closed.
-        if let Some(path) = self.report.filter(|_| fails && is_first_failure) {
+        if fails
+            && is_first_failure
+            && let Some(path) = self.report
+        {
             write_report(path, request, outcome)?;
         }
 

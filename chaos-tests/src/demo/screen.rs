@@ -324,7 +324,11 @@ fn format_lag(status: &Value, own_member: &str) -> String {
         let entries = lag["entries"].as_f64().unwrap_or(0.0);
         let seconds = lag["seconds"].as_f64().unwrap_or(0.0);
         let shown = member != own_member && (entries > 0.0 || seconds >= 1.0);
-        shown.then(|| format!("{member} {entries:.0} entries {seconds:.0} s"))
+        if !shown {
+            return None;
+        }
+
+        Some(format!("{member} {entries:.0} entries {seconds:.0} s"))
     };
     let shown: Vec<String> = match &status["behind"] {
         Value::Object(members) => members
@@ -338,14 +342,17 @@ fn format_lag(status: &Value, own_member: &str) -> String {
         _ => Vec::new(),
     };
 
+    if !shown.is_empty() {
+        return shown.join(", ");
+    }
+
+    // An isolated node cannot know how far behind it is.
     let links = status["links"].as_array().map_or(&[][..], Vec::as_slice);
-    match shown.is_empty() {
-        false => shown.join(", "),
-        // An isolated node cannot know how far behind it is.
-        true if !links.is_empty() && links.iter().all(|link| link["state"] != "up") => {
-            "unknown (isolated)".to_owned()
-        }
-        true => "none".to_owned(),
+    let is_isolated = !links.is_empty() && links.iter().all(|link| link["state"] != "up");
+    if is_isolated {
+        "unknown (isolated)".to_owned()
+    } else {
+        "none".to_owned()
     }
 }
 
