@@ -99,36 +99,18 @@ impl Admin {
 ///
 /// Returns `None` if nothing of the log is on disk yet.
 fn head(views: &Views, status: &LogStatus, query: LogsQuery) -> anyhow::Result<Option<LogHead>> {
-    let entry = query.entry;
-
     let Some(descriptor) = views.origins.descriptor(&status.log) else {
         return Ok(None);
     };
     let signed = SignedCertificate::decode(&descriptor.certificate)?;
 
-    // Read the hash from the store, because the core may still be resolving the log's last entry.
-    let seq = entry
-        .map(|(_, seq)| seq)
-        .or(status.head.height.checked_sub(1).map(Seq));
-    let last = seq.map(|seq| -> anyhow::Result<LogEntry> {
-        let read = views.reader.entry(status.log, seq);
-        let is_disk_error = matches!(read, Err(ReadError::Engine(_)));
-        let hash = read.map_err(anyhow::Error::from).and_then(|bytes| {
-            let bytes =
-                bytes.with_context(|| format!("entry {seq} of log {} is missing", status.log))?;
-            Ok(unpack_header(&bytes)?.1)
-        });
-        let hash = match hash {
-            // One corrupt row must not prevent an operator from revoking a key. Fall back to the core's head hash, if
-            // it is known.
-            Err(_) if entry.is_none() && status.head.head != EntryHash::ZERO && !is_disk_error => {
-                status.head.head
-            }
-            hash => hash?,
-        };
-        Ok(LogEntry { seq, hash })
-    });
-    let last = last.transpose()?;
+    let last = match query.entry {
+        Some((_, seq)) => Some(LogEntry {
+            seq,
+            hash: stored_hash(views, status.log, seq)?,
+        }),
+        None => last_entry(views, status)?,
+    };
 
     // A member cutoff needs the entries past the end too, in case it makes a unilateral revocation lapse.
     let ended = views.origins.end_of(&status.log).map(|end| end.height());
@@ -136,10 +118,16 @@ fn head(views: &Views, status: &LogStatus, query: LogsQuery) -> anyhow::Result<O
         .forked
         .or(ended)
         .filter(|seq| *seq == status.head.height);
-    let last_stray = reached_fork
-        .map(|fork_seq| last_stray(&views.reader, status.log, fork_seq))
-        .transpose()?
-        .flatten();
+    let last_stray = match reached_fork {
+        Some(fork_seq) => last_stray(&views.reader, status.log, fork_seq)?,
+        None => None,
+    };
+
+    let contents = match query.count_from {
+        Some((log, from)) => Some(count_contents(views, log, from)?),
+        None => None,
+    };
+
     Ok(Some(LogHead {
         log: status.log,
         node: status.origin,
@@ -153,11 +141,43 @@ fn head(views: &Views, status: &LogStatus, query: LogsQuery) -> anyhow::Result<O
         last_stray: last_stray.map(|(seq, hash)| LogEntry { seq, hash }),
         statements: Vec::new(),
         void_statements: Vec::new(),
-        contents: query
-            .count_from
-            .map(|(log, from)| count_contents(views, log, from))
-            .transpose()?,
+        contents,
     }))
+}
+
+/// Returns the last entry of a log, or `None` if the log is empty.
+fn last_entry(views: &Views, status: &LogStatus) -> anyhow::Result<Option<LogEntry>> {
+    let Some(seq) = status.head.height.checked_sub(1).map(Seq) else {
+        return Ok(None);
+    };
+
+    // Read the hash from the store, because the core may still be resolving the log's last entry.
+    let hash = match stored_hash(views, status.log, seq) {
+        Ok(hash) => hash,
+        Err(error) => {
+            let is_disk_error = matches!(
+                error.downcast_ref::<ReadError>(),
+                Some(ReadError::Engine(_))
+            );
+            if is_disk_error || status.head.head == EntryHash::ZERO {
+                return Err(error);
+            }
+
+            // One corrupt row must not prevent an operator from revoking a key. Fall back to the core's head hash.
+            status.head.head
+        }
+    };
+
+    Ok(Some(LogEntry { seq, hash }))
+}
+
+/// Reads the hash of an entry from the store.
+fn stored_hash(views: &Views, log: LogId, seq: Seq) -> anyhow::Result<EntryHash> {
+    let bytes = views
+        .reader
+        .entry(log, seq)?
+        .with_context(|| format!("entry {seq} of log {log} is missing"))?;
+    Ok(unpack_header(&bytes)?.1)
 }
 
 /// Counts the changes in the valid entries of `log` from the sequence number `from`, including strays.
@@ -166,10 +186,15 @@ fn count_contents(views: &Views, log: LogId, from: Seq) -> anyhow::Result<LogCon
     let mut contents = LogContents::default();
     let mut entries = Vec::new();
     let mut next = Some(from);
-    while let Some(from) = next.filter(|_| entries.len() < COUNTED_ENTRIES_MAX) {
+    while let Some(from) = next
+        && entries.len() < COUNTED_ENTRIES_MAX
+    {
         let page = snapshot.entries(log, from, Seq(u64::MAX), PAGE)?;
         entries.extend(page.rows.iter().map(|row| (log, row.seq)));
-        next = page.last.and_then(Seq::next).filter(|_| page.has_more);
+        next = match page.last {
+            Some(last) if page.has_more => last.next(),
+            _ => None,
+        };
     }
 
     contents.truncated = next.is_some();
@@ -184,12 +209,12 @@ fn count_contents(views: &Views, log: LogId, from: Seq) -> anyhow::Result<LogCon
             continue;
         }
 
-        let indexes = (0..entry.entry.header.change_count).filter(|_| !views.is_past_end(&entry));
-        for change in indexes
-            .filter(|index| !entry.is_dropped(*index))
-            .map(|index| entry.change(index))
-        {
-            match change {
+        for index in 0..entry.entry.header.change_count {
+            if views.is_past_end(&entry) || entry.is_dropped(index) {
+                continue;
+            }
+
+            match entry.change(index) {
                 Ok(Change::Create(create)) => {
                     contents.records += u64::from(create.kind != RecordKind::Part)
                 }

@@ -83,17 +83,17 @@ impl Subscriptions {
             .sink
             .as_ref()
             .is_some_and(|sink| sink.is_local);
-        let untrusted = inspection
-            .opened
-            .as_ref()
-            .filter(|opened| !opened.is_trusted)
-            .and(inspection.obstacle.as_ref());
+        let untrusted = match &inspection.opened {
+            Some(opened) if !opened.is_trusted => inspection.obstacle.as_ref(),
+            _ => None,
+        };
 
         let cannot_open = || {
             let reason = inspection.obstacle.as_deref().unwrap_or_default();
-            forbidden(format!("this node cannot change sink {name}: {reason}")).with_field("name").with_remedy(
-                "send the request to a node that can deliver the sink, or remove the sink and add it again",
-            )
+            let remedy = "send the request to a node that can deliver the sink, or remove the sink and add it again";
+            forbidden(format!("this node cannot change sink {name}: {reason}"))
+                .with_field("name")
+                .with_remedy(remedy)
         };
 
         let Some(reason) = inspection.hold.as_ref().or(untrusted) else {
@@ -166,20 +166,21 @@ impl Subscriptions {
 
         let deliverer = self.context.site().deliverer(name);
         // After a key rotation, the creator has a version with its new key before the other nodes do.
-        let hold = inspection
-            .hold
-            .clone()
-            .filter(|_| deliverer != Deliverer::Outdated);
+        let hold = if deliverer == Deliverer::Outdated {
+            None
+        } else {
+            inspection.hold.clone()
+        };
         let is_running = hold.is_none() && sink.paused.is_none();
-        let obstacle = match deliverer {
-            _ if !is_running => None,
-            Deliverer::Unconfirmed => {
-                Some("delivery waits until the restored node has rejoined its site".to_owned())
-            }
-            _ => inspection
-                .obstacle
-                .clone()
-                .filter(|_| deliverer == Deliverer::NoCandidate || summary.audit),
+
+        let obstacle = if !is_running {
+            None
+        } else if deliverer == Deliverer::Unconfirmed {
+            Some("delivery waits until the restored node has rejoined its site".to_owned())
+        } else if deliverer == Deliverer::NoCandidate || summary.audit {
+            inspection.obstacle.clone()
+        } else {
+            None
         };
 
         let Report {
@@ -196,18 +197,31 @@ impl Subscriptions {
         let is_expected = summary.audit
             && inspection.opened.is_none()
             && (summary.is_local || self.connectors.authority().is_relay());
-        let delivered_by = match deliverer {
-            _ if summary.audit => None,
-            Deliverer::Me => Some(self.context.name.clone()),
-            Deliverer::Sibling(key) => self
-                .context
-                .trust()
-                .node(&key)
-                .map(|node| node.node.clone()),
-            Deliverer::NoCandidate
-            | Deliverer::Outdated
-            | Deliverer::Undecided
-            | Deliverer::Unconfirmed => None,
+        let undeliverable = obstacle.is_some();
+        let failing = match obstacle {
+            Some(reason) if !is_expected => Some(Failure {
+                since: inspection.at,
+                reason,
+                withdrawal: None,
+            }),
+            _ => failing,
+        };
+
+        let delivered_by = if is_running && !summary.audit {
+            match deliverer {
+                Deliverer::Me => Some(self.context.name.clone()),
+                Deliverer::Sibling(key) => self
+                    .context
+                    .trust()
+                    .node(&key)
+                    .map(|node| node.node.clone()),
+                Deliverer::NoCandidate
+                | Deliverer::Outdated
+                | Deliverer::Undecided
+                | Deliverer::Unconfirmed => None,
+            }
+        } else {
+            None
         };
 
         let status = SinkStatus {
@@ -220,17 +234,10 @@ impl Subscriptions {
                 node: inspection.creator.clone(),
                 token: summary.token,
             },
-            delivered_by: delivered_by.filter(|_| is_running),
+            delivered_by,
             needs_approval: hold.is_some(),
-            undeliverable: obstacle.is_some(),
-            failing: obstacle
-                .filter(|_| !is_expected)
-                .map(|reason| Failure {
-                    since: inspection.at,
-                    reason,
-                    withdrawal: None,
-                })
-                .or(failing),
+            undeliverable,
+            failing,
             dead_letters,
         };
         Some((status, hold))

@@ -106,9 +106,10 @@ impl Subscriptions {
                 is_unconfirmed: false,
                 ..successor(known, version, &place)
             };
-            if known.is_some_and(|known| {
-                known.is_sink() && self.connectors.inspect(&name, known).hold.is_some()
-            }) {
+            if let Some(known) = known
+                && known.is_sink()
+                && self.connectors.inspect(&name, known).hold.is_some()
+            {
                 new.paused = None;
             }
 
@@ -294,28 +295,33 @@ impl Subscriptions {
         } = subscription.place.clone();
 
         let (sink, hold) = self.describe_sink(name, subscription).unzip();
-        let here = self
-            .local_cursor(&subscription.place)
-            .filter(|_| sink.as_ref().is_none_or(|sink| !sink.audit));
+        let is_audit_sink = sink.as_ref().is_some_and(|sink| sink.audit);
+        let here = if is_audit_sink {
+            None
+        } else {
+            self.local_cursor(&subscription.place)
+        };
+
+        let incomplete = token.is_some()
+            && self.opened.lock().contains_key(name)
+            && here.is_some()
+            && self.connectors.authority().current_key().is_none();
+        let behind = here.map(|here| {
+            let end = self.context.last_position();
+            end.0.saturating_sub(here.position.0)
+        });
+
         NamedSubscription {
             name: name.to_owned(),
             filter,
-            incomplete: token.is_some()
-                && self.opened.lock().contains_key(name)
-                && here.is_some()
-                && self.connectors.authority().current_key().is_none(),
+            incomplete,
             token,
             sink,
             paused: hold.flatten().or_else(|| subscription.paused.clone()),
             cursor,
             portable_cursor: portable,
             at,
-            behind: here.map(|here| {
-                self.context
-                    .last_position()
-                    .0
-                    .saturating_sub(here.position.0)
-            }),
+            behind,
         }
     }
 
@@ -348,14 +354,15 @@ impl Subscriptions {
     /// Returns the point at which a subscription resumes on this node. If its cursor is unusable, the stream reports
     /// the loss and starts again.
     pub(super) fn start_at(&self, progress: &StreamPosition) -> Start {
-        let portable = progress
-            .portable
-            .as_ref()
-            .filter(|_| self.local_cursor(progress).is_none());
-        portable
-            .unwrap_or(&progress.cursor)
-            .parse()
-            .map_or_else(Start::InvalidCursor, Start::After)
+        let cursor = match &progress.portable {
+            Some(portable) if self.local_cursor(progress).is_none() => portable,
+            _ => &progress.cursor,
+        };
+
+        match cursor.parse() {
+            Ok(cursor) => Start::After(cursor),
+            Err(error) => Start::InvalidCursor(error),
+        }
     }
 
     fn progress_at(&self, point: &StreamPoint) -> StreamPosition {

@@ -340,7 +340,7 @@ impl EventProvider for NodeEvents {
             for row in page.rows.iter().filter(|row| row.position <= to) {
                 let key = row.key.and_then(|id| self.views.origins.keys.get(id));
                 let was_readable = |part: &CursorPart| {
-                    let Some((key, tags)) = key.as_ref().zip(part.keys.as_ref()) else {
+                    let (Some(key), Some(tags)) = (&key, &part.keys) else {
                         return true;
                     };
                     key.readers()

@@ -50,28 +50,7 @@ impl Rules<'_> {
 
         let acknowledged = self.response().filter(|it| it.acknowledged.is_some());
         if alert.owner != self.own && acknowledged.is_none() && self.cleared("new").is_none() {
-            let key = format!(
-                "new={}.{}.{}",
-                alert.severity,
-                alert.status,
-                alert.instruction_tag()
-            );
-
-            let text = alert.instruction.as_deref().map(truncated);
-            let is_edited = alert.modified_at.to_ms() > alert.issued_at;
-            let raised_at = is_edited
-                .then(|| self.last_change(["severity", "class"], None))
-                .flatten()
-                .map(|it| it.at);
-            let at = raised_at
-                .filter(|at| *at > alert.issued_at)
-                .unwrap_or(self.received_at);
-            let item = AttentionItem {
-                at,
-                text,
-                ..self.item(AttentionKind::New, key, None)
-            };
-            return Vec::from_iter(is_announced(alert.class, alert.kind).then_some(item));
+            return Vec::from_iter(self.new_alert());
         }
 
         let answered = acknowledged.and_then(|it| it.answered.as_ref());
@@ -90,6 +69,35 @@ impl Rules<'_> {
         items
     }
 
+    /// Returns the item that announces the alert as new, if alerts of its class and kind are announced.
+    fn new_alert(&self) -> Option<AttentionItem> {
+        let alert = self.alert;
+        if !is_announced(alert.class, alert.kind) {
+            return None;
+        }
+
+        let is_edited = alert.modified_at.to_ms() > alert.issued_at;
+        let mut at = self.received_at;
+        if is_edited
+            && let Some(raised) = self.last_change(["severity", "class"], None)
+            && raised.at > alert.issued_at
+        {
+            at = raised.at;
+        }
+
+        let key = format!(
+            "new={}.{}.{}",
+            alert.severity,
+            alert.status,
+            alert.instruction_tag()
+        );
+        Some(AttentionItem {
+            at,
+            text: alert.instruction.as_deref().map(truncated),
+            ..self.item(AttentionKind::New, key, None)
+        })
+    }
+
     fn status_change(&self) -> Option<AttentionItem> {
         let alert = self.alert;
         let status = self.alert.status.as_str();
@@ -100,8 +108,11 @@ impl Rules<'_> {
         if !alert.status.is_terminal() {
             let is_reopened =
                 known != "active" || (alert.cancel_disputed && self.cleared("ended").is_none());
-            return is_reopened
-                .then(|| self.item(AttentionKind::Reopened, format!("ended={status}"), None));
+            if !is_reopened {
+                return None;
+            }
+
+            return Some(self.item(AttentionKind::Reopened, format!("ended={status}"), None));
         }
 
         let last = self
@@ -110,8 +121,12 @@ impl Rules<'_> {
             .pop()
             .filter(|it| it.text.as_deref() == Some(status));
         let is_known = known == status || last.is_some_and(|it| it.member == self.own);
+        if is_known {
+            return None;
+        }
+
         let item = self.item(AttentionKind::Ended, format!("ended={status}"), None);
-        (!is_known).then(|| AttentionItem {
+        Some(AttentionItem {
             text: self.reason_for_ending(),
             ..item
         })
@@ -125,12 +140,12 @@ impl Rules<'_> {
             acknowledged.or(self.cleared_part("new", 0)),
             str::to_owned,
         );
-        let earlier = writes
-            .iter()
-            .rev()
-            .nth(1)
-            .filter(|_| self.is_unseen(&writes, seen_at))
-            .and_then(|it| Severity::find(it.text.as_ref()?));
+        let earlier = match writes.iter().rev().nth(1) {
+            Some(write) if self.is_unseen(&writes, seen_at) => {
+                write.text.as_deref().and_then(Severity::find)
+            }
+            _ => None,
+        };
         let previous = Severity::find(&seen)
             .into_iter()
             .chain(earlier)
@@ -232,12 +247,13 @@ impl Rules<'_> {
                 let key = format!("assistance:{member}={}", last.map_or("", |it| &it.id));
                 let at = last.map_or(response.modified_at, |it| it.at);
                 let text = response.assistance_text.as_deref();
-                let item = self.open_item(AttentionKind::Assistance, key, member);
-                items.extend(item.map(|item| AttentionItem {
-                    at,
-                    text: text.map(truncated),
-                    ..item
-                }));
+                if let Some(item) = self.open_item(AttentionKind::Assistance, key, member) {
+                    items.push(AttentionItem {
+                        at,
+                        text: text.map(truncated),
+                        ..item
+                    });
+                }
             }
 
             let mut questions = Vec::from_iter(
@@ -276,7 +292,11 @@ impl Rules<'_> {
     ) -> Vec<AttentionItem> {
         let alert = self.alert;
         let is_awaited = alert.owner == self.own && alert.status == AlertStatus::Active;
-        let Some(deadline_ms) = config.deadline_ms(alert.class).filter(|_| is_awaited) else {
+        if !is_awaited {
+            return Vec::new();
+        }
+
+        let Some(deadline_ms) = config.deadline_ms(alert.class) else {
             return Vec::new();
         };
 
@@ -459,11 +479,10 @@ fn word_diff(old: &str, new: &str) -> Vec<DiffSpan> {
         }
 
         if change.tag() == ChangeTag::Delete {
-            &mut removed
+            removed.push_str(change.value());
         } else {
-            &mut added
+            added.push_str(change.value());
         }
-        .push_str(change.value());
     }
 
     flush(&mut same, &mut removed, &mut added);

@@ -115,11 +115,13 @@ impl Group {
                 "objects must be a non-empty list of STIX objects, each with an id",
             )
         };
-        let envelope: Envelope<'_> =
-            serde_json::from_slice(body).map_err(|error| match error.is_data() {
-                true => invalid(),
-                false => Problem::bad_request(format!("request body is not valid JSON: {error}")),
-            })?;
+        let envelope: Envelope<'_> = serde_json::from_slice(body).map_err(|error| {
+            if error.is_data() {
+                invalid()
+            } else {
+                Problem::bad_request(format!("request body is not valid JSON: {error}"))
+            }
+        })?;
 
         let mut group = Group::default();
         let mut versions = Vec::new();
@@ -136,11 +138,12 @@ impl Group {
             let mut refs = Vec::new();
             for (name, value) in &fields {
                 if name.ends_with("_ref") {
-                    refs.extend(text(name));
+                    if let Some(id) = text(name) {
+                        refs.push(id);
+                    }
                 } else if name.ends_with("_refs") {
-                    refs.extend(
-                        serde_json::from_str::<Vec<String>>(value.get()).unwrap_or_default(),
-                    );
+                    let ids: Vec<String> = serde_json::from_str(value.get()).unwrap_or_default();
+                    refs.extend(ids);
                 }
             }
 
@@ -156,7 +159,10 @@ impl Group {
         }
 
         group.index();
-        group.bundle = envelope.id.filter(|_| group.own.len() > 1);
+        if group.own.len() > 1 {
+            group.bundle = envelope.id;
+        }
+
         Ok((group, format!("[{}]", versions.join(","))))
     }
 
@@ -273,7 +279,9 @@ impl Collection {
             all.objects.extend(group.objects.iter().cloned());
             all.requests.extend(group.requests.iter().cloned());
             all.drafts.extend(group.drafts.iter().cloned());
-            all.bundle = all.bundle.take().or_else(|| group.bundle.clone());
+            if all.bundle.is_none() {
+                all.bundle = group.bundle.clone();
+            }
         }
 
         all.index();
@@ -292,16 +300,17 @@ impl Collection {
             return (new, None);
         }
 
-        let envelope = (all.objects.len() > new.objects.len()).then(|| {
-            let id = all
-                .bundle
-                .as_deref()
-                .map(|id| format!("\"id\":{},", Value::from(id)))
-                .unwrap_or_default();
-            let objects = Vec::from_iter(all.objects.iter().map(|object| object.json.as_str()));
-            format!("{{{id}\"objects\":[{}]}}", objects.join(","))
-        });
-        (all, envelope)
+        if all.objects.len() <= new.objects.len() {
+            return (all, None);
+        }
+
+        let id = match all.bundle.as_deref() {
+            Some(id) => format!("\"id\":{},", Value::from(id)),
+            None => String::new(),
+        };
+        let objects = Vec::from_iter(all.objects.iter().map(|object| object.json.as_str()));
+        let envelope = format!("{{{id}\"objects\":[{}]}}", objects.join(","));
+        (all, Some(envelope))
     }
 
     /// Adds the result of [`Collection::combine`] in place of the groups with which it shares objects, and forgets the
@@ -309,7 +318,9 @@ impl Collection {
     pub(super) fn insert(&mut self, mut group: Group, request: Request) {
         group.requests.push(Arc::new(request));
         self.0.retain(|other| other.own.is_disjoint(&group.own));
-        self.0.extend(Some(group).filter(Group::is_within_limits));
+        if group.is_within_limits() {
+            self.0.push_back(group);
+        }
 
         let mut objects = 0;
         let mut bytes = 0;

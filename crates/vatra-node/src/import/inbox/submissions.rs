@@ -55,8 +55,11 @@ fn parse_envelope(
         ..
     } in &mut importer
     {
+        if only.is_some_and(|only| only != external_id) {
+            continue;
+        }
+
         let draft = match result {
-            _ if only.is_some_and(|only| only != external_id) => continue,
             // The draft is reviewed, so its class follows from its severity instead of being `bulk`.
             Ok(ImportedItem::Alert(draft)) => Some(AlertDraft {
                 audience: None,
@@ -65,12 +68,11 @@ fn parse_envelope(
             }),
             Ok(ImportedItem::Withdrawn { .. }) => None,
             Err(problem) => {
-                return Err(Problem::field("objects", format!("{location}: {problem}"))
-                    .with_remedy(
-                        problem
-                            .remedy
-                            .unwrap_or("correct the object and submit it again".to_owned()),
-                    ));
+                let error = Problem::field("objects", format!("{location}: {problem}"));
+                let remedy = problem
+                    .remedy
+                    .unwrap_or("correct the object and submit it again".to_owned());
+                return Err(error.with_remedy(remedy));
             }
         };
 
@@ -188,11 +190,12 @@ pub(super) fn submit(
         .requests()
         .find(|request| request.body_hash == body_hash)
     {
+        let stored = storage.request(&repeated.id)?;
         return Ok(status_of(
             &repeated.id,
             repeated.at,
             &repeated.versions,
-            &storage.request(&repeated.id)?,
+            &stored,
         ));
     }
 
@@ -216,25 +219,18 @@ pub(super) fn submit(
     let absorbed = group.replace_drafts(drafts.collect());
     if storage.request(&id)?.is_empty() {
         let superseded = storage.superseded_by(&new)?;
-        storage.add(
-            &id,
-            new,
-            envelope,
-            versions.as_bytes(),
-            &(&absorbed | &superseded),
-        )?;
+        let replaced = &absorbed | &superseded;
+        storage.add(&id, new, envelope, versions.as_bytes(), &replaced)?;
     }
 
     let status = status_of(&id, at, &versions, &storage.request(&id)?);
-    collection.insert(
-        group,
-        Request {
-            id,
-            body_hash,
-            at,
-            versions,
-        },
-    );
+    let request = Request {
+        id,
+        body_hash,
+        at,
+        versions,
+    };
+    collection.insert(group, request);
     Ok(status)
 }
 
