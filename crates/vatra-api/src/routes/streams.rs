@@ -4,13 +4,13 @@ use std::convert::Infallible;
 
 use axum::body::Body;
 use axum::http::HeaderName;
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use futures::{FutureExt as _, StreamExt as _, stream};
 use vatra_api_types::limits::STREAM_CHUNK_BYTES;
 use vatra_api_types::routes::{FollowStream, FollowStreamLines};
 use vatra_api_types::{Event, Lines, NDJSON, Problem, Raw, StreamParameters, StreamStart};
 use vatra_node::read::{EventStream, StreamOptions, filter_problem};
-use vatra_stream::{EncodedEvent, Start, StreamError};
+use vatra_stream::{EncodedEvent, Start};
 
 use crate::context::Call;
 use crate::response::{Handled, Reply, cursor_problem, subscribe_problem};
@@ -125,47 +125,21 @@ impl EventWriter {
     /// Waits for the next event and returns it, coalesced with any events that are already queued. Returns `None` at
     /// the end of the stream.
     async fn next_chunk(&mut self) -> Option<Bytes> {
-        let item = item_or_end(self.events.next().await)?;
-        let mut first = self.frame(item.encoded());
-        if std::mem::take(&mut self.needs_retry_field) {
-            first = [SSE_RETRY, &first[..]].concat().into();
-        }
-
-        let Some(second) = self.try_next_frame() else {
-            return Some(first);
+        let frame = match self.framing {
+            Framing::Sse => EncodedEvent::sse,
+            Framing::Ndjson => EncodedEvent::line,
         };
+        let mut frames = self.events.next_frames(STREAM_CHUNK_BYTES, frame).await?;
 
-        let mut chunk = BytesMut::with_capacity(first.len().max(STREAM_CHUNK_BYTES) + second.len());
-        chunk.extend_from_slice(&first);
-        chunk.extend_from_slice(&second);
-
-        while chunk.len() < STREAM_CHUNK_BYTES {
-            let Some(more) = self.try_next_frame() else {
-                break;
-            };
-            chunk.extend_from_slice(&more);
+        if self.needs_retry_field {
+            self.needs_retry_field = false;
+            frames.insert(0, Bytes::from_static(SSE_RETRY));
         }
 
-        Some(chunk.freeze())
-    }
-
-    fn try_next_frame(&mut self) -> Option<Bytes> {
-        let item = item_or_end(self.events.try_next())?;
-        Some(self.frame(item.encoded()))
-    }
-
-    fn frame(&self, event: &EncodedEvent) -> Bytes {
-        match self.framing {
-            Framing::Sse => event.sse(),
-            Framing::Ndjson => event.line(),
+        // A single frame is shared between all subscribers, so do not copy it.
+        if frames.len() == 1 {
+            return frames.pop();
         }
+        Some(frames.concat().into())
     }
-}
-
-/// Returns the item, or `None` if the stream has ended or failed. Logs the failure.
-fn item_or_end<T>(item: Result<Option<T>, StreamError>) -> Option<T> {
-    item.unwrap_or_else(|error| {
-        tracing::error!(%error, "closing event stream after store read failure");
-        None
-    })
 }

@@ -3,10 +3,11 @@
 //! The hub applies the caller's clearance to each event, because it must turn a record that the subscriber can no longer
 //! see into a `left` event. The quarantine is applied below the hub, in `event_provider.rs`.
 
+use bytes::Bytes;
 use vatra_model::schema::enums::Tlp;
 use vatra_model::{Position, RecordId};
 use vatra_sinks::Sink;
-use vatra_stream::{Filter, Item, Start, StreamError, SubscribeError, Subscription};
+use vatra_stream::{EncodedEvent, Filter, Item, Start, StreamError, SubscribeError, Subscription};
 
 use super::catalog::Catalog;
 use super::reader::RecordReader;
@@ -33,32 +34,53 @@ pub struct EventStream {
 }
 
 impl EventStream {
-    /// Waits for the next item. Returns `None` at the end of the stream.
+    /// Waits for the next event, and returns it together with those that are already queued, each encoded by `frame`.
     ///
-    /// # Errors
-    /// Fails if the store cannot be read.
-    pub async fn next(&mut self) -> Result<Option<Item>, StreamError> {
-        let item = self.subscription.next().await?;
-        Ok(item.inspect(|item| self.audit(item)))
-    }
+    /// The event that reaches `bytes_max` bytes is the last. Returns `None` at the end of the stream, which includes a
+    /// failure to read the store.
+    pub async fn next_frames(
+        &mut self,
+        bytes_max: usize,
+        frame: impl Fn(&EncodedEvent) -> Bytes,
+    ) -> Option<Vec<Bytes>> {
+        let mut item = item_or_end(self.subscription.next().await)?;
+        let mut frames = Vec::new();
+        let mut records = Vec::new();
+        let mut bytes = 0;
 
-    /// Returns the next item if one is queued.
-    ///
-    /// # Errors
-    /// Fails if the store cannot be read.
-    pub fn try_next(&mut self) -> Result<Option<Item>, StreamError> {
-        let item = self.subscription.try_next()?;
-        Ok(item.inspect(|item| self.audit(item)))
-    }
+        loop {
+            let event = item.encoded();
+            if let Some(record) = event.visible_record()
+                && let Some(summary) = event.summary()
+            {
+                records.push((record, summary.tlp));
+            }
 
-    fn audit(&self, item: &Item) {
-        let event = item.encoded();
-        if let Some(record) = event.visible_record()
-            && let Some(summary) = event.summary()
-        {
-            self.reader.audit(self.action, [(record, summary.tlp)]);
+            let encoded = frame(event);
+            bytes += encoded.len();
+            frames.push(encoded);
+            if bytes >= bytes_max {
+                break;
+            }
+
+            match item_or_end(self.subscription.try_next()) {
+                Some(next) => item = next,
+                None => break,
+            }
         }
+
+        // Each call is charged to the token's audit budget, which a backlog would exhaust with one call per event.
+        self.reader.audit(self.action, records);
+        Some(frames)
     }
+}
+
+/// Returns the item, or `None` if the stream has ended or failed. Logs the failure.
+fn item_or_end(item: Result<Option<Item>, StreamError>) -> Option<Item> {
+    item.unwrap_or_else(|error| {
+        tracing::error!(%error, "closing event stream after store read failure");
+        None
+    })
 }
 
 impl RecordReader {
