@@ -8,11 +8,13 @@ use chaos_tests::lab::receiver::Receiver;
 use chaos_tests::lab::{Client, HttpResponse, Lab, LabConfig, Start, text};
 use serde_json::{Value, json};
 use vatra_client::reqwest::Method;
+use vatra_model::WallMs;
 
 use crate::erasure::vatra;
 use crate::search::look_up;
 
 const SECONDS_MAX: u64 = 45;
+const HOUR_MS: u64 = 3_600_000;
 const TAXII: &str = "application/taxii+json;version=2.1";
 const SECRET: &str = "Classified title";
 
@@ -286,6 +288,58 @@ fn grouped_row_logs_every_alert_that_it_names() -> Result<()> {
             words("publishAlert listAlerts")
         );
     }
+    Ok(())
+}
+
+#[test]
+fn streamed_backlog_leaves_budget_for_later_reads() -> Result<()> {
+    const BACKLOG: usize = 1_000;
+
+    let lab = lab()?;
+    let admin = lab.client(0);
+    let reader = token(&lab, "reader", "subscriber", "red")?;
+    let line = format!("{}\n", alert("amber"));
+    admin.bulk(line.repeat(BACKLOG).into())?;
+    let last = admin.publish(&alert("amber"))?.id;
+
+    let stream = reader.follow_lines(Start::First)?;
+    stream.wait(SECONDS_MAX, "the backlog", |events| {
+        events.iter().any(|event| event.subject == last)
+    })?;
+    get(&reader, &format!("/api/v1/alerts/{last}"))?.expect_status(200)?;
+
+    let lines = list(&lab, "--actor reader")?;
+    assert_eq!(actions(&lines), words("followStreamLines readAlert"));
+    Ok(())
+}
+
+#[test]
+fn shift_report_logs_contacts_by_their_own_labels() -> Result<()> {
+    let mut lab = lab()?;
+    lab.start(1)?;
+    let reader = token(&lab, "reader", "operator", "red")?;
+    let add_contact = |contact: Value| -> Result<String> {
+        let response = lab.client(1).post("/api/v1/contacts", &contact)?;
+        Ok(text(&response.expect_status(201)?, "id"))
+    };
+
+    let person = add_contact(json!({
+        "name": "Officer on shift", "tlp": "amber", "audience": ["UA"], "phones": [{"number": "+37060000001"}],
+    }))?;
+    let now = WallMs(std::time::UNIX_EPOCH.elapsed()?.as_millis().try_into()?);
+    let desk = add_contact(json!({
+        "name": "Duty desk", "tlp": "green", "role": "duty-officer", "phones": [{"number": "+37060000002"}],
+        "shifts": [{"id": "day", "person": person, "from": WallMs(now.0 - HOUR_MS), "to": WallMs(now.0 + HOUR_MS)}],
+    }))?;
+
+    lab.wait_until(SECONDS_MAX, "the shift", || {
+        let report = reader.get("/api/v1/duty")?.expect_status(200)?;
+        Ok(report["on_call"][0]["person"] == "Officer on shift")
+    })?;
+
+    let logged = |record: &str| list(&lab, &format!("--actor reader --record {record}"));
+    assert_eq!(actions(&logged(&person)?), words("readDuty"));
+    assert!(logged(&desk)?.is_empty());
     Ok(())
 }
 

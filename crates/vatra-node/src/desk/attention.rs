@@ -132,7 +132,7 @@ impl Desk {
         if attention.items.iter().any(needs_phone) {
             // The filter of a sink selects alerts. It does not permit sending sealed contacts.
             let contacts = roster::on_call(records, situation, filter.is_none(), wall())?;
-            add_phones(&mut attention, &contacts);
+            add_phones(&mut attention, &contacts.value);
         }
 
         Ok(attention)

@@ -3,7 +3,7 @@
 use vatra_api_types::limits::DUTY_ALERTS_MAX;
 use vatra_api_types::{Attention, AttentionKind, DutyAlert, DutyReport, ServiceError};
 use vatra_model::schema::enums::{AlertStatus, Tlp};
-use vatra_model::{Class, RecordId, RecordKind, WallMs};
+use vatra_model::{Class, RecordKind, WallMs};
 use vatra_projection::listing::ListRow;
 use vatra_projection::views::ListItem;
 
@@ -33,17 +33,7 @@ impl Desk {
 
         reader
             .read("readDuty", move |records| {
-                let mut report = desk.build_report(records, &situation, since)?;
-
-                let records = records_in(&report);
-                report.tlp = records
-                    .iter()
-                    .map(|(_, label)| *label)
-                    .fold(Tlp::Green, Tlp::max);
-                Ok(Disclosed {
-                    value: report,
-                    records,
-                })
+                desk.build_report(records, &situation, since)
             })
             .await
     }
@@ -53,8 +43,15 @@ impl Desk {
         records: &VisibleRecords<'_>,
         situation: &Situation,
         since: Option<WallMs>,
-    ) -> anyhow::Result<DutyReport> {
+    ) -> anyhow::Result<Disclosed<DutyReport>> {
         let at = wall();
+        let attention = self.open_items(records, situation, None)?;
+        let on_call = roster::on_call(records, situation, true, at)?;
+
+        // Note the labels of the alerts now, because adding a telephone number can raise the label of an item.
+        let mut disclosed = on_call.records;
+        disclosed.extend(attention.items.iter().map(|item| (item.alert, item.tlp)));
+
         let mut report = DutyReport {
             tlp: Tlp::Green,
             at,
@@ -63,8 +60,8 @@ impl Desk {
             not_reached: Vec::new(),
             unanswered: Vec::new(),
             changed_since_answer: Vec::new(),
-            attention: self.open_items(records, situation, None)?,
-            on_call: roster::on_call(records, situation, true, at)?,
+            attention,
+            on_call: on_call.value,
         };
         add_phones(&mut report.attention, &report.on_call);
 
@@ -79,7 +76,23 @@ impl Desk {
             }
         }
 
-        Ok(report)
+        for list in [
+            &report.new,
+            &report.not_reached,
+            &report.unanswered,
+            &report.changed_since_answer,
+        ] {
+            disclosed.extend(list.iter().map(|alert| (alert.id, alert.tlp)));
+        }
+        report.tlp = disclosed
+            .iter()
+            .map(|(_, label)| *label)
+            .fold(Tlp::Green, Tlp::max);
+
+        Ok(Disclosed {
+            value: report,
+            records: disclosed,
+        })
     }
 
     /// Returns whether the alert of `row` may belong to a list that is not full, and must therefore be read.
@@ -165,36 +178,6 @@ impl Desk {
             });
         }
     }
-}
-
-/// Returns the alerts and contacts that a report reveals, with their labels.
-fn records_in(report: &DutyReport) -> Vec<(RecordId, Tlp)> {
-    let mut records = Vec::new();
-
-    for list in [
-        &report.new,
-        &report.not_reached,
-        &report.unanswered,
-        &report.changed_since_answer,
-    ] {
-        records.extend(list.iter().map(|alert| (alert.id, alert.tlp)));
-    }
-
-    records.extend(
-        report
-            .on_call
-            .iter()
-            .filter_map(|call| call.contact.zip(call.tlp)),
-    );
-    records.extend(
-        report
-            .attention
-            .items
-            .iter()
-            .map(|item| (item.alert, item.tlp)),
-    );
-
-    records
 }
 
 /// Returns the rows of our ended alerts that are still active at an unreachable member.

@@ -12,7 +12,7 @@ use super::Desk;
 use super::attention::Situation;
 use crate::caller::Caller;
 use crate::health::RosterContact;
-use crate::read::{ListQuery, Page, ViewJson, VisibleRecords};
+use crate::read::{Disclosed, ListQuery, Page, ViewJson, VisibleRecords};
 use crate::runtime::clock::wall;
 
 /// Maximum number of contacts examined per member, newest first. This exceeds the size of any realistic roster.
@@ -117,21 +117,27 @@ pub(super) fn on_call(
     situation: &Situation,
     may_be_sealed: bool,
     at: WallMs,
-) -> anyhow::Result<Vec<OnCall>> {
+) -> anyhow::Result<Disclosed<Vec<OnCall>>> {
     let mut contacts = active_contacts(records, None)?;
     contacts
         .retain(|contact| contact.valid_at(at) && (may_be_sealed || contact.audience.is_none()));
 
-    let members = situation.frontiers.other_readers(None);
-    let calls = members.map(|member| {
-        on_call_at(
+    let mut calls = Disclosed {
+        value: Vec::new(),
+        records: Vec::new(),
+    };
+    for member in situation.frontiers.other_readers(None) {
+        let call = on_call_at(
             member,
             &contacts,
             situation.unreachable.contains(&member),
             at,
-        )
-    });
-    Ok(calls.collect())
+        );
+        calls.value.push(call.value);
+        calls.records.extend(call.records);
+    }
+
+    Ok(calls)
 }
 
 fn on_call_at(
@@ -139,7 +145,7 @@ fn on_call_at(
     contacts: &[ContactView],
     unreachable: bool,
     at: WallMs,
-) -> OnCall {
+) -> Disclosed<OnCall> {
     let callable = contacts
         .iter()
         .filter(|contact| contact.owner == member && !contact.phones.is_empty());
@@ -159,23 +165,24 @@ fn on_call_at(
 
     // List the numbers of the person on shift before those of the desk.
     let mut phones = Vec::new();
-    let mut tlp = None;
+    let mut records = Vec::new();
     for contact in on_shift.into_iter().chain(best) {
         phones.extend(numbers(contact));
-        tlp = tlp.max(Some(contact.tlp));
+        records.push((contact.id, contact.tlp));
     }
 
-    OnCall {
+    let value = OnCall {
         member,
         contact: best.map(|contact| contact.id),
-        tlp,
+        tlp: records.iter().map(|(_, label)| *label).max(),
         name: best.map(|contact| contact.name.clone()),
         person: on_shift.map(|contact| contact.name.clone()).or(person),
         phones,
         local_time: best.and_then(|contact| local_time(contact.tz.as_deref()?, at)),
         as_of: best.map(|contact| contact.last_verified.unwrap_or(contact.issued_at)),
         unreachable,
-    }
+    };
+    Disclosed { value, records }
 }
 
 /// Returns a contact's telephone numbers in the order in which to try them.
