@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use vatra_api_types::{AlertProgress, MemberProgress, Reach, ServiceError};
+use vatra_api_types::{AlertProgress, MemberProgress, Reach, ServiceError, ServiceErrorKind};
 use vatra_model::view::with_field;
 use vatra_model::{MemberCode, RecordId, RecordKind};
 use vatra_projection::views::ListItem;
@@ -49,6 +49,12 @@ impl Desk {
                 records.entries_of(alert)
             })
             .await?;
+
+        // Every node would count as having all of no entries.
+        if found.entries.is_empty() {
+            let detail = format!("record {id} was not found on this node");
+            return Err(ServiceError::new(ServiceErrorKind::NotFound, detail));
+        }
 
         self.mesh.reach(id, found.entries, found.keys).await
     }
