@@ -99,29 +99,35 @@ impl InboxStorage {
     }
 
     fn index(&self) -> Result<MappedMutexGuard<'_, Index>, Problem> {
-        let load = || -> io::Result<Index> {
-            let mut index = Index::new();
-            for item in fs::read_dir(&self.path)? {
-                let path = item?.path();
-                if let Some(request) = path
-                    .file_name()
-                    .and_then(|name| name.to_str()?.strip_suffix(".state"))
-                {
-                    let bytes = fs::read(&path)?;
-                    let entries = serde_json::Deserializer::from_slice(&bytes).into_iter::<Entry>();
-                    index.insert(request.to_owned(), entries.map_while(Result::ok).collect());
-                }
-            }
-
-            Ok(index)
-        };
-
         let mut index = self.index.lock();
         if index.is_none() && self.path.exists() {
-            *index = Some(load().map_err(unavailable)?);
+            *index = Some(self.load().map_err(unavailable)?);
         }
 
         Ok(MutexGuard::map(index, Option::get_or_insert_default))
+    }
+
+    fn load(&self) -> io::Result<Index> {
+        let mut index = Index::new();
+
+        for item in fs::read_dir(&self.path)? {
+            let path = item?.path();
+            let name = path
+                .file_name()
+                .and_then(|name| name.to_str())
+                .unwrap_or_default();
+
+            if let Some(request) = name.strip_suffix(".state") {
+                let bytes = fs::read(&path)?;
+                let entries = serde_json::Deserializer::from_slice(&bytes).into_iter::<Entry>();
+                index.insert(request.to_owned(), entries.map_while(Result::ok).collect());
+            } else if name.ends_with(".new") {
+                // A crash interrupted `replace_file`, and the file may contain a draft. The next start tries again.
+                let _ = fs::remove_file(&path);
+            }
+        }
+
+        Ok(index)
     }
 
     /// Returns the entries whose submissions match, oldest first.
