@@ -53,7 +53,6 @@ pub mod audit;
 pub mod bundles;
 mod caller;
 pub mod config;
-
 mod errors;
 pub mod health;
 pub mod maintenance;

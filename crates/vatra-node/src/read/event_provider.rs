@@ -19,6 +19,7 @@ use vatra_stream::{
     StoredEvent,
 };
 
+use super::visibility::shows_change;
 use crate::runtime::driver::DriverHandle;
 use crate::runtime::recent_events::RecentEvents;
 
@@ -180,7 +181,7 @@ impl NodeEvents {
         let mut passed = Vec::new();
         for event in events {
             if let Some(row) = snapshot.stream_row(event.position)?
-                && self.origin_filter.withholds(&self.views, &snapshot, &row)?
+                && !shows_change(&self.views, &self.origin_filter, &snapshot, &row)?
             {
                 continue;
             }

@@ -71,13 +71,13 @@ impl<'a> Scope<'a> {
         row.withheld_by.is_none() && self.is_cleared_for(row.lowest_tlp)
     }
 
-    /// Returns whether the caller may learn of the change of `row`, which a quarantined origin may have written.
+    /// Applies [`shows_change`], for the latest edit of an exported record.
     pub(super) fn shows_change(
         &self,
         snapshot: &Snapshot,
         row: &StreamRow,
     ) -> Result<bool, ReadError> {
-        Ok(!self.quarantine.withholds(self.views, snapshot, row)?)
+        shows_change(self.views, self.quarantine, snapshot, row)
     }
 
     pub(super) fn is_cleared_for(&self, label: Tlp) -> bool {
@@ -89,6 +89,18 @@ impl<'a> Scope<'a> {
     pub(super) fn clearance(&self) -> Tlp {
         self.caller.clearance()
     }
+}
+
+/// Returns whether callers may learn of the change of `row`, which a quarantined origin may have written.
+///
+/// This does not depend on the caller, so event streams apply it once for all subscribers.
+pub(super) fn shows_change(
+    views: &Views,
+    quarantine: &OriginFilter,
+    snapshot: &Snapshot,
+    row: &StreamRow,
+) -> Result<bool, ReadError> {
+    Ok(!quarantine.withholds(views, snapshot, row)?)
 }
 
 /// The two separate sets of records that TAXII and the feeds serve.
