@@ -225,13 +225,21 @@ impl Client {
 
     /// Publishes alerts until the member's quota admits only urgent writes.
     pub(crate) fn exhaust_quota(&self) {
-        for _ in 0..100 {
-            let response = self.json("POST", "/api/v1/alerts", &large_alert("filler"));
+        self.publish_until_full(|| large_alert("filler"));
+
+        // The space that is too small for a large alert can still hold small ones.
+        self.publish_until_full(|| alert("-"));
+    }
+
+    fn publish_until_full(&self, alert: impl Fn() -> Value) {
+        for _ in 0..1_000 {
+            let response = self.json("POST", "/api/v1/alerts", &alert());
             if response.status == 507 {
                 return;
             }
             assert_eq!(response.status, 201, "{}", response.text());
         }
+
         panic!("the quota is too large to exhaust");
     }
 

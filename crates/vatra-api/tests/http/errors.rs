@@ -2,8 +2,8 @@
 
 use serde_json::json;
 use vatra_api::ApiConfig;
-use vatra_api_types::Role;
 use vatra_api_types::limits::BODY_BYTES_MAX;
+use vatra_api_types::{Problem, Role, ServiceError, ServiceErrorKind};
 
 use crate::client::{Exchange, alert};
 use crate::federation::Federation;
@@ -497,6 +497,15 @@ fn slow_body_and_exceeded_rate_limit_are_rejected() {
         server.client(Role::Operator).get("/api/v1/status").status,
         200
     );
+}
+
+#[test]
+fn full_disk_is_insufficient_storage() {
+    let problem = Problem::from(ServiceError::new(ServiceErrorKind::StoreFull, "no space"));
+    let body = serde_json::to_value(&problem).unwrap();
+
+    assert_eq!(body["status"], 507);
+    assert!(body["type"].as_str().unwrap().ends_with("store-full"));
 }
 
 #[test]
