@@ -54,6 +54,8 @@ pub const SMALL_RESPONSE_BYTES: usize = 16 * 1024;
 pub const CUT_SECONDS_MAX: u64 = 24 * 60 * 60;
 /// Maximum number of members in one link cut.
 pub const CUT_MEMBERS_MAX: usize = vatra_model::limits::MEMBERS_MAX;
+/// Maximum number of single nodes in a link cut.
+pub const CUT_NODES_MAX: usize = 256;
 /// Maximum length of an idempotency key, in bytes.
 pub const IDEMPOTENCY_KEY_BYTES_MAX: usize = 255;
 /// Maximum length of a subscription name, in bytes.

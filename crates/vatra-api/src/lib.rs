@@ -47,7 +47,7 @@
 //! }
 //! ```
 
-// Each module uses only those in the groups above it, which `chaos-tests/tests/workspace.rs` checks.
+// Each module uses only those in the groups above it, which `chaos-tests/tests/repository/workspace.rs` checks.
 mod blocking;
 mod console;
 mod feed_cache;

@@ -48,7 +48,7 @@
 //! }
 //! ```
 
-// Each module uses only its own group and the groups above it, which `chaos-tests/tests/workspace.rs` checks.
+// Each module uses only its own group and the groups above it, which `chaos-tests/tests/repository/workspace.rs` checks.
 pub mod audit;
 pub mod bundles;
 mod caller;

@@ -3,11 +3,11 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use vatra_model::MemberCode;
 use vatra_model::draft::json;
 use vatra_model::schema::string_schemas::Line;
+use vatra_model::{MemberCode, NodeKey, WallMs};
 
-use crate::limits::{CUT_MEMBERS_MAX, CUT_SECONDS_MAX};
+use crate::limits::{CUT_MEMBERS_MAX, CUT_NODES_MAX, CUT_SECONDS_MAX};
 use crate::{Problem, check_reason};
 
 /// A link cut for a partition drill.
@@ -15,9 +15,13 @@ use crate::{Problem, check_reason};
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "Cut")]
 pub struct CutRequest {
-    /// Members to disconnect from.
+    /// Members to disconnect from. The list may be empty if `nodes` is not.
     #[schemars(with = "Members")]
     pub members: CutTarget,
+    /// Keys of further nodes to disconnect from, which may belong to this node's own site.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = CUT_NODES_MAX))]
+    pub nodes: Vec<NodeKey>,
     /// Duration of the cut, in seconds.
     #[schemars(range(min = 1, max = CUT_SECONDS_MAX))]
     pub seconds: u64,
@@ -30,11 +34,22 @@ pub struct CutRequest {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum CutTarget {
-    /// All other members.
+    /// All other nodes, including those of this node's own member.
     All,
     /// The listed members.
     #[serde(untagged)]
     Members(Vec<MemberCode>),
+}
+
+impl CutTarget {
+    /// Returns whether the cut affects all nodes of `member`.
+    #[must_use]
+    pub fn contains(&self, member: MemberCode) -> bool {
+        match self {
+            CutTarget::All => true,
+            CutTarget::Members(members) => members.contains(&member),
+        }
+    }
 }
 
 #[derive(JsonSchema)]
@@ -44,11 +59,52 @@ pub enum CutTarget {
     reason = "schema only: parsed by hand for better error messages"
 )]
 enum Members {
-    /// All other members.
+    /// All other nodes, including those of this node's own member.
     #[schemars(extend("const" = "all"))]
     All(String),
     /// The listed members.
-    Some(#[schemars(length(min = 1, max = CUT_MEMBERS_MAX))] Vec<MemberCode>),
+    Some(#[schemars(length(max = CUT_MEMBERS_MAX))] Vec<MemberCode>),
+}
+
+/// An active link cut from a drill.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct CutStatus {
+    /// Disconnected members.
+    #[schemars(with = "Members")]
+    pub members: CutTarget,
+    /// Disconnected nodes of the remaining members.
+    pub nodes: Vec<CutNode>,
+    /// Start time of the cut.
+    pub since: WallMs,
+    /// Time at which the cut ends automatically.
+    pub until: WallMs,
+    /// Reason given for the cut.
+    pub reason: String,
+    /// Name of the token that requested the cut.
+    pub by: String,
+}
+
+impl CutStatus {
+    /// Names the disconnected members and nodes, as in `LT, PL, ua-2` or `all members`.
+    #[must_use]
+    pub fn peers(&self) -> String {
+        let CutTarget::Members(members) = &self.members else {
+            return "all members".to_owned();
+        };
+
+        let mut names: Vec<&str> = members.iter().map(MemberCode::as_str).collect();
+        names.extend(self.nodes.iter().map(|node| node.name.as_str()));
+        names.join(", ")
+    }
+}
+
+/// A single node that a drill disconnects.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct CutNode {
+    /// Node key.
+    pub node: NodeKey,
+    /// Node name, or the key if the node's certificate was unknown when the cut began.
+    pub name: String,
 }
 
 /// Result of ending all link cuts.
@@ -65,12 +121,15 @@ impl CutRequest {
         #[serde(deny_unknown_fields)]
         struct Fields {
             members: Value,
+            #[serde(default)]
+            nodes: Vec<NodeKey>,
             seconds: Value,
             reason: String,
         }
 
         let Fields {
             members,
+            nodes,
             seconds,
             reason,
         } = json::parse(body, &[])?;
@@ -82,8 +141,21 @@ impl CutRequest {
                 Problem::field("seconds", detail).with_limit(CUT_SECONDS_MAX)
             })?;
         check_reason(&reason)?;
+
+        if nodes.len() > CUT_NODES_MAX {
+            let detail = format!("nodes must have at most {CUT_NODES_MAX} keys");
+            return Err(Problem::field("nodes", detail));
+        }
+
+        let members = parse_target(members)?;
+        if members == CutTarget::Members(Vec::new()) && nodes.is_empty() {
+            let detail = "members must not be empty unless nodes has at least one key";
+            return Err(Problem::field("members", detail));
+        }
+
         Ok(CutRequest {
-            members: parse_target(members)?,
+            members,
+            nodes,
             seconds,
             reason,
         })
@@ -94,7 +166,7 @@ fn parse_target(members: Value) -> Result<CutTarget, Problem> {
     let invalid = |detail: String| Problem::field("members", detail);
     match members {
         Value::String(all) if all == "all" => Ok(CutTarget::All),
-        Value::Array(items) if (1..=CUT_MEMBERS_MAX).contains(&items.len()) => {
+        Value::Array(items) if items.len() <= CUT_MEMBERS_MAX => {
             let codes = items.iter().map(|item| {
                 let code = item
                     .as_str()
@@ -105,7 +177,7 @@ fn parse_target(members: Value) -> Result<CutTarget, Problem> {
             Ok(CutTarget::Members(codes.collect::<Result<_, _>>()?))
         }
         _ => Err(invalid(format!(
-            "members must be \"all\" or a list of 1 to {CUT_MEMBERS_MAX} member codes"
+            "members must be \"all\" or a list of at most {CUT_MEMBERS_MAX} member codes"
         ))),
     }
 }
@@ -113,6 +185,20 @@ fn parse_target(members: Value) -> Result<CutTarget, Problem> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn number_of_cut_nodes_is_bounded() {
+        let parse = |count| {
+            let nodes = vec!["ab".repeat(32); count];
+            let body =
+                serde_json::json!({"members": [], "nodes": nodes, "seconds": 1, "reason": "x"});
+            CutRequest::from_json(body.to_string().as_bytes())
+        };
+
+        assert_eq!(parse(CUT_NODES_MAX).unwrap().nodes.len(), CUT_NODES_MAX);
+        let problem = parse(CUT_NODES_MAX + 1).unwrap_err();
+        assert_eq!(problem.field.as_deref(), Some("nodes"));
+    }
 
     #[test]
     fn cut_request_is_validated_strictly() {
@@ -124,6 +210,7 @@ mod tests {
             request,
             CutRequest {
                 members: CutTarget::Members(members),
+                nodes: Vec::new(),
                 seconds: 30,
                 reason: "drill".into()
             }

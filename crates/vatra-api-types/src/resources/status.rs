@@ -9,7 +9,8 @@ use vatra_model::view::Digest;
 use vatra_model::{Incarnation, MemberCode, NodeKey, Position, WallMs};
 
 use crate::{
-    ForkStatus, IncarnationStatus, IssueSeverity, MemberStatus, RunState, SuppressionStatus,
+    CutStatus, ForkStatus, IncarnationStatus, IssueSeverity, MemberStatus, RunState,
+    SuppressionStatus,
 };
 
 /// Node status.
@@ -243,21 +244,6 @@ impl StoreState {
             StoreState::Failed => "failed",
         }
     }
-}
-
-/// An active link cut from a drill.
-#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
-pub struct CutStatus {
-    /// Disconnected members. Empty means all members.
-    pub members: Vec<MemberCode>,
-    /// Start time of the cut.
-    pub since: WallMs,
-    /// Time at which the cut ends automatically.
-    pub until: WallMs,
-    /// Reason given for the cut.
-    pub reason: String,
-    /// Name of the token that requested the cut.
-    pub by: String,
 }
 
 /// A health check finding that requires operator action. The remedy is omitted because it may reveal paths on the node.

@@ -168,11 +168,16 @@ test('a relayed peer is placed behind its relay', () => {
   );
 });
 
-test('a drill without members cuts other members but not our own nodes', () => {
-  state.status.cuts = [{ members: [] }];
+test('a drill marks the members and nodes that it cuts off', () => {
   state.status.members.at(-1).nodes.push({ node: 'sibling-key', name: 'ua-2' });
-  assert.deepEqual(
-    ids(peersOf({ links: [], nodes: [] }).peers.filter(peer => !peer.isCut)),
-    ['ua-2'],
-  );
+  const peers = () => peersOf({ links: [], nodes: [] }).peers;
+
+  state.status.cuts = [{ members: 'all', nodes: [] }];
+  assert.deepEqual(ids(peers().filter(peer => !peer.isCut)), []);
+
+  state.status.cuts = [{ members: ['LT'], nodes: [{ node: 'sibling-key' }] }];
+  assert.deepEqual(ids(peers().filter(peer => peer.isCut)).sort(), [
+    'LT',
+    'ua-2',
+  ]);
 });

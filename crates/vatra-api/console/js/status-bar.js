@@ -85,13 +85,13 @@ function escalation() {
 }
 
 const drills = () =>
-  state.status.cuts.map(({ members, until, reason }) =>
+  state.status.cuts.map(({ members, nodes, until, reason }) =>
     item(
       'drill',
       '#/mesh',
-      members.length
+      members !== 'all'
         ? rich('statusBar.drill', {
-            members: formatList(members),
+            members: formatList([...members, ...nodes.map(node => node.name)]),
             time: formatTime(until),
             reason,
           })

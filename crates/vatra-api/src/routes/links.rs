@@ -1,6 +1,5 @@
 //! Handlers for partition drills: cutting links deliberately and restoring them.
 
-use serde_json::json;
 use vatra_api_types::routes::{CutLinks, HealLinks};
 use vatra_api_types::{CutRequest, HealResult};
 
@@ -9,10 +8,10 @@ use crate::response::{Handled, Reply};
 
 pub(crate) async fn cut(call: Call, CutLinks { body: cut }: CutLinks) -> Handled<CutRequest> {
     tracing::info!(caller = call.caller.name(), ?cut, "cutting links for drill");
-    call.node().admin().cut_links(&call.caller, cut.clone())?;
+    let drill = call.node().admin().cut_links(&call.caller, cut.clone())?;
     Ok(Reply::json(&cut).with_audit_detail(format!(
         "{} for {} s: {}",
-        json!(cut.members),
+        drill.peers(),
         cut.seconds,
         cut.reason
     )))

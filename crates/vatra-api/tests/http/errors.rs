@@ -516,7 +516,7 @@ fn cut_and_heal_requests_reach_node() {
     assert_eq!(operator.json("POST", "/api/v1/links/cut", &cut).json(), cut);
 
     // An empty list stands for all members.
-    assert_eq!(server.status()["cuts"][0]["members"], json!([]));
+    assert_eq!(server.status()["cuts"][0]["members"], "all");
 
     // Healing works with and without a body.
     assert_eq!(

@@ -6,15 +6,20 @@ use super::Admin;
 use crate::caller::Caller;
 
 impl Admin {
-    /// Cuts the links to the requested members. Fails with `Invalid` for an unknown member or for this node's own.
-    pub fn cut_links(&self, caller: &Caller, request: CutRequest) -> Result<(), ServiceError> {
-        let members = match request.members {
-            CutTarget::All => Vec::new(),
+    /// Cuts the links to the requested members and nodes. Fails with `Invalid` for an unknown member or for this node's
+    /// own.
+    pub fn cut_links(
+        &self,
+        caller: &Caller,
+        request: CutRequest,
+    ) -> Result<CutStatus, ServiceError> {
+        let members = match &request.members {
+            CutTarget::All => &[][..],
             CutTarget::Members(members) => members,
         };
 
         let trust = self.context.trust();
-        for &member in &members {
+        for &member in members {
             let detail = if trust.charter().current().member(member).is_none() {
                 format!("{member} is not a member of this federation")
             } else if member == self.context.member {
@@ -25,14 +30,7 @@ impl Admin {
             return Err(ServiceError::new(ServiceErrorKind::Invalid, detail).with_field("members"));
         }
 
-        let by = caller.name().to_owned();
-        self.drills.cut(
-            members.into_iter().collect(),
-            request.seconds,
-            request.reason,
-            by,
-        );
-        Ok(())
+        Ok(self.drills.cut(request, caller.name()))
     }
 
     /// Ends all link cuts, and returns how many there were.
@@ -41,15 +39,6 @@ impl Admin {
     }
 
     pub(super) fn active_drills(&self) -> Vec<CutStatus> {
-        let drills = self.drills.active().into_iter();
-        drills
-            .map(|drill| CutStatus {
-                members: drill.members.into_iter().collect(),
-                since: drill.since,
-                until: drill.until,
-                reason: drill.reason,
-                by: drill.by,
-            })
-            .collect()
+        self.drills.active().into_iter().collect()
     }
 }

@@ -115,7 +115,13 @@ impl Facts {
     pub(super) fn cuts_off(&self, member: &MemberStatus) -> bool {
         self.cuts
             .iter()
-            .any(|cut| cut.members.is_empty() || cut.members.contains(&member.member))
+            .any(|cut| cut.members.contains(member.member))
+    }
+
+    /// Returns whether a drill cuts this node off from `node`, which belongs to `member`.
+    pub(super) fn cuts_off_node(&self, member: &MemberStatus, node: NodeKey) -> bool {
+        let mut cut_nodes = self.cuts.iter().flat_map(|cut| &cut.nodes);
+        self.cuts_off(member) || cut_nodes.any(|cut| cut.node == node)
     }
 }
 

@@ -28,14 +28,9 @@ pub(super) fn check(facts: &Facts, findings: &mut Findings) {
     check_charters(facts, findings);
 
     for cut in &facts.cuts {
-        let members: Vec<String> = cut.members.iter().map(ToString::to_string).collect();
-        let members = if members.is_empty() {
-            "all members".to_owned()
-        } else {
-            members.join(", ")
-        };
+        let peers = cut.peers();
         let message = format!(
-            "a drill started by {} has cut this node off from {members}: {}",
+            "a drill started by {} has cut this node off from {peers}: {}",
             cut.by, cut.reason
         );
 
@@ -244,7 +239,7 @@ fn check_node(
         node.reachability,
         Reachability::Relayed | Reachability::Unreachable
     );
-    if is_peer && is_down && !in_grace_period && !facts.cuts_off(member) {
+    if is_peer && is_down && !in_grace_period && !facts.cuts_off_node(member, node.node) {
         let reason = last_error(node.reason.as_deref());
         let certificate = |key| {
             facts

@@ -1,7 +1,7 @@
 use std::path::PathBuf;
 
 use vatra_api_types::{
-    CutStatus, ForkStatus, MemberStatus, NodeStatus, Reachability, ReplicationLag,
+    CutStatus, CutTarget, ForkStatus, MemberStatus, NodeStatus, Reachability, ReplicationLag,
     SuppressionStatus,
 };
 use vatra_model::certificate::NodeCertificate;
@@ -520,7 +520,8 @@ fn unreachable_members_are_reported_with_start_time() {
     );
 
     let cut = CutStatus {
-        members: vec![code("LT")],
+        members: CutTarget::Members(vec![code("LT")]),
+        nodes: Vec::new(),
         since: NOW,
         until: NOW,
         reason: "r".into(),
@@ -587,7 +588,8 @@ fn node_that_reaches_no_member_is_critical_unless_drill_or_brief() {
     );
 
     let drill = CutStatus {
-        members: vec![code("LT")],
+        members: CutTarget::Members(vec![code("LT")]),
+        nodes: Vec::new(),
         since: NOW,
         until: NOW,
         reason: "r".into(),
@@ -633,7 +635,8 @@ fn node_without_links_is_starting_during_grace_period() {
     );
 
     let drill = CutStatus {
-        members: vec![],
+        members: CutTarget::All,
+        nodes: Vec::new(),
         since: NOW,
         until: NOW,
         reason: "r".into(),

@@ -5,27 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use vatra_model::{MemberCode, NodeKey, WallMs};
+use vatra_api_types::{CutNode, CutRequest, CutStatus, CutTarget};
+use vatra_model::{NodeKey, WallMs};
 use vatra_transport::{Mesh, PeerSet};
 
 use crate::runtime::clock::wall;
 use crate::runtime::ingest::SharedTrust;
-
-/// An active drill.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Drill {
-    /// The members that are cut off. An empty set means all members.
-    pub(crate) members: BTreeSet<MemberCode>,
-    /// Start time.
-    pub(crate) since: WallMs,
-    /// Name of the token that started the drill.
-    pub(crate) by: String,
-    /// Time at which the drill ends automatically.
-    pub(crate) until: WallMs,
-    /// The reason that the operator gave.
-    pub(crate) reason: String,
-    number: u64,
-}
 
 /// Controller that starts and ends drills. At most one drill is active.
 pub(crate) struct Drills {
@@ -36,7 +21,8 @@ pub(crate) struct Drills {
 
 #[derive(Default)]
 struct State {
-    drill: Option<Drill>,
+    drill: Option<CutStatus>,
+    /// Number of drills started so far, which identifies the active one.
     count: u64,
 }
 
@@ -50,52 +36,47 @@ impl Drills {
     }
 
     /// Returns the active drill.
-    pub(crate) fn active(&self) -> Option<Drill> {
+    pub(crate) fn active(&self) -> Option<CutStatus> {
         self.lock().drill.clone()
     }
 
-    /// Cuts the links to `members`, or to all members if the set is empty, for `seconds`. Replaces any active drill.
-    pub(crate) fn cut(
-        self: &Arc<Self>,
-        members: BTreeSet<MemberCode>,
-        seconds: u64,
-        reason: String,
-        by: String,
-    ) {
-        let ms = seconds.saturating_mul(1000);
+    /// Starts the drill that the token named `by` requested, and returns it. Replaces any active drill.
+    pub(crate) fn cut(self: &Arc<Self>, mut request: CutRequest, by: &str) -> CutStatus {
+        if let CutTarget::Members(members) = &mut request.members {
+            members.sort_unstable();
+            members.dedup();
+        }
+
+        let affected = self.affected(&request);
+        let ms = request.seconds.saturating_mul(1000);
         let since = wall();
+        let drill = CutStatus {
+            nodes: self.single_nodes(&request),
+            members: request.members,
+            since,
+            until: WallMs(since.0.saturating_add(ms)),
+            reason: request.reason,
+            by: by.to_owned(),
+        };
+
         let mut state = self.lock();
         state.count += 1;
-
-        let until = WallMs(since.0.saturating_add(ms));
-        let drill = Drill {
-            members,
-            since,
-            by,
-            until,
-            reason,
-            number: state.count,
-        };
+        let number = state.count;
         state.drill = Some(drill.clone());
-        self.mesh.set_cut(Some(self.affected(&drill.members)));
+        self.mesh.set_cut(Some(affected));
         drop(state);
 
-        let members = if drill.members.is_empty() {
-            "all".to_owned()
-        } else {
-            let codes: Vec<String> = drill.members.iter().map(ToString::to_string).collect();
-            codes.join(",")
-        };
-        tracing::warn!(members, until = %drill.until, reason = drill.reason, by = drill.by,
+        tracing::warn!(peers = drill.peers(), until = %drill.until, reason = drill.reason, by,
             "drill started; links are cut");
 
         // The number prevents this timer from ending a later drill that has replaced this one.
-        let number = drill.number;
         let drills = Arc::clone(self);
         tokio::spawn(async move {
             tokio::time::sleep(Duration::from_millis(ms)).await;
             drills.end(Some(number));
         });
+
+        drill
     }
 
     /// Ends the active drill. Returns `false` if there was none.
@@ -105,10 +86,7 @@ impl Drills {
 
     fn end(&self, number: Option<u64>) -> bool {
         let mut state = self.lock();
-        let ends = state
-            .drill
-            .as_ref()
-            .is_some_and(|drill| number.is_none_or(|number| drill.number == number));
+        let ends = state.drill.is_some() && number.is_none_or(|number| number == state.count);
         if ends {
             state.drill = None;
             self.mesh.set_cut(None);
@@ -118,19 +96,40 @@ impl Drills {
         ends
     }
 
-    /// Returns the nodes to cut off. Nodes that become known later are only affected if the drill covers all members.
-    fn affected(&self, members: &BTreeSet<MemberCode>) -> PeerSet {
-        if members.is_empty() {
+    /// Returns the nodes to cut off. A node that becomes known later is affected only if the request has its key or
+    /// covers all members.
+    fn affected(&self, request: &CutRequest) -> PeerSet {
+        if request.members == CutTarget::All {
             return PeerSet::All;
         }
 
         let trust = self.trust.read().clone();
-        let nodes: BTreeSet<NodeKey> = trust
-            .nodes()
-            .filter(|certificate| members.contains(&certificate.member))
-            .map(|certificate| certificate.key)
-            .collect();
+        let mut nodes: BTreeSet<NodeKey> = request.nodes.iter().copied().collect();
+        for certificate in trust.nodes() {
+            if request.members.contains(certificate.member) {
+                nodes.insert(certificate.key);
+            }
+        }
+
         PeerSet::Nodes(nodes)
+    }
+
+    /// Returns the requested nodes whose members are not cut off as a whole, sorted by name.
+    fn single_nodes(&self, request: &CutRequest) -> Vec<CutNode> {
+        let trust = self.trust.read().clone();
+        let mut nodes = Vec::new();
+        for &node in &request.nodes {
+            let name = match trust.nodes().find(|certificate| certificate.key == node) {
+                Some(certificate) if request.members.contains(certificate.member) => continue,
+                Some(certificate) => certificate.node.clone(),
+                None => node.to_string(),
+            };
+            nodes.push(CutNode { node, name });
+        }
+
+        nodes.sort_by(|a, b| a.name.cmp(&b.name));
+        nodes.dedup();
+        nodes
     }
 
     fn lock(&self) -> parking_lot::MutexGuard<'_, State> {

@@ -14,7 +14,10 @@ use super::target::Target;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum LinkCommand {
-    /// Cut the links to some or all members until the duration expires or the links are healed.
+    /// Cut this node's links to some or all members until the duration expires or the links are healed.
+    ///
+    /// Alerts still travel through any node that stays linked, such as another node of this site. To partition a lab,
+    /// use `vatra lab partition`.
     Cut(CutArgs),
     /// Heal all cut links immediately.
     Heal,
@@ -84,6 +87,7 @@ fn cut_body(args: &CutArgs) -> anyhow::Result<CutRequest> {
 
     Ok(CutRequest {
         members,
+        nodes: Vec::new(),
         seconds,
         reason: args.reason.clone(),
     })
@@ -108,6 +112,7 @@ mod tests {
             body("all", 30).unwrap(),
             CutRequest {
                 members: CutTarget::All,
+                nodes: Vec::new(),
                 seconds: 30,
                 reason: "drill".into()
             }

@@ -6,7 +6,7 @@ use vatra_api_types::{
     CutStatus, Issue, LinkState, LinkStatus, MemberStatus, Reachability, ReplicationLag, RunState,
     SiteMember, Status, StoreStatus,
 };
-use vatra_model::{MemberCode, WallMs};
+use vatra_model::WallMs;
 
 use super::exit::Exit;
 use super::print::{self, Printer, health, wrap};
@@ -285,20 +285,13 @@ fn details(status: &Status) -> Vec<(&'static str, String)> {
     details
 }
 
-/// Describes an active link cut. An empty member list means all members.
+/// Describes an active link cut.
 fn describe_drill(drill: &CutStatus) -> String {
     let CutStatus {
-        members,
-        until,
-        reason,
-        by,
-        ..
+        until, reason, by, ..
     } = drill;
-    let members = match &members[..] {
-        [] => "all members".to_owned(),
-        members => Vec::from_iter(members.iter().map(MemberCode::as_str)).join(", "),
-    };
-    format!("drill: cut from {members} until {until}: {reason} (by {by})")
+    let peers = drill.peers();
+    format!("drill: cut from {peers} until {until}: {reason} (by {by})")
 }
 
 fn link_row(link: &LinkStatus) -> Vec<String> {
@@ -329,6 +322,7 @@ fn link_row(link: &LinkStatus) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
+    use vatra_api_types::CutTarget;
     use vatra_api_types::IssueSeverity;
 
     use super::*;
@@ -392,7 +386,8 @@ mod tests {
     fn drill_description_lists_members() {
         let until = WallMs::parse(TIME).unwrap();
         let mut cut = CutStatus {
-            members: Vec::new(),
+            members: CutTarget::All,
+            nodes: Vec::new(),
             since: until,
             until,
             reason: "r".into(),
@@ -403,7 +398,7 @@ mod tests {
             format!("drill: cut from all members until {TIME}: r (by admin)")
         );
 
-        cut.members = ["LT", "PL"].map(|code| code.parse().unwrap()).to_vec();
+        cut.members = CutTarget::Members(["LT", "PL"].map(|code| code.parse().unwrap()).to_vec());
         assert_eq!(
             describe_drill(&cut),
             format!("drill: cut from LT, PL until {TIME}: r (by admin)")

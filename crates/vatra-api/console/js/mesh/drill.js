@@ -102,7 +102,7 @@ export function drillControls() {
       );
     }
 
-    const { members, by: name, reason } = cut;
+    const { members, nodes, by: name, reason } = cut;
     const time = formatTime(cut.until);
 
     patch(
@@ -110,9 +110,12 @@ export function drillControls() {
       h('h2', t('drill.running')),
       h(
         'p',
-        members.length
+        members !== 'all'
           ? t('drill.status', {
-              members: formatList(members),
+              members: formatList([
+                ...members,
+                ...nodes.map(node => node.name),
+              ]),
               time,
               name,
               reason,

@@ -59,8 +59,10 @@ export function peersOf(mesh) {
     return {
       ...peer,
       isCut: state.status.cuts.some(
-        ({ members: cut }) =>
-          cut.includes(peer.id) || (!cut.length && peer.label !== ownMember()),
+        ({ members, nodes }) =>
+          members === 'all' ||
+          members.includes(peer.label) ||
+          nodes.some(({ node }) => peer.keys.includes(node)),
       ),
       isUp: up.length > 0,
       isUnreachable: peer.reachability === 'unreachable',

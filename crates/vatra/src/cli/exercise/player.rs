@@ -235,6 +235,7 @@ impl Player<'_> {
             self.api.call(CutLinks {
                 body: CutRequest {
                     members,
+                    nodes: Vec::new(),
                     seconds,
                     reason,
                 },
