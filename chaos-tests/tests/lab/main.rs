@@ -28,6 +28,7 @@ mod imports;
 mod incarnations;
 mod indicators;
 mod joining;
+mod lab_commands;
 mod labels;
 mod large_events;
 mod leak_sequences;

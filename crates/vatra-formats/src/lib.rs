@@ -53,6 +53,7 @@ pub mod import;
 pub mod indicators;
 pub mod origin;
 pub mod reconciliation;
+pub mod samples;
 
 pub use import::{
     Catalogue, Format, ImportDefaults, ImportProblem, Imported, ImportedItem, Importer,

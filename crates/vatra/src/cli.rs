@@ -57,8 +57,8 @@ use self::target::Target;
 
 /// Vatra: a partition-tolerant replication mesh for security alerts.
 ///
-/// Commands that read or write alerts need a running node. Select it by directory with --dir, or by URL with --api and
-/// --token.
+/// To try Vatra, run `vatra lab demo`. Commands that read or write alerts need a running node. Select it by directory
+/// with --dir, or by URL with --api and --token.
 #[derive(Debug, Parser)]
 #[command(name = "vatra", version = crate::VERSION, after_long_help = exit::HELP, max_term_width = 100)]
 struct Cli {
@@ -142,7 +142,7 @@ enum Command {
     /// Draft, sign and verify a federation charter.
     #[command(subcommand)]
     Charter(charter::CharterCommand),
-    /// Generate a complete federation for testing.
+    /// Run, partition and verify a test federation, or play the demo.
     #[command(subcommand)]
     Lab(lab::LabCommand),
     /// Print a shell completion script.
@@ -209,7 +209,7 @@ fn run(cli: Cli) -> anyhow::Result<ExitCode> {
         Command::Join(command) => join::run(command, &target, &mut out)?,
         Command::Member(command) => member::run(&command, &target, &mut out)?,
         Command::Charter(command) => charter::run(command, &target, &mut out)?,
-        Command::Lab(command) => lab::run(command, &mut out)?,
+        Command::Lab(command) => lab::run(command, &target, &mut out)?,
         Command::Completions(args) => shell::completions(&args, &mut out)?,
         Command::Man(args) => shell::man(&args, &mut out)?,
     };

@@ -67,6 +67,19 @@ pub(crate) fn run(config: NodeConfig, format: LogFormat) -> anyhow::Result<ExitC
     Err(error)
 }
 
+/// Asks the kernel to send SIGTERM to this process when its parent `pid` exits, even if the parent is killed.
+///
+/// Fails if the parent has already exited. A later change of user cancels the request; see `PR_SET_PDEATHSIG` in
+/// prctl(2).
+pub(crate) fn stop_with_parent(pid: u32) -> anyhow::Result<()> {
+    rustix::process::set_parent_process_death_signal(Some(rustix::process::Signal::TERM))?;
+    anyhow::ensure!(
+        std::os::unix::process::parent_id() == pid,
+        "the supervisor (PID {pid}) has exited"
+    );
+    Ok(())
+}
+
 fn build_runtime(name: &str) -> anyhow::Result<Runtime> {
     let mut builder = tokio::runtime::Builder::new_multi_thread();
     builder

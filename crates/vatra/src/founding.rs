@@ -23,7 +23,7 @@ use vatra_store::replace_file;
 
 pub(crate) use self::charter_draft::{CharterDraft, is_draft};
 pub(crate) use self::charter_file::{current_charter, install_charter, write_charter};
-pub(crate) use self::lab::{LabPlan, Topology};
+pub(crate) use self::lab::{LabPlan, NodeLocation, Topology};
 pub(crate) use self::member::is_request;
 pub(crate) use self::member::{MemberKeys, PublicMember, fingerprint_of};
 pub(crate) use self::signing_log::record_signature;

@@ -1,12 +1,13 @@
 //! The `vatra` binary: the node daemon and its command-line client.
 //!
 //! One executable runs a node (`vatra node run`), administers it, and publishes and reads alerts. Commands fall into
-//! three groups:
+//! four groups:
 //!
 //! - Client commands (`alert`, `contact`, `status`, `tail`, ...) call the HTTP API of a running node.
 //! - Maintenance commands (`node`, `peer`, `token`, `fsck`, ...) operate on a node directory.
-//! - Founding commands (`member`, `charter`, `join`, `lab`) create and sign the key files and charters that define a
+//! - Founding commands (`member`, `charter`, `join`) create and sign the key files and charters that define a
 //!   federation.
+//! - Lab commands (`lab`) create, run, partition and verify a whole test federation.
 //!
 //! The `cli` module defines the command tree, with one submodule per command group. The `founding` module implements
 //! the file formats and checks behind the founding commands. The `daemon` module runs the node of `vatra-node` and the

@@ -14,22 +14,25 @@ use clap::builder::StyledStr;
 /// Headings of the top-level help, each with its commands in display order.
 const GROUPS: &[(&str, &[&str])] = &[
     (
-        "Alerts and contacts",
+        "Everyday tasks",
         &[
-            "alert", "search", "contact", "duty", "console", "audience", "erase",
+            "console", "duty", "alert", "search", "contact", "status", "doctor",
         ],
     ),
+    ("Trials and drills", &["lab", "exercise", "link"]),
     (
         "Integrations",
         &["tail", "subscription", "sink", "source", "inbox", "token"],
     ),
-    ("Monitoring", &["status", "doctor", "digest", "audit"]),
+    (
+        "Data protection",
+        &["audience", "erase", "quarantine", "audit"],
+    ),
     (
         "Node administration",
-        &["node", "peer", "quarantine", "bundle", "fsck"],
+        &["node", "peer", "bundle", "digest", "fsck"],
     ),
     ("Federation", &["join", "member", "charter"]),
-    ("Drills and testing", &["exercise", "link", "lab"]),
     ("Shell", &["completions", "man"]),
 ];
 

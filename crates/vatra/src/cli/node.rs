@@ -73,6 +73,9 @@ pub(crate) struct RunArgs {
     /// Format of the log on standard error. Set the log level with VATRA_LOG, such as info.
     #[arg(long, value_enum, default_value_t)]
     log_format: LogFormat,
+    /// Stop when this parent process exits. `vatra lab up` passes its own ID.
+    #[arg(long, value_name = "PID", hide = true)]
+    supervisor: Option<u32>,
 }
 
 #[derive(Debug, Args)]
@@ -135,6 +138,9 @@ pub(crate) fn run(
 ) -> anyhow::Result<ExitCode> {
     let exit = match command {
         NodeCommand::Run(args) => {
+            if let Some(pid) = args.supervisor {
+                daemon::stop_with_parent(pid)?;
+            }
             return daemon::run(NodeConfig::load(&args.dir)?, args.log_format);
         }
         NodeCommand::Init(args) => init(&args, out)?,

@@ -15,7 +15,7 @@ use super::api::{Api, IO_TIMEOUT, TlsArgs};
 use super::exit::usage;
 
 /// Global options that select a node and the output format.
-#[derive(Debug, Args)]
+#[derive(Debug, Default, Args)]
 #[command(next_help_heading = "Node and output")]
 pub(crate) struct Target {
     /// Node directory. The API address is read from its node.toml and the token from its admin.token.
@@ -42,6 +42,14 @@ pub(crate) struct Target {
 const TOKEN_BYTES_MAX: u64 = 4096;
 
 impl Target {
+    /// Selects the node in `dir`, as `--dir` does.
+    pub(crate) fn for_directory(dir: &Path) -> Target {
+        Target {
+            dir: Some(dir.to_owned()),
+            ..Target::default()
+        }
+    }
+
     /// Returns a client for the selected node, with the default timeout. Sends no request.
     pub(crate) fn connect(&self) -> anyhow::Result<Api> {
         self.connect_with_timeout(IO_TIMEOUT)

@@ -5,6 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
+use serde::Serialize;
 use vatra_model::certificate::SignedCertificate;
 use vatra_model::charter::{MEMBER_ADDRESSES_MAX, MemberRole};
 use vatra_model::limits::MEMBERS_MAX;
@@ -16,8 +17,8 @@ use vatra_transport::DialAddress;
 
 use super::{CharterDraft, MemberKeys, create_private_dir};
 
-/// Maximum number of nodes in a lab.
-const NODES_MAX: usize = 256;
+/// Maximum number of nodes in a lab. One link cut must be able to name all of them.
+const NODES_MAX: usize = vatra_api_types::limits::CUT_NODES_MAX;
 
 /// Topology of the links between a lab's nodes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
@@ -63,17 +64,11 @@ pub(crate) struct LabPlan {
     pub(crate) topology: Topology,
 }
 
-/// Lab that has been created on disk.
-#[derive(Debug)]
-pub(crate) struct Lab {
-    /// Nodes, in member order.
-    pub(crate) nodes: Vec<LabNode>,
-}
-
 /// Name, directory and addresses of a lab node.
-#[derive(Debug)]
-pub(crate) struct LabNode {
+#[derive(Debug, PartialEq, Serialize)]
+pub(crate) struct NodeLocation {
     /// Name of the node and its directory, such as `ua-1`.
+    #[serde(rename = "node")]
     pub(crate) name: String,
     /// Member that owns the node.
     pub(crate) member: MemberCode,
@@ -86,8 +81,8 @@ pub(crate) struct LabNode {
 }
 
 impl LabPlan {
-    /// Creates the lab in `dir`, which must be empty or not yet exist.
-    pub(crate) fn create(&self, dir: &Path, now: WallMs) -> anyhow::Result<Lab> {
+    /// Creates the lab in `dir`, which must be empty or not yet exist. Returns the nodes in member order.
+    pub(crate) fn create(&self, dir: &Path, now: WallMs) -> anyhow::Result<Vec<NodeLocation>> {
         let nodes = self.nodes(dir)?;
         create_private_dir(dir)?;
         let mut files = fs::read_dir(dir).with_context(|| dir.display().to_string())?;
@@ -141,11 +136,15 @@ impl LabPlan {
         if self.topology != Topology::Full {
             self.configure_peers(&nodes, &certificates)?;
         }
-        Ok(Lab { nodes })
+        Ok(nodes)
     }
 
     /// Generates the keys of each member, with the addresses of its `nodes`.
-    fn create_members(&self, dir: &Path, nodes: &[LabNode]) -> anyhow::Result<Vec<MemberKeys>> {
+    fn create_members(
+        &self,
+        dir: &Path,
+        nodes: &[NodeLocation],
+    ) -> anyhow::Result<Vec<MemberKeys>> {
         let mut members = Vec::new();
         for &code in &self.members {
             let home = dir.join("members").join(code.as_str().to_lowercase());
@@ -170,7 +169,7 @@ impl LabPlan {
     /// Adds each node's neighbours to its peer list. Both ends of a link dial.
     fn configure_peers(
         &self,
-        nodes: &[LabNode],
+        nodes: &[NodeLocation],
         certificates: &[SignedCertificate],
     ) -> anyhow::Result<()> {
         for (index, node) in nodes.iter().enumerate() {
@@ -189,7 +188,7 @@ impl LabPlan {
     }
 
     /// Validates the plan and returns each node's directory and addresses, without writing anything.
-    fn nodes(&self, dir: &Path) -> anyhow::Result<Vec<LabNode>> {
+    pub(crate) fn nodes(&self, dir: &Path) -> anyhow::Result<Vec<NodeLocation>> {
         let members = self.members.len();
         anyhow::ensure!(
             (1..=MEMBERS_MAX).contains(&members),
@@ -233,14 +232,14 @@ impl LabPlan {
         index: usize,
         member: MemberCode,
         number: usize,
-    ) -> anyhow::Result<LabNode> {
+    ) -> anyhow::Result<NodeLocation> {
         let host = self.host.replace("{}", &(index + 1).to_string());
         let ip: IpAddr = host.parse().map_err(|_| {
             anyhow::anyhow!("--host {:?}: {host:?} is not an IP address", self.host)
         })?;
         let port = |offset: usize| u16::try_from(usize::from(self.base_port) + 2 * index + offset);
         let name = format!("{}-{number}", member.as_str().to_lowercase());
-        Ok(LabNode {
+        Ok(NodeLocation {
             dir: dir.join(&name),
             name,
             member,

@@ -203,10 +203,10 @@ fn lab_has_expected_names_ports_and_modes() {
     let home = tempfile::tempdir().unwrap();
     let dir = home.path().join("lab");
     let lab = plan(&["UA", "LT", "PL"], 2).create(&dir, NOW).unwrap();
-    let names: Vec<&str> = lab.nodes.iter().map(|node| node.name.as_str()).collect();
+    let names: Vec<&str> = lab.iter().map(|node| node.name.as_str()).collect();
     assert_eq!(names, ["ua-1", "ua-2", "lt-1", "lt-2", "pl-1", "pl-2"]);
 
-    for (index, node) in lab.nodes.iter().enumerate() {
+    for (index, node) in lab.iter().enumerate() {
         let config = NodeConfig::load(&dir.join(&node.name)).unwrap();
         assert_eq!(usize::from(config.mesh.listen.port()), 5000 + 2 * index);
         assert_eq!(usize::from(config.api.listen.port()), 5000 + 2 * index + 1);
@@ -238,12 +238,12 @@ fn lab_nodes_have_distinct_secrets() {
         .create(&home.path().join("lab"), NOW)
         .unwrap();
     for file in ["node.key", "admin.token"] {
-        let read = |index: usize| fs::read(lab.nodes[index].dir.join(file)).unwrap();
+        let read = |index: usize| fs::read(lab[index].dir.join(file)).unwrap();
         assert_ne!(read(0), read(1), "{file}");
     }
 
-    let token = fs::read_to_string(lab.nodes[0].dir.join("admin.token")).unwrap();
-    let config = fs::read_to_string(lab.nodes[0].dir.join("node.toml")).unwrap();
+    let token = fs::read_to_string(lab[0].dir.join("admin.token")).unwrap();
+    let config = fs::read_to_string(lab[0].dir.join("node.toml")).unwrap();
     assert!(
         !config.contains(token.trim()),
         "configuration must contain only the token's hash"
@@ -330,8 +330,8 @@ fn peer_edits_preserve_rest_of_config() {
     }
     .create(&dir, NOW)
     .unwrap();
-    let first = &lab.nodes[0];
-    let last = &lab.nodes[2];
+    let first = &lab[0];
+    let last = &lab[2];
     let theirs = NodeConfig::load(&last.dir).unwrap();
     let file = home.path().join("pl-1.cert");
     fs::write(&file, certificate_text(&theirs.certificate, last.mesh)).unwrap();
@@ -406,13 +406,13 @@ fn peer_from_other_federation_is_rejected() {
     let theirs = plan(&["UA", "PL"], 1)
         .create(&home.path().join("theirs"), NOW)
         .unwrap();
-    let certificate = NodeConfig::load(&theirs.nodes[0].dir).unwrap().certificate;
+    let certificate = NodeConfig::load(&theirs[0].dir).unwrap().certificate;
     let peer = PeerAddition {
         certificate,
-        address: Some(theirs.nodes[0].mesh.into()),
+        address: Some(theirs[0].mesh.into()),
         dial: true,
     };
-    let error = format!("{:#}", add_peer(&ours.nodes[1].dir, peer).unwrap_err());
+    let error = format!("{:#}", add_peer(&ours[1].dir, peer).unwrap_err());
     assert!(
         error.contains("charter epoch 1 does not admit the peer"),
         "{error}"

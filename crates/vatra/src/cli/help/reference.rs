@@ -158,7 +158,7 @@ fn documented_commands(dir: &Path) -> Vec<String> {
                 .filter_map(|block| block.split("```").next());
             let lines = blocks
                 .flat_map(str::lines)
-                .map(str::trim)
+                .map(|line| line.trim().trim_start_matches("target/debug/"))
                 .filter(|line| line.starts_with("vatra "));
             commands.extend(lines.map(str::to_owned));
         }

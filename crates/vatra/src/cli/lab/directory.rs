@@ -1,0 +1,247 @@
+//! A lab directory: its nodes, and the state files of the lab commands.
+
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+use std::{fs, panic, thread};
+
+use anyhow::{Context, ensure};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+use vatra_api_types::routes::{CreateAlert, ReadStatus};
+use vatra_api_types::{CreateOutcome, Status};
+use vatra_client::Error;
+use vatra_model::{NodeKey, RecordId};
+use vatra_node::config::keys::Purpose;
+use vatra_node::config::{CONFIG_FILE, NodeConfig, NotAdmitted, PeerDiscovery, read_file};
+use vatra_store::replace_file;
+
+use crate::cli::api::Api;
+use crate::cli::print;
+use crate::cli::target::Target;
+use crate::founding::{NodeLocation, Topology};
+
+/// Lab directory if `--dir` is not given.
+pub(super) const DEFAULT_DIR: &str = "vatra-lab";
+/// Time without a response after which a node counts as unavailable.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+/// Maximum size of a state file, in bytes.
+const STATE_BYTES_MAX: usize = 4 << 20;
+
+/// A lab on disk. All of its nodes have lab keys.
+pub(super) struct Lab {
+    pub(super) dir: PathBuf,
+    /// The nodes, in the order of their ports. There is at least one.
+    pub(super) nodes: Vec<Node>,
+}
+
+impl Lab {
+    /// Reads the nodes in `dir`, without contacting them. A revoked node is left out, with a warning.
+    ///
+    /// # Errors
+    ///
+    /// Fails if `dir` has no nodes, or if any node is misconfigured, duplicated or lacks a lab key.
+    pub(super) fn open(dir: &Path) -> anyhow::Result<Lab> {
+        if dir.join(CONFIG_FILE).exists() {
+            Node::open(dir)?;
+            anyhow::bail!(
+                "{} is a single node; set --dir to the lab directory that contains it",
+                dir.display()
+            );
+        }
+
+        let files = match fs::read_dir(dir) {
+            Ok(files) => files.collect::<Result<Vec<_>, _>>(),
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
+            Err(error) => Err(error),
+        };
+
+        let mut nodes: Vec<Node> = Vec::new();
+        for file in files.with_context(|| format!("failed to read {}", dir.display()))? {
+            let path = file.path();
+            if !path.join(CONFIG_FILE).exists() {
+                continue;
+            }
+            let Some(node) = Node::open(&path)? else {
+                continue;
+            };
+
+            if let Some(twin) = nodes
+                .iter()
+                .find(|other| other.location.api == node.location.api)
+            {
+                anyhow::bail!(
+                    "{} and {} have the same API address; move the copy out of {}",
+                    twin.name(),
+                    node.name(),
+                    dir.display()
+                );
+            }
+            nodes.push(node);
+        }
+
+        ensure!(
+            !nodes.is_empty(),
+            "no lab in {}; create one in a new directory with `vatra lab up`, or select one with --dir",
+            dir.display()
+        );
+
+        nodes.sort_by_key(|node| node.location.mesh.port());
+        Ok(Lab {
+            dir: dir.to_owned(),
+            nodes,
+        })
+    }
+
+    /// Returns whether the lab consists of the `planned` nodes, linked in `topology`.
+    pub(super) fn has_layout(&self, planned: &[NodeLocation], topology: Topology) -> bool {
+        if !self.nodes.iter().map(|node| &node.location).eq(planned) {
+            return false;
+        }
+
+        let count = self.nodes.len();
+        self.nodes.iter().enumerate().all(|(index, node)| {
+            let neighbours = (0..count).filter(|&other| node.can_link_with(&self.nodes[other]));
+            neighbours.eq(topology.neighbours(index, count))
+        })
+    }
+
+    /// Runs `task` for all nodes at once, so that a frozen node delays no other. The results are in node order.
+    pub(super) fn on_each_node<T: Send>(&self, task: impl Fn(&Node) -> T + Sync) -> Vec<T> {
+        thread::scope(|scope| {
+            let mut threads = Vec::new();
+            for node in &self.nodes {
+                threads.push(scope.spawn(|| task(node)));
+            }
+
+            let mut results = Vec::new();
+            for thread in threads {
+                results.push(
+                    thread
+                        .join()
+                        .unwrap_or_else(|cause| panic::resume_unwind(cause)),
+                );
+            }
+            results
+        })
+    }
+
+    /// Fails unless at least one node responds.
+    pub(super) fn ensure_running(&self) -> anyhow::Result<()> {
+        let mut statuses = self.on_each_node(Node::status);
+        if !statuses.iter().any(Result::is_ok) {
+            statuses.swap_remove(0).with_context(|| {
+                let dir = self.dir.display();
+                format!("the lab is not running; start it with `vatra lab up --dir {dir}`")
+            })?;
+        }
+
+        Ok(())
+    }
+
+    /// Reads the state file `name`. A missing file yields the default value.
+    pub(super) fn read_state<T: DeserializeOwned + Default>(
+        &self,
+        name: &str,
+    ) -> anyhow::Result<T> {
+        let path = self.dir.join(name);
+        let bytes = match read_file(&path, STATE_BYTES_MAX) {
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(T::default()),
+            result => result.with_context(|| format!("failed to read {}", path.display()))?,
+        };
+
+        serde_json::from_slice(&bytes)
+            .with_context(|| format!("{} is corrupt; delete it", path.display()))
+    }
+
+    /// Replaces the state file `name` atomically.
+    pub(super) fn write_state(&self, name: &str, state: &impl Serialize) -> anyhow::Result<()> {
+        let path = self.dir.join(name);
+        replace_file(&path, &serde_json::to_vec_pretty(state)?)
+            .with_context(|| format!("failed to write {}", path.display()))
+    }
+}
+
+/// A node of a lab, which may or may not be running.
+pub(super) struct Node {
+    pub(super) location: NodeLocation,
+    pub(super) key: NodeKey,
+    pub(super) is_relay_only: bool,
+    /// Client with the node's admin token.
+    pub(super) api: Api,
+    /// The only nodes with which this one links, or `None` if it links with all.
+    peers: Option<Vec<NodeKey>>,
+}
+
+impl Node {
+    /// Reads a node directory. Returns `None` if the node's charter no longer admits it.
+    fn open(dir: &Path) -> anyhow::Result<Option<Node>> {
+        let config = NodeConfig::load_unadmitted(dir)?;
+        ensure!(
+            config.key.purpose() == Purpose::Lab,
+            "the node in {} does not have a lab key; lab commands only work on nodes from `vatra lab up` or `vatra lab new`",
+            dir.display()
+        );
+
+        if let Err(error) = NotAdmitted::check(&config.charter, &config.certificate) {
+            print::warning(&format!("ignoring {}: {error}", dir.display()));
+            return Ok(None);
+        }
+
+        let peers = match config.mesh.peers {
+            PeerDiscovery::Charter => None,
+            PeerDiscovery::Listed => Some(config.peer_keys().collect()),
+        };
+
+        // Unlike the configured name, the name of the directory is unique.
+        let name = dir.file_name().unwrap_or_default().to_string_lossy();
+        Ok(Some(Node {
+            location: NodeLocation {
+                name: name.into_owned(),
+                member: config.member,
+                dir: dir.to_owned(),
+                mesh: config.mesh.listen,
+                api: config.api.listen,
+            },
+            key: config.certificate.certificate().key,
+            is_relay_only: config.is_relay_only,
+            api: Target::for_directory(dir).connect_with_timeout(REQUEST_TIMEOUT)?,
+            peers,
+        }))
+    }
+
+    pub(super) fn name(&self) -> &str {
+        &self.location.name
+    }
+
+    pub(super) fn status(&self) -> Result<Status, Error> {
+        Ok(self.api.call(ReadStatus {})?.status)
+    }
+
+    /// Publishes an alert with a single request. A retry would hide that the node was unavailable.
+    pub(super) fn publish(&self, draft: Value) -> anyhow::Result<RecordId> {
+        let outcome = self.api.call(CreateAlert {
+            key: None,
+            preview: false,
+            republish: false,
+            body: serde_json::from_value(draft)?,
+        })?;
+
+        let CreateOutcome::Published(written) = outcome else {
+            return Err(self.api.unexpected("a preview instead of an alert").into());
+        };
+        Ok(written.id)
+    }
+
+    /// Returns whether the configuration of both nodes allows a direct link between them.
+    pub(super) fn can_link_with(&self, other: &Node) -> bool {
+        self.key != other.key && self.admits(other) && other.admits(self)
+    }
+
+    fn admits(&self, other: &Node) -> bool {
+        self.peers
+            .as_ref()
+            .is_none_or(|peers| peers.contains(&other.key))
+    }
+}
