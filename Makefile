@@ -22,11 +22,20 @@ OUT := $(or $(CARGO_TARGET_DIR),target)
 TOOLS := $(or $(VATRA_TOOLS),$(or $(XDG_CACHE_HOME),$(or $(HOME),/tmp)/.cache)/vatra-tools)
 DENY_VERSION := 0.20.2
 MDBOOK_VERSION := 0.5.2
-# Build dependencies. The optional packages are needed only by tests and benchmarks that create networks or run clients.
+# Debian packages that every build needs.
 PACKAGES := gcc libc6-dev make pkg-config
-PACKAGES_OPTIONAL := iproute2 nftables chromium chromium-driver openssl rsyslog rsyslog-gnutls libnbd-bin libfaketime e2fsprogs fuse3 \
-  tinyproxy-bin nginx unbound strace mount procps python3-venv age zstd $(if $(shell command -v npm),,npm)
+# Further packages that `setup` installs if it can. Each target asks for those that it uses.
+PACKAGES_OPTIONAL :=
+CHAOS_PACKAGES := iproute2 nftables libnbd-bin libfaketime e2fsprogs fuse3 mount procps
+TOOL_PACKAGES := python3-venv $(if $(shell command -v npm),,npm)
+BROWSER_PACKAGES := chromium chromium-driver
+# `make test TEST_PACKAGES=` installs none of these, and skips the tests that need a missing one.
+TEST_PACKAGES := $(CHAOS_PACKAGES) $(TOOL_PACKAGES) $(BROWSER_PACKAGES) \
+  openssl rsyslog rsyslog-gnutls tinyproxy-bin nginx unbound strace age zstd
 RUST_MIN := $(shell sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)
+
+# Installs the build dependencies and the optional packages $(1), after listing those that are missing.
+setup = $(SCRIPTS)/setup.sh $(RUST_MIN) "$(PACKAGES)" "$(1)"
 
 export PATH := $(TOOLS)/bin:$(PATH)
 # Third-party Python clients used to test the API.
@@ -42,8 +51,9 @@ RUFF_FORMAT := $(TOOLS)/python/bin/ruff format --no-cache --exclude types.py cha
 
 # Two threads per CPU: most tests spend half their time waiting for nodes, links or timers.
 TEST_THREADS = $(shell echo $$((2 * $$(nproc))))
-# Scenarios and number of random seeds that `sim` runs.
+# Scenarios, first random seed and number of random seeds that `sim` runs.
 SIM_SCENARIOS ?= chaos-tests/scenarios/*.toml
+SIM_FIRST_SEED ?= 0
 SIM_SEEDS ?= 500
 # Scenarios with a performance target. `chaos` runs each with the host to itself.
 CHAOS_ALONE := $(patsubst %,chaos-tests/scenarios/%.toml,big-heal cnw-replay)
@@ -54,29 +64,45 @@ CHAOS_PARALLEL = $(CHAOS_FIRST) $(filter-out $(CHAOS_ALONE) $(CHAOS_FIRST),$(wil
 SIM_SEEDS_OPTIMISED ?= 2500
 # Number of seeds whose histories `sim-builds` compares.
 SEEDS_COMPARED := 25
-# Builds the simulator as the test suite does. Including any example makes cargo resolve dependencies with the features
-# that tests enable, so that nothing is compiled twice.
-SIMULATOR := --locked --workspace $(FEATURES) --bin vatra-chaos --example publish
+# Including any example makes Cargo resolve dependencies with the features that tests enable, so that none is compiled
+# again for the tests.
+SHARED_BUILD := --locked --workspace $(FEATURES) --example publish
+SIMULATOR := $(SHARED_BUILD) --profile test --bin vatra-chaos
 
-.PHONY: book reference bench-retention help setup demo test chaos sim sim-years sim-builds sim-injected-bugs bench bench-compare bench-peers watch-check fuzz check fix audit install dist image image-check clean lints docs policy deny-tool client-tools console-check console-tools python-check python-tools
+.PHONY: help setup build demo test test-tools client-tools console-tools python-tools deny-tool
+.PHONY: check console-check python-check lints docs policy audit fix watch-check fuzz
+.PHONY: chaos sim sim-commit sim-years sim-builds sim-injected-bugs bench bench-compare bench-peers bench-retention
+.PHONY: book reference screenshots bench-chart install dist image image-check clean
 
 help: ## Show this help.
-	@$(SCRIPTS)/help.sh demo setup check fix test sim reference book install clean
+	@$(SCRIPTS)/help.sh demo build test check fix sim book install clean
 
-setup: ## Install missing build dependencies (Debian packages), or list what to install.
-	@$(SCRIPTS)/setup.sh $(RUST_MIN) "$(PACKAGES)" "$(PACKAGES_OPTIONAL)"
+setup: ## Install the Debian packages that a build needs, or list them.
+	@$(call setup,$(PACKAGES_OPTIONAL))
 
-demo: setup ## Run a three-member demo: partition one member, heal, compare. KEEP=1 leaves the nodes running.
-	$(CARGO) build --profile demo --locked -p vatra -p chaos-tests --bin vatra --bin vatra-chaos
-	@$(OUT)/demo/vatra-chaos demo $(if $(filter-out 0 no,$(KEEP)),--keep)
+build: setup ## Build target/debug/vatra, without optimisation.
+	$(CARGO) build $(SHARED_BUILD) --bin vatra
+
+demo: build ## Play an attack, a partition and the recovery. KEEP=1 keeps the consoles running.
+	@$(OUT)/debug/vatra lab demo $(if $(filter-out 0 no,$(KEEP)),--keep)
+
+screenshots: build ## Regenerate the README's screenshots from the demo.
+	@$(MAKE) --no-print-directory setup client-tools PACKAGES_OPTIONAL="$(TOOL_PACKAGES) $(BROWSER_PACKAGES)"
+	$(VATRA_CLIENT_TOOLS)/python -B chaos-tests/clients/screenshots.py $(OUT)/debug/vatra docs/images
+
+test-tools: ## Install the third-party programs that the tests run.
+	@$(call setup,$(TEST_PACKAGES))
+	@$(MAKE) --no-print-directory client-tools
 
 client-tools:
 	@$(SCRIPTS)/install-tools.sh clients $(TOOLS)/clients
 
 console-tools:
+	@$(call setup,$(TOOL_PACKAGES))
 	@$(SCRIPTS)/install-tools.sh console $(TOOLS)/console
 
 python-tools:
+	@$(call setup,$(TOOL_PACKAGES))
 	@$(SCRIPTS)/install-tools.sh python $(TOOLS)/python
 
 console-check: console-tools ## Check the console's formatting, lints and types, and run its unit tests.
@@ -93,15 +119,18 @@ python-check: python-tools ## Check the formatting of all Python code, the clien
 
 # Test runners hide the output of tests that pass, so skipped tests list themselves in this file.
 test: export VATRA_SKIP_LOG = $(abspath $(OUT))/skipped-tests
-test: setup client-tools ## Run the full test suite.
-	@rm -f "$$VATRA_SKIP_LOG"
-	@$(SCRIPTS)/test.sh $(OUT) $(TEST_THREADS) --locked --workspace $(FEATURES)
-	@test ! -e "$$VATRA_SKIP_LOG" || sort -u "$$VATRA_SKIP_LOG"
+test: test-tools ## Install the third-party test programs and run the full test suite.
+	@$(SCRIPTS)/test.sh $(TEST_THREADS) --locked --workspace $(FEATURES)
 
 sim: setup ## Run the simulator: regression seeds, the scenario library and SIM_SEEDS=500 random seeds.
 	$(CARGO) build $(SIMULATOR)
 	@$(if $(SIM_SCENARIOS),$(OUT)/debug/vatra-chaos run --skip-unable --jobs $$(nproc) $(SIM_SCENARIOS))
-	@$(OUT)/debug/vatra-chaos sim seeds 0..$(SIM_SEEDS) --kept chaos-tests/seeds
+	@$(OUT)/debug/vatra-chaos sim seeds $(SIM_FIRST_SEED)..$$(($(SIM_FIRST_SEED) + $(SIM_SEEDS))) --kept chaos-tests/seeds
+
+sim-commit: ## Run the regression seeds, and 150 of the 500 seeds of `sim` that the commit selects.
+	@commit=$$(git rev-parse HEAD 2>/dev/null || echo 0); first=$$((16#$${commit:0:7} % (500 - 150 + 1))); \
+	echo "make sim SIM_SCENARIOS= SIM_FIRST_SEED=$$first SIM_SEEDS=150"; \
+	$(MAKE) --no-print-directory sim SIM_SCENARIOS= SIM_FIRST_SEED=$$first SIM_SEEDS=150
 
 sim-years: setup ## Simulate three years of 13 members: audiences, rekeys, exercises and 1,000 isolated restarts.
 	SIM_YEARS_FULL=1 $(CARGO) test --locked --workspace $(FEATURES) --test sim years:: -- --nocapture
@@ -110,7 +139,8 @@ bench-retention: setup ## Benchmark pruning: flash alert latency during pruning,
 	$(CARGO) build --release --locked -p vatra -p chaos-tests
 	$(OUT)/release/vatra-chaos bench --scenario retention
 
-chaos: setup ## Run the scenario library on real processes; reports go to chaos-out/. PREVIOUS=BINARY tests upgrades.
+chaos: ## Run the scenario library on real processes; reports go to chaos-out/. PREVIOUS=BINARY tests upgrades.
+	@$(call setup,$(CHAOS_PACKAGES))
 	$(CARGO) build --release --locked -p vatra -p chaos-tests
 	@$(SCRIPTS)/chaos.sh $(OUT)/release/vatra-chaos "$(CHAOS_PARALLEL)" "$(CHAOS_ALONE)" $(PREVIOUS:%=--previous %)
 
@@ -122,27 +152,32 @@ sim-builds: setup ## Check that an optimised build produces identical histories,
 	@$(SCRIPTS)/compare-histories.sh $(OUT)/sim-builds $(SEEDS_COMPARED) $(SIM_SEEDS) $(SIM_SEEDS_OPTIMISED)
 
 sim-injected-bugs: setup ## Check that the simulator detects every injected bug.
-	$(CARGO) test --locked --workspace $(FEATURES) --test injected_bugs
+	$(CARGO) test --locked --workspace $(FEATURES) --test sim injected_bugs::
 
-bench: setup client-tools ## Benchmark latency, throughput, many clients, search, partition recovery and restart. PROFILE=dist, BENCH_ARGS="--runs 3".
-	$(CARGO) build --release --locked -p vatra -p chaos-tests
-	$(if $(filter-out release,$(PROFILE)),$(CARGO) build --profile $(PROFILE) --locked -p vatra)
+bench: ## Benchmark latency, throughput, many clients, search, partition recovery and restart. PROFILE=dist, BENCH_ARGS="--runs 3".
+	@$(MAKE) --no-print-directory setup client-tools PACKAGES_OPTIONAL="iproute2 $(TOOL_PACKAGES) $(BROWSER_PACKAGES)"
+	$(CARGO) build --profile $(PROFILE) --locked -p vatra -p chaos-tests
 	@mkdir -p bench-out
-	@VATRA_BIN=$(abspath $(OUT)/$(PROFILE)/vatra) $(OUT)/release/vatra-chaos bench --json bench-out/bench.json $(BENCH_ARGS)
+	@$(OUT)/$(PROFILE)/vatra-chaos bench --json bench-out/bench.json $(BENCH_ARGS)
 
 bench-peers: setup ## Benchmark against NATS JetStream in alternating runs. PROFILE=dist, BENCH_ARGS="--runs 5".
-	$(CARGO) build --profile $(PROFILE) --locked -p vatra
+	$(CARGO) build --profile $(PROFILE) --locked -p vatra -p chaos-tests
 	@$(SCRIPTS)/bench-peers.sh $(OUT)/$(PROFILE)/vatra $(BENCH_ARGS)
+
+bench-chart: ## Redraw the chart on the benchmark page from that page's tables.
+	@$(call setup,python3-venv)
+	python3 -m venv $(TOOLS)/chart
+	$(TOOLS)/chart/bin/pip install --quiet --disable-pip-version-check --no-compile matplotlib==3.10.3
+	$(TOOLS)/chart/bin/python chaos-tests/clients/bench_chart.py docs/internals/benchmarks.md docs/images/benchmarks.png
 
 bench-compare: ## Benchmark against the dist build of BASE=COMMIT in alternating runs. BENCH_ARGS="--scenario bulk".
 	@git rev-parse --verify --quiet "$(BASE)^{commit}" >/dev/null || { echo "BASE must name a commit, as in: make bench-compare BASE=HEAD~1" >&2; exit 1; }
-	@$(MAKE) --no-print-directory setup PACKAGES_OPTIONAL=wrk
-	$(CARGO) build --profile dist --locked -p vatra
+	@$(call setup,wrk)
+	$(CARGO) build --profile dist --locked -p vatra -p chaos-tests
 	@$(SCRIPTS)/bench-compare.sh $(abspath $(OUT)) "$(BASE)" $(BENCH_ARGS)
 
-watch-check: setup ## Test the alerting rules and dashboard queries in deploy/ against a real Prometheus.
+watch-check: build ## Test the alerting rules and dashboard queries in deploy/ against a real Prometheus.
 	@command -v promtool >/dev/null && command -v prometheus >/dev/null || { echo "Prometheus not found; on Debian: apt-get install prometheus" >&2; exit 1; }
-	$(CARGO) build --locked -p vatra
 	@python3 -B chaos-tests/clients/watching.py --vatra $(OUT)/debug/vatra
 
 # Installs the Cargo subcommand $(1) in version $(2) into TOOLS, unless it is already available.
@@ -162,7 +197,7 @@ fuzz: fuzz-build ## Fuzz the decoders with cargo-fuzz (coverage-guided). SECONDS
 
 # Cargo keeps the versions in the copied lock file and adds libFuzzer.
 fuzz-build:
-	@$(MAKE) --no-print-directory setup PACKAGES="$(PACKAGES) g++" PACKAGES_OPTIONAL=
+	@$(MAKE) --no-print-directory setup PACKAGES="$(PACKAGES) g++"
 	@$(call cargo_tool,fuzz,0.13.2)
 	@cp Cargo.lock fuzz/Cargo.lock
 	$(CARGO) fuzz build $(FUZZ_BUILD)
@@ -177,7 +212,7 @@ COVERAGE_TESTS = $(if $(PACKAGE),package(=$(PACKAGE)) and )($(or $(FILTER),all()
 # which needs relocatable counters on Linux), the counters live in a memory-mapped file and survive that.
 coverage: export LLVM_PROFILE_FILE_NAME = vatra-%4m%c.profraw
 coverage: export RUSTFLAGS += -C llvm-args=-runtime-counter-relocation
-coverage: setup nextest-tool $(if $(COVERAGE_CRATE),,client-tools) ## Measure test coverage. PACKAGE=CRATE and FILTER=NEXTEST_FILTERSET select tests.
+coverage: setup nextest-tool $(if $(COVERAGE_CRATE),,test-tools) ## Measure test coverage. PACKAGE=CRATE and FILTER=NEXTEST_FILTERSET select tests.
 	@$(call cargo_tool,llvm-cov,0.8.5)
 	$(CARGO) llvm-cov nextest --locked $(COVERAGE_BUILD) -E '$(COVERAGE_TESTS)' --ignore-filename-regex chaos-tests/ --ignore-run-fail --html
 	@$(CARGO) llvm-cov report $(COVERAGE_CRATE:%=-p %) --ignore-filename-regex chaos-tests/
@@ -190,11 +225,10 @@ ACTIONLINT_VERSION := 1.7.12
 SIM_SEEDS_NIGHTLY ?= 5000
 
 .PHONY: msrv sim-nightly workflows rust-components release release-sign release-check release-draft
-msrv: ## Check that the workspace compiles with the minimum Rust version in Cargo.toml.
-	@$(MAKE) --no-print-directory setup PACKAGES_OPTIONAL=
+msrv: setup ## Check that the workspace compiles with the minimum Rust version in Cargo.toml.
 	@$(SCRIPTS)/msrv.sh $(RUST_MIN) --locked --workspace --all-targets $(FEATURES) --target-dir $(OUT)/msrv
 
-sim-nightly: ## Run 5,000 simulator seeds that depend on the date, with the optimised build.
+sim-nightly: sim ## Run `sim`, and then 5,000 seeds that depend on the date with the optimised build.
 	@first=$$(($$(date +%s) / 86400 * $(SIM_SEEDS_NIGHTLY))); last=$$((first + $(SIM_SEEDS_NIGHTLY))); \
 	echo "seeds $$first..$$last"; \
 	$(MAKE) --no-print-directory sim-builds SIM_SEEDS=$$first SIM_SEEDS_OPTIMISED=$$last
@@ -267,7 +301,7 @@ audit: setup deny-tool ## Check dependencies against the advisory database (requ
 
 # Checks dependency licences, versions and sources. Also part of `make test`.
 policy:
-	$(CARGO) test --locked --workspace $(FEATURES) --test policy
+	$(CARGO) test --locked --workspace $(FEATURES) --test repository policy::
 
 deny-tool:
 	@$(CARGO) deny --version >/dev/null 2>&1 || { \
@@ -275,9 +309,9 @@ deny-tool:
 	  $(CARGO) install cargo-deny --version $(DENY_VERSION) --locked --quiet --debug --root "$(TOOLS)"; \
 	}
 
-install: setup ## Install the binary, manual, manual pages, shell completions and systemd units under PREFIX.
-	$(CARGO) build --profile $(PROFILE) --locked -p vatra
-	deploy/install.sh $(OUT)/$(PROFILE)/vatra "$(PREFIX)" "$(DESTDIR)"
+install: setup ## Install the binaries, manual, manual pages, shell completions and systemd units under PREFIX.
+	$(CARGO) build --profile $(PROFILE) --locked -p vatra -p chaos-tests
+	deploy/install.sh $(OUT)/$(PROFILE) "$(PREFIX)" "$(DESTDIR)"
 
 dist: ## Build a Debian package, a tarball, the SBOM and checksums in dist/.
 	@deploy/package.sh

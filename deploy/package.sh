@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
 # Builds the binary release artefacts in dist/. Run by `make dist`.
 #
-#   vatra_VERSION_ARCH.deb   binary, manual, manual pages, completions, systemd units and their service user
+#   vatra_VERSION_ARCH.deb   vatra and vatra-chaos, manual, manual pages, completions, systemd units and their service user
 #   vatra_VERSION_ARCH.tar.gz  the same files, for /usr/local on other distributions
-#   vatra_VERSION.cdx.json   CycloneDX SBOM of the binary
+#   vatra_VERSION.cdx.json   CycloneDX SBOM of the binaries
 #   SHA256SUMS               checksums of these files
 #
 # The build is reproducible: the same commit and toolchain produce byte-identical files. All timestamps are set to the
@@ -41,8 +41,10 @@ gzip -9nc CHANGELOG.md > "$share/doc/vatra/changelog.gz"
 install -m 644 deploy/nftables.conf deploy/vatra.rules.yml deploy/grafana.json "$share/doc/vatra/examples/"
 {
   cat LICENSE LICENSE-MIT LICENSE-APACHE
-  printf '\n%s\n\n' "The binary includes the following third-party software, each under its own licence:"
+  printf '\n%s\n\n' "The binaries include the following third-party software, each under its own licence:"
   python3 deploy/sbom.py licences
+  printf '\n%s\n\n' "They also include some of the following sample data:"
+  cat crates/vatra-formats/data/{NOTICE.md,kev/LICENSE,misp/LICENSE}
 } > "$share/doc/vatra/copyright"
 
 rm -rf dist
@@ -59,7 +61,7 @@ mv "$share/zsh/site-functions" "$share/zsh/vendor-completions"
 mkdir "$tree/DEBIAN"
 install -m 755 deploy/debian/postinst deploy/debian/prerm deploy/debian/postrm "$tree/DEBIAN/"
 (cd "$tree" && find usr -type f -print0 | sort -z | xargs -0 md5sum > DEBIAN/md5sums)
-glibc=$(objdump -T "$tree/usr/bin/vatra" | grep -o 'GLIBC_[0-9.]*' | sort -Vu | tail -n 1)
+glibc=$(objdump -T "$tree"/usr/bin/* | grep -o 'GLIBC_[0-9.]*' | sort -Vu | tail -n 1)
 size=$(find "$tree/usr" -type f -printf '%s\n' | awk '{ bytes += $1 } END { print int(bytes / 1024) }')
 sed -e "s/@VERSION@/$version/" -e "s/@ARCHITECTURE@/$architecture/" \
   -e "s/@GLIBC@/${glibc#GLIBC_}/" -e "s/@SIZE@/$size/" deploy/debian/control > "$tree/DEBIAN/control"

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Lists the crates linked into the `vatra` binary, using Cargo.lock and the crates' manifests.
+"""Lists the crates linked into `vatra` and `vatra-chaos`, using Cargo.lock and the crates' manifests.
 
 deploy/sbom.py sbom VERSION     print a CycloneDX 1.6 JSON SBOM, timestamped with SOURCE_DATE_EPOCH
 deploy/sbom.py licences         print the third-party crates and their licence texts
@@ -30,6 +30,7 @@ def linked_crates():
         "tree",
         "--locked",
         "--package=vatra",
+        "--package=chaos-tests",
         "--edges=normal,no-proc-macro",
         "--prefix=none",
     )

@@ -22,4 +22,4 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
-      - run: make audit PACKAGES_OPTIONAL=
+      - run: make audit

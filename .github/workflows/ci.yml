@@ -14,10 +14,6 @@ concurrency:
   group: ci-${{ github.ref }}
   cancel-in-progress: ${{ github.event_name == 'pull_request' }}
 
-env:
-  CARGO_INCREMENTAL: "0"
-  CARGO_PROFILE_DEV_DEBUG: "0"
-
 jobs:
   check:
     name: Formatting, lints and documentation
@@ -31,7 +27,8 @@ jobs:
       - uses: actions/setup-node@v5
         with:
           node-version: 20
-      - run: make rust-components check book PACKAGES_OPTIONAL=python3-venv
+      - uses: Swatinem/rust-cache@v2
+      - run: make rust-components check book
 
   test:
     name: Tests and simulator
@@ -40,6 +37,11 @@ jobs:
       image: rust:1.95-bookworm
       # The process tests create network namespaces and mount file systems.
       options: --privileged --init --shm-size 1g
+    # The commit selects the simulator's seeds, and Git refuses to read a checkout that another user owns.
+    env:
+      GIT_CONFIG_COUNT: "1"
+      GIT_CONFIG_KEY_0: safe.directory
+      GIT_CONFIG_VALUE_0: "*"
     timeout-minutes: 75
     steps:
       - uses: actions/checkout@v5
@@ -48,7 +50,8 @@ jobs:
       - uses: actions/setup-node@v5
         with:
           node-version: 20
-      - run: make nextest-tool test sim SIM_SCENARIOS=
+      - uses: Swatinem/rust-cache@v2
+      - run: make nextest-tool test sim-commit
 
   msrv:
     name: Minimum Rust version

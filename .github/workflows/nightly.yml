@@ -18,7 +18,8 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
-      - run: make sim-nightly PACKAGES_OPTIONAL=
+      - uses: Swatinem/rust-cache@v2
+      - run: make sim-nightly
 
   monitoring:
     name: Alerting rules and dashboard
@@ -29,4 +30,5 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
+      - uses: Swatinem/rust-cache@v2
       - run: make watch-check PACKAGES_OPTIONAL=prometheus

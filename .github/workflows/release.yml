@@ -32,7 +32,7 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
-      - run: make release-check image PACKAGES_OPTIONAL=
+      - run: make release-check image
       - uses: actions/upload-artifact@v4
         with:
           name: dist

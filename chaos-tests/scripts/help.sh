@@ -6,7 +6,7 @@ set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 
 describe() {
-  printf '  make %-16s %s\n' "$1" "$(sed -n "s/^$1:.*## //p" Makefile)"
+  printf '  make %-18s %s\n' "$1" "$(sed -n "s/^$1:.*## //p" Makefile)"
 }
 
 echo "Everyday targets:"

@@ -19,7 +19,9 @@ install_clients() {
     return
   fi
 
-  echo "installing test clients: schemathesis, selenium, STIX and MISP tools, and others"
+  echo "installing test clients into $directory:"
+  echo "  from PyPI: the packages in $requirements (Schemathesis, Selenium, STIX and MISP tools)"
+  echo "  from npm: ${npm_packages[*]}"
   rm -rf "$directory"
   if python3 -m venv "$directory" &&
     "$directory/bin/pip" install --quiet -r "$requirements" &&

@@ -50,7 +50,15 @@ apt_get() {
 }
 
 install_missing() {
-  echo "setup: installing ${missing_required[*]} ${missing_optional[*]}"
+  echo "setup: about to install these Debian packages and their dependencies, as root:"
+  echo "${missing_required[@]}" "${missing_optional[@]}" | fold -s -w 96 | sed 's/^/  /'
+
+  # Cancelling is safe now, but not once dpkg has started.
+  if [ -t 0 ] && [ -z "${CI:-}" ]; then
+    echo "setup: starting in 10 seconds; press Enter to start now, or Ctrl-C to cancel"
+    read -r -t 10 || true
+  fi
+
   apt_get update -qq || echo "setup: failed to update the package lists" >&2
 
   if [ "${#missing_optional[@]}" -gt 0 ]; then
@@ -95,6 +103,8 @@ if [ "${#missing_required[@]}" -gt 0 ] || [ "${#missing_optional[@]}" -gt 0 ]; t
     echo "setup: please install: ${missing_required[*]}" >&2
     echo "setup: on Debian, as root: apt-get update && apt-get install ${missing_required[*]}" >&2
     exit 1
+  else
+    echo "setup: cannot install packages without root; continuing without ${missing_optional[*]}" >&2
   fi
 fi
 

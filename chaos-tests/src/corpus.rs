@@ -3,13 +3,13 @@
 //! The same number yields the same alert in every run. Each alert contains high-entropy values (addresses, hashes and
 //! host names), because repeated text would compress unrealistically well and distort the benchmarks.
 
-use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use serde_json::{Value, json};
+use vatra_formats::samples;
 
 /// Approximate JSON size of a generated alert, in bytes.
 pub const ALERT_BYTES: usize = 700;
@@ -53,12 +53,9 @@ struct Text {
 }
 
 impl Corpus {
-    /// Loads the KEV extract from the repository.
+    /// Parses the embedded KEV extract.
     pub fn load() -> anyhow::Result<Corpus> {
-        let path = extracts_dir().join("kev/kev-extract.json");
-        let text = fs::read_to_string(&path).with_context(|| path.display().to_string())?;
-        let catalogue: Value =
-            serde_json::from_str(&text).with_context(|| path.display().to_string())?;
+        let catalogue: Value = serde_json::from_str(samples::KEV.content)?;
         let entries = catalogue["vulnerabilities"]
             .as_array()
             .context("the KEV extract has no vulnerabilities")?;

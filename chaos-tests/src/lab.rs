@@ -81,8 +81,6 @@ pub struct LabConfig {
     pub topology: Topology,
     /// Parent of the lab's directory; `None` uses the system temporary directory.
     pub parent: Option<PathBuf>,
-    /// Whether the nodes run in their own process groups, so that they can outlive this process and its terminal.
-    pub detached: bool,
     /// The `vatra` binary to run; `None` uses the one that [`binary::find`] returns.
     pub binary: Option<PathBuf>,
 }
@@ -95,7 +93,6 @@ impl LabConfig {
             nodes_per_site: 1,
             topology: Topology::Full,
             parent: None,
-            detached: false,
             binary: None,
         }
     }
@@ -112,7 +109,6 @@ pub struct Lab {
     binary: PathBuf,
     nodes: Vec<Node>,
     ports: PortBlock,
-    detached: bool,
     dir: TempDir,
 }
 
@@ -162,7 +158,6 @@ impl Lab {
             binary,
             nodes: Vec::new(),
             ports,
-            detached: false,
             dir,
         })
     }
@@ -173,7 +168,6 @@ impl Lab {
             config.members.len() * config.nodes_per_site,
             config.parent.as_deref(),
         )?;
-        lab.detached = config.detached;
 
         if let Some(binary) = &config.binary {
             lab.binary = binary
@@ -222,15 +216,8 @@ impl Lab {
         let index = self.nodes.len();
         let log = self.dir().join("logs").join(format!("{name}.log"));
         let (mesh, api) = self.addresses(index);
-        self.nodes.push(Node::open(
-            name,
-            member,
-            dir,
-            mesh,
-            api,
-            log,
-            self.detached,
-        )?);
+        self.nodes
+            .push(Node::open(name, member, dir, mesh, api, log)?);
         Ok(index)
     }
 
@@ -484,14 +471,6 @@ impl Lab {
         }
 
         report
-    }
-
-    /// Leaves the processes running and returns the lab's directory. The caller becomes responsible for cleaning up
-    /// both.
-    pub fn keep(mut self) -> PathBuf {
-        self.nodes.iter_mut().for_each(Node::release);
-        self.dir.disable_cleanup(true);
-        self.dir.path().to_owned()
     }
 }
 

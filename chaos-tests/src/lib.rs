@@ -1,7 +1,7 @@
-//! Tests of Vatra on real processes: the process lab, chaos scenarios, the demo and the benchmarks.
+//! Tests of Vatra on real processes: the process lab, chaos scenarios and the benchmarks.
 //!
 //! - [`lab`] runs real `vatra` processes on this host. A [`Lab`](lab::Lab) treats each node as a black box and drives
-//!   it through the CLI and the HTTP API, as an operator would. [`demo`] and [`mod@bench`] are built on it, and
+//!   it through the CLI and the HTTP API, as an operator would. [`mod@bench`] is built on it, and
 //!   [`corpus`] generates their alerts.
 //! - [`netns`] runs a [`Scenario`](vatra_sim::scenario::format::Scenario) on real processes, each in its own network
 //!   namespace. The [`vatra_sim`] crate defines the scenario format, and runs the same files in the simulator.
@@ -16,7 +16,6 @@ pub mod corpus;
 pub mod prerequisites;
 
 pub mod bench;
-pub mod demo;
 pub mod netns;
 
 pub mod command;

@@ -1,13 +1,13 @@
-//! The `vatra-chaos` binary: chaos scenarios, the simulator, the demo and the benchmarks.
+//! The `vatra-chaos` binary: chaos scenarios, the simulator and the benchmarks.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use chaos_tests::{bench, command, demo};
+use chaos_tests::{bench, command};
 use clap::{Parser, Subcommand};
 use vatra_sim::scenario::verdict::HARNESS_EXIT_CODE;
 
-/// Run chaos scenarios, the demo and benchmarks against a simulated mesh or local `vatra` processes.
+/// Run chaos scenarios and benchmarks against a simulated mesh or local `vatra` processes.
 #[derive(Debug, Parser)]
 #[command(name = "vatra-chaos", version, max_term_width = 100)]
 struct Arguments {
@@ -19,12 +19,6 @@ struct Arguments {
 enum Command {
     #[command(flatten)]
     Chaos(command::ChaosCommand),
-    /// Run a three-node demo of a network partition and recovery.
-    Demo {
-        /// Leave the nodes running after the demo and print commands to access them.
-        #[arg(long)]
-        keep: bool,
-    },
     /// Measure latency, throughput, partition recovery and restart time.
     Bench(BenchArguments),
     /// Run the deterministic simulator on random seeds, and debug its failures.
@@ -91,7 +85,6 @@ fn main() -> ExitCode {
     let outcome = match parse_arguments().command {
         Command::Sim(verb) => return command::execute(verb),
         Command::Chaos(verb) => return command::execute_chaos(verb),
-        Command::Demo { keep } => demo::run(keep),
         Command::Bench(arguments) => bench::run(&bench::Options {
             scenario: arguments.scenario,
             runs: arguments.runs,

@@ -5,31 +5,11 @@
 
 use std::env;
 use std::fmt::Display;
-use std::fs::OpenOptions;
-use std::io::Write;
 use std::path::{Path, PathBuf};
 
+pub use vatra_skip::skip;
+
 use crate::lab::system::{command, execute, faketime};
-
-/// Environment variable that names a file to which skipped tests are appended. Test runners hide the output of a test
-/// that passes, so `make test` prints this file at the end.
-const SKIP_LOG_ENV: &str = "VATRA_SKIP_LOG";
-
-/// Reports that the calling test is skipped for `reason`. The caller must then return.
-pub fn skip(reason: impl Display) {
-    // The test harness names each thread after its test.
-    let line = format!(
-        "skipped: {}: {reason}\n",
-        std::thread::current().name().unwrap_or("unnamed test")
-    );
-    eprint!("{line}");
-
-    if let Some(path) = env::var_os(SKIP_LOG_ENV) {
-        let log = OpenOptions::new().create(true).append(true).open(path);
-        log.and_then(|mut log| log.write_all(line.as_bytes()))
-            .expect("the skip log is writable");
-    }
-}
 
 /// Reports that the calling test is skipped for a `reason` that CI does not accept, such as a missing tool.
 ///
@@ -53,17 +33,19 @@ pub fn has_programs(programs: &[&str]) -> bool {
     let Some(missing) = programs.iter().find(is_missing) else {
         return true;
     };
-    skip_outside_ci(format_args!("{missing} is not installed; run `make setup`"));
+    skip_outside_ci(format_args!(
+        "{missing} is not installed; run `make test-tools`"
+    ));
     false
 }
 
-/// Returns whether the file `path`, which `make setup` installs, exists. If it is missing, calls [`skip_outside_ci`].
+/// Returns whether the file `path`, which `make test-tools` installs, exists. If it is missing, calls [`skip_outside_ci`].
 #[must_use]
 pub fn has_file(path: &Path) -> bool {
     let exists = path.exists();
     if !exists {
         skip_outside_ci(format_args!(
-            "{} is missing; run `make setup`",
+            "{} is missing; run `make test-tools`",
             path.display()
         ));
     }

@@ -3,7 +3,6 @@
 use std::fs::{self, OpenOptions};
 use std::io::{Read, Seek, SeekFrom};
 use std::net::SocketAddr;
-use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
@@ -28,7 +27,6 @@ pub struct Node {
     api: SocketAddr,
     client: Client,
     log: PathBuf,
-    detached: bool,
     environment: Vec<(String, String)>,
     launcher: Vec<String>,
     logs_json: bool,
@@ -43,7 +41,6 @@ impl Node {
         mesh: SocketAddr,
         api: SocketAddr,
         log: PathBuf,
-        detached: bool,
     ) -> anyhow::Result<Node> {
         let token_path = dir.join("admin.token");
         let token =
@@ -56,7 +53,6 @@ impl Node {
             api,
             client: Client::new(api, token.trim()),
             log,
-            detached,
             environment: Vec::new(),
             launcher: Vec::new(),
             logs_json: false,
@@ -199,9 +195,6 @@ impl Node {
             .env_remove("NOTIFY_SOCKET")
             .env_remove("WATCHDOG_USEC");
         command.envs(self.environment.iter().map(|(name, value)| (name, value)));
-        if self.detached {
-            command.process_group(0);
-        }
 
         self.process = Some(
             command
@@ -284,11 +277,6 @@ impl Node {
             .with_context(|| format!("{} is not running", self.name))?;
         kill_process(Pid::from_child(process), signal)
             .with_context(|| format!("failed to signal {}", self.name))
-    }
-
-    /// Detaches the process, so that it keeps running after this value is dropped.
-    pub(super) fn release(&mut self) {
-        self.process = None;
     }
 }
 

@@ -232,15 +232,7 @@ impl Machine {
         let log = logs.join(format!("{name}.log"));
         fs::write(&log, "")?;
 
-        let node = Node::open(
-            name,
-            &federation.codes[original],
-            &dir,
-            mesh,
-            api,
-            log,
-            false,
-        )?;
+        let node = Node::open(name, &federation.codes[original], &dir, mesh, api, log)?;
 
         let disk = if needs.contains(&Injector::Disks) {
             let rng = SimRng::new(seed, name);

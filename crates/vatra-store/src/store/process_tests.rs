@@ -222,7 +222,7 @@ impl SmallDisk {
         if status.is_ok_and(|status| status.success()) {
             Some(SmallDisk { mount, _dir: dir })
         } else {
-            eprintln!("skipped: mounting a tmpfs requires root");
+            vatra_skip::skip("mounting a tmpfs requires root");
             None
         }
     }

@@ -1,7 +1,7 @@
 //! Tests of the invariant checkers. Each injected bug must be reported by its checker within a few seeds, and the same
 //! scenarios must pass without a bug.
 //!
-//! `cargo nextest run --offline -p vatra-sim --features injected-bugs --test injected_bugs`
+//! Run them with `make sim-injected-bugs`.
 
 use vatra_model::charter::Revocation;
 use vatra_model::{Class, Seq};

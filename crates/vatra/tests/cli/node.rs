@@ -448,7 +448,7 @@ fn commands_run_as_root_preserve_ownership() {
     /// Unprivileged user ID that stands in for the service account.
     const USER: u32 = 65_534;
     if !rustix::process::geteuid().is_root() {
-        eprintln!("skipped: this test requires root");
+        vatra_skip::skip("this test requires root");
         return;
     }
     let home = tempfile::tempdir().unwrap();

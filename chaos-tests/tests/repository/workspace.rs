@@ -9,17 +9,20 @@ use std::process::Command;
 use serde_json::Value;
 use vatra_sim::scenario::verdict::INVARIANTS;
 
+use crate::root;
+
 /// The workspace crates that each crate may depend on, as described in `docs/internals/architecture.md`. No crate may
 /// depend on `chaos-tests`.
 const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("vatra-model", &[]),
+    ("vatra-skip", &[]),
     ("vatra-record", &["vatra-model"]),
     ("vatra-seal", &["vatra-model"]),
     ("vatra-replica", &["vatra-model", "vatra-seal"]),
     ("vatra-bundle", &["vatra-model"]),
     ("vatra-formats", &["vatra-model"]),
     ("vatra-search", &["vatra-model", "vatra-formats"]),
-    ("vatra-store", &["vatra-model"]),
+    ("vatra-store", &["vatra-model", "vatra-skip"]),
     ("vatra-stream", &["vatra-model", "vatra-store"]),
     (
         "vatra-projection",
@@ -122,6 +125,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "vatra-client",
             "vatra-api",
             "vatra-node",
+            "vatra-skip",
         ],
     ),
     (
@@ -153,8 +157,10 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "vatra-stream",
             "vatra-node",
             "vatra-client",
+            "vatra-formats",
             "vatra-search",
             "vatra-sim",
+            "vatra-skip",
         ],
     ),
 ];
@@ -719,10 +725,4 @@ fn rust_files(dir: &Path) -> Vec<PathBuf> {
 
     files.sort();
     files
-}
-
-fn root() -> &'static Path {
-    Path::new(env!("CARGO_MANIFEST_DIR"))
-        .parent()
-        .expect("the crate is inside the workspace")
 }

@@ -8,16 +8,18 @@ use std::process::Command;
 
 use pulldown_cmark::{Event, Options, Parser, Tag, TagEnd};
 
+use crate::root;
+
 /// Directories that hold build output rather than sources.
 const GENERATED: &[&str] = &[".git", "target", "dist", "bench-out", "chaos-out"];
 
 #[test]
 fn relative_links_and_anchors_resolve() {
-    let pages = files(&root(), &["md"]);
+    let pages = files(root(), &["md"]);
     assert!(pages.contains(&root().join("README.md")));
     let broken: Vec<String> = pages
         .iter()
-        .flat_map(|page| broken_links(page, &root()))
+        .flat_map(|page| broken_links(page, root()))
         .collect();
     assert!(broken.is_empty(), "broken links:\n{}", broken.join("\n"));
 }
@@ -57,7 +59,7 @@ fn summary_lists_every_page() {
 fn pages_cited_by_path_exist() {
     let mut missing = Vec::new();
     for path in files(
-        &root(),
+        root(),
         &[
             "rs", "js", "py", "sh", "toml", "yml", "yaml", "json", "service", "conf", "md",
         ],
@@ -81,7 +83,7 @@ fn pages_cited_by_path_exist() {
 
 #[test]
 fn tests_cited_by_threat_model_exist() {
-    let sources: String = files(&root(), &["rs"])
+    let sources: String = files(root(), &["rs"])
         .iter()
         .map(|path| read(path))
         .collect();
@@ -228,11 +230,4 @@ fn files(dir: &Path, extensions: &[&str]) -> Vec<PathBuf> {
 fn read(path: &Path) -> String {
     fs::read_to_string(path)
         .unwrap_or_else(|error| panic!("failed to read {}: {error}", path.display()))
-}
-
-fn root() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR"))
-        .join("..")
-        .canonicalize()
-        .expect("the workspace exists")
 }

@@ -57,7 +57,7 @@ fn write_result() -> Value {
 }
 
 fn status() -> Value {
-    serde_json::from_str(include_str!("status.json")).expect("the file is valid JSON")
+    serde_json::from_str(include_str!("client/status.json")).expect("the file is valid JSON")
 }
 
 fn problem(status: u16, detail: &str) -> Value {

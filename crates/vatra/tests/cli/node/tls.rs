@@ -6,7 +6,7 @@ use std::path::Path;
 
 use rcgen::{BasicConstraints, Certificate, CertificateParams, IsCa, KeyPair};
 
-use crate::{RunningNode, fail, lab, stderr, stdout, succeed, vatra};
+use super::{RunningNode, fail, lab, stderr, stdout, succeed, vatra};
 
 fn assert_unreachable(home: &Path, line: &str) {
     let output = vatra(home, line);

@@ -1,0 +1,6 @@
+//! Tests of the command line, using the real binary.
+
+mod client;
+mod federation;
+mod node;
+mod usage;
