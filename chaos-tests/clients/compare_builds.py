@@ -1,7 +1,7 @@
 """Benchmarks two builds of Vatra in alternating runs, with the same alerts, client and host.
 
 Run it with `make bench-compare BASE=<commit>`. Each ratio is the current build divided by the base build. The alerts and the
-clients are those of the comparison with NATS JetStream. `docs/internals/benchmarks.md` describes the scenarios.
+clients are those of the comparison with NATS JetStream. `docs/internals/performance.md` describes the scenarios.
 """
 
 import argparse
