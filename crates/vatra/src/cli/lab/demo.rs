@@ -1,4 +1,4 @@
-//! `vatra lab demo`: runs a temporary lab and plays the [story](super::story) in it.
+//! `vatra lab demo`: runs a temporary lab and plays the [`story`] in it.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
