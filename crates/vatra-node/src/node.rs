@@ -251,7 +251,7 @@ impl NodeHandle {
             driver: driver.clone(),
             transport: runtime.mesh.clone(),
             mesh,
-            drills: runtime.drills.clone(),
+            drills: driver.drills.clone(),
             bundles: Arc::new(Bundles::new(driver.clone(), config.subscribe())),
             subscriptions: subscriptions.clone(),
             sources: sources.clone(),

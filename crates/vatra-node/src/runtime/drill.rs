@@ -22,6 +22,8 @@ pub(crate) struct Drills {
 #[derive(Default)]
 struct State {
     drill: Option<CutStatus>,
+    /// The keys that the active drill's request lists.
+    requested: Vec<NodeKey>,
     /// Number of drills started so far, which identifies the active one.
     count: u64,
 }
@@ -47,7 +49,6 @@ impl Drills {
             members.dedup();
         }
 
-        let affected = self.affected(&request);
         let ms = request.seconds.saturating_mul(1000);
         let since = wall();
         let drill = CutStatus {
@@ -63,8 +64,9 @@ impl Drills {
         state.count += 1;
         let number = state.count;
         state.drill = Some(drill.clone());
-        self.mesh.set_cut(Some(affected));
+        state.requested = request.nodes;
         drop(state);
+        self.refresh();
 
         tracing::warn!(peers = drill.peers(), until = %drill.until, reason = drill.reason, by,
             "drill started; links are cut");
@@ -96,17 +98,27 @@ impl Drills {
         ends
     }
 
-    /// Returns the nodes to cut off. A node that becomes known later is affected only if the request has its key or
-    /// covers all members.
-    fn affected(&self, request: &CutRequest) -> PeerSet {
-        if request.members == CutTarget::All {
+    /// Applies the active drill to all nodes that are known now. Call this whenever a node becomes known, so that a new
+    /// key cannot cross the cut.
+    pub(crate) fn refresh(&self) {
+        let state = self.lock();
+        if let Some(drill) = &state.drill {
+            self.mesh
+                .set_cut(Some(self.affected(drill, &state.requested)));
+        }
+    }
+
+    fn affected(&self, drill: &CutStatus, requested: &[NodeKey]) -> PeerSet {
+        if drill.members == CutTarget::All {
             return PeerSet::All;
         }
 
         let trust = self.trust.read().clone();
-        let mut nodes: BTreeSet<NodeKey> = request.nodes.iter().copied().collect();
+        let mut nodes: BTreeSet<NodeKey> = requested.iter().copied().collect();
         for certificate in trust.nodes() {
-            if request.members.contains(certificate.member) {
+            // A node keeps its name when its key is rotated.
+            let is_named = drill.nodes.iter().any(|node| node.name == certificate.node);
+            if is_named || drill.members.contains(certificate.member) {
                 nodes.insert(certificate.key);
             }
         }

@@ -31,6 +31,7 @@ use crate::health::disk_wait::DiskWait;
 use crate::health::metrics::Metrics;
 use crate::runtime::address_book::AddressBook;
 use crate::runtime::clock::Clock;
+use crate::runtime::drill::Drills;
 use crate::runtime::ingest::SharedTrust;
 use crate::runtime::links::Links;
 use crate::runtime::mailbox::{Mailbox, Urgency, Weight};
@@ -101,6 +102,7 @@ pub(crate) struct DriverHandle {
     pub(crate) serve_queue: Arc<ServeQueue>,
     pub(crate) links: Arc<Links>,
     pub(crate) trust: SharedTrust,
+    pub(crate) drills: Arc<Drills>,
     /// Signalled when the current charter changes.
     pub(crate) charter_changed: Notify,
     pub(crate) views: Arc<Views>,

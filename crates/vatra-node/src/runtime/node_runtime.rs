@@ -72,7 +72,7 @@ pub(crate) async fn start_mesh(config: &NodeConfig) -> anyhow::Result<(Mesh, Mes
 pub(crate) struct NodeRuntime {
     pub shared: Arc<DriverHandle>,
     pub mesh: Mesh,
-    pub drills: Arc<Drills>,
+
     pub clock: Clock,
     pub store_id: StoreId,
     pub origin_rate: OriginRate,
@@ -105,11 +105,9 @@ impl NodeRuntime {
             config,
         )?;
 
-        let drills = Arc::new(Drills::new(mesh.clone(), shared.trust.clone()));
         Ok(NodeRuntime {
             shared,
             mesh,
-            drills,
             clock,
             store_id,
             origin_rate,
@@ -183,6 +181,7 @@ impl NodeRuntime {
             mailbox,
             serve_queue: Arc::new(ServeQueue::default()),
             links,
+            drills: Arc::new(Drills::new(mesh.clone(), trust.clone())),
             trust,
             charter_changed: Notify::new(),
             listing: Arc::new(RwLock::new(Listing::load_with(core.views(), bounds)?)),

@@ -83,6 +83,8 @@ impl Driver {
     pub(super) fn trust_changed(&mut self) {
         let trust = Arc::new(self.core.replica().trust().clone());
         *self.shared.trust.write() = trust.clone();
+        self.shared.drills.refresh();
+
         let banned = self.neighbours.bans.active();
         self.mesh.set_admission(
             self.neighbours
