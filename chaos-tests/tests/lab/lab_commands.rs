@@ -243,6 +243,8 @@ fn bad_input_is_named_and_production_nodes_are_refused() -> anyhow::Result<()> {
         ("partition UA EE", 2, "unknown member or node \"EE\""),
         ("partition UA ua-1,LT", 2, "ua-1 is in two groups"),
         ("partition UA,LT,PL", 2, "all nodes are in one group"),
+        ("partition UA, LT", 2, "has an empty name"),
+        ("verify --timeout 0s", 2, "at least 1s"),
         ("heal --api http://127.0.0.1:1", 2, "do not accept --api"),
         ("up --nodes-per-site 2", 1, "another layout"),
         ("partition UA", 4, "the lab is not running"),

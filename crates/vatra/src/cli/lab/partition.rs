@@ -197,6 +197,12 @@ fn parse_groups<'a>(lab: &'a Lab, arguments: &[String]) -> anyhow::Result<Vec<Ve
     let mut group_of = BTreeMap::new();
     for (index, argument) in arguments.iter().enumerate() {
         for name in argument.split(',') {
+            if name.trim().is_empty() {
+                return Err(usage(format!(
+                    "the group {argument:?} has an empty name; write a group without spaces, as in `LT,PL`"
+                )));
+            }
+
             for node in nodes_named(lab, name.trim())? {
                 let previous = group_of.insert(node.name(), index);
                 if previous.is_some_and(|previous| previous != index) {
