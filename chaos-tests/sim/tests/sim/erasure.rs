@@ -475,13 +475,23 @@ impl Harness {
 }
 
 #[test]
-fn erasure_pruning_cut_restore_and_clone_converge_in_first_60_orders() -> Result<()> {
-    run_permutations(0..60)
+fn erasure_pruning_cut_restore_and_clone_converge_in_orders_0_to_29() -> Result<()> {
+    run_permutations(0..30)
 }
 
 #[test]
-fn erasure_pruning_cut_restore_and_clone_converge_in_last_60_orders() -> Result<()> {
-    run_permutations(60..120)
+fn erasure_pruning_cut_restore_and_clone_converge_in_orders_30_to_59() -> Result<()> {
+    run_permutations(30..60)
+}
+
+#[test]
+fn erasure_pruning_cut_restore_and_clone_converge_in_orders_60_to_89() -> Result<()> {
+    run_permutations(60..90)
+}
+
+#[test]
+fn erasure_pruning_cut_restore_and_clone_converge_in_orders_90_to_119() -> Result<()> {
+    run_permutations(90..120)
 }
 
 fn run_permutations(orders: std::ops::Range<usize>) -> Result<()> {

@@ -175,6 +175,7 @@ mod tests {
 
     #[test]
     fn every_runnable_command_shows_examples_that_parse() {
+        let mut parser = command();
         for (path, help) in runnable_help(&command(), "vatra") {
             let (_, section) = help
                 .split_once("\nExamples:\n")
@@ -186,7 +187,7 @@ mod tests {
                     line.starts_with(&path),
                     "`{path}` shows an example of another command: {line}"
                 );
-                let matches = command().try_get_matches_from(shlex::split(line).unwrap());
+                let matches = parser.try_get_matches_from_mut(shlex::split(line).unwrap());
                 let parsed = matches.and_then(|matches| Cli::from_arg_matches(&matches));
                 assert!(parsed.is_ok(), "{line}\n{}", parsed.unwrap_err());
             }

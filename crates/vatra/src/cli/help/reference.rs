@@ -176,13 +176,14 @@ fn documented_commands_use_existing_options() {
         commands.len()
     );
 
+    let mut command = crate::cli::command();
     let mut invalid = Vec::new();
     for line in commands {
         let words = shlex::split(&line).unwrap_or_else(|| panic!("unbalanced quotes: {line}"));
         let is_shell_syntax =
             |word: &str| word.starts_with(['|', '&', '>', '<']) || word.starts_with("2>");
-        let result = crate::cli::command()
-            .try_get_matches_from(words.iter().take_while(|word| !is_shell_syntax(word)));
+        let result = command
+            .try_get_matches_from_mut(words.iter().take_while(|word| !is_shell_syntax(word)));
 
         // Placeholders such as `ID` are not valid values, so only the command and its options are checked.
         let is_invalid =
