@@ -127,6 +127,16 @@ tests:
         eval_time: 6m
         exp_samples: [{labels: '{alertname="VatraIsolated", severity="critical", instance="pl-1"}', value: 1}]
 
+  - name: a divergence fires only its own rule
+    interval: 1m
+    input_series:
+      - {series: 'up{job="vatra", instance="kyiv-1"}', values: '1x30'}
+      - {series: 'vatra_finding{job="vatra", instance="kyiv-1", severity="warning", code="diverged"}', values: '1x30'}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 20m
+        exp_samples: [{labels: '{alertname="VatraDiverged", severity="warning", instance="kyiv-1", code="diverged"}', value: 1}]
+
   - name: forks and rejections fire immediately, and overload fires only when sustained
     interval: 1m
     input_series:

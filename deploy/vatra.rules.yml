@@ -35,7 +35,7 @@ groups:
           summary: "{{ $labels.instance }} is not accepting, storing or replicating alerts, or soon will not be: {{ $labels.code }}"
           description: "Run `vatra doctor --dir DIR` on its host for the cause and the remedy."
       - alert: VatraWarning
-        expr: vatra_finding{severity="warning", code!~"disk-low|api-certificate.*|clock|peer-clock|member-unreachable|behind"} > 0
+        expr: vatra_finding{severity="warning", code!~"disk-low|api-certificate.*|clock|peer-clock|member-unreachable|behind|diverged"} > 0
         for: 15m
         annotations:
           summary: "{{ $labels.instance }} needs operator attention, but is still processing alerts: {{ $labels.code }}"
@@ -90,6 +90,12 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has proof that a node signed two different entries with the same sequence number: the node was cloned, or its key was stolen"
           description: "Run `vatra status --dir DIR` to identify the member, and call it. Then compare the alerts marked `forked`."
+      - alert: VatraDiverged
+        expr: vatra_finding{code="diverged"} > 0
+        for: 5m
+        annotations:
+          summary: "{{ $labels.instance }} and another node show different records although they have the same entries"
+          description: "Run `vatra doctor --dir DIR` to identify the other node, and compare `vatra digest` with a third one."
       - alert: VatraRefused
         expr: increase(vatra_rejects_total{reason!="full"}[1h]) > 0
         labels: {severity: warning}

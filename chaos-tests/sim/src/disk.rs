@@ -404,6 +404,7 @@ impl Image {
     #[must_use]
     pub fn trunk(&self, log: &LogId) -> Head {
         let revoked = self.end_of(log);
+        let revoked = revoked.as_ref();
         let end = self.fork_below_end(log).map_or(u64::MAX, |fork| fork.seq);
         let end = end.min(revoked.map_or(u64::MAX, |end| end.height()));
         let mut head = self.logs.get(log).map_or(Head::EMPTY, |row| row.head);
@@ -413,9 +414,10 @@ impl Image {
         }
 
         while head.height < end
-            && let seq = self.next_kept(log, head.height)
+            && let seq = self.next_required(log, head.height)
             && let Some(next) = self.entries.get(&(*log, seq)).filter(|_| seq < end)
-            && (seq > head.height || next.header().prev == head.head)
+            && (self.next_required(log, seq.saturating_sub(1)) >= seq.max(1)
+                || next.header().prev == head.head)
         {
             head = Head {
                 height: seq + 1,
@@ -424,11 +426,11 @@ impl Image {
         }
 
         if (1..u64::MAX).contains(&end)
-            && self.is_pruned(log, end - 1)
-            && self.next_kept(log, head.height) >= end
+            && self.next_required(log, end - 1) >= end
+            && self.next_required(log, head.height) >= end
         {
             let named = revoked
-                .and_then(|end| end.last)
+                .and_then(|end| end.last())
                 .filter(|_| self.fork_below_end(log).is_none());
             return Head {
                 height: end,
@@ -436,7 +438,7 @@ impl Image {
             };
         }
 
-        match revoked.and_then(|end| end.last) {
+        match revoked.and_then(|end| end.last()) {
             // The entry at the last valid sequence number is not the one that the revocation names.
             Some((last, named)) if head.height == last.0 + 1 && head.head != named => {
                 let prev = self

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use vatra_core::boot::CoreConfig;
+use vatra_core::boot::{CoreConfig, FirstStart};
 use vatra_core::local::LocalResult;
 use vatra_core::serve::{ResponseFrame, estimated_size};
 use vatra_core::{CoreInput, NodeCore, Output, SealingConfig};
@@ -391,6 +391,8 @@ pub fn frames_of(entries: &[Arc<CheckedEntry>]) -> Vec<Vec<Arc<CheckedEntry>>> {
 /// Builds the core configuration for the node of `site`.
 fn core_config(site: &Site, certificates: Vec<SignedCertificate>, seed: [u8; 32]) -> CoreConfig {
     CoreConfig {
+        // A simulated node has no directory that would tell a new disk from a wiped one.
+        first_start: FirstStart::Unknown,
         secret: Secret::from_seed(&site.secret),
         certificate: site.certificate.clone(),
         charter: site.charter.clone(),

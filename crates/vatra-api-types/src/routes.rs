@@ -353,7 +353,12 @@ routes! {
         seq: Option<u64>,
         /// Count the changes in the entries of `log` from this sequence number
         from: Option<u64>,
+        /// Stop counting before this sequence number
+        to: Option<u64>,
     } -> Logs => node::logs;
+
+    /// Serve feeds although the node has not caught up since its store was replaced
+    POST "/api/v1/recovery/end" OPERATE EndRecovery {} -> RecoveryEnded => node::end_recovery;
 
     /// Cut links for a partition drill
     POST "/api/v1/links/cut" OPERATE CutLinks { body: CutRequest } -> CutRequest => links::cut;

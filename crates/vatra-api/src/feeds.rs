@@ -58,13 +58,18 @@ pub(crate) async fn serve(call: Call) -> Result<Response, Problem> {
         .strip_prefix("indicators/")
         .and_then(blocklist::Format::from_file_name)
     {
+        call.node().admin().check_recovered()?;
         return blocklists::serve(call, archive, format).await;
     }
 
     let request = FeedRequest::parse(&call, archive, path)?;
     match request.file {
         FeedFile::CsafMetadata => csaf_metadata(&call, &request),
-        _ => serve_records(call, request).await,
+        _ if request.file.is_document() => serve_records(call, request).await,
+        _ => {
+            call.node().admin().check_recovered()?;
+            serve_records(call, request).await
+        }
     }
 }
 

@@ -18,6 +18,7 @@ use crate::erasure::ErasureState;
 use crate::follow_up::FollowUps;
 use crate::origin_quarantine::OriginQuarantine;
 use crate::pruning::Pruning;
+use crate::recovery::RecoveryState;
 use crate::{CoreError, NodeCore, Output, ReaderUpdate, error_chain};
 
 /// Delay before the backlog is retried after a step has failed.
@@ -37,6 +38,7 @@ pub(crate) struct Backlog {
     pub(crate) pruning: Pruning,
     pub(crate) origin_quarantine: OriginQuarantine,
     pub(crate) follow_ups: FollowUps,
+    pub(crate) recovery: RecoveryState,
 }
 
 impl Default for Backlog {
@@ -50,6 +52,7 @@ impl Default for Backlog {
             pruning: Pruning::default(),
             origin_quarantine: OriginQuarantine::default(),
             follow_ups: FollowUps::default(),
+            recovery: RecoveryState::default(),
         }
     }
 }
@@ -82,6 +85,7 @@ impl NodeCore {
             ("re-emit events", NodeCore::reemit_events),
             ("release quarantined origins", NodeCore::continue_release),
             ("emit expiry events", NodeCore::emit_expiry_events),
+            ("compare with other nodes", NodeCore::compare_with_peers),
         ];
 
         self.backlog.retry_at = None;

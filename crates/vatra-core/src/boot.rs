@@ -7,18 +7,19 @@ use sha2::{Digest, Sha256};
 use vatra_model::certificate::{NodeCertificate, SignedCertificate};
 use vatra_model::charter::Charter;
 use vatra_model::limits::STRAYS_MAX;
-use vatra_model::{Head, Incarnation, LogId, Secret, Seq, codec};
+use vatra_model::{Head, Incarnation, LogId, Secret, Seq, codec, schema};
 use vatra_projection::crash_marker::CrashMarker;
 use vatra_projection::entry_codec::unpack_header;
 use vatra_projection::incarnations::{self, IncarnationInfo, IncarnationRequest};
 use vatra_projection::projector::Projector;
-use vatra_projection::rows::{IncarnationRow, current_incarnation, stored_state};
+use vatra_projection::rows::{IncarnationRow, SCHEMA, current_incarnation, stored_state};
 use vatra_projection::strays;
 use vatra_replica::{AheadRow, LogRow, Now, Replica, ReplicaConfig, Restored, RestoredLog};
 use vatra_store::{Commit, Fence, FenceState, MetaKey, PAGE_ROWS_MAX, PageLimits, Reader, Store};
 use vatra_stream::StoreId;
 
 use crate::metrics::CoreMetrics;
+use crate::recovery::Recovery;
 use crate::{CoreError, DiskObserver, NodeCore, NodeDisk, SealingConfig, StartError, error_chain};
 
 /// Identity and startup parameters of a [`NodeCore`].
@@ -43,6 +44,19 @@ pub struct CoreConfig {
     pub disk_observer: Arc<dyn DiskObserver>,
     /// Metrics that the core updates.
     pub metrics: Arc<CoreMetrics>,
+    /// How to interpret an empty store without a fence.
+    pub first_start: FirstStart,
+}
+
+/// What the node directory records about a node that starts with an empty store.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FirstStart {
+    /// No node of the member has run before, so no client has seen a later state.
+    OfMember,
+    /// The key is new, but the node may replace another one.
+    OfNode,
+    /// The node may have run before.
+    Unknown,
 }
 
 impl NodeCore {
@@ -71,12 +85,25 @@ impl NodeCore {
             opened: now.wall,
             boot: 1,
         };
-        let (incarnation, reason) = match IncarnationRequest::read(&reader)? {
+        let request = IncarnationRequest::read(&reader)?;
+        let (incarnation, reason) = match request {
             Some(request) => (first, Some(request.reason())),
             None => next_incarnation(&reader, &fence, &stored, &me, first)?,
         };
 
+        let recovery = select_recovery(
+            &reader,
+            &charter,
+            config.first_start,
+            request,
+            reason.is_some(),
+        )?;
+
         let mut commit = Commit::default();
+        recovery.save(&mut commit);
+        if reader.meta(SCHEMA)?.is_none() {
+            commit.meta.push((SCHEMA, schema::fingerprint().to_vec()));
+        }
         let store_id = select_store_id(&reader, &config.seed, reason.is_some(), &mut commit)?;
         add_incarnation(&reader, incarnation, reason, &mut commit)?;
         commit.meta.push((MetaKey::CHARTER, charter.encode()));
@@ -125,11 +152,46 @@ impl NodeCore {
 
         let disk = NodeDisk::new(store, fence, pending_start, now.wall, config.disk_observer);
         let mut core = NodeCore::new(me, replica, projector, disk, config.metrics);
+        core.backlog.recovery.saved = recovery.clone();
+        core.backlog.recovery.current = recovery;
+        core.announce_recovery(now);
         core.set_sealing(config.sealing)?;
         core.restore_erasures(now)?;
         core.load_usage()?;
         Ok((core, store_id))
     }
+}
+
+/// Returns what the store may lack after this start.
+fn select_recovery(
+    reader: &Reader,
+    charter: &Charter,
+    first_start: FirstStart,
+    request: Option<IncarnationRequest>,
+    is_new_incarnation: bool,
+) -> Result<Recovery, CoreError> {
+    let stored = Recovery::read(reader)?;
+    let with_new_key = |is_recovering| Recovery {
+        is_recovering,
+        ..Recovery::default()
+    };
+
+    Ok(match request {
+        Some(IncarnationRequest::Cloned) => with_new_key(true),
+        Some(IncarnationRequest::Rekeyed) => Recovery {
+            is_confirmed: false,
+            ..stored
+        },
+        // The rebuild has recorded whether it lost anything.
+        Some(IncarnationRequest::Restored | IncarnationRequest::Repaired) => stored,
+        None if is_new_incarnation => Recovery::begin(charter),
+        None if current_incarnation(reader)?.is_some() => stored,
+        None => match first_start {
+            FirstStart::OfMember => with_new_key(false),
+            FirstStart::OfNode => with_new_key(true),
+            FirstStart::Unknown => Recovery::begin(charter),
+        },
+    })
 }
 
 /// Returns the ID of the store, and adds it to `commit` if it is new.

@@ -15,6 +15,7 @@ use vatra_store::Health;
 use crate::boot::restore_logs;
 use crate::disk::LostBatch;
 use crate::local::LocalError;
+use crate::recovery::Recovery;
 use crate::{CoreError, NodeCore, Output, ReaderUpdate, Request, error_chain};
 
 impl NodeCore {
@@ -62,16 +63,25 @@ impl NodeCore {
 
     /// Acts on a new incarnation or new statements in a batch that has become durable, and reports the batch.
     fn on_batch_stored(&mut self, now: Now, batch: Arc<Batch>) {
-        if let Some((number, opened, _)) = batch.incarnation {
+        if let Some((number, opened, reason)) = batch.incarnation {
             let incarnation = IncarnationRow {
                 number,
                 opened,
                 boot: self.projector.incarnation.boot,
             };
             self.disk.begin_incarnation(incarnation, now.wall);
+
+            let recovery = &mut self.backlog.recovery.current;
+            recovery.is_confirmed = false;
+            if reason == IncarnationReason::StaleStore {
+                recovery.awaited = Recovery::begin(self.replica.trust().charter()).awaited;
+            }
         }
         if batch.removals.is_some() {
             self.on_statements_stored(now);
+        } else if batch.charter.is_some() {
+            // The store has the charter, and the next start tries again.
+            let _ = self.save_retained();
         }
 
         self.outputs.push(Output::Stored(batch));
@@ -226,6 +236,7 @@ impl NodeCore {
     /// Makes a committed projection visible to readers and returns the stream positions of its changes.
     pub(crate) fn publish(&mut self, projected: ProjectedChunk) -> Positions {
         self.projector.after_commit(&projected);
+        self.backlog.recovery.is_digest_current = false;
         for (log, bytes) in &projected.usage {
             self.replica.add_stored_bytes(*log, *bytes);
         }

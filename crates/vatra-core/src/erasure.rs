@@ -22,6 +22,7 @@ use vatra_store::Snapshot;
 use crate::calls::Outcome;
 use crate::files::part_name;
 use crate::local::{LocalError, check_writer};
+use crate::retained::Retained;
 use crate::{CoreError, NodeCore, StartError, error_chain};
 
 /// Pause between two steps of removing records or of scanning for records to prune, in milliseconds.
@@ -40,7 +41,7 @@ pub(crate) struct ErasureState {
     /// Records named in this member's erase statements.
     pub(crate) own: BTreeSet<RecordId>,
     /// The contents of the erasure list next to the fence.
-    persisted: ErasureLedger,
+    pub(crate) retained: Retained,
     next_step: MonoMs,
     next_check: MonoMs,
     /// Number of checks since statements were last stored.
@@ -136,9 +137,9 @@ impl NodeCore {
     /// restored.
     pub(crate) fn restore_erasures(&mut self, now: Now) -> Result<(), StartError> {
         let stored = self.views().origins.erasure_ledger();
-        let mut all =
-            ErasureLedger::decode(&self.disk.fence.erasures()).map_err(CoreError::from)?;
-        self.backlog.erasure.persisted = all.clone();
+        self.backlog.erasure.retained =
+            Retained::load(&self.disk.fence).map_err(CoreError::from)?;
+        let mut all = self.backlog.erasure.retained.ledger.clone();
         all.merge(&stored);
         all.apply_charter(self.replica.trust().charter());
 
@@ -165,6 +166,8 @@ impl NodeCore {
         self.replica.restore_removals(all, &mut Vec::new());
         self.refresh_own_erasures();
         self.start_grace_periods(now);
+        self.restore_retained_entries();
+        let _retried_later = self.save_retained();
         Ok(())
     }
 
@@ -179,7 +182,7 @@ impl NodeCore {
             .min(now.mono.plus(CHECK_INTERVAL.min_ms));
         self.backlog.erasure.checks = 0;
 
-        let _ = self.persist_erasure_list();
+        let _ = self.save_retained();
         for _ in 0..IMMEDIATE_STEPS {
             if !self.projector.is_erasing() || self.removal_step(now).is_err() {
                 break;
@@ -195,15 +198,6 @@ impl NodeCore {
             .iter()
             .map(|(change, erased)| origins.masked_record(change, erased.record))
             .collect();
-    }
-
-    fn persist_erasure_list(&mut self) -> Result<(), CoreError> {
-        let ledger = self.views().origins.erasure_ledger();
-        if ledger != self.backlog.erasure.persisted {
-            self.disk.save_erasures(&ledger.encode())?;
-            self.backlog.erasure.persisted = ledger;
-        }
-        Ok(())
     }
 
     fn removal_step(&mut self, now: Now) -> Result<(), CoreError> {
@@ -278,10 +272,10 @@ impl NodeCore {
         }
 
         self.expedite_responses(&snapshot, &ledger, &deleted);
-        if self.replica.has_complete_own_logs() {
+        if !self.restore_retained_entries() && self.replica.has_complete_own_logs() {
             self.replace_lost_statements(&snapshot, &ledger);
         }
-        self.persist_erasure_list()
+        self.save_retained()
     }
 
     /// Returns the records that are named by the erase statements for which `is_included` holds.
@@ -352,7 +346,7 @@ impl NodeCore {
         }
     }
 
-    /// Signs this member's statements again that were lost with a store. Without them, new nodes would reject the
+    /// Signs this member's statements again whose entries were neither stored nor retained. Without them, new nodes would reject the
     /// entries whose changes were deleted.
     fn replace_lost_statements(&mut self, snapshot: &Snapshot, ledger: &ErasureLedger) {
         let statements = ledger.statements(self.me.member);

@@ -349,6 +349,10 @@ impl NodeCore {
             for seq in scan.old_keys.get(log).into_iter().flatten() {
                 with_keys.add_entries(*log, seq.0, seq.0);
             }
+            for gap in self.views().origins.end_of(log).unwrap_or_default().gaps() {
+                with_keys.insert_entries(*log, gap.from, gap.to);
+            }
+
             let Some(last) = own.height.checked_sub(1) else {
                 continue;
             };
@@ -430,7 +434,8 @@ impl PruneScan {
             return;
         };
 
-        let seq = self.pruned.next_kept(log, seq);
+        let end = self.views.origins.end_of(&log);
+        let seq = self.pruned.next_required(log, end.as_ref(), seq);
         if seq >= self.replicated_heights[&log] {
             return;
         }

@@ -9,7 +9,8 @@ use vatra_model::{Class, Entry, EntryHash, EntryHeader, LogId, Seq};
 use vatra_projection::ProjectionError;
 use vatra_projection::entry_codec::{compressed_changes, unpack_entry, unpack_header};
 use vatra_projection::strays::stray_bytes;
-use vatra_store::{PAGE_ROWS_MAX, PageLimits, ReadError, Reader};
+use vatra_projection::views::Views;
+use vatra_store::{PAGE_ROWS_MAX, PageLimits, ReadError};
 
 use crate::Request;
 
@@ -53,20 +54,20 @@ impl Request {
 
 /// Reads the response to `request` and passes its frames to `send`, which returns `false` if it has no capacity for one.
 ///
-/// Missing and corrupt entries are omitted; the store notes the corrupt ones, so that the core fetches them again.
+/// Missing, void and corrupt entries are omitted; the store notes the corrupt ones, so that the core fetches them again.
 /// Returns `None` once the response is complete. Otherwise, returns the remainder of the request, which the caller must
 /// serve later: either `send` declined a frame, or a long scan yields to other requests.
 ///
 /// # Errors
 /// Fails if the store cannot be read, a stored entry cannot be decoded, or `send` fails.
 pub fn serve<E>(
-    reader: &Reader,
+    views: &Views,
     packer: &mut Packer,
     request: Request,
     send: impl FnMut(&mut Packer, ResponseFrame) -> Result<bool, E>,
 ) -> Result<Option<Request>, ServeError<E>> {
     let mut response = Response {
-        reader,
+        views,
         packer,
         send,
     };
@@ -108,7 +109,7 @@ pub enum ServeError<E> {
 
 /// A response in progress.
 struct Response<'a, F> {
-    reader: &'a Reader,
+    views: &'a Views,
     packer: &'a mut Packer,
     send: F,
 }
@@ -131,7 +132,7 @@ impl<E, F: FnMut(&mut Packer, ResponseFrame) -> Result<bool, E>> Response<'_, F>
             let mut frame = PendingFrame::default();
             let mut taken = 0;
             for (seq, hash) in &items {
-                if let Some(bytes) = stray_bytes(self.reader, log, Seq(*seq), *hash)? {
+                if let Some(bytes) = stray_bytes(&self.views.reader, log, Seq(*seq), *hash)? {
                     let entry = unpack_entry(self.packer, &bytes)?;
                     if frame.is_full_with(&entry, FRAME_ENTRIES_BYTES) {
                         break;
@@ -171,6 +172,7 @@ impl<E, F: FnMut(&mut Packer, ResponseFrame) -> Result<bool, E>> Response<'_, F>
         let mut frame = PendingFrame::default();
         let mut remaining = want;
         let mut scanned = 0;
+        let end = self.views.origins.end_of(&want.log);
         let mut next = Seq(want.from);
         let mut more = false;
         'pages: while next.0 < want.to {
@@ -179,10 +181,14 @@ impl<E, F: FnMut(&mut Packer, ResponseFrame) -> Result<bool, E>> Response<'_, F>
                 bytes_max: 2 * FRAME_ENTRIES_BYTES,
             };
             let page = self
+                .views
                 .reader
                 .entries(want.log, next, Seq(want.to - 1), limits)?;
             for row in &page.rows {
                 scanned += 1;
+                if end.as_ref().is_some_and(|end| !end.contains(row.seq)) {
+                    continue;
+                }
                 if want.classes != WantClasses::All
                     && !want.classes.include(unpack_header(&row.bytes)?.0.class)
                 {

@@ -9,6 +9,7 @@ use vatra_store::{Fence, FenceMark, FenceState, OpenOptions, Store};
 use super::boot::CoreConfig;
 use super::local::{LocalError, WriteResult};
 use super::*;
+use crate::boot::FirstStart;
 
 /// A core that the test drives round by round with a simulated clock.
 struct Fixture {
@@ -27,6 +28,7 @@ fn open(dir: &tempfile::TempDir, now: Now) -> NodeCore {
 
     let descriptor = testing::log_row(UA, Head::EMPTY).descriptor;
     let config = CoreConfig {
+        first_start: FirstStart::OfMember,
         secret: testing::secret(UA),
         certificate: SignedCertificate::decode(&descriptor.certificate)
             .expect("certificate is valid"),

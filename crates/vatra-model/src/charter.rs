@@ -7,6 +7,7 @@
 
 mod cutoff;
 mod epoch;
+mod log_end;
 mod merge;
 mod own_revocation;
 mod quota;
@@ -24,8 +25,9 @@ use crate::certificate::{CertificateError, SignedCertificate};
 use crate::change::ChangeError;
 use crate::ids::{MemberCode, NodeKey};
 
-pub use cutoff::{Cutoff, LogEnd, MemberCutoff};
+pub use cutoff::{Cutoff, MemberCutoff};
 pub use epoch::{CharterEpoch, CharterMember, MemberRole, Retention, Revocation, SignedEpoch};
+pub use log_end::{LogEnd, PinnedRange};
 pub use merge::MergeOutcome;
 pub use own_revocation::OwnRevocation;
 pub use quota::{Quota, QuotaTier, charged_bytes, format_bytes};

@@ -179,6 +179,11 @@ impl Statement {
         encoder.into_writer()
     }
 
+    /// Returns whether an unsealed change has the type of a statement. It may still be malformed.
+    pub fn is_encoded_in(change: &[u8]) -> bool {
+        change.starts_with(&PREFIX)
+    }
+
     /// Decodes a change as a statement. Returns `None` if it is not one.
     #[must_use]
     pub fn decode(change: &[u8]) -> Option<Statement> {

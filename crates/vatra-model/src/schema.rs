@@ -9,8 +9,14 @@ pub mod area;
 pub mod check;
 pub mod contact_elements;
 pub mod enums;
+mod fingerprint;
 pub mod response_elements;
 pub mod string_schemas;
+
+pub use fingerprint::fingerprint;
+use fingerprint::is_omitted;
+#[cfg(debug_assertions)]
+pub use fingerprint::omit_for_test;
 
 use crate::change::{RecordKind, SectionId};
 
@@ -130,6 +136,10 @@ impl SectionSchema {
     /// Returns the rule of a field, or `None` if this version does not know the field.
     #[must_use]
     pub fn rule(self, name: &str) -> Option<Rule> {
+        if is_omitted(name) {
+            return None;
+        }
+
         // Most names differ in length, so a scan compares fewer strings than a binary search would.
         self.rules()
             .iter()

@@ -20,11 +20,11 @@ use crate::time::WallMs;
 
 pub use beacon::{BEACON_ADDRESSES_MAX, Beacon, Neighbour, SignedBeacon};
 pub use bounds::MessageTooLarge;
-pub use pulse::{Pulse, SignedPulse};
+pub use pulse::{Pulse, SignedPulse, StateDigest, StoreReport};
 pub use run::{EntriesFrame, LogDescriptor, Run, RunEntry, WireSlot};
 
 /// Protocol version. This is the only version that the crate supports.
-pub const PROTOCOL_VERSION: u16 = 4;
+pub const PROTOCOL_VERSION: u16 = 5;
 
 /// Uncompressed size of the entries that a sender puts in one frame, in bytes.
 pub const FRAME_ENTRIES_BYTES: usize = 256 * 1024;
@@ -37,7 +37,7 @@ pub const FRONTIER_PAGE_LOGS: usize = 2048;
 pub const PULSES_MAX: usize = 256;
 /// Maximum number of log heights in one pulse.
 pub const PULSE_HEIGHTS_MAX: usize = 256;
-/// Maximum number of entries beyond gaps that one pulse lists.
+/// Maximum number of ranges beyond gaps that one pulse lists.
 pub const PULSE_AHEAD_MAX: usize = 32;
 /// Maximum size of a pulse without its signature, in bytes. Fits both lists at their maximum length.
 pub const PULSE_BYTES_MAX: usize = 8 * 1024;

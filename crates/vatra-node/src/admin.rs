@@ -8,6 +8,7 @@ mod doctor;
 mod drills;
 mod logs;
 mod origin_quarantine;
+mod recovery;
 mod reload;
 mod status;
 mod token_revocations;

@@ -19,6 +19,7 @@ mod network;
 mod peers;
 mod quota;
 mod records;
+mod recovery;
 mod roster;
 mod sealing;
 mod sinks;
@@ -63,6 +64,7 @@ pub(crate) fn diagnose(facts: &Facts) -> Diagnosis {
 
     limits::check(&facts.limits, &mut findings);
     records::check(facts, &mut findings);
+    recovery::check(facts, &mut findings);
     roster::check(facts, &mut findings);
     sealing::check(&facts.sealing, &mut findings);
     sinks::check(&facts.subscriptions, &mut findings);

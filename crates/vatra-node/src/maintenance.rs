@@ -16,11 +16,10 @@ pub use self::backup::{
 pub use self::fsck::has_non_entry_corruption;
 pub use self::fsck::{FsckOutcome, fsck};
 pub use self::heads::{StoredHead, stored_heads};
-pub use self::rekey::mark_own_logs_complete;
+
 pub use self::rekey::retire_key;
 pub use self::stopped::{StoppedStore, has_lost_store, inspect, not_admitted};
 
 pub(crate) use self::backup::{
     BackupCollector, LatestBackup, check_space, remove_snapshots, write_snapshot,
 };
-pub(crate) use self::rekey::are_own_logs_complete;

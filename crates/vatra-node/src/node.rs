@@ -70,8 +70,8 @@ impl Node {
         registry: &mut Registry,
     ) -> Result<Node, StartError> {
         let (mesh, events) = start_mesh(&config).await.map_err(StartError::Transport)?;
-        let runtime =
-            NodeRuntime::start(&config, mesh, events, registry).map_err(StartError::Store)?;
+        let runtime = NodeRuntime::start(&config, mesh, events, version, registry)
+            .map_err(StartError::Store)?;
         let driver = runtime.shared.clone();
 
         crate::maintenance::remove_snapshots(&config);

@@ -76,3 +76,6 @@ pub fn garbage(reader: &Reader) -> Result<u64> {
         .meta(MetaKey::GARBAGE)?
         .map_or(Ok(0), |row| codec::decode(&row, "the garbage count"))?)
 }
+
+/// Meta key of the schema fingerprint under which the store's rows were derived.
+pub const SCHEMA: MetaKey = MetaKey::new("schema");

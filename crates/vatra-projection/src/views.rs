@@ -271,10 +271,10 @@ impl Views {
 
         match self.origins.end_of(&row.log) {
             // The sequence number decides, even if the entry is unreadable.
-            Some(end) if row.seq.0 >= end.height() => Ok(true),
-            Some(end) if end.last.is_some_and(|(last, _)| row.seq < last) => Ok(false),
+            Some(end) if !end.contains(row.seq) => Ok(true),
+            Some(end) if end.pin(row.seq).is_none() => Ok(false),
             None if self.origins.get(&row.log).is_some() => Ok(false),
-            // For the last valid sequence number and for strays, the entry's hash decides.
+            // For a pinned sequence number and for strays, the entry's hash decides.
             _ => match self.entry(snapshot, row.log, row.seq) {
                 Ok(decoded) => Ok(self.is_past_end(&decoded)),
                 Err(error) if !error.is_io() && self.is_unreadable_past_end(snapshot, row)? => {
@@ -290,7 +290,7 @@ impl Views {
     /// If the entry is a stray, its log is found through the stray rows.
     pub fn is_unreadable_past_end(&self, snapshot: &Snapshot, row: &StreamRow) -> Result<bool> {
         if let Some(end) = self.origins.end_of(&row.log) {
-            return Ok(row.seq.0 >= end.height());
+            return Ok(!end.contains(row.seq));
         }
         if self.origins.get(&row.log).is_some() {
             return Ok(false);

@@ -67,16 +67,6 @@ impl Replica {
         }
         .broadcast(now, entries, ingresses, effects);
 
-        let flash_headers = entries
-            .iter()
-            .map(|entry| entry.header())
-            .filter(|header| header.class == Class::Flash);
-        for header in flash_headers {
-            if header.seq.0 >= self.logs.durable_height(&header.log) {
-                self.gossip.schedule.record_ahead(header.log, header.seq.0);
-            }
-        }
-
         self.gossiper()
             .record_heights(now, entries.iter().map(|entry| entry.header().log));
     }

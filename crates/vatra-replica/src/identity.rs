@@ -23,7 +23,7 @@ const CONFIRM_MS: u64 = 400;
 pub(crate) struct Identity {
     pub(crate) secret: Secret,
     pub(crate) certificate: SignedCertificate,
-    software: String,
+    pub(crate) software: String,
     rng: SeededRng,
     pub(crate) sealer: Sealer,
     incarnation: Incarnation,

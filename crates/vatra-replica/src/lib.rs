@@ -121,6 +121,8 @@ mod sealer;
 mod writes;
 
 mod broadcast;
+mod confirmation;
+mod divergence;
 mod fetch;
 mod fork;
 mod gossip;
@@ -134,6 +136,7 @@ mod status;
 mod workers;
 
 pub use broadcast::UNSOLICITED;
+pub use confirmation::Unconfirmed;
 pub use gossip::Cost;
 pub use input::{Batch, Effect, Event, IncarnationReason, Input, Now, Reject, RestoredLog};
 pub use link::{ReceivedDescriptors, ReceivedEntries, SentDescriptors};

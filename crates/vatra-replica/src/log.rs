@@ -17,7 +17,8 @@ use vatra_model::charter::MemberRole;
 use vatra_model::erasure::{ChangeRef, DroppedChanges, ErasureLedger};
 use vatra_model::wire::LogDescriptor;
 use vatra_model::{
-    CheckedEntry, EntryHash, Frontier, Head, LogId, MemberCode, NodeKey, Seq, SignedHeader,
+    CheckedEntry, EntryHash, Frontier, Head, LogId, MemberCode, NodeKey, Seq, SeqRange,
+    SignedHeader,
 };
 
 use crate::input::Batch;
@@ -166,6 +167,20 @@ impl LogState {
             .map(|(seq, _)| *seq)
     }
 
+    /// Returns the runs of durable entries beyond gaps, newest first.
+    pub(crate) fn ahead_ranges(&self) -> Vec<SeqRange> {
+        let mut ranges: Vec<SeqRange> = Vec::new();
+        for seq in self.ahead_durable() {
+            match ranges.last_mut() {
+                Some(last) if last.to == seq => last.to += 1,
+                _ => ranges.push(SeqRange::new(seq, seq.saturating_add(1))),
+            }
+        }
+
+        ranges.reverse();
+        ranges
+    }
+
     pub(crate) fn ahead_count(&self) -> usize {
         self.ahead.len()
     }
@@ -193,9 +208,7 @@ impl LogState {
     /// Returns the first sequence number that a fork or revocation excludes from the log, or `u64::MAX` if there is
     /// none.
     pub(crate) fn end(&self) -> u64 {
-        let revoked = self
-            .revocation
-            .map_or(u64::MAX, |revocation| revocation.end.height());
+        let revoked = self.cutoff().map_or(u64::MAX, |end| end.height());
         self.fork
             .as_ref()
             .map_or(u64::MAX, |fork| fork.seq)
@@ -470,7 +483,7 @@ impl Logs {
         self.touched.extend(self.logs.keys());
         for state in self.logs.values_mut() {
             let fork = state.fork.take();
-            let revocation = state.revocation;
+            let revocation = state.revocation.take();
             *state = LogState::new(state.checked.clone(), Head::EMPTY, true, &self.removals);
             state.fork = fork;
             state.revocation = revocation;

@@ -298,10 +298,12 @@ impl Peers {
 
     /// Returns whether the frontier of at least one linked peer is known.
     pub(crate) fn has_any_frontier(&self) -> bool {
-        self.greeted().any(|(key, _)| {
-            self.cache
-                .get(key)
-                .is_some_and(|known| known.received.is_some() && !known.is_partial)
-        })
+        self.greeted().any(|(key, _)| self.has_frontier(key))
+    }
+
+    pub(crate) fn has_frontier(&self, peer: &NodeKey) -> bool {
+        self.cache
+            .get(peer)
+            .is_some_and(|known| known.received.is_some() && !known.is_partial)
     }
 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use vatra_model::change::LogOpen;
 use vatra_model::charter::MemberRole;
 use vatra_model::charter::charged_bytes;
+use vatra_model::erasure::Statement;
 use vatra_model::limits::{CHANGE_BYTES_MAX, ENTRY_CHANGES_MAX};
 use vatra_model::{Change, Class, KeyRef, LogId, MonoMs, Seq};
 use vatra_seal::{ContentKey, PLAIN_BYTES_MAX, Readers};
@@ -272,7 +273,12 @@ impl Replica {
         {
             for (index, change) in changes.into_iter().enumerate() {
                 let reference = key.as_deref().map(ContentKey::reference);
-                if !group.can_add(class, reference, change.len()) {
+                // Entries with statements are also kept outside the store, where other changes could not be erased.
+                let is_same_type = key.is_some()
+                    || group.changes.last().is_none_or(|last| {
+                        Statement::is_encoded_in(last) == Statement::is_encoded_in(&change)
+                    });
+                if !is_same_type || !group.can_add(class, reference, change.len()) {
                     let full = std::mem::replace(&mut group, Group::new(class, key.clone()));
                     self.sign_group(now, full, &mut signed);
                 }

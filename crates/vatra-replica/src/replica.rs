@@ -8,6 +8,7 @@ use vatra_model::{
 };
 
 use crate::broadcast::StrandedEntries;
+use crate::divergence::Divergence;
 use crate::fetch::Fetch;
 use crate::fork::Forks;
 use crate::fork::HeaderQuery;
@@ -67,6 +68,7 @@ pub struct Replica {
     pub(crate) fetch: Fetch,
     pub(crate) forks: Forks,
     pub(crate) stranded: StrandedEntries,
+    pub(crate) divergence: Divergence,
     /// The time of the next full anti-entropy pass.
     backstop: MonoMs,
     /// The reasons why stored logs were skipped at startup.
@@ -99,6 +101,7 @@ impl Replica {
             fetch: Fetch::default(),
             forks: Forks::default(),
             stranded: StrandedEntries::default(),
+            divergence: Divergence::default(),
             backstop: now.mono,
             skipped_logs: Vec::new(),
         };
@@ -221,6 +224,7 @@ impl Replica {
                 stray,
             } => {
                 self.learn_end(log, from, count_max, &headers);
+                self.check_pins(log, &headers);
                 self.adopt_stored(log, count_max, &headers);
                 self.fetcher()
                     .learn_expected(now, log, from, &headers, effects);

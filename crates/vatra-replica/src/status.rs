@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use vatra_model::limits::SOFTWARE_BYTES_MAX;
 use vatra_model::{Head, Incarnation, LogId, MemberCode, MonoMs, NodeKey, Seq, WallMs};
 
 use crate::gossip::Cost;
@@ -41,6 +42,8 @@ pub struct ReplicaStatus {
     pub usage: Vec<crate::OriginUsage>,
     /// Number of corrupt entries awaiting repair.
     pub corrupt: usize,
+    /// This node's software version.
+    pub software: String,
 }
 
 /// The status of a live link.
@@ -85,6 +88,10 @@ pub struct NodeStatus {
     pub unlinked_since: Option<MonoMs>,
     /// Whether its charter has diverged from ours, with different contents for the same epoch number.
     pub has_other_charter: bool,
+    /// The software version in its last beacon.
+    pub software: Option<String>,
+    /// The time since which it has had different records from the same entries, if that has lasted.
+    pub diverged_since: Option<MonoMs>,
 }
 
 /// This node's replication lag behind one member's logs, and its connectivity to that member.
@@ -156,6 +163,7 @@ impl Replica {
             rejected_logs: self.fetch.rejected_count(),
             usage: self.quota_usage().collect(),
             corrupt: self.fetch.repair.len(),
+            software: self.identity.software.clone(),
         }
     }
 
@@ -171,7 +179,7 @@ impl Replica {
         self.peers.iter().map(link).collect()
     }
 
-    fn nodes(&self) -> Vec<NodeStatus> {
+    pub(crate) fn nodes(&self) -> Vec<NodeStatus> {
         let admitted = self.trust.nodes().map(|certificate| certificate.key);
         let known: BTreeSet<NodeKey> = admitted
             .chain(self.gossip.beacons().iter().map(|(node, _)| *node))
@@ -193,6 +201,15 @@ impl Replica {
                 linked: self.peers.is_greeted(&node),
                 unlinked_since: self.peers.unlinked.get(&node).copied(),
                 has_other_charter: self.has_other_charter(&node),
+                software: latest.map(|latest| {
+                    let printable = latest
+                        .beacon
+                        .software
+                        .chars()
+                        .filter(|c| c.is_ascii_graphic() || *c == ' ');
+                    printable.take(SOFTWARE_BYTES_MAX).collect()
+                }),
+                diverged_since: self.divergence.since(&node),
             }
         };
         others.map(status).collect()
@@ -287,7 +304,7 @@ impl Replica {
         logs.map(status).collect()
     }
 
-    /// Returns the nodes that are known to have an entry, based on the heights and flash entries that they advertised.
+    /// Returns the nodes that are known to have an entry, based on the heights and ranges that they advertised.
     #[must_use]
     pub fn reach(&self, log: &LogId, seq: Seq) -> Reach {
         let state = self.logs.get(log);
@@ -300,11 +317,13 @@ impl Replica {
         });
         let mut holders: BTreeSet<NodeKey> = nodes.map(|(node, _)| *node).collect();
 
-        let ahead = self
-            .gossip
-            .beacons()
-            .iter()
-            .filter(|(_, latest)| !is_stray && latest.ahead.contains(&(*log, seq.0)));
+        let ahead = self.gossip.beacons().iter().filter(|(_, latest)| {
+            !is_stray
+                && latest
+                    .ahead()
+                    .iter()
+                    .any(|(of, from, to)| of == log && (*from..*to).contains(&seq.0))
+        });
         holders.extend(ahead.map(|(node, _)| *node));
         if is_stray || state.is_some_and(|state| state.contains_durable(seq.0)) {
             holders.insert(self.identity.key());

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::fmt::Write;
 
-use vatra_model::{ChangeId, EntryHash, Frontier, Head, LogId};
+use vatra_model::{EntryHash, Frontier, Head, LogId};
 
 use crate::checks::o1_corruption;
 use crate::checks::stored::{running, stored_set};
@@ -20,28 +20,7 @@ pub fn all_converged(world: &World) -> bool {
 }
 
 /// Returns whether the running honest nodes selected by `chosen` have converged, as defined by [`all_converged`].
-///
-/// A restored node still applies the erasures in its erasure list, but cannot replicate one whose log entry is missing from
-/// the restored store. The record then stays visible at the other nodes until they reach a node outside the subset, or
-/// permanently if the signing member has also lost the entry.
-#[must_use]
 pub fn subset_converged(world: &World, chosen: impl Fn(usize) -> bool) -> bool {
-    let is_subset = (0..world.nodes.len()).any(|index| !chosen(index));
-    let is_known_to = |member, change: &ChangeId| {
-        running(world).any(|(_, node)| {
-            node.site.member == member && node.disk.durable().hidden_changes().contains(change)
-        })
-    };
-    let lost = running(world)
-        .filter(|(index, _)| chosen(*index))
-        .flat_map(|(_, node)| node.disk.durable().hidden_by_lost_statements())
-        .filter(|(member, change)| is_subset || !is_known_to(*member, change));
-    let excused = BTreeSet::from_iter(lost.map(|(_, change)| change));
-    let stored_set = |disk| {
-        let (entries, forks, hidden) = stored_set(disk);
-        (entries, forks, &hidden - &excused)
-    };
-
     let mut first: Option<&Node> = None;
     for (_, node) in running(world).filter(|(index, _)| chosen(*index)) {
         let disk = node.disk.durable();
@@ -76,7 +55,7 @@ pub fn subset_converged(world: &World, chosen: impl Fn(usize) -> bool) -> bool {
 fn comparable(node: &Node, mut frontier: Frontier) -> Frontier {
     let disk = node.disk.durable();
     for (log, head) in &mut frontier.0 {
-        let missing = disk.next_kept(log, head.height);
+        let missing = disk.next_required(log, head.height);
         let has_gap = disk
             .entries
             .range((*log, missing)..=(*log, u64::MAX))
@@ -85,7 +64,7 @@ fn comparable(node: &Node, mut frontier: Frontier) -> Frontier {
         if has_gap
             && missing
                 .checked_sub(1)
-                .is_some_and(|last| disk.is_pruned(log, last))
+                .is_some_and(|last| disk.next_required(log, last) > last)
         {
             *head = Head {
                 height: missing,

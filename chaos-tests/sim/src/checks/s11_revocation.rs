@@ -2,10 +2,11 @@
 //! revocation, regardless of how and when they arrived. The same holds for the entries of a member outside the cutoff of
 //! its removal or of its root key replacement.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use vatra_model::change::record_id;
-use vatra_model::{Change, LogId, MemberCode, NodeKey};
+use vatra_model::charter::Cutoff;
+use vatra_model::{Change, LogId, MemberCode, NodeKey, Seq};
 
 use crate::checks::stored::running;
 use crate::world::World;
@@ -19,8 +20,8 @@ pub struct IntendedCutoff {
     pub member: MemberCode,
     /// The keys of the member's nodes at that time. Keys that a thief certifies later are covered too.
     pub keys: BTreeSet<NodeKey>,
-    /// The number of entries that stay valid in each log.
-    pub heights: BTreeMap<LogId, u64>,
+    /// The entries that stay valid.
+    pub kept: Cutoff,
 }
 
 /// Reports entries outside an intended cutoff that a node treats as valid, although it has the epoch.
@@ -43,7 +44,7 @@ fn check_intended_cutoffs(world: &World) -> Vec<String> {
             };
             let is_outside = |(log, seq, _): &(LogId, u64, _)| {
                 disk.origin(log).is_some_and(is_cut_off)
-                    && *seq >= cutoff.heights.get(log).copied().unwrap_or(0)
+                    && !cutoff.kept.end_of(log).contains(Seq(*seq))
             };
             if let Some((log, seq, _)) = disk.entry_keys().into_iter().find(is_outside) {
                 violations.push(format!(

@@ -3,7 +3,8 @@
 //! An entry that a revocation later retracts is kept as evidence, but need not replicate. A pruned entry need
 //! not be stored.
 
-use vatra_model::{EntryHash, EntryHeader, LogId};
+use vatra_model::charter::Cutoff;
+use vatra_model::{EntryHash, EntryHeader, LogId, Seq};
 
 use crate::disk::removals::read_entry;
 use crate::node::Node;
@@ -22,8 +23,7 @@ pub fn at_start(index: usize, node: &Node) -> Vec<String> {
     let frontier = replica.frontier();
     let disk = node.disk.durable();
     let lost = node.acknowledged.iter().filter(|(log, seq, hash)| {
-        let is_known =
-            frontier.head(log).height > *seq || replica.has_entry(log, vatra_model::Seq(*seq));
+        let is_known = frontier.head(log).height > *seq || replica.has_entry(log, Seq(*seq));
         let is_accounted_for =
             is_known || disk.is_stray(log, *seq) || !disk.covers(log, *seq, *hash);
         (disk.entry(*log, *seq, *hash).is_none() || !is_accounted_for) && !disk.is_pruned(log, *seq)
@@ -136,4 +136,23 @@ pub fn stored_elsewhere(world: &World, node: usize) -> Vec<EntryKey> {
             .any(|(_, other)| other.disk.durable().entry(*log, *seq, *hash).is_some())
     };
     acknowledged.filter(elsewhere).collect()
+}
+
+/// Reports an entry of `logs` that has taken effect at the node `via`, but that the `cutoff` drafted there would retract.
+pub(crate) fn retracted_by(
+    world: &World,
+    via: usize,
+    logs: &[LogId],
+    cutoff: &Cutoff,
+) -> Option<String> {
+    let disk = &world.nodes[via].disk;
+    let (log, seq, _) = disk
+        .durable()
+        .entry_keys()
+        .into_iter()
+        .find(|(log, seq, _)| logs.contains(log) && !cutoff.end_of(log).contains(Seq(*seq)))?;
+
+    Some(format!(
+        "the cut drafted at node {via} retracts the delivered entry {log}/{seq} (S1)"
+    ))
 }

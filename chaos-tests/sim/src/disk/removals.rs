@@ -7,10 +7,11 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use vatra_core::NodeCore;
+use vatra_core::{NodeCore, cutoff};
+use vatra_model::charter::LogEnd;
 use vatra_model::erasure::{ChangeRef, ErasureLedger, Pruned};
 use vatra_model::pack::Packer;
-use vatra_model::{ChangeId, CheckedEntry, Entry, EntryHash, LogId, MemberCode, Public, Seq};
+use vatra_model::{ChangeId, CheckedEntry, Entry, EntryHash, LogId, Public, Seq};
 use vatra_projection::entry_codec::unpack_entry;
 use vatra_projection::strays::stray_bytes;
 use vatra_store::{MemoryDisk, Store};
@@ -35,21 +36,6 @@ impl Image {
     #[must_use]
     pub fn hidden_changes(&self) -> &BTreeSet<ChangeId> {
         &self.removals.hidden
-    }
-
-    /// Returns the changes that are hidden by an erasure whose own entry is not stored, as happens after a restore, each
-    /// with the member that erased it.
-    pub fn hidden_by_lost_statements(&self) -> impl Iterator<Item = (MemberCode, ChangeId)> {
-        self.removals
-            .ledger
-            .iter()
-            .flat_map(move |(member, dropped)| {
-                let lost = dropped
-                    .erased
-                    .iter()
-                    .filter(|(_, erased)| !self.has_seq(&erased.by.log, erased.by.seq.0));
-                lost.map(move |(change, _)| (member, change.id))
-            })
     }
 
     /// Returns whether a change of the entry with `hash` is or once was erased or pruned.
@@ -93,6 +79,21 @@ impl Image {
     pub(crate) fn next_kept(&self, log: &LogId, seq: u64) -> u64 {
         self.pruned_of(log)
             .map_or(seq, |pruned| pruned.next_kept(*log, seq))
+    }
+
+    /// Returns the first sequence number of `log` at or after `seq` that is neither pruned nor in a gap of its cutoff.
+    pub(crate) fn next_required(&self, log: &LogId, seq: u64) -> u64 {
+        let nothing = Pruned::default();
+        let pruned = self.pruned_of(log).unwrap_or(&nothing);
+        pruned.next_required(*log, self.end_of(log).as_ref(), seq)
+    }
+
+    /// Returns the ranges of `log` that a cutoff drafted from these contents keeps.
+    pub(crate) fn stored_ranges(&self, log: &LogId) -> LogEnd {
+        let nothing = Pruned::default();
+        let head = self.trunk(log);
+        let later = self.stray_keys(log, head.height).collect();
+        cutoff::ranges_of(*log, head, later, self.pruned_of(log).unwrap_or(&nothing))
     }
 
     /// Returns the pruned ranges of the member that owns `log`, if any of them concerns that log.

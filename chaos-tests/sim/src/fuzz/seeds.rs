@@ -251,6 +251,8 @@ pub(super) fn beacon() -> Beacon {
         charter_state: [0; 8],
         addresses: vec![std::net::SocketAddr::from(([192, 0, 2, 7], 4100))],
         lan_addresses: vec![std::net::SocketAddr::from(([10, 0, 1, 2], 4100))],
+        recovering: false,
+        software: String::new(),
         neighbours: vec![Neighbour {
             node: NodeKey([5; 32]),
             rtt_ms: 20,

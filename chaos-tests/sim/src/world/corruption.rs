@@ -144,13 +144,14 @@ impl World {
             return;
         };
 
-        let reader = core.views().reader.clone();
+        let views = core.views().clone();
+        let reader = &views.reader;
         let lane = lane_of(request.response_lane());
         let corrupt_before = reader.corrupt_count();
         let mut frames = Vec::new();
         let mut rest = Some(request);
         while let Some(request) = rest {
-            let result = serve(&reader, &mut self.packer, request, |_, frame| {
+            let result = serve(&views, &mut self.packer, request, |_, frame| {
                 frames.push(frame);
                 Ok::<_, Infallible>(true)
             });

@@ -5,13 +5,15 @@
 //! node's directory, and installs the new charter there. The charter replicates from that node.
 
 use vatra_core::CoreInput;
-use vatra_model::charter::{CharterEpoch, Cutoff, MemberCutoff, Retention, Revocation};
+use vatra_model::charter::{CharterEpoch, Cutoff, LogEnd, MemberCutoff, Retention, Revocation};
 use vatra_model::erasure::Statement;
-use vatra_model::{EntryHash, LogId, MemberCode, NodeKey, Seq};
+use vatra_model::{LogId, MemberCode, NodeKey, Seq};
 use vatra_replica::Input;
 
+use crate::checks::s1_acknowledged;
 use crate::checks::s11_revocation::IntendedCutoff;
 use crate::disk::Keep;
+use crate::injected_bugs::Bug;
 use crate::world::World;
 
 impl World {
@@ -40,13 +42,14 @@ impl World {
 
     /// Replaces the key of `node`, revokes the old key after its last entry, and restarts the node.
     ///
-    /// Like `vatra node rotate-key`, this requires that a peer has confirmed that the node has all its own entries.
+    /// Like `vatra node rotate-key`, this requires that other nodes have confirmed that it has all its own entries.
     /// Returns `false` and changes nothing otherwise.
     pub fn rotate_key(&mut self, node: usize) -> bool {
         let state = &self.nodes[node];
         let is_complete = state
-            .replica()
-            .is_some_and(vatra_replica::Replica::has_complete_own_logs);
+            .core
+            .as_ref()
+            .is_some_and(|core| core.recovery().has_own_logs());
         if !is_complete || !state.is_running() || state.disk.is_full {
             return false;
         }
@@ -54,23 +57,8 @@ impl World {
         self.crash(node, Keep::Unsynced);
         let member = self.nodes[node].site.member;
         let key = self.nodes[node].key();
-        let disk = self.nodes[node].disk.durable();
-
-        // Include entries beyond gaps and forks, so that everything that the node wrote stays valid.
-        let mut last_valid = std::collections::BTreeMap::new();
-        for (log, seq, hash) in disk
-            .entry_keys()
-            .into_iter()
-            .filter(|(log, ..)| disk.origin(log) == Some((member, key)))
-        {
-            last_valid.insert(log, (log, Seq(seq), hash));
-        }
-
-        self.federation.revoke_key_of(
-            member,
-            key,
-            self.with_statements(node, last_valid.into_values()),
-        );
+        let cutoff = self.cutoff_of(node, |owner, origin| (owner, origin) == (member, key));
+        self.federation.revoke_key_of(member, key, cutoff);
         self.replace_node_key(node);
         self.start(node);
         self.tally.count_fault("rotated_keys");
@@ -169,13 +157,6 @@ impl World {
 
     /// Tells the S11 checker that the next epoch states `cutoff` for the member of `node`.
     fn intend_cutoff(&mut self, node: usize, cutoff: &MemberCutoff) {
-        let heights = cutoff
-            .cutoff
-            .logs
-            .iter()
-            .map(|(log, (last, _))| (*log, last.0 + 1))
-            .collect();
-
         let keys = self
             .nodes_of_member(node)
             .into_iter()
@@ -194,7 +175,7 @@ impl World {
             epoch,
             member: cutoff.member,
             keys,
-            heights,
+            kept: cutoff.cutoff.clone(),
         });
     }
 
@@ -209,31 +190,45 @@ impl World {
         self.drop_unrecoverable();
     }
 
-    /// Returns a cutoff after the last contiguous entry that `via` stores of each log whose origin is selected.
-    fn cutoff_of(&self, via: usize, is_selected: impl Fn(MemberCode, NodeKey) -> bool) -> Cutoff {
+    /// Returns a cutoff that keeps what `via` stores of each log whose origin is selected.
+    fn cutoff_of(
+        &mut self,
+        via: usize,
+        is_selected: impl Fn(MemberCode, NodeKey) -> bool,
+    ) -> Cutoff {
         let disk = self.nodes[via].disk.durable();
-        let logs = disk.logs.keys().filter(|log| {
-            disk.origin(log)
-                .is_some_and(|(member, key)| is_selected(member, key))
-        });
-        let heads = logs
-            .map(|log| (*log, disk.trunk(log)))
-            .filter(|(_, head)| head.height > 0);
-        self.with_statements(
-            via,
-            heads.map(|(log, head)| (log, Seq(head.height - 1), head.head)),
-        )
+        let logs: Vec<LogId> = disk
+            .logs
+            .keys()
+            .copied()
+            .filter(|log| {
+                disk.origin(log)
+                    .is_some_and(|(member, key)| is_selected(member, key))
+            })
+            .collect();
+
+        let mut cutoff = Cutoff::default();
+        for log in &logs {
+            let mut end = disk.stored_ranges(log);
+            if self.has_bug(Bug::LogEndsAtFirstGap) {
+                end = LogEnd::from_iter(end.prefix().copied());
+            }
+            cutoff.keep(*log, end);
+        }
+
+        let gaps = cutoff.logs.values().flat_map(LogEnd::gaps).count();
+        self.tally.count_faults("cutoff_gaps", gaps as u64);
+        if let Some(violation) = s1_acknowledged::retracted_by(self, via, &logs, &cutoff) {
+            self.violation(violation);
+        }
+
+        self.with_statements(via, cutoff)
     }
 
-    /// Returns a cutoff that keeps the logs up to `ends`, and the statements that `via` stores in them.
+    /// Adds to `cutoff` the statements that `via` stores in its entries.
     ///
     /// The signers review the list and void all statements of Byzantine keys.
-    fn with_statements(
-        &self,
-        via: usize,
-        ends: impl Iterator<Item = (LogId, Seq, EntryHash)>,
-    ) -> Cutoff {
-        let mut cutoff = Cutoff::from_iter(ends);
+    fn with_statements(&self, via: usize, mut cutoff: Cutoff) -> Cutoff {
         let disk = self.nodes[via].disk.durable();
         let hostile = self.hostile_logs();
         for (log, seq, hash) in disk
@@ -241,7 +236,7 @@ impl World {
             .into_iter()
             .filter(|(log, ..)| !hostile.contains(log))
         {
-            let is_kept = cutoff.logs.get(&log).is_some_and(|(last, _)| seq <= last.0);
+            let is_kept = cutoff.end_of(&log).contains(Seq(seq));
             let Some(entry) = disk.entry(log, seq, hash).filter(|_| is_kept) else {
                 continue;
             };

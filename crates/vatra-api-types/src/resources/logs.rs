@@ -2,9 +2,10 @@
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use vatra_model::{ChangeId, EntryHash, Incarnation, LogId, MemberCode, NodeKey, Seq};
+use vatra_model::charter::PinnedRange;
+use vatra_model::{ChangeId, EntryHash, Incarnation, LogId, MemberCode, NodeKey, RecordId, Seq};
 
-/// The contiguous prefix of a log that this node stores.
+/// What this node stores of a log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct LogHead {
     /// Log id.
@@ -27,14 +28,13 @@ pub struct LogHead {
     pub last: Option<LogEntry>,
     /// Sequence number from which a cutoff has ended the log.
     pub ended: Option<u64>,
-    /// For a forked or ended log, the last entry that is stored beyond that point without a gap.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub last_stray: Option<LogEntry>,
+    /// All entries that are stored, including those beyond a gap, a fork or a cutoff.
+    pub ranges: Vec<PinnedRange>,
     /// The valid erasures and checkpoints in the log.
     pub statements: Vec<LogStatement>,
     /// The erasures and checkpoints in the log that have no effect, usually because a cutoff has voided them.
     pub void_statements: Vec<LogStatement>,
-    /// The changes that a cutoff before the entry `from` would void. Present only if `from` was given.
+    /// The valid changes in the entries `from` to `to`. Present only if `from` was given.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub contents: Option<LogContents>,
 }
@@ -74,7 +74,7 @@ impl StatementKind {
 }
 
 /// Number of changes of each type in a range of a log.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct LogContents {
     /// Alerts and contacts that are created.
     pub records: u64,
@@ -86,6 +86,8 @@ pub struct LogContents {
     pub unreadable: u64,
     /// Whether the range was too long to count completely.
     pub truncated: bool,
+    /// Up to 100 of the alerts and contacts that are created or edited.
+    pub ids: Vec<RecordId>,
 }
 
 /// Sequence number and hash of a log entry.
@@ -102,4 +104,25 @@ pub struct LogEntry {
 pub struct Logs {
     /// Logs, sorted by id.
     pub logs: Vec<LogHead>,
+    /// The members that may store further entries of `node`. Present only if `node` was given.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub unconfirmed: Option<UnconfirmedMembers>,
+}
+
+/// The members that have not confirmed that this node stores all their entries of a key.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+pub struct UnconfirmedMembers {
+    /// Members that have reported entries which this node lacks.
+    pub ahead: Vec<MemberCode>,
+    /// Other members with a node that has not reported all it stores, usually because it is unreachable.
+    pub silent: Vec<MemberCode>,
+    /// Whether this node has not caught up since its store was created or replaced.
+    pub recovering: bool,
+}
+
+/// The result of ending a recovery.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct RecoveryEnded {
+    /// Whether the node was still recovering.
+    pub was_recovering: bool,
 }

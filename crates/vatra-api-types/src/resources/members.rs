@@ -86,6 +86,10 @@ pub struct NodeStatus {
     pub writable: Option<bool>,
     /// The node's clock minus the local clock, in milliseconds, if measured on a link.
     pub clock_ahead_ms: Option<i64>,
+    /// Software version that the node last announced.
+    pub version: Option<String>,
+    /// Time since which the node has derived different records from the same entries as this node.
+    pub diverged_since: Option<WallMs>,
 }
 
 /// A forked log: its node signed two different entries with the same sequence number (equivocation).

@@ -7,9 +7,12 @@ use std::time::Duration;
 
 use axum::http::StatusCode;
 use vatra_api_types::routes::{
-    Diagnose, ListLogs, Live, ReadMetrics, ReadOpenapi, ReadStatus, Ready, Reload, WriteSnapshot,
+    Diagnose, EndRecovery, ListLogs, Live, ReadMetrics, ReadOpenapi, ReadStatus, Ready, Reload,
+    WriteSnapshot,
 };
-use vatra_api_types::{Diagnosis, Logs, Problem, Raw, ReloadResult, StatusResponse, StreamsStatus};
+use vatra_api_types::{
+    Diagnosis, Logs, Problem, Raw, RecoveryEnded, ReloadResult, StatusResponse, StreamsStatus,
+};
 use vatra_model::Seq;
 use vatra_node::admin::LogsQuery;
 
@@ -44,6 +47,7 @@ pub(crate) async fn logs(
         log,
         seq,
         from,
+        to,
     }: ListLogs,
 ) -> Handled<Logs> {
     match (log, seq.or(from)) {
@@ -66,9 +70,22 @@ pub(crate) async fn logs(
         node,
         entry: log.zip(seq.map(Seq)),
         count_from: log.zip(from.map(Seq)),
+        count_to: to.map(Seq),
     };
-    let logs = call.node().admin().logs(query).await?;
-    Ok(Reply::json(&Logs { logs }))
+    let admin = call.node().admin();
+
+    // Ask for the confirmations first, so that the logs include everything that they cover.
+    let unconfirmed = match node {
+        Some(node) => Some(admin.unconfirmed(node).await?),
+        None => None,
+    };
+    let logs = admin.logs(query).await?;
+    Ok(Reply::json(&Logs { logs, unconfirmed }))
+}
+
+pub(crate) async fn end_recovery(call: Call, _: EndRecovery) -> Handled<RecoveryEnded> {
+    let was_recovering = call.node().admin().end_recovery().await?;
+    Ok(Reply::json(&RecoveryEnded { was_recovering }))
 }
 
 pub(crate) async fn reload(call: Call, _: Reload) -> Handled<ReloadResult> {

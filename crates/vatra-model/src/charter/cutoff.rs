@@ -6,7 +6,7 @@ use minicbor::encode::Write;
 use minicbor::{Decoder, Encoder};
 
 use super::epoch::{decode_code, expect_array};
-use super::{CHARTER_BYTES_MAX, CharterError, TRUSTED_NODES_MAX};
+use super::{CHARTER_BYTES_MAX, CharterError, LogEnd, PinnedRange, TRUSTED_NODES_MAX};
 use crate::cbor;
 use crate::certificate::SignedCertificate;
 use crate::ids::{ChangeId, EntryHash, LogId, MemberCode, Seq};
@@ -14,8 +14,8 @@ use crate::ids::{ChangeId, EntryHash, LogId, MemberCode, Seq};
 /// The entries and statements that remain valid when a right to write ends. The default keeps nothing.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Cutoff {
-    /// Sequence number and hash of the last valid entry of each log. Logs that are not listed have no valid entries.
-    pub logs: BTreeMap<LogId, (Seq, EntryHash)>,
+    /// The valid entries of each log. Logs that are not listed have no valid entries.
+    pub logs: BTreeMap<LogId, LogEnd>,
     /// Change ids of the erasures and checkpoints that remain valid. All others are void, even in a valid entry.
     pub statements: BTreeSet<ChangeId>,
 }
@@ -31,46 +31,13 @@ pub struct MemberCutoff {
     pub cutoff: Cutoff,
 }
 
-/// The end of a log that a cutoff applies to.
-///
-/// Entries up to the last valid entry remain valid. Later entries have no effect, and neither does a different entry
-/// with the same sequence number (guarantee S11 in `docs/concepts/guarantees.md`).
-#[derive(Clone, Copy, Debug, PartialEq, Eq, bincode::Encode, bincode::Decode)]
-pub struct LogEnd {
-    /// Sequence number and hash of the last valid entry, or `None` if the log has no valid entries.
-    pub last: Option<(Seq, EntryHash)>,
-}
-
-impl LogEnd {
-    /// Returns the first sequence number past the end of the log.
-    #[must_use]
-    pub fn height(&self) -> u64 {
-        self.last.map_or(0, |(last, _)| last.0.saturating_add(1))
-    }
-
-    /// Returns whether an entry precedes the last valid entry or is that entry.
-    #[must_use]
-    pub fn covers(&self, seq: Seq, hash: EntryHash) -> bool {
-        self.last
-            .is_some_and(|(last, last_hash)| seq < last || (seq == last && hash == last_hash))
-    }
-
-    /// Returns whether `next`, the end under a later charter, makes entries valid that are past this end.
-    ///
-    /// This happens if a unilateral revocation lapses, an epoch extends a cutoff, or a rival epoch replaces the newest one.
-    #[must_use]
-    pub fn is_raised_by(&self, next: Option<LogEnd>) -> bool {
-        next.is_none_or(|next| next.height() > self.height())
-    }
-}
-
 impl FromIterator<(LogId, Seq, EntryHash)> for Cutoff {
     /// Builds a cutoff that keeps each log up to the given entry, and keeps no statements.
     fn from_iter<I: IntoIterator<Item = (LogId, Seq, EntryHash)>>(logs: I) -> Cutoff {
         Cutoff {
             logs: logs
                 .into_iter()
-                .map(|(log, seq, hash)| (log, (seq, hash)))
+                .map(|(log, seq, hash)| (log, LogEnd::after(seq, hash)))
                 .collect(),
             ..Cutoff::default()
         }
@@ -78,40 +45,68 @@ impl FromIterator<(LogId, Seq, EntryHash)> for Cutoff {
 }
 
 impl Cutoff {
-    /// Removes everything that `other` does not keep. Ends are compared by sequence number, and then by hash.
+    /// Keeps the entries of `log` that `end` covers, and no others.
+    pub fn keep(&mut self, log: LogId, end: LogEnd) {
+        if end.ranges().is_empty() {
+            self.logs.remove(&log);
+        } else {
+            self.logs.insert(log, end);
+        }
+    }
+
+    /// Returns the entries of `log` that remain valid.
+    pub fn end_of(&self, log: &LogId) -> LogEnd {
+        self.logs.get(log).cloned().unwrap_or_default()
+    }
+
+    /// Removes everything that `other` does not keep. See [`LogEnd::intersection`].
     pub fn intersect(&mut self, other: &Cutoff) {
-        self.logs.retain(|log, end| {
-            other
-                .logs
-                .get(log)
-                .map(|other| *end = (*end).min(*other))
-                .is_some()
-        });
+        self.intersect_by(other, EntryHash::min);
+    }
+
+    pub(super) fn intersect_by(
+        &mut self,
+        other: &Cutoff,
+        choose: fn(EntryHash, EntryHash) -> EntryHash,
+    ) {
+        for (log, end) in std::mem::take(&mut self.logs) {
+            self.keep(log, end.intersection_by(&other.end_of(&log), choose));
+        }
         self.statements.retain(|id| other.statements.contains(id));
     }
 
     /// Adds the logs and statements of `other`, which must be a cutoff of different logs.
     pub fn append(&mut self, other: &Cutoff) {
-        self.logs.extend(&other.logs);
+        self.logs.extend(other.logs.clone());
         self.statements.extend(&other.statements);
     }
 
     /// Returns whether `other` keeps everything that this cutoff keeps.
     pub(super) fn is_within(&self, other: &Cutoff) -> bool {
-        self.logs
-            .iter()
-            .all(|(log, end)| other.logs.get(log).is_some_and(|other| end <= other))
-            && self.statements.is_subset(&other.statements)
+        self.logs.iter().all(|(log, end)| {
+            other
+                .logs
+                .get(log)
+                .is_some_and(|other| end.is_within(other))
+        }) && self.statements.is_subset(&other.statements)
     }
 
-    /// Encodes `[[[log, seq, hash], ..], [statement, ..]]`.
+    /// Encodes `[[[log, [[first, last, hash], ..]], ..], [statement, ..]]`.
     pub(super) fn encode<W: Write>(
         &self,
         e: &mut Encoder<W>,
     ) -> Result<(), minicbor::encode::Error<W::Error>> {
         e.array(2)?.array(self.logs.len() as u64)?;
-        for (log, (seq, hash)) in &self.logs {
-            e.array(3)?.bytes(&log.0)?.u64(seq.0)?.bytes(&hash.0)?;
+        for (log, end) in &self.logs {
+            e.array(2)?
+                .bytes(&log.0)?
+                .array(end.ranges().len() as u64)?;
+            for range in end.ranges() {
+                e.array(3)?
+                    .u64(range.first.0)?
+                    .u64(range.last.0)?
+                    .bytes(&range.hash.0)?;
+            }
         }
 
         e.array(self.statements.len() as u64)?;
@@ -130,7 +125,7 @@ impl Cutoff {
 
         let mut cutoff = Cutoff::default();
         for _ in 0..cbor::array(d, "logs of a cut", CHARTER_BYTES_MAX)? {
-            expect_array(d, "log of a cut", 3)?;
+            expect_array(d, "log of a cut", 2)?;
             let log = LogId(cbor::fixed(d, "log of a cut")?);
             if cutoff
                 .logs
@@ -140,10 +135,7 @@ impl Cutoff {
                 return Err(unsorted);
             }
 
-            let seq = Seq(cbor::unsigned(d, "last valid seq")?);
-            cutoff
-                .logs
-                .insert(log, (seq, EntryHash(cbor::fixed(d, "last valid hash")?)));
+            cutoff.logs.insert(log, decode_ranges(d)?);
         }
 
         for _ in 0..cbor::array(d, "statements of a cut", CHARTER_BYTES_MAX)? {
@@ -199,4 +191,25 @@ impl MemberCutoff {
             cutoff: Cutoff::decode(d)?,
         })
     }
+}
+
+fn decode_ranges(d: &mut Decoder<'_>) -> Result<LogEnd, CharterError> {
+    let mut ranges = Vec::new();
+    for _ in 0..cbor::array(d, "ranges of a cut", CHARTER_BYTES_MAX)? {
+        expect_array(d, "range of a cut", 3)?;
+        ranges.push(PinnedRange {
+            first: Seq(cbor::unsigned(d, "first valid seq")?),
+            last: Seq(cbor::unsigned(d, "last valid seq")?),
+            hash: EntryHash(cbor::fixed(d, "last valid hash")?),
+        });
+    }
+
+    let end = LogEnd::from_iter(ranges.iter().copied());
+    if ranges.is_empty() || end.ranges() != ranges {
+        return Err(CharterError::Malformed {
+            what: "the ranges of a log must be sorted and separated by gaps",
+        });
+    }
+
+    Ok(end)
 }

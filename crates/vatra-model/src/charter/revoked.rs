@@ -25,14 +25,7 @@ impl RevokedKeys {
                 .or_insert_with(|| cutoff.clone());
 
             // If two epochs give different hashes for the same sequence number, the earlier epoch wins.
-            known.logs.retain(|log, end| {
-                let Some(listed) = cutoff.logs.get(log) else {
-                    return false;
-                };
-                *end = if listed.0 < end.0 { *listed } else { *end };
-                true
-            });
-            known.statements.retain(|id| cutoff.statements.contains(id));
+            known.intersect_by(cutoff, |earlier, _| earlier);
         }
     }
 

@@ -176,13 +176,12 @@ impl Charter {
             .find(|cutoff| cutoff.member == member)
     }
 
-    /// Returns the end of a log of `writer`: the lowest end in any cutoff that applies, or `None` if none does.
+    /// Returns the end of a log of `writer`: what all applicable cutoffs keep, or `None` if there is none.
     #[must_use]
     pub fn log_end(&self, writer: Writer, log: &LogId) -> Option<LogEnd> {
         self.cutoffs_of(writer)
-            .map(|cutoff| cutoff.logs.get(log).copied())
-            .min()
-            .map(|last| LogEnd { last })
+            .map(|cutoff| cutoff.end_of(log))
+            .reduce(|ours, theirs| ours.intersection(&theirs))
     }
 
     /// Returns whether the erasure or checkpoint at `statement`, in a log of `writer`, is valid.
@@ -195,7 +194,7 @@ impl Charter {
                 && cutoff
                     .logs
                     .get(&statement.log)
-                    .is_some_and(|(last, _)| statement.seq <= *last)
+                    .is_some_and(|end| end.contains(statement.seq))
         })
     }
 

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use crate::charter::LogEnd;
 use crate::{LogId, Seq, SeqRange};
 
 /// Number of points per entry: one for each possible change, and the last one for the header.
@@ -176,6 +177,18 @@ impl Pruned {
     pub fn next_kept(&self, log: LogId, seq: u64) -> u64 {
         self.range_containing(log, point(seq, 0))
             .map_or(seq, |(_, to)| to / POINTS)
+    }
+
+    /// Returns the first sequence number at or after `seq` that a complete copy of the log needs, because it is neither
+    /// fully pruned nor in a gap of `end`.
+    pub fn next_required(&self, log: LogId, end: Option<&LogEnd>, mut seq: u64) -> u64 {
+        loop {
+            let kept = self.next_kept(log, seq);
+            seq = end.map_or(kept, |end| end.skip_gap(kept));
+            if seq == kept {
+                return seq;
+            }
+        }
     }
 
     /// Returns the first sequence number at or after `seq` whose entry is at least partly pruned.

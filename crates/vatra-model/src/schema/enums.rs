@@ -37,6 +37,8 @@ macro_rules! string_enum {
             /// All values in ascending order.
             pub const ALL: &'static [$name] = &[$($name::$variant,)+];
 
+            const NAMES: &'static [&'static str] = &[$($text,)+];
+
             /// Returns the string that represents the value in JSON and in changes.
             #[must_use]
             pub fn as_str(self) -> &'static str {
@@ -48,6 +50,10 @@ macro_rules! string_enum {
             /// Returns the value for this string, or `None` if this version does not know it.
             #[must_use]
             pub fn find(text: &str) -> Option<$name> {
+                if super::is_omitted(text) {
+                    return None;
+                }
+
                 match text {
                     $($text => Some($name::$variant),)+
                     _ => None,
@@ -498,6 +504,33 @@ string_enum! {
         Sunday = "sun",
     }
 }
+
+/// The values of all vocabularies. One that is missing here leaves its `NAMES` unused, which the compiler reports.
+pub(super) const VOCABULARIES: &[&[&str]] = &[
+    AlertKind::NAMES,
+    Severity::NAMES,
+    Tlp::NAMES,
+    Urgency::NAMES,
+    Certainty::NAMES,
+    AlertStatus::NAMES,
+    Sector::NAMES,
+    Handling::NAMES,
+    Action::NAMES,
+    Assessment::NAMES,
+    Outlook::NAMES,
+    Assistance::NAMES,
+    Agreement::NAMES,
+    SightingKind::NAMES,
+    Party::NAMES,
+    ContactRole::NAMES,
+    ContactStatus::NAMES,
+    PhoneUsage::NAMES,
+    EmailUsage::NAMES,
+    ChatService::NAMES,
+    KeyKind::NAMES,
+    ShiftDuty::NAMES,
+    Day::NAMES,
+];
 
 impl Severity {
     /// Returns the default class for an alert of this severity.

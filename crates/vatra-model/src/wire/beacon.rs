@@ -42,6 +42,10 @@ pub struct Beacon {
     pub neighbours: Vec<Neighbour>,
     /// Whether the node's store accepts writes.
     pub writable: bool,
+    /// Whether the node's store was lost or replaced, and has not caught up since.
+    pub recovering: bool,
+    /// The node's software version. Only the first [`crate::limits::SOFTWARE_BYTES_MAX`] characters are shown.
+    pub software: String,
     /// Hash of the node's full frontier.
     pub frontier_hash: [u8; 32],
     /// Heights of all logs if `complete` is set, and otherwise of the node's current log, the logs that changed

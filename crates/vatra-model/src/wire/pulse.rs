@@ -28,9 +28,27 @@ pub struct Pulse {
     pub frontier_hash: [u8; 32],
     /// Heights of the most recently changed logs. At most [`super::PULSE_HEIGHTS_MAX`].
     pub heights: Vec<(LogId, u64)>,
-    /// The latest flash entries that the node stores beyond a gap, where no height covers them. At most
-    /// [`super::PULSE_AHEAD_MAX`].
-    pub ahead: Vec<(LogId, u64)>,
+    /// The contents of the node's store that heights do not describe.
+    pub report: StoreReport,
+}
+
+/// What a node reports about its store in a [`Pulse`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub struct StoreReport {
+    /// The newest half-open ranges of entries that are stored beyond a gap. At most [`super::PULSE_AHEAD_MAX`], so a list
+    /// of that length may be incomplete.
+    pub ahead: Vec<(LogId, u64, u64)>,
+    /// The node's state when it last had no entries left to apply.
+    pub digest: Option<StateDigest>,
+}
+
+/// A pair of truncated hashes. Correct nodes with equal `inputs` have equal `views`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct StateDigest {
+    /// Hash of the stored entries, the charter and the schema.
+    pub inputs: [u8; 8],
+    /// Digest of the records that are not sealed.
+    pub views: [u8; 8],
 }
 
 /// An encoded pulse with its signature.
@@ -98,7 +116,10 @@ mod tests {
             writable: true,
             frontier_hash: [6; 32],
             heights: vec![(LogId([7; 16]), 8)],
-            ahead: vec![(LogId([7; 16]), 10)],
+            report: StoreReport {
+                ahead: vec![(LogId([7; 16]), 10, 11)],
+                digest: None,
+            },
         };
 
         let signed = SignedPulse::sign(&pulse, &secret);

@@ -116,7 +116,7 @@ impl Admin {
             },
             // Derive the start time from the current wall clock, which may have been adjusted since.
             running_since: Some(context.clock.wall_of(context.started.mono)),
-            store: self.store_facts(health, incarnations.is_unconfirmed),
+            store: self.store_facts(health),
             incarnations: incarnations.local,
             foreign_incarnations: incarnations.foreign,
             next_incarnation: None,
@@ -161,7 +161,7 @@ impl Admin {
         }
     }
 
-    fn store_facts(&self, health: Health, is_unconfirmed: bool) -> StoreFacts {
+    fn store_facts(&self, health: Health) -> StoreFacts {
         let trust = self.context.trust();
         let charter = trust.charter().current();
         let (read_only_reason, read_only_since) = match health {
@@ -182,7 +182,7 @@ impl Admin {
                 full_members: charter.full_members().map(|member| member.code).collect(),
                 invalid: self.driver.metrics.invalid_statement_counts(),
             },
-            is_unconfirmed,
+            is_recovering: self.is_recovering(),
             waived: charter
                 .retention
                 .as_ref()
@@ -275,7 +275,6 @@ pub(super) struct Incarnations {
     pub(super) local: Vec<incarnations::IncarnationInfo>,
     /// Other incarnations, each with the time of its newest stored entry.
     foreign: Vec<(Incarnation, WallMs)>,
-    is_unconfirmed: bool,
 }
 
 impl Incarnations {
@@ -295,12 +294,7 @@ impl Incarnations {
         };
 
         let foreign = own_logs.iter().filter_map(written).collect();
-        Ok(Incarnations {
-            local,
-            foreign,
-            is_unconfirmed: crate::maintenance::are_own_logs_complete(&views.reader)
-                .is_ok_and(|is_whole| !is_whole),
-        })
+        Ok(Incarnations { local, foreign })
     }
 }
 

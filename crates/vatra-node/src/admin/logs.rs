@@ -1,14 +1,19 @@
 //! API queries for the height, last entry and statements of each stored log.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 
 use anyhow::Context;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
-use vatra_api_types::{LogContents, LogEntry, LogHead, ServiceError, ServiceErrorKind};
+use vatra_api_types::{
+    LogContents, LogEntry, LogHead, ServiceError, ServiceErrorKind, UnconfirmedMembers,
+};
+use vatra_core::cutoff::stored_ranges;
 use vatra_model::certificate::SignedCertificate;
+use vatra_model::charter::PinnedRange;
 use vatra_model::fork::stray_log;
-use vatra_model::{Change, EntryHash, LogId, NodeKey, RecordKind, SectionId, Seq};
+use vatra_model::{Change, EntryHash, Head, LogId, NodeKey, RecordKind, SectionId, Seq, record_id};
 use vatra_projection::entry_codec::unpack_header;
 use vatra_projection::strays;
 use vatra_projection::views::Views;
@@ -17,10 +22,12 @@ use vatra_store::{PageLimits, ReadError};
 
 use super::Admin;
 use crate::errors::read_store;
-use crate::maintenance::heads::{last_stray, statements_by_log};
+use crate::maintenance::heads::statements_by_log;
 
 /// Maximum number of entries whose changes one request counts, excluding strays.
 const COUNTED_ENTRIES_MAX: usize = 65_536;
+/// Maximum number of records that a count lists.
+const LISTED_IDS_MAX: usize = 100;
 /// Row and byte limits of each read.
 const PAGE: PageLimits = PageLimits {
     rows_max: 512,
@@ -36,9 +43,24 @@ pub struct LogsQuery {
     pub entry: Option<(LogId, Seq)>,
     /// Restricts the result to this log, and counts the changes in its entries from this sequence number.
     pub count_from: Option<(LogId, Seq)>,
+    /// The sequence number before which the count stops.
+    pub count_to: Option<Seq>,
 }
 
 impl Admin {
+    /// Returns the members that may store entries of the key `origin` which this node lacks.
+    pub async fn unconfirmed(&self, origin: NodeKey) -> Result<UnconfirmedMembers, ServiceError> {
+        let members = self
+            .context
+            .query_replica(move |replica| replica.unconfirmed(origin))
+            .await?;
+        Ok(UnconfirmedMembers {
+            ahead: Vec::from_iter(members.ahead),
+            silent: Vec::from_iter(members.silent),
+            recovering: self.is_recovering(),
+        })
+    }
+
     /// Lists the heads of the stored logs, sorted by log ID.
     pub async fn logs(&self, query: LogsQuery) -> Result<Vec<LogHead>, ServiceError> {
         let (replica, _) = self.context.replica_status().await?;
@@ -59,7 +81,11 @@ impl Admin {
             .collect();
         if let Some((log, seq)) = query.entry {
             let height = requested.first().map_or(0, |status| status.head.height);
-            if seq.0 >= height {
+            let is_stored = self
+                .context
+                .query_replica(move |replica| replica.has_entry(&log, seq))
+                .await?;
+            if seq.0 >= height && !is_stored {
                 let detail = format!(
                     "entry {seq} of log {log} is beyond this node's height for that log ({height} contiguous entries)"
                 );
@@ -112,19 +138,14 @@ fn head(views: &Views, status: &LogStatus, query: LogsQuery) -> anyhow::Result<O
         None => last_entry(views, status)?,
     };
 
-    // A member cutoff needs the entries past the end too, in case it makes a unilateral revocation lapse.
     let ended = views.origins.end_of(&status.log).map(|end| end.height());
-    let reached_fork = status
-        .forked
-        .or(ended)
-        .filter(|seq| *seq == status.head.height);
-    let last_stray = match reached_fork {
-        Some(fork_seq) => last_stray(&views.reader, status.log, fork_seq)?,
-        None => None,
-    };
-
+    let ranges = ranges(views, status)?;
     let contents = match query.count_from {
-        Some((log, from)) => Some(count_contents(views, log, from)?),
+        Some((log, from)) => Some(count_contents(
+            views,
+            log,
+            from..query.count_to.unwrap_or(Seq(u64::MAX)),
+        )?),
         None => None,
     };
 
@@ -138,11 +159,30 @@ fn head(views: &Views, status: &LogStatus, query: LogsQuery) -> anyhow::Result<O
         entries: status.head.height,
         last,
         ended,
-        last_stray: last_stray.map(|(seq, hash)| LogEntry { seq, hash }),
+        ranges,
         statements: Vec::new(),
         void_statements: Vec::new(),
         contents,
     }))
+}
+
+/// Returns all stored ranges of a log. A member cutoff needs void entries too, because it can make them valid again.
+fn ranges(views: &Views, status: &LogStatus) -> anyhow::Result<Vec<PinnedRange>> {
+    let end = views.origins.end_of(&status.log).unwrap_or_default();
+    let last = if end.gaps().any(|gap| gap.from < status.head.height) {
+        end.prefix().map(|prefix| (prefix.last, prefix.hash))
+    } else {
+        last_entry(views, status)?.map(|last| (last.seq, last.hash))
+    };
+    let head = last.map_or(Head::EMPTY, |(seq, head)| Head {
+        height: seq.0 + 1,
+        head,
+    });
+
+    let ledger = views.origins.erasure_ledger();
+    let pruned = &ledger.for_member(status.member).pruned;
+    let stored = stored_ranges(&views.reader, status.log, head, pruned)?;
+    Ok(stored.ranges().to_vec())
 }
 
 /// Returns the last entry of a log, or `None` if the log is empty.
@@ -180,16 +220,16 @@ fn stored_hash(views: &Views, log: LogId, seq: Seq) -> anyhow::Result<EntryHash>
     Ok(unpack_header(&bytes)?.1)
 }
 
-/// Counts the changes in the valid entries of `log` from the sequence number `from`, including strays.
-fn count_contents(views: &Views, log: LogId, from: Seq) -> anyhow::Result<LogContents> {
+/// Counts the changes in the valid entries of `log` in `range`, including strays.
+fn count_contents(views: &Views, log: LogId, range: Range<Seq>) -> anyhow::Result<LogContents> {
     let snapshot = views.reader.snapshot()?;
     let mut contents = LogContents::default();
     let mut entries = Vec::new();
-    let mut next = Some(from);
+    let mut next = Some(range.start);
     while let Some(from) = next
         && entries.len() < COUNTED_ENTRIES_MAX
     {
-        let page = snapshot.entries(log, from, Seq(u64::MAX), PAGE)?;
+        let page = snapshot.entries(log, from, range.end, PAGE)?;
         entries.extend(page.rows.iter().map(|row| (log, row.seq)));
         next = match page.last {
             Some(last) if page.has_more => last.next(),
@@ -198,11 +238,12 @@ fn count_contents(views: &Views, log: LogId, from: Seq) -> anyhow::Result<LogCon
     }
 
     contents.truncated = next.is_some();
-    let strays = strays::listed(&views.reader, log)?
-        .into_iter()
-        .filter(|stray| stray.seq >= from.0);
+    let strays = strays::listed(&views.reader, log)?.into_iter();
     entries.extend(strays.map(|stray| (stray_log(log, stray.hash), Seq(stray.seq))));
 
+    entries.retain(|(_, seq)| range.contains(seq));
+
+    let mut ids = BTreeSet::new();
     for (stored, seq) in entries {
         let entry = views.entry(&snapshot, stored, seq)?;
         if entry.entry.header.is_announcement() {
@@ -215,10 +256,14 @@ fn count_contents(views: &Views, log: LogId, from: Seq) -> anyhow::Result<LogCon
             }
 
             match entry.change(index) {
-                Ok(Change::Create(create)) => {
-                    contents.records += u64::from(create.kind != RecordKind::Part)
+                Ok(Change::Create(create)) if create.kind != RecordKind::Part => {
+                    contents.records += 1;
+                    ids.insert(record_id(entry.origin.member, &create));
                 }
-                Ok(Change::Edit(edit)) if edit.section == SectionId::Core => contents.edits += 1,
+                Ok(Change::Edit(edit)) if edit.section == SectionId::Core => {
+                    contents.edits += 1;
+                    ids.insert(edit.record);
+                }
                 Ok(Change::Edit(_)) => contents.responses += 1,
                 Ok(_) => {}
                 Err(_) => contents.unreadable += 1,
@@ -226,5 +271,6 @@ fn count_contents(views: &Views, log: LogId, from: Seq) -> anyhow::Result<LogCon
         }
     }
 
+    contents.ids = ids.into_iter().take(LISTED_IDS_MAX).collect();
     Ok(contents)
 }

@@ -89,7 +89,10 @@ impl PlannedLog {
     fn includes(&self, bytes: &[u8], classes: &[Class]) -> anyhow::Result<bool> {
         let (header, hash) = unpack_header(bytes)?;
         Ok(classes.contains(&header.class)
-            && self.end.is_none_or(|end| end.covers(header.seq, hash)))
+            && self
+                .end
+                .as_ref()
+                .is_none_or(|end| end.covers(header.seq, hash)))
     }
 }
 
@@ -154,7 +157,7 @@ impl Bundles {
 
             let head = inventory.frontier.head(id);
             let end = views.origins.end_of(id);
-            let end_seq = end.map_or(u64::MAX, |end| end.height());
+            let end_seq = end.as_ref().map_or(u64::MAX, |end| end.height());
             let fork = forks.remove(id).filter(|fork| fork.seq < end_seq);
             let fork_seq = fork.as_ref().map_or(u64::MAX, |fork| fork.seq);
 

@@ -201,8 +201,8 @@ pub(crate) struct StoreFacts {
     pub exists: bool,
     /// Whether the store is missing although the fence shows that one existed.
     pub is_lost: bool,
-    /// Whether no peer has reported its frontier since the current incarnation was opened.
-    pub is_unconfirmed: bool,
+    /// Whether the store has not caught up since it was lost or replaced.
+    pub is_recovering: bool,
     /// Whether the store has not been compacted since the last erasure.
     pub has_erased_pages: bool,
     /// Deletions that need the operator's attention.

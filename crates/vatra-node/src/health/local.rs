@@ -147,24 +147,6 @@ fn check_erasure_and_pruning(facts: &Facts, findings: &mut Findings) {
             .filter(|member| member.reachability == Reachability::Unreachable)
             .map(|member| member.member),
     );
-    let is_alone =
-        !unreachable_members.is_empty() && unreachable_members.len() + 1 == facts.members.len();
-    if is_alone
-        && facts.store.is_unconfirmed
-        && facts
-            .incarnations
-            .last()
-            .is_some_and(|last| last.reason.is_some())
-    {
-        let message = "the store may be an old copy and has not synchronised with any peer yet, so it may serve records that \
-             have been erased";
-        findings.add(finding(
-            Warning,
-            "erasures-unconfirmed",
-            message,
-            "connect the node to any other member; erasures are applied on first contact",
-        ));
-    }
 
     let Some(waived) = &facts.store.waived else {
         return;

@@ -145,7 +145,7 @@ fn collect_facts(config: NodeConfig, stored: Option<StoppedStore>, exists: bool)
         foreign_incarnations: Vec::new(),
         next_incarnation: stored.next_incarnation,
         store: StoreFacts {
-            is_unconfirmed: false,
+            is_recovering: false,
             has_erased_pages: false,
             deletions: super::deletions::DeletionFacts::default(),
             waived: None,

@@ -37,6 +37,8 @@ fn certificate(member: &str, node: &str, key: NodeKey) -> NodeCertificate {
 
 fn node(name: &str, key: NodeKey, reachability: Reachability) -> NodeStatus {
     NodeStatus {
+        version: None,
+        diverged_since: None,
         node: key,
         name: name.to_owned(),
         certificate: None,

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use anyhow::Context;
 use vatra_model::certificate::SignedCertificate;
-use vatra_model::charter::Charter;
+use vatra_model::charter::{Charter, LogEnd};
 use vatra_model::erasure::{DroppedChanges, ErasureLedger, Pruned};
 use vatra_model::pack::Packer;
 use vatra_model::view::Digest;
@@ -101,6 +101,7 @@ pub fn has_non_entry_corruption(config: &NodeConfig) -> bool {
 }
 
 struct LogState {
+    end: Option<LogEnd>,
     dropped: Arc<DroppedChanges>,
     public: Public,
     head: Head,
@@ -115,7 +116,12 @@ impl LogState {
     fn next_expected(&self, unrestored: &Pruned, log: LogId) -> u64 {
         let mut seq = self.seen.height;
         loop {
-            match unrestored.next_kept(log, self.dropped.pruned.next_kept(log, seq)) {
+            match unrestored.next_kept(
+                log,
+                self.dropped
+                    .pruned
+                    .next_required(log, self.end.as_ref(), seq),
+            ) {
                 next if next == seq => return seq,
                 next => seq = next,
             }
@@ -239,6 +245,7 @@ impl<P: FnMut(u64, u64)> Inspector for NodeInspector<P> {
         self.logs.insert(
             log,
             LogState {
+                end: self.origins.end_of(&log),
                 dropped: self.removed.for_member(certificate.member).clone(),
                 public,
                 head,

@@ -4,14 +4,13 @@ use std::collections::BTreeMap;
 
 use anyhow::Context;
 use vatra_api_types::{LogStatement, StatementKind};
-use vatra_core::boot::{restore_logs, rows_from};
+use vatra_core::boot::restore_logs;
+use vatra_core::cutoff::stored_ranges;
 use vatra_model::certificate::SignedCertificate;
 use vatra_model::charter::Cutoff;
 use vatra_model::erasure::{ChangeRef, HeldStatement, Statement};
-use vatra_model::{EntryHash, Incarnation, LogId, Seq};
+use vatra_model::{Incarnation, LogId};
 use vatra_projection::rows::stored_erasure_ledger;
-use vatra_projection::strays;
-use vatra_replica::AheadRow;
 use vatra_store::{Reader, StoreLock};
 
 use crate::config::NodeConfig;
@@ -24,7 +23,7 @@ pub struct StoredHead {
     pub certificate: SignedCertificate,
     /// Incarnation in which the log was written.
     pub incarnation: Incarnation,
-    /// A cutoff that keeps the log up to its first gap, and keeps all its valid statements.
+    /// A cutoff that keeps all stored entries of the log and all its valid statements.
     pub cutoff: Cutoff,
 }
 
@@ -39,28 +38,27 @@ pub fn stored_heads(config: &NodeConfig) -> anyhow::Result<Option<Vec<StoredHead
     }
 
     let store = startup::open_store(config)?;
-    let ledger = stored_erasure_ledger(&store.reader())?;
+    heads_of(&store.reader()).map(Some)
+}
+
+pub(super) fn heads_of(reader: &Reader) -> anyhow::Result<Vec<StoredHead>> {
+    let ledger = stored_erasure_ledger(reader)?;
     let mut heads = Vec::new();
-    for stored in restore_logs(&store.reader())?.logs {
+    for stored in restore_logs(reader)?.logs {
         let descriptor = &stored.row.descriptor;
         let head = stored.row.head;
         let certificate =
             SignedCertificate::decode(&descriptor.certificate).context("corrupt log descriptor")?;
         let member = certificate.certificate().member;
         let log = certificate.certificate().log(descriptor.incarnation);
-        let next_kept = |seq| ledger.for_member(member).pruned.next_kept(log, seq);
-        let last = last_before_gap(
-            head.height,
-            stored.ahead.iter().chain(&stored.strays),
-            next_kept,
-        );
-        let last = last.or(head.height.checked_sub(1).map(|seq| (Seq(seq), head.head)));
-
+        let pruned = &ledger.for_member(member).pruned;
         let kept = statements_by_log(ledger.statements(member)).remove(&log);
-        let cutoff = Cutoff {
-            logs: last.map(|last| (log, last)).into_iter().collect(),
-            statements: kept.into_iter().flatten().map(|kept| kept.id).collect(),
-        };
+
+        let mut cutoff = Cutoff::default();
+        cutoff.keep(log, stored_ranges(reader, log, head, pruned)?);
+        cutoff
+            .statements
+            .extend(kept.into_iter().flatten().map(|kept| kept.id));
         heads.push(StoredHead {
             certificate,
             incarnation: descriptor.incarnation,
@@ -68,7 +66,7 @@ pub fn stored_heads(config: &NodeConfig) -> anyhow::Result<Option<Vec<StoredHead
         });
     }
 
-    Ok(Some(heads))
+    Ok(heads)
 }
 
 /// Groups the erasures and checkpoints among `statements` by log, keeping their order.
@@ -91,32 +89,4 @@ pub(crate) fn statements_by_log<'l>(
     }
 
     by_log
-}
-
-/// Returns the last entry of a forked log that the branches reach without a gap from the fork point `fork_seq`.
-pub(crate) fn last_stray(
-    reader: &Reader,
-    log: LogId,
-    fork_seq: u64,
-) -> anyhow::Result<Option<(Seq, EntryHash)>> {
-    let mut rows = rows_from(reader, log, fork_seq, fork_seq, &mut Default::default())?;
-    rows.extend(strays::listed(reader, log)?);
-    Ok(last_before_gap(fork_seq, rows.iter(), |seq| seq))
-}
-
-/// Follows `rows` from the sequence number `from`, and returns the last entry before the first gap.
-///
-/// A cutoff must not end beyond a gap: a hostile writer could later fill the gap with any entries.
-fn last_before_gap<'r>(
-    from: u64,
-    rows: impl Iterator<Item = &'r AheadRow>,
-    next_kept: impl Fn(u64) -> u64,
-) -> Option<(Seq, EntryHash)> {
-    let hashes: BTreeMap<u64, EntryHash> = rows.map(|row| (row.seq, row.hash)).collect();
-    let entry_from = |seq| {
-        hashes
-            .get_key_value(&next_kept(seq))
-            .map(|(seq, hash)| (Seq(*seq), *hash))
-    };
-    std::iter::successors(entry_from(from), |(seq, _)| entry_from(seq.next()?.0)).last()
 }

@@ -51,7 +51,7 @@ pub fn scan(
             continue;
         };
 
-        let past = past_end(reader, log, end, signed.certificate())?;
+        let past = past_end(reader, log, &end, signed.certificate())?;
         if past.entries > 0 || past.unreadable > 0 {
             found.push(past);
         }
@@ -63,11 +63,11 @@ pub fn scan(
 fn past_end(
     reader: &Reader,
     log: LogId,
-    end: LogEnd,
+    end: &LogEnd,
     origin: &NodeCertificate,
 ) -> anyhow::Result<RevokedEntries> {
     let mut evidence = Evidence::new(origin.member);
-    let mut next = end.last.map_or(Seq(0), |(last, _)| last);
+    let mut next = end.prefix().map_or(Seq(0), |prefix| prefix.last);
     let mut read = 0;
     loop {
         let page = reader.entries(log, next, Seq(u64::MAX), PAGE)?;
@@ -143,7 +143,7 @@ impl Evidence {
         }
     }
 
-    fn add(&mut self, bytes: &[u8], end: LogEnd) {
+    fn add(&mut self, bytes: &[u8], end: &LogEnd) {
         if unpack_header(bytes).is_ok_and(|(header, hash)| end.covers(header.seq, hash)) {
             return;
         }

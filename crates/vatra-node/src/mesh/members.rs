@@ -150,6 +150,14 @@ impl MeshView {
                 .iter()
                 .find(|link| link.node == node)
                 .map(|link| link.clock_ahead_ms),
+            version: if is_own {
+                Some(replica.software.clone())
+            } else {
+                gossip.and_then(|gossip| gossip.software.clone())
+            },
+            diverged_since: gossip
+                .and_then(|gossip| gossip.diverged_since)
+                .map(|at| self.context.clock.wall_of(at)),
         }
     }
 
@@ -281,6 +289,8 @@ mod tests {
             last_seen_at: since.map(WallMs),
             writable: None,
             clock_ahead_ms: None,
+            version: None,
+            diverged_since: None,
         }
     }
 

@@ -134,6 +134,8 @@ mod tests {
             last_seen_at: last_seen.map(WallMs),
             writable: None,
             clock_ahead_ms: None,
+            version: None,
+            diverged_since: None,
         }
     }
 

@@ -5,7 +5,7 @@ mod outputs;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::RwLock;
@@ -94,6 +94,8 @@ pub(crate) enum DriverInput {
     },
     /// A query of the core's state.
     Query(CoreQuery),
+    /// An operator ends the recovery. The reply says whether the node was recovering.
+    EndRecovery(oneshot::Sender<bool>),
 }
 
 /// State that the driver shares with the other threads and with the API service.
@@ -132,7 +134,9 @@ pub(crate) struct DriverHandle {
     /// The site's Raft group.
     pub(crate) site: Arc<Site>,
     /// Set when a peer reveals that the site's only node was rolled back, until its sinks have been paused.
-    pub(crate) has_unchecked_sinks: std::sync::atomic::AtomicBool,
+    pub(crate) has_unchecked_sinks: AtomicBool,
+    /// Whether the listing may still be older than what clients have seen.
+    pub(crate) is_recovering: AtomicBool,
     /// Allocator of serial numbers for new alerts.
     pub(crate) serials: Arc<SerialNumbers>,
 }
@@ -334,7 +338,10 @@ impl Driver {
 
         // Save the address book before exiting.
         self.neighbours.address_book.expedite();
-        self.persist_peer_state(Instant::now());
+        self.save_address_book(Instant::now());
+        if let Err(error) = self.core.update_recovery() {
+            tracing::warn!(%error, "failed to save the confirmations of peers");
+        }
         for _ in 0..SHUTDOWN_ROUNDS_MAX {
             if !self.core.has_deferred_calls() {
                 break;
@@ -370,6 +377,11 @@ impl Driver {
         self.handle_outputs(outputs);
         let outputs = self.core.work_on_backlog(self.clock.now());
         self.handle_outputs(outputs);
+
+        let is_recovering = self.core.recovery().is_recovering;
+        self.shared
+            .is_recovering
+            .store(is_recovering, Ordering::Release);
     }
 
     /// Converts a mailbox item into a core input, or handles it directly and returns `None`.
@@ -446,6 +458,12 @@ impl Driver {
 
                 // The site may already have shut down.
                 let _ = done.send(result.map_err(|error| error.to_string()));
+                return None;
+            }
+            DriverInput::EndRecovery(reply) => {
+                let was_recovering = self.core.end_recovery(self.clock.now());
+                self.shared.is_recovering.store(false, Ordering::Release);
+                let _ = reply.send(was_recovering);
                 return None;
             }
             DriverInput::Query(query) => {

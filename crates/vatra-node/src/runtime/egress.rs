@@ -8,7 +8,7 @@ use vatra_model::pack::Packer;
 use vatra_model::wire::{FRAME_ENTRIES_BYTES, Message};
 use vatra_model::{CheckedEntry, NodeKey};
 use vatra_projection::origins::Origins;
-use vatra_store::Reader;
+use vatra_projection::views::Views;
 use vatra_transport::{Lane, Mesh, SendError};
 
 use crate::health::metrics::Metrics;
@@ -32,13 +32,13 @@ impl Egress {
     ///
     /// If a peer's send queue is full, its request is requeued with a short delay, so that a low-bandwidth link never
     /// blocks other peers.
-    pub(crate) fn run(self, serve_queue: &ServeQueue, reader: &Reader) {
+    pub(crate) fn run(self, serve_queue: &ServeQueue, views: &Views) {
         let mut packer = Packer::new();
         while let Some((peer, request)) = serve_queue.next() {
             let lane = Lane::from(request.response_lane());
             let _link = trace::link_span(&self.trust, &peer, lane).entered();
 
-            match serve(reader, &mut packer, request, |packer, frame| {
+            match serve(views, &mut packer, request, |packer, frame| {
                 self.send(packer, peer, lane, frame)
             }) {
                 Ok(None) => serve_queue.done(peer),

@@ -9,10 +9,11 @@ use parking_lot::{Mutex, RwLock};
 use prometheus_client::registry::Registry;
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
+use vatra_core::boot::FirstStart;
 use vatra_projection::incarnations::{self, IncarnationRequest};
 use vatra_projection::listing::{ClockBounds, Listing};
 use vatra_replica::Workers;
-use vatra_site::{Site, StoreHistory};
+use vatra_site::{SavedLedger, Site, StoreHistory};
 use vatra_stream::StoreId;
 use vatra_transport::{Identity, Mesh, MeshConfig, MeshEvents, MeshLimits};
 
@@ -88,9 +89,10 @@ impl NodeRuntime {
         config: &NodeConfig,
         mesh: Mesh,
         events: MeshEvents,
+        version: &str,
         registry: &mut Registry,
     ) -> anyhow::Result<NodeRuntime> {
-        let (driver, store_id) = NodeRuntime::assemble(config, &mesh, registry)?;
+        let (driver, store_id) = NodeRuntime::assemble(config, &mesh, version, registry)?;
         let shared = driver.shared.clone();
         let clock = driver.clock;
         let (faults, faults_rx) = watch::channel(None);
@@ -122,6 +124,7 @@ impl NodeRuntime {
     pub(crate) fn assemble(
         config: &NodeConfig,
         mesh: &Mesh,
+        version: &str,
         registry: &mut Registry,
     ) -> anyhow::Result<(Driver, StoreId)> {
         let clock = Clock::start();
@@ -133,8 +136,20 @@ impl NodeRuntime {
 
         // Opening the core creates the fence, so check for it first.
         let ledger = ledger_file::load(&config.dir, fence_path(&config.dir).exists());
+        let first_start = match ledger {
+            SavedLedger::NewMember => FirstStart::OfMember,
+            SavedLedger::NewNode => FirstStart::OfNode,
+            _ => FirstStart::Unknown,
+        };
         let disk = Arc::new(DiskWait::new(&metrics));
-        let (mut core, store_id) = start_core(config, &metrics, disk.clone(), clock.now())?;
+        let (mut core, store_id) = start_core(
+            config,
+            &metrics,
+            disk.clone(),
+            first_start,
+            version,
+            clock.now(),
+        )?;
         let reader = &core.views().reader.clone();
         let end = reader.last_position()?;
         let mailbox = Arc::<Mailbox<DriverInput>>::default();
@@ -203,6 +218,7 @@ impl NodeRuntime {
             disk,
             site,
             has_unchecked_sinks: false.into(),
+            is_recovering: core.recovery().is_recovering.into(),
             serials,
         });
 

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use thiserror::Error;
-use vatra_core::boot::{CoreConfig, newest_charter};
+use vatra_core::boot::{CoreConfig, FirstStart, newest_charter};
 use vatra_core::{NodeCore, NotAdmitted, StartError};
 use vatra_replica::Now;
 use vatra_store::{Fence, MemoryDisk, OpenError, OpenOptions, Store};
@@ -23,6 +23,8 @@ pub(crate) fn start_core(
     config: &NodeConfig,
     metrics: &Metrics,
     disk_wait: Arc<DiskWait>,
+    first_start: FirstStart,
+    version: &str,
     now: Now,
 ) -> anyhow::Result<(NodeCore, StoreId)> {
     let store = open_waiting_for_lock(config)?;
@@ -41,12 +43,13 @@ pub(crate) fn start_core(
             .iter()
             .map(|peer| peer.certificate.clone())
             .collect(),
-        software: concat!("vatra ", env!("CARGO_PKG_VERSION")).to_owned(),
+        software: version.to_owned(),
         seed: random()?,
         sealing: config.sealing.clone(),
         crash_marker: Box::new(CrashMarkerFile::open(&crash_marker_path(config))),
         disk_observer: disk_wait,
         metrics: metrics.core.clone(),
+        first_start,
     };
     Ok(NodeCore::start(store, fence, core_config, now)?)
 }

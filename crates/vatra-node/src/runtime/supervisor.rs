@@ -164,9 +164,9 @@ pub(super) fn start_threads(
     for _ in 0..SERVE_THREADS {
         let server = egress();
         let serve_queue = serve_queue.clone();
-        let reader = reader.clone();
+        let views = shared.views.clone();
         threads.push(spawn(guard("vatra-answer", false), move || {
-            server.run(&serve_queue, &reader)
+            server.run(&serve_queue, &views)
         })?);
     }
 

@@ -140,7 +140,10 @@ impl Projector {
             let absent_to = ends.fold(if entries.is_empty() { done } else { done - 1 }, u64::min);
             let absent = SeqRange::new(from, absent_to);
             let pruned = &round.ledger.for_member(origin.member).pruned;
-            for SeqRange { from, to } in pruned.kept(log, absent) {
+            let end = origins.end_of(&log).unwrap_or_default();
+            let kept = pruned.kept(log, absent);
+            for SeqRange { from, to } in kept.into_iter().flat_map(|range| end.without_gaps(range))
+            {
                 self.progress_mut(round)
                     .missing
                     .insert_entries(log, from, to);

@@ -44,7 +44,7 @@ const RECORDS_MAX: usize = if cfg!(test) { 4 } else { 64 };
 pub(super) const RETRACTED_MAX: usize = if cfg!(test) { 8 } else { 512 };
 
 /// The scan progress of a revoked log.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, bincode::Encode, bincode::Decode)]
+#[derive(Clone, Debug, PartialEq, Eq, bincode::Encode, bincode::Decode)]
 pub(super) struct LogScan {
     end: LogEnd,
     /// The next sequence number to scan, or `None` once all entries have been scanned.
@@ -57,30 +57,23 @@ pub(super) struct LogScan {
     has_locked: bool,
 }
 
-/// The end of a log whose cutoff has lapsed.
-const NO_END: LogEnd = LogEnd {
-    last: Some((Seq(u64::MAX), EntryHash::ZERO)),
-};
-
 impl LogScan {
     /// Returns the scan that brings the views in line with `end`, given the `saved` progress of an earlier scan.
     fn of(end: LogEnd, saved: Option<LogScan>) -> LogScan {
-        if let Some(saved) = saved.filter(|saved| saved.end == end && !saved.has_locked) {
-            return saved;
-        }
+        let lowest = match saved {
+            Some(saved) if saved.end == end && !saved.has_locked => return saved,
+            Some(saved) => match &saved.raised_from {
+                Some(earlier) if saved.is_unfinished() || saved.has_locked => {
+                    Some(earlier.intersection(&saved.end))
+                }
+                _ => Some(saved.end),
+            },
+            None => None,
+        };
 
-        let lowest = saved.map(|saved| {
-            saved
-                .raised_from
-                .filter(|_| saved.is_unfinished() || saved.has_locked)
-                .unwrap_or(saved.end)
-        });
-
-        let raised_from = lowest.filter(|lowest| lowest.is_raised_by(Some(end)));
-        let first = raised_from
-            .unwrap_or(end)
-            .last
-            .map_or(0, |(last, _)| last.0);
+        let raised_from = lowest.filter(|lowest| lowest.is_raised_by(Some(&end)));
+        let unaffected = end.intersection(raised_from.as_ref().unwrap_or(&end));
+        let first = unaffected.prefix().map_or(0, |prefix| prefix.last.0);
         LogScan {
             end,
             next: Some(first),
@@ -163,7 +156,8 @@ impl Projector {
         let scanned = revoked_log_ends(snapshot)?
             .into_keys()
             .chain(self.removal_work.retraction.scans.keys().copied());
-        let mut ends: BTreeMap<LogId, LogEnd> = scanned.map(|log| (log, NO_END)).collect();
+        let lapsed = LogEnd::after(Seq(u64::MAX), EntryHash::ZERO);
+        let mut ends: BTreeMap<LogId, LogEnd> = scanned.map(|log| (log, lapsed.clone())).collect();
         ends.extend(self.views.origins.revoked_logs());
         self.removal_work.retraction.scans.clear();
 
@@ -178,7 +172,7 @@ impl Projector {
             };
             let scan = LogScan::of(end, saved);
             if scan.is_unfinished() {
-                tracing::debug!(%log, end_seq = end.height(), "charter moved the end of a log; updating its records");
+                tracing::debug!(%log, end_seq = scan.end.height(), "charter moved the end of a log; updating its records");
                 self.removal_work.retraction.scans.insert(log, scan);
             }
         }
@@ -323,8 +317,8 @@ impl Projector {
             let strays = snapshot.strays(log, limits)?.rows;
             let next = number as usize + entries_max;
             for stray in strays.iter().take(next).skip(number as usize) {
-                let end = scan.raised_from.unwrap_or(scan.end);
-                if !end.covers(stray.seq, stray.hash) {
+                let mut ends = scan.raised_from.iter().chain([&scan.end]);
+                if ends.any(|end| !end.covers(stray.seq, stray.hash)) {
                     scanned.push((stray_log(log, stray.hash), stray.seq));
                 }
             }
@@ -336,7 +330,7 @@ impl Projector {
 
         let mut affected = BTreeSet::new();
         for (stored, seq) in scanned {
-            scan.has_locked |= self.scan_entry(round, scan, stored, seq, &mut affected)?;
+            scan.has_locked |= self.scan_entry(round, &scan, stored, seq, &mut affected)?;
         }
 
         Ok((scan, affected))
@@ -349,7 +343,7 @@ impl Projector {
     fn scan_entry(
         &mut self,
         round: &mut Round<'_>,
-        scan: LogScan,
+        scan: &LogScan,
         stored: LogId,
         seq: Seq,
         affected: &mut BTreeSet<RecordId>,
@@ -384,6 +378,7 @@ impl Projector {
             }
         } else if scan
             .raised_from
+            .as_ref()
             .is_some_and(|earlier| !earlier.covers(seq, decoded.hash))
         {
             let skip_reason = self.begin_entry(round, &decoded);

@@ -122,6 +122,17 @@ impl Projector {
     fn add_log_rows(&self, round: &mut Round<'_>) -> Result<()> {
         let out = &mut round.out;
         for (log, row) in &round.batch.logs {
+            // A later charter can make a gap of a cutoff valid, so the stored head must not skip one.
+            let mut row = row.clone();
+            let first_gap = self
+                .views
+                .origins
+                .end_of(log)
+                .and_then(|end| end.gaps().next());
+            if first_gap.is_some_and(|gap| row.head.height > gap.from) {
+                row.head = Head::EMPTY;
+            }
+
             let written = match self.heights.get(log) {
                 Some(height) => Some(*height),
                 None => written_height(&round.snapshot, *log)?,
@@ -132,7 +143,7 @@ impl Projector {
                     out.heights.push((*log, height));
                 }
                 _ => {
-                    out.commit.logs.push((*log, codec::encode(row)));
+                    out.commit.logs.push((*log, codec::encode(&row)));
                     out.heights.push((*log, row.head.height));
                 }
             }

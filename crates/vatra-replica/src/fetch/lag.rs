@@ -36,6 +36,15 @@ impl Replica {
                 .all(|(_, peer)| peer.heights.iter().all(|(log, _)| is_current(peer, log)))
     }
 
+    /// Returns whether a log that this node does not know can have entries below `height` that it would store.
+    pub(crate) fn wants_unknown_log(&self, log: &LogId, height: u64) -> bool {
+        let is_pruned = self
+            .removals()
+            .iter()
+            .any(|(_, dropped)| dropped.pruned.next_kept(*log, 0) >= height);
+        height > 0 && !is_pruned && !self.fetch.rejected_logs.contains_key(log)
+    }
+
     /// Returns whether the store has every entry written with this node's key, as far as linked peers know.
     ///
     /// Returns `false` until at least one linked peer has sent its frontier.

@@ -92,6 +92,9 @@ impl Forks {
         if let Some(last) = lookup {
             self.queue_pair_lookup(*log, last);
         }
+        for range in end.ranges().iter().rev().skip(1) {
+            self.queue_pair_lookup(*log, range.last);
+        }
     }
 
     /// Returns the entries that await a fork check.

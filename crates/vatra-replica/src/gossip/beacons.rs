@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use vatra_model::limits::{LINKS_MAX, MEMBERS_MAX, UNKNOWN_LOGS_MAX};
 use vatra_model::wire::{
     BEACON_ADDRESSES_MAX, Beacon, MESSAGE_LOGS_MAX, PULSE_AHEAD_MAX, PULSE_HEIGHTS_MAX, Pulse,
-    SignedBeacon, SignedPulse,
+    SignedBeacon, SignedPulse, StoreReport,
 };
 use vatra_model::{Frontier, LogId, MemberCode, MonoMs, NodeKey};
 
@@ -31,8 +31,8 @@ pub(crate) struct KnownBeacon {
     /// The latest pulse, if it is newer than the beacon.
     pub(crate) pulse: Option<(Pulse, SignedPulse)>,
     pub(crate) heights: BTreeMap<LogId, u64>,
-    /// The flash entries beyond gaps that the latest pulse of this incarnation listed.
-    pub(crate) ahead: Vec<(LogId, u64)>,
+    /// The report in the latest pulse of this incarnation.
+    pub(crate) report: Option<StoreReport>,
     /// The hash of the local frontier that `heights` was last copied from, if no height has been added since.
     adopted: Option<[u8; 32]>,
     pub(crate) last_seen: MonoMs,
@@ -58,6 +58,11 @@ impl KnownBeacon {
         self.pulse
             .as_ref()
             .map_or(self.beacon.writable, |(pulse, _)| pulse.writable)
+    }
+
+    /// Returns the half-open ranges that the node has reported beyond gaps.
+    pub(crate) fn ahead(&self) -> &[(LogId, u64, u64)] {
+        self.report.as_ref().map_or(&[], |report| &report.ahead)
     }
 
     /// Returns a non-cryptographic hash of the node's incarnation, boot count, addresses, neighbours and link costs.
@@ -153,9 +158,7 @@ impl Beacons {
         let pulse = previous
             .and_then(|known| known.pulse.clone())
             .filter(overtook);
-        let ahead = previous
-            .map(|known| known.ahead.clone())
-            .unwrap_or_default();
+        let report = previous.and_then(|known| known.report.clone());
 
         // A new incarnation may have started from an older store, so its predecessor's heights do not carry over.
         let earlier = self
@@ -173,7 +176,7 @@ impl Beacons {
             pulse: None,
             heights,
             adopted,
-            ahead,
+            report,
             last_seen: now,
         };
 
@@ -241,7 +244,7 @@ impl Beacons {
             (known.beacon.incarnation, known.beacon.boot) == (pulse.incarnation, pulse.boot)
                 && pulse.counter > known.counter()
                 && pulse.heights.len() <= PULSE_HEIGHTS_MAX
-                && pulse.ahead.len() <= PULSE_AHEAD_MAX
+                && pulse.report.ahead.len() <= PULSE_AHEAD_MAX
         })
     }
 
@@ -251,7 +254,7 @@ impl Beacons {
             return;
         };
         known.add_heights(&pulse.heights, self.local_logs);
-        known.ahead.clone_from(&pulse.ahead);
+        known.report = Some(pulse.report.clone());
         known.last_seen = now;
         known.pulse = Some((pulse, signed));
     }
@@ -333,6 +336,8 @@ mod tests {
             charter_state: [0; 8],
             addresses: vec![],
             lan_addresses: vec![],
+            recovering: false,
+            software: String::new(),
             neighbours: vec![],
             writable: true,
             frontier_hash: [0; 32],
@@ -397,7 +402,7 @@ mod tests {
                 writable: false,
                 frontier_hash: [1; 32],
                 heights: vec![(LogId([log; 16]), counter)],
-                ahead: vec![],
+                report: StoreReport::default(),
             };
             (pulse.clone(), SignedPulse::sign(&pulse, &secret()))
         };

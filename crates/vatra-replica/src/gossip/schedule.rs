@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use vatra_model::limits::LINKS_MAX;
 use vatra_model::wire::{
     BEACON_ADDRESSES_MAX, Beacon, Neighbour, PULSE_AHEAD_MAX, PULSE_HEIGHTS_MAX, Pulse,
-    SignedBeacon, SignedPulse,
+    SignedBeacon, SignedPulse, StateDigest, StoreReport,
 };
 use vatra_model::{Frontier, LogId, MonoMs, NodeKey};
 
@@ -83,8 +83,10 @@ pub(crate) struct BeaconSchedule {
     advertised_heights: BTreeMap<LogId, u64>,
     /// The time of the last height change, for each log that pulses still report.
     recent: BTreeMap<LogId, MonoMs>,
-    /// The latest flash entries that were stored beyond a gap, oldest first.
-    ahead: Vec<(LogId, u64)>,
+    /// The state that pulses report.
+    pub(crate) digest: Option<StateDigest>,
+    /// Whether beacons report that the node is recovering.
+    pub(crate) is_recovering: bool,
     pub(super) beacon: Option<SignedBeacon>,
     pub(super) pulse: Option<SignedPulse>,
 }
@@ -111,14 +113,6 @@ impl BeaconSchedule {
     pub(crate) fn beacon_changed(&mut self, now: MonoMs) {
         self.beacon_due = self.beacon_due.min(now);
         self.last_over_metered = None;
-    }
-
-    /// Lists a durable flash entry in pulses until a height covers it, so that its origin learns of the delivery.
-    pub(crate) fn record_ahead(&mut self, log: LogId, seq: u64) {
-        if self.ahead.len() >= PULSE_AHEAD_MAX {
-            self.ahead.remove(0);
-        }
-        self.ahead.push((log, seq));
     }
 
     /// Sets this node's addresses, and schedules a beacon if they changed.
@@ -297,6 +291,24 @@ impl Gossiper<'_> {
         listed.into_iter().collect()
     }
 
+    /// Selects the ranges beyond gaps for a pulse: the newest of each log first, preferring logs that changed recently.
+    fn ahead_ranges(&self) -> Vec<(LogId, u64, u64)> {
+        let mut ranked = Vec::new();
+        for (log, state) in self.logs.iter() {
+            let is_idle = !self.gossip.schedule.recent.contains_key(log);
+            for (rank, range) in (0..PULSE_AHEAD_MAX).zip(state.ahead_ranges()) {
+                ranked.push((is_idle, rank, *log, range));
+            }
+        }
+
+        ranked.sort_unstable();
+        ranked.truncate(PULSE_AHEAD_MAX);
+        ranked
+            .into_iter()
+            .map(|(_, _, log, range)| (log, range.from, range.to))
+            .collect()
+    }
+
     fn sign_beacon(&mut self, now: Now) -> SignedBeacon {
         self.gossip.schedule.counter += 1;
         let frontier = self.logs.frontier();
@@ -331,6 +343,8 @@ impl Gossiper<'_> {
             addresses: self.gossip.schedule.addresses.clone(),
             lan_addresses: self.gossip.schedule.lan_addresses.clone(),
             neighbours: neighbours.collect(),
+            recovering: self.gossip.schedule.is_recovering,
+            software: self.identity.software.clone(),
             writable: self.is_writable,
             frontier_hash,
             heights,
@@ -408,11 +422,6 @@ impl Gossiper<'_> {
         }
 
         self.gossip.schedule.counter += 1;
-        self.gossip.schedule.ahead.retain(|(log, seq)| {
-            self.logs
-                .get(log)
-                .is_some_and(|state| *seq >= state.durable().height && state.contains_durable(*seq))
-        });
 
         let mut newest: Vec<(MonoMs, &LogId)> = self
             .gossip
@@ -439,7 +448,10 @@ impl Gossiper<'_> {
                 .filter_map(|(_, log)| height(log))
                 .filter(|(_, height)| *height > 0)
                 .collect(),
-            ahead: self.gossip.schedule.ahead.clone(),
+            report: StoreReport {
+                ahead: self.ahead_ranges(),
+                digest: self.gossip.schedule.digest,
+            },
         };
 
         self.gossip.schedule.pulse = Some(SignedPulse::sign(&pulse, &self.identity.secret));

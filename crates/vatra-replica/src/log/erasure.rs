@@ -15,8 +15,11 @@ use crate::input::{Effect, Event, IncarnationReason, Now};
 use crate::replica::Replica;
 
 impl LogState {
+    /// Returns the first sequence number at or after `seq` that is neither pruned nor in a gap of the log's cutoff.
     pub(crate) fn next_kept(&self, seq: u64) -> u64 {
-        self.removals.pruned.next_kept(self.checked.id, seq)
+        self.removals
+            .pruned
+            .next_required(self.checked.id, self.cutoff(), seq)
     }
 
     pub(crate) fn is_pruned(&self, seq: u64) -> bool {
@@ -36,8 +39,8 @@ impl LogState {
         let end = self.end();
         if self.ends_in_pruned() && height < end && self.next_kept(height) >= end {
             let named = self
-                .revocation
-                .and_then(|revocation| revocation.end.last)
+                .cutoff()
+                .and_then(|end| end.last())
                 .filter(|_| self.fork.is_none());
             self.accepted = Head {
                 height: end,
@@ -47,7 +50,7 @@ impl LogState {
     }
 
     fn is_fully_pruned(&self) -> bool {
-        self.next_kept(0) >= self.accepted.height.max(1)
+        self.removals.pruned.next_kept(self.checked.id, 0) >= self.accepted.height.max(1)
             && self.ahead.is_empty()
             && self.fork.is_none()
     }

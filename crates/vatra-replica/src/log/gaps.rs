@@ -5,7 +5,7 @@ use vatra_model::SeqRange;
 use super::LogState;
 
 impl LogState {
-    /// Returns the ranges within `[from, to)` that are neither accepted nor pruned, in ascending order.
+    /// Returns the ranges within `[from, to)` that are not accepted, pruned or void, in ascending order.
     pub(crate) fn gaps(&self, from: u64, to: u64) -> impl DoubleEndedIterator<Item = SeqRange> {
         let from = from.max(self.accepted.height).min(to);
         let after_stored = self.ahead.range(from..to).map(|(seq, _)| seq + 1);
@@ -21,5 +21,9 @@ impl LogState {
             .map(move |from| SeqRange::new(from, next_stored(from)))
             .filter(|gap| !gap.is_empty())
             .flat_map(|gap| self.removals.pruned.kept(self.checked.id, gap))
+            .flat_map(|gap| match self.cutoff() {
+                Some(end) => end.without_gaps(gap),
+                None => vec![gap],
+            })
     }
 }

@@ -131,9 +131,7 @@ impl LogState {
     /// Returns whether the current charter allows no entries in this log. Such a log uses no quota.
     fn is_void(&self) -> bool {
         self.checked.role == MemberRole::Observer
-            || self
-                .revocation
-                .is_some_and(|revocation| revocation.end.height() == 0)
+            || self.cutoff().is_some_and(|end| end.height() == 0)
     }
 
     /// Returns whether inserting `entry` would store it.

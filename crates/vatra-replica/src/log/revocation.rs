@@ -5,7 +5,7 @@
 //! with that charter converge. Stored entries past the end are kept but not served.
 
 use vatra_model::charter::{MemberRole, Writer};
-use vatra_model::{CheckedEntry, LogId, SignedHeader};
+use vatra_model::{LogId, SignedHeader};
 
 use super::{AheadRow, LogState};
 use crate::fetch::is_void_log;
@@ -92,24 +92,21 @@ impl Replica {
         let Some(end) = self.trust.charter().log_end(writer, log) else {
             return;
         };
-        let Some(lookup) = self.logs.end_at(log, end) else {
+        let Some(lookup) = self.logs.end_at(log, &end) else {
             return;
         };
 
         self.writes
             .retain_of(log, |entry| end.covers(entry.header().seq, entry.hash()));
-        let is_other_last = |entry: &CheckedEntry| {
-            let header = entry.header();
-            header.log == *log
-                && end.last.is_some_and(|(last, _)| header.seq == last)
-                && !end.covers(header.seq, entry.hash())
-        };
-
         // Staged entries were dropped above, but an in-flight batch cannot be cancelled and will reach the disk.
-        if self.writes.in_flight().any(|entry| is_other_last(entry))
-            && let Some(state) = self.logs.get_mut(log)
-        {
-            state.mark_last_conflicting();
+        for entry in self.writes.in_flight() {
+            let header = entry.header();
+            if header.log == *log
+                && end.contradicts(header.seq, entry.hash())
+                && let Some(state) = self.logs.get_mut(log)
+            {
+                state.mark_conflict(header.seq.0);
+            }
         }
 
         self.forks.end_log(log, &end, lookup);
@@ -154,6 +151,23 @@ impl Replica {
         }
 
         self.forks.check_broken_chain(&log, &mut self.logs);
+    }
+
+    /// Compares stored `headers` with the pins before the gaps of a log's cutoff.
+    pub(crate) fn check_pins(&mut self, log: LogId, headers: &[SignedHeader]) {
+        if self.logs.get(&log).and_then(LogState::cutoff).is_none() {
+            return;
+        }
+
+        for row in headers.iter().filter_map(AheadRow::of) {
+            if self
+                .logs
+                .get_mut(&log)
+                .is_some_and(|state| state.check_pin(&row))
+            {
+                self.fetch.log_changed(log);
+            }
+        }
     }
 
     /// Extends a reopened log with stored entries, if `headers` are a page of its scan.

@@ -11,35 +11,41 @@ use vatra_model::{EntryHash, Head, LogId, Seq};
 use super::{Ahead, AheadRow, LogState, Logs};
 
 /// The end of one log whose key is revoked.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct RevokedEnd {
     pub(super) end: LogEnd,
     /// Whether the contiguous prefix reached the end, and a store lookup must still show which entry is at the last
     /// valid sequence number.
     pub(super) is_unresolved: bool,
-    /// Whether the store has a different entry at the last valid sequence number than the one that the revocation
-    /// names.
-    pub(super) is_conflicting: bool,
+    /// The lowest sequence number at which the store has a different entry than the one that the cutoff pins.
+    pub(super) conflict: Option<u64>,
 }
 
 impl Logs {
     /// Removes the ends that `charter` has raised or lifted, and returns the affected logs.
     ///
-    /// Their heads stay at the old ends until the later entries have been found in the store or fetched again.
+    /// Their heads stay before the first void entry until the later entries have been found in the store or fetched again.
     pub(crate) fn reopen(&mut self, charter: &Charter) -> BTreeSet<LogId> {
         let mut reopened = BTreeSet::new();
         for (log, state) in &mut self.logs {
-            if state.revocation.is_some_and(|old| {
-                old.end
-                    .is_raised_by(charter.log_end(state.checked.writer(), log))
-            }) {
-                if state.unresolved_end().is_some() {
-                    state.accepted = Head::EMPTY;
-                    state.durable = Head::EMPTY;
-                }
-                state.revocation = None;
-                reopened.insert(*log);
-            }
+            let next = charter.log_end(state.checked.writer(), log);
+            let Some(old) = state
+                .revocation
+                .take_if(|old| old.end.is_raised_by(next.as_ref()))
+            else {
+                continue;
+            };
+
+            // The head may have skipped gaps whose entries are now needed.
+            let head = match old.end.prefix() {
+                Some(prefix) if !old.is_unresolved => Head {
+                    height: prefix.last.0.saturating_add(1),
+                    head: prefix.hash,
+                },
+                _ => Head::EMPTY,
+            };
+            state.lower_head(head);
+            reopened.insert(*log);
         }
 
         self.touched.extend(&reopened);
@@ -73,8 +79,8 @@ impl Logs {
     ///
     /// Returns `None` if the log is unknown or already ends there. Otherwise the inner value is the sequence number to
     /// look up in the store, if a lookup is needed to determine the new head.
-    pub(crate) fn end_at(&mut self, log: &LogId, end: LogEnd) -> Option<Option<Seq>> {
-        let known = self.get(log)?.revocation.map(|revocation| revocation.end);
+    pub(crate) fn end_at(&mut self, log: &LogId, end: &LogEnd) -> Option<Option<Seq>> {
+        let known = self.get(log)?.cutoff();
         if known == Some(end) {
             return None;
         }
@@ -86,41 +92,46 @@ impl Logs {
 }
 
 impl LogState {
+    /// Returns the entries that remain valid, if a cutoff applies to the log.
+    pub(crate) fn cutoff(&self) -> Option<&LogEnd> {
+        self.revocation.as_ref().map(|revocation| &revocation.end)
+    }
+
     /// Returns whether no revocation invalidates the entry with this sequence number and hash.
     pub(crate) fn covers(&self, seq: u64, hash: EntryHash) -> bool {
-        self.revocation
-            .is_none_or(|revocation| revocation.end.covers(Seq(seq), hash))
+        self.cutoff().is_none_or(|end| end.covers(Seq(seq), hash))
     }
 
     /// Returns the last valid sequence number while its store lookup is pending.
     pub(crate) fn unresolved_end(&self) -> Option<Seq> {
         self.revocation
+            .as_ref()
             .filter(|revocation| revocation.is_unresolved)?
             .end
-            .last
+            .last()
             .map(|(seq, _)| seq)
     }
 
-    pub(super) fn end_at(&mut self, end: LogEnd) {
+    pub(super) fn end_at(&mut self, end: &LogEnd) {
         let end_seq = end.height();
         // A fork at or after the end involves only invalid entries, so discard it.
         self.fork = self.fork.take().filter(|fork| fork.seq < end_seq);
         if let Some(fork) = &mut self.fork {
-            fork.end_at(&end);
+            fork.end_at(end);
         }
-        let last = end.last.map(|(seq, _)| seq.0);
 
         // Only a durable entry can conflict. A staged one is dropped before it reaches the disk.
-        let is_other = |(seq, ahead): (&u64, &Ahead)| {
-            ahead.durable && Some(*seq) == last && !end.covers(Seq(*seq), ahead.hash)
-        };
-        let is_other = self.ahead.iter().any(is_other);
+        let conflict = self
+            .ahead
+            .iter()
+            .find(|(seq, ahead)| ahead.durable && end.contradicts(Seq(**seq), ahead.hash))
+            .map(|(seq, _)| *seq);
         self.ahead
             .retain(|seq, ahead| end.covers(Seq(*seq), ahead.hash));
         self.closing.retain(|seq| *seq < end_seq);
         self.broken = self.broken.filter(|broken| *broken < end_seq);
 
-        let named = end.last.map_or(Head::EMPTY, |(_, hash)| Head {
+        let named = end.last().map_or(Head::EMPTY, |(_, hash)| Head {
             height: end_seq,
             head: hash,
         });
@@ -142,19 +153,53 @@ impl LogState {
         }
 
         self.revocation = Some(RevokedEnd {
-            end,
+            end: end.clone(),
             is_unresolved: is_open,
-            is_conflicting: is_other,
+            conflict,
         });
+        if end.gaps().next().is_some() {
+            self.close_gap();
+        }
         self.update_fork_head();
     }
 
-    /// Records that the entry at the last valid sequence number, stored or being written, differs from the one that the
-    /// revocation names.
-    pub(super) fn mark_last_conflicting(&mut self) {
+    /// Records that the entry at `seq`, stored or being written, differs from the one that the cutoff pins.
+    pub(super) fn mark_conflict(&mut self, seq: u64) {
         if let Some(revocation) = &mut self.revocation {
-            revocation.is_conflicting = true;
+            revocation.conflict = Some(revocation.conflict.map_or(seq, |known| known.min(seq)));
         }
+    }
+
+    /// Moves the head back if a `stored` entry before a gap is not the pinned one. Returns whether it did.
+    ///
+    /// No hash chain crosses a gap, so equal heads would not reveal the difference. The pinned entry is then fetched, and
+    /// proves the fork.
+    pub(super) fn check_pin(&mut self, stored: &AheadRow) -> bool {
+        let is_other = self.cutoff().is_some_and(|end| {
+            stored.seq.saturating_add(1) < end.height()
+                && end.contradicts(Seq(stored.seq), stored.hash)
+        });
+        if !is_other || stored.seq >= self.end() {
+            return false;
+        }
+
+        self.mark_conflict(stored.seq);
+        self.lower_head(Head {
+            height: stored.seq,
+            head: stored.prev,
+        });
+        true
+    }
+
+    fn lower_head(&mut self, lower: Head) {
+        for head in [&mut self.accepted, &mut self.durable] {
+            if head.height > lower.height {
+                *head = lower;
+            }
+        }
+
+        self.recent.retain(|(seq, _)| *seq < lower.height);
+        self.closing.retain(|seq| *seq < lower.height);
     }
 
     /// Sets the head from the stored headers at the last valid sequence number and the one before it.
@@ -168,7 +213,7 @@ impl LogState {
         };
 
         revocation.is_unresolved = false;
-        let Some((last, named)) = revocation.end.last else {
+        let Some((last, named)) = revocation.end.last() else {
             return;
         };
 
@@ -176,14 +221,14 @@ impl LogState {
         let at = |seq: Option<u64>| stored.iter().find(|row| Some(row.seq) == seq);
         let left = match (at(Some(last.0)), at(last.0.checked_sub(1))) {
             (Some(row), _) if row.hash == named => {
-                revocation.is_conflicting = false;
+                revocation.conflict.take_if(|seq| *seq == last.0);
                 Head {
                     height: end_seq,
                     head: named,
                 }
             }
             (Some(row), _) => {
-                revocation.is_conflicting = true;
+                revocation.conflict.get_or_insert(last.0);
                 Head {
                     height: last.0,
                     head: row.prev,
@@ -209,20 +254,22 @@ impl LogState {
         }
     }
 
-    /// Returns whether `seq` is the last valid sequence number and a conflicting entry occupies it in the store.
+    /// Returns whether the store may have an entry of another branch at `seq`, because it contradicts a pin.
     pub(super) fn has_conflict_at(&self, seq: u64) -> bool {
-        let last =
-            |revocation: RevokedEnd| revocation.end.last.is_some_and(|(last, _)| last.0 == seq);
-        self.revocation
-            .is_some_and(|revocation| revocation.is_conflicting && last(revocation))
+        let conflict = self
+            .revocation
+            .as_ref()
+            .and_then(|revocation| revocation.conflict);
+        conflict.is_some_and(|conflict| conflict <= seq)
     }
 
     /// Clears the pending lookup and the conflict flag, because a fork below the revocation end now determines the
     /// head.
     pub(super) fn end_at_fork(&mut self) {
+        let fork_seq = self.fork.as_ref().map_or(0, |fork| fork.seq);
         if let Some(revocation) = &mut self.revocation {
             revocation.is_unresolved = false;
-            revocation.is_conflicting = false;
+            revocation.conflict.take_if(|seq| *seq >= fork_seq);
         }
     }
 }

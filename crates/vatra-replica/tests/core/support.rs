@@ -36,6 +36,8 @@ pub(crate) fn bare_beacon(at: WallMs, of: u8) -> Beacon {
         charter_state: [0; 8],
         addresses: vec![],
         lan_addresses: vec![],
+        recovering: false,
+        software: String::new(),
         neighbours: vec![],
         writable: true,
         frontier_hash: Frontier::default().hash(),

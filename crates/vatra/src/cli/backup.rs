@@ -9,7 +9,7 @@ use std::time::Duration;
 use anyhow::Context;
 use clap::Args;
 use serde_json::json;
-use vatra_api_types::routes::WriteSnapshot;
+use vatra_api_types::routes::{EndRecovery, WriteSnapshot};
 use vatra_client::blocking::wait;
 use vatra_model::certificate::SignedCertificate;
 use vatra_node::config::directory::{NodePlan, PeerAddition, add_peers};
@@ -289,6 +289,18 @@ pub(crate) fn restore(args: &RestoreArgs, out: &mut Printer) -> anyhow::Result<E
         "start the node: it opens a new incarnation and recovers its later entries from its peers; check \
              progress with `vatra doctor --dir {dir}`"
     ));
+    Ok(Exit::Success)
+}
+
+pub(crate) fn end_recovery(target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
+    let result = target.connect()?.call(EndRecovery {})?;
+    let line = if result.was_recovering {
+        "ended the recovery: feeds are served again, and may be outdated until the node catches up"
+    } else {
+        "the node is not recovering"
+    };
+
+    out.json_or_line(&result, line)?;
     Ok(Exit::Success)
 }
 

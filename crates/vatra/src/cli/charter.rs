@@ -5,6 +5,7 @@
 
 mod found;
 mod heads;
+mod impact;
 mod quota;
 mod review;
 mod revoke;
@@ -549,7 +550,7 @@ fn describe_draft(draft: &CharterDraft, review: &Review) -> anyhow::Result<Strin
     }
 
     lines.extend(review.statements.iter().cloned());
-    if let Some(voided) = review.voided {
+    if let Some(voided) = &review.voided {
         lines.push(format!("on the selected node, this draft voids {voided}"));
     }
 
@@ -607,7 +608,8 @@ fn last_valid_json(cutoff: &Cutoff) -> Vec<Value> {
     cutoff
         .logs
         .iter()
-        .map(|(log, (seq, hash))| json!({"log": log, "seq": seq, "hash": hash}))
+        .flat_map(|(log, end)| end.ranges().iter().map(move |range| (log, range)))
+.map(|(log, range)| json!({"log": log, "first": range.first, "seq": range.last, "hash": range.hash}))
         .collect()
 }
 

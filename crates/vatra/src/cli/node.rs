@@ -60,6 +60,8 @@ pub(crate) enum NodeCommand {
     Key(KeyCommand),
     /// Reload a running node's configuration without a restart.
     Reload,
+    /// Serve feeds although a restored or new node has not caught up with a peer.
+    EndRecovery,
     /// Alias of `vatra peer`, kept for existing scripts.
     #[command(subcommand, hide = true)]
     Peer(PeerCommand),
@@ -153,6 +155,7 @@ pub(crate) fn run(
         NodeCommand::Revoke(args) => node_keys::revoke(&args, target, out)?,
         NodeCommand::Accept(args) => signing::accept(&args, target, out)?,
         NodeCommand::Key(command) => sealing_keys::run(&command, target, out)?,
+        NodeCommand::EndRecovery => backup::end_recovery(target, out)?,
         NodeCommand::Reload => reload::run(target, out)?,
         NodeCommand::Peer(command) => peer::run(command, target, out)?,
     };

@@ -6,7 +6,6 @@ use std::path::{Path, PathBuf};
 use anyhow::Context;
 use clap::Args;
 use serde_json::json;
-use vatra_api_types::routes::ReadStatus;
 use vatra_model::MemberCode;
 use vatra_model::charter::{Charter, OwnRevocation, Revocation};
 use vatra_node::config::directory::replace_key;
@@ -56,10 +55,13 @@ pub(crate) struct RevokeArgs {
     node: RevokedNode,
     #[command(flatten)]
     root: RootKeyArgs,
-    /// Proceed even if the queried node is missing entries of this member or does not know the key. The missing entries
+    /// Proceed even if the queried node is recovering, lacks entries of the key or does not know it. The missing entries
     /// are permanently retracted on all nodes.
     #[arg(long)]
     force: bool,
+    /// Show what the revocation would retract and which members have not confirmed, and sign nothing.
+    #[arg(long)]
+    dry_run: bool,
 }
 
 pub(super) fn rotate(args: &RotateArgs, out: &mut Printer) -> anyhow::Result<Exit> {
@@ -173,9 +175,6 @@ pub(super) fn revoke(
         }
         RootKey::Offline(_) => (queried.certificate().member, None),
     };
-    if !args.force {
-        check_caught_up(&plan, code, target)?;
-    }
 
     if let Some(member) = plan.member
         && member != code
@@ -186,11 +185,32 @@ pub(super) fn revoke(
         );
     }
 
-    if let RootKey::Offline(file) = args.root.get() {
-        if !out.is_json() {
-            plan.print(&plan.revocation, out)?;
-        }
+    let (voided, warnings) = plan.impact(&target.connect()?)?;
+    let summary = json!({
+        "key": key,
+        "node": plan.revocation.name,
+        "member": code,
+        "statements": plan.revocation.cutoff.statements,
+        "voided": voided,
+        "unconfirmed": plan.unconfirmed,
+    });
+    if !out.is_json() {
+        plan.print(&plan.revocation, out)?;
+        out.line(&format!("retracted on this node: {voided}"))?;
+    }
+    for warning in &warnings {
+        print::warning(warning);
+    }
 
+    if args.dry_run {
+        out.json_or_line(&summary, "nothing was signed")?;
+        return Ok(Exit::Success);
+    }
+    if !args.force {
+        check_caught_up(&plan)?;
+    }
+
+    if let RootKey::Offline(file) = args.root.get() {
         print::note("the key remains valid until you have run `vatra node accept`");
         let revoke = Some(DraftRevocation::new(&plan.revocation, &plan.certificates));
         let request = SigningRequest {
@@ -200,15 +220,19 @@ pub(super) fn revoke(
         return signing::write_request(&request, file, out);
     }
 
+    if !args.force && !warnings.is_empty() {
+        signing::confirm_if_attended("Sign this revocation?")?;
+    }
+
     let keys = keys.context("the member's keys are required")?;
     let charter = with_revocation(current_charter(dir)?, &keys, plan.revocation.clone())?;
     install_charter(dir, &charter)?;
 
     let exit = reload::apply(target)?;
     if out.is_json() {
-        out.json(&json!({"key": key, "node": plan.revocation.name, "member": code, "statements": plan.revocation.cutoff.statements}))?;
+        out.json(&summary)?;
     } else {
-        plan.print(&plan.revocation, out)?;
+        out.line("the key is revoked")?;
         print::hint(&format!(
             "earlier entries signed with this key remain valid, including any written by an attacker: review \
                  them with `vatra alert list --owner {code}`, find the log and sequence number of a forged change \
@@ -221,23 +245,17 @@ pub(super) fn revoke(
 
 /// Fails if the queried node may be missing entries of the node being revoked, because the revocation would retract
 /// them.
-fn check_caught_up(
-    plan: &RevocationPlan,
-    member: MemberCode,
-    target: &Target,
-) -> anyhow::Result<()> {
+fn check_caught_up(plan: &RevocationPlan) -> anyhow::Result<()> {
     anyhow::ensure!(
         plan.member.is_some(),
         "the queried node has no entries of this key, so none would remain valid; query another node, or use \
              --force"
     );
 
-    let status = target.connect()?.call(ReadStatus {})?.status;
-    let missing = status.behind.get(&member).map_or(0, |lag| lag.entries);
     anyhow::ensure!(
-        missing == 0,
-        "the queried node is missing {missing} entries of {member}, which would be retracted on all nodes; wait \
-             until it has caught up, query another node, or use --force"
+        plan.unconfirmed.ahead.is_empty() && !plan.unconfirmed.recovering,
+        "nothing was signed: the queried node has not caught up, and the entries that it is missing would be \
+         retracted on all nodes; wait, query another node, or use --force"
     );
     Ok(())
 }

@@ -234,10 +234,15 @@ fn confirm_request(
         print::note(&print::sanitize(effect));
     }
 
+    confirm_if_attended("Sign this request?")
+}
+
+/// Asks `question` if a person is at the terminal, and fails unless they agree.
+pub(super) fn confirm_if_attended(question: &str) -> anyhow::Result<()> {
     let is_attended =
         print::stderr_is_terminal() && std::io::IsTerminal::is_terminal(&std::io::stdin());
     ensure!(
-        !is_attended || input::confirm("Sign this request?", std::io::stdin())?,
+        !is_attended || input::confirm(question, std::io::stdin())?,
         "nothing was signed"
     );
     Ok(())

@@ -314,10 +314,7 @@ fn describe_cutoff(entries: &str, cutoff: &Cutoff) -> String {
     let Cutoff { logs, statements } = cutoff;
     let mut text = format!("all of {entries} are retracted");
     if !logs.is_empty() {
-        let kept = abbreviate(
-            logs.iter()
-                .map(|(log, (seq, _))| format!("0 to {seq} of log {log}")),
-        );
+        let kept = abbreviate(logs.iter().map(|(log, end)| format!("{end} of log {log}")));
         text.push_str(&format!(
             ", except entries {kept}; all erasures and checkpoints in them are void"
         ));

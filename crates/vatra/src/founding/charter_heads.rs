@@ -8,7 +8,9 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use serde::{Deserialize, Serialize};
 use vatra_model::certificate::SignedCertificate;
-use vatra_model::charter::{Charter, CharterEpoch, Cutoff, MemberCutoff, Revocation, Writer};
+use vatra_model::charter::{
+    Charter, CharterEpoch, Cutoff, LogEnd, MemberCutoff, PinnedRange, Revocation, Writer,
+};
 use vatra_model::{ChangeId, EntryHash, LogId, MemberCode, Seq};
 use vatra_node::config::decode_certificate;
 use vatra_node::maintenance::StoredHead;
@@ -32,37 +34,53 @@ pub(super) struct DraftNode {
     last_valid: Vec<DraftEntry>,
 }
 
-/// The last valid entry of a log in a draft file.
+/// A range of valid entries in a draft file, which ends with the entry `seq`.
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct DraftEntry {
     log: LogId,
+    #[serde(default)]
+    first: Seq,
     seq: Seq,
     hash: EntryHash,
 }
 
 impl DraftEntry {
     pub(super) fn list(cutoff: &Cutoff) -> Vec<DraftEntry> {
-        cutoff
-            .logs
-            .iter()
-            .map(|(log, (seq, hash))| DraftEntry {
-                log: *log,
-                seq: *seq,
-                hash: *hash,
-            })
-            .collect()
+        let mut entries = Vec::new();
+        for (log, end) in &cutoff.logs {
+            for range in end.ranges() {
+                entries.push(DraftEntry {
+                    log: *log,
+                    first: range.first,
+                    seq: range.last,
+                    hash: range.hash,
+                });
+            }
+        }
+
+        entries
     }
 
     pub(super) fn to_cutoff(entries: &[DraftEntry], statements: &BTreeSet<ChangeId>) -> Cutoff {
-        let logs = entries
-            .iter()
-            .map(|last| (last.log, (last.seq, last.hash)))
-            .collect();
-        Cutoff {
-            logs,
-            statements: statements.clone(),
+        let mut by_log: BTreeMap<LogId, Vec<PinnedRange>> = BTreeMap::new();
+        for entry in entries {
+            by_log.entry(entry.log).or_default().push(PinnedRange {
+                first: entry.first,
+                last: entry.seq,
+                hash: entry.hash,
+            });
         }
+
+        let mut cutoff = Cutoff {
+            statements: statements.clone(),
+            ..Cutoff::default()
+        };
+        for (log, ranges) in by_log {
+            cutoff.keep(log, LogEnd::from_iter(ranges));
+        }
+
+        cutoff
     }
 }
 

@@ -113,7 +113,7 @@ fn replaced_root_key_certifies_nothing_new() {
     );
     assert_eq!(
         second.log_end(writer(91, 0), &LogId([9; 16])),
-        Some(LogEnd { last: None })
+        Some(LogEnd::default())
     );
     assert!(second.admit_in_term(&certificate(92, 5), 1).is_ok());
     assert!(

@@ -4,12 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use vatra_model::{Incarnation, NodeKey};
+use vatra_model::NodeKey;
 use vatra_replica::Trust;
 use vatra_transport::LinkId;
 
 use super::{Driver, HOUSEKEEPING_INTERVAL};
-use crate::maintenance::mark_own_logs_complete;
+
 use crate::runtime::address_book::AddressBook;
 use crate::runtime::peer_policy::{Bans, PeerPolicy};
 use crate::site::host::are_siblings;
@@ -31,8 +31,6 @@ pub(super) struct Neighbours {
     started_at: Instant,
     /// Whether peers were last selected during the startup period.
     selected_during_startup: bool,
-    /// The incarnation for which the store was marked as containing everything that this node wrote.
-    confirmed_incarnation: Option<Incarnation>,
 }
 
 impl Neighbours {
@@ -49,7 +47,6 @@ impl Neighbours {
             reachable,
             started_at,
             selected_during_startup: true,
-            confirmed_incarnation: None,
         }
     }
 }
@@ -67,7 +64,7 @@ impl Driver {
         }
 
         self.neighbours.reachable.0 = now;
-        self.persist_peer_state(now);
+        self.save_address_book(now);
         self.announce_node_changes();
 
         let has_settled = self.neighbours.selected_during_startup
@@ -123,39 +120,17 @@ impl Driver {
         neighbours.reachable = (Instant::now(), reachable);
     }
 
-    /// Saves the address book and, once a peer has confirmed it, the fact that the store contains everything that this
-    /// node wrote.
-    pub(super) fn persist_peer_state(&mut self, now: Instant) {
+    pub(super) fn save_address_book(&mut self, now: Instant) {
         if !self.core.is_writable() {
             return;
         }
 
-        self.neighbours
-            .address_book
-            .set_names(self.mesh.resolved_names());
-
-        let mut commit = self
-            .neighbours
-            .address_book
-            .take_pending_commit(now)
-            .unwrap_or_default();
-
-        let incarnation = self.core.replica().incarnation();
-        let is_complete = self.core.replica().has_complete_own_logs();
-        if self.neighbours.confirmed_incarnation != Some(incarnation) && is_complete {
-            mark_own_logs_complete(&mut commit, incarnation);
-        }
-        if commit.meta.is_empty() {
-            return;
-        }
-
-        match self.core.commit_rows(&commit) {
-            Ok(()) => {
-                self.neighbours.confirmed_incarnation = Some(incarnation).filter(|_| is_complete)
-            }
-            Err(error) => {
-                tracing::warn!(%error, "failed to save peer addresses and state; peers will announce them again");
-            }
+        let address_book = &mut self.neighbours.address_book;
+        address_book.set_names(self.mesh.resolved_names());
+        if let Some(commit) = address_book.take_pending_commit(now)
+            && let Err(error) = self.core.commit_rows(&commit)
+        {
+            tracing::warn!(%error, "failed to save peer addresses; peers will announce them again");
         }
     }
 }

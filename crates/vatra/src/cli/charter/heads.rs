@@ -2,9 +2,9 @@
 
 use anyhow::Context;
 use vatra_api_types::routes::ListLogs;
-use vatra_api_types::{LogContents, LogEntry, LogHead};
+use vatra_api_types::{LogEntry, LogHead};
 use vatra_model::certificate::SignedCertificate;
-use vatra_model::charter::{Cutoff, MemberCutoff, Writer};
+use vatra_model::charter::{Cutoff, LogEnd, MemberCutoff, Writer};
 use vatra_model::{LogId, MemberCode, Seq};
 use vatra_node::config::{NodeConfig, decode_certificate};
 use vatra_node::maintenance::{StoredHead, stored_heads};
@@ -15,11 +15,12 @@ use crate::cli::print;
 use crate::cli::target::Target;
 use crate::founding::CharterDraft;
 
-const ALL_LOGS: ListLogs = ListLogs {
+pub(super) const ALL_LOGS: ListLogs = ListLogs {
     node: None,
     log: None,
     seq: None,
     from: None,
+    to: None,
 };
 
 /// A log that the node stores, with its decoded certificate.
@@ -46,25 +47,18 @@ impl ListedLog {
         Writer::new(self.certificate.certificate(), self.head.incarnation)
     }
 
-    /// Returns the last entry that the node stores without a gap, on any branch.
-    pub(super) fn highest(&self) -> Option<LogEntry> {
-        self.head.last_stray.or(self.head.last)
+    /// Returns all entries that the node stores, on any branch.
+    pub(super) fn stored(&self) -> LogEnd {
+        self.head.ranges.iter().copied().collect()
     }
 
     fn to_head(&self) -> StoredHead {
-        let cutoff = Cutoff {
-            logs: self
-                .highest()
-                .map(|last| (self.head.log, (last.seq, last.hash)))
-                .into_iter()
-                .collect(),
-            statements: self
-                .head
-                .statements
-                .iter()
-                .map(|statement| statement.id)
-                .collect(),
-        };
+        let mut cutoff = Cutoff::default();
+        cutoff.keep(self.head.log, self.stored());
+        cutoff
+            .statements
+            .extend(self.head.statements.iter().map(|statement| statement.id));
+
         StoredHead {
             certificate: self.certificate.clone(),
             incarnation: self.head.incarnation,
@@ -90,20 +84,6 @@ pub(super) fn entry_at(
         .and_then(|head| head.last))
 }
 
-/// Counts the changes in the entries of `log`, starting at sequence number `from`.
-pub(super) fn contents_from(api: &Api, log: LogId, from: u64) -> anyhow::Result<LogContents> {
-    let logs = api
-        .call(ListLogs {
-            log: Some(log),
-            from: Some(from),
-            ..ALL_LOGS
-        })?
-        .logs;
-    logs.first()
-        .and_then(|head| head.contents)
-        .context("response is missing the contents of a log")
-}
-
 /// Returns the cutoff that removed or demoted `member`, extended to the later entries and statements that the selected
 /// node stores.
 ///
@@ -121,21 +101,14 @@ pub(super) fn extended_cutoff(
     })?;
     let mut extended = earlier.clone();
     for log in ListedLog::list(&target.connect()?)? {
-        let end = earlier.cutoff.logs.get(&log.head.log).map(|(seq, _)| *seq);
         if charter.member_cutoff(log.writer()) != Some(earlier) {
             continue;
         }
-        let last = match log.highest() {
-            Some(last) if Some(last.seq) > end => last,
-            _ => continue,
-        };
-
-        extended
-            .cutoff
-            .logs
-            .insert(log.head.log, (last.seq, last.hash));
+        let end = earlier.cutoff.end_of(&log.head.log);
+        let both = end.ranges().iter().chain(&log.head.ranges);
+        extended.cutoff.keep(log.head.log, both.copied().collect());
         for statement in &log.head.void_statements {
-            if Some(statement.seq) > end && statement.seq <= last.seq {
+            if !end.contains(statement.seq) {
                 extended.cutoff.statements.insert(statement.id);
             }
         }

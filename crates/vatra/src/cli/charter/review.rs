@@ -3,19 +3,18 @@
 //! A review needs only the draft. If a node is selected, the draft is also compared with that node's charter,
 //! certificates and logs, which the drafter cannot influence.
 
-use std::collections::BTreeMap;
-use std::fmt;
+use std::collections::{BTreeMap, BTreeSet};
 
-use serde::Serialize;
 use vatra_api_types::routes::ReadStatus;
-use vatra_api_types::{LogContents, LogEntry, LogStatement, ReplicationLag, Status};
+use vatra_api_types::{LogEntry, LogStatement, Status};
 use vatra_model::certificate::{NodeCertificate, SignedCertificate};
-use vatra_model::charter::{Charter, CharterEpoch, Cutoff, Revocation};
+use vatra_model::charter::{Charter, CharterEpoch, Cutoff, PinnedRange, Revocation};
 use vatra_model::erasure::ChangeRef;
 use vatra_model::{MemberCode, NodeKey};
 use vatra_node::config::{ConfigFile, decode_certificate};
 
-use super::heads::{ListedLog, contents_from, entry_at};
+use super::heads::{ListedLog, entry_at};
+use super::impact::{self, Voided};
 use crate::cli::api::Api;
 use crate::cli::target::Target;
 use crate::founding::charter_changes::{abbreviate, revoked_nodes};
@@ -33,46 +32,12 @@ pub(super) struct Review {
     pub(super) warnings: Vec<String>,
 }
 
-/// Number of stored changes that lose their effect.
-#[derive(Clone, Copy, Default, Serialize)]
-pub(super) struct Voided(LogContents);
-
-impl Voided {
-    fn add(&mut self, more: LogContents) {
-        let Voided(sum) = self;
-        sum.records = sum.records.saturating_add(more.records);
-        sum.edits = sum.edits.saturating_add(more.edits);
-        sum.responses = sum.responses.saturating_add(more.responses);
-        sum.unreadable = sum.unreadable.saturating_add(more.unreadable);
-        sum.truncated |= more.truncated;
-    }
-}
-
-impl fmt::Display for Voided {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let LogContents {
-            records,
-            edits,
-            responses,
-            unreadable,
-            truncated,
-        } = self.0;
-        let bound = if truncated { "at least " } else { "" };
-        write!(
-            f,
-            "{bound}{records} records, {edits} edits, {responses} responses and {unreadable} unreadable changes"
-        )
-    }
-}
-
 /// Certificates and logs that the selected node knows.
 #[derive(Default)]
 pub(super) struct Witness {
     /// Certificates, not yet verified.
     pub(super) certificates: Vec<SignedCertificate>,
     pub(super) logs: Vec<ListedLog>,
-    /// Entries of each member that the node is missing.
-    behind: BTreeMap<MemberCode, ReplicationLag>,
     /// Client of the node, if it has responded.
     api: Option<Api>,
     /// Reason why the node has not responded.
@@ -158,7 +123,7 @@ impl Witness {
         let status = api.call(ReadStatus {})?.status;
         self.certificates.extend(certificates_in(&logs, &status));
         self.logs = logs;
-        self.behind = status.behind;
+
         self.api = Some(api);
         Ok(())
     }
@@ -192,17 +157,31 @@ impl Witness {
                 continue;
             };
 
-            let height = log.highest().map_or(0, |last| last.seq.0.saturating_add(1));
-            let stored = height.min(log.head.ended.unwrap_or(u64::MAX));
-            if stored > end.height() {
-                *retracted.entry(writer.key).or_default() += stored - end.height();
-                voided.add(contents_from(api, id, end.height())?);
+            let entries = voided.add(api, &log.head, &end)?;
+            if entries > 0 {
+                *retracted.entry(writer.key).or_default() += entries;
             }
-
             review_statements(log, &next, review);
         }
 
+        review.warnings.extend(voided.warnings(api));
         review.voided = Some(voided);
+
+        let mut ended = BTreeSet::from_iter(epoch.revocations.iter().map(|revoked| revoked.key));
+        for cutoff in &epoch.cutoffs {
+            let nodes = self.certificates.iter().filter(|node| {
+                node.certificate().member == cutoff.member && !cutoff.trusted.contains(node)
+            });
+            ended.extend(nodes.map(|node| node.certificate().key));
+        }
+        for key in ended {
+            let members = impact::unconfirmed(api, key)?;
+            review.warnings.extend(impact::unconfirmed_warnings(
+                &members,
+                &format!("key {key}"),
+            ));
+        }
+
         for (key, count) in retracted {
             review.warnings.push(format!(
                 "this draft retracts {count} of the selected node's stored entries of key {key}"
@@ -227,15 +206,6 @@ impl Witness {
         for cutoff in &epoch.cutoffs {
             let warning = self.check_ends(api, &cutoff.cutoff, cutoff.member.as_str())?;
             review.warnings.extend(warning);
-
-            if let Some(lag) = self.behind.get(&cutoff.member)
-                && lag.entries > 0
-            {
-                review.warnings.push(format!(
-                    "the selected node is missing entries of {}, which the draft may retract; wait until it has caught up",
-                    cutoff.member
-                ));
-            }
         }
 
         Ok(())
@@ -255,14 +225,24 @@ impl Witness {
             .collect();
 
         let mut unknown = Vec::new();
-        for (log, (seq, hash)) in &cutoff.logs {
+        let ranges = cutoff
+            .logs
+            .iter()
+            .flat_map(|(log, end)| end.ranges().iter().map(move |range| (log, range)));
+        for (
+            log,
+            range @ PinnedRange {
+                last: seq, hash, ..
+            },
+        ) in ranges
+        {
             let named = Some(LogEntry {
                 seq: *seq,
                 hash: *hash,
             });
             let is_stored = match stored.get(log) {
                 None => false,
-                Some(head) if head.last == named || head.last_stray == named => true,
+                Some(head) if head.last == named || head.ranges.contains(range) => true,
                 Some(_) => match entry_at(api, *log, *seq) {
                     Err(error) if error.status() == Some(404) => false,
                     entry => entry? == named,

@@ -5,15 +5,17 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
+use std::time::{Duration, Instant};
 
 use clap::Args;
 use vatra_api_types::routes::ReadStatus;
-use vatra_api_types::{LogEntry, LogStatement, Status};
+use vatra_api_types::{LogHead, LogStatement, Status, UnconfirmedMembers};
 use vatra_model::certificate::SignedCertificate;
-use vatra_model::charter::{Cutoff, Revocation};
+use vatra_model::charter::{Cutoff, LogEnd, Revocation};
 use vatra_model::{ChangeId, LogId, MemberCode, NodeKey, Seq};
 
 use super::heads::{ListedLog, entry_at};
+use super::impact::{self, Voided};
 use super::print_draft;
 use super::review::certificates_in;
 use crate::cli::api::Api;
@@ -91,17 +93,19 @@ pub(in crate::cli) struct RevocationPlan {
     pub(in crate::cli) member: Option<MemberCode>,
     /// Certificates for the key that the queried node knows.
     pub(in crate::cli) certificates: Vec<SignedCertificate>,
+    /// The members that may have further entries of the key.
+    pub(in crate::cli) unconfirmed: UnconfirmedMembers,
     logs: Vec<PlannedLog>,
 }
 
-/// One log of the revoked key, with the last entry that remains valid.
+/// One log of the revoked key, with the entries that remain valid.
 struct PlannedLog {
-    log: LogId,
-    last: Option<LogEntry>,
-    statements: Vec<LogStatement>,
-    /// Whether an earlier cutoff has ended the log, and so has kept `statements` deliberately.
-    is_ended: bool,
+    head: LogHead,
+    kept: LogEnd,
 }
+
+/// Time for which the queried node may catch up with entries that other nodes have reported.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) fn run(args: &RevokeArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
     let mut draft = CharterDraft::read(&args.draft)?;
@@ -134,24 +138,41 @@ pub(super) fn run(args: &RevokeArgs, target: &Target, out: &mut Printer) -> anyh
     print_draft(&draft, target, out)
 }
 
-/// Queries a running node to resolve the key and find the last valid entry of each of its logs.
+/// Queries a running node to resolve the key and find the valid entries of each of its logs.
 pub(in crate::cli) fn plan_revocation(
     args: &RevokedNode,
     target: &Target,
 ) -> anyhow::Result<RevocationPlan> {
     let api = target.connect()?;
-    let mut plan = resolve_node(&api, &args.node)?;
+    let key = resolve_node(&api, &args.node)?.revocation.key;
+    let deadline = Instant::now() + CATCH_UP_TIMEOUT;
+    let mut unconfirmed = impact::unconfirmed(&api, key)?;
+    while (unconfirmed.recovering || !unconfirmed.ahead.is_empty()) && Instant::now() < deadline {
+        std::thread::sleep(CATCH_UP_TIMEOUT / 40);
+        unconfirmed = impact::unconfirmed(&api, key)?;
+    }
+
+    // Read the logs again, so that they include everything that has been confirmed.
+    let mut plan = resolve_node(&api, &key.to_string())?;
+    plan.unconfirmed = unconfirmed;
+
     for (log, seq) in &args.keep {
-        let Some(entry) = plan.logs.iter_mut().find(|planned| planned.log == *log) else {
+        let Some(entry) = plan
+            .logs
+            .iter_mut()
+            .find(|planned| planned.head.log == *log)
+        else {
             return Err(usage(format!(
                 "--keep {log}: the queried node has no such log written by {}",
                 args.node
             )));
         };
-        entry.last = match seq {
+        let last = match seq {
             Some(seq) => entry_at(&api, *log, *seq)?,
             None => None,
         };
+        let limit = last.map(|last| LogEnd::after(last.seq, last.hash));
+        entry.kept = entry.kept.intersection(&limit.unwrap_or_default());
     }
 
     for selector in &args.keep_statement {
@@ -164,14 +185,12 @@ pub(in crate::cli) fn plan_revocation(
     }
 
     for planned in &plan.logs {
-        let Some(LogEntry { seq, hash }) = planned.last else {
-            continue;
-        };
-
         let cutoff = &mut plan.revocation.cutoff;
-        cutoff.logs.insert(planned.log, (seq, hash));
-        for statement in &planned.statements {
-            if statement.seq <= seq && is_statement_kept(args, statement, planned.is_ended) {
+        cutoff.keep(planned.head.log, planned.kept.clone());
+        for statement in &planned.head.statements {
+            if planned.kept.contains(statement.seq)
+                && is_statement_kept(args, statement, planned.head.ended.is_some())
+            {
                 cutoff.statements.insert(statement.id);
             }
         }
@@ -187,7 +206,10 @@ fn check_statement_exists(
     id: &ChangeId,
     node: &str,
 ) -> anyhow::Result<()> {
-    let mut statements = plan.logs.iter().flat_map(|planned| &planned.statements);
+    let mut statements = plan
+        .logs
+        .iter()
+        .flat_map(|planned| &planned.head.statements);
     if statements.any(|statement| statement.id == *id) {
         return Ok(());
     }
@@ -213,6 +235,18 @@ fn is_statement_kept(args: &RevokedNode, statement: &LogStatement, is_log_ended:
 }
 
 impl RevocationPlan {
+    /// Returns the stored changes that the revocation retracts, and warnings about them and about unconfirmed members.
+    pub(in crate::cli) fn impact(&self, api: &Api) -> anyhow::Result<(Voided, Vec<String>)> {
+        let mut voided = Voided::default();
+        for planned in &self.logs {
+            voided.add(api, &planned.head, &planned.kept)?;
+        }
+
+        let mut warnings = voided.warnings(api);
+        warnings.extend(impact::unconfirmed_warnings(&self.unconfirmed, "this key"));
+        Ok((voided, warnings))
+    }
+
     /// Prints the entries of each log that remain valid under `written`, the revocation that was actually recorded.
     pub(in crate::cli) fn print(
         &self,
@@ -224,11 +258,8 @@ impl RevocationPlan {
         );
 
         let rows = self.logs.iter().map(|planned| {
-            let kept = match written.cutoff.logs.get(&planned.log) {
-                Some((seq, _)) => format!("0 to {seq}"),
-                None => "none".to_owned(),
-            };
-            vec![planned.log.to_string(), kept]
+            let kept = written.cutoff.end_of(&planned.head.log).to_string();
+            vec![planned.head.log.to_string(), kept]
         });
 
         out.line(&format!(
@@ -237,7 +268,10 @@ impl RevocationPlan {
         ))?;
         out.table(&["log", "entries"], rows.collect())?;
 
-        let statements = self.logs.iter().flat_map(|planned| &planned.statements);
+        let statements = self
+            .logs
+            .iter()
+            .flat_map(|planned| &planned.head.statements);
         let rows = Vec::from_iter(statements.map(|statement| {
             let verdict = if written.cutoff.statements.contains(&statement.id) {
                 "valid"
@@ -302,12 +336,9 @@ fn resolve_node(api: &Api, node: &str) -> anyhow::Result<RevocationPlan> {
     let mut cutoffs = Vec::new();
     for log in &logs {
         if log.writer().key == key {
-            let head = &log.head;
             cutoffs.push(PlannedLog {
-                log: head.log,
-                last: head.last,
-                is_ended: head.ended.is_some(),
-                statements: head.statements.clone(),
+                head: log.head.clone(),
+                kept: log.stored(),
             });
         }
     }
@@ -322,6 +353,7 @@ fn resolve_node(api: &Api, node: &str) -> anyhow::Result<RevocationPlan> {
         revocation,
         member: owner.map(|(_, member)| member),
         certificates,
+        unconfirmed: UnconfirmedMembers::default(),
         logs: cutoffs,
     })
 }

@@ -1,0 +1,130 @@
+//! What a cutoff would retract, as far as a running node can tell. Signers see this before they sign.
+
+use std::fmt;
+
+use serde::Serialize;
+use vatra_api_types::routes::{ListLogs, ReadAlert};
+use vatra_api_types::{LogContents, LogHead, UnconfirmedMembers};
+use vatra_model::charter::LogEnd;
+use vatra_model::{NodeKey, SeqRange};
+
+use super::codes;
+use super::heads::ALL_LOGS;
+use crate::cli::api::Api;
+use crate::cli::print;
+
+/// Maximum number of retracted records that are named.
+const RECORDS_SHOWN_MAX: usize = 50;
+
+/// The stored changes that lose their effect.
+#[derive(Clone, Default, Serialize)]
+pub(in crate::cli) struct Voided(LogContents);
+
+impl Voided {
+    /// Adds the changes of the stored `log` that `end` does not keep. Returns the number of their entries.
+    pub(super) fn add(&mut self, api: &Api, log: &LogHead, end: &LogEnd) -> anyhow::Result<u64> {
+        let beyond = SeqRange::new(end.height(), log.ended.unwrap_or(u64::MAX));
+        let mut total: u64 = 0;
+        for void in end.gaps().chain([beyond]) {
+            let stored = log
+                .ranges
+                .iter()
+                .map(|range| SeqRange::new(range.first.0, range.last.0.saturating_add(1)));
+            let entries: u64 = stored.map(|range| range.intersection(void).len()).sum();
+            if entries == 0 {
+                continue;
+            }
+
+            total = total.saturating_add(entries);
+            let counted = api.call(ListLogs {
+                log: Some(log.log),
+                from: Some(void.from),
+                to: Some(void.to),
+                ..ALL_LOGS
+            })?;
+            for contents in counted.logs.into_iter().filter_map(|log| log.contents) {
+                self.add_contents(contents);
+            }
+        }
+
+        Ok(total)
+    }
+
+    fn add_contents(&mut self, more: LogContents) {
+        let Voided(sum) = self;
+        sum.records = sum.records.saturating_add(more.records);
+        sum.edits = sum.edits.saturating_add(more.edits);
+        sum.responses = sum.responses.saturating_add(more.responses);
+        sum.unreadable = sum.unreadable.saturating_add(more.unreadable);
+        sum.truncated |= more.truncated;
+
+        sum.ids.extend(more.ids);
+        sum.ids.sort_unstable();
+        sum.ids.dedup();
+    }
+
+    /// Returns a warning for each record that loses its creation or an edit. Titles need the caller's clearance.
+    pub(super) fn warnings(&self, api: &Api) -> Vec<String> {
+        let mut warnings = Vec::new();
+        for &id in self.0.ids.iter().take(RECORDS_SHOWN_MAX) {
+            let subject = match api.call(ReadAlert { id }) {
+                Ok(detail) => {
+                    let alert = detail.alert.view;
+                    format!(
+                        "{} alert {id} ({})",
+                        alert.severity,
+                        print::sanitize(&alert.title)
+                    )
+                }
+                Err(_) => format!("record {id}"),
+            };
+            warnings.push(format!("the cut retracts all or part of {subject}"));
+        }
+        if self.0.ids.len() > RECORDS_SHOWN_MAX {
+            warnings.push("the cut retracts further records, which are not listed".to_owned());
+        }
+
+        warnings
+    }
+}
+
+impl fmt::Display for Voided {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let LogContents {
+            records,
+            edits,
+            responses,
+            unreadable,
+            truncated,
+            ..
+        } = self.0;
+        let bound = if truncated { "at least " } else { "" };
+        write!(
+            f,
+            "{bound}{records} records, {edits} edits, {responses} responses and {unreadable} unreadable changes"
+        )
+    }
+}
+
+/// Returns the members that may store entries of `key` which the node lacks.
+pub(super) fn unconfirmed(api: &Api, key: NodeKey) -> anyhow::Result<UnconfirmedMembers> {
+    let logs = api.call(ListLogs {
+        node: Some(key),
+        ..ALL_LOGS
+    })?;
+    Ok(logs.unconfirmed.unwrap_or_default())
+}
+
+/// Returns warnings about the members that have not confirmed the entries of `subject`.
+pub(super) fn unconfirmed_warnings(members: &UnconfirmedMembers, subject: &str) -> Vec<String> {
+    let mut warnings = Vec::new();
+    if !members.ahead.is_empty() {
+        warnings.push(format!("the selected node is missing entries of {subject} that are stored at {}, and the cut retracts them; \
+             wait until it has caught up", codes(&members.ahead)));
+    }
+    if !members.silent.is_empty() {
+        warnings.push(format!("not confirmed by {}: the cut retracts any alerts of {subject} that are stored only there", codes(&members.silent)));
+    }
+
+    warnings
+}
