@@ -61,6 +61,8 @@ impl Federation {
             groups: Default::default(),
             retention: None,
             grace_seconds: None,
+            erasures: Default::default(),
+            extensions: Default::default(),
             quota: Default::default(),
         };
 

@@ -357,6 +357,10 @@ routes! {
         to: Option<u64>,
     } -> Logs => node::logs;
 
+    /// List the changes of a member's contacts, for an erasure by the charter
+    GET "/api/v1/logs/contacts/{member}" OPERATE ListContactChanges { member: MemberCode }
+        -> ContactChanges => node::contact_changes;
+
     /// Serve feeds although the node has not caught up since its store was replaced
     POST "/api/v1/recovery/end" OPERATE EndRecovery {} -> RecoveryEnded => node::end_recovery;
 

@@ -155,6 +155,7 @@ declare global {
     id: string;
     label: string;
     name: string;
+    nodes: Api<'NodeStatus'>[];
     /** The keys of the peer's nodes. */
     keys: string[];
     /** Round-trip time of the fastest direct link, in milliseconds. */

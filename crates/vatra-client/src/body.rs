@@ -70,7 +70,7 @@ impl Download {
 
     pub(crate) async fn json<T: DeserializeOwned>(mut self) -> Result<T, Error> {
         let bytes = self.bytes(JSON_BYTES_MAX).await?;
-        serde_json::from_slice(&bytes).map_err(|error| self.unexpected(error))
+        crate::decode::from_slice(&bytes).map_err(|error| self.unexpected(error))
     }
 
     /// Converts an unsuccessful response into an error. It may come from a proxy, and then has no problem document.
@@ -140,7 +140,7 @@ impl<T> LineStream<T> {
             if let Some(offset) = unsearched.iter().position(|byte| *byte == b'\n') {
                 self.last = self.buffer.split_to(self.searched + offset + 1).freeze();
                 self.searched = 0;
-                return serde_json::from_slice(&self.last)
+                return crate::decode::from_slice(&self.last)
                     .map(Some)
                     .map_err(|error| self.download.unexpected(error));
             }

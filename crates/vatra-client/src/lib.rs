@@ -30,6 +30,7 @@
 pub mod blocking;
 mod body;
 mod client;
+mod decode;
 mod error;
 mod events;
 

@@ -34,6 +34,8 @@ pub(crate) struct Calls {
     touched: BTreeSet<RecordId>,
     /// The snapshot that the calls of a round share. It is released before the round commits.
     pub(crate) snapshot: Option<Snapshot>,
+    /// The entries that the urgent edits of this round depend on, by the class of those edits.
+    pub(crate) expedited: BTreeMap<Class, BTreeSet<(LogId, u64)>>,
     deferred: Vec<(OpId, LocalOp)>,
     completed: Vec<(u64, Vec<LocalResult>)>,
 }
@@ -353,7 +355,14 @@ impl NodeCore {
         match outcome {
             Outcome::Writes(mut writes) => {
                 self.rebase_part_edits(snapshot, &mut writes.parts)?;
+                let class = writes.class;
+                let needed = self.slower_dependencies(snapshot, &writes);
                 self.submit_writes(now, id, record, writes, effects)?;
+                self.calls
+                    .expedited
+                    .entry(class)
+                    .or_default()
+                    .extend(needed);
             }
             Outcome::MissingParts(written, writes) => {
                 self.submit_writes(now, id, record, writes, effects)?;

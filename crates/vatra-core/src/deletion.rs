@@ -16,7 +16,7 @@ use vatra_replica::{Input, Now};
 use vatra_store::{Commit, CommitError, Snapshot};
 
 use crate::calls::Outcome;
-use crate::erasure::encode_statements;
+use crate::erasure::NamedChanges;
 use crate::local::{LocalError, WriteResult};
 use crate::pruning::encode_checkpoints;
 use crate::{CoreError, NodeCore, error_chain};
@@ -331,7 +331,11 @@ impl NodeCore {
         }
         // The record of a deleted change is no longer known.
         let erased = Vec::from_iter(erased.into_iter().map(|change| (change, RecordId([0; 16]))));
-        let mut statements = encode_statements("no copy survives", &erased);
+        let named = NamedChanges {
+            changes: erased,
+            ranges: Vec::new(),
+        };
+        let mut statements = named.encode("no copy survives");
         // Whole entries can only have been deleted under an epoch that sets a retention period.
         let mut epochs = self.replica.trust().charter().epochs().iter().rev();
         if let Some(signed) = epochs.find(|signed| signed.epoch().retention.is_some()) {

@@ -8,7 +8,7 @@
 use std::collections::BTreeSet;
 
 use vatra_model::erasure::{
-    ChangeRef, ErasureLedger, HeldStatement, STATEMENT_ITEMS_MAX, Statement,
+    ChangeRef, ErasedRange, ErasureLedger, HeldStatement, STATEMENT_ITEMS_MAX, Statement,
 };
 use vatra_model::pacing::Backoff;
 use vatra_model::view::View;
@@ -48,17 +48,45 @@ pub(crate) struct ErasureState {
     checks: u32,
 }
 
-pub(crate) fn encode_statements(reason: &str, changes: &[(ChangeRef, RecordId)]) -> Vec<Vec<u8>> {
-    changes
-        .chunks(STATEMENT_ITEMS_MAX)
-        .map(|changes| {
-            Statement::Erase {
+/// The changes that an erasure names.
+#[derive(Default)]
+pub(crate) struct NamedChanges {
+    /// Changes with their masked record IDs.
+    pub(crate) changes: Vec<(ChangeRef, RecordId)>,
+    /// The parts of files.
+    pub(crate) ranges: Vec<ErasedRange>,
+}
+
+impl NamedChanges {
+    fn len(&self) -> usize {
+        self.changes.len() + self.ranges.len()
+    }
+
+    /// Encodes the statements. Each repeats the first change, so that all of them can be found by its record.
+    pub(crate) fn encode(&self, reason: &str) -> Vec<Vec<u8>> {
+        let Some((first, rest)) = self.changes.split_first() else {
+            return Vec::new();
+        };
+
+        let mut changes = rest.iter().copied();
+        let mut ranges = self.ranges.iter().copied();
+        let mut statements = Vec::new();
+        while statements.is_empty() || changes.len() + ranges.len() > 0 {
+            let mut listed = vec![*first];
+            listed.extend(changes.by_ref().take(STATEMENT_ITEMS_MAX - 1));
+            let statement = Statement::Erase {
                 reason: reason.to_owned(),
-                changes: changes.to_vec(),
-            }
-            .encode()
-        })
-        .collect()
+                ranges: ranges
+                    .by_ref()
+                    .take(STATEMENT_ITEMS_MAX - listed.len())
+                    .collect(),
+                changes: listed,
+            };
+            statements.push(statement.encode());
+        }
+
+        statements
+    }
 }
 
 impl NodeCore {
@@ -85,16 +113,7 @@ impl NodeCore {
             reason
         };
 
-        // Every statement repeats the first change, so that all statements of an erasure can be found by the record.
-        let (first, rest) = named.split_at(named.len().min(1));
-        let mut statements = Vec::new();
-        if rest.is_empty() {
-            statements = encode_statements(reason, first);
-        }
-        for chunk in rest.chunks(STATEMENT_ITEMS_MAX - 1) {
-            statements.extend(encode_statements(reason, &[first, chunk].concat()));
-        }
-        Ok(Outcome::Statements(written, statements))
+        Ok(Outcome::Statements(written, named.encode(reason)))
     }
 
     /// Returns the changes that the owner names when it erases a record and its parts.
@@ -102,12 +121,17 @@ impl NodeCore {
         &self,
         snapshot: &Snapshot,
         view: &View,
-    ) -> Result<Vec<(ChangeRef, RecordId)>, ProjectionError> {
+    ) -> Result<NamedChanges, ProjectionError> {
         let views = self.views();
-        let mut records: Vec<RecordId> = views.with_parts(snapshot, view.id())?.records().collect();
+        let records: Vec<RecordId> = views.with_parts(snapshot, view.id())?.records().collect();
+        let mut files = Vec::new();
         if let Some(alert) = view.as_alert() {
             // Other writers erase their own files, which could otherwise exhaust our limit of erased changes.
-            records.extend(alert.file_parts(self.me.member));
+            for part in alert.file_parts(self.me.member) {
+                for (entry, index) in views.changes_of(snapshot, part)? {
+                    files.push((entry.change_ref(index), entry.entry.header.change_count));
+                }
+            }
         }
 
         let mut named = Vec::new();
@@ -122,7 +146,10 @@ impl NodeCore {
                 }
             }
         }
-        Ok(named)
+        Ok(NamedChanges {
+            changes: named,
+            ranges: ErasedRange::covering(files),
+        })
     }
 
     pub(crate) fn may_erase(&self, changes: usize) -> bool {
@@ -255,20 +282,20 @@ impl NodeCore {
         let ledger = self.views().origins.erasure_ledger();
         let deleted = self.erased_records(&ledger, |held| held.is_due);
         let signed_here = self.erased_records(&ledger, |held| held.signer == self.me.key);
-        let mut due = BTreeSet::new();
+        let mut due = NamedChanges::default();
         for record in signed_here.union(&deleted) {
             // A record that cannot be read is retried in a later check.
-            if let Ok(changes) = self.changes_to_erase(&snapshot, *record, deleted.contains(record))
-            {
-                due.extend(changes);
+            if let Ok(named) = self.changes_to_erase(&snapshot, *record, deleted.contains(record)) {
+                due.changes.extend(named.changes);
+                due.ranges.extend(named.ranges);
             }
         }
 
         // While this node is catching up, a missing record may not have arrived yet rather than been erased.
-        if !due.is_empty() && (!self.replica.is_caught_up() || self.projector.has_work()) {
+        if !due.changes.is_empty() && (!self.replica.is_caught_up() || self.projector.has_work()) {
             self.backlog.erasure.next_check = now.mono.plus(CHECK_INTERVAL.min_ms);
         } else if self.may_erase(due.len()) {
-            self.queue_statements(encode_statements("", &Vec::from_iter(due)));
+            self.queue_statements(due.encode(""));
         }
 
         self.expedite_responses(&snapshot, &ledger, &deleted);
@@ -317,8 +344,14 @@ impl NodeCore {
         let mut due = BTreeSet::new();
         for (_, by, held) in ledger.all_statements() {
             if !held.is_due
-                && let Statement::Erase { changes, .. } = &*held.statement
+                && let Statement::Erase {
+                    changes, ranges, ..
+                } = &*held.statement
                 && changes.iter().all(is_obsolete)
+                && let Some(parts) = self.views().changes_in(snapshot, ranges)
+                && parts
+                    .into_iter()
+                    .all(|part| is_obsolete(&(part, RecordId([0; 16]))))
             {
                 due.insert(by.id);
             }
@@ -352,7 +385,7 @@ impl NodeCore {
         let statements = ledger.statements(self.me.member);
         let hidden = &ledger.for_member(self.me.member).pruned;
         let (stored, lost): (Vec<_>, Vec<_>) = statements
-            .filter(|(by, _)| !hidden.has_change(by.log, by.seq, by.index))
+            .filter(|(by, _)| !by.is_in_charter() && !hidden.has_change(by.log, by.seq, by.index))
             .partition(|(by, _)| self.views().valid_entry(snapshot, by).is_some());
         let mut due = BTreeSet::new();
         let mut replaced = BTreeSet::new();
@@ -391,7 +424,7 @@ impl NodeCore {
         snapshot: &Snapshot,
         record: RecordId,
         is_due: bool,
-    ) -> Result<Vec<(ChangeRef, RecordId)>, CoreError> {
+    ) -> Result<NamedChanges, CoreError> {
         let views = self.views();
         let is_gone = |record| -> Result<bool, CoreError> {
             // Any member can make its own statement due, which must not end the grace period of the owner's.
@@ -412,19 +445,21 @@ impl NodeCore {
             Vec::new()
         };
 
-        let mut named = Vec::new();
+        let mut named = NamedChanges::default();
         for (entry, index) in changes
             .iter()
             .filter(|(entry, _)| entry.origin.member == self.me.member)
         {
-            named.push((entry.change_ref(*index), record));
+            let change = entry.change_ref(*index);
+            named
+                .changes
+                .push((change, views.origins.masked_record(&change, record)));
             // The owner's statement names neither a co-writer's files nor a concurrent upload.
-            named.extend(self.uploaded_parts(snapshot, entry, *index));
+            named
+                .ranges
+                .extend(self.uploaded_parts(snapshot, entry, *index));
         }
 
-        Ok(named
-            .into_iter()
-            .map(|(change, record)| (change, views.origins.masked_record(&change, record)))
-            .collect())
+        Ok(named)
     }
 }

@@ -2,12 +2,12 @@
 
 use vatra_model::change::{Create, Op, RecordKind, Value};
 use vatra_model::draft::{AlertPatch, DraftError, SetPatch};
-use vatra_model::erasure::ChangeRef;
+use vatra_model::erasure::ErasedRange;
 use vatra_model::file::{CHUNK_BYTES, FILES, FILES_MAX, StoredFile};
 use vatra_model::part::PartName;
 use vatra_model::schema::alert_elements::Attachment;
 use vatra_model::view::AlertView;
-use vatra_model::{Change, RecordId, SectionId, Seq, record_id};
+use vatra_model::{Change, SectionId, Seq, record_id};
 use vatra_projection::views::{DecodedEntry, has_position};
 use vatra_record::Record;
 use vatra_store::Snapshot;
@@ -43,7 +43,7 @@ impl Writes {
 }
 
 impl NodeCore {
-    /// Returns the creates and ids of the parts that were written together with change `index` of `entry`, if it lists a file.
+    /// Returns the ranges of the parts that were written together with change `index` of `entry`, if it lists a file.
     ///
     /// They are found in the log, because their ids cannot be derived once the alert has been erased.
     pub(crate) fn uploaded_parts(
@@ -51,7 +51,7 @@ impl NodeCore {
         snapshot: &Snapshot,
         entry: &DecodedEntry,
         index: u16,
-    ) -> Vec<(ChangeRef, RecordId)> {
+    ) -> Vec<ErasedRange> {
         let Ok(Change::Edit(edit)) = entry.change(index) else {
             return Vec::new();
         };
@@ -75,10 +75,7 @@ impl NodeCore {
                 if part_name(&create)
                     .is_some_and(|name| (name.alert, name.file) == (edit.record, Some(file.sha256)))
                 {
-                    parts.push((
-                        later.change_ref(index),
-                        record_id(later.origin.member, &create),
-                    ));
+                    parts.push((later.change_ref(index), later.entry.header.change_count));
                 }
             }
 
@@ -87,7 +84,7 @@ impl NodeCore {
             }
         }
 
-        parts
+        ErasedRange::covering(parts)
     }
 
     /// Builds the changes that attach `upload` to `alert`, without those that are already stored.

@@ -58,6 +58,7 @@ mod disk;
 mod edits;
 mod erasure;
 mod error;
+mod expedite;
 mod files;
 mod follow_up;
 mod imports;
@@ -305,6 +306,7 @@ impl NodeCore {
         }
 
         self.calls.snapshot = None;
+        self.publish_expedited(now, &mut effects);
         self.refetch_corrupt(now, &mut effects);
         self.replica.handle(now, Input::Tick, &mut effects);
         self.has_written = false;

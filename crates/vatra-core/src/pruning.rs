@@ -491,8 +491,18 @@ impl PruneScan {
             return Ok(group);
         }
         match entry.statement(index) {
-            Some(Statement::DeleteNow { .. }) => return Ok(group),
-            Some(Statement::Erase { changes, .. }) => {
+            Some(Statement::DeleteNow { .. } | Statement::Expedite { .. }) => return Ok(group),
+            Some(Statement::Erase {
+                mut changes,
+                mut ranges,
+                ..
+            }) => {
+                ranges.retain(|range| !self.pruned.has_entry(range.log, range.entries().from));
+                let Some(parts) = self.views.changes_in(snapshot, &ranges) else {
+                    return Ok(Vec::new());
+                };
+
+                changes.extend(parts.into_iter().map(|part| (part, RecordId([0; 16]))));
                 return self.erasure_group(snapshot, &changes, group);
             }
             _ => {}

@@ -44,8 +44,8 @@ impl Request {
     #[must_use]
     pub fn response_lane(&self) -> Class {
         match self {
-            // Key announcements and statements, which other entries depend on, are requested with these classes.
-            Request::Range(want) if want.classes == WantClasses::Urgent => Class::Priority,
+            // Urgent entries wait for these.
+            Request::Range(want) if want.classes == WantClasses::Expedited => Class::Priority,
             Request::Range(want) if want.classes.is_urgent() => Class::Routine,
             Request::Range(_) | Request::Strays { .. } => Class::Bulk,
         }

@@ -15,19 +15,23 @@ use minicbor::{Decoder, Encoder};
 
 use crate::codec::{self, DecodeError};
 use crate::keys::{LABEL_DELETION, Public, Secret, SignatureBytes};
-use crate::{ChangeId, CheckedEntry, Entry, EntryHash, KeyId, LogId, MemberCode, RecordId, Seq};
+use crate::{
+    ChangeId, CheckedEntry, Entry, EntryHash, KeyId, LogId, MemberCode, RecordId, Seq, WallMs,
+};
 
 mod ledger;
 mod progress;
 mod pruned;
+mod range;
 
 pub use ledger::{ErasureLedger, HeldStatement, InvalidStatement};
 pub use progress::DeletionProgress;
 pub use pruned::Pruned;
+pub use range::ErasedRange;
 
 /// Maximum number of changes or ranges that a writer puts in one statement, so that it fits in a change.
-pub const STATEMENT_ITEMS_MAX: usize = 750;
-/// Maximum number of erased but not yet pruned changes per node key. A statement that would exceed it has no effect.
+pub const STATEMENT_ITEMS_MAX: usize = 640;
+/// Maximum number of erased but not yet pruned changes and ranges per node key. A statement that would exceed it has no effect.
 pub const ERASED_MAX: usize = 16_384;
 /// Maximum number of ranges in the checkpoints of one node key. A statement that would exceed it has no effect.
 ///
@@ -49,9 +53,19 @@ pub struct ChangeRef {
     pub id: ChangeId,
     /// The key that the change is sealed with, if any.
     pub key: Option<KeyId>,
+    /// The physical part of the entry's timestamp.
+    pub written: WallMs,
 }
 
+/// The place of a log in the location of an erasure that a charter epoch states.
+const CHARTER_LOG: LogId = LogId([0; 16]);
+
 impl ChangeRef {
+    /// Returns whether this is the location of a statement in the charter, which no entry contains.
+    pub fn is_in_charter(&self) -> bool {
+        self.log == CHARTER_LOG
+    }
+
     /// Returns a reference to the change at `index` in `entry`, whose hash is `hash`.
     #[must_use]
     pub fn of(entry: &Entry, hash: &EntryHash, index: u16) -> ChangeRef {
@@ -63,11 +77,12 @@ impl ChangeRef {
             index,
             id,
             key: header.key.map(|key| key.id),
+            written: header.hlc.wall(),
         }
     }
 }
 
-/// A member's instruction to drop changes from its logs. It is stored in an unsealed entry.
+/// A member's instruction about entries, which all nodes must be able to read. It is stored in an unsealed entry.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum Statement {
     /// Removes the bytes of changes but keeps their hashes.
@@ -77,6 +92,8 @@ pub enum Statement {
         /// Changes to erase, each with its record id, which is masked for a sealed record. Listing another member's
         /// change is only a request to that member.
         changes: Vec<(ChangeRef, RecordId)>,
+        /// Further changes of the member to erase: the parts of the record's files.
+        ranges: Vec<ErasedRange>,
     },
     /// Removes changes and whole entries.
     Checkpoint {
@@ -91,6 +108,11 @@ pub enum Statement {
         statements: Vec<ChangeId>,
         /// The result of [`authorise_deletion`].
         signature: SignatureBytes,
+    },
+    /// Asks receivers to fetch entries ahead of any backlog, because an urgent change depends on them. It hides nothing.
+    Expedite {
+        /// The log and sequence number of each entry.
+        entries: Vec<(LogId, u64)>,
     },
 }
 
@@ -209,6 +231,8 @@ pub struct ErasedChange {
 pub struct DroppedChanges {
     /// Erased changes. Each is retained until the statement that erased it is pruned.
     pub erased: BTreeMap<ChangeRef, ErasedChange>,
+    /// Erased ranges, each with the location of its statement.
+    pub erased_ranges: BTreeMap<ErasedRange, ChangeRef>,
     /// Pruned changes and entries.
     pub pruned: Pruned,
     /// The location and the ranges of each checkpoint.
@@ -219,8 +243,26 @@ impl DroppedChanges {
     /// Returns whether a change is erased or pruned.
     #[must_use]
     pub fn contains(&self, change: &ChangeRef) -> bool {
-        self.erased.contains_key(change)
-            || self.pruned.has_change(change.log, change.seq, change.index)
+        self.is_erased(change) || self.pruned.has_change(change.log, change.seq, change.index)
+    }
+
+    /// Returns whether an erasure names a change, individually or in a range.
+    pub fn is_erased(&self, change: &ChangeRef) -> bool {
+        let mut ranges = self.ranges_in(change.log, change.seq.0, change.seq.0.saturating_add(1));
+        self.erased.contains_key(change) || ranges.any(|(range, _)| range.contains(change))
+    }
+
+    /// Returns the erased ranges that touch the entries `from..to` of a log, each with the location of its statement.
+    pub fn ranges_in(
+        &self,
+        log: LogId,
+        from: u64,
+        to: u64,
+    ) -> impl Iterator<Item = (&ErasedRange, &ChangeRef)> {
+        self.erased_ranges
+            .range(ErasedRange::lowest_reaching(log, from)..)
+            .take_while(move |(range, _)| range.log == log && range.entries().from < to)
+            .filter(move |(range, _)| range.entries().to > from)
     }
 
     /// Returns the erased changes of a log, starting at entry `seq`.
@@ -237,6 +279,7 @@ impl DroppedChanges {
                     index: 0,
                     id: ChangeId([0; 16]),
                     key: None,
+                    written: WallMs(0),
                 }..,
             )
             .take_while(move |(change, _)| change.log == log)
@@ -246,6 +289,10 @@ impl DroppedChanges {
     #[must_use]
     pub fn touches(&self, log: LogId, seq: Seq) -> bool {
         self.pruned.next_touched(log, seq.0) == Some(seq.0)
+            || self
+                .ranges_in(log, seq.0, seq.0.saturating_add(1))
+                .next()
+                .is_some()
             || self
                 .erased_from(log, seq)
                 .next()
@@ -288,14 +335,19 @@ impl DroppedChanges {
         let erased = self
             .erased_from(log, Seq(from))
             .take_while(move |(change, _)| change.seq.0 < to);
-        checkpoints.chain(erased.map(|(_, erased)| &erased.by))
+        checkpoints
+            .chain(erased.map(|(_, erased)| &erased.by))
+            .chain(self.ranges_in(log, from, to).map(|(_, by)| by))
+            .filter(|by| !by.is_in_charter())
     }
 
-    /// Returns the locations of all statements in effect.
+    /// Returns the locations of all statements in effect that entries contain.
     pub fn statements(&self) -> impl Iterator<Item = &ChangeRef> {
         self.checkpoints
             .keys()
             .chain(self.erased.values().map(|erased| &erased.by))
+            .chain(self.erased_ranges.values())
+            .filter(|by| !by.is_in_charter())
     }
 }
 

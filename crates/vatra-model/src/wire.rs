@@ -225,14 +225,16 @@ impl Want {
 pub enum WantClasses {
     /// All classes.
     All,
-    /// Flash and priority entries.
-    Urgent,
+    /// All classes, ahead of any backlog. This is for the few entries that urgent ones depend on.
+    Expedited,
     /// Routine and bulk entries.
     Rest,
     /// Flash entries only.
     Flash,
     /// Priority entries only.
     Priority,
+    /// Routine entries only.
+    Routine,
 }
 
 impl WantClasses {
@@ -240,8 +242,8 @@ impl WantClasses {
     #[must_use]
     pub fn include(self, class: Class) -> bool {
         match self {
-            WantClasses::All => true,
-            WantClasses::Urgent => class.is_urgent(),
+            WantClasses::All | WantClasses::Expedited => true,
+            WantClasses::Routine => class == Class::Routine,
             WantClasses::Rest => !class.is_urgent(),
             WantClasses::Flash => class == Class::Flash,
             WantClasses::Priority => class == Class::Priority,
@@ -259,7 +261,8 @@ impl WantClasses {
     pub fn response_class(self) -> Class {
         match self {
             WantClasses::Flash => Class::Flash,
-            WantClasses::Urgent | WantClasses::Priority => Class::Priority,
+            WantClasses::Routine => Class::Routine,
+            WantClasses::Expedited | WantClasses::Priority => Class::Priority,
             WantClasses::All | WantClasses::Rest => Class::Bulk,
         }
     }

@@ -66,6 +66,8 @@ pub(crate) fn lab(
         groups: Default::default(),
         retention: None,
         grace_seconds: None,
+        erasures: Default::default(),
+        extensions: Default::default(),
         quota: Default::default(),
     };
     epoch.members.sort_by_key(|member| member.code);

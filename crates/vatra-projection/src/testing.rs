@@ -465,6 +465,8 @@ fn charter_with(revocations: Vec<Revocation>) -> Charter {
         groups: Default::default(),
         retention: None,
         grace_seconds: None,
+        erasures: Default::default(),
+        extensions: Default::default(),
         quota: Default::default(),
     };
     Charter::from_first_epoch(sign_by_both(epoch)).expect("both members should have signed")

@@ -15,7 +15,7 @@ use std::sync::atomic::AtomicBool;
 
 use parking_lot::Mutex;
 use vatra_model::draft::StoredPart;
-use vatra_model::erasure::{ChangeRef, Statement};
+use vatra_model::erasure::{ChangeRef, ErasedRange, Statement};
 use vatra_model::fork::stray_log;
 use vatra_model::limits::STRAYS_MAX;
 use vatra_model::pack::Packer;
@@ -400,6 +400,30 @@ impl Views {
                 ))
             })
             .collect()
+    }
+
+    /// Lists the changes in erased `ranges`. Returns `None` if any of their entries is missing or unreadable.
+    pub fn changes_in(
+        &self,
+        snapshot: &Snapshot,
+        ranges: &[ErasedRange],
+    ) -> Option<Vec<ChangeRef>> {
+        let mut changes = Vec::new();
+        for range in ranges {
+            for seq in range.entries().from..range.entries().to {
+                let count = changes.len();
+                for entry in self.branches(snapshot, range.log, Seq(seq)).ok()? {
+                    let all =
+                        (0..entry.entry.header.change_count).map(|index| entry.change_ref(index));
+                    changes.extend(all.filter(|change| range.contains(change)));
+                }
+                if changes.len() == count {
+                    return None;
+                }
+            }
+        }
+
+        Some(changes)
     }
 
     /// Returns the entry that contains `change`, from its log or from the strays.

@@ -164,7 +164,9 @@ impl Broadcaster<'_> {
     /// An entry that was fetched or imported from a file is pushed only if it is urgent.
     fn push_targets(&mut self, entry: &CheckedEntry, ingress: Ingress) -> Vec<NodeKey> {
         let header = entry.header();
-        let is_pushed = ingress.is_along_tree() || header.class.is_urgent();
+        let is_pushed = ingress.is_along_tree()
+            || header.class.is_urgent()
+            || matches!(ingress, Ingress::Expedited(_));
         let Some(state) = self.logs.get(&header.log).filter(|_| is_pushed) else {
             return Vec::new();
         };
@@ -197,7 +199,7 @@ impl Broadcaster<'_> {
         self.peers.announce(&[log], |key, peer| {
             let is_responsible = match ingress {
                 Ingress::Pushed(_) => !peer.outgoing.is_watched_by_others,
-                Ingress::Fetched(sender) => {
+                Ingress::Fetched(sender) | Ingress::Expedited(sender) => {
                     !peer.outgoing.is_watched_by_others || !topology.linked(&sender, key)
                 }
                 // No other node has the entry yet, so a child that withholds it must not be able to hide it from our

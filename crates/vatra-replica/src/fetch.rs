@@ -4,6 +4,7 @@
 //! because it arrived while the store could not be written (`unsaved`), or because it was deleted under a statement that
 //! is now void (`refetch`). See docs/reference/protocol.md, section 7.4.
 
+mod dependencies;
 mod lag;
 mod planner;
 mod ranges;
@@ -50,6 +51,7 @@ pub(crate) struct Fetch {
     pub(crate) repair: Repair,
     pub(crate) refetch: refetch::Refetch,
     unsaved: Unsaved,
+    pub(crate) dependencies: dependencies::Dependencies,
 }
 
 /// The parts of a replica that catch-up borrows. It mutates only its own state and the state of peers.

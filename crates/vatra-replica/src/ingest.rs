@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use vatra_model::certificate::SignedCertificate;
-use vatra_model::wire::Want;
-use vatra_model::{CheckedEntry, LogId, NodeKey};
+use vatra_model::wire::{Want, WantClasses};
+use vatra_model::{CheckedEntry, Class, LogId, NodeKey};
 
 use crate::fetch::accepted_height;
 use crate::input::{Effect, Event, IncarnationReason, Now, Reject};
@@ -60,16 +60,22 @@ impl Replica {
         }
 
         self.learn_statements(&entries, effects);
+        let requested = peer
+            .and_then(|peer| self.peers.get(&peer)?.requests.get(request?))
+            .map(|requested| requested.want);
         let ingress = match (peer, request) {
             (None, _) => Ingress::File,
             (Some(peer), None) => Ingress::Pushed(peer),
+            (Some(peer), Some(_))
+                if requested.is_some_and(|want| want.classes == WantClasses::Routine) =>
+            {
+                Ingress::Expedited(peer)
+            }
             (Some(peer), Some(_)) => Ingress::Fetched(peer),
         };
 
         self.stranded.record_unsolicited(now, request, &entries);
-        let requested = peer
-            .and_then(|peer| self.peers.get(&peer)?.requests.get(request?))
-            .map(|requested| requested.want);
+
         if let (Some(peer), Some(request)) = (peer, request)
             && entries.iter().any(|entry| is_requested(requested, entry))
         {
@@ -80,9 +86,9 @@ impl Replica {
 
         if let Some(peer) = peer {
             for entry in &entries {
-                self.fetcher()
-                    .request_announcement(now, peer, entry.header(), effects);
+                self.fetcher().note_dependencies(now, peer, entry);
             }
+            self.fetcher().request_dependencies(now, effects);
         }
 
         match (peer, request) {
@@ -92,6 +98,11 @@ impl Replica {
             })),
             (Some(peer), Some(request)) => {
                 if let Some(peer) = self.peers.get_mut(&peer) {
+                    if requested.is_some_and(|want| !want.classes.is_urgent()) {
+                        peer.is_serving_bulk = entries
+                            .iter()
+                            .any(|entry| entry.header().class == Class::Bulk);
+                    }
                     peer.requests.record_progress(
                         now.mono,
                         request,

@@ -66,7 +66,7 @@
 //!     cutoffs: Vec::new(),
 //!     groups: Default::default(),
 //!     retention: None,
-//!     grace_seconds: None,
+//!     grace_seconds: None, erasures: Default::default(), extensions: Default::default(),
 //!     quota: Default::default(),
 //! })
 //! .unwrap();

@@ -42,6 +42,8 @@ pub(crate) struct Peer {
     pub(crate) greeted: bool,
     /// The peer's clock minus ours at the time of its hello, in milliseconds.
     pub(crate) clock_ahead_ms: i64,
+    /// Whether the peer's latest response to a request for the backlog had bulk entries.
+    pub(crate) is_serving_bulk: bool,
     pub(crate) path: Path,
     pub(crate) heights: ReportedHeights,
     pub(crate) requests: Requests,
@@ -63,6 +65,7 @@ impl Peer {
             since,
             greeted: false,
             clock_ahead_ms: 0,
+            is_serving_bulk: false,
             path: Path::new(cost),
             heights: ReportedHeights::default(),
             requests: Requests::new(cost, since),

@@ -289,6 +289,14 @@ impl Replica {
         }
 
         self.fetcher().end_grace_periods(now);
+        if self
+            .fetch
+            .dependencies
+            .due()
+            .is_some_and(|due| due <= now.mono)
+        {
+            self.fetcher().request_dependencies(now, effects);
+        }
         self.confirm_or_begin_incarnation(now, effects);
 
         let is_backstop = self.backstop <= now.mono;
@@ -317,6 +325,7 @@ impl Replica {
         let fetch = [
             self.fetch.next_grace_end(),
             self.fetch.repair.due(),
+            self.fetch.dependencies.due(),
             self.writes.retry(),
             self.confirm_deadline(),
         ];

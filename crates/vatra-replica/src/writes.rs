@@ -18,6 +18,8 @@ pub(crate) enum Ingress {
     Local,
     Pushed(NodeKey),
     Fetched(NodeKey),
+    /// Requested ahead of files. No height covers the entry yet, so it is pushed on.
+    Expedited(NodeKey),
     File,
 }
 
@@ -25,7 +27,7 @@ impl Ingress {
     /// Returns the peer that sent the entry, if any.
     pub(crate) fn peer(self) -> Option<NodeKey> {
         match self {
-            Ingress::Pushed(peer) | Ingress::Fetched(peer) => Some(peer),
+            Ingress::Pushed(peer) | Ingress::Fetched(peer) | Ingress::Expedited(peer) => Some(peer),
             Ingress::Local | Ingress::File => None,
         }
     }

@@ -21,7 +21,7 @@ use vatra_node::config::keys::write_new;
 use vatra_node::privileges::as_owner;
 use vatra_store::replace_file;
 
-pub(crate) use self::charter_draft::{CharterDraft, is_draft};
+pub(crate) use self::charter_draft::{CharterDraft, decode_changes, is_draft};
 pub(crate) use self::charter_file::{current_charter, install_charter, write_charter};
 pub(crate) use self::lab::{LabPlan, NodeLocation, Topology};
 pub(crate) use self::member::is_request;

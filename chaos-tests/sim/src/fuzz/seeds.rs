@@ -81,6 +81,8 @@ pub(super) fn charter(epochs: u64) -> Charter {
         groups: Default::default(),
         retention: None,
         grace_seconds: None,
+        erasures: Default::default(),
+        extensions: Default::default(),
         quota: Default::default(),
     };
 
@@ -285,7 +287,7 @@ pub(super) fn messages() -> Vec<Message> {
         log: log(),
         from: 0,
         to: 100,
-        classes: WantClasses::Urgent,
+        classes: WantClasses::Expedited,
         budget: 1 << 20,
     };
 

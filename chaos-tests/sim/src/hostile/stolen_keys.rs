@@ -41,6 +41,7 @@ impl World {
             node,
             hostile,
             &Statement::Erase {
+                ranges: Vec::new(),
                 reason: "forged".to_owned(),
                 changes: named,
             },

@@ -128,6 +128,7 @@ impl Fixture {
                 ranges: self.creates.iter().map(entry).collect(),
             },
             false => Statement::Erase {
+                ranges: Vec::new(),
                 reason: String::new(),
                 changes: self.creates.iter().zip(&self.records).map(named).collect(),
             },

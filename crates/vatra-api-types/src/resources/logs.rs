@@ -126,3 +126,21 @@ pub struct RecoveryEnded {
     /// Whether the node was still recovering.
     pub was_recovering: bool,
 }
+
+/// The contacts of a member, including those that have left.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct ContactChanges {
+    /// The contacts that the caller may see.
+    pub contacts: Vec<ErasableContact>,
+}
+
+/// A contact, with what an erasure must name.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct ErasableContact {
+    /// Record id.
+    pub id: RecordId,
+    /// Name of the person or team.
+    pub name: String,
+    /// Opaque references to the owner's changes, as a charter draft lists them.
+    pub changes: Vec<String>,
+}

@@ -7,11 +7,12 @@ use std::time::Duration;
 
 use axum::http::StatusCode;
 use vatra_api_types::routes::{
-    Diagnose, EndRecovery, ListLogs, Live, ReadMetrics, ReadOpenapi, ReadStatus, Ready, Reload,
-    WriteSnapshot,
+    Diagnose, EndRecovery, ListContactChanges, ListLogs, Live, ReadMetrics, ReadOpenapi,
+    ReadStatus, Ready, Reload, WriteSnapshot,
 };
 use vatra_api_types::{
-    Diagnosis, Logs, Problem, Raw, RecoveryEnded, ReloadResult, StatusResponse, StreamsStatus,
+    ContactChanges, Diagnosis, Logs, Problem, Raw, RecoveryEnded, ReloadResult, StatusResponse,
+    StreamsStatus,
 };
 use vatra_model::Seq;
 use vatra_node::admin::LogsQuery;
@@ -86,6 +87,14 @@ pub(crate) async fn logs(
 pub(crate) async fn end_recovery(call: Call, _: EndRecovery) -> Handled<RecoveryEnded> {
     let was_recovering = call.node().admin().end_recovery().await?;
     Ok(Reply::json(&RecoveryEnded { was_recovering }))
+}
+
+pub(crate) async fn contact_changes(
+    call: Call,
+    ListContactChanges { member }: ListContactChanges,
+) -> Handled<ContactChanges> {
+    let contacts = call.reader().erasable_contacts(member).await?;
+    Ok(Reply::json(&ContactChanges { contacts }))
 }
 
 pub(crate) async fn reload(call: Call, _: Reload) -> Handled<ReloadResult> {

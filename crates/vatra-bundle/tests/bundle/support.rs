@@ -70,6 +70,8 @@ fn epoch(number: u64, previous: [u8; 32], members: u8) -> CharterEpoch {
         groups: Default::default(),
         retention: None,
         grace_seconds: None,
+        erasures: Default::default(),
+        extensions: Default::default(),
         quota: Default::default(),
     }
 }

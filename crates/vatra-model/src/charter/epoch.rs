@@ -11,10 +11,11 @@ use super::{
     GROUPS_MAX, MEMBER_ADDRESSES_MAX, MemberCutoff, Quota, SealingPublicKey, TRUSTED_NODES_MAX,
 };
 use crate::audience::Audience;
-use crate::cbor;
+use crate::erasure::{ChangeRef, ERASED_MAX};
 use crate::ids::{MemberCode, NodeKey, RootKey};
 use crate::keys::{LABEL_CHARTER, Public, Secret, SignatureBytes};
 use crate::limits::MEMBERS_MAX;
+use crate::{RecordId, cbor, codec};
 
 /// The role of a member in the federation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -93,6 +94,11 @@ pub struct CharterEpoch {
     pub grace_seconds: Option<u32>,
     /// Storage quota of each member and node key.
     pub quota: Quota,
+    /// Changes that this epoch erases on behalf of members that can no longer sign a statement, each with its masked
+    /// record ID. At most [`ERASED_MAX`] per member. The erasures of earlier epochs remain in force.
+    pub erasures: BTreeMap<MemberCode, Vec<(ChangeRef, RecordId)>>,
+    /// Settings of later versions, by name. They are signed, stored and carried into the next draft, but have no effect.
+    pub extensions: BTreeMap<String, Vec<u8>>,
 }
 
 /// Retention policy for alerts that have ended or expired.
@@ -155,6 +161,19 @@ impl CharterEpoch {
 
         self.check_groups().or_else(rule)?;
         self.quota.check().or_else(rule)?;
+        for (member, changes) in &self.erasures {
+            if self.is_full_member(*member) {
+                return rule(format!(
+                    "{member} is a full member, and erases its own records"
+                ));
+            }
+            if !(1..=ERASED_MAX).contains(&changes.len()) {
+                return rule(format!(
+                    "an epoch can erase 1 to {ERASED_MAX} changes of {member}"
+                ));
+            }
+        }
+
         if let Some(Retention { seconds, waived }) = &self.retention
             && (*seconds == 0
                 || !waived.is_sorted_by(|a, b| a < b)
@@ -285,15 +304,17 @@ impl CharterEpoch {
         let mut bytes = Vec::with_capacity(1024);
         let mut e = Encoder::new(&mut bytes);
         let written: Result<_, minicbor::encode::Error<std::convert::Infallible>> = (|| {
-            let has_quota = self.quota != Quota::DEFAULT;
+            let has_maps = !self.erasures.is_empty() || !self.extensions.is_empty();
+            let has_quota = self.quota != Quota::DEFAULT || has_maps;
             let has_grace = self.grace_seconds.is_some() || has_quota;
             let has_retention = self.retention.is_some() || has_grace;
             let has_groups = !self.groups.is_empty() || has_retention;
             e.array(
-                5 + [has_groups, has_retention, has_grace, has_quota]
-                    .map(u64::from)
-                    .iter()
-                    .sum::<u64>(),
+                5 + 2 * u64::from(has_maps)
+                    + [has_groups, has_retention, has_grace, has_quota]
+                        .map(u64::from)
+                        .iter()
+                        .sum::<u64>(),
             )?
             .u64(self.epoch)?
             .bytes(&self.previous)?
@@ -353,6 +374,17 @@ impl CharterEpoch {
                     .u64(self.quota.member_bytes)?
                     .u64(self.quota.node_bytes)?;
             }
+            if has_maps {
+                e.map(self.erasures.len() as u64)?;
+                for (member, changes) in &self.erasures {
+                    e.str(member.as_str())?.bytes(&codec::encode(changes))?;
+                }
+
+                e.map(self.extensions.len() as u64)?;
+                for (name, value) in &self.extensions {
+                    e.str(name)?.bytes(value)?;
+                }
+            }
             Ok(())
         })();
         written.expect("writing to a Vec cannot fail");
@@ -361,7 +393,7 @@ impl CharterEpoch {
 
     fn decode(bytes: &[u8]) -> Result<CharterEpoch, CharterError> {
         let mut d = Decoder::new(bytes);
-        let items = cbor::array(&mut d, "epoch", 9)?;
+        let items = cbor::array(&mut d, "epoch", 11)?;
         let epoch = cbor::unsigned(&mut d, "epoch number")?;
         let previous = cbor::fixed(&mut d, "previous epoch")?;
         let federation = cbor::text(&mut d, "federation", CHARTER_NAME_BYTES_MAX)?.to_owned();
@@ -382,7 +414,7 @@ impl CharterEpoch {
 
         let groups = match items {
             5 => BTreeMap::new(),
-            6..=9 => decode_groups(&mut d)?,
+            6..=9 | 11 => decode_groups(&mut d)?,
             _ => return Err(CharterError::Malformed { what: "epoch" }),
         };
 
@@ -400,11 +432,17 @@ impl CharterEpoch {
                 what: "grace period",
             })?;
 
-        let quota = (items == 9)
+        let quota = (items >= 9)
             .then(|| decode_quota(&mut d))
             .transpose()?
             .unwrap_or_default();
 
+        let mut erasures = BTreeMap::new();
+        let mut extensions = BTreeMap::new();
+        if items == 11 {
+            erasures = decode_erasures(&mut d)?;
+            extensions = decode_named_values(&mut d, "extensions")?;
+        }
         if d.position() != bytes.len() {
             return Err(CharterError::Malformed {
                 what: "trailing bytes",
@@ -422,6 +460,8 @@ impl CharterEpoch {
             retention,
             grace_seconds,
             quota,
+            erasures,
+            extensions,
         };
         epoch.check()?;
         Ok(epoch)
@@ -485,6 +525,39 @@ fn decode_quota(d: &mut Decoder<'_>) -> Result<Quota, CharterError> {
         member_bytes: cbor::unsigned(d, "member quota")?,
         node_bytes: cbor::unsigned(d, "node share")?,
     })
+}
+
+fn decode_erasures(
+    d: &mut Decoder<'_>,
+) -> Result<BTreeMap<MemberCode, Vec<(ChangeRef, RecordId)>>, CharterError> {
+    let what = "erasures";
+    let mut erasures = BTreeMap::new();
+    for (code, bytes) in decode_named_values(d, what)? {
+        let member = code.parse().map_err(|_| CharterError::Malformed { what })?;
+        let changes = codec::decode(&bytes, what).map_err(|_| CharterError::Malformed { what })?;
+        erasures.insert(member, changes);
+    }
+
+    Ok(erasures)
+}
+
+/// Decodes a map from distinct names to byte strings.
+fn decode_named_values(
+    d: &mut Decoder<'_>,
+    what: &'static str,
+) -> Result<BTreeMap<String, Vec<u8>>, CharterError> {
+    const VALUES_MAX: usize = 256;
+
+    let mut values = BTreeMap::new();
+    for _ in 0..cbor::map(d, what, VALUES_MAX)? {
+        let name = cbor::text(d, what, CHARTER_NAME_BYTES_MAX)?;
+        let value = d.bytes().map_err(|_| CharterError::Malformed { what })?;
+        if values.insert(name.to_owned(), value.to_vec()).is_some() {
+            return Err(CharterError::Malformed { what });
+        }
+    }
+
+    Ok(values)
 }
 
 fn decode_member(d: &mut Decoder<'_>) -> Result<CharterMember, CharterError> {

@@ -37,6 +37,8 @@ fn founding() -> CharterEpoch {
         groups: Default::default(),
         retention: None,
         grace_seconds: None,
+        erasures: Default::default(),
+        extensions: Default::default(),
         quota: Default::default(),
     }
 }

@@ -9,12 +9,12 @@ use bincode::{Decode, Encode};
 use thiserror::Error;
 
 use super::{
-    ChangeRef, DroppedChanges, ERASED_MAX, ErasedChange, MEMBER_LIMIT_FACTOR, PREFIX, Pruned,
-    RANGES_MAX, Statement, decode_items, is_deletion_authorised, push_item,
+    ChangeRef, DroppedChanges, ERASED_MAX, ErasedChange, ErasedRange, MEMBER_LIMIT_FACTOR, PREFIX,
+    Pruned, RANGES_MAX, Statement, decode_items, is_deletion_authorised, push_item,
 };
 use crate::charter::{Charter, SignedEpoch, Writer};
 use crate::codec::DecodeError;
-use crate::{ChangeId, CheckedEntry, EntryHash, MemberCode, NodeKey};
+use crate::{ChangeId, CheckedEntry, EntryHash, MemberCode, NodeKey, Seq, WallMs};
 
 /// Minimum number of ranges that a checkpoint counts as. This bounds the number of checkpoints.
 const CHECKPOINT_RANGES_MIN: usize = 32;
@@ -110,10 +110,12 @@ impl HeldStatement {
         }
 
         match &*self.statement {
-            Statement::Erase { changes, .. } if changes.is_empty() => {
+            Statement::Erase {
+                changes, ranges, ..
+            } if changes.is_empty() || !ranges.iter().all(ErasedRange::is_valid) => {
                 Err(InvalidStatement::Malformed)
             }
-            Statement::Erase { .. } => Ok(()),
+            Statement::Erase { .. } | Statement::Expedite { .. } => Ok(()),
             Statement::Checkpoint { ranges, .. }
                 if is_pruned(&Pruned::from_iter(ranges.iter().copied()), by) =>
             {
@@ -150,7 +152,10 @@ impl HeldStatement {
 /// Returns how much of [`ERASED_MAX`] and of [`RANGES_MAX`] a statement uses.
 fn weight(statement: &Statement) -> (usize, usize) {
     match statement {
-        Statement::Erase { changes, .. } => (changes.len(), 0),
+        Statement::Erase {
+            changes, ranges, ..
+        } => (changes.len() + ranges.len(), 0),
+        Statement::Expedite { .. } => (0, 0),
         Statement::Checkpoint { ranges, .. } => (0, ranges.len().max(CHECKPOINT_RANGES_MIN)),
         // It does not count as erased changes, so that a member at the limit of erased changes can still delete immediately.
         Statement::DeleteNow { statements, .. } => (0, statements.len().max(CHECKPOINT_RANGES_MIN)),
@@ -158,7 +163,7 @@ fn weight(statement: &Statement) -> (usize, usize) {
 }
 
 fn is_pruned(pruned: &Pruned, change: &ChangeRef) -> bool {
-    pruned.has_change(change.log, change.seq, change.index)
+    !change.is_in_charter() && pruned.has_change(change.log, change.seq, change.index)
 }
 
 type Statements = BTreeMap<ChangeRef, HeldStatement>;
@@ -194,7 +199,12 @@ fn effect(statements: &Statements, is_included: impl Fn(&HeldStatement) -> bool)
         .filter(|(_, held)| !held.is_inactive && is_included(held));
     for (by, held) in active {
         match &*held.statement {
-            Statement::Erase { changes, .. } => {
+            Statement::Erase {
+                changes, ranges, ..
+            } => {
+                dropped
+                    .erased_ranges
+                    .extend(ranges.iter().map(|range| (*range, *by)));
                 dropped
                     .erased
                     .extend(changes.iter().map(|(change, record)| {
@@ -212,7 +222,7 @@ fn effect(statements: &Statements, is_included: impl Fn(&HeldStatement) -> bool)
                 dropped.pruned.merge(&pruned);
                 dropped.checkpoints.insert(*by, pruned);
             }
-            Statement::DeleteNow { .. } => {}
+            Statement::DeleteNow { .. } | Statement::Expedite { .. } => {}
         }
     }
 
@@ -352,8 +362,10 @@ impl ErasureLedger {
                 continue;
             };
 
-            if let Statement::Erase { reason, .. } = &mut statement {
-                *reason = String::new();
+            match &mut statement {
+                Statement::Erase { reason, .. } => *reason = String::new(),
+                Statement::Expedite { .. } => continue,
+                _ => {}
             }
 
             let held = HeldStatement {
@@ -401,9 +413,20 @@ impl ErasureLedger {
 
     /// Checks all statements against `charter`, which can make them void or valid. Returns whether the ledger changed.
     pub fn apply_charter(&mut self, charter: &Charter) -> bool {
+        let stated = charter_erasures(charter);
+        for member in stated.keys() {
+            self.0.entry(*member).or_default();
+        }
+
         self.modify(|member, statements| {
+            let stated = stated.get(&member).cloned().unwrap_or_default();
+            statements.retain(|by, _| !by.is_in_charter() || stated.contains_key(by));
+            for (by, held) in stated {
+                statements.entry(by).or_insert(held);
+            }
+
             let mut valid_again = Vec::new();
-            for (by, held) in statements.iter_mut() {
+            for (by, held) in statements.iter_mut().filter(|(by, _)| !by.is_in_charter()) {
                 match held.verdict(member, by, charter) {
                     Ok(()) => {
                         if held.is_inactive {
@@ -563,4 +586,38 @@ fn apply_immediate_deletions(statements: &mut Statements) {
         }
         _ => true,
     });
+}
+
+/// Returns the erasures that the epochs of `charter` state on behalf of former members.
+fn charter_erasures(charter: &Charter) -> BTreeMap<MemberCode, Statements> {
+    let mut stated: BTreeMap<MemberCode, Statements> = BTreeMap::new();
+    for signed in charter.epochs() {
+        let entry = EntryHash(signed.hash());
+        for (index, (member, changes)) in (0..).zip(&signed.epoch().erasures) {
+            let by = ChangeRef {
+                log: super::CHARTER_LOG,
+                seq: Seq(signed.epoch().epoch),
+                index,
+                id: ChangeId::derive(&entry, index),
+                key: None,
+                written: WallMs(0),
+            };
+            let statement = Statement::Erase {
+                reason: String::new(),
+                changes: changes.clone(),
+                ranges: Vec::new(),
+            };
+            let held = HeldStatement {
+                signer: NodeKey([0; 32]),
+                term: 0,
+                entry,
+                statement: Arc::new(statement),
+                is_due: false,
+                is_inactive: false,
+            };
+            stated.entry(*member).or_default().insert(by, held);
+        }
+    }
+
+    stated
 }

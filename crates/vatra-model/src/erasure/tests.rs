@@ -35,6 +35,8 @@ fn charter(epochs: u64) -> Charter {
         };
 
         let epoch = CharterEpoch {
+            erasures: Default::default(),
+            extensions: Default::default(),
             epoch,
             previous,
             federation: "test".into(),
@@ -122,11 +124,13 @@ fn change(seq: u64) -> ChangeRef {
         index: 0,
         id: ChangeId([7; 16]),
         key: None,
+        written: WallMs(0),
     }
 }
 
 fn erase(seqs: std::ops::Range<u64>) -> Statement {
     Statement::Erase {
+        ranges: Vec::new(),
         reason: "why".into(),
         changes: seqs.map(|seq| (change(seq), RecordId([3; 16]))).collect(),
     }

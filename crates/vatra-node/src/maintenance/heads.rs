@@ -78,7 +78,7 @@ pub(crate) fn statements_by_log<'l>(
         let kind = match *held.statement {
             Statement::Erase { .. } => StatementKind::Erasure,
             Statement::Checkpoint { .. } => StatementKind::Checkpoint,
-            Statement::DeleteNow { .. } => continue,
+            Statement::DeleteNow { .. } | Statement::Expedite { .. } => continue,
         };
         by_log.entry(by.log).or_default().push(LogStatement {
             id: by.id,

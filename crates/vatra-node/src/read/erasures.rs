@@ -2,14 +2,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use vatra_api_types::{Deletion, ServiceError};
-use vatra_model::erasure::Statement;
+use vatra_api_types::{Deletion, ErasableContact, ServiceError};
+use vatra_model::erasure::{ChangeRef, Statement};
 use vatra_model::part::PartName;
-use vatra_model::{Change, LogId, MemberCode, RecordId, RecordKind, Seq, WallMs, record_id};
+use vatra_model::view::View;
+use vatra_model::{Change, LogId, MemberCode, RecordId, RecordKind, Seq, WallMs, codec, record_id};
 use vatra_projection::views::Views;
 use vatra_store::Snapshot;
 
+use super::RecordReader;
 use super::catalog::Catalog;
+use super::reader::Disclosed;
 use crate::context::Context;
 use crate::errors::read_store;
 
@@ -42,6 +45,46 @@ impl Catalog {
     }
 }
 
+impl RecordReader {
+    /// Returns the contacts of `owner` with the changes that an erasure of them names.
+    pub async fn erasable_contacts(
+        &self,
+        owner: MemberCode,
+    ) -> Result<Vec<ErasableContact>, ServiceError> {
+        self.read("listContactChanges", move |records| {
+            let mut ids = Vec::new();
+            records.scan_contacts(|row| {
+                if row.summary.owner == owner {
+                    ids.push(row.record);
+                }
+            });
+
+            let mut contacts = Vec::new();
+            let mut disclosed = Vec::new();
+            for id in ids {
+                if let Some(view @ View::Contact(contact)) = &records.view(id)? {
+                    let changes = records.erasable_changes(view)?;
+                    disclosed.push((id, contact.tlp));
+                    contacts.push(ErasableContact {
+                        id,
+                        name: contact.name.clone(),
+                        changes: changes
+                            .iter()
+                            .map(|change| hex::encode(codec::encode(change)))
+                            .collect(),
+                    });
+                }
+            }
+
+            Ok(Disclosed {
+                value: contacts,
+                records: disclosed,
+            })
+        })
+        .await
+    }
+}
+
 fn read(
     context: &Context,
     views: &Views,
@@ -67,13 +110,16 @@ fn read(
     let mut own_pending = Vec::new();
 
     for (member, by, held) in ledger.all_statements() {
-        let Statement::Erase { changes, .. } = &*held.statement else {
+        let Statement::Erase {
+            changes, ranges, ..
+        } = &*held.statement
+        else {
             continue;
         };
         let names_record = changes
             .iter()
             .any(|(change, named)| views.origins.masked_record(change, *named) == record);
-        if !names_record || owner.is_some_and(|owner| owner != member) {
+        if !names_record || by.is_in_charter() || owner.is_some_and(|owner| owner != member) {
             continue;
         }
         last_seqs.insert(by.log, by.seq);
@@ -84,12 +130,16 @@ fn read(
             readable.push((entry.entry.header.hlc, entry.origin.member, reason));
         }
 
-        let has_stored_change = changes.iter().any(|(change, _)| {
+        let is_stored = |change: &ChangeRef| {
             let entry = views.valid_entry(&snapshot, change);
             entry.is_some_and(|entry| {
                 entry.origin.member == member && !entry.is_dropped(change.index)
             })
-        });
+        };
+        let has_stored_change = changes.iter().any(|(change, _)| is_stored(change))
+            || views
+                .changes_in(&snapshot, ranges)
+                .is_some_and(|parts| parts.iter().any(is_stored));
         if has_stored_change {
             stored_by.insert(member);
         }
@@ -135,13 +185,19 @@ fn read(
 
 /// Returns whether every change that `statement` erases is deleted, or is stored and belongs to `record` or its parts.
 fn names_only(views: &Views, snapshot: &Snapshot, statement: &Statement, record: RecordId) -> bool {
-    let Statement::Erase { changes, .. } = statement else {
+    let Statement::Erase {
+        changes, ranges, ..
+    } = statement
+    else {
+        return false;
+    };
+    let Some(parts) = views.changes_in(snapshot, ranges) else {
         return false;
     };
 
     let mut created = BTreeSet::from([record]);
     let mut edited = BTreeSet::new();
-    for (change, _) in changes {
+    for change in changes.iter().map(|(change, _)| change).chain(&parts) {
         let Some(entry) = views.valid_entry(snapshot, change) else {
             return false;
         };

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::{RwLock, RwLockReadGuard};
+use vatra_model::erasure::ChangeRef;
 use vatra_model::file::StoredFile;
 use vatra_model::schema::enums::Tlp;
 use vatra_model::view::{AlertView, View};
@@ -238,6 +239,23 @@ impl<'a> VisibleRecords<'a> {
             .unwrap_or_default();
         changes.retain(|(entry, _)| !self.views.is_past_end(entry));
         changes
+    }
+
+    /// Returns the owner's changes of a visible record as an erasure names them.
+    pub(super) fn erasable_changes(
+        &self,
+        view: &View,
+    ) -> anyhow::Result<Vec<(ChangeRef, RecordId)>> {
+        let views = &self.views;
+        let mut changes = Vec::new();
+        for (entry, index) in views.changes_of(&*self.snapshot()?, view.id())? {
+            if entry.origin.member == view.owner() {
+                let change = entry.change_ref(index);
+                changes.push((change, views.origins.masked_record(&change, view.id())));
+            }
+        }
+
+        Ok(changes)
     }
 
     /// Returns the entries of `alert` and its parts, excluding responses.

@@ -158,7 +158,7 @@ mod tests {
 
     fn want(request: u32, is_urgent: bool) -> Request {
         let classes = if is_urgent {
-            WantClasses::Urgent
+            WantClasses::Expedited
         } else {
             WantClasses::All
         };

@@ -50,6 +50,8 @@ pub(super) enum ErasureStep {
     ///
     /// Ordering by rank keeps a large erasure from delaying a small one.
     Erase(usize, LogId, u64),
+    /// Erases changes in a half-open range of entries.
+    EraseRange(LogId, u64, u64),
     /// Prunes a log, starting at a sequence number.
     Prune(LogId, u64),
     /// Scans the stream after a position for obsolete notices, which are not listed in any record's history.
@@ -105,6 +107,13 @@ impl Projector {
                     queue.insert(ErasureStep::Erase(rank, *log, seq));
                 }
 
+                for (range, _) in current.ranges_in(*log, 0, u64::MAX) {
+                    if !previous.erased_ranges.contains_key(range) {
+                        let entries = range.entries();
+                        queue.insert(ErasureStep::EraseRange(*log, entries.from, entries.to));
+                    }
+                }
+
                 let pruned = current.pruned.ranges_from(*log, 0);
                 if pruned.ne(previous.pruned.ranges_from(*log, 0)) {
                     queue.retain(
@@ -131,7 +140,7 @@ impl Projector {
     pub fn is_erasing(&self) -> bool {
         matches!(
             self.removal_work.erasure.first(),
-            Some(ErasureStep::Erase(..))
+            Some(ErasureStep::Erase(..) | ErasureStep::EraseRange(..))
         )
     }
 
@@ -210,6 +219,15 @@ impl Projector {
             ErasureStep::Erase(_, log, seq) => {
                 let is_done = self.drop_at(&mut work, log, Seq(seq))?;
                 if is_done { None } else { Some(step) }
+            }
+            ErasureStep::EraseRange(log, from, to) => {
+                match self.first_stored(&work.round.snapshot, log, from, to)? {
+                    Some(seq) if seq.0 < to => {
+                        let is_done = self.drop_at(&mut work, log, seq)?;
+                        Some(ErasureStep::EraseRange(log, seq.0 + u64::from(is_done), to))
+                    }
+                    _ => None,
+                }
             }
             ErasureStep::Prune(log, from) => self
                 .prune(&mut work, log, from)?
@@ -347,7 +365,7 @@ impl Projector {
                 }
 
                 slot.erase();
-                garbage = if deleted.erased.contains_key(&change) {
+                garbage = if deleted.is_erased(&change) {
                     u64::MAX
                 } else {
                     garbage.saturating_add(1)
@@ -392,8 +410,8 @@ impl Projector {
         let Some(record) = record_of(&change, decoded) else {
             return Ok(());
         };
-        let erased = &work.round.ledger.for_member(member).erased;
-        let is_erased = erased.contains_key(&decoded.change_ref(index));
+        let hidden = work.round.ledger.for_member(member);
+        let is_erased = hidden.is_erased(&decoded.change_ref(index));
         self.drop_from(work, record, is_erased)
     }
 
@@ -726,7 +744,7 @@ impl RebuiltRecord {
             }
         };
 
-        let is_erased = hidden.erased.contains_key(&change);
+        let is_erased = hidden.is_erased(&change);
         if is_active && !is_erased && !round.ledger.deleted(member).contains(&change) {
             let mut signers = BTreeSet::new();
             for (by, pruned) in &hidden.checkpoints {

@@ -86,7 +86,16 @@ impl Projector {
                 .keys()
                 .filter(|change| !current.contains(change))
                 .map(|change| (change.log, change.seq.0, change.seq.0.saturating_add(1)));
-            for (log, from, to) in unpruned.entry_ranges().chain(unerased) {
+            let unerased_ranges = previous
+                .erased_ranges
+                .keys()
+                .filter(|range| !current.erased_ranges.contains_key(range))
+                .map(|range| (range.log, range.entries().from, range.entries().to));
+            for (log, from, to) in unpruned
+                .entry_ranges()
+                .chain(unerased)
+                .chain(unerased_ranges)
+            {
                 if origins
                     .get(&log)
                     .is_some_and(|origin| origin.member == member)
@@ -157,7 +166,7 @@ impl Projector {
     }
 
     /// Returns the lowest sequence number in `from..to` at which any branch of `log` has an entry.
-    fn first_stored(
+    pub(super) fn first_stored(
         &self,
         snapshot: &Snapshot,
         log: LogId,

@@ -245,9 +245,7 @@ fn read_element(view: &mut AlertView, merger: &mut Merger, group: &[Cell<'_>]) {
                 merger.key(group, |key| check::classification("", key).is_ok()),
             ));
         }
-        "handling" => view
-            .handling
-            .extend(merger.parsed_key(group, Handling::find)),
+        "handling" => read_handling(view, merger, group),
         "references" => view.references.extend(merger.keyed(group, RemoveWins::No)),
         "vulnerabilities" => view
             .vulnerabilities
@@ -292,6 +290,27 @@ fn read_element(view: &mut AlertView, merger: &mut Merger, group: &[Cell<'_>]) {
         }
         _ => merger.is_newer = true,
     }
+}
+
+/// Adds a handling restriction. One from a later version may forbid anything, so it counts as the strictest known ones.
+fn read_handling(view: &mut AlertView, merger: &mut Merger, group: &[Cell<'_>]) {
+    let Some(key) = merger.key(group, |_| true) else {
+        return;
+    };
+
+    if let Some(known) = Handling::find(key) {
+        view.handling.push(known);
+    } else {
+        merger.is_newer = true;
+        view.handling.extend([
+            Handling::NoAutomatedAction,
+            Handling::NoPublicReference,
+            Handling::PapRed,
+        ]);
+    }
+
+    view.handling.sort_by_key(|handling| handling.as_str());
+    view.handling.dedup();
 }
 
 /// Merges the indicator counts of one member's parts by element-wise maximum (a join semilattice).

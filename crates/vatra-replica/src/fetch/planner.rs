@@ -43,6 +43,8 @@ pub(crate) struct FetchState {
     sweeps: Vec<SeqRange>,
     /// The height up to which ranges have been added to `sweeps`.
     swept_to: u64,
+    /// Whether routine entries have been requested ahead of bulk ones.
+    has_routine_pass: bool,
     /// The time of the last request for this log. The log that has waited longest is requested first.
     last_requested: MonoMs,
 }
@@ -105,6 +107,12 @@ impl FetchState {
         };
         if request.want.classes == WantClasses::Rest && served_to < request.want.to {
             self.sweeps.push(SeqRange::new(served_to, request.want.to));
+        }
+
+        // A sweep would transfer the routine entries again, so request the remaining gaps instead.
+        self.has_routine_pass |= request.want.classes == WantClasses::Routine;
+        if self.has_routine_pass {
+            self.sweeps.clear();
         }
     }
 
@@ -262,6 +270,7 @@ impl Fetcher<'_> {
         }
 
         self.request_unsaved(now, effects);
+        self.request_dependencies(now, effects);
         let mut left = WANTS_PER_PLAN;
         for urgent in [true, false] {
             // Each pass excludes peers that have no free request slot, so planning stays cheap however many logs they
@@ -413,11 +422,12 @@ impl Fetcher<'_> {
         let fetch = self.fetch.states.entry(log).or_default();
         fetch.last_requested = now.mono;
         match classes {
-            WantClasses::Priority | WantClasses::Urgent => {
-                fetch.begin_sweep(range, self.logs.get(&log))
-            }
+            WantClasses::Priority => fetch.begin_sweep(range, self.logs.get(&log)),
             WantClasses::Rest => fetch.remove_sweep(range),
-            WantClasses::Flash | WantClasses::All => {}
+            WantClasses::Flash
+            | WantClasses::All
+            | WantClasses::Routine
+            | WantClasses::Expedited => {}
         }
 
         Some(key)

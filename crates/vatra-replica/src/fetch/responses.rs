@@ -132,7 +132,10 @@ impl Fetcher<'_> {
                 // An empty response is legitimate if the range is now stored, because it may have contained only urgent
                 // entries.
                 WantClasses::Rest => !more && !is_complete,
-                WantClasses::Flash | WantClasses::Priority | WantClasses::Urgent => false,
+                WantClasses::Flash
+                | WantClasses::Priority
+                | WantClasses::Routine
+                | WantClasses::Expedited => false,
             };
             if more || is_at_last {
                 peer.heights.record_failure(&want, is_at_last);

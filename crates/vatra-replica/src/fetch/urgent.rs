@@ -4,31 +4,31 @@
 //! to delay them. It is therefore trusted only once a peer of a different member confirms it, if such a peer is
 //! available.
 
+use vatra_model::limits::AHEAD_ENTRIES_MAX;
 use vatra_model::wire::{Want, WantClasses};
-use vatra_model::{Class, EntryHeader, LogId, MemberCode, NodeKey, SeqRange};
+use vatra_model::{Class, LogId, MemberCode, NodeKey, SeqRange};
 
 use super::Fetcher;
 use super::planner::accepted_height;
 use super::ranges::{Ranges, without};
-use crate::input::{Effect, Now};
-use crate::peer::{BUDGET_MAX, OpenRequest, Peer};
+use crate::peer::{OpenRequest, Peer};
 
 /// Number of missing entries from which a gap always gets an urgent pass, however small the entries are.
 const URGENT_PASS_MIN: u64 = 32;
 /// Number of entries at the newest end of a gap that are searched for flash entries first, so that a new alert does not
 /// wait for old ones.
 const FRESH_ENTRIES: u64 = 16;
+/// Number of entries per response below which bulk entries count as files that delay routine alerts.
+const FILE_ENTRIES_PER_REQUEST_MAX: u64 = 16;
 /// Maximum number of empty responses kept for confirmation. On overflow, the oldest is trusted without it.
 const UNCONFIRMED_MAX: usize = 32;
-/// Number of in-flight urgent requests to a peer up to which a key announcement is requested separately. It exceeds the
-/// planner's limit by the two requests that a peer's queue has left.
-const ANNOUNCEMENT_WANTS_MAX: usize = 5;
 
 /// The ranges of a log whose urgent entries have been served, as far as the responding peers have them.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct UrgentCoverage {
     flash: Ranges,
     priority: Ranges,
+    routine: Ranges,
     unconfirmed: Vec<EmptyClaim>,
 }
 
@@ -52,8 +52,13 @@ impl UrgentCoverage {
         let to = request.want.to;
         let range = SeqRange::new(from, if is_whole { to } else { request.next.min(to) });
         let classes = request.want.classes;
+        if classes == WantClasses::Routine {
+            self.routine.add(range);
+        }
+
         for class in [Class::Flash, Class::Priority] {
-            if !classes.is_urgent() || !classes.include(class) {
+            if !classes.is_urgent() || classes == WantClasses::Expedited || !classes.include(class)
+            {
                 continue;
             }
             match by {
@@ -121,62 +126,12 @@ impl UrgentCoverage {
 
     /// Returns the number of tracked ranges.
     pub(crate) fn len(&self) -> usize {
-        self.flash.0.len() + self.priority.0.len() + self.unconfirmed.len()
+        self.flash.0.len() + self.priority.0.len() + self.routine.0.len() + self.unconfirmed.len()
     }
 }
 
 impl Fetcher<'_> {
-    /// Requests the missing key announcement of an urgent entry from the peer that sent the entry.
-    ///
-    /// The flash pass would also fetch it, but only after all older flash entries of the gap.
-    pub(crate) fn request_announcement(
-        &mut self,
-        now: Now,
-        from: NodeKey,
-        entry: &EntryHeader,
-        effects: &mut Vec<Effect>,
-    ) {
-        let Some(key) = entry.key.filter(|_| entry.class.is_urgent()) else {
-            return;
-        };
-
-        let log = entry.log;
-        let seq = key.announced.0;
-        let (Some(state), Some(peer)) = (self.logs.get(&log), self.peers.get(&from)) else {
-            return;
-        };
-        if !state.contains(entry.seq.0) || state.contains(seq) {
-            return;
-        }
-
-        let want = Want {
-            request: 0,
-            log,
-            from: seq,
-            to: seq.saturating_add(1),
-            classes: WantClasses::Urgent,
-            budget: BUDGET_MAX,
-        };
-        let urgent = || {
-            peer.requests
-                .iter()
-                .map(|request| request.want)
-                .filter(|want| want.classes.is_urgent())
-        };
-
-        if urgent().count() < ANNOUNCEMENT_WANTS_MAX
-            && urgent().all(|other| {
-                Want {
-                    request: 0,
-                    ..other
-                } != want
-            })
-        {
-            self.peers.request(now, from, want, effects);
-        }
-    }
-
-    /// Returns the newest range whose urgent entries should be requested from a peer: flash first, then priority.
+    /// Returns the newest range whose urgent entries should be requested from a peer: flash first, then priority, then routine.
     ///
     /// A range qualifies if it is large, if one response would not cover it, if non-urgent requests are in flight,
     /// or if the log's origin is over its quota.
@@ -233,6 +188,39 @@ impl Fetcher<'_> {
                 }
             })
             .map(|range| (range, WantClasses::Flash));
-        flash.or_else(|| priority.map(|range| (range, WantClasses::Priority)))
+        flash
+            .or_else(|| priority.map(|range| (range, WantClasses::Priority)))
+            .or_else(|| self.routine_range(log, top, peer))
+    }
+
+    /// Returns a range whose routine entries should be requested first, because files occupy the link to `peer`.
+    fn routine_range(&self, log: &LogId, top: u64, peer: &Peer) -> Option<(SeqRange, WantClasses)> {
+        let state = self.logs.get(log)?;
+        let has_large_entries = peer.requests.entries_per_request() < FILE_ENTRIES_PER_REQUEST_MAX;
+        // The other request slots stay free for urgent entries.
+        let is_in_flight = peer
+            .requests
+            .iter()
+            .any(|request| request.want.classes == WantClasses::Routine);
+        if !peer.is_serving_bulk
+            || !has_large_entries
+            || is_in_flight
+            || self.logs.is_blocked(log)
+            || state.ahead_count() >= AHEAD_ENTRIES_MAX / 4
+        {
+            return None;
+        }
+
+        let served = &self.fetch.states.get(log)?.urgent.routine.0;
+        let in_flight = self.blocking_requests(log, peer);
+        let requested = in_flight
+            .iter()
+            .filter(|want| want.classes == WantClasses::Routine)
+            .map(Want::range);
+        let gaps = requested
+            .chain(served.iter().copied())
+            .fold(state.gaps(0, top).collect(), without);
+        let range = gaps.into_iter().filter(|gap| !gap.is_empty()).max()?;
+        Some((range, WantClasses::Routine))
     }
 }

@@ -40,7 +40,7 @@ impl Peer {
                 log,
                 from,
                 to: from.saturating_add(1),
-                classes: WantClasses::Urgent,
+                classes: WantClasses::Expedited,
                 budget: BUDGET_MAX,
             };
             effects.push(Effect::Serve { peer: key, want });

@@ -354,7 +354,7 @@ fn respond(node: &mut Node, writer: &Writer, incarnation: u64, effects: &mut Vec
     for (_, want) in &requests {
         let is_urgent = matches!(
             want.classes,
-            WantClasses::Flash | WantClasses::Priority | WantClasses::Urgent
+            WantClasses::Flash | WantClasses::Priority | WantClasses::Expedited
         );
         let ids = want.from..want.to.min(want.from + if is_urgent { 0 } else { 3 });
         let entries = ids

@@ -113,6 +113,8 @@ pub(crate) fn charter(members: u8) -> Charter {
         groups: Default::default(),
         retention: None,
         grace_seconds: None,
+        erasures: Default::default(),
+        extensions: Default::default(),
         quota: Default::default(),
     };
     Charter::from_first_epoch(signed(epoch, members)).expect("all members have signed")
@@ -179,6 +181,8 @@ pub(crate) fn promoted() -> (Charter, Charter) {
         groups: Default::default(),
         retention: None,
         grace_seconds: None,
+        erasures: Default::default(),
+        extensions: Default::default(),
         quota: Default::default(),
     };
 

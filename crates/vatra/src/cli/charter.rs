@@ -3,6 +3,7 @@
 //! All subcommands work offline except `revoke` and `extend-cut`, which query a node for the heights of logs.
 //! If a node is selected, its log heads are recorded in the draft, and a draft is also compared with that node before it is displayed.
 
+mod erase;
 mod found;
 mod heads;
 mod impact;
@@ -90,6 +91,8 @@ that the selected node stores of the member becomes valid. The member regains no
         /// Code of the former member.
         code: MemberCode,
     },
+    /// Erase the contacts of a removed or demoted member (queries a running node).
+    EraseContacts(erase::EraseArgs),
     /// Display a draft and sign it with a member's root key.
     Sign(sign::SignArgs),
     /// Verify a charter or draft, merge signed copies of a draft, and install the result.
@@ -213,6 +216,9 @@ pub(crate) fn run(
             draft.set_grace(time.map(|time| time.as_secs().try_into().unwrap_or(u32::MAX)))?;
             draft.replace(&path)?;
             print_draft(&draft, target, out)
+        }
+        CharterCommand::EraseContacts(args) => {
+            print_draft(&erase::run(&args, target)?, target, out)
         }
         CharterCommand::Quota(args) => print_draft(&quota::run(&args)?, target, out),
         CharterCommand::Sign(args) => sign::run(&args, target, out),

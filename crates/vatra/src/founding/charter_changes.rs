@@ -33,6 +33,8 @@ pub(crate) fn changes(
         retention,
         grace_seconds,
         quota,
+        erasures,
+        extensions,
     } = after;
 
     let mut changes = Vec::new();
@@ -66,6 +68,18 @@ pub(crate) fn changes(
         let new = describe_quota(quota);
         let old = describe_quota(&old_quota);
         changes.push(format!("{new} (until now, {old})"));
+    }
+
+    for (member, erased) in erasures {
+        changes.push(format!(
+            "{} changes of the former member {member} are erased",
+            erased.len()
+        ));
+    }
+    if before.map_or(!extensions.is_empty(), |before| {
+        before.extensions != *extensions
+    }) {
+        changes.push("settings that this version does not know are changed".to_owned());
     }
 
     for revocation in revocations {

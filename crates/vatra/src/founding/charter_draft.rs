@@ -16,7 +16,8 @@ use vatra_model::charter::{
     CHARTER_BYTES_MAX, Charter, CharterEpoch, CharterMember, MemberCutoff, MemberRole, Quota,
     Retention, Revocation, SignedEpoch,
 };
-use vatra_model::{Audience, MemberCode, NodeKey};
+use vatra_model::erasure::ChangeRef;
+use vatra_model::{Audience, MemberCode, NodeKey, RecordId, codec};
 use vatra_node::config::{FileKind, decode_certificate};
 use vatra_node::maintenance::StoredHead;
 use vatra_node::privileges::as_owner;
@@ -44,6 +45,8 @@ pub(crate) struct CharterDraft {
     nodes: Vec<NodeHeads>,
     /// Extended cutoffs of members that an earlier epoch has removed or demoted.
     extensions: Vec<MemberCutoff>,
+    /// Changes of former members that this epoch erases.
+    erasures: BTreeMap<MemberCode, Vec<(ChangeRef, RecordId)>>,
     groups: BTreeMap<String, Audience>,
     retention: Option<Retention>,
     grace_seconds: Option<u32>,
@@ -88,6 +91,8 @@ struct DraftFile {
     revocations: Vec<DraftRevocation>,
     #[serde(default, rename = "extended", skip_serializing_if = "Vec::is_empty")]
     extensions: Vec<DraftExtension>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    erased: BTreeMap<MemberCode, Vec<String>>,
     #[serde(default, rename = "node", skip_serializing_if = "Vec::is_empty")]
     nodes: Vec<DraftNode>,
 }
@@ -103,6 +108,7 @@ impl CharterDraft {
             certificates: Vec::new(),
             nodes: Vec::new(),
             extensions: Vec::new(),
+            erasures: BTreeMap::new(),
             groups: BTreeMap::new(),
             retention: None,
             grace_seconds: None,
@@ -127,6 +133,7 @@ impl CharterDraft {
             certificates: Vec::new(),
             nodes: Vec::new(),
             extensions: Vec::new(),
+            erasures: BTreeMap::new(),
             previous: Some(previous),
             signed: None,
         }
@@ -256,6 +263,17 @@ impl CharterDraft {
     pub(crate) fn set_quota(&mut self, quota: Quota) -> anyhow::Result<()> {
         self.ensure_unsigned()?;
         self.quota = quota;
+        Ok(self.epoch().check()?)
+    }
+
+    /// Erases `changes` of a member that is not a full member in this epoch, in addition to those already in the draft.
+    pub(crate) fn erase(&mut self, member: MemberCode, changes: &[String]) -> anyhow::Result<()> {
+        self.ensure_unsigned()?;
+
+        let erased = self.erasures.entry(member).or_default();
+        erased.extend(decode_changes(changes)?);
+        erased.sort_unstable();
+        erased.dedup();
         Ok(self.epoch().check()?)
     }
 
@@ -514,6 +532,12 @@ impl CharterDraft {
     /// Returns the content of the proposed epoch, including the member cutoffs that follow from it.
     pub(crate) fn epoch(&self) -> CharterEpoch {
         let mut epoch = CharterEpoch {
+            erasures: self.erasures.clone(),
+            extensions: self
+                .previous
+                .as_ref()
+                .map(|charter| charter.current().extensions.clone())
+                .unwrap_or_default(),
             epoch: self.epoch_number(),
             previous: self.previous.as_ref().map_or([0; 32], Charter::hash),
             federation: self.federation.clone(),
@@ -577,6 +601,7 @@ impl CharterDraft {
                 .iter()
                 .map(DraftExtension::to_charter)
                 .collect(),
+            erasures: BTreeMap::new(),
             groups: file.groups,
             retention: file.retention,
             grace_seconds: file.grace_seconds,
@@ -593,6 +618,10 @@ impl CharterDraft {
                 format!("do not sign this draft, and ask for a new one: invalid certificate for revoked key {key}")
 })?;
             }
+        }
+
+        for (member, changes) in &file.erased {
+            draft.erasures.insert(*member, decode_changes(changes)?);
         }
 
         draft.check_consistency(file.epoch)?;
@@ -627,7 +656,13 @@ impl CharterDraft {
     }
 
     fn to_text(&self) -> anyhow::Result<String> {
+        let encode = |change| hex::encode(codec::encode(change));
         let file = DraftFile {
+            erased: self
+                .erasures
+                .iter()
+                .map(|(member, changes)| (*member, changes.iter().map(encode).collect()))
+                .collect(),
             groups: self.groups.clone(),
             retention: self.retention.clone(),
             grace_seconds: self.grace_seconds,
@@ -675,4 +710,13 @@ impl CharterDraft {
 pub(crate) fn is_draft(path: &Path) -> anyhow::Result<bool> {
     let bytes = read_named(path, DRAFT_BYTES_MAX).with_context(|| path.display().to_string())?;
     Ok(std::str::from_utf8(&bytes).is_ok())
+}
+
+/// Decodes references to changes from the text that drafts and the API use.
+pub(crate) fn decode_changes(texts: &[String]) -> anyhow::Result<Vec<(ChangeRef, RecordId)>> {
+    let decode = |text| anyhow::Ok(codec::decode(&hex::decode(text)?, "an erased change")?);
+    texts
+        .iter()
+        .map(|text| decode(text).context("erased: invalid reference to a change"))
+        .collect()
 }

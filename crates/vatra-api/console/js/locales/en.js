@@ -576,6 +576,7 @@ export const MESSAGES = {
   'mesh.duringDrill': '{state} (drill)',
   'mesh.neverSeen': 'Never seen',
   'mesh.unknown': 'Unknown',
+  'mesh.version': 'Version',
   'mesh.queued': 'queued',
   'mesh.eta': '{duration} left',
   'mesh.problems': 'Problems',

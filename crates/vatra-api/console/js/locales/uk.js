@@ -637,6 +637,7 @@ export const MESSAGES = {
   'mesh.duringDrill': '{state} (тренування)',
   'mesh.neverSeen': 'Зв’язку не було',
   'mesh.unknown': 'Невідомо',
+  'mesh.version': 'Версія',
   'mesh.queued': 'у черзі',
   'mesh.eta': 'ще {duration}',
   'mesh.problems': 'Проблеми',

@@ -18,6 +18,7 @@ const COLUMNS = [
   [t('mesh.since')],
   [t('mesh.toReceive')],
   [t('mesh.toSend')],
+  [t('mesh.version')],
 ];
 
 function summary() {
@@ -87,6 +88,17 @@ function rttLabel(rtt) {
   return t('duration.milliseconds', { milliseconds });
 }
 
+/**
+ * Renders the software version of a peer, or of each of its nodes if they differ.
+ * @param {Peer} peer
+ */
+function versions({ nodes }) {
+  const distinct = new Set(nodes.map(node => node.version));
+  if (distinct.size <= 1) return nodes[0]?.version ?? '–';
+
+  return nodes.map(node => h('div', `${node.name}: ${node.version ?? '–'}`));
+}
+
 /** @param {Peer} peer */
 function peerRow(peer) {
   const { isUnreachable: isOff, rtt, behind } = peer;
@@ -127,6 +139,7 @@ function peerRow(peer) {
         ? backlog(peer.missingEntries || null)
         : backlog(peer.missingEntries),
     ),
+    h('td', versions(peer)),
   );
 }
 

@@ -32,6 +32,7 @@ export function peersOf(mesh) {
       label: ownMember(),
       isObserver: false,
       keys: [node.node],
+      nodes: [node],
       behind: { entries: 0 },
     }));
 

@@ -228,6 +228,7 @@ fn only_a_departure_cutoff_can_be_extended() {
 #[test]
 fn statement_is_valid_only_if_every_cutoff_lists_it() {
     let statement = |seq, id| ChangeRef {
+        written: crate::WallMs(0),
         log: LOG,
         seq: Seq(seq),
         index: 0,

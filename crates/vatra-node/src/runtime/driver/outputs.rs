@@ -159,6 +159,7 @@ impl Driver {
                     ),
                     Statement::Checkpoint { .. } => ("applyCheckpoint", Vec::new()),
                     Statement::DeleteNow { .. } => ("applyImmediateDeletion", Vec::new()),
+                    Statement::Expedite { .. } => continue,
                 };
                 self.shared.audit.record(AuditEvent::done(
                     format!("member {}", origin.member),

@@ -35,6 +35,8 @@ fn ingest() -> Ingest {
         groups: Default::default(),
         retention: None,
         grace_seconds: None,
+        erasures: Default::default(),
+        extensions: Default::default(),
         quota: Default::default(),
     };
     let mut signed = SignedEpoch::draft(epoch).expect("epoch is valid");

@@ -10,7 +10,7 @@ use vatra_api_types::{LogEntry, LogStatement, Status};
 use vatra_model::certificate::{NodeCertificate, SignedCertificate};
 use vatra_model::charter::{Charter, CharterEpoch, Cutoff, PinnedRange, Revocation};
 use vatra_model::erasure::ChangeRef;
-use vatra_model::{MemberCode, NodeKey};
+use vatra_model::{MemberCode, NodeKey, WallMs};
 use vatra_node::config::{ConfigFile, decode_certificate};
 
 use super::heads::{ListedLog, entry_at};
@@ -57,6 +57,7 @@ impl Review {
         let certificates = draft.verified_certificates(&witness.certificates);
         let mut warnings = Vec::from_iter(compare_previous(draft, target));
         warnings.extend(check_member_cutoffs(draft, &epoch, target));
+        warnings.extend(super::erase::review(&epoch, target));
         warnings.extend(
             epoch
                 .revocations
@@ -283,6 +284,7 @@ fn review_statements(log: &ListedLog, next: &Charter, review: &mut Review) {
             index: 0,
             id: statement.id,
             key: None,
+            written: WallMs(0),
         };
         next.is_statement_valid(log.writer(), &location)
     };

@@ -1,0 +1,111 @@
+//! Priority inheritance: an urgent edit names the less urgent entries that it depends on (ADR 0097).
+
+use std::collections::BTreeSet;
+
+use vatra_model::erasure::{STATEMENT_ITEMS_MAX, Statement};
+use vatra_model::{Change, Class, Edit, EntryHeader, LogId, SectionId};
+use vatra_projection::views::all_positions;
+use vatra_replica::{Effect, Input, Now};
+use vatra_store::Snapshot;
+
+use crate::calls::UNTRACKED_TOKEN;
+use crate::local::Writes;
+use crate::{CoreError, NodeCore};
+
+impl NodeCore {
+    /// Returns the less urgent entries that the edits in `writes` need, and that some node may not have.
+    pub(crate) fn slower_dependencies(
+        &self,
+        snapshot: &Snapshot,
+        writes: &Writes,
+    ) -> BTreeSet<(LogId, u64)> {
+        let mut needed = BTreeSet::new();
+        if !writes.class.is_urgent() {
+            return needed;
+        }
+
+        for change in writes.own.iter().chain(writes.superseded.as_deref()) {
+            let is_exercise = change
+                .audience()
+                .is_some_and(|audience| audience.exercise().is_some());
+            if let Change::Edit(edit) = change
+                && edit.section == SectionId::Core
+                && !is_exercise
+            {
+                // The edit is valid without the hint, so a read error must not fail it.
+                needed.extend(
+                    self.dependencies_of(snapshot, edit, writes.class)
+                        .unwrap_or_default(),
+                );
+            }
+        }
+
+        needed
+    }
+
+    /// Publishes the dependencies that the calls of this round have collected.
+    pub(crate) fn publish_expedited(&mut self, now: Now, effects: &mut Vec<Effect>) {
+        for (class, needed) in std::mem::take(&mut self.calls.expedited) {
+            for entries in Vec::from_iter(needed).chunks(STATEMENT_ITEMS_MAX) {
+                let statement = Statement::Expedite {
+                    entries: entries.to_vec(),
+                };
+                let input = Input::Publish {
+                    token: UNTRACKED_TOKEN,
+                    readers: None,
+                    class,
+                    changes: vec![statement.encode()],
+                };
+                self.replica.handle(now, input, effects);
+            }
+        }
+    }
+
+    fn dependencies_of(
+        &self,
+        snapshot: &Snapshot,
+        edit: &Edit,
+        class: Class,
+    ) -> Result<Vec<(LogId, u64)>, CoreError> {
+        let positions = all_positions(snapshot, edit.record)?;
+        let mut unvisited = BTreeSet::from_iter(edit.deps.iter().copied());
+        let mut needed = Vec::new();
+        for (nth, position) in positions.into_iter().enumerate().rev() {
+            // A co-writer's edit needs the create without listing it.
+            let is_create = nth == 0;
+            if unvisited.is_empty() && !is_create {
+                continue;
+            }
+
+            let Some(row) = snapshot.stream_row(position)? else {
+                continue;
+            };
+            let entry = self.views().entry(snapshot, row.log, row.seq)?;
+            let header = &entry.entry.header;
+            let is_listed = unvisited.remove(&entry.change_id(row.change_index));
+            let is_dependency = is_listed || (is_create && entry.origin.member != self.me.member);
+            // A change that is at least as urgent has named its own dependencies.
+            if !is_dependency || header.class <= class {
+                continue;
+            }
+
+            if let Change::Edit(earlier) = entry.change(row.change_index)? {
+                unvisited.extend(earlier.deps);
+            }
+            if !self.is_everywhere(header) {
+                needed.push((header.log, header.seq.0));
+            }
+        }
+
+        Ok(needed)
+    }
+
+    /// Returns whether all known nodes have an entry, and every member has such a node.
+    fn is_everywhere(&self, header: &EntryHeader) -> bool {
+        let trust = self.replica.trust();
+        let reach = self.replica.reach(&header.log, header.seq);
+        let members =
+            BTreeSet::from_iter(reach.holders.iter().filter_map(|node| trust.member(node)));
+        reach.others.is_empty() && members.len() == trust.charter().current().members.len()
+    }
+}

@@ -1,0 +1,189 @@
+//! Priority inheritance: requests the entries that an urgent entry needs, ahead of any backlog.
+//!
+//! A sealed entry needs its key announcement. An edit needs the earlier changes of its record, which its author names in
+//! a [`Statement::Expedite`], so that relays can fetch them without reading the record (ADR 0097).
+
+use std::collections::BTreeMap;
+
+use vatra_model::erasure::Statement;
+use vatra_model::pacing::Backoff;
+use vatra_model::wire::{Want, WantClasses};
+use vatra_model::{CheckedEntry, LogId, MemberCode, MonoMs, NodeKey};
+
+use super::Fetcher;
+use crate::peer::BUDGET_MAX;
+use crate::{Effect, Now};
+
+/// Maximum number of awaited entries that one member can name. Ordinary catch-up fetches the others.
+const MEMBER_ENTRIES_MAX: usize = 1024;
+
+/// Number of in-flight urgent requests to a peer up to which dependencies are requested. It exceeds the planner's limit
+/// by the two requests that a peer's queue has left.
+const URGENT_WANTS_MAX: usize = 5;
+
+/// Maximum number of consecutive entries in one request.
+const RUN_MAX: u64 = 16;
+
+/// Delay between requests for one entry. A relay may itself still be waiting for it.
+const RETRY: Backoff = Backoff {
+    min_ms: 250,
+    max_ms: 4_000,
+};
+
+/// Number of requests after which an entry is left to ordinary catch-up.
+const ATTEMPTS_MAX: u32 = 12;
+
+/// The missing entries that urgent ones need.
+#[derive(Debug, Default)]
+pub(crate) struct Dependencies {
+    awaited: BTreeMap<(LogId, u64), Dependency>,
+    due: Option<MonoMs>,
+}
+
+#[derive(Debug)]
+struct Dependency {
+    /// The peer that sent the urgent entry, and so has the dependency or is fetching it.
+    peer: NodeKey,
+    named_by: MemberCode,
+    attempts: u32,
+    due: MonoMs,
+}
+
+impl Dependencies {
+    /// Returns the time of the next retry.
+    pub(crate) fn due(&self) -> Option<MonoMs> {
+        self.due
+    }
+}
+
+impl Fetcher<'_> {
+    /// Records the missing dependencies of an urgent entry that `peer` has sent.
+    pub(crate) fn note_dependencies(&mut self, now: Now, peer: NodeKey, entry: &CheckedEntry) {
+        let header = entry.header();
+        let Some(state) = self.logs.get(&header.log) else {
+            return;
+        };
+        if !header.class.is_urgent() || !state.contains(header.seq.0) {
+            return;
+        }
+
+        let mut needed = Vec::new();
+        if let Some(key) = header.key {
+            needed.push((header.log, key.announced.0));
+        } else {
+            for slot in &entry.entry().changes {
+                if let Some(Statement::Expedite { entries }) =
+                    slot.bytes().and_then(Statement::decode)
+                {
+                    needed.extend(entries);
+                }
+            }
+        }
+        needed.retain(|(log, seq)| self.is_missing(log, *seq));
+        if needed.is_empty() {
+            return;
+        }
+
+        let named_by = state.member();
+        let awaited = &mut self.fetch.dependencies.awaited;
+        let used = awaited
+            .values()
+            .filter(|known| known.named_by == named_by)
+            .count();
+        for place in needed
+            .into_iter()
+            .take(MEMBER_ENTRIES_MAX.saturating_sub(used))
+        {
+            awaited.entry(place).or_insert(Dependency {
+                peer,
+                named_by,
+                attempts: 0,
+                due: now.mono,
+            });
+        }
+    }
+
+    /// Requests the dependencies that are due and not in flight, as far as their peers have free request slots.
+    pub(crate) fn request_dependencies(&mut self, now: Now, effects: &mut Vec<Effect>) {
+        let mut awaited = std::mem::take(&mut self.fetch.dependencies.awaited);
+        awaited.retain(|(log, seq), dependency| {
+            dependency.attempts < ATTEMPTS_MAX && self.is_missing(log, *seq)
+        });
+
+        for (log, from) in Vec::from_iter(awaited.keys().copied()) {
+            let dependency = &awaited[&(log, from)];
+            if dependency.due > now.mono {
+                continue;
+            }
+            let Some(peer) = self.source_of(dependency, log, from) else {
+                continue;
+            };
+
+            let mut to = from;
+            while to - from < RUN_MAX
+                && let Some(next) = awaited
+                    .get_mut(&(log, to))
+                    .filter(|next| next.due <= now.mono)
+            {
+                next.due = now.mono.plus(RETRY.delay_ms(next.attempts));
+                next.attempts += 1;
+                to += 1;
+            }
+
+            let want = Want {
+                request: 0,
+                log,
+                from,
+                to,
+                classes: WantClasses::Expedited,
+                budget: BUDGET_MAX,
+            };
+            self.peers.request(now, peer, want, effects);
+        }
+
+        // Those that are already due wait for a response or a link, either of which causes a new plan.
+        let due = awaited
+            .values()
+            .map(|dependency| dependency.due)
+            .filter(|due| *due > now.mono)
+            .min();
+        self.fetch.dependencies = Dependencies { awaited, due };
+    }
+
+    /// Returns the peer to ask for a dependency, unless that peer is busy or the entry has been requested.
+    fn source_of(&self, dependency: &Dependency, log: LogId, seq: u64) -> Option<NodeKey> {
+        let sender = self
+            .peers
+            .greeted()
+            .find(|(key, _)| **key == dependency.peer);
+        let (key, peer) = sender.or_else(|| {
+            self.peers
+                .greeted()
+                .find(|(_, peer)| peer.heights.of(&log) > seq)
+        })?;
+
+        let mut urgent = 0;
+        for Want {
+            log: requested,
+            from,
+            to,
+            classes,
+            ..
+        } in peer.requests.iter().map(|request| request.want)
+        {
+            if classes == WantClasses::Expedited && requested == log && (from..to).contains(&seq) {
+                return None;
+            }
+            urgent += usize::from(classes.is_urgent());
+        }
+
+        (urgent < URGENT_WANTS_MAX).then_some(*key)
+    }
+
+    fn is_missing(&self, log: &LogId, seq: u64) -> bool {
+        match self.logs.get(log) {
+            Some(state) => seq < state.end() && !state.contains(seq) && !state.is_pruned(seq),
+            None => seq < u64::MAX && !self.fetch.rejected_logs.contains_key(log),
+        }
+    }
+}
