@@ -10,9 +10,8 @@ PREFIX ?= /usr/local
 DESTDIR ?=
 # Cargo profile for installed and benchmarked binaries. Packages use `dist`, which takes longer to build.
 PROFILE ?= release
-# Workspace features enabled for tests and checks: the sled storage engine, and bug injection for simulated nodes.
-# The installed binary has neither.
-FEATURES := --features vatra/sled,chaos-tests/injected-bugs
+# Workspace features enabled for tests and checks: bug injection for simulated nodes.
+FEATURES := --features chaos-tests/injected-bugs
 # The shell programs behind the longer targets. Those for packaging are in deploy/.
 SCRIPTS := chaos-tests/scripts
 # Cargo's target directory.
@@ -272,8 +271,6 @@ check: setup ## Check formatting, lints, docs and the dependency policy without 
 
 lints:
 	$(CARGO) clippy --locked --workspace --all-targets $(FEATURES) -- -D warnings
-# Lint vatra-store again with default features: it is the only crate with code conditional on a feature that the installed binary omits.
-	$(CARGO) clippy --locked -p vatra-store --all-targets -- -D warnings
 
 # Including the examples makes cargo resolve dependencies as clippy did, so that none is checked again.
 docs:

@@ -83,6 +83,8 @@ pub struct LabConfig {
     pub parent: Option<PathBuf>,
     /// The `vatra` binary to run; `None` uses the one that [`binary::find`] returns.
     pub binary: Option<PathBuf>,
+    /// The storage engine of all nodes.
+    pub engine: &'static str,
 }
 
 impl LabConfig {
@@ -94,12 +96,19 @@ impl LabConfig {
             topology: Topology::Full,
             parent: None,
             binary: None,
+            engine: "redb",
         }
     }
 
     /// Replaces the topology.
     pub fn with_topology(mut self, topology: Topology) -> LabConfig {
         self.topology = topology;
+        self
+    }
+
+    /// Replaces the storage engine.
+    pub fn with_engine(mut self, engine: &'static str) -> LabConfig {
+        self.engine = engine;
         self
     }
 }
@@ -202,7 +211,8 @@ impl Lab {
         for member in &config.members {
             for number in 1..=config.nodes_per_site {
                 let name = format!("{}-{number}", member.to_lowercase());
-                lab.adopt(&name, member, &federation.join(&name))?;
+                let index = lab.adopt(&name, member, &federation.join(&name))?;
+                lab.node(index).set_engine(config.engine)?;
             }
         }
 

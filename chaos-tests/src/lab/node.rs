@@ -115,6 +115,20 @@ impl Node {
         fs::write(&path, text.replace(&old, &new)).with_context(|| path.display().to_string())
     }
 
+    /// Sets `store.engine`, which applies to the next store that the node creates.
+    pub fn set_engine(&self, engine: &str) -> anyhow::Result<()> {
+        let path = self.dir().join("node.toml");
+        let mut config = std::fs::read_to_string(&path)?;
+        for known in ["redb", "sled"] {
+            config = config.replace(
+                &format!("engine = {known:?}"),
+                &format!("engine = {engine:?}"),
+            );
+        }
+
+        Ok(std::fs::write(path, config)?)
+    }
+
     /// Returns the process ID, if the node is running.
     pub fn pid(&self) -> Option<u32> {
         self.process.as_ref().map(Child::id)

@@ -17,7 +17,7 @@ use vatra_model::Class;
 use vatra_sim::rng::SimRng;
 use vatra_sim::scenario::format::Scenario;
 use vatra_sim::scenario::format::compare::Condition;
-use vatra_sim::scenario::format::mesh::Version;
+use vatra_sim::scenario::format::mesh::{Engine, Version};
 use vatra_sim::scenario::format::verbs::Action;
 use vatra_sim::scenario::network::{
     FaultId, Network, NetworkFaults, Switch, largest_component, switches,
@@ -161,6 +161,9 @@ impl Director {
             machine.state().is_member = founders.contains(&index);
             machine.state().runs_previous =
                 scenario.mesh.version.get(name) == Some(&Version::Previous);
+            if scenario.mesh.engine.get(name) == Some(&Engine::Sled) {
+                machine.node.lock().set_engine("sled")?;
+            }
             machines.push(machine);
         }
 
@@ -627,18 +630,7 @@ impl Director {
 
     fn counters(&self) -> BTreeMap<String, u64> {
         let machines = &self.run.machines;
-        let files = machines
-            .iter()
-            .filter_map(|machine| fs::read_dir(&machine.dir).ok())
-            .flatten()
-            .flatten();
-        let repairs = files
-            .filter(|file| {
-                file.file_name()
-                    .to_string_lossy()
-                    .starts_with("store.before-repair")
-            })
-            .count();
+        let repairs: usize = machines.iter().map(Machine::rebuilds).sum();
 
         let own = self.run.counts.lock().clone();
         let has_rot = own.contains_key("flips");

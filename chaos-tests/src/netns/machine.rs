@@ -573,6 +573,12 @@ impl Machine {
         [("flips_found", found), ("flips_repaired", repaired)]
     }
 
+    /// Returns how often the node has rebuilt its store by itself.
+    pub(super) fn rebuilds(&self) -> usize {
+        let log = self.node.lock().log().unwrap_or_default();
+        log.matches("rebuilt store").count()
+    }
+
     /// Samples the process's resource usage and metrics twice per second, enforces memory limits, and detects
     /// unexpected exits.
     pub(super) fn watch(&self, run: &Run) -> anyhow::Result<()> {

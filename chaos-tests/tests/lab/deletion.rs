@@ -13,7 +13,7 @@ use crate::erasure::{alert, vatra};
 
 const SECONDS_MAX: u64 = 30;
 
-fn keys_of(lab: &Lab, member: &str) -> String {
+pub(crate) fn keys_of(lab: &Lab, member: &str) -> String {
     lab.dir()
         .join("lab/members")
         .join(member)
@@ -21,7 +21,7 @@ fn keys_of(lab: &Lab, member: &str) -> String {
         .to_string()
 }
 
-fn finding(lab: &Lab, node: usize, code: &str) -> Result<Option<Value>> {
+pub(crate) fn finding(lab: &Lab, node: usize, code: &str) -> Result<Option<Value>> {
     let doctor = lab.client(node).get("/api/v1/doctor")?.expect_status(200)?;
     Ok(doctor["findings"]
         .as_array()
@@ -132,7 +132,12 @@ fn revocation_restores_erased_records_with_events() -> Result<()> {
     // A rebuild neither shows the hidden record nor loses its bytes.
     lab.node_mut(lt).stop()?;
     let now = WallMs(u64::try_from(UNIX_EPOCH.elapsed()?.as_millis())?);
-    maintenance::repair(&NodeConfig::load(lab.node(lt).dir())?, now, |_, _| ())?;
+    maintenance::rebuild(
+        &NodeConfig::load(lab.node(lt).dir())?,
+        maintenance::Reading::Engine,
+        now,
+        &mut |_, _| (),
+    )?;
     lab.start(lt)?;
     ensure!(!lab.client(lt).has_alert(&id)?);
 

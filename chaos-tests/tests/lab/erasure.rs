@@ -37,7 +37,7 @@ fn files_contain(path: &Path, bytes: &[u8]) -> bool {
 
 /// Returns the last 32 bytes of the entry that created `alert` on a stopped node, in its compressed on-disk form.
 fn creating_entry(store: &Path, alert: &str) -> Result<Vec<u8>> {
-    let store = vatra_store::Store::open(store, vatra_store::OpenOptions::default())?;
+    let store = vatra_store::Salvage::open(store)?;
     let snapshot = store.reader().snapshot()?;
     let created = snapshot
         .id(alert.parse()?)?
@@ -56,9 +56,12 @@ fn creating_entry(store: &Path, alert: &str) -> Result<Vec<u8>> {
     Ok(bytes[bytes.len() - 32..].to_vec())
 }
 
-#[test]
-fn erased_alert_is_removed_everywhere_and_stays_erased_after_restore() -> Result<()> {
-    let mut lab = Lab::running(&LabConfig::of(&["UA", "LT", "PL"]))?;
+test_each_engine!(erased_alert_is_removed_everywhere_and_stays_erased_after_restore);
+
+fn erased_alert_is_removed_everywhere_and_stays_erased_after_restore(
+    engine: &'static str,
+) -> Result<()> {
+    let mut lab = Lab::running(&LabConfig::of(&["UA", "LT", "PL"]).with_engine(engine))?;
     lab.client(UA).publish(&alert("It stays"))?;
     let id = lab
         .client(UA)
@@ -138,24 +141,19 @@ fn erased_alert_is_removed_everywhere_and_stays_erased_after_restore() -> Result
     // On the same host, the erasure list next to the fence survives a restore. A new host must learn of the erasure
     // from peers.
     for is_new_host in [false, true] {
+        fs::remove_dir_all(lab.node(PL).dir().join("store"))?;
+        if is_new_host {
+            fs::remove_file(lab.node(PL).dir().join("erasures"))?;
+        }
         vatra(
             &lab,
             PL,
             &format!("node restore --from {}", backup.display()),
         )?;
 
-        if is_new_host {
-            fs::remove_file(lab.node(PL).dir().join("erasures"))?;
-        }
-
         lab.start(PL)?;
         assert_eq!(lab.client(PL).has_alert(&id)?, is_new_host);
-        assert!(
-            lab.client(PL)
-                .status()?
-                .to_string()
-                .contains("may serve records that have been erased")
-        );
+        assert!(crate::deletion::finding(&lab, PL, "recovering")?.is_some());
         lab.node_mut(PL).stop()?;
     }
     lab.start_all()?;

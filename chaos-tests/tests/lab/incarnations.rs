@@ -2,7 +2,7 @@
 //! event.
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use anyhow::{Context, ensure};
 use chaos_tests::corpus::Corpus;
@@ -56,10 +56,13 @@ fn expect_finding(lab: &Lab, index: usize, code: i32, kind: &str) -> anyhow::Res
     matching.with_context(|| format!("no {kind} finding among {codes:?}"))
 }
 
-#[test]
-fn restored_backup_starts_new_incarnation_and_catches_up() -> anyhow::Result<()> {
+test_each_engine!(restored_backup_starts_new_incarnation_and_catches_up);
+
+fn restored_backup_starts_new_incarnation_and_catches_up(
+    engine: &'static str,
+) -> anyhow::Result<()> {
     let corpus = Corpus::load()?;
-    let mut lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
+    let mut lab = Lab::running(&LabConfig::of(&["UA", "LT"]).with_engine(engine))?;
     let mut ids = lab.publish(&corpus, 0, 0..20)?;
     let backup = lab.dir().join("backup");
     lab.cli(0)
@@ -103,16 +106,7 @@ fn restored_backup_starts_new_incarnation_and_catches_up() -> anyhow::Result<()>
         .run(["node", "restore", "--from", &text(&backup), "--json"])?
         .expect_code(0)?
         .json()?;
-    let kept = PathBuf::from(
-        done["kept"]
-            .as_str()
-            .context("the previous store was not kept")?,
-    );
-    ensure!(
-        kept.join("FORMAT").is_file(),
-        "{} is not a store",
-        kept.display()
-    );
+    ensure!(done["kept"].is_null(), "an intact store was kept: {done}");
 
     expect_finding(&lab, 0, 1, "node-stopped")?;
     let explained = expect_finding(&lab, 0, 1, "next-incarnation")?;

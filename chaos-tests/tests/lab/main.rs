@@ -1,5 +1,22 @@
 //! Process tests: real nodes run as separate processes and are subjected to user actions and faults.
 
+/// Defines one test per storage engine for a function that takes the name of the engine.
+macro_rules! test_each_engine {
+    ($test:ident) => {
+        mod $test {
+            #[test]
+            fn redb() -> anyhow::Result<()> {
+                super::$test("redb")
+            }
+
+            #[test]
+            fn sled() -> anyhow::Result<()> {
+                super::$test("sled")
+            }
+        }
+    };
+}
+
 mod access;
 mod attachments;
 mod attention;
@@ -44,6 +61,8 @@ mod partitions;
 mod poison;
 mod privileges;
 mod quota;
+mod rebuilds;
+mod recovery;
 mod relays;
 mod reload;
 mod restarts;
@@ -64,4 +83,5 @@ mod streams;
 mod tombstones;
 mod traces;
 mod trust;
+mod upgrades;
 mod writes;

@@ -73,12 +73,13 @@ fn ten_thousand_alerts_survive_restart() -> anyhow::Result<()> {
     Ok(())
 }
 
-#[test]
-fn repeated_kills_lose_no_acknowledged_write() -> anyhow::Result<()> {
+test_each_engine!(repeated_kills_lose_no_acknowledged_write);
+
+fn repeated_kills_lose_no_acknowledged_write(engine: &'static str) -> anyhow::Result<()> {
     const ROUNDS: u64 = 6;
 
     let corpus = Corpus::load()?;
-    let mut lab = Lab::running(&LabConfig::of(&["UA", "LT", "PL"]))?;
+    let mut lab = Lab::running(&LabConfig::of(&["UA", "LT", "PL"]).with_engine(engine))?;
     let mut acknowledged: Vec<String> = Vec::new();
     for round in 0..ROUNDS {
         let client = lab.client(0).clone();

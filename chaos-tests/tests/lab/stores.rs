@@ -1,7 +1,7 @@
 //! Restored, wiped and corrupt stores. The member can always keep writing, and no acknowledged write is lost.
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use chaos_tests::corpus::Corpus;
 use chaos_tests::lab::{Lab, LabConfig, text};
@@ -16,7 +16,7 @@ fn publish(lab: &Lab, corpus: &Corpus, numbers: std::ops::Range<u64>) -> anyhow:
     Ok(())
 }
 
-fn copy_dir(from: &Path, to: &Path) -> anyhow::Result<()> {
+pub(crate) fn copy_dir(from: &Path, to: &Path) -> anyhow::Result<()> {
     fs::create_dir_all(to)?;
     for item in fs::read_dir(from)? {
         let item = item?;
@@ -135,8 +135,7 @@ fn node_rebuilds_store_after_metadata_corruption() -> anyhow::Result<()> {
     // Stop the peer, so that the repair cannot rely on it.
     lab.node_mut(0).stop()?;
 
-    // The repair can run again once the operator has removed the store saved by the previous repair.
-    for _ in 0..2 {
+    for round in 1..=2 {
         lab.node_mut(1).stop()?;
         let rows = Store::open(&store, OpenOptions::default())?
             .reader()
@@ -147,22 +146,14 @@ fn node_rebuilds_store_after_metadata_corruption() -> anyhow::Result<()> {
         }
 
         lab.start(1)?;
-        let saved_store = || -> anyhow::Result<Option<PathBuf>> {
-            let paths = fs::read_dir(lab.node(1).dir())?
-                .map(|item| Ok(item?.path()))
-                .collect::<std::io::Result<Vec<_>>>()?;
-            Ok(paths
-                .into_iter()
-                .find(|path| path.to_string_lossy().contains("store.before-repair-")))
-        };
 
         // The API is briefly unavailable during the repair.
         let is_repaired = || {
-            Ok(saved_store()?.is_some() && lab.client(1).digest().is_ok_and(|now| now == digest))
+            let rebuilds = lab.node(1).log()?.matches("rebuilt store").count();
+            Ok(rebuilds == round && lab.client(1).digest().is_ok_and(|now| now == digest))
         };
         lab.wait_until(SECONDS_MAX, "rebuilt store", is_repaired)?;
         assert_eq!(lab.client(1).status()?["store"]["corrupt_rows"], 0);
-        fs::remove_dir_all(saved_store()?.expect("the saved store exists"))?;
     }
 
     Ok(())
@@ -180,23 +171,10 @@ fn second_process_cannot_open_locked_store() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Runs only with the features of `make test`, which enables `vatra/sled` together with `injected-bugs`.
 #[test]
-#[cfg_attr(
-    not(feature = "injected-bugs"),
-    ignore = "needs a binary with the feature `sled`; run `make test`"
-)]
 fn sled_nodes_converge_after_partition_kill_and_restart() -> anyhow::Result<()> {
     let corpus = Corpus::load()?;
-    let mut lab = Lab::new(&LabConfig::of(&["UA", "LT"]))?;
-    for node in lab.nodes() {
-        let path = node.dir().join("node.toml");
-        fs::write(
-            &path,
-            fs::read_to_string(&path)?.replace("engine = \"redb\"", "engine = \"sled\""),
-        )?;
-    }
-    lab.start_all()?;
+    let mut lab = Lab::running(&LabConfig::of(&["UA", "LT"]).with_engine("sled"))?;
     for index in 0..lab.len() {
         assert_eq!(lab.client(index).status()?["store"]["engine"], "sled");
     }

@@ -101,9 +101,7 @@ impl NodeCore {
 
         let mut commit = Commit::default();
         recovery.save(&mut commit);
-        if reader.meta(SCHEMA)?.is_none() {
-            commit.meta.push((SCHEMA, schema::fingerprint().to_vec()));
-        }
+        check_schema(&reader, &mut commit)?;
         let store_id = select_store_id(&reader, &config.seed, reason.is_some(), &mut commit)?;
         add_incarnation(&reader, incarnation, reason, &mut commit)?;
         commit.meta.push((MetaKey::CHARTER, charter.encode()));
@@ -160,6 +158,22 @@ impl NodeCore {
         core.load_usage()?;
         Ok((core, store_id))
     }
+}
+
+/// Records the schema of a new store in `commit`, and requests a rebuild if the store has another one.
+fn check_schema(reader: &Reader, commit: &mut Commit) -> Result<(), CoreError> {
+    match reader.meta(SCHEMA)? {
+        None => commit.meta.push((SCHEMA, schema::fingerprint().to_vec())),
+        Some(stored) if stored == schema::fingerprint() => {}
+        Some(_) => {
+            tracing::warn!("store was written with another schema and must be rebuilt");
+            reader.report_inconsistency();
+            // If the rebuild has to wait, the rows become a mixture that matches neither version.
+            commit.meta.push((SCHEMA, Vec::new()));
+        }
+    }
+
+    Ok(())
 }
 
 /// Returns what the store may lack after this start.
@@ -345,7 +359,12 @@ pub fn newest_charter(reader: &Reader, configured: &Charter) -> Result<Charter, 
         return Ok(configured.clone());
     };
 
-    let stored = Charter::decode(&bytes).map_err(StartError::CorruptCharter)?;
+    merge_charter(&bytes, configured)
+}
+
+/// Merges an encoded charter that this node has stored with the `configured` one.
+pub(crate) fn merge_charter(bytes: &[u8], configured: &Charter) -> Result<Charter, StartError> {
+    let stored = Charter::decode(bytes).map_err(StartError::CorruptCharter)?;
     if stored.founding_hash() != configured.founding_hash() {
         return Err(StartError::ForeignCharter);
     }

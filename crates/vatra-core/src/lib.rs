@@ -14,7 +14,8 @@
 //! - [`local`] defines the operations of local clients, and their results.
 //! - [`serve`] reads the response to a peer's catch-up request from the store. It may run on another thread.
 //! - [`origin_quarantine`] withholds the new records of an origin from readers.
-//! - [`rebuild`] derives a new store from the entries of a corrupt one.
+//! - [`rebuild`] derives a new store from the entries of the present one and of a backup.
+//! - [`recovery`] tracks what such a store may lack, and [`cutoff`] lists what it has of a log.
 //!
 //! # Call sequence
 //!

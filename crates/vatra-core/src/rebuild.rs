@@ -1,43 +1,40 @@
-//! Rebuild of a store from its entries, used when derived data is corrupt.
+//! The rebuild: derives a new store from all verified entries of the present store and of a backup (ADR 0096).
 //!
-//! Rows, views, events and the digest are all derived from the entries. The rebuild scans the old store for entries
-//! with valid signatures, then replays them into an empty store in their original order of arrival.
+//! Restore, repair, schema migration and a change of engine are all this operation. Rows, views, events and the digest
+//! follow from the entries, which are replayed in their original order of arrival. Peers later supply the rest.
 
-use std::collections::{BTreeMap, BTreeSet};
+mod inventory;
+mod loss;
+
 use std::sync::Arc;
 
 use vatra_model::certificate::SignedCertificate;
 use vatra_model::charter::Charter;
-use vatra_model::erasure::ErasureLedger;
-use vatra_model::fork::stray_log;
+use vatra_model::erasure::{DeletionProgress, ErasureLedger};
 use vatra_model::pack::Packer;
-use vatra_model::wire::LogDescriptor;
-use vatra_model::{
-    Change, CheckedEntry, Head, Incarnation, InjectedScheme, LogId, NodeKey, Position, Seq, WallMs,
-    codec,
-};
+use vatra_model::{Incarnation, InjectedScheme, NodeKey, WallMs, schema};
 use vatra_projection::crash_marker::CrashMarker;
-use vatra_projection::entry_codec::unpack_entry;
 use vatra_projection::incarnations::{self, IncarnationRequest};
 use vatra_projection::metrics::ProjectorMetrics;
 use vatra_projection::projector::Projector;
 use vatra_projection::rows::{
-    DELETION_PROGRESS, IncarnationRow, current_incarnation, stored_deletion_progress,
+    DELETION_PROGRESS, IncarnationRow, SCHEMA, current_incarnation, stored_deletion_progress,
     stored_erasure_ledger, stored_state,
 };
-use vatra_projection::strays;
-use vatra_replica::{Batch, CheckedFork, CheckedLog, LogRow, Trust};
+use vatra_replica::{Batch, Trust, Workers};
 use vatra_seal::SealingKeys;
-use vatra_store::{Commit, MetaKey, PAGE_ROWS_MAX, PageLimits, Reader, Snapshot, Store};
+use vatra_store::{Commit, Fence, MetaKey, Salvage, Space, Store};
 
-use crate::{CoreError, StartError, boot};
+use self::inventory::Inventory;
+pub use self::loss::Loss;
+use crate::recovery::{RECOVERY, Recovery};
+use crate::retained::Retained;
+use crate::{CoreError, boot};
 
-/// Maximum number of entries replayed in one commit.
-const BATCH_ENTRIES_MAX: usize = 1_000;
-/// Entries received within this many milliseconds share one receive time and one commit.
-const BATCH_WINDOW_MS: u64 = 1_000;
-/// Maximum number of entry bytes read per page.
-const PAGE_BYTES: usize = 16 << 20;
+/// Number of changes at which a batch of the replay is full.
+const BATCH_CHANGES: usize = 1_024;
+/// Number of bytes of changes at which a batch of the replay is full.
+const BATCH_BYTES: usize = 4 << 20;
 
 /// Identity and keys of the node whose store is rebuilt.
 pub struct StoreOwner<'a> {
@@ -51,436 +48,321 @@ pub struct StoreOwner<'a> {
     pub keys: SealingKeys,
     /// Poison-entry marker, so that the rebuild also skips entries that crash the process.
     pub crash_marker: Box<dyn CrashMarker>,
+    /// Threads for the pure stages of the replay.
+    pub workers: Workers,
 }
 
-/// Fills the empty store `new` with the readable entries of `old`. Returns the numbers of recovered and lost entries.
+/// What a rebuild reads.
+#[derive(Clone, Copy)]
+pub struct Sources<'a> {
+    /// The node's store, if it has one.
+    pub present: Option<&'a Salvage>,
+    /// An earlier copy of the node's store, which must be intact.
+    pub backup: Option<&'a Salvage>,
+    /// The node's fence, with the erasures and the charter that are kept next to it.
+    pub fence: &'a Fence,
+}
+
+/// The result of a rebuild.
+#[derive(Debug)]
+pub struct Rebuilt {
+    /// Number of entries in the new store.
+    pub entries: u64,
+    /// What the present store had and the new one lacks.
+    pub loss: Loss,
+}
+
+/// Fills the empty `store` from `sources`. `progress` receives the number of steps done and their estimated total.
+///
+/// The node then starts in a new incarnation, so that it reuses no sequence number.
 ///
 /// # Errors
-///
-/// Fails on an I/O error or if the new store runs out of space.
+/// Fails if the backup is damaged, or if the new store cannot be written. Damage to the present store is not an error.
 pub fn rebuild(
-    old: &Store,
-    new: &mut Store,
-    mut owner: StoreOwner<'_>,
+    sources: Sources<'_>,
+    store: &mut Store,
+    owner: StoreOwner<'_>,
     now: WallMs,
-    progress: impl FnMut(u64, u64),
-) -> Result<(u64, u64), StartError> {
-    let crash_marker = std::mem::take(&mut owner.crash_marker);
-    let survey = scan_store(old, owner, now)?;
-    replay(&old.reader(), &survey, new, now, crash_marker, progress)?;
-    Ok((survey.entries.len() as u64, survey.lost))
-}
+    progress: &mut dyn FnMut(u64, u64),
+) -> Result<Rebuilt, CoreError> {
+    let retained = Retained::load(sources.fence).unwrap_or_default();
+    let charter = sources.newest_charter(owner.charter, &retained);
+    let trust = Trust::new(charter.clone()).with_scheme(owner.scheme);
+    let ledger = sources.erasures(retained.ledger, &charter);
 
-/// Log with a valid descriptor, whose entries can be verified.
-struct RecoveredLog {
-    checked: CheckedLog,
-    /// Sequence number at which a fork ends the log, or `u64::MAX` if it is not forked.
-    end: u64,
-    head: Head,
-}
-
-/// Location and receive time of an entry that passed verification.
-struct RecoveredEntry {
-    received: WallMs,
-    position: Position,
-    /// Log of the entry. For a stray, this differs from `stored`, the log ID under which the entry is stored.
-    log: LogId,
-    stored: LogId,
-    seq: Seq,
-}
-
-/// Recoverable contents of a store.
-struct StoreScan {
-    charter: Charter,
-    incarnation: IncarnationRow,
-    /// Key of the node that owns the store.
-    me: NodeKey,
-    keys: SealingKeys,
-    logs: BTreeMap<LogId, RecoveredLog>,
-    forks: Vec<CheckedFork>,
-    removed: ErasureLedger,
-    /// Valid entries, in the order in which this node stored them.
-    entries: Vec<RecoveredEntry>,
-    /// Number of unreadable entries.
-    lost: u64,
-}
-
-fn scan_store(store: &Store, owner: StoreOwner<'_>, now: WallMs) -> Result<StoreScan, StartError> {
-    let old = &store.reader();
-    let stored = old.counts()?.entries;
-    let snapshot = old.snapshot()?;
-    let charter = match snapshot.meta(MetaKey::CHARTER) {
-        Ok(Some(bytes)) if Charter::decode(&bytes).is_ok() => {
-            boot::newest_charter(old, owner.charter)?
-        }
-        _ => owner.charter.clone(),
+    // Each entry is read twice: to verify it, and to replay it.
+    let expected: u64 = sources.stores().filter_map(Salvage::entry_count).sum();
+    let mut inventory = Inventory::new(trust, ledger, now);
+    inventory.collect(sources, owner.certificate, &mut |done| {
+        progress(done, 2 * expected.max(done))
+    })?;
+    let loss = match sources.present {
+        Some(present) => Loss::of(present, &inventory)?,
+        None => Loss::default(),
     };
 
-    let fallback = IncarnationRow {
+    let placeholder = IncarnationRow {
         number: Incarnation(0),
         opened: now,
         boot: 0,
     };
-    let incarnation = current_incarnation(old).ok().flatten().unwrap_or(fallback);
-    let own_log = owner.certificate.certificate().log(incarnation.number);
-    let mut packer = Packer::new();
-    let trust = Trust::new(charter.clone()).with_scheme(owner.scheme);
-    let own = LogDescriptor {
-        certificate: owner.certificate.encode().into(),
-        incarnation: incarnation.number,
-    };
-    let mut logs = recover_logs(&snapshot, &mut packer, &trust, own_log, own)?;
-
-    let forks = strays::forks(old)?;
-    for (log, fork) in &forks {
-        if let Some(recovered) = logs.get_mut(log) {
-            recovered.end = fork.seq;
-        }
-    }
-
-    let times = receive_times(&snapshot, store.next_position());
-    let mut found = Vec::new();
-
-    // If this row is corrupt, the scan below recovers its contents from the statements in the logs.
-    let mut forgotten = stored_erasure_ledger(old).unwrap_or_default();
-    forgotten.apply_charter(&charter);
-
-    let mut lost = 0;
-    for (log, recovered) in &mut logs {
-        let signer = recovered.checked.writer();
-        lost += scan_log(
-            old,
-            *log,
-            recovered,
-            &times,
-            now,
-            &mut packer,
-            &mut |located, entry| {
-                forgotten.apply_entry(signer, entry, &charter);
-                found.push(located);
-            },
-        )?;
-    }
-
-    // Entries of a log whose descriptor is lost were not scanned, so also compare with the stored count.
-    lost = lost.max(stored.saturating_sub(found.len() as u64));
-    found.sort_by_key(|entry| (entry.received, entry.position, entry.log, entry.seq));
-
-    let me = owner.certificate.certificate().key;
-    Ok(StoreScan {
-        charter,
-        incarnation,
-        me,
-        keys: owner.keys,
-        logs,
-        forks: forks.into_values().collect(),
-        removed: forgotten,
-        entries: found,
-        lost,
-    })
-}
-
-/// Replays the scanned entries into a new store.
-fn replay(
-    old: &Reader,
-    scan: &StoreScan,
-    store: &mut Store,
-    now: WallMs,
-    crash_marker: Box<dyn CrashMarker>,
-    mut progress: impl FnMut(u64, u64),
-) -> Result<(), CoreError> {
-    let StoreScan {
-        charter,
-        logs,
-        entries: found,
-        ..
-    } = scan;
-
-    let snapshot = old.snapshot()?;
-    let mut packer = Packer::new();
     let mut projector = Projector::open(
         &store.reader(),
-        scan.incarnation,
-        charter,
+        placeholder,
+        &charter,
         ProjectorMetrics::default(),
     )?;
-    projector.crash_marker = crash_marker;
-    projector.set_keys(scan.keys.clone())?;
+    projector.crash_marker = owner.crash_marker;
+    projector.workers = owner.workers;
+    projector.set_keys(owner.keys)?;
 
-    let row = |recovered: &RecoveredLog| LogRow {
-        descriptor: recovered.checked.descriptor.clone(),
-        head: recovered.head,
-    };
-    let mut batch = Batch {
-        logs: logs
-            .iter()
-            .map(|(log, recovered)| (*log, row(recovered)))
-            .collect(),
-        forks: scan.forks.clone(),
+    let states = sources
+        .stores()
+        .filter_map(|source| stored_state(source.reader()).ok());
+    let first = Batch {
+        logs: inventory.log_rows(),
+        forks: inventory.forks.values().cloned().collect(),
         charter: Some(charter.encode()),
-        removals: Some(scan.removed.clone()),
-        hlc: stored_state(old).unwrap_or_default().hlc,
+        hlc: states.map(|state| state.hlc).max().unwrap_or_default(),
         ..Batch::default()
     };
+    let me = owner.certificate.certificate().key;
+    projector.write(store, &first, me, now)?;
 
-    let total = found.len() as u64;
-    let mut rest = &found[..];
-    loop {
-        let received = rest.first().map_or(now, |first| first.received);
-        let is_in_window =
-            |entry: &&RecoveredEntry| entry.received.0 - received.0 < BATCH_WINDOW_MS;
-        let (group, later) = rest.split_at(
-            rest.iter()
-                .take(BATCH_ENTRIES_MAX)
-                .take_while(is_in_window)
-                .count(),
-        );
-        for entry in group {
-            let bytes = snapshot
-                .entry(entry.stored, entry.seq)?
-                .ok_or(CoreError::Inconsistent(
-                    "entry disappeared during the rebuild",
-                ))?;
-            let checked =
-                unpack_entry(&mut packer, &bytes)?.check(&logs[&entry.log].checked.public)?;
-
-            // Use the replica's rule, which limits how far a remote timestamp can advance the local HLC.
-            batch.hlc = batch.hlc.observe(checked.header().hlc, now);
-            if entry.stored != entry.log {
-                batch.strays.insert(checked.hash());
-            }
-
-            batch.entries.push(
-                scan.removed
-                    .deleted(logs[&entry.log].checked.certificate.member)
-                    .strip(Arc::new(checked)),
-            );
-        }
-
-        projector.write(store, &batch, scan.me, received)?;
-        progress(total - later.len() as u64, total);
-        if later.is_empty() {
-            break;
-        }
-
-        rest = later;
-        batch = Batch {
-            hlc: batch.hlc,
-            ..Batch::default()
-        };
-    }
-
-    store.commit(&carried_over(old, &snapshot))?;
-    Ok(())
-}
-
-/// Returns a commit with the state that cannot be derived from entries: incarnation history, address book, deletion
-/// progress and site consensus state.
-fn carried_over(old: &Reader, snapshot: &Snapshot) -> Commit {
-    let mut commit = Commit::default();
-    if let Ok(mut history) = incarnations::read(old)
-        && let Some(last) = history.pop()
-    {
-        incarnations::append(&mut commit, history, last);
-    }
-
-    for key in [MetaKey::ADDRESS_BOOK, MetaKey::RESOLVED_NAMES] {
-        commit.meta.extend(
-            snapshot
-                .meta(key)
-                .ok()
-                .flatten()
-                .map(|addresses| (key, addresses)),
-        );
-    }
-
-    if let Ok(mut progress) = stored_deletion_progress(old) {
-        // The rebuild has applied every stored change, but only a restoration finds the entries that are missing.
-        progress.restoring.merge(&progress.missing.clone());
-        commit.meta.push((DELETION_PROGRESS, progress.encode()));
-    }
-
-    if let Ok(site) = snapshot.site_rows()
-        && site.corrupt.is_empty()
-    {
-        commit
-            .site
-            .extend(site.rows.into_iter().map(|(key, row)| (key, Some(row))));
-    }
-
-    // This node's most recent entries may be among those lost, so open a new incarnation to avoid reusing sequence
-    // numbers.
-    IncarnationRequest::Repaired.save(&mut commit);
-    commit
-}
-
-/// Returns every log whose descriptor can be recovered, from its row or, if that is corrupt, from its first entry.
-fn recover_logs(
-    snapshot: &Snapshot,
-    packer: &mut Packer,
-    trust: &Trust,
-    own_log: LogId,
-    own: LogDescriptor,
-) -> Result<BTreeMap<LogId, RecoveredLog>, CoreError> {
-    let page = snapshot.log_rows()?;
-    let corrupt = page
-        .corrupt
-        .iter()
-        .filter_map(|corruption| LogId::from_slice(&corruption.key));
-    let mut without_row: BTreeSet<LogId> = corrupt.chain([own_log]).collect();
-    let mut descriptors = BTreeMap::new();
-    for (log, bytes) in &page.rows {
-        match codec::decode::<LogRow>(bytes, "log row") {
-            Ok(row) => drop(descriptors.insert(*log, row.descriptor)),
-            Err(_) => drop(without_row.insert(*log)),
-        }
-    }
-
-    for log in without_row {
-        if let Some(descriptor) = descriptor_from_first_entry(snapshot, packer, log) {
-            descriptors.entry(log).or_insert(descriptor);
-        }
-    }
-
-    // Fall back to a descriptor built from the node's certificate, because no other node may have these entries.
-    if snapshot
-        .entries(own_log, Seq(0), Seq(u64::MAX), PageLimits::rows(1))?
-        .last
-        .is_some()
-    {
-        descriptors.entry(own_log).or_insert(own);
-    }
-
-    let recovered = descriptors.into_iter().filter_map(|(log, descriptor)| {
-        let checked = trust
-            .check_log(descriptor)
-            .ok()
-            .filter(|checked| checked.id == log)?;
-        Some((
-            log,
-            RecoveredLog {
-                checked,
-                end: u64::MAX,
-                head: Head::EMPTY,
-            },
-        ))
-    });
-    Ok(recovered.collect())
-}
-
-/// Reads a log's descriptor from its entry 0.
-fn descriptor_from_first_entry(
-    snapshot: &Snapshot,
-    packer: &mut Packer,
-    log: LogId,
-) -> Option<LogDescriptor> {
-    let entry = unpack_entry(packer, &snapshot.entry(log, Seq(0)).ok()??).ok()?;
-    match Change::decode(entry.changes.first()?.bytes()?).ok()? {
-        Change::Open(open) => Some(LogDescriptor {
-            certificate: open.certificate.into(),
-            incarnation: open.incarnation,
-        }),
-        _ => None,
-    }
-}
-
-/// Returns the receive time and stream position of each entry, from the readable stream rows.
-fn receive_times(snapshot: &Snapshot, end: Position) -> BTreeMap<(LogId, Seq), (WallMs, Position)> {
-    let mut times = BTreeMap::new();
-    for position in (1..end.0).map(Position) {
-        if let Ok(Some(row)) = snapshot.stream_row(position)
-            && !row.is_notice()
-        {
-            times
-                .entry((row.log, row.seq))
-                .or_insert((row.received, position));
-        }
-    }
-
-    times
-}
-
-/// Verifies the entries and strays of a log, calls `on_entry` for each valid one, and advances the log's contiguous
-/// head.
-///
-/// Returns the number of invalid entries.
-fn scan_log(
-    old: &Reader,
-    log: LogId,
-    recovered: &mut RecoveredLog,
-    times: &BTreeMap<(LogId, Seq), (WallMs, Position)>,
-    now: WallMs,
-    packer: &mut Packer,
-    on_entry: &mut dyn FnMut(RecoveredEntry, &CheckedEntry),
-) -> Result<u64, CoreError> {
-    let mut lost = 0;
-    let mut verify = |stored: LogId, seq: Seq, bytes: &[u8]| -> Option<CheckedEntry> {
-        let entry = unpack_entry(packer, bytes)
-            .ok()?
-            .check(&recovered.checked.public)
-            .ok()?;
-        let header = entry.header();
-        if (header.log, header.seq) != (log, seq) {
-            return None;
-        }
-
-        // Without a stream row, use the entry's creation time, which is a lower bound on its arrival.
-        let unlisted = (header.hlc.wall().min(now), Position(u64::MAX));
-        let (received, position) = times.get(&(stored, seq)).copied().unwrap_or(unlisted);
-        on_entry(
-            RecoveredEntry {
-                received,
-                position,
-                log,
-                stored,
-                seq,
-            },
-            &entry,
-        );
-        Some(entry)
+    let mut deletions = sources.deletion_progress();
+    let mut replay = Replay {
+        projector,
+        store,
+        me,
+        now,
     };
+    let entries = replay.add_entries(&inventory, &mut deletions, progress)?;
+    replay.apply_erasures(inventory.ledger, &mut deletions)?;
 
-    let mut from = Seq(0);
-    loop {
-        let limits = PageLimits {
-            rows_max: PAGE_ROWS_MAX,
-            bytes_max: PAGE_BYTES,
+    let mut commit = sources.local_rows();
+    commit.meta.push((DELETION_PROGRESS, deletions.encode()));
+    commit.meta.push((SCHEMA, schema::fingerprint().to_vec()));
+    let unchanged = sources
+        .unchanged_recovery(owner.certificate)
+        .filter(|_| loss.is_empty());
+    unchanged
+        .unwrap_or_else(|| Recovery::begin(&charter))
+        .save(&mut commit);
+    store.commit(&commit)?;
+
+    Ok(Rebuilt { entries, loss })
+}
+
+impl<'a> Sources<'a> {
+    /// Returns the stores, the most recent first.
+    fn stores(self) -> impl Iterator<Item = &'a Salvage> {
+        self.present.into_iter().chain(self.backup)
+    }
+
+    fn meta(self, key: MetaKey) -> impl Iterator<Item = Vec<u8>> {
+        self.stores()
+            .filter_map(move |source| source.reader().meta(key).ok()?)
+    }
+
+    fn newest_charter(self, configured: &Charter, retained: &Retained) -> Charter {
+        let mut copies = Vec::from_iter(self.meta(MetaKey::CHARTER));
+        copies.push(retained.charter.clone());
+
+        // Of rival epochs, the one that is merged last wins.
+        let mut newest = configured.clone();
+        for bytes in copies.iter().rev() {
+            newest = boot::merge_charter(bytes, &newest).unwrap_or(newest);
+        }
+
+        newest
+    }
+
+    fn erasures(self, mut ledger: ErasureLedger, charter: &Charter) -> ErasureLedger {
+        for source in self.stores() {
+            ledger.merge(&stored_erasure_ledger(source.reader()).unwrap_or_default());
+        }
+
+        ledger.apply_charter(charter);
+        ledger
+    }
+
+    fn deletion_progress(self) -> DeletionProgress {
+        let stored = self
+            .stores()
+            .find_map(|source| stored_deletion_progress(source.reader()).ok());
+        let mut progress = stored.unwrap_or_default();
+        // The replay applies every stored change, but only a restoration finds the entries that are still missing.
+        progress.restoring.merge(&progress.missing);
+        progress
+    }
+
+    /// Returns the rows that do not follow from entries: incarnations, addresses and the site's consensus state.
+    fn local_rows(self) -> Commit {
+        let mut commit = Commit::default();
+        let mut histories = self
+            .stores()
+            .filter_map(|source| incarnations::read(source.reader()).ok());
+        if let Some(mut history) = histories.find(|history| !history.is_empty())
+            && let Some(last) = history.pop()
+        {
+            incarnations::append(&mut commit, history, last);
+        }
+
+        for key in [MetaKey::ADDRESS_BOOK, MetaKey::RESOLVED_NAMES] {
+            commit
+                .meta
+                .extend(self.meta(key).next().map(|value| (key, value)));
+        }
+
+        let intact = self
+            .stores()
+            .find(|source| !source.damaged().contains(&Space::Site));
+        if let Some(Ok(site)) = intact.map(|source| source.reader().site_rows()) {
+            commit
+                .site
+                .extend(site.rows.into_iter().map(|(key, row)| (key, Some(row))));
+        }
+
+        let request = match self.backup {
+            Some(_) => IncarnationRequest::Restored,
+            None => self
+                .pending_request()
+                .unwrap_or(IncarnationRequest::Repaired),
         };
-        let page = old.entries(log, from, Seq(u64::MAX), limits)?;
-        lost += page.corrupt.len() as u64;
+        request.save(&mut commit);
+        commit
+    }
 
-        for row in &page.rows {
-            let Some(entry) = verify(log, row.seq, &row.bytes) else {
-                lost += 1;
-                continue;
-            };
+    fn pending_request(self) -> Option<IncarnationRequest> {
+        IncarnationRequest::read(self.present?.reader()).ok()?
+    }
 
-            let follows =
-                row.seq.0 == recovered.head.height && entry.header().prev == recovered.head.head;
-            if follows && row.seq.0 < recovered.end {
-                recovered.head = Head {
-                    height: row.seq.0 + 1,
-                    head: entry.hash(),
-                };
+    /// Returns the recovery state of the present store, if the fence shows that it is the one that the node last ran.
+    fn unchanged_recovery(self, owner: &SignedCertificate) -> Option<Recovery> {
+        let reader = self.present?.reader();
+        reader.meta(RECOVERY).ok()??;
+
+        if self.pending_request().is_none() {
+            let incarnation = current_incarnation(reader).ok()??;
+            let logs = boot::restore_logs(reader).ok()?;
+            let reason = boot::new_incarnation_reason(
+                reader,
+                self.fence,
+                &logs,
+                owner.certificate(),
+                incarnation,
+            );
+            if !matches!(reason, Ok(None)) {
+                return None;
             }
         }
 
-        match page.last.and_then(Seq::next) {
-            Some(next) if page.has_more => from = next,
-            _ => break,
+        let stored = Recovery::read(reader).ok()?;
+        Some(Recovery {
+            is_confirmed: false,
+            ..stored
+        })
+    }
+}
+
+/// The projection of an inventory into the new store.
+struct Replay<'a> {
+    projector: Projector,
+    store: &'a mut Store,
+    me: NodeKey,
+    now: WallMs,
+}
+
+impl Replay<'_> {
+    /// Stores and applies all entries, without their deleted changes. Returns their number.
+    fn add_entries(
+        &mut self,
+        inventory: &Inventory<'_>,
+        deletions: &mut DeletionProgress,
+        progress: &mut dyn FnMut(u64, u64),
+    ) -> Result<u64, CoreError> {
+        let ordered = inventory.in_order_of_arrival();
+        let total = ordered.len() as u64;
+        let mut rest = ordered.into_iter();
+        let mut packer = Packer::new();
+
+        while rest.len() > 0 {
+            let mut batch = self.empty_batch();
+            let mut changes = 0;
+            let mut bytes = 0;
+            while changes < BATCH_CHANGES
+                && bytes < BATCH_BYTES
+                && let Some((key, found)) = rest.next()
+            {
+                let entry = found.read(key, &mut packer)?;
+                let header = entry.header();
+                changes += usize::from(header.change_count);
+                bytes += header.changes_len as usize;
+
+                // Use the replica's rule, which limits how far a remote timestamp can advance the local HLC.
+                batch.hlc = batch.hlc.observe(header.hlc, self.now);
+                if inventory.is_stray(key) {
+                    batch.strays.insert(key.hash);
+                }
+
+                let member = inventory.member_of(&key.log);
+                if !inventory
+                    .ledger
+                    .for_member(member)
+                    .permits_omissions(&entry)
+                {
+                    deletions.restoring.add_entries(key.log, key.seq, key.seq);
+                }
+
+                self.projector.received.insert(key.hash, found.received);
+                batch
+                    .entries
+                    .push(inventory.ledger.deleted(member).strip(Arc::new(entry)));
+            }
+
+            self.projector
+                .write(self.store, &batch, self.me, self.now)?;
+            self.projector.received.clear();
+            progress(2 * total - rest.len() as u64, 2 * total);
         }
+
+        Ok(total)
     }
 
-    if recovered.end < u64::MAX {
-        for stray in strays::listed(old, log)? {
-            let stored = stray_log(log, stray.hash);
-            let seq = Seq(stray.seq);
-            let is_valid = old
-                .entry(stored, seq)?
-                .is_some_and(|bytes| verify(stored, seq, &bytes).is_some());
-            lost += u64::from(!is_valid);
+    /// Hides the records that are erased but not yet deleted. Doing this last leaves their retractions in the stream.
+    fn apply_erasures(
+        mut self,
+        ledger: ErasureLedger,
+        deletions: &mut DeletionProgress,
+    ) -> Result<(), CoreError> {
+        let batch = Batch {
+            removals: Some(ledger),
+            ..self.empty_batch()
+        };
+        self.projector
+            .write(self.store, &batch, self.me, self.now)?;
+
+        while self.projector.has_removal_work() {
+            let step = self.projector.project_removal_step(
+                self.me,
+                self.store.next_position(),
+                self.now,
+            )?;
+            if !step.commit.is_empty() {
+                self.store.commit(&step.commit)?;
+            }
+            self.projector.after_commit(&step);
         }
+
+        let found = self.projector.views.origins.deletion_progress();
+        deletions.suspended.extend(&found.suspended);
+        Ok(())
     }
 
-    Ok(lost)
+    fn empty_batch(&self) -> Batch {
+        Batch {
+            hlc: self.projector.state.hlc,
+            ..Batch::default()
+        }
+    }
 }

@@ -364,6 +364,23 @@ impl Entry {
         self.check_header(origin)
     }
 
+    /// Checks that this is the entry with the hash `verified`, whose signature the caller has checked before.
+    ///
+    /// # Errors
+    /// Returns [`EntryError::Root`] if it is another entry, or if its changes do not match its header.
+    pub fn check_again(self, verified: EntryHash) -> Result<CheckedEntry, EntryError> {
+        if self.header.hash() != verified || changes_root(&self.changes) != self.header.changes_root
+        {
+            return Err(EntryError::Root);
+        }
+
+        Ok(CheckedEntry {
+            hash: verified,
+            entry: self,
+            compressed: CompressionCache::default(),
+        })
+    }
+
     /// Performs [`Entry::check`] for an entry whose `changes_root` was computed locally from its changes.
     ///
     /// This avoids hashing the changes a second time, which costs more than all other checks together.
@@ -422,6 +439,21 @@ impl Entry {
         }
 
         out
+    }
+
+    /// Returns the length of `count` encoded changes at the start of `bytes`, or `None` if `bytes` ends before them.
+    #[must_use]
+    pub fn encoded_changes_len(bytes: &[u8], count: u16) -> Option<usize> {
+        let mut rest = bytes;
+        for _ in 0..count {
+            let (len, tail) = rest.split_first_chunk()?;
+            rest = match u32::from_le_bytes(*len) {
+                ERASED => tail.get(EntryHash::LEN..)?,
+                len => tail.get(len as usize..)?,
+            };
+        }
+
+        Some(bytes.len() - rest.len())
     }
 
     /// Decodes exactly `count` changes that occupy all of `bytes`.

@@ -174,6 +174,15 @@ pub fn unpacked_len(packed: &[u8]) -> Option<usize> {
     }
 }
 
+/// Returns the length of the compressed value at the start of `bytes`, or `None` if there is none.
+#[must_use]
+pub fn compressed_len(bytes: &[u8]) -> Option<usize> {
+    let (&(ZSTD | ZSTD_ALERT_1), frame) = bytes.split_first()? else {
+        return None;
+    };
+    Some(1 + zstd::zstd_safe::find_frame_compressed_size(frame).ok()?)
+}
+
 /// Returns whether a packed value consists of exactly one zstd frame without a dictionary.
 pub(crate) fn is_single_frame(packed: &[u8]) -> bool {
     packed

@@ -30,7 +30,7 @@ pub use self::configuration::exposed_root_keys;
 pub(crate) use self::configuration::review;
 pub(crate) use self::facts::{
     ApiCertificate, Facts, NodePaths, RevokedEntries, SharedKey, StoreFacts, TrafficCounters,
-    free_space, old_copies,
+    directory_size, free_space, old_copies,
 };
 pub(crate) use self::limits::LimitUsage;
 pub(crate) use self::network::NetworkFacts;

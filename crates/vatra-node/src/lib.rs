@@ -85,5 +85,5 @@ mod node;
 pub use self::caller::{
     ANONYMOUS, Caller, NAME_CHARS_MAX, Restrictions, SSO_PREFIX, is_valid_name,
 };
-pub use self::node::{Node, NodeHandle, StartError, install_abort_handler};
+pub use self::node::{Node, NodeHandle, StartError, has_aborted, install_abort_handler};
 pub use self::runtime::clock::wall;

@@ -142,7 +142,7 @@ impl Node {
             || driver.disk.write_started_at().is_some()
     }
 
-    /// Returns whether data other than entries is corrupt, so that the store must be rebuilt.
+    /// Returns whether data other than entries is corrupt or has another schema, so that the store must be rebuilt.
     #[must_use]
     pub fn needs_rebuild(&self) -> bool {
         let store = &self.runtime.shared.views.reader;
@@ -192,6 +192,11 @@ impl Node {
 /// Fails if the file cannot be created or the signal handler cannot be installed.
 pub fn install_abort_handler(config: &NodeConfig) -> std::io::Result<()> {
     crash_marker::install_abort_handler(&crash_marker_path(config))
+}
+
+/// Returns whether the handler has recorded an abort of the previous process.
+pub fn has_aborted(config: &NodeConfig) -> bool {
+    crash_marker::has_aborted(&crash_marker_path(config))
 }
 
 /// Access to the features of a running node. Cheap to clone.

@@ -150,17 +150,16 @@ async fn flood_is_throttled_without_losing_entries() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn two_nodes_converge() {
     let dir = lab_directory();
-    if cfg!(feature = "sled") {
-        // Nodes with different storage engines must still converge.
-        let file = dir.path().join("lab/lt-1/node.toml");
-        let text = std::fs::read_to_string(&file).expect("lab node configuration is readable");
-        assert!(text.contains("engine = \"redb\""));
-        std::fs::write(
-            &file,
-            text.replace("engine = \"redb\"", "engine = \"sled\""),
-        )
-        .expect("configuration is writable");
-    }
+
+    // Nodes with different storage engines must still converge.
+    let file = dir.path().join("lab/lt-1/node.toml");
+    let text = std::fs::read_to_string(&file).expect("lab node configuration is readable");
+    assert!(text.contains("engine = \"redb\""));
+    std::fs::write(
+        &file,
+        text.replace("engine = \"redb\"", "engine = \"sled\""),
+    )
+    .expect("configuration is writable");
 
     let ua = start(&dir.path().join("lab/ua-1")).await;
     let first = call(

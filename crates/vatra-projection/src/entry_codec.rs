@@ -5,7 +5,7 @@ use vatra_model::entry::{
     SMALL_CHANGES_BYTES_MAX,
 };
 use vatra_model::limits::ENTRY_CHANGES_MAX;
-use vatra_model::pack::{Packer, as_plain, plain_bytes};
+use vatra_model::pack::{Packer, as_plain, compressed_len, plain_bytes};
 use vatra_model::{Entry, EntryHash, EntryHeader};
 
 use crate::error::Context;
@@ -64,6 +64,26 @@ pub fn unpack_entry(packer: &mut Packer, bytes: &[u8]) -> Result<Entry> {
         signature,
         changes: Entry::decode_changes(&changes, header.change_count)?,
     })
+}
+
+/// Maximum size of a stored entry in bytes, with room for the framing of incompressible data.
+pub const PACKED_ENTRY_BYTES_MAX: usize = SIGNED_HEADER_LEN + ENCODED_CHANGES_BYTES_MAX + 1024;
+
+/// Returns the length of what looks like a stored entry at the start of `bytes`. Only its signature can prove it.
+pub fn packed_entry_len(bytes: &[u8]) -> Option<usize> {
+    let header = EntryHeader::decode(bytes.first_chunk()?).ok()?;
+    if !(1..=ENTRY_CHANGES_MAX).contains(&header.change_count.into())
+        || header.changes_len as usize > ENCODED_CHANGES_BYTES_MAX
+    {
+        return None;
+    }
+
+    let changes = bytes.get(SIGNED_HEADER_LEN..)?;
+    let len = match plain_bytes(changes) {
+        Some(plain) => 1 + Entry::encoded_changes_len(plain, header.change_count)?,
+        None => compressed_len(changes)?,
+    };
+    Some(SIGNED_HEADER_LEN + len)
 }
 
 #[cfg(test)]

@@ -80,9 +80,7 @@ impl IncarnationRequest {
                 "the store was cloned from another node by `vatra node clone`"
             }
             IncarnationRequest::Rekeyed => "the node key was rotated by `vatra node rotate-key`",
-            IncarnationRequest::Repaired => {
-                "the store was rebuilt from its entries because derived data was corrupt"
-            }
+            IncarnationRequest::Repaired => "the store was rebuilt from its entries",
         }
     }
 

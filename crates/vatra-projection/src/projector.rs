@@ -179,6 +179,8 @@ pub struct Projector {
     current_change: Option<(LogId, Seq, u16)>,
     /// The threads that prepare large batches. By default, there are none.
     pub workers: Workers,
+    /// The original times of arrival of entries that are replayed. Other entries arrive at the time of their batch.
+    pub received: BTreeMap<EntryHash, WallMs>,
     /// The store state as of the last durable commit.
     pub state: StateRow,
     /// The current incarnation.
@@ -256,6 +258,7 @@ impl Projector {
             crash_marker: Box::default(),
             current_change: None,
             workers: Workers::default(),
+            received: BTreeMap::new(),
             state,
             incarnation,
             backlog: BTreeSet::new(),
@@ -390,6 +393,9 @@ impl Projector {
 
                 let started = Instant::now();
                 let checked = &entries[round.out.next_entry];
+                if let Some(received) = self.received.get(&checked.hash()) {
+                    round.now = *received;
+                }
                 self.project_entry(round, checked, prepared)?;
                 if started.elapsed() > SLOW_ENTRY_THRESHOLD {
                     self.metrics.slow_entries.inc();

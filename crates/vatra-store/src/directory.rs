@@ -20,7 +20,7 @@ use crate::durable_file::{self, create_private_dir};
 use crate::engine::{EngineError, EngineKind};
 
 /// The on-disk format version that this version reads and writes.
-pub const FORMAT_VERSION: u32 = 5;
+pub const FORMAT_VERSION: u32 = 6;
 const FORMAT_HEADER: &str = "vatra store format";
 const FORMAT_BYTES_MAX: u64 = 4096;
 const BALLAST_BYTES: u64 = 4 * 1024 * 1024;
@@ -60,7 +60,7 @@ pub enum OpenError {
     #[error("invalid store format file {}: {reason}", path.display())]
     Format { path: PathBuf, reason: &'static str },
     /// The store was created with a different engine than the configured one.
-    #[error("store {} was created with engine \"{found}\", not \"{wanted}\"; set store.engine to \"{found}\"", dir.display())]
+    #[error("store {} was created with engine \"{found}\", not \"{wanted}\"; set store.engine to \"{found}\", or convert the store with `vatra node rebuild`", dir.display())]
     EngineMismatch {
         dir: PathBuf,
         /// The engine that the store was created with.
@@ -68,20 +68,16 @@ pub enum OpenError {
         /// The configured engine.
         wanted: EngineKind,
     },
-    /// The engine is not compiled into this binary.
-    #[error("this binary was built without the store engine \"{engine}\"")]
-    EngineNotBuilt {
-        /// The configured engine.
-        engine: EngineKind,
-    },
+    /// The in-memory engine has no directory.
+    #[error("the memory engine cannot open a directory")]
+    NotOnDisk,
     /// The store was initialised, but its data is missing. Restore it, or remove the directory to start empty.
     #[error("store data {} is missing; restore it, or remove the store directory to start empty", path.display())]
     DataMissing {
         /// The engine's file or directory.
         path: PathBuf,
     },
-    /// The engine failed to open its data. If the data is corrupt, restore a backup, or remove the store directory and
-    /// resynchronise from peers.
+    /// The engine failed to open its data. If the data is corrupt, the store must be rebuilt.
     #[error("failed to open store {}", dir.display())]
     Engine {
         dir: PathBuf,
@@ -272,11 +268,16 @@ struct Format {
     is_complete: bool,
 }
 
-fn data_path(dir: &Path, engine: EngineKind) -> PathBuf {
+pub(crate) fn data_path(dir: &Path, engine: EngineKind) -> PathBuf {
     match engine {
         EngineKind::Redb | EngineKind::Memory => dir.join("store.redb"),
         EngineKind::Sled => dir.join("sled"),
     }
+}
+
+/// Returns the format version of the store in `dir`, if its `FORMAT` file is readable.
+pub(crate) fn format_version(dir: &Path) -> Option<u32> {
+    Some(read_format(&dir.join("FORMAT")).ok()??.version)
 }
 
 fn create_directory(dir: &Path) -> Result<(), OpenError> {

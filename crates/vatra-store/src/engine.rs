@@ -17,15 +17,14 @@ pub use batch::{Batch, OpRef};
 pub use memory::{DiskImage, MemoryDisk, MemoryEngine, UnsyncedOp};
 
 mod batch;
+mod compaction;
 pub(crate) mod fault;
 pub use self::fault::panics_are_errors;
 pub(crate) mod circuit_breaker;
 pub(crate) mod journal;
 pub(crate) mod memory;
 pub(crate) mod redb_engine;
-#[cfg(feature = "sled")]
 pub(crate) mod sled_engine;
-#[cfg(feature = "sled")]
 mod undo;
 
 #[cfg(test)]
@@ -59,7 +58,7 @@ pub trait Engine: Send + Sync + fmt::Debug {
 
     /// Rewrites the engine's files without deleted and overwritten data, while commits and reads continue.
     ///
-    /// This takes as long as copying the data. Only redb supports compaction; the other engines do nothing.
+    /// This takes as long as copying the data. The in-memory engine does nothing.
     ///
     /// # Errors
     /// See [`EngineError`]. The stored rows are unchanged.
@@ -136,7 +135,7 @@ pub enum EngineKind {
     /// redb, the default engine.
     #[default]
     Redb,
-    /// sled 0.34 with durability workarounds. Requires the Cargo feature `sled`.
+    /// sled 0.34 with durability workarounds.
     Sled,
     /// An in-memory engine for simulation.
     Memory,

@@ -7,7 +7,9 @@ use std::sync::Arc;
 use vatra_model::{EntryHash, LogId, Position, RecordId, Seq};
 
 use crate::directory::Locks;
-use crate::engine::{Direction, Engine, EngineError, EngineKind, EngineSnapshot, Health, KeyRange};
+use crate::engine::{
+    Direction, Engine, EngineError, EngineKind, EngineSnapshot, Health, KeyRange, Visitor,
+};
 use crate::id_filter::IdFilter;
 use crate::page::{Page, PageLimits};
 use crate::recent::{RecentIds, RecentVersions};
@@ -104,9 +106,12 @@ impl Reader {
     /// # Errors
     /// See [`ReadError`].
     pub fn snapshot(&self) -> Result<Snapshot, ReadError> {
-        let (engine, recent) = self.shared.snapshot()?;
+        let (engine, recent) = self.shared.corruption.watch(self.shared.snapshot())?;
         Ok(Snapshot {
-            engine,
+            engine: Box::new(WatchedSnapshot {
+                inner: engine,
+                corruption: Arc::clone(&self.shared.corruption),
+            }),
             recent,
             id_filter: self.shared.id_filter.clone(),
             corruption: Arc::clone(&self.shared.corruption),
@@ -236,5 +241,32 @@ impl Reader {
             Err(ReadError::Engine(EngineError::Reopened)) => read(&self.snapshot()?),
             result => result,
         }
+    }
+}
+
+/// A snapshot that marks the store for a rebuild when its engine meets a damaged page.
+struct WatchedSnapshot {
+    inner: Box<dyn EngineSnapshot>,
+    corruption: Arc<CorruptionTracker>,
+}
+
+impl EngineSnapshot for WatchedSnapshot {
+    fn get(&self, space: Space, key: &[u8]) -> Result<Option<Vec<u8>>, EngineError> {
+        self.corruption.watch(self.inner.get(space, key))
+    }
+
+    fn scan(
+        &self,
+        space: Space,
+        range: KeyRange<'_>,
+        direction: Direction,
+        visit: &mut Visitor<'_>,
+    ) -> Result<(), EngineError> {
+        self.corruption
+            .watch(self.inner.scan(space, range, direction, visit))
+    }
+
+    fn len(&self, space: Space) -> Result<u64, EngineError> {
+        self.corruption.watch(self.inner.len(space))
     }
 }

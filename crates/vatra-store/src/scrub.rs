@@ -7,7 +7,7 @@ use parking_lot::{Mutex, MutexGuard};
 use vatra_model::{LogId, Seq};
 
 use crate::corruption::{Corruption, verify_checksum};
-use crate::engine::{Batch, Direction, KeyRange};
+use crate::engine::{Batch, Direction, EngineError, KeyRange};
 use crate::fsck::{Checker, FindingKind, FsckReport};
 use crate::page::PageLimits;
 use crate::rows::{entry_key, parse_entry_key};
@@ -37,7 +37,8 @@ impl CorruptionTracker {
     /// Records a corrupt row. Returns `true` if it was added to the tracked rows.
     pub(crate) fn record(&self, corruption: &Corruption) -> bool {
         let mut state = self.lock();
-        state.needs_rebuild |= corruption.space != Space::Entries;
+        state.needs_rebuild |=
+            corruption.space != Space::Entries || parse_entry_key(&corruption.key).is_none();
 
         // Report the entry every time, because the consumer of an earlier report may have discarded it.
         if corruption.space == Space::Entries
@@ -82,6 +83,15 @@ impl CorruptionTracker {
     /// Records that some rows contradict the rows that they reference.
     pub(crate) fn record_inconsistency(&self) {
         self.lock().needs_rebuild = true;
+    }
+
+    /// Records whether `result` reports damage to the engine's own structures, and returns it.
+    pub(crate) fn watch<T>(&self, result: Result<T, EngineError>) -> Result<T, EngineError> {
+        if let Err(EngineError::Corrupt { .. }) = result {
+            self.record_inconsistency();
+        }
+
+        result
     }
 
     pub(crate) fn needs_rebuild(&self) -> bool {

@@ -97,6 +97,36 @@ impl Snapshot {
         self.entry_page(log, from, to, limits, Direction::Reverse)
     }
 
+    /// Returns the entries of all logs in key order, starting after `after` or at the first one.
+    ///
+    /// # Errors
+    /// See [`ReadError`].
+    pub fn entries_after(
+        &self,
+        after: Option<(LogId, Seq)>,
+        limits: PageLimits,
+    ) -> Result<Page<EntryRow, (LogId, Seq)>, ReadError> {
+        let from = after.map(|(log, seq)| successor(&entry_key(log, seq)));
+        let range = KeyRange {
+            from: from.as_deref(),
+            to: None,
+        };
+        self.page(
+            Space::Entries,
+            range,
+            Direction::Forward,
+            limits,
+            parse_entry_key,
+            |(log, seq), value| {
+                Some(EntryRow {
+                    log,
+                    seq,
+                    bytes: value.to_vec(),
+                })
+            },
+        )
+    }
+
     /// Returns the metadata of `log`, in the caller's encoding.
     ///
     /// # Errors

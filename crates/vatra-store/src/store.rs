@@ -13,6 +13,7 @@ use crate::directory::{OpenError, StoreDirectory};
 use crate::engine::fault::reason;
 use crate::engine::journal::JournaledEngine;
 use crate::engine::redb_engine::RedbEngine;
+use crate::engine::sled_engine::SledEngine;
 use crate::engine::{
     Batch, Direction, Engine, EngineError, EngineKind, Health, KeyRange, MemoryDisk, ReadOnlyReason,
 };
@@ -67,12 +68,8 @@ impl Store {
     /// # Errors
     /// See [`OpenError`].
     pub fn open(dir: &Path, options: OpenOptions) -> Result<Store, OpenError> {
-        if options.engine == EngineKind::Memory
-            || (options.engine == EngineKind::Sled && !cfg!(feature = "sled"))
-        {
-            return Err(OpenError::EngineNotBuilt {
-                engine: options.engine,
-            });
+        if options.engine == EngineKind::Memory {
+            return Err(OpenError::NotOnDisk);
         }
 
         let mut directory = StoreDirectory::acquire(dir, options.engine)?;
@@ -335,15 +332,12 @@ fn open_engine(
             .map(|engine| CompressingEngine::new(engine, options.compress_entry))
             .and_then(|engine| JournaledEngine::open(Box::new(engine), directory.path()))
             .map(|engine| Box::new(engine) as Box<dyn Engine>),
-        #[cfg(feature = "sled")]
-        EngineKind::Sled => crate::engine::sled_engine::SledEngine::open(
-            &directory.data_path(),
-            options.cache_bytes,
-        )
-        .map(|engine| {
-            Box::new(CompressingEngine::new(engine, options.compress_entry)) as Box<dyn Engine>
-        }),
-        engine => return Err(OpenError::EngineNotBuilt { engine }),
+        EngineKind::Sled => {
+            SledEngine::open(&directory.data_path(), options.cache_bytes).map(|engine| {
+                Box::new(CompressingEngine::new(engine, options.compress_entry)) as Box<dyn Engine>
+            })
+        }
+        EngineKind::Memory => return Err(OpenError::NotOnDisk),
     };
     opened.map_err(|source| OpenError::Engine {
         dir: directory.path().to_path_buf(),

@@ -34,6 +34,7 @@ mod peer;
 mod print;
 mod privileges;
 mod quarantine;
+mod rebuild;
 mod reload;
 mod sealing_keys;
 mod shell;

@@ -35,8 +35,8 @@ const RUNTIME_SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(250);
 enum StopReason {
     /// The process received SIGTERM or SIGINT.
     Signal,
-    /// Store data other than entries is corrupt, so the store must be rebuilt.
-    StoreCorrupt,
+    /// The store is damaged or has another schema.
+    Rebuild,
 }
 
 /// Runs a node until it receives SIGTERM or SIGINT.
@@ -60,7 +60,7 @@ pub(crate) fn run(config: NodeConfig, format: LogFormat) -> anyhow::Result<ExitC
 
     let error = match stopped {
         Ok(StopReason::Signal) => return Ok(ExitCode::SUCCESS),
-        Ok(StopReason::StoreCorrupt) => repair::restart_for_repair(),
+        Ok(StopReason::Rebuild) => repair::restart_for_repair(),
         Err(error) => error,
     };
     tracing::error!(error = format!("{error:#}"), "node stopped with an error");
@@ -122,10 +122,15 @@ async fn serve(
             Ok(node) => node,
             Err(StartError::Store(error)) if repairs.can_fix_open_failure(&config) => {
                 tracing::error!(error = format!("{error:#}"), "failed to open store");
-                return Ok(StopReason::StoreCorrupt);
+                return Ok(StopReason::Rebuild);
             }
             Err(StartError::Store(error) | StartError::Transport(error)) => return Err(error),
         };
+    if node.needs_rebuild() && repairs.may_rebuild(&config) {
+        node.stop().await;
+        return Ok(StopReason::Rebuild);
+    }
+
     let server = Server::start(api_runtime, &node, listeners, helper, log, registry);
 
     tracing::info!(
@@ -143,13 +148,13 @@ async fn serve(
     let stop_reason = tokio::select! {
         _ = terminate.recv() => Ok(StopReason::Signal),
         _ = interrupt.recv() => Ok(StopReason::Signal),
-        () = repairs.wait_until_needed(&config, &node) => Ok(StopReason::StoreCorrupt),
+        () = repairs.wait_until_needed(&config, &node) => Ok(StopReason::Rebuild),
         error = node.failed() => Err(error),
         never = reload_on_hangup(&node, hangup) => match never {},
         never = feed_watchdog(&node) => match never {},
     };
 
-    if !matches!(stop_reason, Ok(StopReason::StoreCorrupt)) {
+    if !matches!(stop_reason, Ok(StopReason::Rebuild)) {
         notify(&[NotifyState::Stopping]);
     }
     tracing::info!("stopping");

@@ -2,11 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use vatra_core::rebuild::{StoreOwner, rebuild};
+use vatra_core::rebuild::{Sources, StoreOwner, rebuild};
 use vatra_model::{EntryHash, Head, LogId, Seq, WallMs};
 use vatra_replica::Batch;
-use vatra_store::{Fence, FenceState, MemoryDisk, Space, Store};
+use vatra_store::{Fence, FenceState, MemoryDisk, Salvage, Space, Store};
 
+use super::Backup;
 use crate::disk::{Disk, Image};
 use crate::rng::SimRng;
 
@@ -69,16 +70,27 @@ impl Disk {
         }
     }
 
-    /// Rebuilds the store from its readable rows, as a node and `vatra fsck --repair` do.
+    /// Rebuilds the store from its readable rows and from `backup`.
     ///
     /// # Panics
     ///
     /// Panics if the rebuild fails, which an in-memory disk cannot cause.
-    pub(crate) fn repair(&mut self, owner: StoreOwner<'_>, now: WallMs) {
+    pub(crate) fn repair(&mut self, owner: StoreOwner<'_>, backup: Option<&Backup>, now: WallMs) {
         let rows = MemoryDisk::new();
         let mut store = Store::open_memory(&rows).expect("an in-memory disk can be opened");
-        let old = Store::open_memory(&self.rows).expect("an in-memory disk can be opened");
-        rebuild(&old, &mut store, owner, now, |_, _| ())
+        let present = Salvage::open_memory(&self.rows);
+        let backup = backup.and_then(|backup| backup.rows.as_ref()).map(|image| {
+            let copy = MemoryDisk::new();
+            copy.restore(image);
+            Salvage::open_memory(&copy)
+        });
+        let fence = Fence::load_memory(&self.fence);
+        let sources = Sources {
+            present: Some(&present),
+            backup: backup.as_ref(),
+            fence: &fence,
+        };
+        rebuild(sources, &mut store, owner, now, &mut |_, _| ())
             .expect("rebuilding an in-memory store succeeds");
         self.rows = rows;
         self.unreadable.clear();

@@ -406,7 +406,7 @@ pub(super) fn sealed() -> Vec<Vec<u8>> {
     ]
 }
 
-/// The seeds contain one example of each message, so they also pin the wire format of link protocol 4.
+/// The seeds contain one example of each message, so they also pin the wire format of link protocol 5.
 #[test]
 fn messages_match_golden_file() {
     let encoded = messages()
@@ -414,7 +414,7 @@ fn messages_match_golden_file() {
         .map(|message| hex::encode(vatra_model::codec::encode(&message)) + "\n");
     let actual: String = encoded.collect();
     assert!(
-        actual == include_str!("../../../golden/messages-v4.hex"),
+        actual == include_str!("../../../golden/messages-v5.hex"),
         "the encoding has changed:\n{actual}"
     );
 }

@@ -35,6 +35,7 @@ library!(
     "cold-start",
     "newcomer",
     "revoked-key",
+    "lost-node",
     "stolen-key",
     "hostile-hollow",
     "hostile-claims",

@@ -345,6 +345,7 @@ fn without_node(scenario: &Scenario, name: &str) -> Scenario {
     smaller.mesh.observers = keep(&scenario.mesh.observers);
     smaller.mesh.byzantine = keep(&scenario.mesh.byzantine);
     smaller.mesh.version.remove(name);
+    smaller.mesh.engine.remove(name);
     if let Some(links) = &mut smaller.mesh.links {
         links.retain(|link| !link.names().any(|other| other == name));
     }

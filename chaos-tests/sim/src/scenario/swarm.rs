@@ -377,6 +377,7 @@ fn random_mesh(rng: &mut SimRng) -> Mesh {
         nodes: (1..=count).map(|number| format!("n{number}")).collect(),
         byzantine: Vec::new(),
         observers: Vec::new(),
+        engine: Default::default(),
         version: std::collections::BTreeMap::new(),
         topology: rng.pick(&topologies).copied().unwrap_or_default(),
         links: None,

@@ -12,7 +12,7 @@ use vatra_replica::Input;
 use vatra_store::{PAGE_ROWS_MAX, PageLimits, Space};
 
 use crate::checks::o1_corruption;
-use crate::disk::Keep;
+use crate::disk::{Backup, Keep};
 use crate::injected_bugs::Bug;
 use crate::world::driver::lane_of;
 use crate::world::{Event, World};
@@ -108,11 +108,28 @@ impl World {
         }
 
         self.tally.count_fault("index_repairs");
-        self.rebuild_store(node);
+        self.rebuild_store(node, None);
+        self.start(node);
     }
 
-    /// Stops `node`, rebuilds its store from the readable rows, and restarts it.
-    fn rebuild_store(&mut self, node: usize) {
+    /// Restores `backup` on a stopped node, as `vatra node restore` does.
+    ///
+    /// The disk model does not merge two stores, so one that lacks entries of the backup is discarded first.
+    pub fn restore_backup(&mut self, node: usize, backup: Backup) {
+        let disk = &self.nodes[node].disk;
+        let is_stored =
+            |key| disk.durable().entries.contains_key(key) && !disk.unreadable.contains(key);
+
+        if backup.image.entries.keys().all(is_stored) {
+            self.rebuild_store(node, Some(&backup));
+        } else {
+            self.restore(node, backup);
+            self.rebuild_store(node, None);
+        }
+    }
+
+    /// Stops `node`, and rebuilds its store from the readable rows and from `backup`.
+    fn rebuild_store(&mut self, node: usize, backup: Option<&Backup>) {
         self.crash(node, Keep::Unsynced);
 
         // Unreadable entries are dropped. Catch-up restores those that other nodes store.
@@ -129,10 +146,10 @@ impl World {
             charter: &site.charter,
             scheme,
             keys: site.sealing_keys(),
+            workers: Default::default(),
             crash_marker,
         };
-        stopped.disk.repair(owner, now);
-        self.start(node);
+        stopped.disk.repair(owner, backup, now);
     }
 
     /// Reads the response to a catch-up request from the node's store, and queues its frames.
@@ -235,7 +252,8 @@ impl World {
             return;
         }
 
-        self.rebuild_store(node);
+        self.rebuild_store(node, None);
+        self.start(node);
     }
 
     /// Permanently removes the entries at `slots` from the disk model of a node that is stopped or starting.

@@ -88,6 +88,14 @@ fn cut_and_heal(setup: Setup) -> Vec<String> {
     all_violations(world, Vec::new())
 }
 
+/// Destroys a node whose alert has overtaken its backlog, and revokes its key.
+fn lost_node(setup: Setup) -> Vec<String> {
+    let (mut world, _) = crate::recovery::lose_node_behind_backlog(setup);
+    world.revoke_key(0, 1);
+    world.settle(30_000);
+    all_violations(world, Vec::new())
+}
+
 /// Delivers the entries of three nodes to the fourth one by one, in random order.
 fn reordering(setup: Setup) -> Vec<String> {
     let mut world = World::new(setup);
@@ -418,6 +426,7 @@ injected_bug_tests! {
     decoder_panic_is_caught: DecoderPanics, ["O4"], corrupt_link;
     dropped_sync_outputs_are_caught: SyncOutputsDropped, ["L1"], crashes;
     visible_revoked_change_is_caught: RevokedStaysVisible, ["S11"], retroactive_revocation;
+    log_ended_at_first_gap_is_caught: LogEndsAtFirstGap, ["S1"], lost_node;
     wrong_erasure_is_caught: WrongRecordErased, ["S13"], erasure;
     missing_retraction_event_is_caught: RetractionNotEmitted, ["S8"], erasure;
 }
@@ -435,6 +444,7 @@ macro_rules! control_tests {
 
 control_tests! {
     erasure_passes_without_bug: erasure;
+    lost_node_passes_without_bug: lost_node;
     crashes_pass_without_bug: crashes;
     torn_writes_pass_without_bug: torn_writes;
     cut_and_heal_passes_without_bug: cut_and_heal;

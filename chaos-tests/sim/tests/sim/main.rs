@@ -20,6 +20,7 @@ mod nodes;
 mod parts;
 mod push_tree;
 mod quota;
+mod recovery;
 mod sealing;
 mod thin;
 mod trust;

@@ -22,7 +22,7 @@ use crate::health::{
     self, ApiCertificate, Facts, RevokedEntries, SealingFacts, SharedKey, StoreFacts,
     TrafficCounters,
 };
-use crate::maintenance::revoked;
+use crate::maintenance::{damaged, revoked};
 use crate::mesh::wall_ms;
 use crate::runtime::clock::wall;
 use crate::runtime::names::name_of;
@@ -169,6 +169,12 @@ impl Admin {
             Health::ReadOnly { reason, since } => (Some(reason), Some(since)),
         };
 
+        let reader = &self.driver.views.reader;
+        let mut damaged = damaged::list(&self.context.config().store.path);
+        for store in &mut damaged {
+            store.subtract_stored(reader);
+        }
+
         StoreFacts {
             read_only_reason,
             read_only_since,
@@ -183,6 +189,8 @@ impl Admin {
                 invalid: self.driver.metrics.invalid_statement_counts(),
             },
             is_recovering: self.is_recovering(),
+            needs_rebuild: reader.needs_rebuild(),
+            damaged,
             waived: charter
                 .retention
                 .as_ref()

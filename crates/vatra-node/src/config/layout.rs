@@ -24,8 +24,6 @@ pub(crate) enum Policy {
     IfNewNode,
     /// Merged with the node's own content by the module that owns the file.
     Merged,
-    /// Replaces the node's own, which is kept under another name.
-    Replaced,
 }
 
 /// Declares a constant for each name, and lists it with its policy in [`FILES`].
@@ -66,13 +64,13 @@ node_files! {
     /// The audit log.
     AUDIT_DIR = "audit", Merged;
     /// The database, unless `store.path` names another directory.
-    STORE_DIR = "store", Replaced;
+    STORE_DIR = "store", Merged;
 
     /// The search index. The directory moves with the store.
     INDEX_DIR = "store.index", Excluded;
     /// The start counter that detects an outdated store. It must outlive a restore.
     FENCE_FILE = "fence", Excluded;
-    /// The erasures to apply to a restored store. `vatra-store` keeps this file next to the fence.
+    /// The erasures and the charter to apply to a restored store. `vatra-store` keeps this file next to the fence.
     ERASURES_FILE = "erasures", Excluded;
     /// The token revocations from a backup, until the ledger has absorbed them.
     RESTORED_REVOCATIONS_FILE = "restored-revocations.json", Excluded;

@@ -13,6 +13,7 @@ use vatra_store::ReadOnlyReason;
 
 use super::{RosterContact, STARTUP_GRACE_MS, SealingFacts};
 use crate::config::{Change, NodeConfig, NotAdmitted};
+use crate::maintenance::damaged::DamagedStore;
 
 /// A snapshot of a node's state for diagnosis.
 #[derive(Clone, Debug)]
@@ -203,6 +204,10 @@ pub(crate) struct StoreFacts {
     pub is_lost: bool,
     /// Whether the store has not caught up since it was lost or replaced.
     pub is_recovering: bool,
+    /// Whether the store must be rebuilt, and the node has not done so.
+    pub needs_rebuild: bool,
+    /// The stores that rebuilds have set aside, each with the entries that are still missing.
+    pub damaged: Vec<DamagedStore>,
     /// Whether the store has not been compacted since the last erasure.
     pub has_erased_pages: bool,
     /// Deletions that need the operator's attention.
@@ -272,7 +277,7 @@ pub(crate) fn old_copies(store: &Path) -> Vec<(PathBuf, u64)> {
     copies
 }
 
-fn directory_size(dir: &Path) -> io::Result<u64> {
+pub(crate) fn directory_size(dir: &Path) -> io::Result<u64> {
     let mut bytes = 0;
     for item in fs::read_dir(dir)? {
         let item = item?;

@@ -117,6 +117,10 @@ fn check_store(facts: &Facts, findings: &mut Findings) {
     }
 
     for (path, bytes) in &store.old_copies {
+        if store.damaged.iter().any(|damaged| damaged.path == *path) {
+            continue;
+        }
+
         let message = format!(
             "an unused store of {} remains at {}",
             mib(*bytes),
@@ -131,7 +135,7 @@ fn check_store(facts: &Facts, findings: &mut Findings) {
 fn check_erasure_and_pruning(facts: &Facts, findings: &mut Findings) {
     if facts.store.has_erased_pages {
         let remedy = "wait a minute for compaction; if this finding persists, the disk has no space for a copy of the \
-                 store, or the engine is not redb";
+                 store";
         findings.add(finding(
             Note,
             "erased-bytes",

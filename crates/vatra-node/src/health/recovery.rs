@@ -1,8 +1,10 @@
 //! Diagnostic rules for a store that is behind, has lost entries, or disagrees with other nodes.
 
+use vatra_api_types::Finding;
 use vatra_api_types::IssueSeverity::{Note, Warning};
 
 use super::{Facts, FindingExt, Findings, finding};
+use crate::maintenance::damaged::{DamagedStore, REPORT_FILE};
 
 pub(super) fn check(facts: &Facts, findings: &mut Findings) {
     if facts.store.is_recovering {
@@ -15,6 +17,15 @@ pub(super) fn check(facts: &Facts, findings: &mut Findings) {
                        and other reads may be outdated or show erased records";
         let remedy = "connect the node to any other node; to serve the feeds as they are, run `vatra node end-recovery`";
         findings.add(finding(severity, "recovering", message, remedy));
+    }
+
+    if facts.store.needs_rebuild {
+        let message = "the store is damaged or has another version's schema, and has not been rebuilt; records may be shown wrongly";
+        let remedy = "make room for a second copy of the store, and the node rebuilds it; otherwise stop it and run `vatra node rebuild`";
+        findings.add(finding(Warning, "rebuild-needed", message, remedy));
+    }
+    for store in &facts.store.damaged {
+        findings.add(describe_loss(store));
     }
 
     for member in &facts.members {
@@ -36,4 +47,29 @@ pub(super) fn check(facts: &Facts, findings: &mut Findings) {
             );
         }
     }
+}
+
+fn describe_loss(store: &DamagedStore) -> Finding {
+    let missing = store.loss.entries();
+    let mut message = match missing {
+        0 => {
+            "the store was rebuilt after damage, and no entry is known to be missing now".to_owned()
+        }
+        _ => format!(
+            "the store was rebuilt after damage, and {missing} of its entries have not been recovered"
+        ),
+    };
+    if store.loss.may_be_incomplete {
+        message.push_str("; the newest entries may have been lost without a trace");
+    }
+
+    let path = store.path.display();
+    let remedy = format!(
+        "check the disk; peers supply what they have, and {path}/{REPORT_FILE} lists the entries and records; \
+         publish again what had not been sent, then delete that directory, which otherwise expires with the grace period"
+    );
+    let severity = if store.loss.is_empty() { Note } else { Warning };
+    finding(severity, "entries-unrecovered", message, remedy)
+        .about(path)
+        .since(Some(store.since))
 }

@@ -146,6 +146,8 @@ fn collect_facts(config: NodeConfig, stored: Option<StoppedStore>, exists: bool)
         next_incarnation: stored.next_incarnation,
         store: StoreFacts {
             is_recovering: false,
+            needs_rebuild: false,
+            damaged: Vec::new(),
             has_erased_pages: false,
             deletions: super::deletions::DeletionFacts::default(),
             waived: None,

@@ -1,12 +1,12 @@
-//! Backup, restore, cloning and rebuild of a node's store.
+//! Backup, restore and cloning of a node's store.
 //!
-//! A copy is synced and verified before it replaces a store, and the replaced store is kept. A restored or cloned store
-//! contains a request to open a new incarnation, so that no sequence number is used twice.
+//! A restore is a [rebuild](super::rebuild()) with the backup as a second source. A restored or cloned store contains a
+//! request to open a new incarnation, so that no sequence number is used twice.
 
 mod archive;
-mod files;
+
 mod latest;
-mod repair;
+
 mod restore;
 
 use std::collections::BTreeMap;
@@ -23,19 +23,19 @@ use vatra_model::certificate::SignedCertificate;
 use vatra_model::charter::Charter;
 use vatra_projection::incarnations::IncarnationRequest;
 use vatra_projection::rows::current_incarnation;
-use vatra_store::{Commit, MetaKey, OpenError, Reader, StoreLock, create_private_dir};
+use vatra_store::{Commit, MetaKey, OpenError, Reader, Salvage, StoreLock, create_private_dir};
 
 pub use self::archive::Manifest;
 use self::archive::is_inside;
-use self::files::Location::{Configured, Named};
-use self::files::{
-    copy_store, display_path, exchange, list_files, remove_dir, sibling_path, sync_parent,
-};
 pub use self::latest::record_backup;
 pub(crate) use self::latest::{BackupCollector, LatestBackup};
-pub(crate) use self::repair::check_space;
-pub use self::repair::{RepairOutcome, earlier_repair, repair};
 pub use self::restore::{BackupArchive, restore_archive, verify_backup};
+use super::files::Location::{Configured, Named};
+use super::files::{
+    check_staging_space, copy_store, display_path, list_files, remove_dir, sibling_path,
+    sync_parent,
+};
+use super::rebuild::{Reading, RebuildOutcome, StagedStore};
 use crate::config::directory::ensure_absent;
 use crate::config::layout::{self, CONFIG_FILE, Locations, Policy, STORE_DIR};
 use crate::config::{ConfigFile, NodeConfig, retired_keys};
@@ -50,10 +50,8 @@ const SNAPSHOT: &str = "snapshot";
 pub struct Restoration {
     /// Location of the store.
     pub store: PathBuf,
-    /// New location of the previous store, if there was one.
-    pub kept: Option<PathBuf>,
-    /// Number of entries in the restored store.
-    pub entries: u64,
+    /// The result of merging the backup with the previous store.
+    pub rebuilt: RebuildOutcome,
     /// The manifest, if the source was an archive.
     pub manifest: Option<Manifest>,
     /// The parts other than the store that were missing and have been installed.
@@ -79,7 +77,7 @@ pub(crate) fn write_snapshot(config: &NodeConfig, reader: &Reader) -> anyhow::Re
     remove_dir(&staged)?;
     remove_dir(&target)?;
     // Require twice the store's size, because the backup may be written to the same disk.
-    repair::check_staging_space(&config.store.path, 2 * reader.disk_bytes())?;
+    check_staging_space(&config.store.path, 2 * reader.disk_bytes())?;
 
     let write = || {
         startup::open_store_at(config, &staged)?.fill_from(&reader.snapshot()?)?;
@@ -94,7 +92,9 @@ pub(crate) fn write_snapshot(config: &NodeConfig, reader: &Reader) -> anyhow::Re
 /// Removes the temporary copies left by an interrupted backup, verification or restore.
 pub(crate) fn remove_snapshots(config: &NodeConfig) {
     restore::remove_staging(config);
-    for path in ["snapshotting", SNAPSHOT].map(|name| sibling_path(&config.store.path, name)) {
+    for path in
+        ["snapshotting", SNAPSHOT, "restoring"].map(|name| sibling_path(&config.store.path, name))
+    {
         if let Ok(_lock) = StoreLock::acquire(&path)
             && let Err(error) = remove_dir(&path)
         {
@@ -147,11 +147,8 @@ fn back_up_from(
     to: &Path,
     now: WallMs,
 ) -> anyhow::Result<Manifest> {
-    // Opening a missing store would create it. This lock is released at once, because opening acquires it again.
-    lock(store)?;
-    check_restorable(config, store)?;
-
     let _lock = lock(store)?;
+    check_restorable(config, store)?;
     let files = files_of(config, store)?;
     let partial = sibling_path(to, "part");
     let file = as_owner(to, || {
@@ -215,18 +212,10 @@ fn files_of(config: &NodeConfig, store: &Path) -> anyhow::Result<Vec<(PathBuf, P
 
 /// Verifies that a store can be opened as it would be on restore.
 fn check_restorable(config: &NodeConfig, store: &Path) -> anyhow::Result<()> {
-    let opened = startup::open_store_at(config, store)
-        .map_err(anyhow::Error::new)
-        .and_then(|store| {
-            let reader = store.reader();
-            check_store_owner(config, &reader)?;
-            restore_logs(&reader)?;
-            Ok(())
-        });
+    let opened = check_backup(config, store).map(drop);
     opened.map_err(|error| without_copy_path(&error, store)).with_context(|| {
         format!(
-            "a copy of the store at {} cannot be restored, so no backup was made; run `vatra fsck`, and copy \
-                 the directory manually if it may contain alerts that other nodes do not have",
+            "a copy of the store at {} cannot be restored, so no backup was made; run `vatra fsck --repair`",
             config.store.path.display()
         )
     })
@@ -243,14 +232,18 @@ fn without_copy_path(error: &anyhow::Error, copy: &Path) -> anyhow::Error {
     }
 }
 
-/// Replaces a stopped node's store with a copy of its directory or store, such as a file system snapshot. The previous
-/// store is kept next to it.
+/// Adds the entries in a copy of a stopped node's directory or store, such as a file system snapshot, to its store.
 ///
 /// # Errors
 ///
 /// Fails if the node is running, if the backup is corrupt or belongs to another node or federation, or on an I/O error.
 /// The node's store is then unchanged.
-pub fn restore_copy(config: &NodeConfig, from: &Path, now: WallMs) -> anyhow::Result<Restoration> {
+pub fn restore_copy(
+    config: &NodeConfig,
+    from: &Path,
+    now: WallMs,
+    progress: &mut dyn FnMut(u64, u64),
+) -> anyhow::Result<Restoration> {
     let store_path = &config.store.path;
     let lock = StoreLock::acquire(store_path).context("stop the node first")?;
     let source = as_owner(from, || find_store(from))?;
@@ -274,44 +267,26 @@ pub fn restore_copy(config: &NodeConfig, from: &Path, now: WallMs) -> anyhow::Re
     let staged = sibling_path(store_path, "restoring");
     remove_dir(&staged)?;
 
-    let prepared = copy_store(Named(&source), Configured(&staged)).and_then(|()| {
-        prepare(
-            config,
-            &staged,
-            IncarnationRequest::Restored,
-            check_store_owner,
-        )
+    let built = copy_store(Named(&source), Configured(&staged)).and_then(|()| {
+        check_backup(config, &staged)?;
+        StagedStore::build(config, Reading::Engine, Some(&staged), now, progress)
     });
-    let entries = match prepared {
-        Ok(entries) => entries,
-        Err(error) => {
-            // Discard the staged copy. The node's store has not been touched.
-            let _ = fs::remove_dir_all(&staged);
-            let remedy = if error.downcast_ref::<OpenError>().is_some() {
-                UNREADABLE_REMEDY
-            } else {
-                ""
-            };
+    let removed = remove_dir(&staged);
+    let built = built.map_err(|error| {
+        let message = format!(
+            "failed to restore the backup {} (the node's store is unchanged)",
+            from.display()
+        );
+        without_copy_path(&error, &staged).context(message)
+    })?;
+    removed?;
 
-            let message = format!(
-                "failed to restore the backup {} (the node's store is unchanged)",
-                from.display()
-            );
-            return Err(without_copy_path(&error, &staged).context(format!("{message}{remedy}")));
-        }
-    };
-
-    let kept = exchange(
-        store_path,
-        &staged,
-        &sibling_path(store_path, &format!("before-restore-{}", now.0)),
-    )?;
+    let rebuilt = built.install(now)?;
     drop(lock);
 
     Ok(Restoration {
         store: store_path.clone(),
-        kept,
-        entries,
+        rebuilt,
         ..Restoration::default()
     })
 }
@@ -333,10 +308,13 @@ pub fn clone_store(source: &NodeConfig, store: &Path) -> anyhow::Result<(Charter
     let mut charter = source.charter.clone();
     let prepared = copy_store(Configured(&source.store.path), Named(&staged)).and_then(|()| {
         as_owner(&staged, || {
-            prepare(source, &staged, IncarnationRequest::Cloned, |_, reader| {
-                charter = newest_charter(reader, &source.charter)?;
-                Ok(())
-            })
+            let mut copy = startup::open_store_at(source, &staged)?;
+            charter = newest_charter(&copy.reader(), &source.charter)?;
+
+            let mut commit = Commit::default();
+            IncarnationRequest::Cloned.save(&mut commit);
+            copy.commit(&commit)?;
+            anyhow::Ok(copy.reader().counts()?.entries)
         })
     });
     let entries =
@@ -348,25 +326,16 @@ pub fn clone_store(source: &NodeConfig, store: &Path) -> anyhow::Result<(Charter
     Ok((charter, entries))
 }
 
-/// Remedy appended to the error for a backup that cannot be opened.
-const UNREADABLE_REMEDY: &str = "; use another backup, or move the node's store and fence aside and start with an empty store, which peers will \
-     refill";
+/// Checks that the store of a backup is intact and belongs to this node. Returns its number of entries.
+fn check_backup(config: &NodeConfig, store: &Path) -> anyhow::Result<u64> {
+    let backup = Salvage::open(store)?;
+    ensure!(
+        backup.damaged().is_empty(),
+        "the store is corrupt or has a newer format"
+    );
+    check_store_owner(config, backup.reader())?;
 
-/// Opens a copied store, runs `check` on it and records the request for a new incarnation. Returns the number of
-/// entries.
-fn prepare(
-    config: &NodeConfig,
-    store: &Path,
-    request: IncarnationRequest,
-    check: impl FnOnce(&NodeConfig, &Reader) -> anyhow::Result<()>,
-) -> anyhow::Result<u64> {
-    let mut store = startup::open_store_at(config, store)?;
-    let reader = store.reader();
-    check(config, &reader)?;
-    let mut commit = Commit::default();
-    request.save(&mut commit);
-    store.commit(&commit)?;
-    Ok(reader.counts()?.entries)
+    Ok(backup.entry_count().unwrap_or(0))
 }
 
 /// Fails if the store belongs to another federation or node.

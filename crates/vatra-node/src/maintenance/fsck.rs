@@ -19,8 +19,9 @@ use vatra_projection::sealed::is_masked;
 use vatra_projection::strays::{forks, is_storage_id_of};
 use vatra_projection::views::DocumentRow;
 use vatra_replica::{CheckedFork, LogRow};
+use vatra_store::engine::EngineError;
 use vatra_store::fsck::{Finding, FsckReport, Inspector, verify};
-use vatra_store::{EntryRow, MetaKey, ReadError, Reader, StreamRow};
+use vatra_store::{EntryRow, MetaKey, OpenError, ReadError, Reader, StreamRow};
 
 use crate::config::NodeConfig;
 use crate::runtime::startup;
@@ -89,15 +90,26 @@ pub fn fsck(config: &NodeConfig, progress: impl FnMut(u64, u64)) -> anyhow::Resu
     })
 }
 
-/// Returns whether a stopped node's store can be opened and has corruption in data other than entries.
-pub fn has_non_entry_corruption(config: &NodeConfig) -> bool {
-    let Ok(store) = startup::open_store(config) else {
-        return false;
+/// Returns whether a stopped node's store has damage that only a rebuild repairs, as opposed to a failing or full disk.
+pub fn is_damaged(config: &NodeConfig) -> bool {
+    let store = match startup::open_store(config) {
+        Ok(store) => store,
+        Err(error) => {
+            return matches!(
+                error,
+                OpenError::Format { .. }
+                    | OpenError::Engine {
+                        source: EngineError::Corrupt { .. },
+                        ..
+                    }
+            );
+        }
     };
-    let Ok(report) = verify(&store.reader(), &mut ()) else {
-        return false;
-    };
-    !report.findings.iter().all(Finding::concerns_entry)
+
+    let reader = store.reader();
+    let report = verify(&reader, &mut ());
+    reader.needs_rebuild()
+        || report.is_ok_and(|report| !report.findings.iter().all(Finding::concerns_entry))
 }
 
 struct LogState {

@@ -78,10 +78,16 @@ fn abort_flag_path(path: &Path) -> PathBuf {
     path.with_extension("aborted")
 }
 
+/// Returns whether a process has aborted since the marker at `path` was last opened.
+pub(crate) fn has_aborted(path: &Path) -> bool {
+    fs::metadata(abort_flag_path(path)).is_ok_and(|metadata| metadata.len() > 0)
+}
+
 /// Returns whether the previous process aborted, and clears the flag.
 fn take_abort_flag(path: &Path) -> bool {
+    let has_aborted = has_aborted(path);
     let path = abort_flag_path(path);
-    let has_aborted = fs::metadata(&path).is_ok_and(|metadata| metadata.len() > 0);
+
     if has_aborted && let Err(error) = OpenOptions::new().write(true).truncate(true).open(&path) {
         tracing::warn!(file = %path.display(), %error, "failed to clear the abort flag; the next exit will also count as an abort");
     }

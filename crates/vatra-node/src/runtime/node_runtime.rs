@@ -12,7 +12,6 @@ use tokio::task::JoinSet;
 use vatra_core::boot::FirstStart;
 use vatra_projection::incarnations::{self, IncarnationRequest};
 use vatra_projection::listing::{ClockBounds, Listing};
-use vatra_replica::Workers;
 use vatra_site::{SavedLedger, Site, StoreHistory};
 use vatra_stream::StoreId;
 use vatra_transport::{Identity, Mesh, MeshConfig, MeshEvents, MeshLimits};
@@ -37,10 +36,8 @@ use crate::config::{FallbackSettings, NodeConfig};
 use crate::health::disk_wait::DiskWait;
 use crate::health::mesh_metrics;
 use crate::health::metrics::Metrics;
+use crate::runtime::startup::start_workers;
 use crate::site::{SerialNumbers, SiteHost, ledger_file};
-
-/// Maximum number of threads for the parallel stages of a round. With more, the sequential stage would dominate anyway.
-const WORKERS_MAX: usize = 8;
 
 pub(crate) async fn start_mesh(config: &NodeConfig) -> anyhow::Result<(Mesh, MeshEvents)> {
     let mut seed = *config.key.seed();
@@ -180,11 +177,7 @@ impl NodeRuntime {
         let serials = Arc::new(SerialNumbers::new(site.clone(), me));
         core.set_serial_allocator(serials.clone());
 
-        let cores = std::thread::available_parallelism().map_or(1, usize::from);
-        core.set_workers(
-            Workers::start(cores.min(WORKERS_MAX), "vatra-worker")
-                .context("failed to start worker threads")?,
-        );
+        core.set_workers(start_workers()?);
         core.restore_quarantined(site.read(|state| state.quarantined()))?;
 
         let served = ServedFile::load(&config.dir);

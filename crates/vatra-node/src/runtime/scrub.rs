@@ -13,6 +13,9 @@ use parking_lot::{Condvar, Mutex};
 use vatra_projection::rows::garbage;
 use vatra_store::{PageLimits, Reader, Space};
 
+use crate::maintenance::damaged;
+use crate::runtime::clock::wall;
+use crate::runtime::ingest::SharedTrust;
 use crate::runtime::search_index::SearchIndex;
 
 /// Limits for one batch of the scrub.
@@ -54,12 +57,21 @@ impl Scrub {
         }
     }
 
-    /// Compacts the store in `dir` after an erasure, or once a fifth of it has been pruned. Runs until `close` is
-    /// called.
-    pub(crate) fn run_compaction(&self, reader: &Reader, dir: &Path, search: &SearchIndex) {
+    /// Compacts the store in `dir` after an erasure, or once a fifth of it has been pruned. Also deletes expired
+    /// damaged stores. Runs until `close` is called.
+    pub(crate) fn run_compaction(
+        &self,
+        reader: &Reader,
+        dir: &Path,
+        search: &SearchIndex,
+        trust: &SharedTrust,
+    ) {
         let mut pause = COMPACT_CHECK_INTERVAL;
         let mut before = 0;
         while !self.sleep(pause) {
+            let grace_ms = trust.read().charter().current().grace_ms();
+            damaged::remove_expired(dir, grace_ms, wall());
+
             let dropped = garbage(reader).unwrap_or(0);
             // Wait until the count is stable, so that compaction does not start in the middle of pruning.
             let is_due = dropped > 0

@@ -8,7 +8,7 @@ use anyhow::Context;
 use thiserror::Error;
 use vatra_core::boot::{CoreConfig, FirstStart, newest_charter};
 use vatra_core::{NodeCore, NotAdmitted, StartError};
-use vatra_replica::Now;
+use vatra_replica::{Now, Workers};
 use vatra_store::{Fence, MemoryDisk, OpenError, OpenOptions, Store};
 use vatra_stream::StoreId;
 
@@ -118,3 +118,12 @@ pub(crate) fn random<const N: usize>() -> Result<[u8; N], RandomError> {
 #[derive(Debug, Error)]
 #[error("failed to get random bytes from the operating system: {0}")]
 pub(crate) struct RandomError(getrandom::Error);
+
+/// Maximum number of threads for the parallel stages of a round. With more, the sequential stage would dominate anyway.
+const WORKERS_MAX: usize = 8;
+
+/// Starts one worker thread per CPU.
+pub(crate) fn start_workers() -> anyhow::Result<Workers> {
+    let cores = std::thread::available_parallelism().map_or(1, usize::from);
+    Workers::start(cores.min(WORKERS_MAX), "vatra-worker").context("failed to start worker threads")
+}

@@ -146,11 +146,15 @@ pub(super) fn start_threads(
         scrub.run(&stored)
     })?);
 
-    if reader.engine() == vatra_store::EngineKind::Redb {
+    if reader.engine() != vatra_store::EngineKind::Memory {
         let shared = shared.clone();
         let stored = reader.clone();
         let dir = config.store.path.clone();
-        let compact = move || shared.scrub.run_compaction(&stored, &dir, &shared.search);
+        let compact = move || {
+            shared
+                .scrub
+                .run_compaction(&stored, &dir, &shared.search, &shared.trust)
+        };
         threads.push(spawn(guard("vatra-compact", false), compact)?);
     }
 

@@ -465,13 +465,15 @@ async fn store_is_rebuilt_from_entries() {
     }
     assert!(!check(&ua).is_clean() && !check(&ua).is_repairable());
 
-    let repaired = crate::maintenance::repair(&config, crate::runtime::clock::wall(), |_, _| ())
-        .expect("rebuild succeeds");
-    assert_eq!(repaired.lost, 0);
-    assert!(
-        repaired.kept.join("FORMAT").exists(),
-        "the old store must be kept"
-    );
+    let repaired = crate::maintenance::rebuild(
+        &config,
+        crate::maintenance::Reading::Engine,
+        crate::runtime::clock::wall(),
+        &mut |_, _| (),
+    )
+    .expect("rebuild succeeds");
+    assert!(repaired.loss.is_empty(), "{:?}", repaired.loss);
+    assert_eq!(repaired.kept, None);
 
     let clean = check(&ua);
     assert!(

@@ -24,7 +24,6 @@ fn journaled(path: &Path) -> Box<dyn Engine> {
     Box::new(JournaledEngine::open(redb(path), path).unwrap())
 }
 
-#[cfg(feature = "sled")]
 fn sled(path: &Path) -> Box<dyn Engine> {
     Box::new(super::sled_engine::SledEngine::open(&path.join("sled"), CACHE_BYTES).unwrap())
 }
@@ -33,7 +32,6 @@ fn sled(path: &Path) -> Box<dyn Engine> {
 fn with_each_engine(check: impl Fn(&Opener)) {
     check(&redb);
     check(&journaled);
-    #[cfg(feature = "sled")]
     check(&sled);
     let disk = MemoryDisk::new();
     check(&move |_| Box::new(disk.open()));

@@ -21,6 +21,17 @@ pub(crate) fn reason(error: &EngineError) -> ReadOnlyReason {
 pub(crate) fn from_io(error: io::Error) -> EngineError {
     match ReadOnlyReason::from_io(&error) {
         ReadOnlyReason::Full => EngineError::Full(error),
+        // An engine reports a damaged header or page number in this way. The operating system never does.
+        _ if matches!(
+            error.kind(),
+            io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof
+        ) =>
+        {
+            EngineError::Corrupt {
+                location: "the database file",
+                detail: error.to_string(),
+            }
+        }
         _ => EngineError::Io(error),
     }
 }

@@ -102,21 +102,16 @@ impl JournaledEngine {
         let (file, first) = open_file(dir, FILE_NAMES[0])?;
         let (standby, second) = open_file(dir, FILE_NAMES[1])?;
 
-        let mut rows = Memtable::default();
-        let mut last = 0;
-        let mut records: Vec<_> = first.iter().chain(&second).collect();
-        records.sort_by_key(|record| record.number);
-
-        for record in records {
-            if last > 0 && record.number != last + 1 {
-                tracing::error!(
-                    after = last,
-                    "corrupt write-ahead log; discarding later commits"
-                );
-                break;
-            }
-            last = record.number;
-            rows.insert(record.number, record.ops());
+        let Replay {
+            rows,
+            last,
+            is_complete,
+        } = replay(first.iter().chain(&second).collect());
+        if !is_complete {
+            return Err(EngineError::Corrupt {
+                location: "the write-ahead log",
+                detail: format!("the commit after number {last} is missing"),
+            });
         }
 
         let is_broken = !(file.is_clear() && standby.is_clear());
@@ -153,6 +148,53 @@ impl JournaledEngine {
             checkpointer: Some(checkpointer.map_err(EngineError::Io)?),
         })
     }
+}
+
+/// The rows of the journaled commits, up to the first one that is missing.
+pub(crate) struct Replay {
+    rows: Memtable,
+    last: u64,
+    /// Whether no commit is known to be missing.
+    pub(crate) is_complete: bool,
+}
+
+impl Replay {
+    /// Reads the journal files in `dir` without changing them.
+    pub(crate) fn salvage(dir: &Path) -> Replay {
+        let files = FILE_NAMES.map(|name| file::salvage(&dir.join(name)));
+        let mut replay = replay(files.iter().flat_map(|(records, _)| records).collect());
+        replay.is_complete &= files.iter().all(|(_, is_complete)| *is_complete);
+        replay
+    }
+
+    /// Returns a snapshot that shows the rows on top of `base`.
+    pub(crate) fn overlay(&self, base: Box<dyn EngineSnapshot>) -> Box<dyn EngineSnapshot> {
+        Box::new(MemtableSnapshot {
+            base,
+            rows: self.rows.clone(),
+        })
+    }
+}
+
+fn replay(mut records: Vec<&Record>) -> Replay {
+    records.sort_by_key(|record| record.number);
+
+    let mut replay = Replay {
+        rows: Memtable::default(),
+        last: 0,
+        is_complete: true,
+    };
+    for record in records {
+        if replay.last > 0 && record.number != replay.last + 1 {
+            replay.is_complete = false;
+            break;
+        }
+
+        replay.last = record.number;
+        replay.rows.insert(record.number, record.ops());
+    }
+
+    replay
 }
 
 /// Opens one journal file.

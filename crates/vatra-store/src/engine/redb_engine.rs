@@ -76,8 +76,7 @@ impl RedbEngine {
             database.set_cache_size(cache_bytes);
             match access {
                 Access::Write => database.create(&file),
-                Access::Read => database
-                    .create_with_backend(Overlay::new(FileBackend::new(File::open(&file)?)?)?),
+                Access::Read => open_overlay(&database, &file),
             }
         };
 
@@ -86,6 +85,16 @@ impl RedbEngine {
             cache_bytes,
             ..RedbEngine::open_with(Box::new(open), Some(path.to_path_buf()))?
         })
+    }
+
+    /// Opens the file without ever writing to it. Commits stay in memory.
+    pub(crate) fn open_read_only(
+        path: &Path,
+        cache_bytes: usize,
+    ) -> Result<RedbEngine, EngineError> {
+        let file = path.to_path_buf();
+        let open = move |_| open_overlay(Database::builder().set_cache_size(cache_bytes), &file);
+        RedbEngine::open_with(Box::new(open), None)
     }
 
     /// Opens a database through `open`. Tests use this to inject a faulty disk.
@@ -142,7 +151,7 @@ impl Engine for RedbEngine {
         let mut writer = self.writer.lock();
         self.breaker.admit().map_err(EngineError::ReadOnly)?;
         let Err(error) = self.attempt(batch) else {
-            compaction::queue_commit(&mut writer, batch);
+            super::compaction::queue_commit(&mut writer, batch);
             if self.breaker.reset() {
                 tracing::info!("store is writable again");
             }
@@ -385,6 +394,10 @@ fn inverse(batch: &Batch, before: &[Option<Vec<u8>>]) -> Batch {
         }
     }
     inverse
+}
+
+fn open_overlay(builder: &redb::Builder, file: &Path) -> Result<Database, redb::DatabaseError> {
+    builder.create_with_backend(Overlay::new(FileBackend::new(File::open(file)?)?)?)
 }
 
 fn classify(error: impl Into<redb::Error>) -> EngineError {

@@ -1,4 +1,4 @@
-//! The optional sled 0.34.7 engine, with workarounds for durability and isolation.
+//! The sled 0.34.7 engine, with workarounds for durability and isolation.
 //!
 //! sled's `flush` only requests write-back (`sync_file_range`), so each commit also calls fsync on the log file. sled
 //! never syncs its configuration file, its directories or the blob files that hold large nodes, so those are synced
@@ -8,7 +8,9 @@
 //! other failure, the old handle serves reads as far as sled allows, until the next commit attempt reopens the
 //! database.
 
+mod compaction;
 mod files;
+mod watermark;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -19,6 +21,7 @@ use std::sync::Arc;
 use parking_lot::{Mutex, MutexGuard};
 
 use self::files::{SyncedFiles, allocated_bytes, check_free_space, open_database};
+use self::watermark::Watermark;
 use crate::engine::circuit_breaker::CircuitBreaker;
 use crate::engine::fault::{catch_engine_panic, from_io, guarded, reason};
 use crate::engine::undo::UndoLog;
@@ -51,12 +54,41 @@ struct Writer {
     files: SyncedFiles,
     /// Whether a commit failed, so that the database must be reopened and the commit rolled back.
     is_broken: bool,
+    watermark: Watermark,
+    /// During compaction, the commits that the copy is missing.
+    queued: Option<Vec<Batch>>,
 }
 
 impl SledEngine {
-    /// Opens or creates the database directory.
+    /// Opens or creates the database directory. Fails if sled has discarded commits that were durable.
     pub(crate) fn open(path: &Path, cache_bytes: usize) -> Result<SledEngine, EngineError> {
+        compaction::remove_copy(path);
+        watermark::keep_log(path);
+
+        let engine = SledEngine::open_unchecked(path, cache_bytes)?;
+        if engine.has_lost_commits() {
+            return Err(EngineError::Corrupt {
+                location: "the database directory",
+                detail: "durable commits are missing".to_owned(),
+            });
+        }
+
+        watermark::discard_kept_log(path);
+        Ok(engine)
+    }
+
+    /// Returns whether the database is older than its last durable commit.
+    pub(crate) fn has_lost_commits(&self) -> bool {
+        self.writer.lock().watermark.has_lost_commits
+    }
+
+    /// Opens the database with whatever sled can recover.
+    pub(crate) fn open_unchecked(
+        path: &Path,
+        cache_bytes: usize,
+    ) -> Result<SledEngine, EngineError> {
         let (database, files) = open_database(path, cache_bytes)?;
+        let watermark = Watermark::load(path, &database)?;
         Ok(SledEngine {
             shared: Arc::new(Mutex::new(SledState {
                 database: Some(database),
@@ -68,6 +100,8 @@ impl SledEngine {
                 cache_bytes,
                 files,
                 is_broken: false,
+                watermark,
+                queued: None,
             }),
         })
     }
@@ -119,12 +153,15 @@ impl SledEngine {
                 }
             }
 
+            writer.watermark.advance(&mut changes);
             database.apply_batch(changes).map_err(classify)
         })?;
 
         drop(shared);
         writer.make_durable(&database)?;
         self.lock().undo.publish();
+        writer.watermark.save(&writer.path);
+        super::compaction::queue_commit(&mut writer.queued, batch);
         Ok(())
     }
 }
@@ -164,6 +201,10 @@ impl Engine for SledEngine {
             shared: Arc::clone(&self.shared),
             generation,
         }))
+    }
+
+    fn compact(&self) -> Result<(), EngineError> {
+        self.rewrite()
     }
 
     fn health(&self) -> Health {

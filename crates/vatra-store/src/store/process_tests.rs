@@ -16,11 +16,7 @@ const CHILD_DIR: &str = "VATRA_STORE_TEST_DIR";
 const CHILD_ENGINE: &str = "VATRA_STORE_TEST_ENGINE";
 
 pub(super) fn engines() -> Vec<EngineKind> {
-    let mut engines = vec![EngineKind::Redb];
-    if cfg!(feature = "sled") {
-        engines.push(EngineKind::Sled);
-    }
-    engines
+    vec![EngineKind::Redb, EngineKind::Sled]
 }
 
 pub(super) fn open(dir: &Path, engine: EngineKind) -> Result<Store, OpenError> {

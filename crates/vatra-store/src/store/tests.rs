@@ -4,11 +4,7 @@ use crate::{CorruptionKind, MetaKey, PageLimits, ReadError, ReadOnlyReason, Spac
 use vatra_model::{Seq, WallMs};
 
 fn engines() -> Vec<EngineKind> {
-    let mut engines = vec![EngineKind::Redb];
-    if cfg!(feature = "sled") {
-        engines.push(EngineKind::Sled);
-    }
-    engines
+    vec![EngineKind::Redb, EngineKind::Sled]
 }
 
 fn open(dir: &Path, engine: EngineKind) -> Store {

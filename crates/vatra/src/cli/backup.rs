@@ -55,7 +55,7 @@ pub(crate) struct BackupArgs {
 
 #[derive(Debug, Args)]
 #[command(
-    after_help = "The store is replaced. Other files are installed only if they are missing, so later changes to tokens, \
+    after_help = "The store keeps its own entries and gains those of the backup. Other files are installed only if they are missing, so later changes to tokens, \
     sinks and the audit log are kept."
 )]
 pub(crate) struct RestoreArgs {
@@ -265,19 +265,25 @@ pub(crate) fn restore(args: &RestoreArgs, out: &mut Printer) -> anyhow::Result<E
     let metadata =
         as_owner(from, || fs::metadata(from)).with_context(|| from.display().to_string())?;
     let restored = if metadata.is_dir() {
-        maintenance::restore_copy(&NodeConfig::load(&args.dir)?, from, now)?
+        let config = NodeConfig::load(&args.dir)?;
+        with_progress("steps", |progress| {
+            maintenance::restore_copy(&config, from, now, progress)
+        })?
     } else {
         let backup = BackupArchive {
             file: from,
             identity: args.identity.as_deref(),
         };
-        maintenance::restore_archive(&args.dir, backup, now)?
+        with_progress("steps", |progress| {
+            maintenance::restore_archive(&args.dir, backup, now, progress)
+        })?
     };
     warn_about_restore(&restored);
 
     if out.is_json() {
         out.json(&json!({
-            "store": restored.store, "entries": restored.entries, "kept": restored.kept, "installed": restored.installed,
+            "store": restored.store, "entries": restored.rebuilt.entries, "kept": restored.rebuilt.kept,
+            "loss": restored.rebuilt.loss, "installed": restored.installed,
             "omitted_tokens": restored.omitted_tokens, "created_at": restored.manifest.map(|manifest| manifest.made_at),
         }))?;
         return Ok(Exit::Success);
@@ -342,22 +348,11 @@ fn print_restored(restored: &Restoration, out: &mut Printer) -> anyhow::Result<(
         ))?;
     }
 
-    out.line(&format!(
-        "restored: the store has {} entries",
-        restored.entries
-    ))?;
-
+    super::rebuild::print_outcome(&restored.rebuilt, out)?;
     if !restored.installed.is_empty() {
         out.line(&format!(
             "installed: {}",
             print::sanitize(&restored.installed.join(", "))
-        ))?;
-    }
-
-    if let Some(kept) = &restored.kept {
-        out.line(&format!(
-            "previous: the old store was moved to {}",
-            kept.display()
         ))?;
     }
 

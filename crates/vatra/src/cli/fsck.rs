@@ -6,19 +6,19 @@ use clap::Args;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use serde_json::json;
 use vatra_node::config::NodeConfig;
-use vatra_node::maintenance::{self, FsckOutcome, RepairOutcome};
+use vatra_node::maintenance::{self, FsckOutcome, Reading, RebuildOutcome};
 use vatra_store::Space;
 
 use super::exit::Exit;
 use super::print::{self, Printer};
+use super::rebuild;
 
 #[derive(Debug, Args)]
 pub(crate) struct FsckArgs {
     /// Node directory. The node must be stopped.
     #[arg(long, value_name = "DIR")]
     dir: PathBuf,
-    /// Rebuild the store from its entries if data other than entries is corrupt. The old store is kept, so the disk
-    /// needs space for both.
+    /// Run `vatra node rebuild` if anything is corrupt.
     #[arg(long)]
     repair: bool,
 }
@@ -26,23 +26,25 @@ pub(crate) struct FsckArgs {
 /// Verifies checksums, hashes, signatures, indexes and the digest. With `--repair`, rebuilds the store if necessary.
 pub(crate) fn run(args: &FsckArgs, out: &mut Printer) -> anyhow::Result<Exit> {
     let config = NodeConfig::load(&args.dir)?;
-    let checked = with_progress("rows", |progress| maintenance::fsck(&config, progress))?;
-
-    // Corrupt entries alone need no rebuild: a running node restores them from its peers.
-    if !args.repair || checked.is_clean() || checked.is_repairable() {
-        return print_report(&checked, None, out);
+    match with_progress("rows", |progress| maintenance::fsck(&config, progress)) {
+        Ok(checked) if !args.repair || checked.is_clean() => {
+            return print_report(&checked, None, out);
+        }
+        Err(error) if !maintenance::is_damaged(&config) => return Err(error),
+        Err(error) if !args.repair => {
+            return Err(error.context("the store is damaged; run `vatra fsck --repair`"));
+        }
+        _ => {}
     }
 
-    let repaired = with_progress("entries", |progress| {
-        maintenance::repair(&config, vatra_node::wall(), progress)
-    })?;
+    let repaired = rebuild::rebuild(&config, Reading::Engine)?;
     let checked = with_progress("rows", |progress| maintenance::fsck(&config, progress))?;
     print_report(&checked, Some(&repaired), out)
 }
 
 fn print_report(
     result: &FsckOutcome,
-    repaired: Option<&RepairOutcome>,
+    repaired: Option<&RebuildOutcome>,
     out: &mut Printer,
 ) -> anyhow::Result<Exit> {
     let report = &result.report;
@@ -72,9 +74,7 @@ fn print_report(
         out.json(&json!({
             "clean": is_clean, "repairable": result.is_repairable(), "rows": rows, "entries": result.entries, "findings": findings,
             "findings_count": report.findings_count + result.global_findings.len() as u64,
-            "repaired": repaired.map(|repaired| json!({
-                "entries": repaired.entries, "lost": repaired.lost, "kept": repaired.kept,
-            })),
+            "repaired": repaired,
         }))?;
     } else {
         print_verdict(result, repaired, out)?;
@@ -90,24 +90,11 @@ fn print_report(
 /// Prints what was repaired, whether the store is clean, and what to do if it is not.
 fn print_verdict(
     result: &FsckOutcome,
-    repaired: Option<&RepairOutcome>,
+    repaired: Option<&RebuildOutcome>,
     out: &mut Printer,
 ) -> anyhow::Result<()> {
-    if let Some(RepairOutcome {
-        kept,
-        entries,
-        lost,
-    }) = repaired
-    {
-        out.line(&format!(
-            "rebuilt the store from {entries} entries; the old store is kept at {}",
-            kept.display()
-        ))?;
-        if *lost > 0 {
-            out.line(&format!(
-                    "{lost} entries were unreadable; once started, the node fetches them from peers that have them"
-                ))?;
-        }
+    if let Some(outcome) = repaired {
+        rebuild::print_outcome(outcome, out)?;
     }
 
     let report = &result.report;

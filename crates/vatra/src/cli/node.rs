@@ -24,6 +24,7 @@ use super::input;
 use super::node_keys::{self, RevokeArgs, RotateArgs};
 use super::peer::{self, PeerCommand};
 use super::print::{self, Printer};
+use super::rebuild::{self, RebuildArgs};
 use super::reload;
 use super::sealing_keys::{self, KeyCommand};
 use super::signing::{self, AcceptArgs, RootKey, RootKeyArgs};
@@ -45,8 +46,10 @@ pub(crate) enum NodeCommand {
     Check(DirArgs),
     /// Write an encrypted backup of a running or stopped node, or verify one.
     Backup(BackupArgs),
-    /// Restore a stopped or lost node from a backup (the old store is kept).
+    /// Restore a stopped or lost node from a backup (newer entries are kept).
     Restore(RestoreArgs),
+    /// Rebuild a stopped node's store from its entries, with the configured engine.
+    Rebuild(RebuildArgs),
     /// Create a new node with its own key from a copy of a stopped node's store.
     Clone(CloneArgs),
     /// Replace a stopped node's key and revoke the old key (requires the member's root key).
@@ -150,6 +153,7 @@ pub(crate) fn run(
         NodeCommand::Check(args) => check(&args, out)?,
         NodeCommand::Backup(args) => backup::backup(&args, target, out)?,
         NodeCommand::Restore(args) => backup::restore(&args, out)?,
+        NodeCommand::Rebuild(args) => rebuild::run(&args, out)?,
         NodeCommand::Clone(args) => backup::clone(&args, out)?,
         NodeCommand::RotateKey(args) => node_keys::rotate(&args, out)?,
         NodeCommand::Revoke(args) => node_keys::revoke(&args, target, out)?,

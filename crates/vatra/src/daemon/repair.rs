@@ -1,19 +1,19 @@
-//! Automatic rebuild of the store from its entries when derived data is corrupt.
+//! Automatic rebuild of a store that is damaged, or that another version has derived.
 //!
-//! All other rows are derived from entries, and a corrupt one would cause wrong responses indefinitely. A node that
-//! finds such a row shuts down and re-executes itself with a repair flag, which guarantees that nothing in the process
-//! still has the store open.
+//! The node shuts down and re-executes itself with a flag, which guarantees that nothing in the process still has the
+//! store open. The rebuild runs in a child process, because a damaged file can crash a storage engine.
 
-use std::os::unix::process::CommandExt;
-use std::process::Command;
+use std::os::unix::process::{CommandExt, ExitStatusExt};
+use std::process::{Command, Output};
 use std::sync::mpsc::{self, RecvTimeoutError, Sender};
 use std::time::{Duration, Instant};
 
 use anyhow::anyhow;
+use rustix::process::Signal;
 use sd_notify::NotifyState;
 use vatra_node::Node;
 use vatra_node::config::NodeConfig;
-use vatra_node::maintenance::{self, RepairOutcome};
+use vatra_node::maintenance;
 
 use super::notify;
 
@@ -27,28 +27,46 @@ const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(10);
 /// Extension of the startup timeout that each keep-alive requests, in microseconds.
 const START_TIMEOUT_EXTENSION_US: u32 = 60_000_000;
 
+/// Minimum time between rebuilds, so that a node on a failing disk still serves most of the time.
+const RETRY_INTERVAL: Duration = Duration::from_secs(600);
+
 /// State of automatic store repair in this process.
 pub(super) struct AutoRepair {
-    /// Whether this process was started for a rebuild that then failed.
-    has_failed: bool,
+    /// The time at which this process finished a rebuild, successfully or not.
+    attempted: Option<Instant>,
     /// Guard that keeps sending keep-alive notifications to the service manager until it is dropped.
     keep_alive: Option<Sender<()>>,
 }
 
 impl AutoRepair {
-    /// Rebuilds the store if this process was started for that purpose. After a failure, the node continues with the
-    /// existing store.
+    /// Rebuilds the store if this process was started for that purpose, or if damage has crashed the previous one. After a
+    /// failure, the node continues with the existing store.
     pub(super) fn begin(config: &NodeConfig) -> AutoRepair {
-        if std::env::var_os(REPAIR_ENV_VAR).is_none() {
+        if let Err(error) = maintenance::clean_up_rebuild(config, vatra_node::wall()) {
+            tracing::warn!(
+                error = format!("{error:#}"),
+                "failed to clean up after an interrupted rebuild"
+            );
+        }
+
+        let is_requested = std::env::var_os(REPAIR_ENV_VAR).is_some();
+        if !is_requested && !vatra_node::has_aborted(config) {
             return AutoRepair {
-                has_failed: false,
+                attempted: None,
                 keep_alive: None,
             };
         }
 
         let keep_alive = Some(keep_alive());
+        let mut attempted = None;
+        if is_requested || run_command(config, &["fsck"]).is_ok_and(|check| !check.status.success())
+        {
+            repair(config);
+            attempted = Some(Instant::now());
+        }
+
         AutoRepair {
-            has_failed: !repair(config),
+            attempted,
             keep_alive,
         }
     }
@@ -59,14 +77,15 @@ impl AutoRepair {
     }
 
     /// Returns whether an automatic rebuild may be attempted.
-    fn may_rebuild(&self, config: &NodeConfig) -> bool {
-        // Each rebuild keeps the old store, so repeated rebuilds would fill a disk that keeps corrupting data.
-        !self.has_failed && maintenance::earlier_repair(config).is_none()
+    pub(super) fn may_rebuild(&self, config: &NodeConfig) -> bool {
+        self.attempted
+            .is_none_or(|at| at.elapsed() >= RETRY_INTERVAL)
+            && maintenance::can_rebuild(config).is_ok()
     }
 
     /// Returns whether a store that failed to open should be rebuilt.
     pub(super) fn can_fix_open_failure(&self, config: &NodeConfig) -> bool {
-        self.may_rebuild(config) && maintenance::has_non_entry_corruption(config)
+        self.may_rebuild(config) && maintenance::is_damaged(config)
     }
 
     /// Waits until corruption outside the entries is detected and a rebuild may be attempted.
@@ -83,15 +102,10 @@ impl AutoRepair {
             }
 
             if !is_logged {
-                let old_store = maintenance::earlier_repair(config);
                 tracing::error!(
-                    old_store = old_store
-                        .map(|old_store| tracing::field::display(old_store.display().to_string())),
-                    "store is corrupt and a rebuild was already attempted; check the disk, then run `vatra fsck \
-                         --repair`"
+                    "store must be rebuilt, but there is no space or a rebuild was just attempted; check the disk"
                 );
             }
-
             is_logged = true;
         }
     }
@@ -114,29 +128,44 @@ fn keep_alive() -> Sender<()> {
     sender
 }
 
-/// Rebuilds the store. Returns `false` on failure, in which case the store is unchanged.
-fn repair(config: &NodeConfig) -> bool {
+/// Rebuilds the store, and logs the result. After a failure, the store is unchanged.
+fn repair(config: &NodeConfig) {
     tracing::warn!("rebuilding store from its entries");
     let started = Instant::now();
-    match maintenance::repair(config, vatra_node::wall(), |_, _| ()) {
-        Ok(RepairOutcome {
-            kept,
-            entries,
-            lost,
-        }) => {
-            let elapsed = started.elapsed();
-            let old_store = kept.display();
-            tracing::warn!(entries, lost, ?elapsed, %old_store, "rebuilt store; check the disk, then delete the old store");
-            true
-        }
-        Err(error) => {
-            tracing::error!(
-                error = format!("{error:#}"),
-                "failed to rebuild store; it is unchanged"
-            );
-            false
-        }
+
+    let mut result = run_command(config, &["node", "rebuild"]);
+    if result.as_ref().is_ok_and(has_crashed) {
+        tracing::warn!("rebuild crashed; searching the raw files of the store instead");
+        result = run_command(config, &["node", "rebuild", "--raw"]);
     }
+
+    match result {
+        Ok(output) if output.status.success() => {
+            let report = String::from_utf8_lossy(&output.stdout);
+            tracing::warn!(report = report.trim(), elapsed = ?started.elapsed(), "rebuilt store");
+        }
+        Ok(output) => {
+            let error = String::from_utf8_lossy(&output.stderr);
+            tracing::error!(error = error.trim(), status = %output.status, "failed to rebuild store");
+        }
+        Err(error) => tracing::error!(%error, "failed to rebuild store"),
+    }
+}
+
+fn has_crashed(output: &Output) -> bool {
+    let signal = output.status.signal().and_then(Signal::from_named_raw);
+    signal.is_some_and(|signal| {
+        [Signal::ABORT, Signal::SEGV, Signal::BUS, Signal::ILL].contains(&signal)
+    })
+}
+
+/// Runs a command of this binary on the node directory.
+fn run_command(config: &NodeConfig, arguments: &[&str]) -> std::io::Result<Output> {
+    Command::new("/proc/self/exe")
+        .args(arguments)
+        .arg("--dir")
+        .arg(vatra_node::privileges::alias(&config.dir))
+        .output()
 }
 
 /// Re-executes the current binary with the repair flag set. Returns only on failure.
@@ -149,5 +178,5 @@ pub(super) fn restart_for_repair() -> anyhow::Error {
         .env(REPAIR_ENV_VAR, "1")
         .exec();
     anyhow!(error)
-        .context("failed to restart the node to rebuild its store; run `vatra fsck --repair`")
+        .context("failed to restart the node to rebuild its store; run `vatra node rebuild`")
 }

@@ -41,6 +41,19 @@ pub struct Mesh {
     /// Initial software version of the nodes that do not start with the current one.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub version: BTreeMap<String, Version>,
+    /// Storage engine of the nodes that do not use the default. Simulated stores are in memory, and ignore it.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub engine: BTreeMap<String, Engine>,
+}
+
+/// A storage engine of real nodes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Engine {
+    /// redb, the default.
+    Redb,
+    /// sled.
+    Sled,
 }
 
 fn names_or_count<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<String>, D::Error> {

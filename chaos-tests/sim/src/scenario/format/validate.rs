@@ -154,6 +154,7 @@ impl Scenario {
     fn validate_references(&self) -> Result<(), FileError> {
         self.require_nodes("mesh.byzantine", &self.mesh.byzantine)?;
         self.require_nodes("mesh.version", self.mesh.version.keys())?;
+        self.require_nodes("mesh.engine", self.mesh.engine.keys())?;
         self.require_nodes(
             "mesh.links",
             self.mesh.links.iter().flatten().flat_map(Links::names),

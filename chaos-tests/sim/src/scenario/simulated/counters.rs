@@ -173,6 +173,10 @@ pub const COUNTERS: &[Counter] = &[
     own!("joined", "members that joined"),
     own!("left", "members that left"),
     own!("revoked", "keys that were revoked"),
+    fault!(
+        "cutoff_gaps",
+        "gaps between the ranges of entries that a cutoff keeps"
+    ),
     own!("writes", "attempted writes"),
     own!("sealed", "alerts that were sealed for one other member"),
     own!("replayed", "trace events that were replayed"),

@@ -1,7 +1,6 @@
 //! Implementation of the step verbs in the simulated world.
 
-use crate::checks;
-use crate::disk::Keep;
+use crate::disk::{Backup, Keep};
 use crate::rng::SimRng;
 use crate::scenario::format::quantity::{Between, Offset, Span};
 use crate::scenario::format::selector::{Label, Links};
@@ -10,6 +9,7 @@ use crate::scenario::network::{FaultId, Switch, switches};
 use crate::scenario::plan::{Occurrence, offset_ms};
 use crate::scenario::simulated::simulation::{Simulation, Task};
 use crate::scenario::timings::StepInterval;
+use crate::{World, checks};
 
 impl Simulation {
     /// Starts an occurrence of a step, and schedules its end if it has a duration.
@@ -159,12 +159,12 @@ impl Simulation {
                 name,
                 restart_after,
                 ..
-            }
-            | Action::Restore {
+            } => self.restore(nodes, name, *restart_after, World::restore),
+            Action::Restore {
                 name,
                 restart_after,
                 ..
-            } => self.restore(nodes, name, *restart_after),
+            } => self.restore(nodes, name, *restart_after, World::restore_backup),
             Action::WipeDisk { restart_after, .. } => {
                 self.take_down(nodes, *restart_after, |_, _| {});
                 for &node in nodes {
@@ -338,6 +338,7 @@ impl Simulation {
         nodes: &[usize],
         name: &Option<Label>,
         restart_after: Option<Between<Span>>,
+        install: fn(&mut World, usize, Backup),
     ) {
         for &node in nodes {
             // There is nothing to restore without an earlier snapshot or backup.
@@ -353,7 +354,7 @@ impl Simulation {
                 simulation.world.crash_randomly(node)
             });
             self.count("restored_disks", 1);
-            self.world.restore(node, image);
+            install(&mut self.world, node, image);
         }
     }
 

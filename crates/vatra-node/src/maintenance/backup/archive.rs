@@ -15,8 +15,8 @@ use sha2::{Digest, Sha256};
 use vatra_model::{MemberCode, NodeKey, Public, WallMs};
 use vatra_store::create_private_dir;
 
-use super::files::{display_path, sync};
 use crate::config::NodeConfig;
+use crate::maintenance::files::{display_path, sync};
 
 const MANIFEST_FILE: &str = "backup.json";
 const SIGNATURE_FILE: &str = "backup.sig";
@@ -201,7 +201,7 @@ fn extract_file(
     let dir = path.parent().unwrap_or(path);
     create_private_dir(dir).with_context(|| display_path(dir))?;
     // A running node must not lose the space for its own writes.
-    super::check_space(dir, entry.size())?;
+    crate::maintenance::check_space(dir, entry.size())?;
 
     let file = File::options()
         .write(true)

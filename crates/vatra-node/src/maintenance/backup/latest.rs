@@ -11,9 +11,9 @@ use vatra_model::{NodeKey, WallMs};
 use vatra_store::replace_file;
 
 use super::Manifest;
-use super::files::display_path;
 use crate::config::layout::LATEST_BACKUP_FILE;
 use crate::config::read_file;
+use crate::maintenance::files::display_path;
 
 /// Maximum size of the file, in bytes.
 const FILE_BYTES_MAX: usize = 1024;

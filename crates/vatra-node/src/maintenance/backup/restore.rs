@@ -1,7 +1,7 @@
 //! Restoration and verification of a backup archive.
 //!
 //! The archive is extracted and checked in a temporary directory before the node is touched. The store is then
-//! replaced. Of the other files, only missing ones are installed, because the node's own are at least as new.
+//! rebuilt. Of the other files, only missing ones are installed, because the node's own are at least as new.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -9,17 +9,12 @@ use std::path::{Path, PathBuf};
 use age::{Identity, IdentityFile};
 use anyhow::{Context, bail, ensure};
 use vatra_model::{NodeKey, WallMs};
-use vatra_projection::incarnations::IncarnationRequest;
 use vatra_seal::SEALING_KEYS_MAX;
 use vatra_store::{StoreLock, create_private_dir, replace_file};
 
 use super::archive::{self, Manifest, is_inside};
-use super::files::Location::Configured;
-use super::files::{
-    copy_store, display_path, exchange, remove_dir, sibling_path, sync, sync_parent,
-};
 use super::latest::{LatestBackup, record_backup};
-use super::{Restoration, check_store_owner, prepare, without_copy_path};
+use super::{Restoration, check_backup, without_copy_path};
 use crate::config::backup_keys::node_identities;
 use crate::config::directory::lock_files;
 use crate::config::keys::{Key, KeyKind};
@@ -28,7 +23,12 @@ use crate::config::layout::{
 };
 use crate::config::retired_keys::local_secrets;
 use crate::config::{ConfigFile, NodeConfig, TokensFile, read_charter, read_file, sealing};
+use crate::maintenance::files::Location::Configured;
+use crate::maintenance::files::{
+    copy_store, display_path, remove_dir, sibling_path, sync, sync_parent,
+};
 use crate::maintenance::fsck;
+use crate::maintenance::rebuild::{Reading, StagedStore};
 use crate::privileges::as_owner;
 use crate::runtime::startup::fence_path;
 use crate::site::ledger_file;
@@ -129,6 +129,7 @@ pub fn restore_archive(
     dir: &Path,
     backup: BackupArchive<'_>,
     now: WallMs,
+    progress: &mut dyn FnMut(u64, u64),
 ) -> anyhow::Result<Restoration> {
     let current = if exists(&dir.join(CONFIG_FILE))? {
         Some(ConfigFile::read(dir)?)
@@ -143,8 +144,8 @@ pub fn restore_archive(
     let Extracted {
         manifest,
         config: archived,
-        entries,
         _staging,
+        ..
     } = extract(dir, backup)?;
 
     let _lock = lock_files(dir)?;
@@ -155,12 +156,6 @@ pub fn restore_archive(
     };
     let identity = file.identity()?;
     let store = file.store(dir)?;
-    ensure!(
-        store.engine == archived.store.engine,
-        "store.engine must be {:?}",
-        archived.store.engine.as_str()
-    );
-
     if is_new {
         let store_path = store.path.strip_prefix(dir).unwrap_or(&store.path);
         let is_contained = [&*identity.key_file, &identity.charter_file, store_path]
@@ -175,6 +170,24 @@ pub fn restore_archive(
     }
     let _new_store_lock = if is_new { lock(&file)? } else { None };
 
+    // The backup stands in for a configuration whose files are missing.
+    let config = NodeConfig::load_unadmitted(dir).unwrap_or_else(|_| NodeConfig {
+        dir: dir.to_owned(),
+        store: store.clone(),
+        ..archived.clone()
+    });
+    if let Some(parent) = store.path.parent() {
+        create_private_dir(parent).with_context(|| display_path(parent))?;
+    }
+    let built = StagedStore::build(
+        &config,
+        Reading::Engine,
+        Some(&archived.store.path),
+        now,
+        progress,
+    )
+    .context("failed to restore the backup (the node is unchanged)")?;
+
     ledger_file::restore_revocations(dir, &archived.dir)
         .context("failed to restore the token revocations")?;
     let mut installed = install_missing(dir, &file, &archived.dir, &manifest, is_new)?;
@@ -187,19 +200,11 @@ pub fn restore_archive(
         record_backup(dir, &manifest)?;
     }
 
-    let staged = sibling_path(&store.path, "restoring");
-    remove_dir(&staged)?;
-    move_path(&archived.store.path, &staged)?;
-    let kept = exchange(
-        &store.path,
-        &staged,
-        &sibling_path(&store.path, &format!("before-restore-{}", now.0)),
-    )?;
+    let rebuilt = built.install(now)?;
     let omitted_tokens = omitted_tokens(dir, &file, &archived)?;
     Ok(Restoration {
         store: store.path,
-        kept,
-        entries,
+        rebuilt,
         manifest: Some(manifest),
         installed,
         omitted_tokens,
@@ -243,7 +248,7 @@ fn install_missing(
             Policy::IfMissing => true,
             Policy::IfSameKey => has_same_key,
             Policy::IfNeverRun => !has_run,
-            Policy::IfNewNode | Policy::Merged | Policy::Replaced | Policy::Excluded => false,
+            Policy::IfNewNode | Policy::Merged | Policy::Excluded => false,
         };
         if is_wanted {
             install(name.as_ref(), locations.path_of(name))?;
@@ -360,12 +365,7 @@ fn extract(dir: &Path, backup: BackupArchive<'_>) -> anyhow::Result<Extracted> {
             ensure!(is_same, "it belongs to another federation");
         }
 
-        let entries = prepare(
-            &config,
-            &config.store.path,
-            IncarnationRequest::Restored,
-            check_store_owner,
-        )?;
+        let entries = check_backup(&config, &config.store.path)?;
         Ok((manifest, config, entries))
     };
 

@@ -33,28 +33,6 @@ fn copy_excludes_runtime_files() {
 }
 
 #[test]
-fn exchange_keeps_replaced_store() {
-    let temp = tempfile::tempdir().unwrap();
-    let path = |name: &str| temp.path().join(name);
-    store(&path("staged"), "new");
-    assert_eq!(
-        exchange(&path("store"), &path("staged"), &path("aside")).unwrap(),
-        None
-    );
-
-    store(&path("staged"), "newer");
-    assert_eq!(
-        exchange(&path("store"), &path("staged"), &path("aside")).unwrap(),
-        Some(path("aside"))
-    );
-
-    let data = |name: &str| fs::read_to_string(path(name).join("sled/db")).unwrap();
-    assert_eq!(data("store").as_str(), "newer");
-    assert_eq!(data("aside").as_str(), "new");
-    assert!(!path("staged").exists());
-}
-
-#[test]
 fn find_store_accepts_parent_or_store_directory() {
     let temp = tempfile::tempdir().unwrap();
     assert!(

@@ -46,13 +46,15 @@ pub(super) struct Record {
 impl JournalFile {
     /// Opens or creates the file and reads its commits. An unwritable file opens successfully but accepts no appends.
     pub(super) fn open(path: &Path) -> io::Result<(JournalFile, Vec<Record>)> {
-        let mut bytes = Vec::new();
-        match File::open(path).and_then(|file| file.take(JOURNAL_BYTES).read_to_end(&mut bytes)) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-            _ => {}
+        let bytes = read_file(path)?;
+        let (records, len) = read_records(&bytes);
+        if is_damaged(&bytes, len, records.last()) {
+            return Err(io::Error::new(
+                io::ErrorKind::InvalidData,
+                "a durable commit is damaged",
+            ));
         }
 
-        let (records, len) = read_records(&bytes);
         let file = prepare(path, bytes.len() as u64);
         if let Err(error) = &file {
             tracing::warn!(file = %path.display(), %error, "failed to open the write-ahead log for writing; committing directly to the engine");
@@ -191,6 +193,50 @@ impl Record {
             })
         })
     }
+}
+
+/// Reads the commits of a file without changing it. Also returns whether that is all of them.
+pub(super) fn salvage(path: &Path) -> (Vec<Record>, bool) {
+    let Ok(bytes) = read_file(path) else {
+        return (Vec::new(), false);
+    };
+
+    let (records, len) = read_records(&bytes);
+    let is_complete = !is_damaged(&bytes, len, records.last());
+    (records, is_complete)
+}
+
+fn read_file(path: &Path) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    match File::open(path).and_then(|file| file.take(JOURNAL_BYTES).read_to_end(&mut bytes)) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+        _ => Ok(bytes),
+    }
+}
+
+/// Returns whether the records stop at offset `end` because of damage. A torn append is never followed by a valid record.
+fn is_damaged(bytes: &[u8], end: u64, last: Option<&Record>) -> bool {
+    let mut header = FieldReader(bytes);
+    let (Some(magic), Some(salt)) = (header.take(), header.u64()) else {
+        return false;
+    };
+    if magic != *MAGIC {
+        return magic
+            .iter()
+            .zip(MAGIC)
+            .any(|(found, expected)| *found != 0 && found != expected);
+    }
+
+    // Testing the number first avoids a checksum at almost every offset.
+    let numbers = last.map_or(1..u64::from(u32::MAX), |last| {
+        last.number + 1..last.number + JOURNAL_BYTES
+    });
+    (end as usize..bytes.len().saturating_sub(RECORD_HEADER_BYTES)).any(|at| {
+        FieldReader(&bytes[at + 4..])
+            .u64()
+            .is_some_and(|number| numbers.contains(&number))
+            && read_record(&mut FieldReader(&bytes[at..]), salt).is_some()
+    })
 }
 
 /// Parses the valid records of a file, stopping at a torn or corrupt one. Also returns their end offset.

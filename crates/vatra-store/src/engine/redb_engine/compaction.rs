@@ -3,11 +3,10 @@
 //! redb's own compaction needs exclusive access and leaves old data in free pages. Instead, a snapshot is copied into a
 //! new file, the commits made in the meantime are applied to it, and it replaces the old file.
 
-use std::ops::ControlFlow;
+use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use std::{fs, io};
 
 use redb::Database;
 use redb::backends::FileBackend;
@@ -15,34 +14,18 @@ use redb::backends::FileBackend;
 use super::handle::{Handle, create_missing_tables};
 use super::{RedbEngine, classify, write};
 use crate::durable_file::sync_parent;
+use crate::engine::compaction::{copy_rows, too_busy};
 use crate::engine::fault::{from_io, guarded};
-use crate::engine::{
-    Batch, Direction, Engine, EngineError, EngineSnapshot, KeyRange, ReadOnlyReason,
-};
-use crate::{MetaKey, Space};
+use crate::engine::{Batch, Engine, EngineError, ReadOnlyReason};
 
 const EXTENSION: &str = "compacting";
-/// Number of bytes copied per fsync. The commit of an alert may have to wait for one such fsync.
-const COPY_BATCH_BYTES: usize = 512 << 10;
-/// Maximum size in bytes of the commits queued for the copy. Compaction is aborted beyond it.
-const QUEUED_BYTES_MAX: usize = 32 << 20;
+
 /// Maximum time to wait for the readers of the old file to finish.
 const READER_DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(super) fn remove_copy(path: &Path) {
     // Ignore errors: the file usually does not exist.
     let _ = fs::remove_file(path.with_extension(EXTENSION));
-}
-
-pub(super) fn queue_commit(queue: &mut Option<Vec<Batch>>, batch: &Batch) {
-    let Some(batches) = queue else { return };
-
-    let queued_bytes: usize = batches.iter().map(Batch::byte_len).sum();
-    if queued_bytes > QUEUED_BYTES_MAX {
-        *queue = None;
-    } else {
-        batches.push(batch.clone());
-    }
 }
 
 impl RedbEngine {
@@ -70,11 +53,6 @@ impl RedbEngine {
         copy_rows(&*snapshot, add)?;
 
         // Apply most queued commits while writers continue, and block writers only for the remainder.
-        let too_busy = || {
-            EngineError::Io(io::Error::other(
-                "compaction aborted: too much data was written during the copy",
-            ))
-        };
         let most = self
             .writer
             .lock()
@@ -114,37 +92,4 @@ impl RedbEngine {
         create_missing_tables(&copy)?;
         Ok(copy)
     }
-}
-
-/// Passes every row of `snapshot`, except the mark that compaction is due, to `add` in batches.
-fn copy_rows(
-    snapshot: &dyn EngineSnapshot,
-    add: impl Fn(&Batch) -> Result<(), EngineError>,
-) -> Result<(), EngineError> {
-    let mut batch = Batch::new();
-    let mut added = Ok(());
-    for space in Space::ALL {
-        snapshot.scan(
-            space,
-            KeyRange::ALL,
-            Direction::Forward,
-            &mut |key, value| {
-                if (space, key) != (Space::Meta, MetaKey::GARBAGE.as_bytes()) {
-                    batch.put(space, key, value);
-                }
-                if batch.byte_len() >= COPY_BATCH_BYTES && added.is_ok() {
-                    added = add(&std::mem::take(&mut batch));
-                }
-
-                if added.is_ok() {
-                    ControlFlow::Continue(())
-                } else {
-                    ControlFlow::Break(())
-                }
-            },
-        )?;
-    }
-
-    added?;
-    add(&batch)
 }

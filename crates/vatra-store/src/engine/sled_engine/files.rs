@@ -83,7 +83,7 @@ pub(super) fn open_database(
     path: &Path,
     cache_bytes: usize,
 ) -> Result<(sled::Db, SyncedFiles), EngineError> {
-    await_lock(&path.join("db"), || thread::sleep(LOCK_RETRY));
+    await_close(path);
     let database = guarded("the database directory", || {
         sled::Config::new()
             .path(path)
@@ -96,6 +96,11 @@ pub(super) fn open_database(
 
     let files = SyncedFiles::open(path).map_err(from_io)?;
     Ok((database, files))
+}
+
+/// Waits until the threads of a dropped database have released its files.
+pub(super) fn await_close(path: &Path) {
+    await_lock(&path.join("db"), || thread::sleep(LOCK_RETRY));
 }
 
 /// Waits until sled's file lock is free, because sled fails instead of waiting for it.

@@ -1,14 +1,15 @@
-//! File operations on store directories: listing, durable copying and atomic replacement.
+//! File operations on store directories: listing, durable copying and checks of free space.
 
 use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::OpenOptionsExt;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
-use rustix::fs::{CWD, RenameFlags, renameat_with};
 use vatra_store::create_private_dir;
 
+use crate::bundles::RESERVED_BYTES;
+use crate::health::free_space;
 use crate::privileges::as_owner;
 
 /// Runtime files of the process that has the store open, which are excluded from copies.
@@ -144,41 +145,6 @@ pub(super) fn finalize_store(store: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Moves `staged` to `target`, atomically if the file system supports `RENAME_EXCHANGE`.
-///
-/// An existing store at `target` is moved to `aside`, and that path is returned.
-pub(super) fn exchange(
-    target: &Path,
-    staged: &Path,
-    aside: &Path,
-) -> anyhow::Result<Option<PathBuf>> {
-    let message = || {
-        format!(
-            "failed to move {} into place at {}",
-            staged.display(),
-            target.display()
-        )
-    };
-    if !target.try_exists().with_context(|| display_path(target))? {
-        fs::rename(staged, target).with_context(message)?;
-        sync_parent(target)?;
-        return Ok(None);
-    }
-
-    match renameat_with(CWD, staged, CWD, target, RenameFlags::EXCHANGE) {
-        Ok(()) => fs::rename(staged, aside).with_context(message)?,
-        Err(_) => {
-            // Fall back to two renames. A crash between them leaves the old store at `aside` and no store at `target`,
-            // and the command can be run again.
-            fs::rename(target, aside).with_context(message)?;
-            fs::rename(staged, target).with_context(message)?;
-        }
-    }
-
-    sync_parent(target)?;
-    Ok(Some(aside.to_owned()))
-}
-
 /// Returns the sibling path `STORE.SUFFIX` of a store directory.
 pub(super) fn sibling_path(store: &Path, suffix: &str) -> PathBuf {
     let mut name = store.file_name().unwrap_or_default().to_owned();
@@ -211,4 +177,38 @@ pub(super) fn sync_parent(path: &Path) -> anyhow::Result<()> {
 
 pub(super) fn display_path(path: &Path) -> String {
     path.display().to_string()
+}
+
+/// Checks that a store of `bytes` bytes can be created next to `store`, on the same file system, leaving space for the
+/// node's writes.
+pub(super) fn check_staging_space(store: &Path, bytes: u64) -> anyhow::Result<()> {
+    let parent_dir = store
+        .parent()
+        .filter(|parent| *parent != Path::new(""))
+        .unwrap_or(Path::new("."));
+    let device = |path: &Path| {
+        fs::metadata(path)
+            .map(|metadata| metadata.dev())
+            .with_context(|| display_path(path))
+    };
+    ensure!(
+        !store.exists() || device(store)? == device(parent_dir)?,
+        "{} is a mount point, so it cannot be replaced by another store; move the store to a subdirectory of \
+             that file system and update store.path in node.toml",
+        store.display()
+    );
+
+    check_space(parent_dir, bytes)
+}
+
+/// Checks that the file system of `dir` has space for `bytes` bytes plus a reserve for the node's writes.
+pub(crate) fn check_space(dir: &Path, bytes: u64) -> anyhow::Result<()> {
+    let free = free_space(dir).unwrap_or(u64::MAX);
+    let needed = bytes.saturating_add(RESERVED_BYTES);
+    ensure!(
+        free >= needed,
+        "not enough space in {} for another store: {free} bytes free, {needed} required; free up disk space",
+        dir.display()
+    );
+    Ok(())
 }

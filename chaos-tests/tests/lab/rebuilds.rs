@@ -1,0 +1,254 @@
+//! Rebuilds of damaged stores, interrupted rebuilds, and changes of the storage engine.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::{Context, Result, ensure};
+use chaos_tests::corpus::Corpus;
+use chaos_tests::lab::{Lab, LabConfig};
+use chaos_tests::prerequisites::has_programs;
+use serde_json::Value;
+use vatra_sim::rng::SimRng;
+
+use crate::deletion::finding;
+use crate::erasure::{alert, vatra};
+use crate::stores::copy_dir;
+
+const SECONDS_MAX: u64 = 60;
+const PAGE_BYTES: usize = 4_096;
+
+/// A stopped node whose alerts no peer has received, and a copy of its directory.
+struct LoneNode {
+    lab: Lab,
+    ids: Vec<String>,
+}
+
+impl LoneNode {
+    fn new(engine: &'static str, alerts: u64) -> Result<Self> {
+        let mut lab = Lab::new(&LabConfig::of(&["UA", "LT"]).with_engine(engine))?;
+        lab.start(0)?;
+        let ids = lab.publish(&Corpus::load()?, 0, 0..alerts)?;
+        lab.node_mut(0).stop()?;
+
+        let _may_be_absent = fs::remove_file(lab.node(0).dir().join("store/ballast"));
+        copy_dir(lab.node(0).dir(), &lab.dir().join("pristine"))?;
+        Ok(Self { lab, ids })
+    }
+
+    /// Kills the node and returns its directory to the initial state.
+    fn reset(&mut self) -> Result<()> {
+        self.lab.node_mut(0).kill()?;
+        for store in self.stores()? {
+            fs::remove_dir_all(store)?;
+        }
+
+        copy_dir(&self.lab.dir().join("pristine"), self.lab.node(0).dir())
+    }
+
+    /// Returns the store and all its temporary or damaged copies.
+    fn stores(&self) -> Result<Vec<PathBuf>> {
+        let mut stores = Vec::new();
+        for item in fs::read_dir(self.lab.node(0).dir())? {
+            let item = item?;
+            let name = item.file_name().to_string_lossy().into_owned();
+            if item.path().is_dir() && name.starts_with("store") && !name.contains("inbox") {
+                stores.push(item.path());
+            }
+        }
+
+        Ok(stores)
+    }
+
+    fn data_file(&self, engine: &str) -> PathBuf {
+        let name = if engine == "sled" {
+            "store/sled/db"
+        } else {
+            "store/store.redb"
+        };
+        self.lab.node(0).dir().join(name)
+    }
+
+    fn missing(&self) -> Result<Vec<&String>> {
+        let mut missing = Vec::new();
+        for id in &self.ids {
+            if !self.lab.client(0).has_alert(id)? {
+                missing.push(id);
+            }
+        }
+
+        Ok(missing)
+    }
+
+    /// Returns the report of the entries that a rebuild has lost, if there is one.
+    fn loss(&self) -> Result<Option<Value>> {
+        let report = self
+            .stores()?
+            .iter()
+            .find_map(|store| fs::read(store.join("unrecovered.json")).ok());
+        Ok(report
+            .map(|report| serde_json::from_slice(&report))
+            .transpose()?)
+    }
+
+    /// Checks that the running node accepts alerts, and has or reports each earlier one. Returns the number that it lost.
+    fn check_recovered(&self) -> Result<usize> {
+        self.lab.client(0).publish(&alert("After the damage"))?;
+        let missing = self.missing()?;
+        if missing.is_empty() {
+            return Ok(0);
+        }
+
+        let loss = self
+            .loss()?
+            .with_context(|| format!("{} alerts were lost silently", missing.len()))?;
+        let ranges: Vec<(Value, usize, usize)> = serde_json::from_value(loss["ranges"].clone())?;
+        let reported: usize = ranges.iter().map(|(_, from, to)| to - from).sum();
+        ensure!(
+            reported >= missing.len() || loss["may_be_incomplete"] == true,
+            "{missing:?} are lost, but the report is {loss}"
+        );
+        ensure!(
+            finding(&self.lab, 0, "entries-unrecovered")?.is_some(),
+            "the loss is not among the findings"
+        );
+        Ok(missing.len())
+    }
+}
+
+/// Damages a random page that holds data: zeroes it, fills it with noise, flips a bit in it, or ends the file there.
+fn damage(path: &Path, rng: &mut SimRng) -> Result<()> {
+    let mut content = fs::read(path)?;
+    let mut below = |bound: usize| rng.next_u64() as usize % bound;
+    let pages = content.chunks_exact(PAGE_BYTES).enumerate();
+    let used = Vec::from_iter(
+        pages
+            .filter(|(_, page)| **page != [0; PAGE_BYTES])
+            .map(|(index, _)| index),
+    );
+    let start = used[below(used.len())] * PAGE_BYTES;
+
+    let page = &mut content[start..start + PAGE_BYTES];
+    match below(7) {
+        0 | 1 => page.fill(0),
+        2 | 3 => page.fill_with(|| below(256) as u8),
+        4 | 5 => page[below(PAGE_BYTES)] ^= 1 << below(8),
+        _ => content.truncate(start),
+    }
+
+    Ok(fs::write(path, content)?)
+}
+
+test_each_engine!(randomly_damaged_stores_recover_without_peers);
+
+fn randomly_damaged_stores_recover_without_peers(engine: &'static str) -> Result<()> {
+    let mut node = LoneNode::new(engine, 60)?;
+    let mut losses = Vec::new();
+
+    for trial in 0..50 {
+        damage(&node.data_file(engine), &mut SimRng::new(trial, "damage"))?;
+
+        // A service manager restarts a node that the damage crashes.
+        let mut outcome = Ok(0);
+        for _ in 0..3 {
+            if let Err(error) = node.lab.start(0) {
+                outcome = Err(error);
+                node.lab.node_mut(0).kill()?;
+                continue;
+            }
+
+            let recovered = node.lab.wait_until(SECONDS_MAX, "recovery", || {
+                outcome = node.check_recovered();
+                Ok(outcome.is_ok())
+            });
+            if recovered.is_ok() || !node.lab.node_mut(0).reap()? {
+                break;
+            }
+        }
+
+        losses.push(
+            outcome.with_context(|| format!("trial {trial}: {}", node.lab.node(0).log_tail()))?,
+        );
+        node.reset()?;
+    }
+
+    let rebuilds = node.lab.node(0).log()?.matches("rebuilt store").count();
+    println!("{engine}: {rebuilds} rebuilds; alerts lost per trial: {losses:?}");
+    ensure!(rebuilds >= 5, "the damage had too little effect");
+    Ok(())
+}
+
+/// Rebuilds the store while `strace` injects `fault` into the `nth` of `calls`. Returns whether there were that many.
+fn rebuild_with_fault(lab: &Lab, calls: &str, fault: &str, nth: u32) -> Result<bool> {
+    let trace = lab.dir().join("trace");
+    Command::new("strace")
+        .arg("-fo")
+        .arg(&trace)
+        .arg(format!("--trace={calls}"))
+        .arg(format!("--inject={calls}:{fault}:when={nth}"))
+        .arg(lab.binary())
+        .args(["node", "rebuild", "--dir"])
+        .arg(lab.node(0).dir())
+        .output()?;
+
+    let trace = fs::read_to_string(trace)?;
+    Ok(trace.contains("(INJECTED)") || trace.contains("killed by SIGKILL"))
+}
+
+test_each_engine!(kill_or_full_disk_at_each_step_of_rebuild_loses_nothing);
+
+fn kill_or_full_disk_at_each_step_of_rebuild_loses_nothing(engine: &'static str) -> Result<()> {
+    if !has_programs(&["strace"]) {
+        return Ok(());
+    }
+
+    let mut node = LoneNode::new(engine, 5)?;
+    let mut faults = 0;
+    for fault in ["signal=KILL", "error=ENOSPC"] {
+        for calls in ["fsync", "fdatasync", "renameat2", "unlinkat"] {
+            let mut nth = 1;
+            while rebuild_with_fault(&node.lab, calls, fault, nth)? {
+                let step = format!("{fault} at {calls} {nth}");
+                node.lab.start(0).context(step.clone())?;
+                ensure!(
+                    node.check_recovered().context(step.clone())? == 0,
+                    "{step}: alerts were lost"
+                );
+                ensure!(node.stores()?.len() == 1, "{step}: {:?}", node.stores()?);
+
+                node.reset()?;
+                nth += 1;
+                faults += 1;
+            }
+        }
+    }
+
+    println!("{engine}: {faults} faults");
+    ensure!(faults >= 10, "only {faults} faults were injected");
+    Ok(())
+}
+
+#[test]
+fn rebuild_switches_engine_and_keeps_erasures() -> Result<()> {
+    let LoneNode { mut lab, ids } = LoneNode::new("redb", 20)?;
+    lab.start(0)?;
+    vatra(&lab, 0, &format!("erase {} --reason personal", ids[0]))?;
+    lab.wait_until(SECONDS_MAX, "the erasure", || {
+        Ok(!lab.client(0).has_alert(&ids[0])?)
+    })?;
+    let digest = lab.client(0).digest()?;
+
+    for engine in ["sled", "redb"] {
+        lab.node_mut(0).stop()?;
+        lab.node(0).set_engine(engine)?;
+        vatra(&lab, 0, "node rebuild")?;
+        vatra(&lab, 0, "fsck")?;
+
+        lab.start(0)?;
+        assert_eq!(lab.client(0).status()?["store"]["engine"], engine);
+        assert_eq!(lab.client(0).digest()?, digest);
+    }
+
+    lab.start(1)?;
+    lab.wait_alert_count(19, SECONDS_MAX).map(drop)
+}

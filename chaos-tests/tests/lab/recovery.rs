@@ -1,0 +1,122 @@
+//! What a restored node keeps and serves, and erasures that must always remain possible.
+
+use std::fs;
+
+use anyhow::{Result, ensure};
+use chaos_tests::lab::{Lab, LabConfig, text};
+use serde_json::json;
+
+use crate::deletion::finding;
+use crate::erasure::{alert, vatra};
+
+const SECONDS_MAX: u64 = 60;
+pub(crate) const BLOCKLIST: &str = "/feeds/indicators/ip.txt";
+
+test_each_engine!(restore_keeps_unsent_alerts);
+
+fn restore_keeps_unsent_alerts(engine: &'static str) -> Result<()> {
+    let mut lab = Lab::new(&LabConfig::of(&["UA", "LT"]).with_engine(engine))?;
+    let backup = lab.dir().join("backup.age").display().to_string();
+    lab.start(0)?;
+    let older = lab.client(0).publish(&alert("In the backup"))?.id;
+    vatra(&lab, 0, &format!("node backup --to {backup}"))?;
+    let unsent = lab.client(0).publish(&alert("Not in the backup"))?.id;
+    lab.node_mut(0).kill()?;
+
+    vatra(&lab, 0, &format!("node restore --from {backup}"))?;
+    lab.start_all()?;
+
+    lab.wait_alert_count(2, SECONDS_MAX)?;
+    lab.check_everywhere(&[older, unsent])
+}
+
+#[test]
+fn recovering_node_withholds_feeds_until_catch_up_or_override() -> Result<()> {
+    let mut lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
+    let mut draft = alert("Command server");
+    draft["indicators"] = json!([{"value": "203.0.113.7"}]);
+    lab.client(1).publish(&draft)?;
+    lab.wait_alert_count(1, SECONDS_MAX)?;
+
+    for is_overridden in [false, true] {
+        lab.node_mut(1).stop()?;
+        lab.node_mut(0).stop()?;
+        fs::remove_dir_all(lab.node(0).dir().join("store"))?;
+        lab.start(0)?;
+        let id = lab
+            .client(0)
+            .publish(&alert("Written while recovering"))?
+            .id;
+
+        // A restart does not end the recovery.
+        lab.node_mut(0).kill()?;
+        lab.start(0)?;
+        lab.client(0).get(BLOCKLIST)?.expect_status(503)?;
+        ensure!(lab.client(0).has_alert(&id)?);
+        ensure!(finding(&lab, 0, "recovering")?.is_some());
+
+        if is_overridden {
+            vatra(&lab, 0, "node end-recovery")?;
+        } else {
+            lab.start(1)?;
+        }
+        lab.wait_until(SECONDS_MAX, "the blocklist", || {
+            let list = lab.client(0).get(BLOCKLIST)?;
+            ensure!(
+                list.status != 200 || is_overridden || list.text.contains("203.0.113.7"),
+                "an incomplete list was served"
+            );
+            Ok(list.status == 200)
+        })?;
+    }
+
+    Ok(())
+}
+
+#[test]
+fn charter_erases_contacts_of_removed_member() -> Result<()> {
+    let mut lab = Lab::running(&LabConfig::of(&["UA", "LT", "PL"]))?;
+    let kept = lab.client(2).publish(&alert("It stays"))?.id;
+    let contact = lab
+        .client(2)
+        .post("/api/v1/contacts", &json!({"name": "Duty officer"}))?
+        .expect_status(201)?;
+    let path = format!("/api/v1/contacts/{}", text(&contact, "id"));
+    lab.wait_converged(&[0, 1, 2], SECONDS_MAX)?;
+    lab.node_mut(2).stop()?;
+
+    let draft = lab.dir().join("draft").display().to_string();
+    let amend = |change: &str| -> Result<()> {
+        let epoch = lab.client(1).status()?["charter_epoch"].take();
+        vatra(&lab, 0, &format!("charter new --out {draft}"))?;
+        vatra(&lab, 0, &format!("charter {change} {draft} PL"))?;
+        for member in ["ua", "lt"] {
+            vatra(
+                &lab,
+                0,
+                &format!(
+                    "charter sign {draft} --member {}",
+                    crate::deletion::keys_of(&lab, member)
+                ),
+            )?;
+        }
+
+        vatra(&lab, 0, &format!("charter verify {draft}"))?;
+        fs::remove_file(&draft)?;
+        lab.wait_until(SECONDS_MAX, "the new epoch", || {
+            Ok(lab.client(1).status()?["charter_epoch"] != epoch)
+        })
+        .map(drop)
+    };
+    amend("remove")?;
+    lab.client(1).get(&path)?.expect_status(200)?;
+    amend("erase-contacts")?;
+
+    for node in [0, 1] {
+        lab.wait_until(SECONDS_MAX, "the erasure", || {
+            Ok(lab.client(node).get(&path)?.status == 404)
+        })?;
+        ensure!(lab.client(node).has_alert(&kept)?);
+    }
+    lab.wait_converged(&[0, 1], SECONDS_MAX).map(drop)
+}
