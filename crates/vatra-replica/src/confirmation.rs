@@ -12,7 +12,7 @@ use crate::{Now, Replica};
 /// The members that have not confirmed that this node stores all their entries of some key.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Unconfirmed {
-    /// Members that have reported entries which are missing here.
+    /// Members that have reported entries which are missing here, or that are linked and have yet to report.
     pub ahead: BTreeSet<MemberCode>,
     /// Other members that have not reported all they store, usually because they are unreachable.
     pub silent: BTreeSet<MemberCode>,
@@ -32,7 +32,8 @@ impl Replica {
             for node in nodes.iter().filter(|node| node.member == Some(member.code)) {
                 is_known = true;
                 if node.node != origin || node.reachable {
-                    is_ahead |= self.has_more_of(&node.node, origin);
+                    is_ahead |=
+                        self.has_more_of(&node.node, origin) || self.awaits_report(&node.node);
                     is_silent |= !(node.reachable && self.has_full_report(&node.node));
                 }
             }
@@ -57,7 +58,9 @@ impl Replica {
 
         let has_intact_peer = self.linked_peers().any(|peer| {
             let latest = self.gossip.beacons().get(&peer);
-            self.peers.has_frontier(&peer) && latest.is_some_and(|latest| !latest.beacon.recovering)
+            self.peers.has_frontier(&peer)
+                && latest.is_some_and(|latest| !latest.beacon.recovering)
+                && self.has_entries_beyond_gaps(&peer)
         });
         let reaches_all = members.iter().all(|member| {
             member.code == self.identity.member()
@@ -81,6 +84,25 @@ impl Replica {
             schedule.is_recovering = is_recovering;
             schedule.beacon_changed(now.mono);
         }
+    }
+
+    fn awaits_report(&self, node: &NodeKey) -> bool {
+        let latest = self.gossip.beacons().get(node);
+        self.peers.is_greeted(node) && latest.is_none_or(|latest| latest.report.is_none())
+    }
+
+    /// Returns whether `peer` has reported what it stores beyond gaps, and all of that has arrived. No height covers it.
+    fn has_entries_beyond_gaps(&self, peer: &NodeKey) -> bool {
+        let is_stored = |(log, from, to): &(LogId, u64, u64)| match self.logs.get(log) {
+            Some(state) => {
+                self.logs.is_blocked(log)
+                    || state.gaps(*from, state.end().min(*to)).next().is_none()
+            }
+            None => !self.wants_unknown_log(log, *to),
+        };
+
+        let latest = self.gossip.beacons().get(peer);
+        latest.is_some_and(|latest| latest.report.is_some() && latest.ahead().iter().all(is_stored))
     }
 
     fn has_full_report(&self, node: &NodeKey) -> bool {

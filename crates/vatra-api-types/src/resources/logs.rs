@@ -112,7 +112,7 @@ pub struct Logs {
 /// The members that have not confirmed that this node stores all their entries of a key.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 pub struct UnconfirmedMembers {
-    /// Members that have reported entries which this node lacks.
+    /// Members that have reported entries which this node lacks, or that are linked and have yet to report.
     pub ahead: Vec<MemberCode>,
     /// Other members with a node that has not reported all it stores, usually because it is unreachable.
     pub silent: Vec<MemberCode>,

@@ -287,8 +287,8 @@ fn logs_are_filtered_by_node_or_entry() {
         server
             .admin()
             .get(&format!("/api/v1/logs?node={node}"))
-            .json(),
-        logs
+            .json()["logs"],
+        logs["logs"]
     );
 
     let other = "ab".repeat(32);
@@ -296,8 +296,8 @@ fn logs_are_filtered_by_node_or_entry() {
         server
             .admin()
             .get(&format!("/api/v1/logs?node={other}"))
-            .json(),
-        json!({"logs": []})
+            .json()["logs"],
+        json!([])
     );
 
     let one = server

@@ -86,7 +86,7 @@ impl StrandedEntries {
             for log in logs {
                 self.logs.insert(log, GapState::STRANDED);
             }
-            self.schedule(now.mono.plus(ROUND_MS));
+            self.schedule_round(now);
         }
     }
 
@@ -96,10 +96,11 @@ impl StrandedEntries {
             peer.stranded_progress.remove(&log);
         }
         self.logs.insert(log, GapState::STRANDED);
-        self.schedule(now.mono.plus(ROUND_MS));
+        self.schedule_round(now);
     }
 
-    fn schedule(&mut self, due: MonoMs) {
+    pub(crate) fn schedule_round(&mut self, now: Now) {
+        let due = now.mono.plus(ROUND_MS);
         self.due = Some(self.due.map_or(due, |at| at.min(due)));
     }
 
@@ -157,7 +158,7 @@ impl StrandedEntries {
         }
 
         if is_more {
-            self.schedule(now.mono.plus(ROUND_MS));
+            self.schedule_round(now);
         }
     }
 }

@@ -292,7 +292,22 @@ impl Replica {
 
             if node == peer {
                 self.fetch.invalidate_plan();
+                self.help_recovery(now, peer);
             }
+        }
+    }
+
+    /// Tells a new or recovering peer promptly what this node stores beyond gaps.
+    fn help_recovery(&mut self, now: Now, peer: NodeKey) {
+        let Some(latest) = self.gossip.beacons.get(&peer) else {
+            return;
+        };
+
+        if latest.beacon.recovering {
+            self.stranded.schedule_round(now);
+        }
+        if latest.beacon.recovering || latest.report.is_none() {
+            self.gossiper().schedule_pulse(now);
         }
     }
 

@@ -202,6 +202,11 @@ impl Gossiper<'_> {
             self.gossip.schedule.recent.insert(log, now.mono);
         }
 
+        self.schedule_pulse(now);
+    }
+
+    /// Schedules a pulse as soon as pacing allows.
+    pub(super) fn schedule_pulse(&mut self, now: Now) {
         let gap = self.pulse_gap_ms(self.gossip.schedule.recent.len());
         let due = self
             .gossip

@@ -39,7 +39,8 @@ impl Voided {
             let counted = api.call(ListLogs {
                 log: Some(log.log),
                 from: Some(void.from),
-                to: Some(void.to),
+                // The API accepts only signed 64-bit integers.
+                to: Some(void.to).filter(|to| i64::try_from(*to).is_ok()),
                 ..ALL_LOGS
             })?;
             for contents in counted.logs.into_iter().filter_map(|log| log.contents) {

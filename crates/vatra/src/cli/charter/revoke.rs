@@ -105,7 +105,7 @@ struct PlannedLog {
 }
 
 /// Time for which the queried node may catch up with entries that other nodes have reported.
-const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(20);
 
 pub(super) fn run(args: &RevokeArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
     let mut draft = CharterDraft::read(&args.draft)?;
@@ -148,7 +148,7 @@ pub(in crate::cli) fn plan_revocation(
     let deadline = Instant::now() + CATCH_UP_TIMEOUT;
     let mut unconfirmed = impact::unconfirmed(&api, key)?;
     while (unconfirmed.recovering || !unconfirmed.ahead.is_empty()) && Instant::now() < deadline {
-        std::thread::sleep(CATCH_UP_TIMEOUT / 40);
+        std::thread::sleep(CATCH_UP_TIMEOUT / 100);
         unconfirmed = impact::unconfirmed(&api, key)?;
     }
 
