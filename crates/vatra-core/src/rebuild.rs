@@ -6,6 +6,7 @@
 mod inventory;
 mod loss;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use vatra_model::certificate::SignedCertificate;
@@ -101,6 +102,9 @@ pub fn rebuild(
         None => Loss::default(),
     };
 
+    // Cutoffs and erasures are applied last, so that the stream has the withdrawals that consumers may still need.
+    let founding = Charter::from_first_epoch(charter.epochs()[0].clone())
+        .map_err(|_| CoreError::Inconsistent("invalid first epoch"))?;
     let placeholder = IncarnationRow {
         number: Incarnation(0),
         opened: now,
@@ -109,11 +113,12 @@ pub fn rebuild(
     let mut projector = Projector::open(
         &store.reader(),
         placeholder,
-        &charter,
+        &founding,
         ProjectorMetrics::default(),
     )?;
     projector.crash_marker = owner.crash_marker;
     projector.workers = owner.workers;
+    projector.set_current_keys(&charter);
     projector.set_keys(owner.keys)?;
 
     let states = sources
@@ -122,7 +127,7 @@ pub fn rebuild(
     let first = Batch {
         logs: inventory.log_rows(),
         forks: inventory.forks.values().cloned().collect(),
-        charter: Some(charter.encode()),
+
         hlc: states.map(|state| state.hlc).max().unwrap_or_default(),
         ..Batch::default()
     };
@@ -137,6 +142,8 @@ pub fn rebuild(
         now,
     };
     let entries = replay.add_entries(&inventory, &mut deletions, progress)?;
+    replay.apply_charter(&charter)?;
+    replay.adopt_retractions(sources)?;
     replay.apply_erasures(inventory.ledger, &mut deletions)?;
 
     let mut commit = sources.local_rows();
@@ -283,16 +290,28 @@ impl Replay<'_> {
     ) -> Result<u64, CoreError> {
         let ordered = inventory.in_order_of_arrival();
         let total = ordered.len() as u64;
-        let mut rest = ordered.into_iter();
+        let newest = ordered
+            .iter()
+            .rfind(|(_, found)| found.has_event())
+            .map(|(key, _)| **key);
+        let mut rest = ordered.into_iter().peekable();
         let mut packer = Packer::new();
 
-        while rest.len() > 0 {
+        while let Some(&(first, found)) = rest.peek() {
+            // A subscriber that has received an entry is not sent the expiries before it again. The newest entry
+            // therefore starts a batch.
+            if found.has_event() {
+                self.projector
+                    .write_notices(self.store, found.received.min(self.now))?;
+            }
+            let is_in_batch = |key| key == first || Some(key) != newest.as_ref();
+
             let mut batch = self.empty_batch();
             let mut changes = 0;
             let mut bytes = 0;
             while changes < BATCH_CHANGES
                 && bytes < BATCH_BYTES
-                && let Some((key, found)) = rest.next()
+                && let Some((key, found)) = rest.next_if(|(key, _)| is_in_batch(*key))
             {
                 let entry = found.read(key, &mut packer)?;
                 let header = entry.header();
@@ -329,7 +348,29 @@ impl Replay<'_> {
         Ok(total)
     }
 
-    /// Hides the records that are erased but not yet deleted. Doing this last leaves their retractions in the stream.
+    /// Retracts the entries that `charter` has made void, and ends the records of removed members.
+    fn apply_charter(&mut self, charter: &Charter) -> Result<(), CoreError> {
+        let batch = Batch {
+            charter: Some(charter.encode()),
+            ..self.empty_batch()
+        };
+        Ok(self
+            .projector
+            .write(self.store, &batch, self.me, self.now)?)
+    }
+
+    fn adopt_retractions(&mut self, sources: Sources<'_>) -> Result<(), CoreError> {
+        let mut adopted = BTreeSet::new();
+        for source in sources.stores() {
+            let snapshot = source.reader().snapshot()?;
+            self.projector
+                .adopt_retractions(self.store, &snapshot, &mut adopted, self.now)?;
+        }
+
+        Ok(())
+    }
+
+    /// Hides the records that are erased but not yet deleted.
     fn apply_erasures(
         mut self,
         ledger: ErasureLedger,

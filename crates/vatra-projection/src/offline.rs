@@ -1,15 +1,23 @@
 //! Synchronous projection, for offline stores and simulated nodes.
 
-use vatra_model::{NodeKey, WallMs};
+use std::collections::BTreeSet;
+
+use vatra_model::{NodeKey, Position, RecordId, WallMs};
 use vatra_replica::Batch;
-use vatra_store::Store;
+use vatra_store::{Commit, Snapshot, Store, StreamRow};
+use vatra_stream::EventType;
 
 use crate::error::Context;
 use crate::projector::Projector;
+use crate::sealed::is_masked;
+use crate::views::exports::Residue;
+use crate::views::{event_type, has_position};
 use crate::{ProjectionError, Result};
 
 /// Maximum number of commits for one batch and its follow-up work.
 const COMMITS_MAX: usize = 100_000;
+/// Number of stream rows whose retractions are adopted in one commit.
+const ADOPTED_ROWS_MAX: usize = 128;
 
 impl Projector {
     /// Projects and commits `batch`, then runs all follow-up work to completion.
@@ -52,5 +60,75 @@ impl Projector {
         Err(ProjectionError::corrupt(
             "follow-up work for a batch did not terminate",
         ))
+    }
+
+    /// Commits the expiry notices that are due at `now`.
+    ///
+    /// # Errors
+    /// Fails if the store cannot be read or written.
+    pub fn write_notices(&mut self, store: &mut Store, now: WallMs) -> Result<()> {
+        while let Some(notices) = self.notices(now, store.next_position())? {
+            if !notices.commit.is_empty() {
+                store
+                    .commit(&notices.commit)
+                    .context("failed to write to the store")?;
+            }
+            self.after_notices(&notices);
+        }
+
+        Ok(())
+    }
+
+    /// Repeats the retractions of deleted records that the `source` store has, because no entry can produce them again.
+    /// Skips the records in `adopted`, and adds the others to it.
+    ///
+    /// # Errors
+    /// Fails if a store cannot be read or written.
+    pub fn adopt_retractions(
+        &self,
+        store: &mut Store,
+        source: &Snapshot,
+        adopted: &mut BTreeSet<RecordId>,
+        now: WallMs,
+    ) -> Result<()> {
+        let mut after = Position(0);
+        loop {
+            let page = source.stream_after(after, ADOPTED_ROWS_MAX)?;
+            let snapshot = self.views.reader.snapshot()?;
+            let mut commit = Commit::default();
+
+            for row in page.rows.iter().filter(|row| row.is_notice()) {
+                let row = self.views.origins.unmasked(*row);
+                let is_needed = event_type(row.kind).is_some_and(EventType::is_retraction)
+                    && !is_masked(&row)
+                    && !has_position(&snapshot, row.record)?
+                    && snapshot.entry(row.log, row.seq)?.is_some();
+                if !is_needed || !adopted.insert(row.record) {
+                    continue;
+                }
+
+                let position = Position(store.next_position().0 + commit.stream.len() as u64);
+                let row = StreamRow {
+                    position,
+                    received: now,
+                    ..row
+                };
+                let residue = self.views.adopted_residue_row(source, &row)?;
+                commit.index.push((Residue::key(row.record), residue));
+                commit.stream.push(row);
+            }
+
+            if !commit.is_empty() {
+                self.views.origins.mask(&mut commit);
+                store
+                    .commit(&commit)
+                    .context("failed to write to the store")?;
+            }
+
+            match page.last {
+                Some(last) if page.has_more => after = last,
+                _ => return Ok(()),
+            }
+        }
     }
 }

@@ -446,19 +446,19 @@ impl<'a> Checker<'a> {
 
     /// Checks that a stream row references an entry, and that its record's rows reference it.
     fn check_stream_row(&mut self, row: &StreamRow) -> Result<(), FindingKind> {
-        if row.is_notice() && row.position <= self.gaps_up_to {
-            // A notice may outlive its record.
+        if row.is_notice() {
+            // A notice may outlive its record, and a rebuild copies it to a store that never had the record.
             return Ok(());
         }
 
         let id = self.require_id(row.record)?;
-        if row.position < id.created || (row.position > id.latest && !row.is_notice()) {
+        if row.position < id.created || row.position > id.latest {
             return Err(FindingKind::Inconsistent(
                 "is outside the position range of its record's ID row",
             ));
         }
 
-        if row.position != id.created && !row.is_notice() {
+        if row.position != id.created {
             let key = history_key(row.record, row.position);
             let present = matches!(self.snapshot.raw().get(Space::History, &key), Ok(Some(_)));
             if !present {

@@ -71,6 +71,11 @@ enum Place {
 type Arrivals = BTreeMap<(LogId, Seq), (WallMs, Position)>;
 
 impl Found<'_> {
+    /// Returns whether the entry has a stream row in its source.
+    pub(super) fn has_event(&self) -> bool {
+        self.position > Position(0)
+    }
+
     pub(super) fn read(
         &self,
         key: &EntryKey,

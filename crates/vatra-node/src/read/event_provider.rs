@@ -40,7 +40,7 @@ enum RowRole {
     Missed,
     /// A change that the subscriber has received.
     Received,
-    /// A notice that a statement has hidden a record.
+    /// The retraction of a change that the subscriber has received, by a statement or a cutoff.
     Retraction,
     /// A notice that a record is restored. The received changes in its commit are repetitions.
     Restoration,
@@ -52,12 +52,12 @@ impl RowRole {
     fn of(row: &StreamRow, is_received: bool) -> RowRole {
         if !is_received {
             RowRole::Missed
+        } else if event_type(row.kind).is_some_and(EventType::is_retraction) {
+            RowRole::Retraction
         } else if !row.is_notice() {
             RowRole::Received
         } else if is_restoration(row) {
             RowRole::Restoration
-        } else if event_type(row.kind).is_some_and(EventType::is_retraction) {
-            RowRole::Retraction
         } else {
             RowRole::Notice
         }

@@ -145,12 +145,7 @@ impl Projector {
     /// Fails if the store cannot be read.
     pub fn apply_charter(&mut self, charter: &Charter, snapshot: &Snapshot) -> Result<()> {
         self.views.origins.apply_charter(charter);
-        self.unsealing.current_keys = charter
-            .current()
-            .members
-            .iter()
-            .filter_map(|member| charter.sealing_key(member.code))
-            .collect();
+        self.set_current_keys(charter);
         self.removal_work.departures = DepartureScan::of(charter, snapshot)?;
 
         let scanned = revoked_log_ends(snapshot)?
@@ -182,6 +177,16 @@ impl Projector {
             self.removal_work.retraction.retry_records();
         }
         Ok(())
+    }
+
+    /// Takes from `charter` only the members' current sealing keys. No document is stored under a key that they replace.
+    pub fn set_current_keys(&mut self, charter: &Charter) {
+        self.unsealing.current_keys = charter
+            .current()
+            .members
+            .iter()
+            .filter_map(|member| charter.sealing_key(member.code))
+            .collect();
     }
 
     /// Performs the next increment of retraction work.

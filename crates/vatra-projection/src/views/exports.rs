@@ -369,6 +369,29 @@ impl Views {
         Ok(row.and_then(|row| Residue::decode(&self.origins.open_document(&row).ok()??)))
     }
 
+    /// Returns the row of a residue in another store, adapted to the new position of its `retraction`.
+    pub(crate) fn adopted_residue_row(
+        &self,
+        source: &Snapshot,
+        retraction: &StreamRow,
+    ) -> Result<Option<Vec<u8>>> {
+        let Some(mut residue) = self.residue(source, retraction.record)? else {
+            return Ok(None);
+        };
+        residue.last = Position(retraction.position.0 - 1);
+        residue.first = residue.first.min(residue.last);
+
+        let row = residue.encode();
+        Ok(match retraction.key {
+            Some(id) => self
+                .origins
+                .keys
+                .get(id)
+                .map(|key| seal_document(&key, &row)),
+            None => Some(row),
+        })
+    }
+
     /// Builds the row of the residue of `alert`, which is about to lose changes. Returns `None` if the stored row is
     /// up to date, or if the record is not an alert.
     pub(crate) fn residue_row(
