@@ -47,7 +47,7 @@ pub enum OpenError {
     /// The store was written by a version with an unsupported format.
     #[error(
         "store {} has format {found}, but this version reads format {supported}; use the version that wrote it, \
-             or move the directory away to start empty and resynchronise from peers",
+             or restore a backup with `vatra node restore`; if that fails, move the directory away, which loses unsent alerts",
         dir.display()
     )]
     UnsupportedFormat {

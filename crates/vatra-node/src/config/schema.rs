@@ -299,7 +299,7 @@ pub(super) struct RawStore {
     /// Path of the store directory.
     #[cfg_attr(test, schemars(with = "Option<String>", extend("default" = super::layout::STORE_DIR)))]
     pub path: Option<Spanned<String>>,
-    /// Storage engine. `sled` requires a build with the Cargo feature `sled`. `memory` is for tests and loses all data
+    /// Storage engine. After a change, run `vatra node rebuild`. `memory` is for tests and loses all data
     /// when the node stops.
     #[cfg_attr(test, schemars(with = "Option<String>", extend("enum" = EngineKind::NAMES, "default" = EngineKind::Redb.as_str())))]
     pub engine: Option<Spanned<String>>,

@@ -210,15 +210,16 @@ fn files_of(config: &NodeConfig, store: &Path) -> anyhow::Result<Vec<(PathBuf, P
     Ok(files)
 }
 
-/// Verifies that a store can be opened as it would be on restore.
+/// Verifies that a restore would accept a copy of `store`.
 fn check_restorable(config: &NodeConfig, store: &Path) -> anyhow::Result<()> {
-    let opened = check_backup(config, store).map(drop);
-    opened.map_err(|error| without_copy_path(&error, store)).with_context(|| {
-        format!(
-            "a copy of the store at {} cannot be restored, so no backup was made; run `vatra fsck --repair`",
-            config.store.path.display()
-        )
-    })
+    let copy = Salvage::open(store).map_err(|error| without_copy_path(&error.into(), store))?;
+    ensure!(
+        copy.damaged().is_empty(),
+        "the store at {} is damaged and cannot be restored, so no backup was made; run `vatra node rebuild`",
+        config.store.path.display()
+    );
+
+    check_store_owner(config, copy.reader())
 }
 
 /// Removes the path of the temporary copy from an error, because that path would only confuse the operator.
@@ -331,7 +332,7 @@ fn check_backup(config: &NodeConfig, store: &Path) -> anyhow::Result<u64> {
     let backup = Salvage::open(store)?;
     ensure!(
         backup.damaged().is_empty(),
-        "the store is corrupt or has a newer format"
+        "the store is corrupt or has a newer format; use another backup"
     );
     check_store_owner(config, backup.reader())?;
 

@@ -72,9 +72,15 @@ pub fn rebuild(
 /// Checks that there is room for a rebuild.
 ///
 /// # Errors
-/// Fails if the disk is too full, or if the store is a mount point.
+/// Fails if the disk is too full, or if the store is a mount point or a symbolic link.
 pub fn can_rebuild(config: &NodeConfig) -> anyhow::Result<()> {
     let store = &config.store.path;
+    ensure!(
+        !store.is_symlink(),
+        "{} is a symbolic link, so it cannot be replaced; set store.path in node.toml to its target",
+        store.display()
+    );
+
     check_staging_space(store, directory_size(store).unwrap_or(0))
 }
 
@@ -84,6 +90,13 @@ pub fn can_rebuild(config: &NodeConfig) -> anyhow::Result<()> {
 /// Fails if a directory cannot be moved or deleted.
 pub fn clean_up_rebuild(config: &NodeConfig, now: WallMs) -> anyhow::Result<()> {
     let store = &config.store.path;
+    if [STAGED, REPLACED]
+        .iter()
+        .all(|suffix| !sibling_path(store, suffix).exists())
+    {
+        return Ok(());
+    }
+
     let locks = [store, &sibling_path(store, STAGED)].map(|path| StoreLock::acquire(path));
     if locks.iter().all(Result::is_ok) {
         clean_up(store, now)?;

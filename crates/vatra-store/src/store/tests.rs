@@ -522,7 +522,7 @@ fn unavailable_engine_is_named_in_error() {
     let error = Store::open(temp.path(), options).unwrap_err();
     assert_eq!(
         error.to_string(),
-        "this binary was built without the store engine \"memory\""
+        "the memory engine cannot open a directory"
     );
     assert!("tape".parse::<EngineKind>().is_err());
 }

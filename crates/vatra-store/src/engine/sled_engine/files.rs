@@ -20,6 +20,9 @@ const SEGMENT_BYTES: usize = 4 * 1024 * 1024;
 /// Free space in bytes below which commits are rejected. On a completely full disk, sled cannot write, read reliably or
 /// reopen.
 const FREE_BYTES_MIN: u64 = 8 * 1024 * 1024;
+/// Free space in bytes below which the database is not opened. Opening writes, and after a failed attempt sled reports
+/// corruption.
+const OPEN_FREE_BYTES_MIN: u64 = 2 * 1024 * 1024;
 /// Maximum number of attempts, `LOCK_RETRY` apart, to get the file lock of a database that was just closed.
 ///
 /// sled's threads release the file only when their last task is done. A loaded host may need the full five seconds.
@@ -83,6 +86,10 @@ pub(super) fn open_database(
     path: &Path,
     cache_bytes: usize,
 ) -> Result<(sled::Db, SyncedFiles), EngineError> {
+    if path.exists() {
+        require_free_bytes(path, OPEN_FREE_BYTES_MIN)?;
+    }
+
     await_close(path);
     let database = guarded("the database directory", || {
         sled::Config::new()
@@ -119,9 +126,13 @@ fn await_lock(log: &Path, mut sleep: impl FnMut()) {
 
 /// Fails with a full-disk error while some space remains, because sled is unreliable on a full disk.
 pub(super) fn check_free_space(path: &Path) -> Result<(), EngineError> {
+    require_free_bytes(path, FREE_BYTES_MIN)
+}
+
+fn require_free_bytes(path: &Path, bytes: u64) -> Result<(), EngineError> {
     let space = rustix::fs::statvfs(path).map_err(|error| from_io(error.into()))?;
     let free = space.f_bavail.saturating_mul(space.f_frsize);
-    if free >= FREE_BYTES_MIN {
+    if free >= bytes {
         Ok(())
     } else {
         Err(from_io(io::ErrorKind::StorageFull.into()))
