@@ -354,6 +354,8 @@ def recovery(work):
             "member new": replace_root_key,
             "--out new-ua": "cp ua-keys/member.toml .",
             "verify new-ua": signed_copy("new-ua", "pl"),
+            # The store has just been replaced. This waits until the linked peers have confirmed its logs.
+            "systemctl stop": "vatra node revoke kyiv-1 --dry-run --member ua-keys --dir kyiv-1",
             "node rotate-key": f"cp new.charter {NODES}/kyiv-1/charter.vatra; cp new.charter charter.vatra",
         },
     )

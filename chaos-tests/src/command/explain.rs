@@ -46,6 +46,10 @@ const KEYS: &[(&str, &str)] = &[
         "explicit list of linked pairs, instead of a topology",
     ),
     (
+        "mesh.engine",
+        "nodes that use the storage engine \"sled\"; the simulator ignores it",
+    ),
+    (
         "mesh.version",
         "nodes that start with the \"previous\" version, whose binary is given by --previous",
     ),

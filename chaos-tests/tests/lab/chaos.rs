@@ -96,11 +96,13 @@ fn partition_and_restore_pass_and_tampered_history_fails() {
 fn ext4_power_loss_and_clock_jump_lose_no_data() {
     let dir = tempfile::tempdir().unwrap();
     let steps = r#"
+        mesh.engine = { pl = "sled" }
         step = [
             { at = "1s", do = "clock", node = "lt", jump = "-2h" },
+            { at = "3s", do = "power_loss", node = "pl", restart_after = "0.1s" },
             { from = "2s", to = "7s", every = "2s", do = "power_loss", node = "ua", restart_after = "0.1s" },
         ]
-        required_effects = { power_losses = ">= 2", clock_changes = "== 1" }
+        required_effects = { power_losses = ">= 3", clock_changes = "== 1" }
     "#;
     let Some(run) = scenario(dir.path(), &[Injector::Disks, Injector::Clocks], steps) else {
         return;

@@ -31,7 +31,7 @@ pub(crate) fn finding(lab: &Lab, node: usize, code: &str) -> Result<Option<Value
         .cloned())
 }
 
-fn has_event(events: &[Event], kind: &str, id: &str) -> bool {
+pub(crate) fn has_event(events: &[Event], kind: &str, id: &str) -> bool {
     events
         .iter()
         .any(|event| event.kind == kind && event.subject == id)

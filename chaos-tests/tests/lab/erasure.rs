@@ -36,8 +36,12 @@ fn files_contain(path: &Path, bytes: &[u8]) -> bool {
 }
 
 /// Returns the last 32 bytes of the entry that created `alert` on a stopped node, in its compressed on-disk form.
-fn creating_entry(store: &Path, alert: &str) -> Result<Vec<u8>> {
-    let store = vatra_store::Salvage::open(store)?;
+fn creating_entry(store: &Path, engine: &str, alert: &str) -> Result<Vec<u8>> {
+    let options = vatra_store::OpenOptions {
+        engine: engine.parse()?,
+        ..Default::default()
+    };
+    let store = vatra_store::Store::open(store, options)?;
     let snapshot = store.reader().snapshot()?;
     let created = snapshot
         .id(alert.parse()?)?
@@ -70,12 +74,18 @@ fn erased_alert_is_removed_everywhere_and_stays_erased_after_restore(
     lab.wait_alert_count(2, 30)?;
     lab.node_mut(PL).stop()?;
     let backup = lab.dir().join("backup");
-    let stored = creating_entry(&lab.node(PL).dir().join("store"), &id)?;
+    let stored = creating_entry(&lab.node(PL).dir().join("store"), engine, &id)?;
     vatra(&lab, PL, &format!("node backup --to {}", backup.display()))?;
     // The journal stores the entry uncompressed and the engine compresses it later. Both forms must be erased.
     let forms = [b"Home address of the dispatcher".as_slice(), &stored];
-    lab.wait_until(30, "both forms on disk", || {
-        Ok(forms
+    // sled has no journal.
+    let written = if engine == "sled" {
+        &forms[1..]
+    } else {
+        &forms[..]
+    };
+    lab.wait_until(30, "the entry on disk", || {
+        Ok(written
             .iter()
             .all(|form| files_contain(lab.node(LT).dir(), form)))
     })?;

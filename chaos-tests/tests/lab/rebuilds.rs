@@ -52,7 +52,10 @@ impl LoneNode {
         for item in fs::read_dir(self.lab.node(0).dir())? {
             let item = item?;
             let name = item.file_name().to_string_lossy().into_owned();
-            if item.path().is_dir() && name.starts_with("store") && !name.contains("inbox") {
+            if item.path().is_dir()
+                && name.starts_with("store")
+                && !["store.inbox", "store.index"].contains(&name.as_str())
+            {
                 stores.push(item.path());
             }
         }
@@ -69,15 +72,24 @@ impl LoneNode {
         self.lab.node(0).dir().join(name)
     }
 
-    fn missing(&self) -> Result<Vec<&String>> {
-        let mut missing = Vec::new();
+    /// Returns the numbers of alerts that the node does not know, and that it cannot read.
+    fn count_unavailable(&self) -> Result<(usize, usize)> {
+        let mut missing = 0;
+        let mut unreadable = 0;
         for id in &self.ids {
-            if !self.lab.client(0).has_alert(id)? {
-                missing.push(id);
+            match self
+                .lab
+                .client(0)
+                .get(&format!("/api/v1/alerts/{id}"))?
+                .status
+            {
+                200 => {}
+                404 => missing += 1,
+                _ => unreadable += 1,
             }
         }
 
-        Ok(missing)
+        Ok((missing, unreadable))
     }
 
     /// Returns the report of the entries that a rebuild has lost, if there is one.
@@ -94,25 +106,40 @@ impl LoneNode {
     /// Checks that the running node accepts alerts, and has or reports each earlier one. Returns the number that it lost.
     fn check_recovered(&self) -> Result<usize> {
         self.lab.client(0).publish(&alert("After the damage"))?;
-        let missing = self.missing()?;
-        if missing.is_empty() {
-            return Ok(0);
+        self.lab
+            .client(0)
+            .get("/api/v1/alerts")?
+            .expect_status(200)?;
+
+        // A corrupt entry in an otherwise intact store needs no rebuild. It is reported until a peer supplies it.
+        let (missing, unreadable) = self.count_unavailable()?;
+        let corrupt = self.lab.client(0).status()?["store"]["corrupt_rows"].as_u64();
+        ensure!(
+            Some(unreadable as u64) <= corrupt,
+            "{unreadable} alerts are unreadable, but {corrupt:?} rows are reported"
+        );
+        ensure!(
+            finding(&self.lab, 0, "rebuild-needed")?.is_none(),
+            "the store has not been rebuilt"
+        );
+        if missing == 0 {
+            return Ok(unreadable);
         }
 
         let loss = self
             .loss()?
-            .with_context(|| format!("{} alerts were lost silently", missing.len()))?;
+            .with_context(|| format!("{missing} alerts were lost silently"))?;
         let ranges: Vec<(Value, usize, usize)> = serde_json::from_value(loss["ranges"].clone())?;
         let reported: usize = ranges.iter().map(|(_, from, to)| to - from).sum();
         ensure!(
-            reported >= missing.len() || loss["may_be_incomplete"] == true,
-            "{missing:?} are lost, but the report is {loss}"
+            reported >= missing || loss["may_be_incomplete"] == true,
+            "{missing} alerts are lost, but the report is {loss}"
         );
         ensure!(
             finding(&self.lab, 0, "entries-unrecovered")?.is_some(),
             "the loss is not among the findings"
         );
-        Ok(missing.len())
+        Ok(missing + unreadable)
     }
 }
 

@@ -3,10 +3,10 @@
 use std::fs;
 
 use anyhow::{Result, ensure};
-use chaos_tests::lab::{Lab, LabConfig, text};
+use chaos_tests::lab::{Lab, LabConfig, Start, text};
 use serde_json::json;
 
-use crate::deletion::finding;
+use crate::deletion::{finding, has_event, keys_of};
 use crate::erasure::{alert, vatra};
 
 const SECONDS_MAX: u64 = 60;
@@ -94,10 +94,7 @@ fn charter_erases_contacts_of_removed_member() -> Result<()> {
             vatra(
                 &lab,
                 0,
-                &format!(
-                    "charter sign {draft} --member {}",
-                    crate::deletion::keys_of(&lab, member)
-                ),
+                &format!("charter sign {draft} --member {}", keys_of(&lab, member)),
             )?;
         }
 
@@ -119,4 +116,63 @@ fn charter_erases_contacts_of_removed_member() -> Result<()> {
         ensure!(lab.client(node).has_alert(&kept)?);
     }
     lab.wait_converged(&[0, 1], SECONDS_MAX).map(drop)
+}
+
+#[test]
+fn rebuild_keeps_withdrawals_for_consumers_that_missed_them() -> Result<()> {
+    let mut lab = Lab::running(&LabConfig::of(&["UA", "LT", "PL"]))?;
+    let erased = lab.client(1).publish(&alert("Home address"))?.id;
+    let forged = lab.client(2).publish(&alert("Forged outage"))?.id;
+    lab.wait_alert_count(2, SECONDS_MAX)?;
+    lab.node_mut(2).stop()?;
+
+    let logs = lab.client(0).get("/api/v1/logs")?.expect_status(200)?;
+    let mut revoke = format!("node revoke pl-1 --member {}", keys_of(&lab, "pl"));
+    for log in logs["logs"]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .filter(|log| log["member"] == "PL")
+    {
+        revoke += &format!(" --keep {}:none", text(log, "log"));
+    }
+    let preview = lab
+        .cli(0)
+        .run(revoke.split(' ').chain(["--dry-run"]))?
+        .expect_code(0)?;
+    ensure!(
+        format!("{preview:?}").contains("Forged outage"),
+        "{preview:?}"
+    );
+
+    vatra(&lab, 0, &revoke)?;
+    vatra(
+        &lab,
+        1,
+        &format!(
+            "erase {erased} --reason personal --now --member {}",
+            keys_of(&lab, "lt")
+        ),
+    )?;
+    lab.wait_until(SECONDS_MAX, "the deletion", || {
+        Ok(lab.node(0).log()?.contains("compacted store"))
+    })?;
+
+    lab.node_mut(0).stop()?;
+    vatra(&lab, 0, "node rebuild")?;
+    vatra(&lab, 0, "fsck")?;
+    lab.start(0)?;
+
+    let stream = lab.client(0).follow(Start::First)?;
+    stream.wait(SECONDS_MAX, "both retractions", |events| {
+        [&erased, &forged]
+            .iter()
+            .all(|id| has_event(events, "vatra.alert.retracted", id))
+    })?;
+    let feed = lab.client(0).get("/feeds/misp/manifest.json")?.text;
+    ensure!(
+        feed.contains("Erased by its owner") && feed.contains("key was revoked"),
+        "{feed}"
+    );
+    Ok(())
 }

@@ -274,14 +274,13 @@ fn flash_after_bulk(setup: Setup) -> Vec<String> {
     }
 
     world.publish(0, Class::Flash);
-    world.run_for(20);
-    let log = world.nodes[0]
-        .replica()
-        .expect("the node is running")
-        .own_log();
-    let seq = world.nodes[0].disk.durable().height(&log) - 1;
     world.run_for(3_000);
 
+    // The flash entry is not the last if it shares a commit with bulk ones.
+    let mut entries = world.nodes[0].disk.durable().entries.iter();
+    let (&(log, seq), _) = entries
+        .rfind(|(_, entry)| entry.header().class == Class::Flash)
+        .expect("the flash entry is durable");
     let late = l3_no_storm::check_urgent_delivery(&world, &[1], log, seq, 3_000);
     all_violations(world, late)
 }

@@ -103,6 +103,7 @@ library!(
     cold_start_passes "cold-start",
     newcomer_passes "newcomer",
     revoked_key_passes "revoked-key",
+    lost_node_passes "lost-node",
     stolen_key_passes "stolen-key",
     hostile_hollow_passes "hostile-hollow",
     hostile_claims_passes "hostile-claims",

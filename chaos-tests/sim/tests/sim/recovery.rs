@@ -113,6 +113,20 @@ fn ending_log_of_lost_node_keeps_delivered_alerts() {
 }
 
 #[test]
+fn recovery_includes_entries_beyond_gap() {
+    let (mut world, alert) = lose_node_behind_backlog(Setup::new(4_905, 3));
+    world.crash(2, Keep::Nothing);
+    world.restore(2, Default::default());
+    world.start(2);
+    assert!(world.core(2).recovery().is_recovering);
+
+    world
+        .run_until(30_000, |world| !world.core(2).recovery().is_recovering)
+        .expect("the recovery ends");
+    assert!(world.view(2, alert).is_some());
+}
+
+#[test]
 fn restore_keeps_unsent_alerts() {
     let mut world = World::new(Setup::new(4_911, 3));
     world.work_for(20, 50);
@@ -197,5 +211,9 @@ fn escalations_cancellations_and_routine_alerts_overtake_files() {
     let times_ms = patches.map(|patch| delivery_after_partition("minor", patch));
 
     println!("flash: {flash_ms} ms; raised, cancelled and routine: {times_ms:?} ms");
-    assert!(times_ms.iter().all(|ms| *ms <= 2 * flash_ms));
+    let [raised_ms, cancelled_ms, routine_ms] = times_ms;
+    assert!(raised_ms.max(cancelled_ms) <= 2 * flash_ms);
+
+    // A requester learns from the first response that the backlog consists of files. Each part takes a second.
+    assert!(routine_ms <= flash_ms + 2_000);
 }
