@@ -15,6 +15,7 @@ import shlex
 import subprocess
 import sys
 import time
+import urllib.request
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 GUIDE = ROOT / "docs/operations"
@@ -312,6 +313,20 @@ def daily_operation():
     sh(f"vatra sink remove siem {KYIV}")
 
 
+def wait_until_logs_are_confirmed():
+    """Waits until every member has confirmed the logs of kyiv-1, which a key rotation needs after a restore."""
+    key = json.loads(sh(f"vatra status --json {KYIV}", (0, 1)))["node"]
+    token = (NODES / "kyiv-1/admin.token").read_text().strip()
+    url = f"http://127.0.1.{HOSTS['kyiv-1']}:4101/api/v1/logs?node={key}"
+    request = urllib.request.Request(url, headers={"Authorization": f"Bearer {token}"})
+    opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+
+    deadline = time.monotonic() + RETRY_SECONDS
+    while any(json.load(opener.open(request))["unconfirmed"].values()):
+        assert time.monotonic() < deadline, "the logs were not confirmed"
+        time.sleep(0.3)
+
+
 def recovery(work):
     def lose_machine():
         stop("vatra@kyiv-1")
@@ -354,8 +369,7 @@ def recovery(work):
             "member new": replace_root_key,
             "--out new-ua": "cp ua-keys/member.toml .",
             "verify new-ua": signed_copy("new-ua", "pl"),
-            # The store has just been replaced. This waits until the linked peers have confirmed its logs.
-            "systemctl stop": "vatra node revoke kyiv-1 --dry-run --member ua-keys --dir kyiv-1",
+            "systemctl stop": wait_until_logs_are_confirmed,
             "node rotate-key": f"cp new.charter {NODES}/kyiv-1/charter.vatra; cp new.charter charter.vatra",
         },
     )

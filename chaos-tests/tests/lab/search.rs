@@ -335,6 +335,7 @@ fn index_is_rebuilt_when_missing_corrupt_or_from_another_store() -> Result<()> {
 
     let remove = |lab: &Lab| Ok(fs::remove_dir_all(index_dir(lab, UA))?);
     let restore = |lab: &Lab| {
+        fs::remove_dir_all(lab.node(UA).dir().join("store"))?;
         vatra(
             lab,
             UA,

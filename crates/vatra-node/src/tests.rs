@@ -56,8 +56,9 @@ fn lab(dir: &Path) {
             && std::net::UdpSocket::bind(("127.0.0.1", port + 2)).is_ok()
     };
 
+    // Tests that start together have consecutive process IDs, and each needs four ports.
     let first =
-        20_000 + u16::try_from(std::process::id() % 20_000).expect("remainder is below 20,000");
+        20_000 + 4 * u16::try_from(std::process::id() % 5_000).expect("remainder is below 5,000");
     let base_port = (first..60_000)
         .step_by(4)
         .find(|port| free(*port))

@@ -235,7 +235,8 @@ fn repeated_empty_responses_are_detected() {
             world.run_for(10);
         }
 
-        world.run_for(1_000);
+        // The periodic checks run only while there are events.
+        world.work_for(30, 100);
         world.violations
     };
     assert_eq!(run_requests(160), Vec::<String>::new());

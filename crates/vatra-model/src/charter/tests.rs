@@ -77,6 +77,17 @@ fn founding_epoch_requires_majority_of_full_members() {
 }
 
 #[test]
+fn unknown_settings_are_signed_and_preserved() {
+    let mut epoch = founding();
+    epoch.extensions.insert("later".to_owned(), vec![1, 2, 3]);
+    let charter = Charter::from_first_epoch(signed(epoch.clone(), &[1, 2])).expect("enough votes");
+
+    let decoded = Charter::decode(&charter.encode()).expect("the charter is valid");
+    assert_eq!(decoded.current().extensions, epoch.extensions);
+    assert_ne!(decoded.hash(), signed(founding(), &[]).hash());
+}
+
+#[test]
 fn next_epoch_requires_majority_of_current_members() {
     let mut charter = Charter::from_first_epoch(signed(founding(), &[1, 2])).expect("enough votes");
     let next = CharterEpoch {
