@@ -7,6 +7,8 @@ use crate::node::Node;
 
 /// Maximum number of shortened logs considered for one hello. Each triples the number of candidate frontiers.
 const SHORTENED_LOGS_MAX: usize = 6;
+/// Likewise for the logs that were stored before the round, but not advertised.
+const RETURNED_LOGS_MAX: usize = 3;
 
 /// The frontiers of a node just before the last round in which a link came up.
 #[derive(Default)]
@@ -43,8 +45,16 @@ fn frontiers_within_round(node: &Node) -> Vec<Frontier> {
             || after.0.get(log).is_none_or(|now| now.height < head.height)
     });
 
+    // A forked log is omitted until its strays have been read, which may also happen in the round.
+    let stored = node.before_hello.durable.0.iter();
+    let returned =
+        stored.filter(|(log, _)| !before.0.contains_key(log) && after.0.contains_key(log));
+    let changed = shortened
+        .take(SHORTENED_LOGS_MAX)
+        .chain(returned.take(RETURNED_LOGS_MAX));
+
     let mut frontiers = vec![before.clone()];
-    for (log, _) in shortened.take(SHORTENED_LOGS_MAX) {
+    for (log, _) in changed {
         for mut frontier in frontiers.clone() {
             frontier.0.remove(log);
             frontiers.push(frontier.clone());
