@@ -12,6 +12,8 @@ use chaos_tests::prerequisites::{has_programs, skip};
 use parking_lot::{Mutex, MutexGuard};
 use rustix::process::{Pid, Resource, Rlimit, getrlimit, prlimit};
 use serde_json::Value;
+use vatra_projection::incarnations::describe_reason;
+use vatra_replica::IncarnationReason;
 
 const SECONDS_MAX: u64 = 20;
 
@@ -127,15 +129,19 @@ fn node_with_unwritable_disk_keeps_serving_across_restarts() -> anyhow::Result<(
     lab.wait_converged(&[0, 1], SECONDS_MAX)?;
 
     let held = lab.client(0).alert_count()?;
-    let incarnation = lab.client(0).status()?["incarnation"].clone();
     lab.node_mut(0).stop()?;
     lab.start(0)?;
     assert_eq!(lab.client(0).alert_count()?, held);
-    assert_eq!(
-        lab.client(0).status()?["incarnation"],
-        incarnation,
-        "the store was mistaken for a backup or clone"
-    );
+
+    // A write that is due before the peer has reconnected, such as a serial number, rightly opens an incarnation.
+    let unconfirmed = describe_reason(IncarnationReason::Unconfirmed);
+    let status = lab.client(0).status()?;
+    for incarnation in status["incarnations"].as_array().context("incarnations")? {
+        assert!(
+            incarnation["reason"].is_null() || incarnation["reason"] == unconfirmed,
+            "the store was mistaken for a backup or clone: {incarnation}"
+        );
+    }
     Ok(())
 }
 
