@@ -206,6 +206,11 @@ class Vatra:
     def publish(self, text):
         self.clients[0].request("POST", "/api/v1/alerts", text)
 
+    def finish_deferred_work(self):
+        """Makes every site bring its search index up to date."""
+        for client in self.clients:
+            client.request("GET", "/api/v1/alerts?q=absent&limit=1")
+
     def prepare_bulk(self, index, numbers, **fields):
         """Returns a function that imports the given alerts at site `index`."""
         bodies = [
@@ -359,6 +364,9 @@ class Nats:
         if "error" in response:
             raise SystemExit(f"NATS: {response['error']}")
 
+    def finish_deferred_work(self):
+        pass
+
     def prepare_bulk(self, index, numbers):
         """Returns a function that imports the given alerts at site `index`."""
         client = NatsClient(self.port + index)
@@ -427,6 +435,8 @@ def measure(system, alerts):
     due = time.perf_counter()
     for number in range(1, WARM_UP + alerts + 1):
         if number == WARM_UP + 1:
+            system.finish_deferred_work()
+            due = time.perf_counter()
             cpu = sum(map(cpu_seconds, system.processes))
 
         due += 1 / PER_SECOND
@@ -439,6 +449,7 @@ def measure(system, alerts):
             sent[title(number)] = begin
 
     until("all alerts arrive", lambda: all(key in arrived for key in sent))
+    system.finish_deferred_work()
     cpu = sum(map(cpu_seconds, system.processes)) - cpu
     delivered = [arrived[key] - begin for key, begin in sent.items()]
 

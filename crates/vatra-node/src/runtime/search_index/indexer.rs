@@ -22,12 +22,16 @@ use super::State;
 use crate::bundles::RESERVED_BYTES;
 use crate::runtime::driver::DriverHandle;
 
-/// Interval at which new changes are indexed while no search is waiting.
+/// Interval at which the backlog is checked while no search is waiting.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// Interval between attempts after a failure.
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 /// Interval at which the checksums of the index files are verified.
 const VERIFY_INTERVAL: Duration = Duration::from_secs(3600);
+/// Number of stream rows that are left to accumulate while more keep arriving. A commit costs as much as many
+/// documents, and an alert that changes several times in a batch is indexed once.
+const COMMIT_ROWS_MIN: u64 = 1_000;
+
 /// Number of stream rows after which a commit is made, so that searches benefit from a partial catch-up.
 const COMMIT_ROWS_MAX: usize = 25_000;
 /// Size of the uncommitted documents at which a commit is made, in bytes. This bounds the writer's queue.
@@ -42,7 +46,7 @@ const ROWS_PER_LOCK: usize = 16_384;
 const BUSY_ROWS_PER_SECOND: f64 = 500.0;
 /// Pause after a batch while the node is busy, and after a purge, as a multiple of its duration.
 const PAUSE_FACTOR: u32 = 40;
-/// Maximum time for which indexing does not start while the node is busy.
+/// Maximum time for which indexing does not start while changes keep arriving.
 const DEFERRAL_MAX: Duration = Duration::from_secs(60);
 /// Maximum duration of one pause.
 const PAUSE_MAX: Duration = Duration::from_secs(2);
@@ -427,11 +431,12 @@ fn wait_for_work(shared: &DriverHandle, state: &mut MutexGuard<'_, State>, read_
         let before = std::mem::replace(&mut seen, *shared.durable.borrow());
         let new_rows = seen.0.saturating_sub(before.0);
         let is_busy = new_rows as f64 > BUSY_ROWS_PER_SECOND * POLL_INTERVAL.as_secs_f64();
-        if !is_busy || state.is_stale || began.elapsed() >= DEFERRAL_MAX {
+        let backlog = seen.0.saturating_sub(read_to.0);
+        let is_due = new_rows == 0 || (!is_busy && backlog >= COMMIT_ROWS_MIN);
+        if is_due || state.is_stale || began.elapsed() >= DEFERRAL_MAX {
             break;
         }
 
-        let backlog = seen.0.saturating_sub(read_to.0);
         shared.metrics.search_backlog.set(backlog.cast_signed());
     }
 }
