@@ -1,8 +1,7 @@
 //! Trust boundary around Automerge: no bytes from a peer, a client or a file reach its parser.
 //!
 //! A few crafted bytes can make the parser hang, exhaust memory or abort the process. Records are therefore derived
-//! from typed changes, and the parser reads only documents that the node saved itself, protected by the store's
-//! checksum.
+//! from typed changes, and text is merged in documents that exist only in memory.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -17,7 +16,7 @@ use vatra_model::wire::Message;
 use vatra_model::{Entry, codec};
 use vatra_record::Record;
 
-/// The items in Automerge's API that parse bytes or merge in the contents of another document.
+/// The items in Automerge's API that parse bytes .
 const PARSERS: &[&str] = &[
     "load(",
     "load_with(",
@@ -26,14 +25,13 @@ const PARSERS: &[&str] = &[
     "load_incremental_log_patches(",
     "load_unverified_heads(",
     "from_bytes(",
-    "try_from(",
+    "Change::try_from(",
     "import(",
     "import_obj(",
     "rescue(",
     "apply_changes(",
     "apply_encoded_changes(",
     "apply_changes_batch(",
-    "merge(",
     "receive_sync_message(",
     "SyncDoc",
     "ExpandedChange",
@@ -91,81 +89,18 @@ fn all_sources() -> Vec<(PathBuf, String)> {
 }
 
 #[test]
-fn automerge_is_used_in_one_file_and_parses_once() {
-    let sources = all_sources();
-    let naming: Vec<_> = sources
-        .iter()
-        .filter(|(_, code)| code.contains("automerge::"))
-        .map(|(path, _)| path)
-        .collect();
-    assert_eq!(naming, [Path::new("crates/vatra-record/src/document.rs")]);
+fn automerge_is_used_in_one_file_and_parses_nothing() {
+    let mut users = all_sources();
+    users.retain(|(_, code)| code.contains("automerge::"));
 
-    let (_, document) = sources
-        .iter()
-        .find(|(path, _)| path.ends_with("vatra-record/src/document.rs"))
-        .unwrap();
-    let calls: Vec<(&str, usize)> = PARSERS
-        .iter()
-        .map(|name| {
-            (
-                *name,
-                document.matches(&format!("::{name}")).count()
-                    + document.matches(&format!(".{name}")).count(),
-            )
-        })
-        .filter(|(_, count)| *count > 0)
-        .collect();
-    assert_eq!(calls, [("load_unverified_heads(", 1)]);
-    assert!(
-        !document.contains("fn from") || document.matches("fn from(").count() == 1,
-        "only the error type may have a `From` conversion"
-    );
-}
-
-#[test]
-fn only_locally_saved_records_are_loaded() {
-    let sources = all_sources();
-    let calling = |name: &str| -> Vec<PathBuf> {
-        sources
-            .iter()
-            .filter(|(_, code)| code.contains(name))
-            .map(|(path, _)| path.clone())
-            .collect()
-    };
+    let paths = Vec::from_iter(users.iter().map(|(path, _)| path));
     assert_eq!(
-        calling("Document::load("),
-        [Path::new("crates/vatra-record/src/snapshot.rs")]
+        paths,
+        [Path::new("crates/vatra-record/src/text/three_way.rs")]
     );
-
-    // The node loads records from its document rows, and the fuzzer loads corrupted copies of records that it saved.
-    let loading = calling("Record::load(");
-    assert_eq!(
-        loading,
-        [
-            Path::new("crates/vatra-projection/src/views/documents.rs"),
-            Path::new("chaos-tests/sim/src/fuzz/targets.rs")
-        ],
-        "a new caller of `Record::load` must justify the source of its bytes here"
-    );
-
-    let (_, views) = sources
-        .iter()
-        .find(|(path, _)| path.ends_with("vatra-projection/src/views/documents.rs"))
-        .unwrap();
-    assert_eq!(views.matches("DocumentRow::decode(").count(), 1);
-    assert!(
-        views.contains("snapshot.document(record)"),
-        "rows must come from the store, which verifies their checksums"
-    );
-
-    let (_, saved) = sources
-        .iter()
-        .find(|(path, _)| path.ends_with("vatra-record/src/snapshot.rs"))
-        .unwrap();
-    assert!(
-        saved.contains("catch_unwind(AssertUnwindSafe(|| load(saved)))"),
-        "loading a corrupt document can panic, so the panic must be caught"
-    );
+    for parser in PARSERS {
+        assert!(!users[0].1.contains(parser), "{parser}");
+    }
 }
 
 /// Builds an Automerge chunk: magic number, checksum, type, length and body.

@@ -259,6 +259,46 @@ fn responses_and_co_writer_text_keep_their_label() -> anyhow::Result<()> {
 }
 
 #[test]
+fn merged_text_keeps_its_authors() -> anyhow::Result<()> {
+    let lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
+    let ua = lab.client(UA);
+    let lt = lab.client(LT);
+    let fields =
+        json!({"tlp": "red", "audience": ["LT"], "writers": ["UA", "LT"], "body": "Base."});
+    let mut ids = Vec::new();
+    for _ in 0..2 {
+        let id = ua.publish(&alert(fields.clone()))?.id;
+        wait_text(&lab, LT, &id, "Base.")?;
+        ids.push(id);
+    }
+
+    ua.cut(json!(["LT"]), 600, "test")?;
+    lab.wait_until(SECONDS_MAX, "partition", || Ok(ua.links_up()?.is_empty()))?;
+    for id in &ids {
+        ua.update(id, &json!({"body": "Base.\n\nOurs."}))?;
+        lt.update(id, &json!({"body": "Their secret.\n\nBase."}))?;
+    }
+    ua.heal()?;
+    for id in &ids {
+        wait_text(&lab, UA, id, "Their secret.")?;
+        assert_eq!(ua.alert(id)?["merged"], json!({"body": ["LT", "UA"]}));
+    }
+
+    // Confirming the text does not make the owner the author of the other member's lines.
+    ua.update(&ids[1], &json!({"body": "Their secret.\n\nBase.\n\nOurs."}))?;
+    for id in &ids {
+        let request = json!({"audience": ["@federation"], "tlp": "clear"});
+        let result = ua
+            .post(&path(id, "/readdress"), &request)?
+            .expect_status(201)?;
+        assert_eq!(result["left_out"], json!(["body"]));
+        assert_eq!(ua.alert(&text(&result, "id"))?["body"], "Base.\n\nOurs.");
+    }
+
+    Ok(())
+}
+
+#[test]
 fn no_edit_or_import_lowers_a_label() -> anyhow::Result<()> {
     let lab = lone_node()?;
     let ua = lab.client(UA);

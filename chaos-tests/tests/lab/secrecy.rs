@@ -16,7 +16,6 @@ use vatra_client::reqwest::Method;
 use vatra_model::pack::Packer;
 use vatra_model::{Position, Seq};
 use vatra_projection::entry_codec::unpack_entry;
-use vatra_projection::views::DocumentRow;
 use vatra_store::{OpenOptions, PageLimits, Store};
 
 use crate::sealing::wait_relayed;
@@ -81,16 +80,13 @@ impl Search {
         }
 
         for row in snapshot.stream_after(Position(0), 1_000)?.rows {
-            let record = snapshot
-                .document(row.record)?
-                .and_then(|row| DocumentRow::decode(&row).ok()?.record.ok());
             self.scan(
                 "documents",
-                &record
-                    .and_then(|record| record.view())
-                    .map(|view| view.canonical_bytes())
-                    .unwrap_or_default(),
+                &snapshot.document(row.record)?.unwrap_or_default(),
             );
+            for segment in snapshot.segments(row.record)? {
+                self.scan("documents", &segment.bytes?);
+            }
         }
 
         Ok(())

@@ -293,6 +293,8 @@ impl NodeCore {
             } else {
                 Some(stored.record)
             };
+            // A response says nothing about who can read the alert, and must not scan a long thread.
+            let rewritten = edited.filter(|_| !stored.is_response);
             Some(Ok(WriteResult {
                 record: stored.record,
                 position: stored.position,
@@ -301,7 +303,7 @@ impl NodeCore {
                 changed: true,
                 created: stored.is_new,
                 kept_fields: publication.kept_fields,
-                without_key: self.members_without_key(stored.key, edited),
+                without_key: self.members_without_key(stored.key, rewritten),
                 limit_used_percent: edited.and_then(|record| self.limit_used_percent(record)),
             }))
         };

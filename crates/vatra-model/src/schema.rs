@@ -62,6 +62,8 @@ pub const CONFLICT_VALUES_MAX: usize = 8;
 pub enum Join {
     /// Last writer wins. All concurrent values are listed as a conflict.
     Newest,
+    /// Concurrent edits of different paragraphs are merged. Any others are treated as in [`Join::Newest`].
+    Paragraphs,
     /// The maximum in the order of the field's enum wins. All concurrent values are listed as a conflict.
     Highest,
     /// The maximum of all values ever assigned wins, concurrent or not (a max-register). There are no conflicts.
@@ -149,6 +151,7 @@ impl SectionSchema {
 }
 
 const NEWEST: Rule = Rule::Register(Join::Newest);
+const PARAGRAPHS: Rule = Rule::Register(Join::Paragraphs);
 const HIGHEST: Rule = Rule::Register(Join::Highest);
 const MONOTONIC: Rule = Rule::Register(Join::Monotonic);
 const LOWEST: Rule = Rule::Register(Join::Lowest);
@@ -163,7 +166,7 @@ const ALERT: &[(&str, Rule)] = &[
     ("actions", ADD_WINS),
     ("areas", ADD_WINS),
     ("attachments", ADD_WINS),
-    ("body", NEWEST),
+    ("body", PARAGRAPHS),
     ("certainty", NEWEST),
     ("class", HIGHEST),
     ("classification", ADD_WINS),
@@ -227,10 +230,10 @@ const RESPONSE: &[(&str, Rule)] = &[
 const CONTACT: &[(&str, Rule)] = &[
     ("agency", NEWEST),
     ("chat", REMOVE_WINS),
-    ("constituency", NEWEST),
+    ("constituency", PARAGRAPHS),
     ("emails", REMOVE_WINS),
     ("groups", ADD_WINS),
-    ("holidays", NEWEST),
+    ("holidays", PARAGRAPHS),
     ("hours", NEWEST),
     ("issued_at", IMMUTABLE),
     ("keys", REMOVE_WINS),
@@ -238,7 +241,7 @@ const CONTACT: &[(&str, Rule)] = &[
     ("last_verified", LATEST),
     ("modified_at", NEWEST),
     ("name", NEWEST),
-    ("note", NEWEST),
+    ("note", PARAGRAPHS),
     ("party", NEWEST),
     ("phones", REMOVE_WINS),
     ("rfc2350", NEWEST),

@@ -8,6 +8,7 @@ mod alert;
 mod contact;
 mod digest;
 mod part;
+mod shared;
 mod standing;
 mod summary;
 
@@ -15,6 +16,7 @@ pub use alert::{AlertView, Contents, ResponseView};
 pub use contact::ContactView;
 pub use digest::{Digest, ParseDigestError};
 pub use part::PartView;
+pub use shared::Shared;
 pub use standing::{EndReason, OwnerStatus};
 pub use summary::{ItemTag, SUMMARY_BYTES, Summary};
 
@@ -167,7 +169,7 @@ impl View {
         bytes
     }
 
-    /// Returns the record's contribution to the federation digest: `SHA-256(record id || canonical bytes)`, or zero if
+    /// Returns the record's contribution to the federation digest: its [`Digest::item`], or zero if
     /// the record is sealed. The effects of [`View::apply_charter`] are not included.
     #[must_use]
     pub fn digest_item(&self) -> [u8; 32] {
@@ -193,7 +195,12 @@ impl View {
     }
 }
 
-/// Concurrent values by field name, or by `set/key` for set elements. The value of the newest change comes first.
+/// The fields whose text combines concurrent edits, each with the members that made those edits.
+pub type MergedFields = BTreeMap<String, Vec<MemberCode>>;
+
+/// Concurrent values by field name, or by `set/key` for set elements.
+///
+/// The value that the view shows comes first, and the others follow from newest to oldest.
 pub type Conflicts = BTreeMap<String, Vec<Scalar>>;
 
 /// One of several concurrent values of a field. Structured values appear as JSON text.

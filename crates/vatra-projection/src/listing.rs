@@ -209,17 +209,12 @@ impl Listing {
         watermark: Expiry,
     ) -> Result<()> {
         // If the document is unreadable, keep the summary of the record's latest event.
-        let Ok(Some(stored)) = snapshot.document(record) else {
-            return Ok(());
-        };
-        let Ok(Some(opened)) = views.origins.open_document(&stored) else {
-            return Ok(());
-        };
-        let Ok(document) = DocumentRow::decode(&opened) else {
+        let Ok(Some(document)) = DocumentRow::read(&views.origins, snapshot, record) else {
             return Ok(());
         };
 
-        let view = document.record.ok().and_then(|record| record.view());
+        let saved = views.saved_record(snapshot, record, &document);
+        let view = saved.ok().and_then(|record| record.view());
         if document.digest_item.is_none() {
             self.hide(&record);
         } else if let Some(view) = view {

@@ -2,7 +2,7 @@
 //!
 //! A batch is projected in one or more chunks, each of which fits in one commit. Most alerts are never edited, so their
 //! view is built directly from the create, and only edited records get a document row. A record may change several
-//! times within a chunk, so its intermediate state is cached until the chunk is complete.
+//! times within a chunk, so it is rendered and stored only when the chunk is complete.
 
 mod apply;
 mod backlog;
@@ -146,6 +146,8 @@ pub struct StoredChange {
     pub position: Position,
     /// Whether the change created the record.
     pub is_new: bool,
+    /// Whether the change belongs to the member's response to an alert.
+    pub is_response: bool,
     /// The key that the change is sealed with, if any.
     pub key: Option<KeyId>,
 }

@@ -36,6 +36,12 @@ pub(crate) fn seal_document(key: &ContentKey, row: &[u8]) -> Vec<u8> {
     .concat()
 }
 
+/// Returns the ID of the key that encrypts a stored document row, or `None` if the row is plaintext.
+pub(crate) fn document_key(row: &[u8]) -> Option<KeyId> {
+    let id = row.strip_prefix(&[SEALED_DOCUMENT])?.first_chunk()?;
+    Some(KeyId(*id))
+}
+
 impl Origins {
     /// Returns the audience members that cannot unwrap at least one of the content keys `ids`.
     pub fn members_without_key(

@@ -52,7 +52,7 @@ pub enum Reason {
 
 impl Reason {
     /// All reasons.
-    pub const ALL: [Reason; 16] = [
+    pub const ALL: [Reason; 15] = [
         Reason::Unreadable,
         Reason::SealingMismatch,
         Reason::Rejected(RejectReason::OtherAudience),
@@ -68,7 +68,6 @@ impl Reason {
         Reason::Rejected(RejectReason::NoAlert),
         Reason::Rejected(RejectReason::TooMany),
         Reason::Suppressed(SuppressionReason::SectionFull),
-        Reason::Suppressed(SuppressionReason::Underivable),
     ];
 
     /// Returns the stable name of the reason, as used in metrics and in stored rows.
@@ -89,7 +88,6 @@ impl Reason {
             Reason::Rejected(RejectReason::NoAlert) => "no_alert",
             Reason::Rejected(RejectReason::TooMany) => "too_many",
             Reason::Suppressed(SuppressionReason::SectionFull) => "section_full",
-            Reason::Suppressed(SuppressionReason::Underivable) => "underivable",
         }
     }
 

@@ -3,6 +3,7 @@
 mod documents;
 pub mod exports;
 mod items;
+mod record_cache;
 mod source_states;
 mod standing;
 mod stream_rows;
@@ -29,6 +30,7 @@ use vatra_seal::{ContentKey, OpenError};
 use vatra_store::{PageLimits, ReadError, Reader, Snapshot, StreamRow};
 use vatra_stream::{EventType, Origin, StoredEvent};
 
+use self::record_cache::RecordCache;
 use crate::entry_codec::unpack_entry;
 use crate::error::Context;
 use crate::expiry::{self, Expiry};
@@ -37,6 +39,7 @@ use crate::sealed::is_masked;
 use crate::{ProjectionError, Result};
 
 pub use documents::{AppliedRetraction, DocumentRow, RETRACT_PREFIX};
+pub(crate) use documents::{EditedRecord, SavedRecord};
 use items::ItemCache;
 pub use items::{ListItem, RecordEntry, ResponseStatus};
 pub use source_states::SOURCE_STATES;
@@ -66,6 +69,7 @@ pub struct Views {
     pub origins: Arc<Origins>,
     entries: Mutex<VecDeque<Arc<DecodedEntry>>>,
     items: Mutex<ItemCache>,
+    records: Mutex<RecordCache>,
     may_have_tombstones: AtomicBool,
 }
 
@@ -117,6 +121,7 @@ impl Views {
             origins,
             entries: Mutex::default(),
             items: Mutex::default(),
+            records: Mutex::default(),
             may_have_tombstones: true.into(),
         }
     }
@@ -129,7 +134,7 @@ impl Views {
         if id.flags[0] & FLAG_EDITED != 0 {
             return self
                 .load_edited(snapshot, record)
-                .map(|(_, loaded)| Some(loaded));
+                .map(|document| Some(document.record));
         }
 
         let row = snapshot

@@ -1,4 +1,4 @@
-//! Maps operations to their effect under the schema's merge rules. Shared by the Automerge path and the fast path.
+//! Maps operations to their effect under the schema's merge rules.
 
 use sha2::{Digest as _, Sha256};
 use vatra_model::change::{Op, TLP, Value};
@@ -21,7 +21,7 @@ pub(crate) type KeyHash = u128;
 const SEPARATOR: char = '/';
 
 impl<'a> FieldKey<'a> {
-    /// Returns the flat key used at the root of the document.
+    /// Returns the flat key: `name` or `name/element`.
     pub(crate) fn to_key(self) -> String {
         match self.element {
             None => self.name.to_owned(),

@@ -1,21 +1,26 @@
 //! Causal graph (DAG) of a section's changes: the happened-before relation, and the merge rules for the status and label.
 //!
-//! The graph keeps a few dozen bytes per change and no values. A change happened before another if it is an ancestor
+//! The graph keeps a few dozen bytes per change, and the values that no later change has replaced.
+//! A change happened before another if it is an ancestor
 //! through dependencies, or if the version vector of that change or of an ancestor covers it (ADR 0073). Neither
 //! depends on which changes of other members are present.
 
+use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, OnceLock};
 
+use sha2::{Digest, Sha256};
 use vatra_model::change::{ActorId, Initiator};
 use vatra_model::schema::enums::{AlertStatus, Tlp};
-use vatra_model::{ChangeId, Hlc, MemberCode, WallMs};
+use vatra_model::{ChangeId, Hlc, MemberCode, Value, WallMs};
 
 use crate::budget::Usage;
 use crate::effect::KeyHash;
 use crate::record::SuppressionReason;
+use crate::text::Outline;
 
-/// Metadata of one change, stored alongside the document.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// One change of a section.
+#[derive(Clone, Debug)]
 pub(crate) struct Node {
     pub(crate) id: ChangeId,
     pub(crate) author: MemberCode,
@@ -46,23 +51,46 @@ pub(crate) struct Node {
     pub(crate) suppression: Option<SuppressionReason>,
 }
 
-/// An assignment or deletion of one key, without its value.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// An assignment or deletion of one key.
+#[derive(Clone, Debug)]
 pub(crate) struct Write {
     pub(crate) key: KeyHash,
     /// Size of the key and value in bytes, or 0 for a deletion.
     pub(crate) bytes: u32,
     /// Hash of the value, if the change is a baseline and assigns one.
     pub(crate) digest: Option<u64>,
-    /// Whether the value is in the document, because nothing has replaced it.
-    pub(crate) is_live: bool,
+    /// The assigned value, until a later change replaces it.
+    pub(crate) current: Option<Arc<CurrentValue>>,
+    /// The outline of a recent version of a text, which may serve as the base of a merge.
+    pub(crate) outline: Option<Outline>,
+}
+
+/// A value that no change has replaced.
+#[derive(Debug)]
+pub(crate) struct CurrentValue {
+    /// The flat form of its [`FieldKey`](crate::effect::FieldKey).
+    pub(crate) key: String,
+    pub(crate) value: Value,
+    pub(crate) parsed: ParseCache,
+}
+
+/// The result of parsing a value, kept for the next view. Its type depends on the field.
+pub(crate) type ParseCache = OnceLock<Box<dyn Any + Send + Sync>>;
+
+impl CurrentValue {
+    pub(crate) fn new(key: String, value: Value) -> Arc<CurrentValue> {
+        let parsed = ParseCache::new();
+        Arc::new(CurrentValue { key, value, parsed })
+    }
 }
 
 /// The causal graph of one section.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Graph {
-    /// The changes in insertion order. Each follows its dependencies.
-    pub(crate) nodes: Vec<Node>,
+    /// The changes in insertion order. Each follows its dependencies. Clones of the graph share unmodified nodes.
+    pub(crate) nodes: Vec<Arc<Node>>,
+    /// Hash chain over the ids of `nodes`, which determine everything else in them.
+    pub(crate) chain: [u8; 16],
 }
 
 /// The highest depth that has been seen of each actor.
@@ -78,7 +106,43 @@ pub(crate) struct MergedStatus {
     pub(crate) claims: Vec<AlertStatus>,
 }
 
+/// Rank of a value among concurrent ones. Only those with the highest rank are shown or merged (ADR 0072).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Precedence {
+    /// An import or the node itself wrote the value. The latest source version wins, so such values never conflict.
+    Automatic {
+        source_time: Option<WallMs>,
+        hlc: Hlc,
+        id: ChangeId,
+    },
+    /// A person wrote the value.
+    Person,
+}
+
 impl Node {
+    pub(crate) fn precedence(&self) -> Precedence {
+        if !self.initiator.is_automatic() {
+            return Precedence::Person;
+        }
+
+        Precedence::Automatic {
+            source_time: self.source_time,
+            hlc: self.hlc,
+            id: self.id,
+        }
+    }
+
+    /// Returns the position in `writes` of the write to `key`, if there is one.
+    pub(crate) fn position_of(&self, key: KeyHash) -> Option<usize> {
+        self.writes
+            .binary_search_by_key(&key, |write| write.key)
+            .ok()
+    }
+
+    pub(crate) fn write_to(&self, key: KeyHash) -> Option<&Write> {
+        self.position_of(key).map(|position| &self.writes[position])
+    }
+
     pub(crate) fn is_applied(&self) -> bool {
         self.suppression.is_none()
     }
@@ -102,6 +166,25 @@ pub(crate) fn join(entries: impl IntoIterator<Item = (ActorId, u32)>) -> Version
 }
 
 impl Graph {
+    /// Appends a change whose dependencies are present.
+    pub(crate) fn push(&mut self, node: Node) {
+        let hash = Sha256::new()
+            .chain_update(self.chain)
+            .chain_update(node.id.0)
+            .finalize();
+        self.chain.copy_from_slice(&hash[..16]);
+        self.nodes.push(Arc::new(node));
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Node> {
+        self.nodes.iter().map(Arc::as_ref)
+    }
+
+    /// Returns the write at `position` of the change at `index` for modification.
+    pub(crate) fn write_mut(&mut self, index: usize, position: usize) -> &mut Write {
+        &mut Arc::make_mut(&mut self.nodes[index]).writes[position]
+    }
+
     /// Returns the index of a change. The search starts at the end, where dependencies usually are.
     pub(crate) fn find(&self, id: &ChangeId) -> Option<usize> {
         self.nodes.iter().rposition(|node| node.id == *id)
@@ -112,7 +195,7 @@ impl Graph {
     }
 
     pub(crate) fn applied(&self) -> impl Iterator<Item = &Node> {
-        self.nodes.iter().filter(|node| node.is_applied())
+        self.iter().filter(|node| node.is_applied())
     }
 
     /// Returns the depth of a change with these dependencies.
@@ -147,7 +230,7 @@ impl Graph {
         let mut heads: Vec<&Node> = self
             .unreferenced(|_, _| true)
             .into_iter()
-            .map(|head| &self.nodes[head])
+            .map(|head| &*self.nodes[head])
             .collect();
         if heads.len() > 1 {
             let mut slots: BTreeMap<(ActorId, u32), (MemberCode, usize)> = heads
@@ -207,8 +290,7 @@ impl Graph {
 
     /// Iterates over the marked changes.
     pub(crate) fn marked<'a>(&'a self, marks: &'a [bool]) -> impl Iterator<Item = &'a Node> {
-        self.nodes
-            .iter()
+        self.iter()
             .zip(marks)
             .filter_map(|(node, is_marked)| is_marked.then_some(node))
     }
@@ -229,6 +311,18 @@ impl Graph {
         }
 
         past
+    }
+
+    /// Marks the changes that are in the causal past of any of `changes`, by index.
+    pub(crate) fn past_of<'a>(&self, changes: impl IntoIterator<Item = &'a Node>) -> Vec<bool> {
+        let mut deps = Vec::new();
+        let mut seen = Vec::new();
+        for change in changes {
+            deps.extend(&change.deps);
+            seen.extend(&change.seen);
+        }
+
+        self.past(&deps, &seen)
     }
 
     /// Marks the changes that have `change` in their causal past, by index.
@@ -311,11 +405,8 @@ impl Graph {
             return Vec::new();
         }
 
-        let deps: Vec<usize> = assigning().flat_map(|node| &node.deps).copied().collect();
-        let seen: Vec<(ActorId, u32)> = assigning().flat_map(|node| &node.seen).copied().collect();
-        let superseded = self.past(&deps, &seen);
+        let superseded = self.past_of(assigning());
         let current = self
-            .nodes
             .iter()
             .zip(superseded)
             .filter(|(node, is_past)| node.is_applied() && !is_past);

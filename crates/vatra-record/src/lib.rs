@@ -2,8 +2,8 @@
 //!
 //! A [`Record`] is an operation-based CRDT. Replicas that have applied the same changes produce byte-identical views,
 //! regardless of arrival order or duplication. A record consists of sections, each with its own writers and causal
-//! graph. Every replica derives one small Automerge document per section from the typed changes, so Automerge never
-//! parses data from a peer.
+//! graph. The registers and sets are implemented here. Automerge merges concurrent edits of free text, in temporary
+//! documents that each replica builds itself, so it never parses any bytes.
 //!
 //! This crate performs no I/O and reads no clock. `vatra-replica` authenticates changes, `vatra-store` persists them,
 //! and [`vatra_model::draft`] validates client input.
@@ -15,7 +15,8 @@
 //!
 //! | Rule | Example fields |
 //! |---|---|
-//! | last-writer-wins, by hybrid logical clock | `title`, `body` |
+//! | last-writer-wins, by hybrid logical clock | `title`, `instruction` |
+//! | three-way merge of paragraphs, or else last-writer-wins | `body`, a contact's `note` |
 //! | maximum or minimum (join semilattice) | `severity`, `expires`, `confidence` |
 //! | maximum of all values ever assigned | `tlp` |
 //! | add-wins set | `sectors`, `indicators` |
@@ -32,9 +33,10 @@
 //! 1. Create a record with [`Record::new`], or restore it with [`Record::load`].
 //! 2. Pass each [`AuthoredChange`] to [`Record::apply`], which returns an [`ApplyOutcome`]. A change whose dependencies
 //!    are missing is buffered.
-//! 3. Read the result with [`Record::view`], and persist it with [`Record::save`].
+//! 3. Read the result with [`Record::view`], and persist it with [`Record::save`], or incrementally with
+//!    [`Record::save_header`] and [`Record::save_segments`].
 //!
-//! For a record that has never been edited, [`view_of_create`] builds the same view without Automerge.
+//! For a record that has never been edited, [`view_of_create`] builds the same view without a causal graph.
 //!
 //! # Example
 //!
@@ -85,8 +87,8 @@ mod budget;
 mod graph;
 mod section;
 
-mod document;
 mod effect;
+mod text;
 
 mod project;
 mod source;
@@ -96,6 +98,6 @@ pub use authority::RejectReason;
 pub use record::{
     ApplyOutcome, AuthoredChange, Editor, MissingDependency, Record, SuppressionReason,
 };
-pub use snapshot::LoadError;
+pub use snapshot::{LoadError, Segment};
 pub use source::SourceChanges;
 pub use unedited::view_of_create;

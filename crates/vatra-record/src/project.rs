@@ -1,6 +1,7 @@
 //! Projection of sections to views: groups cells by field and merges concurrent values using the schema's rules.
 //!
-//! Automerge documents and unedited creates share this code, so both produce identical views.
+//! Edited records and unedited creates share this code, so both produce identical views. Each section keeps its
+//! projection until it changes.
 
 mod alert;
 mod contact;
@@ -9,19 +10,21 @@ mod part;
 mod response;
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use sha2::{Digest as _, Sha256};
 use vatra_model::change::{ISSUED_AT, IdSeed, MODIFIED_AT, RecordKind, SERIAL, Value, wall_time};
+use vatra_model::schema::SectionSchema;
 use vatra_model::schema::enums::{AlertStatus, Tlp};
 use vatra_model::time::WallMs;
-use vatra_model::view::{View, WallUs};
-use vatra_model::{ChangeId, Hlc, MemberCode, RecordId, SectionId};
+use vatra_model::view::{MergedFields, View, WallUs};
+use vatra_model::{ChangeId, Hlc, RecordId, SectionId};
 
 use crate::authority::Identity;
-use crate::document::OwnedCell;
 use crate::effect::FieldKey;
-use crate::graph::MergedStatus;
+use crate::graph::{MergedStatus, ParseCache, Precedence};
 use crate::section::Section;
+use crate::text;
 
 /// One concurrent value of a field, with the change that wrote it.
 #[derive(Clone, Copy, Debug)]
@@ -30,10 +33,8 @@ pub(crate) struct Cell<'a> {
     pub(crate) value: &'a Value,
     pub(crate) hlc: Hlc,
     pub(crate) writer: ChangeId,
-    /// Whether an import or the node itself wrote the value.
-    pub(crate) is_automatic: bool,
-    /// Modification time that the external source reported for the value, if it was imported.
-    pub(crate) source_time: Option<WallMs>,
+    pub(crate) precedence: Precedence,
+    pub(crate) parsed: Option<&'a ParseCache>,
 }
 
 /// Sorts cells into merge order: by field, then newest first by HLC timestamp, with the change id as tie-breaker.
@@ -61,49 +62,92 @@ pub(crate) struct CoreMeta {
     pub(crate) created: Hlc,
     /// Whether one node made all changes, one after the other.
     pub(crate) is_linear: bool,
+    pub(crate) merged: MergedFields,
+}
+
+/// The share of one section in the view of its record.
+pub(crate) enum ProjectedSection {
+    /// The view without responses.
+    Core(View),
+    Response(Box<response::ProjectedResponse>),
+    /// No change has been applied to the section, or it is a core section without a create.
+    Empty,
 }
 
 /// Builds the view of a record. Returns `None` if no create has been applied.
 pub(crate) fn view(
     id: RecordId,
     identity: &Identity,
-    sections: &BTreeMap<SectionId, Section>,
+    sections: &BTreeMap<SectionId, Arc<Section>>,
 ) -> Option<View> {
     let core = sections.get(&SectionId::Core)?;
-    let created = core
-        .graph
-        .applied()
-        .filter(|node| node.is_create)
-        .map(|node| node.hlc)
-        .min()?;
-    let owned = core.document.cells();
-    let cells = cells(core, &owned);
-    let core_meta = CoreMeta {
+    let projected = core
+        .projected
+        .get_or_init(|| Arc::new(project_core(id, identity, core)));
+    let ProjectedSection::Core(view) = &**projected else {
+        return None;
+    };
+
+    let mut view = view.clone();
+    for (section_id, section) in sections {
+        let (SectionId::Response(member), View::Alert(alert)) = (section_id, &mut view) else {
+            continue;
+        };
+
+        let projected = section
+            .projected
+            .get_or_init(|| Arc::new(project_response(section)));
+        if let ProjectedSection::Response(response) = &**projected {
+            alert::add_response(alert, *member, response);
+        }
+    }
+
+    Some(view)
+}
+
+fn project_core(id: RecordId, identity: &Identity, core: &Section) -> ProjectedSection {
+    let creates = core.graph.applied().filter(|node| node.is_create);
+    let Some(created) = creates.map(|node| node.hlc).min() else {
+        return ProjectedSection::Empty;
+    };
+
+    let schema = SectionSchema::of(identity.kind, SectionId::Core);
+    let mut cells = cells(core);
+    let mut texts = Vec::new();
+    for group in cells.chunk_by(|a, b| a.field == b.field) {
+        if let Some(merged) = text::merge(schema, &core.graph, group) {
+            texts.push((group[0].field, merged));
+        }
+    }
+
+    // Concurrent values that are equal do not conflict, so give each of them the merged text.
+    let mut merged = MergedFields::new();
+    for (field, text) in &texts {
+        for cell in cells.iter_mut().filter(|cell| cell.field == *field) {
+            cell.value = &text.value;
+        }
+        merged.insert(field.to_key(), text.authors.clone());
+    }
+
+    let meta = CoreMeta {
         section: section_meta(core, &cells),
         merged_status: core.graph.merged_status(),
         label: core.graph.label(),
         created,
         is_linear: core.graph.is_linear(),
+        merged,
     };
+    assemble(id, identity, &cells, meta).map_or(ProjectedSection::Empty, ProjectedSection::Core)
+}
 
-    let mut responses = BTreeMap::new();
-    for (section_id, section) in sections {
-        let SectionId::Response(member) = section_id else {
-            continue;
-        };
-        if section.graph.nodes.is_empty() {
-            continue;
-        }
-
-        let owned = section.document.cells();
-        let cells = self::cells(section, &owned);
-        responses.insert(
-            *member,
-            response::view(&cells, section_meta(section, &cells)),
-        );
+fn project_response(section: &Section) -> ProjectedSection {
+    if section.graph.nodes.is_empty() {
+        return ProjectedSection::Empty;
     }
 
-    assemble(id, identity, &cells, core_meta, responses)
+    let cells = cells(section);
+    let meta = section_meta(section, &cells);
+    ProjectedSection::Response(Box::new(response::view(&cells, meta)))
 }
 
 fn section_meta(section: &Section, cells: &[Cell<'_>]) -> SectionMeta {
@@ -137,22 +181,24 @@ pub(crate) fn authored_at(hlc: Hlc, cells: &[Cell<'_>]) -> WallMs {
 }
 
 /// Returns the values that take part in the merge, sorted by field and then newest first.
-///
-/// People's values hide automatic ones. Of several automatic values, only that of the latest source version remains,
-/// so automatic changes never cause a conflict (ADR 0072).
-pub(crate) fn cells<'a>(section: &Section, owned: &'a [OwnedCell]) -> Vec<Cell<'a>> {
-    let cell = |cell: &'a OwnedCell| {
-        let node = section.graph.nodes.get(cell.writer)?;
-        Some(Cell {
-            field: FieldKey::from_key(&cell.key),
-            value: &cell.value,
-            hlc: node.hlc,
-            writer: node.id,
-            is_automatic: node.initiator.is_automatic(),
-            source_time: node.source_time,
-        })
-    };
-    let mut cells: Vec<Cell<'a>> = owned.iter().filter_map(cell).collect();
+pub(crate) fn cells(section: &Section) -> Vec<Cell<'_>> {
+    let mut cells = Vec::new();
+    for node in section.graph.iter() {
+        for current in node
+            .writes
+            .iter()
+            .filter_map(|write| write.current.as_deref())
+        {
+            cells.push(Cell {
+                field: FieldKey::from_key(&current.key),
+                value: &current.value,
+                hlc: node.hlc,
+                writer: node.id,
+                precedence: node.precedence(),
+                parsed: Some(&current.parsed),
+            });
+        }
+    }
     sort_cells(&mut cells);
 
     let mut shown = Vec::with_capacity(cells.len());
@@ -161,27 +207,22 @@ pub(crate) fn cells<'a>(section: &Section, owned: &'a [OwnedCell]) -> Vec<Cell<'
             "parts" | "received_at" | ISSUED_AT | MODIFIED_AT => shown.extend(group),
             // Keep the serial number that was assigned first, because people may already have quoted it.
             SERIAL => shown.extend(group.last()),
-            _ if group.iter().any(|cell| !cell.is_automatic) => {
-                shown.extend(group.iter().filter(|cell| !cell.is_automatic));
+            _ => {
+                let highest = group.iter().map(|cell| cell.precedence).max();
+                shown.extend(group.iter().filter(|cell| Some(cell.precedence) == highest));
             }
-            _ => shown.extend(
-                group
-                    .iter()
-                    .max_by_key(|cell| (cell.source_time, cell.hlc, cell.writer)),
-            ),
         }
     }
 
     shown
 }
 
-/// Builds a view from the sorted cells of the core section and the projected responses.
+/// Builds a view without responses from the sorted cells of the core section.
 pub(crate) fn assemble(
     id: RecordId,
     identity: &Identity,
     cells: &[Cell<'_>],
     core: CoreMeta,
-    responses: BTreeMap<MemberCode, response::ProjectedResponse>,
 ) -> Option<View> {
     let header = ViewHeader {
         id,
@@ -191,7 +232,7 @@ pub(crate) fn assemble(
         core,
     };
     match identity.kind {
-        RecordKind::Alert => Some(View::Alert(Box::new(alert::view(header, cells, responses)))),
+        RecordKind::Alert => Some(View::Alert(Box::new(alert::view(header, cells)))),
         RecordKind::Contact => Some(View::Contact(Box::new(contact::view(header, cells)))),
         RecordKind::Part => part::view(header, cells).map(|part| View::Part(Box::new(part))),
     }

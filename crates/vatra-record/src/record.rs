@@ -1,6 +1,7 @@
 //! The record CRDT: authorises changes, buffers them until their dependencies arrive, and applies them in causal order.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use thiserror::Error;
 use vatra_model::change::{Change, Create, Edit, Initiator, Op, Seen, TLP, Value};
@@ -12,9 +13,12 @@ use vatra_model::{Audience, ChangeId, Hlc, Incarnation, MemberCode, NodeKey, Rec
 
 use crate::authority::{self, Identity, RejectReason};
 use crate::effect::{ChangeKind, assigned_label};
-use crate::graph::Write;
+use crate::graph::{CurrentValue, Node};
 use crate::project;
 use crate::section::{Section, SectionChange};
+
+/// Approximate memory in bytes of an empty section and its view.
+const SECTION_OVERHEAD_BYTES: usize = 1024;
 
 /// A change with the metadata of the verified entry that carries it.
 #[derive(Clone, Copy, Debug)]
@@ -79,17 +83,16 @@ pub enum SuppressionReason {
     /// The author's content or history in the section would exceed its limit.
     #[error("the section has reached its limit of changes or bytes")]
     SectionFull,
-    /// Automerge failed to apply the change.
-    #[error("failed to apply the change to the Automerge document")]
-    Underivable,
 }
 
 /// The replicated state of one alert, contact or part, built from the changes received so far.
+///
+/// Cloning is cheap: clones share their sections, and an edit copies only the list of changes of its own section.
 #[derive(Clone)]
 pub struct Record {
     pub(crate) id: RecordId,
     pub(crate) identity: Option<Identity>,
-    pub(crate) sections: BTreeMap<SectionId, Section>,
+    pub(crate) sections: BTreeMap<SectionId, Arc<Section>>,
 }
 
 impl Record {
@@ -253,13 +256,13 @@ impl Record {
     }
 
     fn section(&mut self, id: SectionId) -> &mut Section {
-        self.sections.entry(id).or_insert_with(Section::new)
+        Arc::make_mut(self.sections.entry(id).or_default())
     }
 
     /// Drops the buffered changes that turn out to be unauthorised once the create has defined the writers.
     fn drop_unauthorised_waiting(&mut self, identity: &Identity) {
         for (id, section) in &mut self.sections {
-            section.waiting.retain(|_, body| {
+            Arc::make_mut(section).waiting.retain(|_, body| {
                 identity.audience.is_none() && identity.allows(body.author, *id).is_ok()
             });
         }
@@ -273,7 +276,7 @@ impl Record {
             return;
         };
         for (id, section) in &mut self.sections {
-            section.apply_ready(SectionSchema::of(identity.kind, *id));
+            Arc::make_mut(section).apply_ready(SectionSchema::of(identity.kind, *id));
         }
     }
 
@@ -410,7 +413,7 @@ impl Record {
             .sections
             .get(&section)
             .into_iter()
-            .flat_map(|section| &section.graph.nodes);
+            .flat_map(|section| section.graph.iter());
         Section::newest_deps(nodes.filter(|node| heads.binary_search(&node.id).is_ok()))
     }
 
@@ -487,26 +490,38 @@ impl Record {
             .sum()
     }
 
-    /// Returns the approximate size in bytes of the record's content and causal graphs, as an estimate of its storage
-    /// cost.
+    /// Returns the approximate memory in bytes that the record uses once its view has been built.
     #[must_use]
     pub fn weight(&self) -> usize {
-        let nodes = self
+        let mut bytes = self.sections.len() * SECTION_OVERHEAD_BYTES;
+        for node in self
             .sections
             .values()
-            .flat_map(|section| &section.graph.nodes);
-
-        let size = |write: &Write| {
-            size_of::<Write>()
-                + if write.is_live {
-                    write.bytes as usize
-                } else {
-                    0
+            .flat_map(|section| section.graph.iter())
+        {
+            bytes += size_of::<Node>() + size_of_val(&node.writes[..]);
+            for write in &node.writes {
+                bytes += write.outline.as_deref().map_or(0, size_of_val);
+                if write.current.is_some() {
+                    // A value is held as it was written, in parsed form, and possibly as JSON.
+                    bytes += size_of::<CurrentValue>() + 3 * write.bytes as usize;
                 }
+            }
+        }
+
+        bytes
+    }
+
+    /// Returns the changes to the core section that the author of `change` had seen, or nothing if it is unknown.
+    #[must_use]
+    pub fn causal_past(&self, change: &ChangeId) -> BTreeSet<ChangeId> {
+        let Some(core) = self.sections.get(&SectionId::Core) else {
+            return BTreeSet::new();
         };
-        nodes
-            .map(|node| size_of::<ChangeId>() + node.writes.iter().map(size).sum::<usize>())
-            .sum()
+
+        let node = core.graph.iter().find(|node| node.id == *change);
+        let past = core.graph.past_of(node);
+        core.graph.marked(&past).map(|node| node.id).collect()
     }
 
     /// Returns the view of a part and the highest usage among its writers, or `None` if the record is not a part.

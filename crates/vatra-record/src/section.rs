@@ -1,7 +1,7 @@
-//! State of one section: its document, its causal graph, and a buffer of changes with missing dependencies.
+//! State of one section: its causal graph with the current values, and a buffer of changes with missing dependencies.
 
 use std::collections::BTreeMap;
-use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::{Arc, OnceLock};
 
 use vatra_model::change::{ActorId, Edit, Initiator, Op, Seen, Value};
 use vatra_model::limits::{CHANGE_DEPS_MAX, CHANGE_SEEN_MAX, PENDING_CHANGES_MAX};
@@ -10,12 +10,13 @@ use vatra_model::schema::alert_elements::SourceState;
 use vatra_model::{ChangeId, Hlc, MemberCode, NodeKey};
 
 use crate::budget::Usage;
-use crate::document::Document;
 use crate::effect::{
     ChangeKind, Effect, FieldKey, KeyHash, assigned_label, assigned_status, digest, effect_of, ends,
 };
-use crate::graph::{Graph, Node, Write, join};
+use crate::graph::{CurrentValue, Graph, Node, Write, join};
+use crate::project::ProjectedSection;
 use crate::record::{ApplyOutcome, Editor, SuppressionReason};
+use crate::text;
 
 /// The content and authorship of a change to a section.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -58,25 +59,18 @@ impl SectionChange {
 }
 
 /// One section of a record.
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub(crate) struct Section {
-    pub(crate) document: Document,
     pub(crate) graph: Graph,
     pub(crate) waiting: BTreeMap<ChangeId, SectionChange>,
+    /// The section's share of the view, kept until the graph changes.
+    pub(crate) projected: OnceLock<Arc<ProjectedSection>>,
 }
 
 /// The last value that a change assigns to each key, or `None` for a deletion. In the order of [`Node::writes`].
 type Assignments<'a> = Vec<(FieldKey<'a>, Option<&'a Value>)>;
 
 impl Section {
-    pub(crate) fn new() -> Section {
-        Section {
-            document: Document::new(),
-            graph: Graph::default(),
-            waiting: BTreeMap::new(),
-        }
-    }
-
     pub(crate) fn has_or_buffers(&self, id: &ChangeId) -> bool {
         self.graph.contains(id) || self.waiting.contains_key(id)
     }
@@ -137,25 +131,36 @@ impl Section {
         change: &SectionChange,
     ) -> ApplyOutcome {
         let (mut node, assignments) = self.node_of(schema, id, change);
-        node.suppression = match self.graph.admit(&node, ends(&change.ops)) {
-            Some(usage) => {
-                node.usage = usage;
-                self.write(&mut node, &assignments).err()
-            }
-            None => Some(SuppressionReason::SectionFull),
-        };
+        self.projected.take();
 
-        if !node.is_applied() {
+        let Some(usage) = self.graph.admit(&node, ends(&change.ops)) else {
+            let reason = SuppressionReason::SectionFull;
+            node.suppression = Some(reason);
             node.writes = Vec::new();
             node.seen = Vec::new();
             node.usage = self.graph.usage_after_suppressed(&node);
+            self.graph.push(node);
+            return ApplyOutcome::Suppressed(reason);
+        };
+        node.usage = usage;
+
+        let mut texts = Vec::new();
+        for (write, (field, value)) in node.writes.iter_mut().zip(assignments) {
+            let Some(value) = value else { continue };
+            write.current = Some(CurrentValue::new(field.to_key(), value.clone()));
+            if text::is_merged(schema, field) {
+                write.outline = text::outline(value);
+                texts.push(write.key);
+            }
         }
 
-        let outcome = node
-            .suppression
-            .map_or(ApplyOutcome::Applied, ApplyOutcome::Suppressed);
-        self.graph.nodes.push(node);
-        outcome
+        self.drop_replaced_values(&mut node);
+        self.graph.push(node);
+        for key in texts {
+            text::limit_outlines(&mut self.graph, key);
+        }
+
+        ApplyOutcome::Applied
     }
 
     /// Returns whether a change whose dependencies are present stays within the section limits.
@@ -164,7 +169,7 @@ impl Section {
         self.graph.admit(&node, ends(&change.ops)).is_some()
     }
 
-    /// Builds the graph node of a change, with its writes sorted by key hash.
+    /// Builds the graph node of a change, with its writes sorted by key hash but without their values.
     fn node_of<'a>(
         &self,
         schema: Option<SectionSchema>,
@@ -192,7 +197,8 @@ impl Section {
             key: *key,
             bytes: value.map_or(0, |value| field.size_with(value)),
             digest: value.filter(|_| is_baseline).and_then(digest),
-            is_live: value.is_some(),
+            current: None,
+            outline: None,
         });
 
         let deps: Vec<usize> = change
@@ -222,73 +228,37 @@ impl Section {
         (node, assignments.into_values().collect())
     }
 
-    /// Removes the values that the new change `node` replaces, and stores those of its own that nothing has replaced.
-    ///
-    /// On failure, the section is unchanged.
-    fn write(
-        &mut self,
-        node: &mut Node,
-        assignments: &Assignments<'_>,
-    ) -> Result<(), SuppressionReason> {
+    /// Drops the values that the new change `node` replaces, and those of its own that a stored change has replaced.
+    fn drop_replaced_values(&mut self, node: &mut Node) {
         let past = self.graph.past(&node.deps, &node.seen);
         let future = self.graph.future(node);
+
         let mut replaced = Vec::new();
-        let mut deleted = Vec::new();
-        let mut freed_bytes = 0;
-        let mut live_bytes = 0;
-        for (index, other) in self.graph.nodes.iter().enumerate() {
+        for (index, other) in self.graph.iter().enumerate() {
             let wins = !future[index] && deletion_wins(node, other);
             let loses = !past[index] && deletion_wins(other, node);
+
             for (position, old) in other.writes.iter().enumerate() {
-                live_bytes += if old.is_live { old.bytes as usize } else { 0 };
-                if !(old.is_live || future[index] || loses) {
+                if old.current.is_none() && !future[index] && !loses {
                     continue;
                 }
-
-                let Ok(own) = node
-                    .writes
-                    .binary_search_by_key(&old.key, |write| write.key)
-                else {
+                let Some(own) = node.position_of(old.key) else {
                     continue;
                 };
 
-                let (field, value) = assignments[own];
-                if old.is_live && (past[index] || (wins && value.is_none())) {
+                let new = &mut node.writes[own];
+                if old.current.is_some() && (past[index] || (wins && new.bytes == 0)) {
                     replaced.push((index, position));
-                    deleted.push((field, index));
-                    freed_bytes += old.bytes as usize;
                 }
-
-                node.writes[own].is_live &= !(future[index] || (loses && old.bytes == 0));
+                if future[index] || (loses && old.bytes == 0) {
+                    new.current = None;
+                }
             }
         }
 
-        let live = assignments
-            .iter()
-            .zip(&node.writes)
-            .filter(|(_, write)| write.is_live);
-        let index = self.graph.nodes.len();
-        let added: Vec<_> = live
-            .filter_map(|((field, value), _)| Some(((*field, index), (*value)?)))
-            .collect();
-        if !(added.is_empty() && deleted.is_empty()) {
-            // The update works on a copy, because Automerge may panic and leave a document partly modified.
-            let updated = catch_unwind(AssertUnwindSafe(|| {
-                #[cfg(test)]
-                provoke_panic(assignments);
-                self.document
-                    .updated(&deleted, &added, freed_bytes, live_bytes)
-            }));
-            self.document = updated
-                .ok()
-                .and_then(Result::ok)
-                .ok_or(SuppressionReason::Underivable)?;
-        }
-
         for (index, position) in replaced {
-            self.graph.nodes[index].writes[position].is_live = false;
+            self.graph.write_mut(index, position).current = None;
         }
-        Ok(())
     }
 
     /// Returns the sorted ids of the newest [`CHANGE_DEPS_MAX`] of `heads`.
@@ -312,7 +282,7 @@ impl Section {
         let heads = graph
             .member_heads()
             .into_iter()
-            .map(|head| &graph.nodes[head]);
+            .map(|head| &*graph.nodes[head]);
         let deps = Section::newest_deps(heads.filter(|head| head.author == editor.member));
         if !is_shared {
             return (deps, Seen::default());
@@ -357,19 +327,3 @@ fn deletion_wins(deleter: &Node, writer: &Node) -> bool {
     let is_later = writer.source_time.is_some() && deleter.source_time > writer.source_time;
     writer.initiator.is_automatic() && (is_later || !deleter.initiator.is_automatic())
 }
-
-/// Simulates an Automerge panic when a change contains a trigger value.
-#[cfg(test)]
-fn provoke_panic(assignments: &Assignments<'_>) {
-    let is_trigger = |value: &Value| matches!(value, Value::Text(text) if text == "panic, please");
-    assert!(
-        !assignments
-            .iter()
-            .filter_map(|(_, value)| *value)
-            .any(is_trigger),
-        "injected panic"
-    );
-}
-
-#[cfg(test)]
-mod tests;

@@ -1,12 +1,15 @@
 //! Record snapshots for the node's own store.
 //!
+//! A snapshot is a header followed by segments. Each segment holds a few consecutive changes of one section with their
+//! current values, so an edit modifies only the last segment of its section and those whose values it replaces.
+//!
 //! Snapshots are never sent to other nodes. A node of another version rebuilds the record from its changes instead of
 //! loading it.
 
 mod bytes;
 
 use std::collections::BTreeMap;
-use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
 
 use thiserror::Error;
 use vatra_model::change::{ActorId, Change, Edit, IdSeed, Initiator, RecordKind};
@@ -17,14 +20,26 @@ use vatra_model::{Audience, ChangeId, Hlc, MemberCode, NodeKey, RecordId, Sectio
 
 use crate::authority::Identity;
 use crate::budget::Usage;
-use crate::document::Document;
-use crate::graph::{Graph, Node, Write};
+use crate::graph::{CurrentValue, Graph, Node, Write};
 use crate::record::{Record, SuppressionReason};
 use crate::section::{Section, SectionChange};
 use crate::snapshot::bytes::{Reader, Writer};
+use crate::text::Fingerprint;
 
-/// Snapshot version. Increment it when the layout, the schema or the Automerge version changes.
-const VERSION: u8 = 4;
+/// Snapshot version. Increment it when the layout or the schema changes.
+const VERSION: u8 = 5;
+
+/// Number of changes in a full segment.
+const SEGMENT_CHANGES: usize = 8;
+
+/// A part of a snapshot that can be replaced on its own.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Segment {
+    /// Identifies the segment within its record. Segments follow the header in ascending order of their keys.
+    pub key: Vec<u8>,
+    /// The encoded changes.
+    pub bytes: Vec<u8>,
+}
 
 /// Failure to load a snapshot.
 ///
@@ -51,6 +66,69 @@ impl Record {
     /// Serialises the record to a snapshot for [`Record::load`].
     #[must_use]
     pub fn save(&self) -> Vec<u8> {
+        let mut saved = self.save_header();
+        for segment in self.save_segments(&Record::new(self.id)) {
+            saved.extend(segment.bytes);
+        }
+
+        saved
+    }
+
+    /// Returns whether this record has all changes of `earlier` in the same order, and so has each of its segments.
+    #[must_use]
+    pub fn extends(&self, earlier: &Record) -> bool {
+        earlier.sections.iter().all(|(id, old)| {
+            let Some(new) = self.sections.get(id) else {
+                return false;
+            };
+
+            let old_ids = old.graph.iter().map(|node| node.id);
+            let new_ids = new.graph.iter().map(|node| node.id);
+            Arc::ptr_eq(old, new) || new_ids.take(old.graph.nodes.len()).eq(old_ids)
+        })
+    }
+
+    /// Serialises the segments that have been added or modified since this record was cloned from `earlier`.
+    ///
+    /// Returns all segments if `earlier` is unrelated or empty. The result is sorted by key.
+    #[must_use]
+    pub fn save_segments(&self, earlier: &Record) -> Vec<Segment> {
+        let mut segments = Vec::new();
+        for (id, section) in &self.sections {
+            let nodes = &section.graph.nodes;
+            let saved = earlier
+                .sections
+                .get(id)
+                .map_or(&[][..], |old| &old.graph.nodes);
+            let is_saved = |index: usize| {
+                saved
+                    .get(index)
+                    .is_some_and(|old| Arc::ptr_eq(old, &nodes[index]))
+            };
+
+            for (number, start) in (0..).zip((0..nodes.len()).step_by(SEGMENT_CHANGES)) {
+                let indexes = start..nodes.len().min(start + SEGMENT_CHANGES);
+                if indexes.clone().all(is_saved) {
+                    continue;
+                }
+
+                let mut w = Writer::default();
+                for index in indexes {
+                    write_node(&mut w, &section.graph, index);
+                }
+                segments.push(Segment {
+                    key: segment_key(*id, number),
+                    bytes: w.into_bytes(),
+                });
+            }
+        }
+
+        segments
+    }
+
+    /// Serialises the start of the snapshot. Records with equal headers have equal segments.
+    #[must_use]
+    pub fn save_header(&self) -> Vec<u8> {
         let mut w = Writer::default();
         w.u8(VERSION);
         w.raw(&self.id.0);
@@ -72,7 +150,7 @@ impl Record {
 
         w.count(self.sections.len());
         for (id, section) in &self.sections {
-            write_section(&mut w, self.id, *id, section);
+            write_section_header(&mut w, self.id, *id, section);
         }
 
         w.into_bytes()
@@ -83,51 +161,77 @@ impl Record {
     /// # Errors
     /// Returns a [`LoadError`] if the snapshot is corrupt or has another version.
     pub fn load(saved: &[u8]) -> Result<Record, LoadError> {
-        // Automerge panics on some corrupt documents.
-        catch_unwind(AssertUnwindSafe(|| load(saved))).unwrap_or(Err(corrupt("invalid document")))
+        let mut r = Reader::new(saved);
+        match r.u8()? {
+            VERSION => {}
+            found => return Err(LoadError::OtherVersion { found }),
+        }
+
+        let id = RecordId(r.array()?);
+        let identity = match r.u8()? {
+            0 => None,
+            1 => Some(read_identity(&mut r)?),
+            form @ (2 | 3) => {
+                let exercise = if form == 3 {
+                    Some(Exercise::from_name(r.text()?).map_err(|_| corrupt("invalid exercise"))?)
+                } else {
+                    None
+                };
+                let audience = Audience::try_from(read_members(&mut r)?)
+                    .map_err(|_| corrupt("invalid audience"))?
+                    .with_exercise(exercise);
+                Some(Identity {
+                    audience: Some(audience),
+                    ..read_identity(&mut r)?
+                })
+            }
+            _ => return Err(corrupt("invalid identity")),
+        };
+
+        let mut sections = BTreeMap::new();
+        for header in r.list(read_section_header)? {
+            let mut graph = Graph::default();
+            for _ in 0..header.change_count {
+                let node = read_node(&mut r, &graph)?;
+                graph.push(node);
+            }
+            if graph.chain != header.chain {
+                return Err(corrupt("the segments do not match the header"));
+            }
+
+            let section = Section {
+                graph,
+                waiting: header.waiting,
+                ..Section::default()
+            };
+            sections.insert(header.id, Arc::new(section));
+        }
+        r.end()?;
+
+        Ok(Record {
+            id,
+            identity,
+            sections,
+        })
     }
 }
 
-fn load(saved: &[u8]) -> Result<Record, LoadError> {
-    let mut r = Reader::new(saved);
-    match r.u8()? {
-        VERSION => {}
-        found => return Err(LoadError::OtherVersion { found }),
-    }
+/// What the header of a snapshot records about one section.
+struct SectionHeader {
+    id: SectionId,
+    change_count: usize,
+    chain: [u8; 16],
+    waiting: BTreeMap<ChangeId, SectionChange>,
+}
 
-    let id = RecordId(r.array()?);
-    let identity = match r.u8()? {
-        0 => None,
-        1 => Some(read_identity(&mut r)?),
-        form @ (2 | 3) => {
-            let exercise = if form == 3 {
-                Some(Exercise::from_name(r.text()?).map_err(|_| corrupt("invalid exercise"))?)
-            } else {
-                None
-            };
-            let audience = Audience::try_from(read_members(&mut r)?)
-                .map_err(|_| corrupt("invalid audience"))?
-                .with_exercise(exercise);
-            Some(Identity {
-                audience: Some(audience),
-                ..read_identity(&mut r)?
-            })
-        }
-        _ => return Err(corrupt("invalid identity")),
+/// Returns a key that sorts by section, in the order of [`SectionId`], and then by segment number.
+fn segment_key(section: SectionId, number: u32) -> Vec<u8> {
+    let member = match section {
+        SectionId::Core => [0; 8],
+        SectionId::Response(member) => member.padded(),
     };
 
-    let mut sections = BTreeMap::new();
-    for _ in 0..r.count()? {
-        let (section_id, section) = read_section(&mut r)?;
-        sections.insert(section_id, section);
-    }
-
-    r.end()?;
-    Ok(Record {
-        id,
-        identity,
-        sections,
-    })
+    [&member[..], &number.to_be_bytes()].concat()
 }
 
 fn write_identity(w: &mut Writer, identity: &Identity) {
@@ -182,18 +286,14 @@ fn read_member(r: &mut Reader<'_>) -> Result<MemberCode, LoadError> {
         .map_err(|_| corrupt("invalid member code"))
 }
 
-fn write_section(w: &mut Writer, record: RecordId, id: SectionId, section: &Section) {
+fn write_section_header(w: &mut Writer, record: RecordId, id: SectionId, section: &Section) {
     match id {
         SectionId::Core => w.text(""),
         SectionId::Response(member) => w.text(member.as_str()),
     }
 
-    w.count(section.document.garbage_bytes);
-    w.blob(&section.document.save());
     w.count(section.graph.nodes.len());
-    for index in 0..section.graph.nodes.len() {
-        write_node(w, &section.graph, index);
-    }
+    w.raw(&section.graph.chain);
 
     w.count(section.waiting.len());
     for (change_id, body) in &section.waiting {
@@ -201,20 +301,14 @@ fn write_section(w: &mut Writer, record: RecordId, id: SectionId, section: &Sect
     }
 }
 
-fn read_section(r: &mut Reader<'_>) -> Result<(SectionId, Section), LoadError> {
+fn read_section_header(r: &mut Reader<'_>) -> Result<SectionHeader, LoadError> {
     let id = match r.text()? {
         "" => SectionId::Core,
         member => SectionId::Response(member.parse().map_err(|_| corrupt("invalid section"))?),
     };
 
-    let garbage_bytes = r.count()?;
-    let document =
-        Document::load(r.blob()?, garbage_bytes).map_err(|_| corrupt("invalid document"))?;
-    let mut graph = Graph::default();
-    for _ in 0..r.count()? {
-        let node = read_node(r, &graph)?;
-        graph.nodes.push(node);
-    }
+    let change_count = r.count()?;
+    let chain = r.array()?;
 
     let mut waiting = BTreeMap::new();
     for _ in 0..r.count()?.min(PENDING_CHANGES_MAX + 1) {
@@ -222,14 +316,12 @@ fn read_section(r: &mut Reader<'_>) -> Result<(SectionId, Section), LoadError> {
         waiting.insert(change_id, body);
     }
 
-    Ok((
+    Ok(SectionHeader {
         id,
-        Section {
-            document,
-            graph,
-            waiting,
-        },
-    ))
+        change_count,
+        chain,
+        waiting,
+    })
 }
 
 /// Code for a change that sets no status, or no label. No `AlertStatus` or `Tlp` has this number.
@@ -242,7 +334,7 @@ fn write_node(w: &mut Writer, graph: &Graph, index: usize) {
     let is_new_actor = previous
         .is_none_or(|previous| (previous.author, previous.actor) != (node.author, node.actor));
     let is_full = node.suppression == Some(SuppressionReason::SectionFull);
-    let is_underivable = node.suppression == Some(SuppressionReason::Underivable);
+
     let has_time = node.source_time.is_some();
     w.flags([
         is_new_actor,
@@ -251,7 +343,6 @@ fn write_node(w: &mut Writer, graph: &Graph, index: usize) {
         node.is_baseline,
         node.is_newer,
         is_full,
-        is_underivable,
     ]);
 
     if is_new_actor {
@@ -283,13 +374,62 @@ fn write_node(w: &mut Writer, graph: &Graph, index: usize) {
 
     w.count(node.writes.len());
     for write in &node.writes {
-        w.flags([write.is_live, write.digest.is_some()]);
-        w.raw(&write.key.to_le_bytes());
-        w.u32(write.bytes);
-        for digest in write.digest.iter() {
-            w.u64(*digest);
+        write_assignment(w, write);
+    }
+}
+
+fn write_assignment(w: &mut Writer, write: &Write) {
+    w.flags([
+        write.digest.is_some(),
+        write.current.is_some(),
+        write.outline.is_some(),
+    ]);
+    w.raw(&write.key.to_le_bytes());
+    w.u32(write.bytes);
+
+    if let Some(digest) = write.digest {
+        w.u64(digest);
+    }
+    if let Some(current) = &write.current {
+        w.text(&current.key);
+        w.value(&current.value);
+    }
+    if let Some(outline) = &write.outline {
+        w.count(outline.len());
+        for paragraph in outline.iter() {
+            w.u64(paragraph.hash);
+            w.u64(paragraph.sketch);
         }
     }
+}
+
+fn read_assignment(r: &mut Reader<'_>) -> Result<Write, LoadError> {
+    let [has_digest, has_value, has_outline] = r.flags()?;
+    let mut write = Write {
+        key: u128::from_le_bytes(r.array()?),
+        bytes: r.u32()?,
+        digest: None,
+        current: None,
+        outline: None,
+    };
+
+    if has_digest {
+        write.digest = Some(r.u64()?);
+    }
+    if has_value {
+        let key = r.text()?.to_owned();
+        write.current = Some(CurrentValue::new(key, r.value()?));
+    }
+    if has_outline {
+        let paragraphs = r.list(|r| {
+            let hash = r.u64()?;
+            let sketch = r.u64()?;
+            Ok(Fingerprint { hash, sketch })
+        })?;
+        write.outline = Some(paragraphs.into());
+    }
+
+    Ok(write)
 }
 
 /// Reads the node that follows those in `graph`.
@@ -301,7 +441,6 @@ fn read_node(r: &mut Reader<'_>, graph: &Graph) -> Result<Node, LoadError> {
         is_baseline,
         is_newer,
         is_full,
-        is_underivable,
     ] = r.flags()?;
     let (author, actor) = match graph.nodes.last().filter(|_| !is_new_actor) {
         Some(previous) => (previous.author, previous.actor),
@@ -329,26 +468,9 @@ fn read_node(r: &mut Reader<'_>, graph: &Graph) -> Result<Node, LoadError> {
     })?;
 
     let seen = r.list(|r| Ok((ActorId(r.u64()?), r.u32()?)))?;
-    let writes = r.list(|r| {
-        let [is_live, has_digest] = r.flags()?;
-        let key = u128::from_le_bytes(r.array()?);
-        let bytes = r.u32()?;
-        Ok(Write {
-            key,
-            bytes,
-            digest: has_digest.then(|| r.u64()).transpose()?,
-            is_live,
-        })
-    })?;
+    let writes = r.list(read_assignment)?;
 
-    let suppression = if is_full {
-        Some(SuppressionReason::SectionFull)
-    } else if is_underivable {
-        Some(SuppressionReason::Underivable)
-    } else {
-        None
-    };
-
+    let suppression = is_full.then_some(SuppressionReason::SectionFull);
     let depth = graph.depth_after(&deps);
     Ok(Node {
         id,

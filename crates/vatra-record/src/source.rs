@@ -8,7 +8,7 @@ use vatra_model::change::{ISSUED_AT, MODIFIED_AT, Op, SERIAL, TLP, Value};
 use vatra_model::schema::{Join, Rule, SectionSchema, SetJoin};
 
 use crate::effect::{ChangeKind, Effect, FieldKey, KeyHash, assigned_label, digest, effect_of};
-use crate::graph::Node;
+use crate::graph::{Node, Precedence};
 use crate::project::{Cell, cells};
 use crate::record::Record;
 
@@ -66,8 +66,8 @@ impl Record {
         }
 
         let now = state(schema, now);
-        let owned = core.document.cells();
-        let cells = cells(core, &owned);
+
+        let cells = cells(core);
         let local: BTreeMap<FieldKey<'_>, &[Cell<'_>]> = cells
             .chunk_by(|a, b| a.field == b.field)
             .map(|group| (group[0].field, group))
@@ -81,7 +81,7 @@ impl Record {
             let value = now.get(&field).copied();
             let old = match values {
                 // After concurrent imports, the value that is shown is the one to compare with.
-                [cell] if cell.is_automatic => digest(cell.value),
+                [cell] if cell.precedence != Precedence::Person => digest(cell.value),
                 _ => before.get(&field.hash()).copied().flatten(),
             };
 

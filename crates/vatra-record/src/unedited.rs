@@ -1,4 +1,4 @@
-//! Fast path for the common case of a record with one create and no edits. Builds the view without Automerge.
+//! Fast path for the common case of a record with one create and no edits. Builds the view without a causal graph.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use vatra_model::{ChangeId, Hlc, MemberCode, RecordId};
 
 use crate::authority::Identity;
 use crate::effect::{ChangeKind, Effect, assigned_label, assigned_status, effect_of};
-use crate::graph::MergedStatus;
+use crate::graph::{MergedStatus, Precedence};
 use crate::project::{self, Cell, CoreMeta, SectionMeta};
 
 /// Returns the view of a record that consists of a single create, identical to that of [`crate::Record::view`].
@@ -28,7 +28,7 @@ pub fn view_of_create(
     let mut is_newer = false;
     let mut cells: Vec<Cell<'_>> = Vec::with_capacity(create.ops.len());
     let mut repeats = false;
-    let is_automatic = create.initiator.is_automatic();
+
     for op in &create.ops {
         match effect_of(schema, ChangeKind::Create, op) {
             Effect::Put(field, value) => cells.push(Cell {
@@ -36,8 +36,9 @@ pub fn view_of_create(
                 value,
                 hlc,
                 writer: id,
-                is_automatic,
-                source_time: None,
+                // No value is concurrent with another, so the rank has no effect.
+                precedence: Precedence::Person,
+                parsed: None,
             }),
             Effect::Delete(field) => cells.retain(|cell| cell.field != field),
             Effect::Ignored => {}
@@ -72,6 +73,7 @@ pub fn view_of_create(
         label: assigned_label(schema, ChangeKind::Create, &create.ops),
         created: hlc,
         is_linear: true,
+        merged: BTreeMap::new(),
     };
-    project::assemble(record, &identity, &cells, core, BTreeMap::new())
+    project::assemble(record, &identity, &cells, core)
 }

@@ -74,7 +74,7 @@ pub fn sighted_indicators(alert: &AlertView) -> Vec<(MemberCode, &Sighting, &Ind
             .filter(|sighting| !replaced.contains(&sighting.id))
         {
             for id in sighting.of.iter() {
-                by_id.entry(id).or_default().push((*member, sighting));
+                by_id.entry(id).or_default().push((*member, &**sighting));
             }
         }
     }

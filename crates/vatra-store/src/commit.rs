@@ -36,6 +36,10 @@ pub struct Commit {
     pub ids: Vec<(RecordId, IdRow)>,
     /// Documents of edited records, in the caller's encoding.
     pub documents: Vec<(RecordId, Vec<u8>)>,
+    /// Further rows of those documents to insert (`Some`) or delete (`None`), by record and non-empty key.
+    ///
+    /// The caller must delete the segments of a record that it deletes.
+    pub segments: BTreeMap<(RecordId, Vec<u8>), Option<Vec<u8>>>,
     /// Store-wide values.
     pub meta: Vec<(MetaKey, Vec<u8>)>,
     /// Small auxiliary rows to insert (`Some`) or delete (`None`).
@@ -125,6 +129,7 @@ impl Commit {
             + self.stream.len()
             + self.ids.len()
             + self.documents.len()
+            + self.segments.len()
             + self.meta.len()
             + self.index.len()
             + self.site.len()
@@ -199,6 +204,13 @@ impl Commit {
 
         for (record, bytes) in &self.documents {
             rows.put(Space::Documents, &record.0, bytes);
+        }
+        for ((record, key), bytes) in &self.segments {
+            let key = [&record.0[..], key].concat();
+            match bytes {
+                Some(bytes) => rows.put(Space::Documents, &key, bytes),
+                None => rows.0.delete(Space::Documents, &key),
+            }
         }
 
         for (key, bytes) in &self.meta {

@@ -398,8 +398,14 @@ impl<'a> Checker<'a> {
                 self.check_record_at(record, position)
             }
             Space::Documents => {
-                let record = RecordId::from_slice(key).ok_or(bad_key)?;
+                let (record, segment) = key.split_first_chunk().ok_or(bad_key)?;
+                let record = RecordId(*record);
                 self.require_id(record)?;
+                if !segment.is_empty() {
+                    // The inspector checks the segments together with their document.
+                    return Ok(());
+                }
+
                 self.inspector
                     .document(record, value)
                     .map_err(FindingKind::Content)

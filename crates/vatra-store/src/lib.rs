@@ -78,6 +78,6 @@ pub use rebuild::REBUILD_RECORDS_MAX;
 pub use rows::{EntryRow, IdRow, MetaKey, StrayRow, StreamRow};
 pub use salvage::{FileSpan, Salvage};
 pub use scrub::{CORRUPT_ROWS_MAX, ScrubReport};
-pub use snapshot::{Counts, ReadError, SmallRows, Snapshot};
+pub use snapshot::{Counts, ReadError, SegmentRow, SmallRows, Snapshot};
 pub use space::Space;
 pub use store::{CACHE_BYTES_DEFAULT, OpenOptions, Store, StoreHealth};

@@ -137,8 +137,6 @@ impl Reader {
         ids_after(after: Option<RecordId>, limit: usize) -> Page<(RecordId, IdRow), RecordId>;
         /// Calls [`Snapshot::document`] on a new snapshot.
         document(record: RecordId) -> Option<Vec<u8>>;
-        /// Calls [`Snapshot::documents_after`] on a new snapshot.
-        documents_after(after: Option<RecordId>, limits: PageLimits) -> Page<(RecordId, Vec<u8>), RecordId>;
         /// Calls [`Snapshot::last_position`] on a new snapshot.
         last_position() -> Position;
         /// Calls [`Snapshot::stream_row`] on a new snapshot.

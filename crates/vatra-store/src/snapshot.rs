@@ -41,10 +41,19 @@ pub struct Counts {
     pub strays: u64,
     /// The number of records that have, or once had, a stream row.
     pub records: u64,
-    /// The number of edited records.
+    /// The number of document rows, including segments.
     pub documents: u64,
     /// The number of stream rows.
     pub changes: u64,
+}
+
+/// A stored segment of a document.
+#[derive(Debug)]
+pub struct SegmentRow {
+    /// The key of the segment within its document.
+    pub key: Vec<u8>,
+    /// The contents, or an error if they are corrupt.
+    pub bytes: Result<Vec<u8>, ReadError>,
 }
 
 /// A page of small key-value rows.
@@ -267,28 +276,40 @@ impl Snapshot {
         self.value(Space::Documents, &record.0)
     }
 
-    /// Returns documents in record ID order, starting after `after` or at the first document.
+    /// Returns all segments of the document of `record` in key order, each with its key.
     ///
     /// # Errors
-    /// See [`ReadError`].
-    pub fn documents_after(
-        &self,
-        after: Option<RecordId>,
-        limits: PageLimits,
-    ) -> Result<Page<(RecordId, Vec<u8>), RecordId>, ReadError> {
-        let from = after.map(|record| successor(&record.0));
+    /// Fails if the engine cannot be read. A corrupt segment is returned as an error beside its key.
+    pub fn segments(&self, record: RecordId) -> Result<Vec<SegmentRow>, ReadError> {
+        let from = successor(&record.0);
         let range = KeyRange {
-            from: from.as_deref(),
+            from: Some(&from),
             to: None,
         };
-        self.page(
+
+        let mut segments = Vec::new();
+        self.engine.scan(
             Space::Documents,
             range,
             Direction::Forward,
-            limits,
-            RecordId::from_slice,
-            |record, value| Some((record, value.to_vec())),
-        )
+            &mut |key, stored| {
+                let Some(suffix) = key.strip_prefix(&record.0) else {
+                    return ControlFlow::Break(());
+                };
+
+                let bytes = match verify_checksum(Space::Documents, key, stored) {
+                    Ok(bytes) => Ok(bytes.to_vec()),
+                    Err(corruption) => Err(self.corruption_error(corruption)),
+                };
+                segments.push(SegmentRow {
+                    key: suffix.to_vec(),
+                    bytes,
+                });
+                ControlFlow::Continue(())
+            },
+        )?;
+
+        Ok(segments)
     }
 
     /// Returns a store-wide value.

@@ -128,9 +128,25 @@ fn has_plaintext_on_disk(
         is_exposed |= keyless
             .view(&snapshot, *record)
             .is_ok_and(|view| view.is_some());
-        is_exposed |= snapshot
-            .document(*record)?
-            .is_some_and(|row| DocumentRow::decode(&row).is_ok_and(|row| row.record.is_ok()));
+        let row = DocumentRow::read(&keyless.origins, &snapshot, *record);
+        is_exposed |=
+            matches!(row, Ok(Some(row)) if keyless.saved_record(&snapshot, *record, &row).is_ok());
+
+        // A plaintext segment would contain the IDs of its changes.
+        let heads = match &records[record] {
+            View::Alert(alert) => &alert.version,
+            View::Contact(contact) => &contact.version,
+            View::Part(part) => &part.version,
+        };
+        for bytes in snapshot
+            .segments(*record)?
+            .into_iter()
+            .flat_map(|row| row.bytes)
+        {
+            is_exposed |= heads
+                .iter()
+                .any(|id| bytes.windows(16).any(|part| part == id.0));
+        }
     }
 
     for position in 1..=snapshot.last_position()?.0 {

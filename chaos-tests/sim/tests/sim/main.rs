@@ -22,6 +22,7 @@ mod push_tree;
 mod quota;
 mod recovery;
 mod sealing;
+mod text;
 mod thin;
 mod trust;
 mod verdicts;

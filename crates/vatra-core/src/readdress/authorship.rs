@@ -1,12 +1,13 @@
 //! Authorship of an alert's content. Only the author of a text may disclose it more widely, so a wider copy of an alert
 //! omits what its co-writers wrote.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use vatra_model::change::{Change, Edit, Op, SectionId, Value};
 use vatra_model::draft::{AlertDraft, DraftError};
 use vatra_model::schema::alert_elements::{Keyed, Translation, write_element};
 use vatra_model::view::{AlertView, View};
+use vatra_model::{ChangeId, Hlc};
 use vatra_projection::views::Views;
 use vatra_store::Snapshot;
 
@@ -22,6 +23,8 @@ type Written = (String, String, Value);
 #[derive(Default)]
 pub(super) struct CoWriterText {
     values: BTreeSet<Written>,
+    /// The lines of the body that came from a co-writer, even if the owner has since kept or confirmed them.
+    body_lines: BTreeSet<String>,
     /// Fields from which a value has been removed.
     left_out: BTreeSet<String>,
 }
@@ -40,7 +43,11 @@ impl CoWriterText {
 
         let mut own = BTreeSet::new();
         let mut values = BTreeSet::new();
+        let mut body_lines = BTreeSet::new();
+        let body = alert.body.as_deref().unwrap_or_default();
         for alert in &lineage {
+            body_lines.extend(co_writer_lines(views, snapshot, alert, body)?);
+
             let is_copy = lineage
                 .iter()
                 .any(|earlier| alert.supersedes.contains(&earlier.id));
@@ -72,6 +79,7 @@ impl CoWriterText {
         values.retain(|value| !own.contains(value));
         Ok(CoWriterText {
             values,
+            body_lines,
             left_out: BTreeSet::new(),
         })
     }
@@ -84,7 +92,7 @@ impl CoWriterText {
     /// # Errors
     /// Fails if a co-writer wrote the title, which an alert must have.
     pub(super) fn remove_from(mut self, draft: &mut AlertDraft) -> Result<Vec<String>, LocalError> {
-        if self.values.is_empty() {
+        if self.values.is_empty() && self.body_lines.is_empty() {
             return Ok(Vec::new());
         }
 
@@ -96,14 +104,15 @@ impl CoWriterText {
             )));
         }
 
-        for (field, text) in [
-            ("body", &mut draft.body),
-            ("instruction", &mut draft.instruction),
-        ] {
-            *text = text
-                .take()
-                .filter(|text| self.keeps(field, String::new(), Value::Text(text.clone())));
+        if let Some(body) = &draft.body
+            && !self.body_lines.is_empty()
+        {
+            draft.body = without_lines(body, &self.body_lines);
+            self.left_out.insert("body".to_owned());
         }
+        draft
+            .instruction
+            .take_if(|text| !self.keeps("instruction", String::new(), Value::Text(text.clone())));
 
         draft.translations.retain(|lang, text| {
             let stored = Translation {
@@ -145,6 +154,84 @@ impl CoWriterText {
         }
         !is_foreign
     }
+}
+
+/// The changes whose body contains a certain line.
+#[derive(Default)]
+struct LineHistory {
+    /// The earliest change by the owner.
+    first_own: Option<(Hlc, ChangeId)>,
+    by_co_writers: Vec<ChangeId>,
+}
+
+/// Returns the lines of `body` that a co-writer wrote in `alert`, unless the owner wrote them before it had seen that.
+fn co_writer_lines(
+    views: &Views,
+    snapshot: &Snapshot,
+    alert: &AlertView,
+    body: &str,
+) -> Result<Vec<String>, LocalError> {
+    let mut lines = BTreeMap::new();
+    for line in body.lines().map(str::trim).filter(|line| !line.is_empty()) {
+        lines.insert(line.to_owned(), LineHistory::default());
+    }
+
+    for (entry, index) in views.changes_of(snapshot, alert.id)? {
+        let id = entry.change_id(index);
+        let change = entry.change(index)?;
+        for line in bodies(&change).flat_map(str::lines) {
+            let Some(history) = lines.get_mut(line.trim()) else {
+                continue;
+            };
+
+            let own = (entry.entry.header.hlc, id);
+            if entry.origin.member != alert.owner {
+                history.by_co_writers.push(id);
+            } else if history.first_own.is_none_or(|first| own < first) {
+                history.first_own = Some(own);
+            }
+        }
+    }
+
+    let record = views
+        .record(snapshot, alert.id)?
+        .ok_or(LocalError::NotFound(alert.id))?;
+    lines.retain(|_, history| match history.first_own {
+        _ if history.by_co_writers.is_empty() => false,
+        Some((_, own)) => {
+            let seen = record.causal_past(&own);
+            history.by_co_writers.iter().any(|id| seen.contains(id))
+        }
+        None => true,
+    });
+
+    Ok(lines.into_keys().collect())
+}
+
+/// Returns the texts that `change` assigns to the body.
+fn bodies(change: &Change) -> impl Iterator<Item = &str> {
+    let ops = match change {
+        Change::Create(create) => &create.ops[..],
+        Change::Edit(edit) if edit.section == SectionId::Core => &edit.ops,
+        _ => &[],
+    };
+
+    ops.iter().filter_map(|op| match op {
+        Op::Set {
+            field,
+            value: Value::Text(text),
+        } if field == "body" => Some(text.as_str()),
+        _ => None,
+    })
+}
+
+/// Returns `body` without the `omitted` lines, or `None` if nothing remains.
+fn without_lines(body: &str, omitted: &BTreeSet<String>) -> Option<String> {
+    let mut kept = Vec::from_iter(body.lines().filter(|line| !omitted.contains(line.trim())));
+    kept.dedup_by(|line, previous| line.is_empty() && previous.is_empty());
+
+    let text = kept.join("\n").trim().to_owned();
+    Some(text).filter(|text| !text.is_empty())
 }
 
 /// Returns `alert` and the stored alerts of the same owner that it supersedes, directly or not.

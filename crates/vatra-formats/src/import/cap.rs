@@ -11,6 +11,7 @@ mod feed;
 mod info;
 mod xml;
 
+use std::borrow::Borrow;
 use std::collections::BTreeMap;
 
 use roxmltree::Node;
@@ -43,13 +44,16 @@ const REASON_CHARS_MAX: usize = 200;
 
 /// Returns the external IDs of all CAP messages that a draft or alert records. It is empty for other formats.
 #[must_use]
-pub fn message_ids(external_id: Option<&str>, timeline: &[TimelineEntry]) -> Vec<String> {
+pub fn message_ids(
+    external_id: Option<&str>,
+    timeline: &[impl Borrow<TimelineEntry>],
+) -> Vec<String> {
     let Some(prefix) = external_id.and_then(sender_prefix) else {
         return Vec::new();
     };
     let identifiers = timeline
         .iter()
-        .filter_map(|entry| entry.text.strip_prefix(MESSAGE_ENTRY));
+        .filter_map(|entry| entry.borrow().text.strip_prefix(MESSAGE_ENTRY));
     identifiers
         .map(|identifier| format!("{prefix}{identifier}"))
         .collect()

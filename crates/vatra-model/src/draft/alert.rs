@@ -226,7 +226,11 @@ impl AlertDraft {
             vulnerabilities: alert.vulnerabilities,
             indicators: alert.indicators,
             attachments: alert.attachments,
-            timeline: alert.timeline,
+            timeline: alert
+                .timeline
+                .iter()
+                .map(|entry| TimelineEntry::clone(entry))
+                .collect(),
             supersedes: alert.supersedes,
             related: alert.related,
             actions: alert.actions,

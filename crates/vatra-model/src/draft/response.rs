@@ -189,7 +189,7 @@ impl ResponseDraft {
         // Comments cannot be removed, so they must leave room for the rest of the response.
         let bytes = comments
             .iter()
-            .map(|comment| write_element(comment).len())
+            .map(|comment| comment.json().get().len())
             .sum::<usize>();
         let is_full = comments.len() >= COMMENTS_MAX || bytes >= SECTION_BYTES_MAX / 2;
         let is_note_dropped = is_same_note || (self.note.as_new().is_some() && is_full);
@@ -225,10 +225,12 @@ impl ResponseDraft {
             ));
         }
 
-        let number = alert
-            .comments()
-            .last()
-            .map_or(1, |(_, last)| last.number.saturating_add(1));
+        let thread = alert
+            .responses
+            .values()
+            .flat_map(|response| &response.comments);
+        let last = thread.map(|comment| comment.number).max();
+        let number = last.map_or(1, |last| last.saturating_add(1));
         let id = id.unwrap_or_else(|| {
             hex::encode(&Sha256::digest(format!("{number} {now} {by} {text}"))[..8])
         });
@@ -367,7 +369,7 @@ impl ResponseDraft {
         let new: Vec<Sighting> = self
             .sightings
             .into_iter()
-            .filter(|sighting| !existing.contains(sighting))
+            .filter(|sighting| existing.iter().all(|known| **known != *sighting))
             .collect();
         check::count("sightings", existing.len() + new.len(), SIGHTINGS_MAX)?;
         ops.elements("sightings", &new)?;

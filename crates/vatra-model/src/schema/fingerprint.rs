@@ -8,7 +8,7 @@ use super::{ALERT, CONTACT, PART, RESPONSE, enums};
 
 /// Version of the projection. Increase it with every change to views or derived rows, other than a new field or a new
 /// value of a vocabulary.
-const PROJECTION_VERSION: u32 = 1;
+const PROJECTION_VERSION: u32 = 2;
 
 static OMITTED: OnceLock<Vec<String>> = OnceLock::new();
 

@@ -7,6 +7,7 @@ use schemars::{JsonSchema, Schema};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
+use super::{MergedFields, Shared};
 use crate::audience::Audience;
 use crate::class::Class;
 use crate::exercise::Exercise;
@@ -143,7 +144,7 @@ pub struct AlertView {
     pub files: Vec<StoredFile>,
     /// Timeline of events in chronological order.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub timeline: Vec<TimelineEntry>,
+    pub timeline: Vec<Shared<TimelineEntry>>,
     /// Alerts that this alert replaces.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub supersedes: Vec<RecordId>,
@@ -162,9 +163,13 @@ pub struct AlertView {
     pub modified_at: WallUs,
     /// Ids of the latest changes to the core section. An edit of this view depends on them.
     pub version: Vec<ChangeId>,
-    /// Unresolved concurrent values, by field.
+    /// Unresolved concurrent values, by field. The value that is shown comes first.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub conflicts: Conflicts,
+    /// Fields whose text was merged from concurrent edits, with the members that made them. No person has reviewed
+    /// the combined text. Writing the field, even with the same text, removes the mark.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub merged: MergedFields,
     /// Responses, by member.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub responses: BTreeMap<MemberCode, ResponseView>,
@@ -228,10 +233,13 @@ impl AlertView {
     /// Returns the comments of all members. The order is the same on every node, and extends causality.
     #[must_use]
     pub fn comments(&self) -> Vec<(MemberCode, &Comment)> {
-        let responses = self.responses.iter();
-        let mut all = Vec::from_iter(
-            responses.flat_map(|(member, it)| it.comments.iter().map(|it| (*member, it))),
-        );
+        let mut all = Vec::new();
+        for (member, response) in &self.responses {
+            for comment in &response.comments {
+                all.push((*member, &**comment));
+            }
+        }
+
         all.sort_by_key(|(member, comment)| (comment.number, comment.at, *member, &comment.id));
         all
     }
@@ -440,10 +448,10 @@ pub struct ResponseView {
     pub contact: Option<String>,
     /// Sightings reported by the member.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub sightings: Vec<Sighting>,
+    pub sightings: Vec<Shared<Sighting>>,
     /// Comments by the member, sorted by id. They are never changed or removed.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub comments: Vec<Comment>,
+    pub comments: Vec<Shared<Comment>>,
     /// The attention items that the member has cleared: the last cleared value of each topic.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub cleared: BTreeMap<String, String>,
@@ -451,7 +459,7 @@ pub struct ResponseView {
     pub modified_at: WallMs,
     /// Ids of the latest changes to the response. An edit of it depends on them.
     pub version: Vec<ChangeId>,
-    /// Unresolved concurrent values, by field.
+    /// Unresolved concurrent values, by field. The value that is shown comes first.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub conflicts: Conflicts,
 }

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use schemars::{JsonSchema, Schema};
 use serde::{Deserialize, Serialize};
 
+use super::MergedFields;
 use crate::audience::Audience;
 use crate::ids::{ChangeId, MemberCode, RecordId};
 use crate::schema::contact_elements::{Chat, ContactKey, Email, Phone, Shift, WeekHours};
@@ -118,9 +119,13 @@ pub struct ContactView {
     pub modified_at: WallUs,
     /// Ids of the latest changes. An edit of this view depends on them.
     pub version: Vec<ChangeId>,
-    /// Unresolved concurrent values, by field.
+    /// Unresolved concurrent values, by field. The value that is shown comes first.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub conflicts: Conflicts,
+    /// Fields whose text was merged from concurrent edits, with the members that made them. No person has reviewed
+    /// the combined text. Writing the field, even with the same text, removes the mark.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub merged: MergedFields,
     /// Whether the contact contains data from a newer software version that this node cannot show.
     pub newer_than_node: bool,
     /// Whether a change to the contact is at or after a fork, where its origin node or a clone of it signed conflicting

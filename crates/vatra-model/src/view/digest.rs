@@ -5,6 +5,7 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 use thiserror::Error;
+use xxhash_rust::xxh3::xxh3_128;
 
 use crate::schema::string_schemas::inline_schema;
 
@@ -26,10 +27,13 @@ impl Digest {
     /// The digest of an empty set of views.
     pub const ZERO: Digest = Digest([0; 32]);
 
-    /// Returns a view's contribution to the digest: `SHA-256(record id || canonical bytes of the view)`.
+    /// Returns a view's contribution to the digest: `SHA-256(record id || XXH3-128(canonical bytes of the view))`.
+    ///
+    /// The inner hash is big-endian. It need not be cryptographic, and is computed again for every change of a record.
     #[must_use]
     pub fn item(record: RecordId, canonical: &[u8]) -> [u8; 32] {
-        crate::ids::sha256(&[&record.0, canonical])
+        let content = xxh3_128(canonical).to_be_bytes();
+        crate::ids::sha256(&[&record.0, &content])
     }
 
     /// Adds an item to the digest.

@@ -11,13 +11,13 @@ use vatra_model::charter::{Charter, LogEnd};
 use vatra_model::erasure::{DroppedChanges, ErasureLedger, Pruned};
 use vatra_model::pack::Packer;
 use vatra_model::view::Digest;
-use vatra_model::{Change, CheckedEntry, Entry, Head, LogId, Public, RecordId, Seq, codec};
+use vatra_model::{Change, CheckedEntry, Entry, Head, LogId, Public, RecordId, Seq, codec, schema};
 use vatra_projection::entry_codec::unpack_entry;
 use vatra_projection::origins::Origins;
-use vatra_projection::rows::{STATE, StateRow};
+use vatra_projection::rows::{SCHEMA, STATE, StateRow};
 use vatra_projection::sealed::is_masked;
 use vatra_projection::strays::{forks, is_storage_id_of};
-use vatra_projection::views::DocumentRow;
+use vatra_projection::views::{DocumentRow, Views};
 use vatra_replica::{CheckedFork, LogRow};
 use vatra_store::engine::EngineError;
 use vatra_store::fsck::{Finding, FsckReport, Inspector, verify};
@@ -55,13 +55,18 @@ pub fn fsck(config: &NodeConfig, progress: impl FnMut(u64, u64)) -> anyhow::Resu
 
     let progress_row =
         vatra_projection::rows::stored_deletion_progress(&reader).unwrap_or_default();
+    // Documents and a digest that another version derived cannot be checked. The node rebuilds them when it starts.
+    let has_other_schema =
+        matches!(reader.meta(SCHEMA), Ok(Some(stored)) if stored != schema::fingerprint());
     let mut inspector = NodeInspector {
+        has_other_schema,
         unrestored: progress_row
             .restoring
             .ranges()
             .chain(progress_row.missing.ranges())
             .collect(),
         origins: origins.clone(),
+        views: Views::new(reader.clone(), origins.clone()),
         removed: vatra_projection::rows::stored_erasure_ledger(&reader).unwrap_or_default(),
         charter,
         packer: Packer::new(),
@@ -78,6 +83,7 @@ pub fn fsck(config: &NodeConfig, progress: impl FnMut(u64, u64)) -> anyhow::Resu
 
     let mut global_findings = std::mem::take(&mut inspector.global_findings);
     if report.is_clean()
+        && !has_other_schema
         && let Some(problem) = check_digest(&reader, origins)?
     {
         global_findings.push(problem);
@@ -146,6 +152,8 @@ struct NodeInspector<P> {
     /// Entries that may have been deleted under a statement that is now void.
     unrestored: Pruned,
     origins: Arc<Origins>,
+    views: Views,
+    has_other_schema: bool,
     charter: Charter,
     packer: Packer,
     logs: BTreeMap<LogId, LogState>,
@@ -349,32 +357,29 @@ impl<P: FnMut(u64, u64)> Inspector for NodeInspector<P> {
         }
     }
 
-    fn document(&mut self, record: RecordId, bytes: &[u8]) -> Result<(), String> {
-        let Some(bytes) = &self
-            .origins
-            .open_document(bytes)
-            .map_err(|error| format!("{error:#}"))?
-        else {
+    fn document(&mut self, record: RecordId, _: &[u8]) -> Result<(), String> {
+        let snapshot = self
+            .views
+            .reader
+            .snapshot()
+            .map_err(|error| error.to_string())?;
+        let row = DocumentRow::read(&self.origins, &snapshot, record)
+            .map_err(|error| format!("{error:#}"))?;
+        let Some(row) = row.filter(|row| !row.header.is_empty() && !self.has_other_schema) else {
             return Ok(());
         };
 
-        let DocumentRow {
-            digest_item: item,
-            record: loaded,
-        } = DocumentRow::decode(bytes).map_err(|error| format!("{error:#}"))?;
-
-        if DocumentRow::is_without_record(bytes) {
-            return Ok(());
-        }
-
-        let loaded = loaded.map_err(|error| error.to_string())?;
+        let loaded = self
+            .views
+            .saved_record(&snapshot, record, &row)
+            .map_err(|error| format!("{error:#}"))?;
         if loaded.id() != record {
             return Err("document belongs to another record".into());
         }
 
         self.records += 1;
         let expected = loaded.view().map(|view| view.digest_item());
-        if expected == item {
+        if expected == row.digest_item {
             Ok(())
         } else {
             Err("stored digest item does not match the record's view".into())
@@ -389,7 +394,7 @@ fn check_digest(reader: &Reader, origins: Arc<Origins>) -> anyhow::Result<Option
     };
 
     let state: StateRow = codec::decode(&bytes, "store state")?;
-    let views = vatra_projection::views::Views::new(reader.clone(), origins);
+    let views = Views::new(reader.clone(), origins);
     let snapshot = reader.snapshot()?;
     let mut digest = Digest::default();
     let listing = vatra_projection::listing::Listing::load(&views)?;

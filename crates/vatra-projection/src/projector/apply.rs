@@ -37,10 +37,9 @@ impl Projector {
                 round.out.commit.index.push((copy.key(), Some(Vec::new())));
             }
 
-            let set_view = |state: &mut RecordState, round: &mut Round<'_>| {
-                state.set_rendered_view(round, create.record, create.view)
-            };
-            create_record(round, entry_index, index, create.record, set_view);
+            create_record(round, entry_index, index, create.record, |state, round| {
+                state.set_prepared_view(round, create)
+            });
             return Ok(());
         }
 
@@ -102,7 +101,7 @@ impl Projector {
                 view_of_create(record, authored.id, authored.author, authored.hlc, create)
             {
                 create_record(round, entry_index, index, record, |state, round| {
-                    state.set_view(round, record, &view)
+                    state.set_view(round, view)
                 });
                 return Ok(());
             }
@@ -123,6 +122,7 @@ impl Projector {
         let decoded = round.entries[entry_index].clone();
         let mut state = self.take_record_state(round, record_id)?;
         let record = state.record.as_mut().expect("record should be loaded");
+        round.count_sealed(&decoded, change);
         let authored = decoded.authored(index, change);
         let pending = || PendingChange {
             entry: decoded.clone(),
@@ -198,12 +198,13 @@ impl Projector {
                 .context("record lost its view after pending changes were applied")?;
         }
 
-        let was_visible = state.digest_item.is_some();
-        let payload = state.set_view(round, record_id, &view);
+        let was_visible = state.is_visible();
+        let kind = view.kind();
+        let payload = state.set_view(round, view);
         let event_type = match (was_visible, change) {
-            (false, _) => created_type(view.kind()),
-            (true, Some(change)) => edited_type(change, &view),
-            (true, None) => updated_type(&view),
+            (false, _) => created_type(kind),
+            (true, Some(change)) => edited_type(change, kind),
+            (true, None) => updated_type(kind),
         };
         let position = round.emit(
             &pending.entry,
@@ -226,14 +227,14 @@ impl Projector {
             if state.id.created == Position(0) {
                 state.id.created = position;
             }
-            increment_count(&mut round.out.state, view.kind());
+            increment_count(&mut round.out.state, kind);
         }
 
         let payload = EventPayload {
             before: None,
             ..payload
         };
-        state.emit_unblocked(round, record_id, &view, payload, unblocked);
+        state.emit_unblocked(round, record_id, kind, payload, unblocked);
         Ok(())
     }
 }
@@ -261,6 +262,8 @@ fn create_record(
     state.id.created = position;
     state.id.latest = position;
     state.fresh = Some((entry_index, index));
+
     state.is_changed = true;
+    state.render(round);
     round.records.insert(record, state);
 }

@@ -198,8 +198,9 @@ impl Projector {
         if let Some(view) = state.record.as_ref().and_then(Record::view)
             && !unblocked.is_empty()
         {
-            let payload = state.set_view(round, record, &view);
-            state.emit_unblocked(round, record, &view, payload, unblocked);
+            let kind = view.kind();
+            let payload = state.set_view(round, view);
+            state.emit_unblocked(round, record, kind, payload, unblocked);
         }
         Ok(())
     }

@@ -536,12 +536,12 @@ impl Projector {
             let view = self.views.view(snapshot, record)?;
             (view.as_ref().map(View::digest_item), view)
         } else {
-            let (digest_item, loaded) = self.views.load_edited(snapshot, record)?;
-            let view = match digest_item.and_then(|_| loaded.view()) {
+            let edited = self.views.load_edited(snapshot, record)?;
+            let view = match edited.digest_item.and_then(|_| edited.record.view()) {
                 Some(view) => Some(self.views.with_tombstone(snapshot, view)?),
                 None => None,
             };
-            (digest_item, view)
+            (edited.digest_item, view)
         };
 
         let kept = rows.iter().filter_map(|(row, entry, change)| {
@@ -684,11 +684,11 @@ impl RebuiltRecord {
         }
 
         if let Some(view) = &view {
-            let payload = state.set_view(round, record, view);
+            let payload = state.set_view(round, view.clone());
             increment_count(&mut round.out.state, view.kind());
 
             if let Some((row, entry)) = latest
-                && state.digest_item != self.digest_item
+                && self.before.as_ref() != Some(view)
             {
                 let before = self
                     .before
@@ -696,14 +696,17 @@ impl RebuiltRecord {
                     .map(|before| expiry::summary(before, round.watermark))
                     .filter(|before| Some(*before) != payload.now);
                 let payload = EventPayload { before, ..payload };
-                emit_notice(round, &entry, &row, updated_type(view), payload)?;
+                emit_notice(round, &entry, &row, updated_type(view.kind()), payload)?;
             }
         } else if !self.has_pending && state.pending_updates.values().all(Option::is_none) {
             for key in state.pending_updates.into_keys() {
                 round.out.commit.index.push((key, None));
             }
-            round.out.commit.ids.push((record, IdRow::DELETED));
-            return Ok(());
+            let commit = &mut round.out.commit;
+            commit.ids.push((record, IdRow::DELETED));
+            return projector
+                .views
+                .delete_segments(&round.snapshot, commit, record);
         }
 
         round.records.insert(record, state);

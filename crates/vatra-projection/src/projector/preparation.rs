@@ -41,16 +41,15 @@ pub(super) struct PreparedCreate {
     /// The index of the change in its entry.
     pub(super) index: u16,
     pub(super) record: RecordId,
+    pub(super) facts: ViewFacts,
     pub(super) view: RenderedView,
     pub(super) follow_up: Option<FollowUp>,
     /// Whether a tombstone could end the record.
     pub(super) is_active_import: bool,
 }
 
-/// Everything that the store, the digest and an event need from a view.
-pub(super) struct RenderedView {
-    pub(super) json: Arc<[u8]>,
-    pub(super) digest_item: [u8; 32],
+/// What the stream rows and indexes need from a view after each change.
+pub(super) struct ViewFacts {
     pub(super) summary: Summary,
     pub(super) expiry: Option<Expiry>,
     /// The alert that the record is a part of, if any.
@@ -58,22 +57,35 @@ pub(super) struct RenderedView {
     pub(super) needs_recount: bool,
 }
 
+impl ViewFacts {
+    /// Summarises `view`, as expired if its expiry is at or below `watermark`.
+    pub(super) fn of(view: &View, watermark: Expiry) -> ViewFacts {
+        let part_of = match view {
+            View::Part(part) => Some(part.alert),
+            View::Alert(_) | View::Contact(_) => None,
+        };
+
+        ViewFacts {
+            summary: expiry::summary(view, watermark),
+            expiry: Expiry::of(view),
+            part_of,
+            needs_recount: view.as_alert().is_some_and(|alert| alert.needs_recount),
+        }
+    }
+}
+
+/// What the events and the digest need from a view, once per chunk.
+pub(super) struct RenderedView {
+    pub(super) json: Arc<[u8]>,
+    pub(super) digest_item: [u8; 32],
+}
+
 impl RenderedView {
-    /// Renders `view`, as expired if its expiry is at or below `watermark`.
-    pub(super) fn of(view: &View, watermark: Expiry) -> RenderedView {
+    pub(super) fn of(view: &View, summary: &Summary) -> RenderedView {
         let bytes = view.canonical_bytes();
-        let summary = expiry::summary(view, watermark);
         RenderedView {
             digest_item: view.digest_item_of(&bytes),
-            json: expiry::with_expired_flag(bytes, &summary),
-            summary,
-            expiry: Expiry::of(view),
-            part_of: if let View::Part(part) = view {
-                Some(part.alert)
-            } else {
-                None
-            },
-            needs_recount: view.as_alert().is_some_and(|alert| alert.needs_recount),
+            json: expiry::with_expired_flag(bytes, summary),
         }
     }
 }
@@ -83,7 +95,7 @@ impl Round<'_> {
     /// `false`, and are reported when the change is applied without preparation.
     pub(super) fn is_unaffected(&self, create: &PreparedCreate) -> bool {
         let record = create.record;
-        let owner = create.view.summary.owner;
+        let owner = create.facts.summary.owner;
         let has_no_tombstone = || {
             !self.tombstones.contains_key(&(record, owner))
                 && self
@@ -206,10 +218,12 @@ fn prepare_create(decoded: &DecodedEntry, index: u16, watermark: Expiry) -> Opti
     let record = record_id(decoded.origin.member, create);
     let authored = decoded.authored(index, &change);
     let view = view_of_create(record, authored.id, authored.author, authored.hlc, create)?;
+    let facts = ViewFacts::of(&view, watermark);
     Some(PreparedCreate {
         index,
         record,
-        view: RenderedView::of(&view, watermark),
+        view: RenderedView::of(&view, &facts.summary),
+        facts,
         follow_up: FollowUp::of_copy(record, &change),
         is_active_import: is_active_import(&view),
     })

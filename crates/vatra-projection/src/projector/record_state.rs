@@ -1,28 +1,33 @@
 //! Cached state of a record while a chunk is being projected.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use vatra_model::view::{Summary, View};
-use vatra_model::{Position, RecordId};
+use vatra_model::{Position, RecordId, RecordKind};
 use vatra_record::{MissingDependency, Record};
 use vatra_store::IdRow;
 
-use super::preparation::RenderedView;
+use super::preparation::{PreparedCreate, RenderedView, ViewFacts};
 use super::round::{EventPayload, Round, edited_type, updated_type};
 use super::{Projector, Reason};
 use crate::Result;
 use crate::expiry::{self, Expiry};
 use crate::pending::{self, PendingChange};
-use crate::views::{FLAG_EDITED, FLAG_PENDING};
+use crate::views::{FLAG_EDITED, FLAG_PENDING, SavedRecord};
 
 /// A record with the changes of the current chunk applied so far.
 pub(super) struct RecordState {
     pub(super) id: IdRow,
     /// The CRDT state, loaded when an edit first needs it.
     pub(super) record: Option<Record>,
+    /// The version of the record in the store, if its document is intact.
+    pub(super) saved: Option<SavedRecord>,
+    /// The latest view, if the digest and some events do not reflect it yet, and the index of the first such event.
+    unrendered: Option<(View, usize)>,
     /// The entry index and change index of the create, if the record was created in this chunk.
     pub(super) fresh: Option<(usize, u16)>,
-    /// The record's contribution to the store digest.
+    /// The record's contribution to the store digest, as of the last [`RecordState::render`].
     pub(super) digest_item: Option<[u8; 32]>,
     /// The record's summary and expiry, if it is visible.
     visible: Option<(Summary, Option<Expiry>)>,
@@ -85,21 +90,21 @@ impl Projector {
 
         let mut state = RecordState::new(id, None);
         let view = if id.flags[0] & FLAG_EDITED != 0 {
-            let (item, loaded) = self.views.load_edited(&round.snapshot, record)?;
-            round.bytes += loaded.weight();
-            state.digest_item = item;
-            let view = item
-                .and_then(|_| loaded.view())
-                .map(|view| self.views.with_tombstone(&round.snapshot, view))
-                .transpose()?;
-            state.record = Some(loaded);
-            view
+            let edited = self.views.load_edited(&round.snapshot, record)?;
+            let view = edited.digest_item.and_then(|_| edited.record.view());
+            state.digest_item = edited.digest_item;
+            state.record = Some(edited.record);
+            state.saved = edited.saved;
+            view.map(|view| self.views.with_tombstone(&round.snapshot, view))
+                .transpose()?
         } else {
             let view = self.views.view(&round.snapshot, record)?;
             state.digest_item = view.as_ref().map(View::digest_item);
             state.record = self.views.record(&round.snapshot, record)?;
             view
         };
+
+        round.bytes += state.record.as_ref().map_or(0, Record::weight);
         state.visible =
             view.map(|view| (expiry::summary(&view, round.watermark), Expiry::of(&view)));
         Ok(state)
@@ -111,6 +116,8 @@ impl RecordState {
         RecordState {
             id,
             record,
+            saved: None,
+            unrendered: None,
             fresh: None,
             digest_item: None,
             visible: None,
@@ -144,6 +151,8 @@ impl RecordState {
 
     /// Removes the record from the digest and the expiry index. Returns its previous summary, if it was visible.
     pub(super) fn hide(&mut self, round: &mut Round<'_>) -> Option<Summary> {
+        self.render(round);
+
         if let Some(item) = self.digest_item.take() {
             round.digest.remove(&item);
         }
@@ -152,51 +161,96 @@ impl RecordState {
         Some(before)
     }
 
-    /// Sets the record's view, and updates the digest and the expiry index. Returns the payload for its event.
-    pub(super) fn set_view(
-        &mut self,
-        round: &mut Round<'_>,
-        record: RecordId,
-        view: &View,
-    ) -> EventPayload {
-        let with_tombstone = round.with_tombstone(view, self.record.as_ref());
-        let view = with_tombstone.as_ref().unwrap_or(view);
-        let with_charter = round.with_charter(view);
-        let view = with_charter.as_ref().unwrap_or(view);
-        self.set_rendered_view(round, record, RenderedView::of(view, round.watermark))
+    /// Returns whether the record is visible after the changes so far.
+    pub(super) fn is_visible(&self) -> bool {
+        self.digest_item.is_some() || self.unrendered.is_some()
     }
 
-    /// Performs [`RecordState::set_view`] for a view that already reflects any tombstone and the charter.
-    pub(super) fn set_rendered_view(
+    /// Sets the record's view and updates the expiry index. Returns the payload for its event.
+    ///
+    /// A record often changes many times in a chunk, so the payload lacks the JSON, which [`RecordState::render`] adds.
+    pub(super) fn set_view(&mut self, round: &mut Round<'_>, view: View) -> EventPayload {
+        let view = round
+            .with_tombstone(&view, self.record.as_ref())
+            .unwrap_or(view);
+        let view = round.with_charter(&view).unwrap_or(view);
+        let payload = self.set_facts(round, view.id(), ViewFacts::of(&view, round.watermark));
+
+        let first_event = match &self.unrendered {
+            Some((_, first)) => *first,
+            None => round.out.events.len(),
+        };
+        self.unrendered = Some((view, first_event));
+        payload
+    }
+
+    /// Performs [`RecordState::set_view`] and [`RecordState::render`] for a new record that was rendered in advance.
+    pub(super) fn set_prepared_view(
+        &mut self,
+        round: &mut Round<'_>,
+        create: PreparedCreate,
+    ) -> EventPayload {
+        if create.facts.summary.is_sealed {
+            // The size of a compressed sealed change does not reflect the size of the event's view.
+            round.bytes += create.view.json.len();
+        }
+
+        self.set_digest_item(round, create.view.digest_item);
+        EventPayload {
+            view: create.view.json,
+            ..self.set_facts(round, create.record, create.facts)
+        }
+    }
+
+    /// Updates the digest with the latest view, and gives that view to the record's events that have none.
+    pub(super) fn render(&mut self, round: &mut Round<'_>) {
+        let (Some((view, first_event)), Some((summary, _))) =
+            (self.unrendered.take(), self.visible)
+        else {
+            return;
+        };
+
+        let rendered = RenderedView::of(&view, &summary);
+        self.set_digest_item(round, rendered.digest_item);
+        round.bytes += rendered.json.len();
+
+        let record = view.id();
+        for event in &mut round.out.events[first_event..] {
+            if event.record == record && event.view.is_empty() {
+                event.summary = Some(summary);
+                event.view = Arc::clone(&rendered.json);
+            }
+        }
+    }
+
+    fn set_digest_item(&mut self, round: &mut Round<'_>, item: [u8; 32]) {
+        if let Some(previous) = self.digest_item.replace(item) {
+            round.digest.remove(&previous);
+        }
+        round.digest.add(&item);
+    }
+
+    fn set_facts(
         &mut self,
         round: &mut Round<'_>,
         record: RecordId,
-        view: RenderedView,
+        facts: ViewFacts,
     ) -> EventPayload {
-        if let Some(item) = self.digest_item.replace(view.digest_item) {
-            round.digest.remove(&item);
-        }
-        round.digest.add(&view.digest_item);
-
-        if let Some(alert) = view.part_of {
+        if let Some(alert) = facts.part_of {
             round.parts.insert(alert, record);
         }
-        if view.needs_recount {
+        if facts.needs_recount {
             round.recounts.insert(record);
         }
-        if view.summary.is_sealed || self.record.is_some() {
-            // The size of a compressed sealed change or of an edit does not reflect the size of the event's view.
-            round.bytes += view.json.len();
-        }
 
-        let (before, expiry) = self.visible.replace((view.summary, view.expiry)).unzip();
-        round.update_expiry(expiry.flatten(), view.expiry);
-        let before = before.filter(|before| *before != view.summary);
+        let (before, expiry) = self.visible.replace((facts.summary, facts.expiry)).unzip();
+        round.update_expiry(expiry.flatten(), facts.expiry);
+
         EventPayload {
-            now: Some(view.summary),
-            before,
+            now: Some(facts.summary),
+            before: before.filter(|before| *before != facts.summary),
             retracted: None,
-            view: view.json,
+            view: Arc::default(),
         }
     }
 
@@ -205,7 +259,7 @@ impl RecordState {
         &mut self,
         round: &mut Round<'_>,
         record: RecordId,
-        view: &View,
+        kind: RecordKind,
         mut payload: EventPayload,
         unblocked: Vec<UnblockedChange>,
     ) {
@@ -217,8 +271,8 @@ impl RecordState {
             }
 
             let event_type = match entry.change(index) {
-                Ok(change) if reason.is_none() => edited_type(&change, view),
-                _ => updated_type(view),
+                Ok(change) if reason.is_none() => edited_type(&change, kind),
+                _ => updated_type(kind),
             };
             self.id.latest = round.emit(&entry, index, record, event_type, payload.clone());
             payload.before = None;

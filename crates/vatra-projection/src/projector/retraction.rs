@@ -432,10 +432,10 @@ impl Projector {
         state.is_changed = true;
         state.record = Some(rebuilt);
 
-        let was_visible = state.digest_item.is_some();
+        let was_visible = state.is_visible();
         let view = state.record.as_ref().and_then(Record::view);
         let payload = match &view {
-            Some(view) => state.set_view(round, record, view),
+            Some(view) => state.set_view(round, view.clone()),
             None => {
                 let view = tombstone_json(record, kind.unwrap_or(RecordKind::Alert));
                 EventPayload {

@@ -35,6 +35,7 @@ pub(super) struct EventPayload {
     pub(super) before: Option<Summary>,
     /// For a retraction, the summary with which the retracted change was emitted.
     pub(super) retracted: Option<Summary>,
+    /// The JSON of the view, or empty until [`RecordState::render`] adds it to the event.
     pub(super) view: Arc<[u8]>,
 }
 
@@ -166,6 +167,13 @@ impl<'b> Round<'b> {
     pub(super) fn is_full(&self) -> bool {
         let changes = self.out.commit.stream.len() + self.parts.len();
         changes >= CHUNK_CHANGES + self.unblocked + self.retracted || self.bytes >= CHUNK_BYTES
+    }
+
+    /// Counts the values of a sealed change towards the size of the chunk. They can be far larger than its entry.
+    pub(super) fn count_sealed(&mut self, decoded: &DecodedEntry, change: &Change) {
+        if decoded.is_sealed() {
+            self.bytes += change.encode().len();
+        }
     }
 
     /// Returns whether a valid statement hides change `index` of `decoded`.
@@ -337,6 +345,7 @@ impl<'b> Round<'b> {
                     record,
                     position,
                     is_new,
+                    is_response: event_type == EventType::AlertResponded,
                     key: row.key,
                 },
             );
@@ -408,14 +417,14 @@ pub(super) fn created_type(kind: RecordKind) -> EventType {
     }
 }
 
-pub(super) fn updated_type(view: &View) -> EventType {
-    match view {
-        View::Alert(_) | View::Part(_) => EventType::AlertUpdated,
-        View::Contact(_) => EventType::ContactUpdated,
+pub(super) fn updated_type(kind: RecordKind) -> EventType {
+    match kind {
+        RecordKind::Alert | RecordKind::Part => EventType::AlertUpdated,
+        RecordKind::Contact => EventType::ContactUpdated,
     }
 }
 
-pub(super) fn edited_type(change: &Change, view: &View) -> EventType {
+pub(super) fn edited_type(change: &Change, kind: RecordKind) -> EventType {
     let set_status = |word: &str| {
         let Change::Edit(edit) = change else {
             return false;
@@ -423,7 +432,7 @@ pub(super) fn edited_type(change: &Change, view: &View) -> EventType {
         let sets = |op: &Op| matches!(op, Op::Set { field, value: Value::Text(text) } if field == "status" && text == word);
         edit.section == SectionId::Core && edit.ops.iter().any(sets)
     };
-    match view.kind() {
+    match kind {
         RecordKind::Contact if set_status("left") => EventType::ContactRemoved,
         RecordKind::Contact => EventType::ContactUpdated,
         _ if matches!(change, Change::Edit(edit) if edit.section != SectionId::Core) => {

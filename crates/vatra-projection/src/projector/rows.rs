@@ -2,11 +2,12 @@
 
 use std::sync::Arc;
 
-use vatra_model::{Head, LogId, Position, codec};
+use vatra_model::{Head, KeyId, LogId, codec};
 use vatra_replica::LogRow;
 use vatra_seal::ContentKey;
 use vatra_store::{MetaKey, Snapshot};
 
+use super::record_state::RecordState;
 use super::round::Round;
 use super::{CHUNK_DOCUMENT_BYTES_MAX, ProjectedChunk, Projector};
 use crate::Result;
@@ -15,9 +16,8 @@ use crate::incarnations::{self, IncarnationInfo};
 use crate::near_limit;
 use crate::pending;
 use crate::rows::{DELETION_PROGRESS, ERASURE_LEDGER, IncarnationRow, STATE};
-use crate::sealed::seal_document;
 use crate::strays::fork_row;
-use crate::views::{DocumentRow, FLAG_EDITED, FLAG_PENDING};
+use crate::views::{EditedRecord, FLAG_EDITED, FLAG_PENDING};
 
 /// Number of entries by which a log must grow before its row is rewritten.
 ///
@@ -56,16 +56,9 @@ impl Projector {
     fn add_record_rows(&self, round: &mut Round<'_>) -> Result<()> {
         let mut document_bytes = 0;
         for (record, mut state) in std::mem::take(&mut round.records) {
+            state.render(round);
             let has_pending = state.is_changed && state.has_pending_after_commit(round, record)?;
-            let is_sealed = state
-                .record
-                .as_ref()
-                .is_some_and(|record| record.audience().is_some());
-            let key = if is_sealed {
-                self.key_at(round, state.id.latest)
-            } else {
-                None
-            };
+            let key = self.document_key(round, &state);
 
             let commit = &mut round.out.commit;
             for (key, row) in std::mem::take(&mut state.pending_updates) {
@@ -74,22 +67,21 @@ impl Projector {
 
             if state.is_edited {
                 state.id.flags[0] |= FLAG_EDITED;
-                let loaded = state
-                    .record
-                    .as_ref()
-                    .expect("edited record should be loaded");
-                near_limit::update(&round.snapshot, commit, loaded);
+                let edited = EditedRecord {
+                    digest_item: state.digest_item,
+                    record: state.record.expect("edited record should be loaded"),
+                    saved: state.saved,
+                };
+                near_limit::update(&round.snapshot, commit, &edited.record);
 
-                let mut row = DocumentRow::encode(state.digest_item, loaded);
-                let is_too_large = document_bytes + row.len() > CHUNK_DOCUMENT_BYTES_MAX;
-                if is_too_large || (is_sealed && key.is_none()) {
-                    row = DocumentRow::without_record(state.digest_item);
-                } else if let Some(key) = &key {
-                    row = seal_document(key, &row);
-                }
-
-                document_bytes += row.len();
-                commit.documents.push((record, row));
+                let bytes_max = CHUNK_DOCUMENT_BYTES_MAX - document_bytes;
+                document_bytes += self.views.save_edited(
+                    &round.snapshot,
+                    commit,
+                    edited,
+                    key.as_deref(),
+                    bytes_max,
+                )?;
             }
 
             if state.is_changed {
@@ -193,16 +185,32 @@ impl Projector {
         Ok(())
     }
 
-    /// Returns the content key of the sealed change at `position`.
+    /// Returns the content key with which to encrypt the document of a sealed record.
     ///
-    /// Returns `None` if a replaced sealing key can unwrap that key, because the record may contain newer changes.
-    fn key_at(&self, round: &Round<'_>, position: Position) -> Option<Arc<ContentKey>> {
+    /// That is the key of its stored segments if possible, because another one requires rewriting them all. Otherwise,
+    /// it is the key of its latest change.
+    fn document_key(&self, round: &Round<'_>, state: &RecordState) -> Option<Arc<ContentKey>> {
+        let record = state.record.as_ref()?;
+        record.audience()?;
+
+        if let Some(saved) = &state.saved
+            && let Some(key) = saved.key.and_then(|id| self.current_key(id))
+            && record.extends(&saved.record)
+        {
+            return Some(key);
+        }
+
         let fresh = &round.out.commit.stream;
-        let id = match fresh.binary_search_by_key(&position, |row| row.position) {
-            Ok(index) => fresh[index].key,
-            Err(_) => round.snapshot.stream_row(position).ok()??.key,
+        let latest = match fresh.binary_search_by_key(&state.id.latest, |row| row.position) {
+            Ok(index) => fresh[index],
+            Err(_) => round.snapshot.stream_row(state.id.latest).ok()??,
         };
-        let key = self.views.origins.keys.get(id?)?;
+        self.current_key(latest.key?)
+    }
+
+    /// Returns a content key, unless a replaced sealing key can unwrap it. It must then not protect newer changes.
+    fn current_key(&self, id: KeyId) -> Option<Arc<ContentKey>> {
+        let key = self.views.origins.keys.get(id)?;
         let is_current = key
             .readers()
             .keys()

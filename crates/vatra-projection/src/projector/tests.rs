@@ -1,6 +1,5 @@
 use vatra_model::change::{Create, Edit, IdSeed};
 use vatra_model::{ChangeId, Head, Op, SectionId, Value};
-use vatra_record::Record;
 use vatra_store::{MemoryDisk, PAGE_ROWS_MAX, Store};
 use vatra_stream::EventType;
 
@@ -142,13 +141,9 @@ fn corrupt_document_is_rebuilt() {
     fixture.publish(LT, unknown);
 
     let before = fixture.alert(record);
-    let mut other_version = DocumentRow::encode(None, &Record::new(record));
-    other_version.truncate(33);
-    other_version.push(99);
-
     for row in [
-        DocumentRow::without_record(None),
-        other_version,
+        DocumentRow::encode(None, &[]),
+        DocumentRow::encode(None, &[99]),
         b"short".to_vec(),
     ] {
         let documents = vec![(record, row.clone())];

@@ -1,16 +1,22 @@
-//! Document rows of edited records, and rebuilding a record from its changes when its row is unusable.
+//! Document rows of edited records, and rebuilding a record from its changes when its rows are unusable (ADR 0098).
+//!
+//! The document row holds the record's digest item and the header of its snapshot. The segments of the snapshot are
+//! separate rows. All rows of a sealed record are encrypted with the same content key.
 
 use std::collections::BTreeSet;
 
 use vatra_model::charter::LogEnd;
-use vatra_model::{LogId, RecordId, codec};
-use vatra_record::{LoadError, Record};
-use vatra_store::{ReadError, Snapshot};
+use vatra_model::{KeyId, LogId, RecordId, codec};
+use vatra_record::Record;
+use vatra_seal::ContentKey;
+use vatra_store::{Commit, ReadError, Snapshot};
 use vatra_stream::EventType;
 
 use super::{DecodedEntry, NO_KEY, Views, all_positions, event_type};
 use crate::error::Context;
+use crate::origins::Origins;
 use crate::pending::{self, ChangeLocation};
+use crate::sealed::{document_key, seal_document};
 use crate::{ProjectionError, Result};
 
 /// Key prefix of the index rows that queue a record for rebuilding after a revocation. The record ID follows.
@@ -50,36 +56,178 @@ impl AppliedRetraction {
     }
 }
 
+/// An edited record, loaded or rebuilt.
+pub(crate) struct EditedRecord {
+    /// The record's contribution to the digest, or `None` if it is not visible.
+    pub(crate) digest_item: Option<[u8; 32]>,
+    pub(crate) record: Record,
+    /// What the store holds, unless the record had to be rebuilt.
+    pub(crate) saved: Option<SavedRecord>,
+}
+
+/// The version of a record whose segments are in the store.
+pub(crate) struct SavedRecord {
+    pub(crate) record: Record,
+    /// The key that encrypts them, if any.
+    pub(crate) key: Option<KeyId>,
+}
+
 impl Views {
+    /// Loads the record that the decrypted document `row` describes, from the cache or from its segments.
+    ///
+    /// # Errors
+    /// Fails if the store cannot be read, if the row omits the record, or if a segment is missing, corrupt or from
+    /// another version.
+    pub fn saved_record(
+        &self,
+        snapshot: &Snapshot,
+        id: RecordId,
+        row: &DocumentRow,
+    ) -> Result<Record> {
+        if let Some(cached) = self.records.lock().get(id, &row.header) {
+            return Ok(cached);
+        }
+
+        let key = row
+            .key
+            .map(|key| self.origins.keys.get(key).context(NO_KEY))
+            .transpose()?;
+        let mut saved = row.header.clone();
+        for segment in snapshot.segments(id)? {
+            let bytes = segment.bytes?;
+            saved.extend(match &key {
+                Some(key) => key
+                    .open_row(&bytes)
+                    .context("failed to decrypt a segment")?,
+                None => bytes,
+            });
+        }
+        let record =
+            Record::load(&saved).map_err(|error| ProjectionError::corrupt(error.to_string()))?;
+
+        // A reader with an old snapshot must not displace the version that the next edit needs.
+        let mut cache = self.records.lock();
+        if !cache.contains(id) {
+            cache.insert(row.header.clone(), record.clone());
+        }
+
+        Ok(record)
+    }
+
+    /// Adds the rows that store `record` under `key` to `commit`, and returns their size in bytes.
+    ///
+    /// Only the segments that differ from `saved` are written. The record is omitted from its row, and later rebuilt from
+    /// its changes, if it is sealed and has no key, or if its rows exceed `bytes_max`.
+    pub(crate) fn save_edited(
+        &self,
+        snapshot: &Snapshot,
+        commit: &mut Commit,
+        edited: EditedRecord,
+        key: Option<&ContentKey>,
+        bytes_max: usize,
+    ) -> Result<usize> {
+        let EditedRecord {
+            digest_item,
+            record,
+            saved,
+        } = edited;
+        let id = record.id();
+        let key_id = key.map(|key| key.reference().id);
+
+        let earlier = match saved {
+            Some(saved) if saved.key == key_id && record.extends(&saved.record) => saved.record,
+            _ => {
+                self.delete_segments(snapshot, commit, id)?;
+                Record::new(id)
+            }
+        };
+        let header = record.save_header();
+        let segments = record.save_segments(&earlier);
+
+        let segment_bytes: usize = segments.iter().map(|segment| segment.bytes.len()).sum();
+        let bytes = header.len() + segment_bytes;
+        if bytes > bytes_max || (record.audience().is_some() && key.is_none()) {
+            self.delete_segments(snapshot, commit, id)?;
+            commit
+                .documents
+                .push((id, DocumentRow::encode(digest_item, &[])));
+            return Ok(0);
+        }
+
+        for segment in segments {
+            let row = match key {
+                Some(key) => key.seal_row(&segment.bytes),
+                None => segment.bytes,
+            };
+            commit.segments.insert((id, segment.key), Some(row));
+        }
+
+        let mut row = DocumentRow::encode(digest_item, &header);
+        if let Some(key) = key {
+            row = seal_document(key, &row);
+        }
+        commit.documents.push((id, row));
+
+        self.records.lock().insert(header, record);
+        Ok(bytes)
+    }
+
+    /// Adds the deletion of all segments of a record to `commit`, and releases its content from the cache.
+    pub(crate) fn delete_segments(
+        &self,
+        snapshot: &Snapshot,
+        commit: &mut Commit,
+        id: RecordId,
+    ) -> Result<()> {
+        self.records.lock().remove(id);
+        for segment in snapshot.segments(id)? {
+            commit.segments.insert((id, segment.key), None);
+        }
+
+        Ok(())
+    }
+
     /// Loads an edited record and its digest item.
     ///
-    /// The record is rebuilt from its changes if its document row is from another version, omits the record or is
-    /// corrupt.
-    pub fn load_edited(
+    /// The record is rebuilt from its changes if its document is from another version, omits the record or is corrupt.
+    pub(crate) fn load_edited(
         &self,
         snapshot: &Snapshot,
         record: RecordId,
-    ) -> Result<(Option<[u8; 32]>, Record)> {
-        let problem = match snapshot.document(record) {
-            Ok(Some(row)) => {
-                match DocumentRow::decode(&self.origins.open_document(&row)?.context(NO_KEY)?) {
-                    Ok(DocumentRow {
-                        digest_item: item,
-                        record: Ok(loaded),
-                    }) => return Ok((item, loaded)),
-                    Ok(DocumentRow {
-                        digest_item: item,
-                        record: Err(_),
-                    }) => {
-                        return Ok((item, self.rebuild(snapshot, record)?));
-                    }
-                    Err(error) => error,
-                }
-            }
-            Ok(None) => ProjectionError::corrupt("document row is missing"),
-            Err(ReadError::Corrupt(corruption)) => ProjectionError::corrupt(corruption.to_string()),
-            Err(error) => return Err(error.into()),
+    ) -> Result<EditedRecord> {
+        let row = match DocumentRow::read(&self.origins, snapshot, record) {
+            Ok(row) => row.context(NO_KEY)?,
+            Err(error) if error.is_io() => return Err(error),
+            Err(problem) => return self.recover_edited(snapshot, record, &problem),
         };
+
+        let saved = match self.saved_record(snapshot, record, &row) {
+            Ok(record) => Some(SavedRecord {
+                record,
+                key: row.key,
+            }),
+            Err(error) if error.is_io() => return Err(error),
+            Err(_) => None,
+        };
+        let record = match &saved {
+            Some(saved) => saved.record.clone(),
+            None => self.rebuild(snapshot, record)?,
+        };
+
+        Ok(EditedRecord {
+            digest_item: row.digest_item,
+            record,
+            saved,
+        })
+    }
+
+    /// Rebuilds a record whose document row is lost, and derives its digest item again.
+    fn recover_edited(
+        &self,
+        snapshot: &Snapshot,
+        record: RecordId,
+        problem: &ProjectionError,
+    ) -> Result<EditedRecord> {
         tracing::warn!(%record, error = format!("{problem:#}"), "rebuilding record from its changes");
 
         let rebuilt = self.rebuild(snapshot, record)?;
@@ -92,7 +240,11 @@ impl Views {
             };
             self.rebuild_with(snapshot, record, is_included)?.view()
         };
-        Ok((counted.map(|view| view.digest_item()), rebuilt))
+        Ok(EditedRecord {
+            digest_item: counted.map(|view| view.digest_item()),
+            record: rebuilt,
+            saved: None,
+        })
     }
 
     /// Returns the changes of `record` that are revoked but not yet retracted, which the digest still includes.
@@ -163,42 +315,44 @@ impl Views {
     }
 }
 
-/// A decoded document row: the record's digest item followed by its saved CRDT state.
+/// A decrypted document row. It is encoded as a visibility byte, the digest item and the header.
 pub struct DocumentRow {
     /// The record's contribution to the digest, or `None` if it is not visible.
     pub digest_item: Option<[u8; 32]>,
-    /// The record, or an error if the state is from another version or was omitted.
-    pub record: Result<Record, LoadError>,
+    /// The result of [`Record::save_header`], or empty if the record was omitted.
+    pub header: Vec<u8>,
+    key: Option<KeyId>,
 }
 
-/// Size of the row header: a visibility byte and the digest item.
-const DOCUMENT_HEAD_BYTES: usize = 33;
-
 impl DocumentRow {
-    /// Encodes a document row.
-    pub fn encode(item: Option<[u8; 32]>, record: &Record) -> Vec<u8> {
-        [&DocumentRow::without_record(item)[..], &record.save()].concat()
-    }
+    /// Reads the document row of `record`. Returns `None` if it is sealed with a key that this node does not have.
+    ///
+    /// # Errors
+    /// Fails if the store cannot be read, or if the row is missing or corrupt.
+    pub fn read(
+        origins: &Origins,
+        snapshot: &Snapshot,
+        record: RecordId,
+    ) -> Result<Option<DocumentRow>> {
+        let stored = snapshot
+            .document(record)?
+            .context("document row is missing")?;
+        let Some(opened) = origins.open_document(&stored)? else {
+            return Ok(None);
+        };
 
-    /// Encodes a row without the CRDT state. Readers then rebuild the record from its changes.
-    pub fn without_record(item: Option<[u8; 32]>) -> Vec<u8> {
-        [&[u8::from(item.is_some())][..], &item.unwrap_or_default()].concat()
-    }
-
-    /// Returns whether the encoded row omits the CRDT state.
-    pub fn is_without_record(bytes: &[u8]) -> bool {
-        bytes.len() == DOCUMENT_HEAD_BYTES
-    }
-
-    /// Decodes a document row.
-    pub fn decode(bytes: &[u8]) -> Result<DocumentRow> {
-        let (head, saved) = bytes
-            .split_first_chunk::<DOCUMENT_HEAD_BYTES>()
+        let ([visible, item @ ..], header) = opened
+            .split_first_chunk::<33>()
             .context("document row is truncated")?;
-        let [visible, item @ ..] = *head;
-        Ok(DocumentRow {
-            digest_item: (visible == 1).then_some(item),
-            record: Record::load(saved),
-        })
+        Ok(Some(DocumentRow {
+            digest_item: (*visible == 1).then_some(*item),
+            header: header.to_vec(),
+            key: document_key(&stored),
+        }))
+    }
+
+    pub(crate) fn encode(item: Option<[u8; 32]>, header: &[u8]) -> Vec<u8> {
+        let visible = [u8::from(item.is_some())];
+        [&visible[..], &item.unwrap_or_default(), header].concat()
     }
 }

@@ -21,11 +21,7 @@ use crate::project::response::ProjectedResponse;
 use crate::project::{Cell, ViewHeader};
 
 /// Builds the view of an alert from sorted cells.
-pub(super) fn view(
-    header: ViewHeader<'_>,
-    cells: &[Cell<'_>],
-    responses: BTreeMap<MemberCode, ProjectedResponse>,
-) -> AlertView {
+pub(super) fn view(header: ViewHeader<'_>, cells: &[Cell<'_>]) -> AlertView {
     let mut view = default_view(&header);
     let mut merger = Merger::default();
     let mut class = None;
@@ -61,11 +57,16 @@ pub(super) fn view(
     view.class = class.unwrap_or(view.severity.class());
 
     if !header.core.merged_status.claims.is_empty() {
-        let claims = header
+        // While all claims are disputed, the status that is shown is not among them.
+        let others = header
             .core
             .merged_status
             .claims
             .iter()
+            .filter(|claim| **claim != view.status);
+        let claims = [&view.status]
+            .into_iter()
+            .chain(others)
             .map(as_text)
             .collect();
         let field = FieldKey {
@@ -76,23 +77,26 @@ pub(super) fn view(
     }
 
     view.conflicts = merger.conflicts;
-    view.newer_than_node = merger.is_newer
-        || header.core.section.is_newer
-        || responses.values().any(|projected| projected.is_newer);
-    view.responses = responses
-        .into_iter()
-        .map(|(member, projected)| (member, projected.view))
-        .collect();
-
-    for response in view.responses.values_mut() {
-        response.outdated = response
-            .answered
-            .as_ref()
-            .is_some_and(|answered| answered.severity < view.severity);
-    }
-
+    view.merged = header.core.merged;
+    view.newer_than_node = merger.is_newer || header.core.section.is_newer;
     view.version = header.core.section.heads;
     view
+}
+
+/// Adds the response of `member` to the view of an alert.
+pub(super) fn add_response(
+    view: &mut AlertView,
+    member: MemberCode,
+    projected: &ProjectedResponse,
+) {
+    let mut response = projected.view.clone();
+    response.outdated = response
+        .answered
+        .as_ref()
+        .is_some_and(|answered| answered.severity < view.severity);
+
+    view.newer_than_node |= projected.is_newer;
+    view.responses.insert(member, response);
 }
 
 /// Marks the translations that were made from an earlier title or body.
@@ -176,6 +180,7 @@ fn default_view(header: &ViewHeader<'_>) -> AlertView {
         modified_at: header.modified_at,
         version: Vec::new(),
         conflicts: BTreeMap::new(),
+        merged: BTreeMap::new(),
         responses: BTreeMap::new(),
         newer_than_node: false,
         forked: false,
@@ -265,7 +270,7 @@ fn read_element(view: &mut AlertView, merger: &mut Merger, group: &[Cell<'_>]) {
                 .filter(is_listed);
             view.files.extend(file);
         }
-        "timeline" => view.timeline.extend(merger.keyed(group, RemoveWins::No)),
+        "timeline" => view.timeline.extend(merger.shared(group)),
         "parts" => match key.parse::<MemberCode>() {
             Ok(owner) if view.writers.contains(&owner) => {
                 view.parts.insert(owner, merge_part_counts(merger, group));

@@ -26,6 +26,7 @@ pub(super) fn view(header: ViewHeader<'_>, cells: &[Cell<'_>]) -> ContactView {
     }
 
     view.conflicts = merger.conflicts;
+    view.merged = header.core.merged;
     view.newer_than_node = merger.is_newer || header.core.section.is_newer;
     view.version = header.core.section.heads;
     view
@@ -70,6 +71,7 @@ fn default_view(header: &ViewHeader<'_>) -> ContactView {
         modified_at: header.modified_at,
         version: Vec::new(),
         conflicts: BTreeMap::new(),
+        merged: BTreeMap::new(),
         newer_than_node: false,
         forked: false,
         owner_status: None,

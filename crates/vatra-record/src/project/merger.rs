@@ -11,7 +11,7 @@ use vatra_model::schema::check::CheckResult;
 use vatra_model::schema::enums::Tlp;
 use vatra_model::schema::{CONFLICT_VALUES_MAX, check};
 use vatra_model::time::{WALL_MS_MAX, WallMs};
-use vatra_model::view::{Conflicts, Scalar};
+use vatra_model::view::{Conflicts, Scalar, Shared};
 
 use crate::effect::FieldKey;
 use crate::project::Cell;
@@ -31,10 +31,7 @@ impl Merger {
         parse: impl Fn(&mut Merger, &Value) -> Option<T>,
         show: impl Fn(&T) -> Scalar,
     ) -> Option<T> {
-        self.candidates(group, parse, show)
-            .into_iter()
-            .next()
-            .flatten()
+        self.select(group, parse, show, |_| Some(0))
     }
 
     /// Returns the oldest concurrent value (first-writer-wins).
@@ -44,10 +41,7 @@ impl Merger {
         parse: impl Fn(&mut Merger, &Value) -> Option<T>,
         show: impl Fn(&T) -> Scalar,
     ) -> Option<T> {
-        self.candidates(group, parse, show)
-            .into_iter()
-            .next_back()
-            .flatten()
+        self.select(group, parse, show, |values| values.len().checked_sub(1))
     }
 
     /// Returns the maximum concurrent value by `key`. Any value wins over a concurrent clear.
@@ -58,10 +52,9 @@ impl Merger {
         show: impl Fn(&T) -> Scalar,
         key: impl Fn(&T) -> K,
     ) -> Option<T> {
-        self.candidates(group, parse, show)
-            .into_iter()
-            .flatten()
-            .max_by_key(key)
+        self.select(group, parse, show, |values| {
+            (0..values.len()).max_by_key(|index| values[*index].as_ref().map(&key))
+        })
     }
 
     /// Returns the newest payload of a set element, or `None` if the element is absent.
@@ -74,22 +67,22 @@ impl Merger {
         parse: impl Fn(&mut Merger, &Value) -> Option<T>,
         show: impl Fn(&T) -> Scalar,
     ) -> Option<T> {
-        let candidates = self.candidates(group, parse, show);
-        if remove_wins == RemoveWins::Yes && candidates.contains(&None) {
-            return None;
-        }
-        candidates.into_iter().next().flatten()
+        self.select(group, parse, show, |values| match remove_wins {
+            RemoveWins::Yes => values.iter().position(Option::is_none).or(Some(0)),
+            RemoveWins::No => Some(0),
+        })
     }
 
-    /// Returns the distinct valid values of a field, newest first, with `None` for a clear or removal.
+    /// Returns the value at the index that `choose` selects, and records a conflict if there are others.
     ///
-    /// Records a conflict if there is more than one.
-    fn candidates<T: PartialEq>(
+    /// `choose` receives the distinct valid values of the field, newest first, with `None` for a clear or removal.
+    fn select<T: PartialEq>(
         &mut self,
         group: &[Cell<'_>],
         parse: impl Fn(&mut Merger, &Value) -> Option<T>,
         show: impl Fn(&T) -> Scalar,
-    ) -> Vec<Option<T>> {
+        choose: impl Fn(&[Option<T>]) -> Option<usize>,
+    ) -> Option<T> {
         let mut candidates: Vec<Option<T>> = Vec::with_capacity(group.len());
         for cell in group {
             let candidate = match cell.value {
@@ -108,11 +101,14 @@ impl Merger {
         }
 
         if let ([_, _, ..], Some(cell)) = (candidates.as_slice(), group.first()) {
+            let shown = choose(&candidates)?;
+            candidates[..=shown].rotate_right(1);
+
             let scalar = |candidate: &Option<T>| candidate.as_ref().map_or(Scalar::Null(()), &show);
             self.record_conflict(cell.field, candidates.iter().map(scalar).collect());
         }
 
-        candidates
+        candidates.into_iter().next().flatten()
     }
 
     /// Notes a TLP label that this version does not know. The label itself is merged in the causal graph.
@@ -174,6 +170,34 @@ impl Merger {
         self.element(group, remove_wins, parse, |item| {
             Scalar::Text(write_element(item))
         })
+    }
+
+    /// Returns an element of a grow-only set like [`Merger::keyed`], but parses each value only once.
+    pub(super) fn shared<T>(&mut self, group: &[Cell<'_>]) -> Option<Shared<T>>
+    where
+        T: Keyed + PartialEq + Send + Sync + 'static,
+    {
+        let [
+            Cell {
+                parsed: Some(cache),
+                ..
+            },
+        ] = group
+        else {
+            return self.keyed::<T>(group, RemoveWins::No).map(Shared::from);
+        };
+
+        let parsed = cache.get_or_init(|| {
+            let mut merger = Merger::default();
+            let element = merger.keyed::<T>(group, RemoveWins::No).map(Shared::from);
+            Box::new((element, merger.is_newer))
+        });
+        let (element, is_newer) = parsed
+            .downcast_ref::<(Option<Shared<T>>, bool)>()
+            .expect("a field has one element type");
+
+        self.is_newer |= is_newer;
+        element.clone()
     }
 }
 

@@ -76,8 +76,8 @@ fn read(view: &mut ResponseView, merger: &mut Merger, group: &[Cell<'_>]) {
         ("note", None) => view.note = merger.newest(group, long_text::<NOTE_BYTES_MAX>, as_text),
         ("contact", None) => view.contact = merger.newest(group, line, as_text),
         ("advisories", Some(_)) => view.advisories.extend(merger.keyed(group, RemoveWins::No)),
-        ("sightings", Some(_)) => view.sightings.extend(merger.keyed(group, RemoveWins::No)),
-        ("comments", Some(_)) => view.comments.extend(merger.keyed(group, RemoveWins::No)),
+        ("sightings", Some(_)) => view.sightings.extend(merger.shared(group)),
+        ("comments", Some(_)) => view.comments.extend(merger.shared(group)),
         // Two desks may clear a topic concurrently, which is not a conflict for anyone to resolve.
         ("cleared", Some(topic)) => {
             let parse = |_: &mut Merger, value: &Value| match value {

@@ -1,5 +1,6 @@
 //! Snapshot primitives: little-endian and variable-length (LEB128) integers, and length-prefixed strings and blobs.
 
+use vatra_model::Value;
 use vatra_model::limits::CHANGE_OPS_MAX;
 
 use crate::snapshot::{LoadError, corrupt};
@@ -47,6 +48,22 @@ impl Writer {
 
     pub(super) fn text(&mut self, text: &str) {
         self.blob(text.as_bytes());
+    }
+
+    pub(super) fn value(&mut self, value: &Value) {
+        match value {
+            Value::Null => self.u8(0),
+            Value::Bool(false) => self.u8(1),
+            Value::Bool(true) => self.u8(2),
+            Value::Int(number) => {
+                self.u8(3);
+                self.u64(number.cast_unsigned());
+            }
+            Value::Text(text) => {
+                self.u8(4);
+                self.text(text);
+            }
+        }
     }
 
     pub(super) fn into_bytes(self) -> Vec<u8> {
@@ -125,6 +142,17 @@ impl<'a> Reader<'a> {
 
     pub(super) fn text(&mut self) -> Result<&'a str, LoadError> {
         std::str::from_utf8(self.blob()?).map_err(|_| corrupt("invalid UTF-8"))
+    }
+
+    pub(super) fn value(&mut self) -> Result<Value, LoadError> {
+        Ok(match self.u8()? {
+            0 => Value::Null,
+            1 => Value::Bool(false),
+            2 => Value::Bool(true),
+            3 => Value::Int(self.u64()?.cast_signed()),
+            4 => Value::Text(self.text()?.to_owned()),
+            _ => return Err(corrupt("invalid value")),
+        })
     }
 
     pub(super) fn end(&self) -> Result<(), LoadError> {

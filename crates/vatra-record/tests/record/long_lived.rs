@@ -1,5 +1,7 @@
 //! Records that are updated regularly stay editable, and their stored size follows their current content.
 
+use std::collections::BTreeMap;
+
 use vatra_model::SectionId;
 use vatra_model::view::View;
 use vatra_record::Record;
@@ -8,8 +10,8 @@ use crate::support::*;
 
 /// Upper bound on the stored size of the metadata of one change with one operation, in bytes.
 const METADATA_BYTES_MAX: usize = 64;
-/// Upper bound on the stored size of a 16 kB value and the replaced values that await compaction, in bytes.
-const CONTENT_BYTES_MAX: usize = 80_000;
+/// Upper bound on the stored size of a 16 kB value and the outlines of its earlier versions, in bytes.
+const CONTENT_BYTES_MAX: usize = 24_000;
 
 fn text(n: usize) -> String {
     format!("{n:08}").repeat(2000)
@@ -70,4 +72,45 @@ fn replaced_response_text_and_removed_elements_do_not_count() {
     );
     assert!(contact.save().len() < CONTENT_BYTES_MAX + 600 * METADATA_BYTES_MAX);
     assert!(matches!(contact.view(), Some(View::Contact(contact)) if contact.shifts.len() == 1));
+}
+
+#[test]
+fn edit_saves_only_the_segments_that_it_modifies() {
+    let mut record = built(&[create(1, 0, alert_ops())]);
+    let mut stored = BTreeMap::new();
+    let mut earlier = Record::new(record.id());
+    for n in 1..=300 {
+        let author = ["LT", "UA"][n % 2];
+        if n % 7 == 0 {
+            write(&mut record, author, n, vec![set("title", &n.to_string())]);
+        } else {
+            let comment = add_json("comments", &n.to_string(), &"x".repeat(300));
+            write_in(
+                &mut record,
+                SectionId::Response(member(author)),
+                author,
+                n,
+                vec![comment],
+            );
+        }
+
+        assert!(record.extends(&earlier) && !earlier.extends(&record));
+        let segments = record.save_segments(&earlier);
+        let bytes: usize = segments.iter().map(|segment| segment.bytes.len()).sum();
+        assert!(
+            bytes + record.save_header().len() < 4096,
+            "edit {n} saved {bytes} bytes"
+        );
+
+        stored.extend(
+            segments
+                .into_iter()
+                .map(|segment| (segment.key, segment.bytes)),
+        );
+        earlier = record.clone();
+    }
+
+    let mut saved = record.save_header();
+    saved.extend(stored.into_values().flatten());
+    assert_eq!(saved, record.save());
 }

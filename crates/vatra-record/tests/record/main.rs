@@ -4,7 +4,7 @@ mod support;
 
 mod authority;
 mod automatic;
-mod boundary;
+
 mod co_writers;
 mod convergence;
 mod golden;
@@ -13,5 +13,6 @@ mod long_lived;
 mod merge_rules;
 mod parts;
 mod source;
+mod text;
 mod unedited;
 mod validation;

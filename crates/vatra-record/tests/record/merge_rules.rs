@@ -60,7 +60,7 @@ fn ordered_fields_merge_to_safest_value() {
     );
     assert_eq!(view.severity, Severity::Extreme);
     assert_eq!(view.class, Class::Flash);
-    assert_eq!(view.conflicts["severity"], texts(&["minor", "extreme"]));
+    assert_eq!(view.conflicts["severity"], texts(&["extreme", "minor"]));
     let view = concurrent(vec![set("tlp", "amber+strict")], vec![set("tlp", "clear")]);
     assert_eq!(view.tlp, Tlp::AmberStrict);
 
@@ -71,7 +71,7 @@ fn ordered_fields_merge_to_safest_value() {
     assert_eq!(view.confidence, Some(20));
     assert_eq!(
         view.conflicts["confidence"],
-        [Scalar::Int(90), Scalar::Int(20)]
+        [Scalar::Int(20), Scalar::Int(90)]
     );
 
     let view = concurrent(
@@ -216,7 +216,7 @@ fn kind_is_fixed_by_earliest_create() {
         edit(3, "UA", 9, &[1, 2], vec![set("kind", "campaign")]),
     ]);
     assert_eq!(view.kind.as_str(), "outage");
-    assert_eq!(view.conflicts["kind"], texts(&["incident", "outage"]));
+    assert_eq!(view.conflicts["kind"], texts(&["outage", "incident"]));
     assert_eq!(view.issued_at, hlc(0).wall());
 }
 

@@ -1,4 +1,4 @@
-//! Equivalence of the fast path for unedited records and the full Automerge path.
+//! Equivalence of the fast path for unedited records and the general path.
 
 use proptest::prelude::*;
 use vatra_model::change::{Change, Create, IdSeed, Initiator, Op, RecordKind, Value, record_id};
@@ -47,7 +47,12 @@ fn full_alert_matches_draft_on_both_paths() {
     assert_eq!(view.references, draft.references);
     assert_eq!(view.indicators, draft.indicators);
     assert_eq!(view.attachments, draft.attachments);
-    assert_eq!(view.timeline, draft.timeline);
+    assert!(
+        view.timeline
+            .iter()
+            .map(|entry| &**entry)
+            .eq(&draft.timeline)
+    );
     assert_eq!(view.supersedes, draft.supersedes);
     assert_eq!(view.actions, draft.actions);
     assert_eq!(view.external_id, draft.external_id);
