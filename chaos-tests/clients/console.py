@@ -81,6 +81,8 @@ def drill_and_conflict(ua, lt):
     lt.call(
         "PATCH", f"/alerts/{shared}", {"title": "Signals halt trains; sender found"}
     )
+    ua.call("PATCH", f"/alerts/{shared}", {"body": "Lviv is closed."})
+    lt.call("PATCH", f"/alerts/{shared}", {"body": "Vilnius is open."})
     alone = ua.publish("Published while alone")
     ua.go(f"#/alert/{alone}")
     ua.find(".call", "Not delivered to")
@@ -97,6 +99,17 @@ def drill_and_conflict(ua, lt):
         "resolution of the conflict",
         lambda: not lt.call("GET", f"/alerts/{shared}").get("conflicts"),
     )
+
+    ua.find(".prose", "Lviv is closed.")
+    ua.find(".prose", "Vilnius is open.")
+    ua.find(".merged button", "Confirm text").click()
+    ua.gone(".merged")
+    lt.until(
+        "confirmation of the merged text",
+        lambda: not lt.call("GET", f"/alerts/{shared}").get("merged"),
+    )
+    ua.call("PATCH", f"/alerts/{shared}", {"body": None})
+    ua.gone(".prose")
 
     return shared
 

@@ -31,7 +31,7 @@ import { areasSection } from './areas.js';
 import { attachmentsSection } from './attachments.js';
 import { alertAttention } from './attention-list.js';
 import { commentThread } from './comments.js';
-import { conflictsSection } from './conflicts.js';
+import { conflictsSection, mergedNotice } from './conflicts.js';
 import { formatList, label, rich, t } from '../lib/i18n.js';
 import { displayStatus, statusBadge, tlpText } from '../lib/icons.js';
 import { indicatorTable } from './indicator-table.js';
@@ -296,6 +296,15 @@ export function openAlert(main, { id = '', parameters }) {
             markdown(alert.instruction),
           ),
         ),
+      alert.merged?.body &&
+        mergedNotice(
+          alert.merged.body,
+          alert.version,
+          canWrite() &&
+            alert.status === 'active' &&
+            text.body === alert.body &&
+            (() => resolveConflict('body', text.body, t('merged.confirmed'))),
+        ),
       text.body &&
         h(
           'section',
@@ -368,15 +377,20 @@ export function openAlert(main, { id = '', parameters }) {
   /**
    * @param {string} field
    * @param {unknown} value
+   * @param {string} message
    */
-  async function resolveConflict(field, value) {
+  async function resolveConflict(
+    field,
+    value,
+    message = t('conflicts.resolved', { field: label('field', field) }),
+  ) {
     try {
       await request('PATCH', '/alerts/{id}', {
         id,
         body: { [field]: value },
         headers: { 'If-Match': etag },
       });
-      toast(t('conflicts.resolved', { field: label('field', field) }));
+      toast(message);
     } catch (error) {
       toast(isStaleWrite(error) ? t('conflicts.stale') : messageOf(error));
     }

@@ -20,6 +20,32 @@ function highlightDifferences(text, others) {
 }
 
 /**
+ * Renders the notice above a text that was merged from the concurrent edits of `members`.
+ * @param {string[]} members
+ * @param {string[]} version The version of the record that `confirm` confirms.
+ * @param {false | (() => void)} confirm
+ */
+export function mergedNotice(members, version, confirm) {
+  return h(
+    'p',
+    { class: 'notice merged' },
+    h(
+      'span',
+      h('b', t('merged.title', { members: formatList(members) })),
+      ' ',
+      t('merged.hint'),
+    ),
+    confirm &&
+      // `patch` keeps the listener of an equal button, so the attributes must identify the version.
+      h(
+        'button',
+        { 'data-version': version.join(), onclick: confirm },
+        t('merged.confirm'),
+      ),
+  );
+}
+
+/**
  * Renders an alert's conflicts. `resolve(field, value)` writes the chosen value; without it, there are no buttons.
  * @param {Alert} alert
  * @param {false | ((field: string, value: unknown) => void)} resolve

@@ -154,6 +154,7 @@ function tags(alert, text) {
         { class: 'tag warn' },
         t('tag.conflicts', { fields: conflicts.join(', ') }),
       ),
+    alert.merged && h('b', { class: 'tag' }, t('tag.merged')),
     alert.owner_status && h('b', { class: 'tag warn' }, t('tag.formerMember')),
     alert.cancel_disputed &&
       h('b', { class: 'tag warn' }, t('tag.statusConflict')),

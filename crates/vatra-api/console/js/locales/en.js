@@ -199,6 +199,7 @@ export const MESSAGES = {
   'tag.assistanceRequested': 'Assistance requested by {members}',
   'tag.conflicts': 'Conflicts: {fields}',
   'tag.formerMember': 'Former member',
+  'tag.merged': 'Merged text',
   'tag.statusConflict': 'Status conflict',
   'tag.severityRaised': 'Severity raised',
   'tag.language': 'Language: {language}',
@@ -313,6 +314,15 @@ export const MESSAGES = {
   },
   'responses.advisory': 'Advisory: {url}',
   'responses.titledAdvisory': '{title}: {url}',
+
+  // Merged text
+  'merged.title': 'Merged from concurrent edits by {members}.',
+  'merged.hint': 'No editor has reviewed the combined text yet.',
+  'merged.confirm': 'Confirm text',
+  'merged.confirmed': 'Merged text confirmed',
+  'contactText.note': 'Note',
+  'contactText.constituency': 'Constituency',
+  'contactText.holidays': 'Holidays',
 
   // Conflicts
   'conflicts.label': 'Conflicts',

@@ -217,6 +217,7 @@ export const MESSAGES = {
   'tag.assistanceRequested': 'Запит допомоги від {members}',
   'tag.conflicts': 'Конфлікти: {fields}',
   'tag.formerMember': 'Колишній учасник',
+  'tag.merged': 'Об’єднаний текст',
   'tag.statusConflict': 'Конфлікт стану',
   'tag.severityRaised': 'Рівень підвищено',
   'tag.language': 'Мова: {language}',
@@ -342,6 +343,15 @@ export const MESSAGES = {
   },
   'responses.advisory': 'Рекомендація: {url}',
   'responses.titledAdvisory': '{title}: {url}',
+
+  // Merged text
+  'merged.title': 'Об’єднано з одночасних змін: {members}.',
+  'merged.hint': 'Жоден редактор ще не перевірив об’єднаний текст.',
+  'merged.confirm': 'Підтвердити текст',
+  'merged.confirmed': 'Об’єднаний текст підтверджено',
+  'contactText.note': 'Примітка',
+  'contactText.constituency': 'Сфера відповідальності',
+  'contactText.holidays': 'Святкові дні',
 
   // Conflicts
   'conflicts.label': 'Конфлікти',

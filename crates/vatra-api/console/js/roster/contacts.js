@@ -9,6 +9,7 @@ import state, {
 import { h, separated } from '../lib/dom.js';
 import { isStaleWrite, messageOf, request } from '../lib/api.js';
 import { openContactDialog, openImportDialog } from './contact-dialogs.js';
+import { mergedNotice } from '../alert/conflicts.js';
 import { confirmAction } from '../lib/dialog.js';
 import { download } from '../lib/downloads.js';
 import { label, t } from '../lib/i18n.js';
@@ -137,6 +138,34 @@ function actions(contact) {
   ];
 }
 
+/**
+ * Renders one of a contact's free texts, and its notice if it was merged.
+ * @param {Contact} contact
+ * @param {'note' | 'constituency' | 'holidays'} field
+ */
+function freeText(contact, field) {
+  const { id, version, writers, [field]: text } = contact;
+  if (!text) return null;
+
+  const members = contact.merged?.[field];
+  const canWrite = writers.includes(ownMember()) && !readOnlyReason();
+  const body = { [field]: text };
+  const confirm = () =>
+    change(
+      contact,
+      headers => request('PATCH', '/contacts/{id}', { id, body, headers }),
+      t('merged.confirmed'),
+    );
+
+  return h(
+    'div',
+    { class: 'free-text' },
+    members && mergedNotice(members, version, canWrite && confirm),
+    h('small', label('contactText', field)),
+    h('p', h('bdi', text)),
+  );
+}
+
 /** @param {Contact} contact */
 function row(contact) {
   const { owner, name, role, team, phones = [], shifts = [] } = contact;
@@ -180,6 +209,9 @@ function row(contact) {
       { class: 'buttons' },
       isOwn && !readOnlyReason() && actions(contact),
     ),
+    freeText(contact, 'note'),
+    freeText(contact, 'constituency'),
+    freeText(contact, 'holidays'),
   );
 }
 
