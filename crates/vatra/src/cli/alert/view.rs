@@ -33,6 +33,11 @@ pub(super) fn print(alert: &Stored<AlertView>, out: &mut Printer) -> io::Result<
         }
     }
 
+    for (field, members) in &alert.merged {
+        let members = Vec::from_iter(members.iter().map(ToString::to_string)).join(", ");
+        out.line(&format!("\n{}\n  The {field} combines concurrent edits by {members}. No writer has confirmed it yet.", print::bold("merged")))?;
+    }
+
     print_list("areas", alert.areas.iter().map(format_area), out)?;
     print_list("references", &alert.references, out)?;
     print_indicators(alert, out)?;
@@ -270,7 +275,12 @@ fn format_conflict(values: &[Scalar]) -> String {
             flat(value)
         }
     };
-    Vec::from_iter(values.iter().map(format)).join(" | ")
+    let mut values = Vec::from_iter(values.iter().map(format));
+    if let Some(shown) = values.first_mut() {
+        shown.push_str(" (shown)");
+    }
+
+    values.join(" | ")
 }
 
 /// Formats a time to the minute, such as `2026-11-24 02:30`.

@@ -22,6 +22,11 @@ const HOUR_MS: u64 = 60 * 60 * 1000;
 const FIRST_TITLE: &str = "Wiper attack on a regional grid operator";
 const UA_TITLE: &str = "Wiper attack on three regional grid operators";
 const LT_TITLE: &str = "Wiper attack on grid operators in UA and LT";
+const FIRST_REPORT: &str =
+    "A dispatch centre was wiped through a supplier's remote access account.";
+const UA_REPORT: &str = "UA: three operators are affected, and run their grids manually.";
+const LT_REPORT: &str = "LT: the same account signed in at one operator. Nothing was wiped.";
+
 const FIRST_DOMAIN: &str = "grid-update.example";
 const UA_DOMAIN: &str = "scada-sync.example";
 const LT_DOMAIN: &str = "vpn-renewal.example";
@@ -140,8 +145,7 @@ impl Members<'_> {
         let incident = self.ua.publish(json!({
             "kind": "incident",
             "title": FIRST_TITLE,
-            "body": "Workstations in a dispatch centre were wiped. The attacker came in through a supplier's \
-                     remote access account, which other grid operators may also have.",
+            "body": FIRST_REPORT,
             "instruction": "Disable supplier remote access to dispatch networks, and search DNS logs for the indicators.",
             "severity": "severe",
             "urgency": "immediate",
@@ -179,11 +183,12 @@ impl Members<'_> {
     ) -> anyhow::Result<()> {
         let patch = json!({
             "title": UA_TITLE,
+            "body": format!("{FIRST_REPORT}\n\n{UA_REPORT}"),
             "severity": "extreme",
             "indicators": {"add": [domain(UA_DOMAIN)]},
         });
         update(self.ua, incident, patch)?;
-        stage.say("UA raises the incident to extreme, adds an indicator and changes the title.")?;
+        stage.say("UA raises the incident to extreme, adds an indicator and a paragraph, and changes the title.")?;
 
         self.ua.publish(json!({
             "kind": "outage",
@@ -206,12 +211,13 @@ impl Members<'_> {
     ) -> anyhow::Result<()> {
         let patch = json!({
             "title": LT_TITLE,
+            "body": format!("{FIRST_REPORT}\n\n{LT_REPORT}"),
             "countries": {"add": ["LT"]},
             "indicators": {"add": [domain(LT_DOMAIN)]},
         });
         update(self.lt, incident, patch)?;
         acknowledge(stage, self.lt, &LT_DESK, incident, "affected")?;
-        stage.say("LT finds the same attacker, adds its country and an indicator, and also changes the title.")?;
+        stage.say("LT finds the same attacker, adds its country, an indicator and a paragraph, and changes the title.")?;
 
         add_phone(self.lt, contact, LT_MOBILE_PHONE, "mobile")?;
         stage.say("LT adds a mobile number to its duty desk.")
@@ -285,6 +291,12 @@ impl Members<'_> {
             "an indicator was lost"
         );
 
+        let report = Vec::from_iter(alert.body.iter().flat_map(|body| body.split("\n\n")));
+        ensure!(
+            report.contains(&UA_REPORT) && report.contains(&LT_REPORT),
+            "a paragraph was lost"
+        );
+
         let ua_phones = phones(self.lt, contacts.ua)?;
         let lt_phones = phones(self.ua, contacts.lt)?;
         ensure!(
@@ -297,6 +309,10 @@ impl Members<'_> {
         );
 
         stage.say("Merged:")?;
+        for (index, paragraph) in report.iter().enumerate() {
+            let label = if index == 0 { "description" } else { "" };
+            stage.say(&format!("   {label:<12}  {paragraph}"))?;
+        }
         stage.say(&format!("   severity      {}", alert.severity.as_str()))?;
         stage.say(&format!("   countries     {}", alert.countries.join(", ")))?;
         stage.say(&format!("   indicators    {}", domains.join(", ")))?;
