@@ -22,6 +22,7 @@ mod retention;
 mod sealing;
 mod search;
 mod throughput;
+mod worked;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -29,7 +30,7 @@ use std::path::PathBuf;
 use anyhow::{bail, ensure};
 use clap::ValueEnum;
 
-pub use self::figure::Figure;
+pub use self::figure::{Figure, Sealing};
 
 use crate::corpus::Corpus;
 use crate::lab::wire::{self, InterfaceCounter};
@@ -53,6 +54,8 @@ pub enum Scenario {
     Subscribers,
     /// 13 members on this host, first idle and then at 20 alerts per second.
     Members,
+    /// Alerts that 13 members acknowledge, update and discuss, sealed and unsealed, and a long thread.
+    Worked,
     /// Bulk import until all nodes have converged: rate, CPU, network, memory and disk.
     Throughput,
     /// Recovery from a 30 s partition with 2,000 alerts published on each side.
@@ -224,6 +227,16 @@ impl Bench<'_> {
                 members::PACE.per_second
             );
             figures.extend(self.with_lab(&ALL_MEMBERS, |lab| members::measure(lab, self.corpus))?);
+        }
+
+        if scenario.includes(Scenario::Worked) {
+            println!(
+                "worked: {} alerts on which {} members work, and a thread of {} comments",
+                worked::ALERTS,
+                ALL_MEMBERS.len(),
+                worked::THREAD_COMMENTS
+            );
+            figures.extend(worked::measure(self)?);
         }
 
         if scenario.includes(Scenario::Callers) {

@@ -43,6 +43,21 @@ pub enum Figure {
     MembersCpu,
     /// CPU load of one idle node in a mesh of 13.
     IdleCpu,
+    /// CPU time of an empty node to catch up on one change to a worked alert.
+    WorkedCpu(Sealing),
+    /// That CPU time relative to the time for a new alert.
+    WorkedCpuRatio(Sealing),
+    /// CPU time of one of 13 nodes per change to a worked alert, as the changes are made.
+    WorkedLiveCpu(Sealing),
+    /// Growth of a store per worked alert, with all its changes.
+    WorkedDisk(Sealing),
+    /// Peak resident memory of the node that catches up on worked alerts.
+    WorkedMemory(Sealing),
+    /// CPU time of a comment on a long thread, relative to the first comment on an alert.
+    ThreadCpuRatio(Sealing),
+    /// Bytes written for a comment on a long thread, relative to the first comment on an alert.
+    ThreadBytesRatio(Sealing),
+
     /// Bulk import rate, measured until every node has stored all alerts.
     Rate,
     /// Bulk import rate, measured until all alerts are acknowledged.
@@ -171,6 +186,24 @@ pub enum Figure {
     SearchMemory,
     /// Peak resident memory until the blocklist is built.
     BlocklistMemory,
+}
+
+/// The variant of the `worked` benchmark to which a figure belongs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Sealing {
+    /// The whole federation can read the alerts.
+    Unsealed,
+    /// The alerts are sealed for all members.
+    Sealed,
+}
+
+impl Sealing {
+    fn scenario(self) -> &'static str {
+        match self {
+            Sealing::Unsealed => "worked",
+            Sealing::Sealed => "worked, sealed",
+        }
+    }
 }
 
 /// An inclusive bound that a figure should satisfy.
@@ -349,6 +382,55 @@ impl Figure {
                 "rate of last tenth / first tenth",
                 "x",
                 Some(AtLeast(1.0)),
+                None,
+            ),
+            Figure::WorkedCpu(sealing) => (
+                sealing.scenario(),
+                "catch-up CPU per change",
+                "us",
+                None,
+                None,
+            ),
+            Figure::WorkedCpuRatio(sealing) => (
+                sealing.scenario(),
+                "catch-up CPU, change / new alert",
+                "x",
+                Some(AtMost(1.0)),
+                None,
+            ),
+            Figure::WorkedLiveCpu(sealing) => (
+                sealing.scenario(),
+                "live CPU per change and node",
+                "us",
+                None,
+                None,
+            ),
+            Figure::WorkedDisk(sealing) => (
+                sealing.scenario(),
+                "disk per worked alert",
+                "kB",
+                None,
+                None,
+            ),
+            Figure::WorkedMemory(sealing) => (
+                sealing.scenario(),
+                "peak memory in catch-up",
+                "MB",
+                None,
+                None,
+            ),
+            Figure::ThreadCpuRatio(sealing) => (
+                sealing.scenario(),
+                "CPU, late comment / first",
+                "x",
+                Some(AtMost(2.0)),
+                None,
+            ),
+            Figure::ThreadBytesRatio(sealing) => (
+                sealing.scenario(),
+                "bytes written, late comment / first",
+                "x",
+                Some(AtMost(3.0)),
                 None,
             ),
             Figure::Rate => (

@@ -31,13 +31,20 @@ pub fn of_process(pid: u32) -> anyhow::Result<Usage> {
     let status = read("status")?;
     Ok(Usage {
         cpu: Duration::from_millis(ticks * 1_000 / ticks_per_second.max(1)),
-        rss_peak_bytes: kilobytes(&status, "VmHWM:")
+        rss_peak_bytes: named_number(&status, "VmHWM:")
             .context("VmHWM is missing from /proc/PID/status")?
             * 1024,
-        rss_bytes: kilobytes(&status, "VmRSS:")
+        rss_bytes: named_number(&status, "VmRSS:")
             .context("VmRSS is missing from /proc/PID/status")?
             * 1024,
     })
+}
+
+/// Returns the bytes that process `pid` has sent to the storage layer since it started.
+pub fn written_bytes(pid: u32) -> anyhow::Result<u64> {
+    let path = format!("/proc/{pid}/io");
+    let counters = fs::read_to_string(&path).with_context(|| path.clone())?;
+    named_number(&counters, "write_bytes:").context("write_bytes is missing from /proc/PID/io")
 }
 
 /// Returns the sum of user and system time in clock ticks. The command name, in parentheses, may contain spaces.
@@ -49,7 +56,7 @@ fn cpu_ticks(stat: &str) -> Option<u64> {
     Some(user + system)
 }
 
-fn kilobytes(status: &str, name: &str) -> Option<u64> {
+fn named_number(status: &str, name: &str) -> Option<u64> {
     let line = status.lines().find(|line| line.starts_with(name))?;
     line.split_ascii_whitespace().nth(1)?.parse().ok()
 }
@@ -85,8 +92,8 @@ mod tests {
         let stat = "7 (a) b) S 1 7 7 0 -1 4194560 1 2 3 4 150 50 0 0 20 0 9";
         assert_eq!(cpu_ticks(stat), Some(200));
         let status = "Name:\tvatra\nVmHWM:\t   2048 kB\nVmRSS:\t   1024 kB\n";
-        assert_eq!(kilobytes(status, "VmHWM:"), Some(2048));
-        assert_eq!(kilobytes(status, "VmSwap:"), None);
+        assert_eq!(named_number(status, "VmHWM:"), Some(2048));
+        assert_eq!(named_number(status, "VmSwap:"), None);
     }
 
     #[test]
