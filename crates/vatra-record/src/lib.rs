@@ -100,4 +100,5 @@ pub use record::{
 };
 pub use snapshot::{LoadError, Segment};
 pub use source::SourceChanges;
+pub use text::ParagraphKind;
 pub use unedited::view_of_create;

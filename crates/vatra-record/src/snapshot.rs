@@ -24,7 +24,7 @@ use crate::graph::{CurrentValue, Graph, Node, Write};
 use crate::record::{Record, SuppressionReason};
 use crate::section::{Section, SectionChange};
 use crate::snapshot::bytes::{Reader, Writer};
-use crate::text::Fingerprint;
+use crate::text::{Fingerprint, ParagraphKind};
 
 /// Snapshot version. Increment it when the layout or the schema changes.
 const VERSION: u8 = 5;
@@ -399,6 +399,7 @@ fn write_assignment(w: &mut Writer, write: &Write) {
         for paragraph in outline.iter() {
             w.u64(paragraph.hash);
             w.u64(paragraph.sketch);
+            w.u8(paragraph.kind as u8);
         }
     }
 }
@@ -424,7 +425,10 @@ fn read_assignment(r: &mut Reader<'_>) -> Result<Write, LoadError> {
         let paragraphs = r.list(|r| {
             let hash = r.u64()?;
             let sketch = r.u64()?;
-            Ok(Fingerprint { hash, sketch })
+            let kind = *ParagraphKind::ALL
+                .get(usize::from(r.u8()?))
+                .ok_or(corrupt("invalid kind of paragraph"))?;
+            Ok(Fingerprint { hash, sketch, kind })
         })?;
         write.outline = Some(paragraphs.into());
     }

@@ -20,6 +20,7 @@ use vatra_model::{MemberCode, Value};
 
 use self::ancestry::Ancestry;
 pub(crate) use self::paragraphs::Fingerprint;
+pub use self::paragraphs::ParagraphKind;
 use crate::effect::{FieldKey, KeyHash};
 use crate::graph::Graph;
 use crate::project::Cell;

@@ -111,8 +111,8 @@ async fn fsck_passes_clean_store_and_detects_bit_flip() {
         clean.report.findings,
         clean.global_findings
     );
-    // Each record has a header and one segment.
-    assert!(clean.entries >= 3 && clean.report.rows_of(Space::Documents) == 6);
+    // Three headers, three segments of core sections and one of a response.
+    assert!(clean.entries >= 3 && clean.report.rows_of(Space::Documents) == 7);
 
     let config = NodeConfig::load(&ua).expect("lab node configuration loads");
     let entry = {

@@ -25,6 +25,44 @@ pub(crate) struct Fingerprint {
     pub(crate) hash: u64,
     /// MinHash of its byte trigrams (Li, Owen and Zhang, "One Permutation Hashing", 2012).
     pub(crate) sketch: u64,
+    pub(crate) kind: ParagraphKind,
+}
+
+/// How a paragraph relates to the text before it, from the most to the least dependent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum ParagraphKind {
+    /// A list item or a table row.
+    Item,
+    /// Ordinary text.
+    Prose,
+    /// A line that introduces what follows: it starts with `#`, ends with a colon, or is all bold.
+    Heading,
+}
+
+impl ParagraphKind {
+    pub(crate) const ALL: [ParagraphKind; 3] = [
+        ParagraphKind::Item,
+        ParagraphKind::Prose,
+        ParagraphKind::Heading,
+    ];
+
+    /// Classifies a line or paragraph of Markdown.
+    #[must_use]
+    pub fn of(text: &str) -> ParagraphKind {
+        let text = text.trim();
+        let is_bold = text.starts_with("**") && text.ends_with("**");
+        if text.starts_with('#') || text.ends_with(':') || is_bold {
+            return ParagraphKind::Heading;
+        }
+
+        let unnumbered = text.trim_start_matches(|c: char| c.is_ascii_digit());
+        let markers = ["- ", "* ", "+ ", ". ", ") ", "|"];
+        if markers.iter().any(|marker| unnumbered.starts_with(marker)) {
+            ParagraphKind::Item
+        } else {
+            ParagraphKind::Prose
+        }
+    }
 }
 
 impl Fingerprint {
@@ -47,6 +85,7 @@ impl Fingerprint {
 
         let hash = hasher.finalize();
         Fingerprint {
+            kind: ParagraphKind::of(paragraph),
             hash: u64::from_le_bytes(std::array::from_fn(|index| hash[index])),
             sketch: minima
                 .iter()
@@ -107,7 +146,11 @@ fn is_fence(line: &str) -> bool {
 /// Merging such lines separately could produce a sentence that nobody wrote.
 fn continues(previous: &str, line: &str) -> bool {
     let previous = previous.trim();
-    line.trim_start().starts_with(char::is_lowercase)
+    let line = line.trim();
+    let is_prose = [previous, line].map(ParagraphKind::of) == [ParagraphKind::Prose; 2];
+    let ends_sentence = line.ends_with(['.', '!', '?']) || line.contains(". ");
+
+    (line.starts_with(char::is_lowercase) || (is_prose && ends_sentence))
         && previous.contains(' ')
         && !previous.ends_with(['.', '!', '?', ':'])
         && WRAPPED_LINE_CHARS.contains(&previous.chars().count())
@@ -115,8 +158,8 @@ fn continues(previous: &str, line: &str) -> bool {
 
 /// Builds the text of `outline` from the paragraphs of `texts`. Returns `None` if one of them is in no text.
 ///
-/// Two paragraphs keep the separator that a writer put between them. If nobody did, they get the wider of the separators
-/// that they had on those sides, so that a list stays a list and prose stays apart.
+/// Two paragraphs keep the separator that a writer put between them. If nobody did, items follow each other directly, and
+/// other paragraphs get the wider of the separators that they had on those sides.
 pub(super) fn assemble(outline: &[Fingerprint], texts: &[&str]) -> Option<String> {
     let mut wording = BTreeMap::new();
     let mut separators = BTreeMap::new();
@@ -143,13 +186,15 @@ pub(super) fn assemble(outline: &[Fingerprint], texts: &[&str]) -> Option<String
     let mut previous = None;
     for fingerprint in outline {
         let current = Some(*fingerprint);
-        if previous.is_some() {
+        if let Some(last) = previous {
+            let is_list = [last, *fingerprint].map(|it| it.kind) == [ParagraphKind::Item; 2];
             let sides = [(previous, None), (None, current)];
             let widest = sides
                 .iter()
                 .filter_map(|side| separators.get(side))
                 .max_by_key(|separator| line_breaks(separator));
-            let separator = separators.get(&(previous, current)).or(widest);
+            let inferred = if is_list { Some(&"\n") } else { widest };
+            let separator = separators.get(&(previous, current)).or(inferred);
             merged.push_str(separator.unwrap_or(&"\n\n"));
         }
 

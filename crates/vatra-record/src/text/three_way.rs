@@ -4,21 +4,21 @@
 //! own actor, and the forks are merged. Automerge orders concurrent insertions and reports concurrent assignments to an
 //! element. The documents contain only indexes, and are never saved or loaded.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::panic::catch_unwind;
 
 use automerge::transaction::Transactable;
 use automerge::{ActorId, Automerge, AutomergeError, ObjId, ObjType, ROOT, ReadDoc};
 
 use super::alignment::{Edits, align, occurrences};
-use super::{Fingerprint, Outline};
+use super::{Fingerprint, Outline, ParagraphKind};
 
 /// The meaning of a value in the list. Automerge stores its index in a table.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Element<'a> {
     /// The wording of a paragraph of the base. `None` is a deletion, which must conflict with a concurrent edit.
     Paragraph(Option<Fingerprint>),
-    /// Consecutive paragraphs that one writer added. They stay together.
+    /// Consecutive paragraphs that one writer added.
     Addition(&'a [Fingerprint]),
 }
 
@@ -39,16 +39,16 @@ pub(super) fn merge(base: &[Fingerprint], versions: &[Outline]) -> Option<Outlin
             Element::Addition(paragraphs) => additions.push(paragraphs),
             Element::Paragraph(None) => {}
             Element::Paragraph(Some(paragraph)) => {
-                merged.extend(without_repetition(&additions));
+                merged.extend(join_additions(base, &additions)?);
                 additions.clear();
                 merged.push(paragraph);
             }
         }
     }
-    merged.extend(without_repetition(&additions));
+    merged.extend(join_additions(base, &additions)?);
 
     let merged = reconcile_moves(base, versions, merged)?;
-    if has_new_repetition(versions, &merged) {
+    if has_new_repetition(versions, &merged) || changes_a_heading(base, versions, &edits, &merged) {
         return None;
     }
 
@@ -123,18 +123,21 @@ fn intern<'a>(table: &mut Vec<Element<'a>>, element: Element<'a>) -> u64 {
     table.len() as u64 - 1
 }
 
-/// Joins the additions that several writers made at one place.
+/// Joins the additions that several writers made at one place. A common beginning appears once.
 ///
-/// An addition that is part of another is omitted, and a common beginning appears once. Other equal paragraphs stay,
-/// because the same line can mean different things under different headings.
-fn without_repetition(additions: &[&[Fingerprint]]) -> Vec<Fingerprint> {
+/// Returns `None` if a new addition recurs inside another one. It may be the same edit, or mean something else there.
+fn join_additions(base: &[Fingerprint], additions: &[&[Fingerprint]]) -> Option<Vec<Fingerprint>> {
     let mut blocks: Vec<Vec<Fingerprint>> = Vec::new();
     for (index, added) in additions.iter().enumerate() {
-        let is_part_of = |other: &&[Fingerprint]| {
-            other.len() > added.len() && other.windows(added.len()).any(|part| part == *added)
-        };
-        if additions[..index].contains(added) || additions.iter().any(is_part_of) {
+        let is_start_of =
+            |other: &&[Fingerprint]| other.len() > added.len() && other.starts_with(added);
+        if additions[..index].contains(added) || additions.iter().any(is_start_of) {
             continue;
+        }
+
+        let is_new = added.iter().any(|paragraph| !base.contains(paragraph));
+        if is_new && additions.iter().any(|other| recurs_in(added, other)) {
+            return None;
         }
 
         match blocks
@@ -143,13 +146,85 @@ fn without_repetition(additions: &[&[Fingerprint]]) -> Vec<Fingerprint> {
         {
             Some(block) => {
                 let common = block.iter().zip(*added).take_while(|(a, b)| a == b).count();
-                block.extend(&added[common..]);
+                let rest = block.split_off(common);
+                block.extend(interleave(vec![rest, added[common..].to_vec()]));
             }
             None => blocks.push(added.to_vec()),
         }
     }
 
-    blocks.concat()
+    Some(interleave(blocks))
+}
+
+/// Returns whether `added` occurs later in `other`, unless a heading there gives it a meaning of its own.
+fn recurs_in(added: &[Fingerprint], other: &[Fingerprint]) -> bool {
+    let Some(start) = other.windows(added.len()).position(|part| part == added) else {
+        return false;
+    };
+
+    start > 0 && (is_heading(&added[0]) || !other[..start].iter().any(is_heading))
+}
+
+/// Concatenates blocks so that items continue the existing list, and nothing lands in another writer's new section.
+fn interleave(blocks: Vec<Vec<Fingerprint>>) -> Vec<Fingerprint> {
+    let mut ranked = Vec::new();
+    for block in blocks {
+        let mut rank = ParagraphKind::Item;
+        for paragraph in block {
+            rank = rank.max(paragraph.kind);
+            ranked.push((rank, paragraph));
+        }
+    }
+
+    ranked.sort_by_key(|(rank, _)| *rank);
+    ranked.into_iter().map(|(_, paragraph)| paragraph).collect()
+}
+
+fn is_heading(paragraph: &Fingerprint) -> bool {
+    paragraph.kind == ParagraphKind::Heading
+}
+
+/// Pairs each paragraph that follows a heading with the nearest one.
+fn under_headings(outline: &[Fingerprint]) -> BTreeSet<(Fingerprint, Fingerprint)> {
+    let mut pairs = BTreeSet::new();
+    let mut heading = None;
+    for paragraph in outline {
+        if is_heading(paragraph) {
+            heading = Some(*paragraph);
+        } else if let Some(heading) = heading {
+            pairs.insert((heading, *paragraph));
+        }
+    }
+
+    pairs
+}
+
+/// Returns whether a writer's new paragraph is no longer under its heading, or under an edited form of that heading.
+fn changes_a_heading(
+    base: &[Fingerprint],
+    versions: &[Outline],
+    edits: &[Edits<'_>],
+    merged: &[Fingerprint],
+) -> bool {
+    let mut edited = BTreeMap::new();
+    for edits in edits {
+        for (old, new) in base.iter().zip(&edits.paragraphs) {
+            if let Some(new) = new
+                && new != old
+            {
+                edited.insert(*old, *new);
+            }
+        }
+    }
+
+    let in_base = occurrences(base);
+    let shown = under_headings(merged);
+    let mut written = versions.iter().flat_map(|version| under_headings(version));
+    written.any(|(heading, paragraph)| {
+        let mut forms = edited.get(&heading).into_iter().chain([&heading]);
+        !in_base.contains_key(&paragraph)
+            && !forms.any(|heading| shown.contains(&(*heading, paragraph)))
+    })
 }
 
 /// Keeps only the first copy of a paragraph that several writers moved, because a move is a deletion and an addition.

@@ -143,7 +143,7 @@ fn identical_edits_are_not_doubled() {
             "Y\nRadius 8 km\nX",
         ),
         ("A", &["A\nN\nX", "A\nY", "A\nN\nZ"], "A\nN\nX\nZ\nY"),
-        ("A", &["A\nN", "A\nX\nN"], "A\nX\nN"),
+        ("A", &["A\nN", "A\nN\nX"], "A\nN\nX"),
         ("A\nB\nC", &["A\nC", "A\nC\nX"], "A\nC\nX"),
     ];
     for (base, versions, merged) in cases {
@@ -156,7 +156,53 @@ fn identical_edits_are_not_doubled() {
 }
 
 #[test]
+fn added_lines_stay_under_their_heading() {
+    let cases: &[(&str, &[&str], Option<&str>)] = &[
+        (
+            "Block:\n- a",
+            &["Block:\n- a\n- b\nAllow:\n- c", "Block:\n- a\n- d"],
+            Some("Block:\n- a\n- b\n- d\nAllow:\n- c"),
+        ),
+        (
+            "Kyiv:\n- a",
+            &["Kyiv:\n- a\nRiga:\n- b", "Kyiv:\n- a\n- b"],
+            Some("Kyiv:\n- a\n- b\nRiga:\n- b"),
+        ),
+        (
+            "|a|",
+            &["|a|\n\nNote", "|a|\n|b|"],
+            Some("|a|\n|b|\n\nNote"),
+        ),
+        (
+            "|a|\n\nEnd",
+            &["|a|\n|b|\n\nEnd", "|a|\n|c|\n\nEnd"],
+            Some("|a|\n|b|\n|c|\n\nEnd"),
+        ),
+        (
+            "# Kiev\nA",
+            &["# Kyiv\nA", "# Kiev\nA\nB"],
+            Some("# Kyiv\nA\nB"),
+        ),
+        (
+            "Safe:\n- a\nLeave:\n- b",
+            &["Safe:\n- a", "Safe:\n- a\nLeave:\n- b\n- c"],
+            None,
+        ),
+        (
+            "Block:\n- a\n- b",
+            &["Block:\n- a\nAllow:\n- b", "Block:\n- a\n- b\n- c"],
+            None,
+        ),
+    ];
+    for (base, versions, merged) in cases {
+        assert_eq!(merge(base, versions).as_deref(), *merged, "{versions:?}");
+    }
+}
+
+#[test]
 fn different_edits_of_one_paragraph_conflict() {
+    let named =
+        "According to the latest tests, tap water is safe to drink in all of\nKyiv and Lviv.";
     let wrapped = "Residents of the northern district who live near the river must\nleave now.";
     let cases: &[(&str, &[&str])] = &[
         ("Radius 10 km", &["Radius 15 km", "Radius 20 km"]),
@@ -167,6 +213,14 @@ fn different_edits_of_one_paragraph_conflict() {
         ("A\nB", &["A", "A\nB1"]),
         ("A\nB\nC", &["B\nC\nA", "B\nC"]),
         ("A\nB", &["A", "B"]),
+        ("A", &["A\nN", "A\nX\nN"]),
+        (
+            named,
+            &[
+                &named.replace("is safe", "is NOT safe"),
+                &named.replace("Lviv", "Odesa"),
+            ],
+        ),
         (
             wrapped,
             &[

@@ -277,7 +277,14 @@ fn format_conflict(values: &[Scalar]) -> String {
     };
     let mut values = Vec::from_iter(values.iter().map(format));
     if let Some(shown) = values.first_mut() {
-        shown.push_str(" (shown)");
+        shown.insert_str(0, "(shown) ");
+    }
+
+    if values.iter().any(|value| value.contains('\n')) {
+        let indented = values
+            .iter()
+            .map(|value| format!("\n  - {}", value.replace('\n', "\n    ")));
+        return indented.collect();
     }
 
     values.join(" | ")
