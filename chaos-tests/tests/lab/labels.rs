@@ -299,6 +299,50 @@ fn merged_text_keeps_its_authors() -> anyhow::Result<()> {
 }
 
 #[test]
+fn erasing_the_original_does_not_release_a_co_writers_text() -> anyhow::Result<()> {
+    let lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
+    let ua = lab.client(UA);
+    let first = ua
+        .publish(&alert(
+            json!({"tlp": "red", "audience": ["LT"], "writers": ["UA", "LT"]}),
+        ))?
+        .id;
+    wait_text(&lab, LT, &first, "Wiper")?;
+    lab.client(LT)
+        .update(&first, &json!({"body": "secret", "instruction": "secret"}))?;
+    wait_text(&lab, UA, &first, "secret")?;
+
+    // This copy no longer lists the co-writer.
+    let second = ua
+        .post(&path(&first, "/readdress"), &json!({"audience": ["UA"]}))?
+        .expect_status(201)?;
+    let second = text(&second, "id");
+    lab.cli(UA)
+        .run(["erase", &first, "--reason", "Wrong audience"])?
+        .expect_code(0)?;
+    lab.wait_until(SECONDS_MAX, "erasure", || Ok(!ua.has_alert(&first)?))?;
+
+    let request = json!({"audience": ["@federation"], "tlp": "clear"});
+    assert_eq!(
+        ua.post(&path(&second, "/readdress"), &request)?
+            .expect_status(403)?["field"],
+        "title"
+    );
+
+    ua.update(&second, &json!({"title": "Public", "supersedes": []}))?;
+    let third = ua
+        .post(&path(&second, "/readdress"), &request)?
+        .expect_status(201)?;
+    assert_eq!(third["left_out"], json!(["body", "instruction"]));
+    assert!(
+        !ua.alert(&text(&third, "id"))?
+            .to_string()
+            .contains("secret")
+    );
+    Ok(())
+}
+
+#[test]
 fn no_edit_or_import_lowers_a_label() -> anyhow::Result<()> {
     let lab = lone_node()?;
     let ua = lab.client(UA);

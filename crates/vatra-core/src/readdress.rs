@@ -15,7 +15,7 @@ use vatra_record::Record;
 use vatra_replica::Now;
 use vatra_store::Snapshot;
 
-use self::authorship::CoWriterText;
+use self::authorship::OwnContent;
 use crate::NodeCore;
 use crate::calls::Outcome;
 use crate::local::{CallOptions, LocalError, Writes, check_open, patch_writes};
@@ -121,10 +121,17 @@ impl NodeCore {
         let mut whole = alert.clone();
         whole.inline_parts(parts);
         let mut draft = AlertDraft::from_view(whole);
-        let left_out = match request.widening_field(alert) {
-            Some(_) => CoWriterText::read(views, snapshot, alert)?.remove_from(&mut draft)?,
-            None => Vec::new(),
-        };
+        // Drop the reasons for earlier readdressing, which were meant for the audience at that time.
+        draft
+            .timeline
+            .retain(|entry| entry.text != REPLACED && !entry.text.starts_with(REASON_PREFIX));
+
+        let mut left_out = Vec::new();
+        if request.widening_field(alert).is_some()
+            && let Some(own) = OwnContent::read(views, snapshot, alert)?
+        {
+            left_out = own.remove_from(&mut draft)?;
+        }
 
         draft.writers.retain(|writer| {
             request
@@ -136,10 +143,6 @@ impl NodeCore {
         draft.tlp = request.tlp.unwrap_or(alert.tlp);
         draft.supersedes = vec![alert.id];
 
-        // Drop the reasons for earlier readdressing, which were meant for the audience at that time.
-        draft
-            .timeline
-            .retain(|entry| entry.text != REPLACED && !entry.text.starts_with(REASON_PREFIX));
         draft
             .timeline
             .extend(request.reason.map(|entry| TimelineEntry {

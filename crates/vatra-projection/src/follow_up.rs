@@ -31,7 +31,7 @@ impl FollowUp {
     /// Returns the follow-up that `change` of `record` requires, if it creates a readdressed copy.
     ///
     /// Such a create supersedes the original, and uses the original's ID as its nonce.
-    pub(crate) fn of_copy(record: RecordId, change: &Change) -> Option<FollowUp> {
+    pub fn of_copy(record: RecordId, change: &Change) -> Option<FollowUp> {
         let Change::Create(Create {
             id_seed: IdSeed::Nonce(nonce),
             ops,

@@ -1,14 +1,16 @@
 //! Authorship of an alert's content. Only the author of a text may disclose it more widely, so a wider copy of an alert
-//! omits what its co-writers wrote.
+//! includes only what the stored changes prove to be its owner's.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use vatra_model::change::{Change, Edit, Op, SectionId, Value};
+use vatra_model::change::{Change, Op, SectionId, Value};
 use vatra_model::draft::{AlertDraft, DraftError};
 use vatra_model::schema::alert_elements::{Keyed, Translation, write_element};
 use vatra_model::view::{AlertView, View};
-use vatra_model::{ChangeId, Hlc};
+use vatra_model::{ChangeId, Hlc, RecordId};
+use vatra_projection::follow_up::FollowUp;
 use vatra_projection::views::Views;
+use vatra_record::{ParagraphKind, Record};
 use vatra_store::Snapshot;
 
 use crate::local::LocalError;
@@ -19,95 +21,101 @@ const LINEAGE_MAX: usize = 64;
 /// A written value: the field, the element key (empty for a register) and the value.
 type Written = (String, String, Value);
 
-/// The values that a co-writer of an alert wrote and its owner never did.
+/// The content of an alert that its owner is proven to have written.
 #[derive(Default)]
-pub(super) struct CoWriterText {
+pub(super) struct OwnContent {
     values: BTreeSet<Written>,
-    /// The lines of the body that came from a co-writer, even if the owner has since kept or confirmed them.
+    /// The owner's lines of the body. Keeping or confirming a co-writer's line does not make it one of them.
     body_lines: BTreeSet<String>,
     /// Fields from which a value has been removed.
     left_out: BTreeSet<String>,
 }
 
-impl CoWriterText {
+/// One alert in a chain of readdressed copies.
+struct Link {
+    alert: AlertView,
+    /// The alert as it was created, if it is a copy. The owner signed that content, but may not be its author.
+    inherited: Option<AlertView>,
+}
+
+impl OwnContent {
     /// Reads the changes of `alert`, of its parts, and of the alerts that it was copied from.
+    ///
+    /// Returns `None` if no other member can have contributed to any of them.
     pub(super) fn read(
         views: &Views,
         snapshot: &Snapshot,
         alert: &AlertView,
-    ) -> Result<CoWriterText, LocalError> {
-        let lineage = lineage(views, snapshot, alert)?;
-        if lineage.iter().all(|alert| alert.writers.len() == 1) {
-            return Ok(CoWriterText::default());
+    ) -> Result<Option<OwnContent>, LocalError> {
+        let chain = chain_of_copies(views, snapshot, alert)?;
+        let has_original = chain.last().is_some_and(|link| link.inherited.is_none());
+        if has_original && chain.iter().all(|link| link.alert.writers.len() == 1) {
+            return Ok(None);
         }
 
-        let mut own = BTreeSet::new();
-        let mut values = BTreeSet::new();
-        let mut body_lines = BTreeSet::new();
-        let body = alert.body.as_deref().unwrap_or_default();
-        for alert in &lineage {
-            body_lines.extend(co_writer_lines(views, snapshot, alert, body)?);
+        let mut content = OwnContent::default();
+        let mut undecided = lines_of(alert);
+        for link in &chain {
+            content.add_values(views, snapshot, link)?;
 
-            let is_copy = lineage
-                .iter()
-                .any(|earlier| alert.supersedes.contains(&earlier.id));
-            for record in alert
-                .all_parts()
-                .iter()
-                .map(|part| part.id)
-                .chain([alert.id])
-            {
-                for (entry, change) in views.changes_of(snapshot, record)? {
-                    let is_own = entry.origin.member == alert.owner;
-                    let ops = match entry.change(change)? {
-                        // The owner signs the create of a copy, but that does not make it the author of the content.
-                        Change::Create(create) if !(is_own && is_copy) => create.ops,
-                        Change::Edit(Edit {
-                            section: SectionId::Core,
-                            ops,
-                            ..
-                        }) => ops,
-                        _ => continue,
-                    };
+            let inherited = link.inherited.as_ref().map(lines_of).unwrap_or_default();
+            let introduced = &undecided - &inherited;
+            content
+                .body_lines
+                .extend(own_lines(views, snapshot, link, introduced)?);
+            undecided = &undecided & &inherited;
+        }
 
-                    let set = if is_own { &mut own } else { &mut values };
-                    set.extend(ops.into_iter().filter_map(written));
+        Ok(Some(content))
+    }
+
+    /// Adds the values that the owner wrote in one alert and its parts.
+    fn add_values(
+        &mut self,
+        views: &Views,
+        snapshot: &Snapshot,
+        link: &Link,
+    ) -> Result<(), LocalError> {
+        let copied = link.inherited.as_ref().map(records_of).unwrap_or_default();
+        for record in records_of(&link.alert) {
+            for (entry, index) in views.changes_of(snapshot, record)? {
+                if entry.origin.member != link.alert.owner || views.is_past_end(&entry) {
+                    continue;
                 }
+
+                let ops = match entry.change(index)? {
+                    Change::Create(create) if !copied.contains(&record) => create.ops,
+                    Change::Edit(edit) if edit.section == SectionId::Core => edit.ops,
+                    _ => continue,
+                };
+                self.values.extend(ops.into_iter().filter_map(written));
             }
         }
 
-        values.retain(|value| !own.contains(value));
-        Ok(CoWriterText {
-            values,
-            body_lines,
-            left_out: BTreeSet::new(),
-        })
+        Ok(())
     }
 
-    /// Removes the co-writers' text from `draft`, and returns the names of the affected fields.
+    /// Removes all other text from `draft`, and returns the names of the affected fields.
     ///
     /// Times and values from fixed lists, such as the severity, stay. A removed value is not replaced by the owner's
     /// earlier one, because the co-writer may have corrected or redacted that.
     ///
     /// # Errors
-    /// Fails if a co-writer wrote the title, which an alert must have.
+    /// Fails if that includes the title, which an alert must have.
     pub(super) fn remove_from(mut self, draft: &mut AlertDraft) -> Result<Vec<String>, LocalError> {
-        if self.values.is_empty() && self.body_lines.is_empty() {
-            return Ok(Vec::new());
-        }
-
         if !self.keeps("title", String::new(), Value::Text(draft.title.clone())) {
             return Err(LocalError::Forbidden(DraftError::new(
                 "title",
-                "was written by another member, so it cannot be disclosed more widely",
+                "was written by another member or copied from an alert that is no longer stored, so it cannot be disclosed more widely",
                 "update the alert with a title of your own, then readdress it",
             )));
         }
 
+        let is_own = |line: &str| line.trim().is_empty() || self.body_lines.contains(line.trim());
         if let Some(body) = &draft.body
-            && !self.body_lines.is_empty()
+            && !body.lines().all(is_own)
         {
-            draft.body = without_lines(body, &self.body_lines);
+            draft.body = own_blocks(body, is_own);
             self.left_out.insert("body".to_owned());
         }
         draft
@@ -148,11 +156,11 @@ impl CoWriterText {
 
     /// Returns whether a value may stay in the copy, and notes its field if not.
     fn keeps(&mut self, field: &str, key: String, value: Value) -> bool {
-        let is_foreign = self.values.contains(&(field.to_owned(), key, value));
-        if is_foreign {
+        let is_own = self.values.contains(&(field.to_owned(), key, value));
+        if !is_own {
             self.left_out.insert(field.to_owned());
         }
-        !is_foreign
+        is_own
     }
 }
 
@@ -164,21 +172,30 @@ struct LineHistory {
     by_co_writers: Vec<ChangeId>,
 }
 
-/// Returns the lines of `body` that a co-writer wrote in `alert`, unless the owner wrote them before it had seen that.
-fn co_writer_lines(
+/// Returns the `candidates` that the owner wrote in the body of one alert before it had seen them from a co-writer.
+fn own_lines(
     views: &Views,
     snapshot: &Snapshot,
-    alert: &AlertView,
-    body: &str,
+    link: &Link,
+    candidates: BTreeSet<String>,
 ) -> Result<Vec<String>, LocalError> {
+    let alert = &link.alert;
     let mut lines = BTreeMap::new();
-    for line in body.lines().map(str::trim).filter(|line| !line.is_empty()) {
-        lines.insert(line.to_owned(), LineHistory::default());
+    for line in candidates {
+        lines.insert(line, LineHistory::default());
     }
 
+    let mut creates = BTreeSet::new();
     for (entry, index) in views.changes_of(snapshot, alert.id)? {
         let id = entry.change_id(index);
         let change = entry.change(index)?;
+        if matches!(change, Change::Create(_)) {
+            if link.inherited.is_some() {
+                continue;
+            }
+            creates.insert(id);
+        }
+
         for line in bodies(&change).flat_map(str::lines) {
             let Some(history) = lines.get_mut(line.trim()) else {
                 continue;
@@ -197,12 +214,16 @@ fn co_writer_lines(
         .record(snapshot, alert.id)?
         .ok_or(LocalError::NotFound(alert.id))?;
     lines.retain(|_, history| match history.first_own {
-        _ if history.by_co_writers.is_empty() => false,
+        None => false,
+        Some((_, own)) if history.by_co_writers.is_empty() || creates.contains(&own) => true,
         Some((_, own)) => {
+            // A revoked change is not in the record, so nothing shows that the owner had not seen it.
             let seen = record.causal_past(&own);
-            history.by_co_writers.iter().any(|id| seen.contains(id))
+            history
+                .by_co_writers
+                .iter()
+                .all(|id| record.has_change(id) && !seen.contains(id))
         }
-        None => true,
     });
 
     Ok(lines.into_keys().collect())
@@ -225,47 +246,77 @@ fn bodies(change: &Change) -> impl Iterator<Item = &str> {
     })
 }
 
-/// Returns `body` without the `omitted` lines, or `None` if nothing remains.
-fn without_lines(body: &str, omitted: &BTreeSet<String>) -> Option<String> {
-    let mut kept = Vec::from_iter(body.lines().filter(|line| !omitted.contains(line.trim())));
-    kept.dedup_by(|line, previous| line.is_empty() && previous.is_empty());
-
-    let text = kept.join("\n").trim().to_owned();
-    Some(text).filter(|text| !text.is_empty())
+fn lines_of(alert: &AlertView) -> BTreeSet<String> {
+    let lines = alert.body.iter().flat_map(|body| body.lines());
+    lines.map(|line| line.trim().to_owned()).collect()
 }
 
-/// Returns `alert` and the stored alerts of the same owner that it supersedes, directly or not.
-fn lineage(
+fn records_of(alert: &AlertView) -> Vec<RecordId> {
+    alert
+        .all_parts()
+        .iter()
+        .map(|part| part.id)
+        .chain([alert.id])
+        .collect()
+}
+
+/// Returns the blocks between blank lines in which every line `is_own`, or `None` if there is none.
+///
+/// A list or sentence with gaps could mean something else. So could a section without its heading, which is omitted too.
+fn own_blocks(body: &str, is_own: impl Fn(&str) -> bool) -> Option<String> {
+    let is_heading = |line: &&str| ParagraphKind::of(line) == ParagraphKind::Heading;
+    let lines = Vec::from_iter(body.lines());
+
+    let mut kept = Vec::new();
+    let mut lacks_heading = false;
+    for block in lines.split(|line| line.trim().is_empty()) {
+        let Some(first) = block.first() else { continue };
+        let is_kept =
+            block.iter().all(|line| is_own(line)) && (!lacks_heading || is_heading(first));
+        if is_kept {
+            kept.push(block.join("\n"));
+        }
+        if block.iter().any(is_heading) {
+            lacks_heading = !is_kept;
+        }
+    }
+
+    Some(kept.join("\n\n")).filter(|text| !text.is_empty())
+}
+
+/// Returns `alert` and the alerts that it was copied from, newest first.
+///
+/// The chain ends early at an alert that was erased or pruned, and after [`LINEAGE_MAX`] alerts.
+fn chain_of_copies(
     views: &Views,
     snapshot: &Snapshot,
     alert: &AlertView,
-) -> Result<Vec<AlertView>, LocalError> {
-    let mut lineage = vec![alert.clone()];
-    let mut unvisited = alert.supersedes.clone();
-    while let Some(id) = unvisited.pop() {
-        let Some(View::Alert(earlier)) = views.view(snapshot, id)? else {
-            continue;
-        };
-        if earlier.owner != alert.owner || lineage.iter().any(|known| known.id == id) {
-            continue;
+) -> Result<Vec<Link>, LocalError> {
+    let mut chain = Vec::new();
+    let mut next = Some(alert.clone());
+    while chain.len() < LINEAGE_MAX
+        && let Some(alert) = next.take()
+    {
+        let mut inherited = Record::new(alert.id);
+        for (entry, index) in views.changes_of(snapshot, alert.id)? {
+            let change = entry.change(index)?;
+            let Some(FollowUp::Copy { original, .. }) = FollowUp::of_copy(alert.id, &change) else {
+                continue;
+            };
+
+            inherited.apply(entry.authored(index, &change));
+            if let Some(View::Alert(earlier)) = views.view(snapshot, original)?
+                && earlier.owner == alert.owner
+            {
+                next = Some(*earlier);
+            }
         }
 
-        if lineage.len() == LINEAGE_MAX {
-            let problem = format!(
-                "leads to {LINEAGE_MAX} or more earlier alerts, whose authors cannot be checked"
-            );
-            return Err(LocalError::Invalid(DraftError::new(
-                "supersedes",
-                problem,
-                "publish a new alert",
-            )));
-        }
-
-        unvisited.extend(&earlier.supersedes);
-        lineage.push(*earlier);
+        let inherited = inherited.view().and_then(|view| view.as_alert().cloned());
+        chain.push(Link { alert, inherited });
     }
 
-    Ok(lineage)
+    Ok(chain)
 }
 
 fn written(op: Op) -> Option<Written> {
@@ -273,5 +324,17 @@ fn written(op: Op) -> Option<Written> {
         Op::Set { field, value } => Some((field, String::new(), value)),
         Op::Add { set, key, value } => Some((set, key, value)),
         Op::Remove { .. } | Op::Unknown { .. } => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn own_text_is_omitted_with_the_foreign_lines_that_give_it_meaning() {
+        let body = "Safe:\n- Lviv\n\nforeign:\n\n- Sumy\n\nLater:\n\n- a\n- foreign\n\nEnd.";
+        let kept = own_blocks(body, |line| !line.contains("foreign"));
+        assert_eq!(kept.as_deref(), Some("Safe:\n- Lviv\n\nLater:\n\nEnd."));
     }
 }
