@@ -209,7 +209,7 @@ class Vatra:
     def finish_deferred_work(self):
         """Makes every site bring its search index up to date."""
         for client in self.clients:
-            client.request("GET", "/api/v1/alerts?q=absent&limit=1")
+            client.request("GET", "/api/v1/alerts?text=absent&limit=1")
 
     def prepare_bulk(self, index, numbers, **fields):
         """Returns a function that imports the given alerts at site `index`."""

@@ -135,7 +135,7 @@ fn wait_replicated(
 fn wait_indexed(client: &Client) -> anyhow::Result<()> {
     for _ in 0..SECONDS_MAX {
         let page = client
-            .get("/api/v1/alerts?q=absent&limit=1")?
+            .get("/api/v1/alerts?text=absent&limit=1")?
             .expect_status(200)?;
         if page["index_behind"] != true {
             return Ok(());
