@@ -7,17 +7,17 @@ use std::sync::Arc;
 
 use ipnet::IpNet;
 use tantivy::columnar::Column;
-use tantivy::postings::TermInfo;
+use tantivy::postings::{Postings as _, TermInfo};
 use tantivy::query::{
-    BooleanQuery, EnableScoring, InvertedIndexRangeQuery, PhrasePrefixQuery, PhraseQuery,
-    Query as EngineQuery, TermQuery,
+    BooleanQuery, EnableScoring, InvertedIndexRangeQuery, PhraseQuery, Query as EngineQuery,
+    TermQuery, TermSetQuery,
 };
 use tantivy::schema::{Field, IndexRecordOption};
-use tantivy::{DocId, InvertedIndexReader, SegmentReader, Term};
+use tantivy::{DocId, DocSet as _, InvertedIndexReader, SegmentReader, TERMINATED, Term};
 use vatra_model::observable::Observable;
 
 use crate::document::{
-    CONTAINERS, CONTEXT, KEY_NAME, SIGHTED, TEXT, VALUES, VERSION_NAME, qualified,
+    CONTAINERS, CONTEXT, KEY, KEY_NAME, SIGHTED, TEXT, VALUES, VERSION_NAME, qualified,
 };
 use crate::index::guarded;
 use crate::query::Clause;
@@ -25,10 +25,6 @@ use crate::terms::{
     LENGTH_MARKER_BYTES, containers, encode, encode_address, encode_link, network_of,
 };
 use crate::{IndexError, Query, Relation, Value};
-
-/// Maximum number of words in one segment to which the prefix at the end of a phrase is expanded. A prefix that matches
-/// more words is searched for anywhere in the alert, so that no match is lost.
-pub(crate) const EXPANSIONS_MAX: u32 = 2_000;
 
 /// Maximum number of terms that a lookup remembers as absent.
 const ABSENT_TERMS_MAX: usize = 16_384;
@@ -205,41 +201,23 @@ impl Searcher {
         match clause.words.last() {
             None => {}
             Some(_) if !clause.is_prefix => alternatives.push(phrase(words)),
-            Some(prefix) if words.len() > 1 && self.can_expand(prefix)? => {
-                let mut query = PhrasePrefixQuery::new(words);
-                query.set_max_expansions(EXPANSIONS_MAX);
-                alternatives.push(Box::new(query));
-            }
             Some(prefix) => {
-                let last = Term::from_field_text(TEXT, &last_with_prefix(prefix));
-                let mut required = Vec::new();
-                if let Some(first) = words.pop() {
-                    required.push(between(first, last));
+                let first = words.pop().expect("the prefix is a word");
+                if words.is_empty() {
+                    let last = Term::from_field_text(TEXT, &last_with_prefix(prefix));
+                    alternatives.push(between(first, last));
+                } else {
+                    let mut keys = Vec::new();
+                    for segment in &lookup.segments {
+                        keys.extend(segment.find_phrase_prefix(&words, prefix)?);
+                    }
+                    let keys = keys.into_iter().map(|key| Term::from_field_u64(KEY, key));
+                    alternatives.push(Box::new(TermSetQuery::new(keys)));
                 }
-                if !words.is_empty() {
-                    required.push(phrase(words));
-                }
-                alternatives.push(Box::new(BooleanQuery::intersection(required)));
             }
         }
-        Ok(Box::new(BooleanQuery::union(alternatives)))
-    }
 
-    /// Returns whether no segment has more than [`EXPANSIONS_MAX`] words that start with `prefix`.
-    fn can_expand(&self, prefix: &str) -> Result<bool, IndexError> {
-        for reader in self.0.segment_readers() {
-            let text = reader.inverted_index(TEXT)?;
-            let mut words = text
-                .terms()
-                .range()
-                .ge(prefix)
-                .le(last_with_prefix(prefix))
-                .into_stream()?;
-            if (0..=EXPANSIONS_MAX).all(|_| words.advance()) {
-                return Ok(false);
-            }
-        }
-        Ok(true)
+        Ok(Box::new(BooleanQuery::union(alternatives)))
     }
 }
 
@@ -405,6 +383,59 @@ impl Segment<'_> {
         }
 
         self.keys.first(document)
+    }
+
+    /// Returns the keys of the documents in which `words` are directly followed by a word that starts with `prefix`.
+    ///
+    /// tantivy's own query limits the number of such words. Its result for one alert would then depend on the words of
+    /// other alerts, which the caller may not be cleared for. This reads one posting list at a time, and needs no limit.
+    fn find_phrase_prefix(&self, words: &[Term], prefix: &str) -> Result<Vec<u64>, IndexError> {
+        let text = self.reader.inverted_index(TEXT)?;
+        let with_positions = IndexRecordOption::WithFreqsAndPositions;
+        let mut positions = Vec::new();
+
+        let mut candidates = Vec::new();
+        let mut endings = text
+            .terms()
+            .range()
+            .ge(prefix)
+            .le(last_with_prefix(prefix))
+            .into_stream()?;
+        while endings.advance() {
+            let mut postings = text.read_postings_from_terminfo(endings.value(), with_positions)?;
+            while postings.doc() != TERMINATED {
+                postings.positions(&mut positions);
+                candidates.extend(positions.iter().map(|position| (postings.doc(), *position)));
+                postings.advance();
+            }
+        }
+        candidates.sort_unstable();
+
+        for (distance, word) in (1..).zip(words.iter().rev()) {
+            let Some(mut postings) = text.read_postings(word, with_positions)? else {
+                return Ok(Vec::new());
+            };
+
+            let mut remaining = Vec::new();
+            for group in candidates.chunk_by(|a, b| a.0 == b.0) {
+                let (document, _) = group[0];
+                if postings.doc() <= document && postings.seek(document) == document {
+                    postings.positions_with_offset(distance, &mut positions);
+                    remaining.extend(
+                        group
+                            .iter()
+                            .filter(|(_, end)| positions.binary_search(end).is_ok()),
+                    );
+                }
+            }
+            candidates = remaining;
+        }
+
+        candidates.dedup_by_key(|(document, _)| *document);
+        Ok(candidates
+            .into_iter()
+            .filter_map(|(document, _)| self.key_of(document))
+            .collect())
     }
 
     fn collect(

@@ -7,7 +7,6 @@ use vatra_model::observable::Observable;
 use vatra_model::view::{AlertView, View};
 
 use super::*;
-use crate::searcher::EXPANSIONS_MAX;
 
 fn alert(fields: serde_json::Value) -> AlertView {
     let mut view = json!({
@@ -119,7 +118,7 @@ fn prefix_in_phrase_loses_no_match() {
     let alerts = [
         ids(10_000, 200),
         ids(19_999, 1),
-        ids(20_000, EXPANSIONS_MAX),
+        ids(20_000, 5_000),
         ids(29_999, 1),
     ];
     let index = fill(
@@ -127,7 +126,7 @@ fn prefix_in_phrase_loses_no_match() {
         &alerts.map(|ids| alert(json!({"vulnerabilities": ids}))),
     );
     assert_eq!(find(&index, "CVE-2025-1*"), [0, 1]);
-    assert!(find(&index, "CVE-2025-2*").ends_with(&[2, 3]));
+    assert_eq!(find(&index, "CVE-2025-2*"), [2, 3]);
 }
 
 #[test]
