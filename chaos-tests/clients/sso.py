@@ -135,12 +135,17 @@ def main(desk, provider):
     )
     assert "sso:taras" in vatra("token", "list")
 
+    desk.go("#/handover")
+    desk.find("main textarea").send_keys("Notes of Taras")
     vatra("token", "remove", "sso:taras", "--site")
     desk.find(".problem", "session has ended")
     assert send("/api/v1/me", session)[0] == 401
 
     sign_in(desk, "oksana")
     desk.find(".me", "sso:oksana")
+    desk.go("#/handover")
+    assert desk.value("main textarea") == "", "a draft must stay with its author"
+    desk.go("#/board")
     session = cookie(desk, "session")
     provider.kill()
     provider.wait()

@@ -10,9 +10,11 @@ import {
   removeItem,
   saveItem,
 } from './lib/session-storage.js';
+import state from './lib/state.js';
 
 const TOKEN_KEY = 'token';
 const VIEW_KEY = 'view';
+const AUTHOR_KEY = 'author';
 
 /** Returns the code from `#login=CODE`, or null. Removes it from the URL and the browser history. */
 export function takeLoginCode() {
@@ -25,6 +27,13 @@ export function takeLoginCode() {
 export const savedToken = () =>
   /** @type {string | null} */ (loadItem(TOKEN_KEY));
 
+/** Drafts outlast an expired session, but return only to the same person with the same clearance. */
+function discardForeignDrafts() {
+  const author = `${state.me?.clearance} ${state.me?.name}`;
+  if (loadItem(AUTHOR_KEY) !== author) clearItems();
+  saveItem(AUTHOR_KEY, author);
+}
+
 /**
  * Resumes a session, or throws an error with a message for the user. `onExpired` runs if it is rejected later.
  * @param {string} token
@@ -34,6 +43,7 @@ export async function signIn(token, onExpired) {
   authorize(token);
   try {
     await start();
+    discardForeignDrafts();
     authorize(token, onExpired);
     saveItem(TOKEN_KEY, token);
   } catch (error) {
@@ -140,7 +150,7 @@ export function signOut() {
   return ended;
 }
 
-/** Ends a session that the node has rejected. Drafts are kept for the next sign-in. */
+/** Ends a session that the node has rejected. Drafts are kept for their author's next sign-in. */
 export function expireSession() {
   stop();
   authorize(null);
