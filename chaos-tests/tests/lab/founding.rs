@@ -314,7 +314,24 @@ fn root_key_on_another_machine_certifies_rotates_rekeys_and_revokes() -> anyhow:
         "node accept @stale.signed --dir @ua-2",
         "not the response to the latest request",
     )?;
-    sign(&countries, "rotate")?;
+    let request = std::fs::read_to_string(countries.lab.dir().join("rotate"))?;
+    let shortened = request.lines().map(|line| {
+        if line.starts_with("seq = ") {
+            "seq = 0"
+        } else {
+            line
+        }
+    });
+    std::fs::write(
+        countries.lab.dir().join("short"),
+        Vec::from_iter(shortened).join("\n"),
+    )?;
+    assert!(sign(&countries, "short")?.to_string().contains("DROPS"));
+    assert!(
+        sign(&countries, "rotate")?
+            .to_string()
+            .contains("drops none")
+    );
     countries.run_ok("node accept @rotate.signed --dir @ua-2")?;
     countries.lab.start(second)?;
     arrives(&countries, second, 0)?;

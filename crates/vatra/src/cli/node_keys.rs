@@ -19,7 +19,9 @@ use super::print::{self, Printer};
 use super::reload;
 use super::signing::{self, RootKey, RootKeyArgs};
 use super::target::Target;
-use crate::founding::signing_request::{DraftRevocation, NodeToCertify, SigningRequest};
+use crate::founding::signing_request::{
+    DraftRevocation, NodeToCertify, SigningRequest, kept_entries,
+};
 use crate::founding::{
     MemberKeys, current_charter, fingerprint_of, install_charter, write_charter,
 };
@@ -119,6 +121,7 @@ fn request_rotation(
     if let Some(revocation) = retire_key(config, args.force)? {
         let certificates = std::slice::from_ref(&config.certificate);
         request.revoke = Some(DraftRevocation::new(&revocation, certificates));
+        request.stored_entries = Some(kept_entries(&revocation.cutoff));
     }
 
     let old = config.certificate.certificate();
@@ -215,6 +218,7 @@ pub(super) fn revoke(
         let revoke = Some(DraftRevocation::new(&plan.revocation, &plan.certificates));
         let request = SigningRequest {
             revoke,
+            stored_entries: Some(plan.stored_entries()),
             ..SigningRequest::new(code, current_charter(dir)?)
         };
         return signing::write_request(&request, file, out);

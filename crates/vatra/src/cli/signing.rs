@@ -27,7 +27,7 @@ use super::target::Target;
 use super::{input, node_keys, reload, sealing_keys};
 use crate::founding::node_register::NodeRegister;
 use crate::founding::signing_request::{
-    EncodedCharter, NewNode, NodeToCertify, Sibling, SigningRequest, SigningResponse,
+    EncodedCharter, NewNode, NodeToCertify, Sibling, SigningRequest, SigningResponse, kept_entries,
 };
 use crate::founding::{MemberKeys, current_charter, install_charter, write_charter, write_public};
 
@@ -275,13 +275,21 @@ fn describe(
         let node = own.map_or("AN UNVERIFIED NODE".to_owned(), |signed| {
             format!("node {}", signed.certificate().node)
         });
+        let kept = kept_entries(&revocation.cutoff);
         let logs = revocation.cutoff.logs.len();
         let statements = revocation.cutoff.statements.len();
         effects.push(format!(
-            "permanently revokes key {} of {node}; it keeps entries in {logs} logs and {statements} erasures or \
+            "permanently revokes key {} of {node}; it keeps {kept} entries in {logs} logs and {statements} erasures or \
              checkpoints, and retracts everything else",
-            revocation.key
-        ));
+            revocation.key ));
+
+        let stored = request
+            .stored_entries
+            .context("the request lacks stored_entries; write it again on the node")?;
+        effects.push(match stored.saturating_sub(kept) {
+0 => format!("drops none of the {stored} entries that the requesting node says it stores"),
+dropped => format!("DROPS {dropped} of the {stored} entries that the requesting node says it stores; their alerts and edits are retracted at every member"),
+});
     }
 
     if request.rekey {

@@ -12,7 +12,7 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use vatra_model::charter::{CHARTER_BYTES_MAX, Charter};
+use vatra_model::charter::{CHARTER_BYTES_MAX, Charter, Cutoff, LogEnd, PinnedRange};
 use vatra_model::{MemberCode, NodeKey};
 use vatra_node::config::FileKind;
 
@@ -31,6 +31,8 @@ pub(crate) struct SigningRequest {
     /// Whether to replace the member's sealing key.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) rekey: bool,
+    /// Number of entries of the revoked key that the requesting node stores.
+    pub(crate) stored_entries: Option<u64>,
     /// The requesting node's charter.
     pub(crate) charter: EncodedCharter,
     /// A node key to certify.
@@ -107,6 +109,7 @@ impl SigningRequest {
         SigningRequest {
             member,
             rekey: false,
+            stored_entries: None,
             charter: EncodedCharter(charter),
             certify: None,
             revoke: None,
@@ -144,6 +147,17 @@ impl SigningResponse {
             toml::to_string(self)?
         ))
     }
+}
+
+/// Returns the number of entries that `cutoff` keeps valid.
+pub(crate) fn kept_entries(cutoff: &Cutoff) -> u64 {
+    count_entries(cutoff.logs.values().flat_map(LogEnd::ranges))
+}
+
+/// Returns the total length of `ranges`.
+pub(crate) fn count_entries<'a>(ranges: impl Iterator<Item = &'a PinnedRange>) -> u64 {
+    let lengths = ranges.map(|range| range.last.0.saturating_sub(range.first.0).saturating_add(1));
+    lengths.fold(0, u64::saturating_add)
 }
 
 fn read<T: DeserializeOwned>(path: &Path, expected: &str) -> anyhow::Result<T> {

@@ -23,6 +23,7 @@ use crate::cli::exit::{Exit, usage};
 use crate::cli::print::{self, Printer};
 use crate::cli::target::Target;
 use crate::founding::CharterDraft;
+use crate::founding::signing_request::count_entries;
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
@@ -235,6 +236,11 @@ fn is_statement_kept(args: &RevokedNode, statement: &LogStatement, is_log_ended:
 }
 
 impl RevocationPlan {
+    /// Returns the number of entries of the key that the queried node stores.
+    pub(in crate::cli) fn stored_entries(&self) -> u64 {
+        count_entries(self.logs.iter().flat_map(|planned| &planned.head.ranges))
+    }
+
     /// Returns the stored changes that the revocation retracts, and warnings about them and about unconfirmed members.
     pub(in crate::cli) fn impact(&self, api: &Api) -> anyhow::Result<(Voided, Vec<String>)> {
         let mut voided = Voided::default();
