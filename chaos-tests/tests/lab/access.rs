@@ -1,6 +1,9 @@
 //! Credentials: sessions, the expiry and site-wide revocation of tokens, the helper token, and single sign-on.
 
 use std::fs;
+use std::io::{BufRead as _, BufReader, Write as _};
+use std::net::TcpStream;
+use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use chaos_tests::clients::{browser_command, run};
@@ -10,7 +13,7 @@ use chaos_tests::lab::{Client, Lab, LabConfig, text};
 use serde_json::{Value, json};
 use vatra_client::reqwest::Method;
 
-use crate::site_lab::SiteLab;
+use crate::site_lab::{SiteLab, alert, has_seen};
 
 /// Opens a console session with the token of `client`.
 fn session(client: &Client) -> anyhow::Result<Client> {
@@ -134,6 +137,110 @@ fn site_revocation_reaches_a_stopped_node_and_pauses_sinks() -> anyhow::Result<(
     site.run(2, "node reload")?;
     ensure!(is_rejected(&tokens[2])? && !is_rejected(&site.token(0, "soar", "admin", "red")?)?);
     Ok(())
+}
+
+#[test]
+fn revocation_ends_open_requests() -> anyhow::Result<()> {
+    let site = SiteLab::start(1)?;
+    let id = site.client(0).publish(&alert("Target", "green"))?.id;
+    let stolen = site.token(0, "stolen", "contributor", "green")?;
+    let (_, api) = site.lab.addresses(0);
+
+    let mut connections = Vec::new();
+    for (path, content_type) in [
+        (format!("/{id}/attachments?name=a.txt"), "text/plain"),
+        (String::new(), "application/json"),
+        ("/bulk".to_owned(), "application/x-ndjson"),
+    ] {
+        let mut connection = TcpStream::connect(api)?;
+        connection.set_read_timeout(Some(Duration::from_secs(20)))?;
+        write!(
+            connection,
+            "POST /api/v1/alerts{path} HTTP/1.1\r\nHost: {api}\r\nAuthorization: Bearer {}\r\n\
+             Content-Type: {content_type}\r\nContent-Length: 9999\r\n\r\n{}\n",
+            stolen.token(),
+            alert("Before", "green")
+        )?;
+        connections.push(connection);
+    }
+    site.wait("the first bulk line", || {
+        Ok(site.client(0).alert_count()? == 2)
+    })?;
+
+    site.run(0, "token remove stolen --site")?;
+    for connection in connections {
+        let mut lines = BufReader::new(connection).lines().map_while(Result::ok);
+        ensure!(
+            lines.any(|line| line.starts_with("HTTP/1.1 401") || line.contains(r#""status":401"#))
+        );
+    }
+    Ok(())
+}
+
+#[test]
+fn revocation_reports_its_matches_and_spares_higher_clearances() -> anyhow::Result<()> {
+    let site = SiteLab::start(2)?;
+    let lesser = site.token(0, "deploy", "admin", "green")?;
+    let revoke = |name: &str| lesser.post("/api/v1/token-revocations", &json!({"name": name}));
+    revoke("admin")?.expect_status(403)?;
+    revoke("nobody")?.expect_status(403)?;
+
+    site.add_sink(site.client(0), "siem", &Receiver::start()?, "red")?;
+    lesser
+        .post("/api/v1/subscriptions/siem/pause", &json!({}))?
+        .expect_status(403)?;
+    lesser
+        .json(Method::DELETE, "/api/v1/subscriptions/siem", &json!({}))?
+        .expect_status(403)?;
+
+    let here = site.token(0, "soar", "subscriber", "green")?;
+    let there = site.token(1, "soar", "subscriber", "red")?;
+    let only_there = site.token(1, "siem", "subscriber", "green")?;
+    session(&here)?;
+    let revocation = revoke("soar")?.expect_status(200)?;
+    ensure!(
+        revocation["tokens"] == 1 && revocation["sessions"] == 1,
+        "{revocation}"
+    );
+
+    site.lab
+        .cli(0)
+        .run(["token", "remove", "siem", "--site"])?
+        .expect_code(3)?;
+    site.wait("the revocation without a local match", || {
+        is_rejected(&only_there)
+    })?;
+    ensure!(is_rejected(&here)? && !is_rejected(&there)?);
+    Ok(())
+}
+
+#[test]
+fn audit_sink_outlives_its_token() -> anyhow::Result<()> {
+    let site = SiteLab::start(1)?;
+    let receiver = Receiver::start()?;
+    let creator = site.token(0, "creator", "admin", "red")?;
+    let mut sink = receiver.sink();
+    sink["tlp"] = json!("red");
+    sink["audit"] = json!(true);
+    site.wait("the audit sink", || {
+        Ok(creator
+            .json(
+                Method::PUT,
+                "/api/v1/subscriptions/siem",
+                &json!({"sink": sink}),
+            )?
+            .status
+            < 300)
+    })?;
+    site.add_sink(&creator, "records", &receiver, "clear")?;
+
+    site.run(0, "token remove creator --site")?;
+    site.wait("the pause of the other sink", || {
+        site.reports(0, "sink-needs-approval")
+    })?;
+
+    let id = site.client(0).publish(&alert("Later", "green"))?.id;
+    site.wait("the audit event", || Ok(has_seen(&receiver, &id)))
 }
 
 #[test]

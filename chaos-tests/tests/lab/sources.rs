@@ -325,7 +325,9 @@ fn misp_server_is_searched_with_its_key_and_sealed_for_the_audience() -> Result<
         )
     };
     put(&token("uncleared --role admin --tlp green")?)?.expect_status(403)?;
-    put(&token("leaving --role admin --tlp amber")?)?.expect_status(200)?;
+    // The source that is replaced has a stricter label than the new one.
+    put(&token("lesser --role admin --tlp amber")?)?.expect_status(403)?;
+    put(&token("leaving --role admin --tlp amber+strict")?)?.expect_status(200)?;
     vatra(&lab, 0, "token remove leaving")?;
     lab.wait_until(SECONDS_MAX, "the pause", || reports(&lab, "source-paused"))?;
     lab.cli(0)

@@ -10,6 +10,8 @@ pub enum ServiceErrorKind {
     Invalid,
     /// The record or member is unknown to this node, but may replicate here later (404).
     NotFound,
+    /// The client's token or session ended while the request was in progress (401).
+    Revoked,
     /// The client's TLP clearance is too low for the request (403).
     NotCleared,
     /// The record is owned by another member (403).

@@ -367,6 +367,7 @@ impl From<ServiceError> for Problem {
                 "Invalid request content",
             ),
             ServiceErrorKind::NotFound => (StatusCode::NOT_FOUND, "not-found", "Not found"),
+            ServiceErrorKind::Revoked => return Problem::unauthorized(error.detail),
             ServiceErrorKind::NotCleared => (StatusCode::FORBIDDEN, "forbidden", "Forbidden"),
             ServiceErrorKind::NotOwner => {
                 (StatusCode::FORBIDDEN, "not-owner", "Write not permitted")

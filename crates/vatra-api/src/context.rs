@@ -92,10 +92,20 @@ impl ApiConfig {
             revoked: config.api.revoked.clone(),
         };
 
+        // Behind a reverse proxy, the connection does not show that this origin is the node's own.
+        let mut origins = config.api.origins.clone();
+        origins.extend(
+            config
+                .api
+                .oidc
+                .as_ref()
+                .and_then(|oidc| oidc.console_origin()),
+        );
+
         ApiConfig {
             access,
             access_file: Some(config.dir.join(ACCESS_FILE)),
-            origins: config.api.origins.clone(),
+            origins,
             allowlist: config.allowlist.clone(),
             bundle_bytes_max: config.limits.bundle_bytes(),
             ..ApiConfig::default()

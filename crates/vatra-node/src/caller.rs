@@ -1,12 +1,14 @@
 //! The authenticated client on whose behalf an operation runs.
 
+use crate::config::HELPER_TOKEN_NAME;
+
 use std::future::pending;
 use std::net::IpAddr;
 use std::sync::Arc;
 
 use tokio::sync::watch;
 use vatra_api_types::routes::Operation;
-use vatra_api_types::{Problem, Role};
+use vatra_api_types::{Problem, Role, ServiceError, ServiceErrorKind};
 use vatra_model::MemberCode;
 use vatra_model::schema::enums::Tlp;
 
@@ -211,12 +213,31 @@ impl Caller {
             .with_remedy("set VATRA_TOKEN, or create a token with `vatra token add`"))
     }
 
-    /// Resolves when the client's token is removed or changed. Used to close the client's streams.
-    pub async fn revoked(self) {
+    /// Checks that the client's token or session has not ended or changed since the request began.
+    ///
+    /// # Errors
+    /// Fails with `Revoked` if it has.
+    pub fn check_credential(&self) -> Result<(), ServiceError> {
+        match &self.token {
+            Some(token) if token.has_changed().is_err() => Err(revoked_error()),
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns whether the client has proved access to the node's directory, by presenting the helper token.
+    #[must_use]
+    pub fn is_host(&self) -> bool {
+        self.name() == HELPER_TOKEN_NAME
+    }
+
+    /// Resolves when the client's token or session ends or changes, with the error for its open requests.
+    pub async fn revoked(self) -> ServiceError {
         match self.token {
             Some(mut token) => while token.changed().await.is_ok() {},
             None => pending().await,
         }
+
+        revoked_error()
     }
 }
 
@@ -224,4 +245,11 @@ impl Caller {
 #[must_use]
 pub fn is_valid_name(name: &str) -> bool {
     (1..=NAME_CHARS_MAX).contains(&name.chars().count()) && !name.chars().any(char::is_control)
+}
+
+fn revoked_error() -> ServiceError {
+    ServiceError::new(
+        ServiceErrorKind::Revoked,
+        "the token or session was revoked, changed or expired during the request",
+    )
 }

@@ -177,12 +177,35 @@ pub struct TokenConfig {
 }
 
 impl TokenConfig {
-    /// Returns whether `revoked` lists this token's name with a time at or after its creation.
+    /// Returns whether a revocation in `revoked` covers this token.
     pub fn is_revoked(&self, revoked: &BTreeMap<String, WallMs>) -> bool {
-        revoked
-            .get(&self.name)
-            .is_some_and(|at| self.created <= Some(*at))
+        revoked_until(revoked, &self.name, self.tlp).is_some_and(|at| self.created <= Some(at))
     }
+}
+
+/// Returns the key under which the site records a revocation of `name` by a caller with `clearance`.
+///
+/// Names contain no control characters, so the keys of different clearances are distinct.
+pub(crate) fn revocation_key(name: &str, clearance: Tlp) -> String {
+    match clearance {
+        Tlp::Red => name.to_owned(),
+        lower => format!("{name}\t{lower}"),
+    }
+}
+
+/// Returns the time up to which the credentials with this name and clearance are revoked, if they are.
+///
+/// A revocation does not apply above the clearance of its author. Another node may use the name for such a token.
+pub fn revoked_until(
+    revoked: &BTreeMap<String, WallMs>,
+    name: &str,
+    clearance: Tlp,
+) -> Option<WallMs> {
+    let authors = Tlp::ALL.iter().filter(|author| **author >= clearance);
+    authors
+        .filter_map(|author| revoked.get(&revocation_key(name, *author)))
+        .copied()
+        .max()
 }
 
 /// Settings of the `[store]` section.

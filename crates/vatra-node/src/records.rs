@@ -77,17 +77,16 @@ impl Records {
             producer: Producer::LOCAL,
         };
 
-        let mut results = self
-            .submit_all(vec![op], call_options(caller, if_match), queue)
-            .await;
+        let mut results = self.submit_all(caller, vec![op], if_match, queue).await;
         results.pop().unwrap_or_else(|| Err(shutdown_error()))
     }
 
     /// Submits operations to the core and returns one result for each. They are committed together where possible.
     async fn submit_all(
         &self,
+        caller: &Caller,
         ops: Vec<LocalOp>,
-        options: CallOptions,
+        if_match: IfMatch,
         queue: Queue,
     ) -> Vec<Result<WriteResult, ServiceError>> {
         let count = ops.len();
@@ -110,6 +109,12 @@ impl Records {
             self.context.reserve_serials(in_flight).await;
         }
 
+        // The request may have been authenticated long ago.
+        if let Err(error) = caller.check_credential() {
+            return vec![Err(error); count];
+        }
+
+        let options = call_options(caller, if_match);
         match self.context.submit(ops, options, queue).await {
             Ok(results) => results
                 .into_iter()

@@ -82,4 +82,8 @@ pub struct TokenRevocation {
     pub name: String,
     /// Tokens and sessions of this name that were created up to this time are rejected.
     pub revoked: WallMs,
+    /// Number of tokens that it revoked on this node. Other nodes are not counted.
+    pub tokens: usize,
+    /// Number of sessions that it ended on this node.
+    pub sessions: usize,
 }

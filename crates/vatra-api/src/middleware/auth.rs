@@ -358,6 +358,16 @@ impl Authenticator {
             .contains_key(&hex::encode(Sha256::digest(secret)))
     }
 
+    /// Returns the clearance of each open session that is named `name`.
+    pub(crate) fn sessions_of(&self, name: &str) -> Vec<Tlp> {
+        let state = self.state.read();
+        let callers = state.entries.values().map(|entry| &entry.caller);
+        callers
+            .filter(|caller| caller.is_session() && caller.name() == name)
+            .map(Caller::clearance)
+            .collect()
+    }
+
     /// Ends the session of a request. Returns `false` if the request has a token instead.
     pub(crate) fn close_session(&self, headers: &HeaderMap) -> bool {
         self.update(wall(), |state| {

@@ -4,27 +4,26 @@
 //! a random secret in a cookie, and the `state`, the `nonce` and the PKCE verifier are all derived from that secret.
 //! The provider is contacted only during a sign-in. See ADR 0087.
 
-use std::collections::BTreeMap;
+mod id_token;
+
+use std::collections::BTreeSet;
 use std::error::Error;
 use std::io;
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
-use axum::http::header::{COOKIE, HeaderMap};
+use axum::http::header::{ACCEPT, AUTHORIZATION, COOKIE, HeaderMap};
 use base64::Engine as _;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
-use openidconnect::core::{
-    CoreAuthenticationFlow, CoreClient, CoreGenderClaim, CoreProviderMetadata,
-};
+use openidconnect::core::{CoreAuthenticationFlow, CoreClient, CoreProviderMetadata};
 use openidconnect::url::Url;
 use openidconnect::{
-    AdditionalClaims, AuthorizationCode, ClientId, ClientSecret, CsrfToken, EndpointMaybeSet,
+    AccessToken, AuthorizationCode, ClientId, ClientSecret, CsrfToken, EndpointMaybeSet,
     EndpointNotSet, EndpointSet, HttpRequest, HttpResponse, IssuerUrl, Nonce,
     OAuth2TokenResponse as _, PkceCodeChallenge, PkceCodeVerifier, RedirectUrl, RequestTokenError,
-    Scope, TokenResponse as _, UserInfoClaims,
+    Scope,
 };
-use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 use subtle::ConstantTimeEq as _;
@@ -41,6 +40,9 @@ const RESPONSE_BYTES_MAX: usize = 1 << 20;
 const METADATA_TTL: Duration = Duration::from_secs(5);
 /// Maximum number of concurrent code exchanges.
 const EXCHANGES_MAX: usize = 8;
+
+/// Maximum length of [`Person::evidence`] in characters.
+const EVIDENCE_CHARS_MAX: usize = 1_000;
 
 /// The two cookies of single sign-on.
 #[derive(Clone, Copy)]
@@ -107,6 +109,8 @@ pub(crate) struct Person {
     pub(crate) subject: String,
     pub(crate) name: String,
     pub(crate) groups: Vec<String>,
+    /// What the provider sent in place of the groups, for the log of a refused sign-in.
+    pub(crate) evidence: String,
 }
 
 type Client = CoreClient<
@@ -117,13 +121,92 @@ type Client = CoreClient<
     EndpointMaybeSet,
     EndpointMaybeSet,
 >;
-type Discovered = Result<Arc<(Client, reqwest::Client)>, SignInError>;
+type Discovered = Result<Arc<Endpoints>, SignInError>;
 
-/// Claims other than the standard ones.
-#[derive(Debug, Serialize, Deserialize)]
-struct OtherClaims(BTreeMap<String, Value>);
+/// The provider's metadata and keys, and the clients that contact it.
+struct Endpoints {
+    metadata: CoreProviderMetadata,
+    client: Client,
+    http: reqwest::Client,
+}
 
-impl AdditionalClaims for OtherClaims {}
+impl Endpoints {
+    /// Redeems an authorization code. Returns the unverified ID token and the access token.
+    async fn exchange(
+        &self,
+        code: String,
+        verifier: PkceCodeVerifier,
+    ) -> Result<(String, AccessToken), SignInError> {
+        // Take the ID token out of the response before the library parses it. See the `id_token` module.
+        let id_token = Arc::new(OnceLock::new());
+        let http = self.http.clone();
+        let received = Arc::clone(&id_token);
+        let send = move |request: HttpRequest| {
+            let sending = send(http.clone(), request);
+            let received = Arc::clone(&received);
+            async move {
+                let mut response = sending.await?;
+                if let Ok(Value::Object(mut fields)) = serde_json::from_slice(response.body())
+                    && let Some(Value::String(token)) = fields.remove("id_token")
+                {
+                    received.get_or_init(|| token);
+                    *response.body_mut() = Value::Object(fields).to_string().into_bytes();
+                }
+                io::Result::Ok(response)
+            }
+        };
+
+        let request = self
+            .client
+            .exchange_code(AuthorizationCode::new(code))
+            .map_err(|error| unavailable(&error))?;
+        let response = match request
+            .set_pkce_verifier(verifier)
+            .request_async(&send)
+            .await
+        {
+            Ok(response) => response,
+            Err(RequestTokenError::ServerResponse(response)) => {
+                return Err(rejected("invalid authorization code", response));
+            }
+            Err(error) => return Err(unavailable(&error)),
+        };
+
+        let id_token = id_token
+            .get()
+            .cloned()
+            .ok_or_else(|| rejected("invalid ID token", "the provider sent none"))?;
+        Ok((id_token, response.access_token().clone()))
+    }
+
+    /// Returns the claims about `subject` from the UserInfo endpoint, if the provider has one (Core, section 5.3).
+    async fn user_info(
+        &self,
+        token: &AccessToken,
+        subject: &str,
+    ) -> Result<Option<Value>, SignInError> {
+        let Some(url) = self.metadata.userinfo_endpoint() else {
+            return Ok(None);
+        };
+
+        let request = axum::http::Request::get(url.as_str())
+            .header(ACCEPT, "application/json")
+            .header(AUTHORIZATION, format!("Bearer {}", token.secret()))
+            .body(Vec::new())
+            .map_err(|error| unavailable(&error))?;
+        let response = send(self.http.clone(), request)
+            .await
+            .map_err(|error| unavailable(&error))?;
+
+        let status = response.status();
+        match serde_json::from_slice::<Value>(response.body()) {
+            Ok(claims) if status.is_success() && claims["sub"] == subject => Ok(Some(claims)),
+            _ => Err(SignInError::Unavailable(format!(
+                "its UserInfo response ({status}) is not a JSON object about the same subject"
+            ))),
+        }
+    }
+}
 
 /// The connection to the identity provider.
 pub(crate) struct Provider {
@@ -149,7 +232,7 @@ impl Provider {
         let nonce = Nonce::new(derive(secret, "nonce"));
         let verifier = PkceCodeVerifier::new(derive(secret, "verifier"));
         let discovered = self.discover(config).await?;
-        let request = discovered.0.authorize_url(
+        let request = discovered.client.authorize_url(
             CoreAuthenticationFlow::AuthorizationCode,
             || state,
             || nonce,
@@ -185,61 +268,23 @@ impl Provider {
             .map_err(|error| unavailable(&error))?;
 
         let discovered = self.discover(config).await?;
-        let (client, http) = &*discovered;
-        let send = |request| send(http.clone(), request);
-        let request = client
-            .exchange_code(AuthorizationCode::new(code))
-            .map_err(|error| unavailable(&error))?;
-        let request = request.set_pkce_verifier(PkceCodeVerifier::new(derive(secret, "verifier")));
-        let response = request
-            .request_async(&send)
-            .await
-            .map_err(|error| match error {
-                RequestTokenError::ServerResponse(response) => {
-                    rejected("invalid authorization code", response)
-                }
-                error => unavailable(&error),
+        let verifier = PkceCodeVerifier::new(derive(secret, "verifier"));
+        let (token, access_token) = discovered.exchange(code, verifier).await?;
+
+        let nonce = Nonce::new(derive(secret, "nonce"));
+        let claims =
+            id_token::verify(config, &discovered.metadata, &token, &nonce).map_err(|reason| {
+                tracing::warn!(?reason, "rejected ID token");
+                rejected("invalid ID token", reason)
             })?;
-
-        let id_token = response
-            .id_token()
-            .ok_or_else(|| rejected("invalid ID token", "the provider sent none"))?;
-        let verified = id_token.claims(
-            &client.id_token_verifier(),
-            &Nonce::new(derive(secret, "nonce")),
-        );
-        let subject = verified
-            .map_err(|error| rejected("invalid ID token", error))?
-            .subject()
-            .clone();
-
-        // The names of the claims are configurable, so read them from the verified payload.
-        let payload = id_token
-            .to_string()
-            .split('.')
-            .nth(1)
-            .and_then(|part| BASE64_URL_SAFE_NO_PAD.decode(part).ok());
-        let mut sources: Vec<Value> = Vec::new();
-        if let Some(json) = payload
-            && let Ok(claims) = serde_json::from_slice::<Value>(&json)
-        {
-            sources.push(claims);
-        }
+        let subject = claims["sub"].as_str().unwrap_or_default().to_owned();
+        let mut sources = vec![claims];
 
         // With the code flow, a provider may return these claims only from the UserInfo endpoint (Core, section 5.4).
         let lacks_claim = claim(&sources, &config.name_claim).is_none()
             || claim(&sources, &config.groups_claim).is_none();
-        if lacks_claim
-            && let Ok(request) =
-                client.user_info(response.access_token().clone(), Some(subject.clone()))
-        {
-            let info: UserInfoClaims<OtherClaims, CoreGenderClaim> = request
-                .request_async(&send)
-                .await
-                .map_err(|error| unavailable(&error))?;
-            if let Ok(claims) = serde_json::to_value(info) {
-                sources.push(claims);
-            }
+        if lacks_claim {
+            sources.extend(discovered.user_info(&access_token, &subject).await?);
         }
 
         let groups = match claim(&sources, &config.groups_claim) {
@@ -257,9 +302,10 @@ impl Provider {
             .unwrap_or(&subject)
             .to_owned();
         Ok(Person {
-            subject: subject.to_string(),
+            subject,
             name,
             groups,
+            evidence: describe_groups_claim(&sources, &config.groups_claim),
         })
     }
 
@@ -303,10 +349,13 @@ async fn discover(config: &Arc<OidcConfig>) -> Discovered {
 
     let id = ClientId::new(config.client_id.clone());
     let secret = config.client_secret.clone().map(ClientSecret::new);
-    Ok(Arc::new((
-        CoreClient::from_provider_metadata(metadata, id, secret).set_redirect_uri(redirect),
+    let client =
+        CoreClient::from_provider_metadata(metadata.clone(), id, secret).set_redirect_uri(redirect);
+    Ok(Arc::new(Endpoints {
+        metadata,
+        client,
         http,
-    )))
+    }))
 }
 
 fn http_client(config: &OidcConfig) -> Result<reqwest::Client, Box<dyn Error + Send + Sync>> {
@@ -359,6 +408,22 @@ fn claim<'c>(sources: &'c [Value], name: &str) -> Option<&'c Value> {
             .or_else(|| name.split('.').try_fold(claims, |it, key| it.get(key)))
     };
     sources.iter().find_map(find)
+}
+
+/// Describes the value of the claim `name` or, if it is missing, the names of the claims that arrived instead.
+fn describe_groups_claim(sources: &[Value], name: &str) -> String {
+    let description = match claim(sources, name) {
+        Some(value) => value.to_string(),
+        None => {
+            let names = sources
+                .iter()
+                .filter_map(Value::as_object)
+                .flat_map(|claims| claims.keys());
+            format!("no such claim, but {:?}", BTreeSet::from_iter(names))
+        }
+    };
+
+    description.chars().take(EVIDENCE_CHARS_MAX).collect()
 }
 
 /// Returns 43 characters that depend on `secret` and `purpose`, and reveal neither.
@@ -434,6 +499,16 @@ mod tests {
             !["http://id.example", "http://localhost.example", "id"]
                 .into_iter()
                 .any(OidcConfig::is_secure_url)
+        );
+    }
+
+    #[test]
+    fn refusal_tells_other_groups_from_a_missing_claim() {
+        let describe = |claims| describe_groups_claim(&[claims], "groups");
+        assert_eq!(describe(json!({"groups": ["/duty"]})), r#"["/duty"]"#);
+        assert_eq!(
+            describe(json!({"email": "desk@cert.example", "roles": []})),
+            r#"no such claim, but {"email", "roles"}"#
         );
     }
 }

@@ -234,8 +234,16 @@ impl BulkTask {
                 };
             }
             Some(Some(Err(_broken))) => {
-                let problem =
-                    Problem::bad_request("request body was truncated at or before this line");
+                let GroupPublisher { api, caller, .. } = &self.publisher;
+                let problem = match caller.check_credential() {
+                    Ok(()) => {
+                        Problem::bad_request("request body was truncated at or before this line")
+                    }
+                    Err(revoked) => {
+                        audit_refusal(&api.shared.node, caller, Operation::CreateAlerts);
+                        revoked.into()
+                    }
+                };
                 self.state = State::Ended(Some((next_line, problem)));
             }
             None => {
@@ -372,7 +380,10 @@ async fn publish(
             }
             Err(problem) => {
                 metrics.bulk_lines_rejected.inc();
-                if problem.status == StatusCode::FORBIDDEN {
+                if matches!(
+                    problem.status,
+                    StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN
+                ) {
                     audit_refusal(node, caller, Operation::CreateAlerts);
                 }
                 write_line(&rejected(number, problem), &mut text);

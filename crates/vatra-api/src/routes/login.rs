@@ -173,6 +173,14 @@ pub(crate) async fn complete_sso(
     );
 
     let Some((secret, expires)) = session else {
+        tracing::warn!(
+        user = name,
+        claim = oidc.groups_claim,
+        expected = ?Vec::from_iter(oidc.groups.iter().map(|rule| &rule.name)),
+        received = %person.evidence,
+        "refused sign-in because no group matches"
+        );
+
         shared.node.audit_request(
             AuditEvent {
                 outcome: "forbidden",
@@ -186,7 +194,9 @@ pub(crate) async fn complete_sso(
             "{} is not in any group that has access to this node",
             person.name
         ));
-        return Err(problem.with_remedy("ask an administrator to check the groups in [api.oidc]"));
+        return Err(problem.with_remedy(
+            "ask an administrator to compare [api.oidc] with the claims in the node's log",
+        ));
     };
 
     shared
@@ -237,13 +247,15 @@ pub(crate) async fn revoke(
         ));
     }
 
-    let revoked = call.node().admin().revoke_token(name.clone()).await?;
+    let sessions = call.api.shared.authenticator.sessions_of(&name);
+    let revocation = call
+        .node()
+        .admin()
+        .revoke_token(&call.caller, &name, &sessions)
+        .await?;
     call.api.shared.save_access_state().await;
-    Ok(Reply::json(&TokenRevocation {
-        name: name.clone(),
-        revoked,
-    })
-    .with_audit_detail(name))
+
+    Ok(Reply::json(&revocation).with_audit_detail(name))
 }
 
 fn oidc(call: &Call) -> Result<Arc<OidcConfig>, Problem> {

@@ -50,7 +50,11 @@ pub(crate) async fn remove(
     call: Call,
     RemoveSource { name }: RemoveSource,
 ) -> Handled<SourceStatus> {
-    let source = call.node().sources().remove(name.checked()?).await?;
+    let source = call
+        .node()
+        .sources()
+        .remove(&call.caller, name.checked()?)
+        .await?;
     Ok(Reply::json(&redact_for(&call.caller, source)))
 }
 

@@ -109,6 +109,9 @@ impl<'s> AuditGuard<'s> {
                 // The handler has logged this with the name of the person.
                 StatusCode::FORBIDDEN if self.route.operation == Operation::CompleteSso => {}
                 StatusCode::FORBIDDEN => self.log_refusal("forbidden"),
+                StatusCode::UNAUTHORIZED if self.requires(Role::Subscriber) => {
+                    self.log_refusal("forbidden")
+                }
                 StatusCode::CONFLICT | StatusCode::TOO_MANY_REQUESTS => self.log_refusal("failed"),
                 StatusCode::NOT_FOUND => {
                     let operation = self.route.operation;

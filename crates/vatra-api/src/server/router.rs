@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
 use axum::Router;
-use axum::body::{Body, HttpBody as _};
+use axum::body::{Body, Bytes, HttpBody as _};
 use axum::extract::rejection::RawPathParamsRejection;
 use axum::extract::{RawPathParams, Request, State};
 use axum::http::header::HeaderMap;
@@ -18,6 +18,7 @@ use axum::http::{Method, StatusCode, Uri};
 use axum::response::Response;
 use axum::routing::{MethodFilter, MethodRouter, any, on};
 use futures::FutureExt as _;
+use futures::StreamExt as _;
 use futures::future::BoxFuture;
 use http_body_util::BodyExt as _;
 use tracing::{Instrument as _, Span};
@@ -247,14 +248,23 @@ impl Api {
             RequestClass::Probe => None,
             RequestClass::Standard => {
                 // Read the whole body before taking a request slot, so that slow uploads cannot exhaust the pool.
-                call.receive_body().await?;
+                while_valid(&caller, call.receive_body()).await?;
                 Some(shared.pools.requests.acquire(&caller, 1)?)
             }
             RequestClass::Slow => {
-                call.receive_body().await?;
+                while_valid(&caller, call.receive_body()).await?;
                 return dispatch(call, route.operation).await;
             }
-            RequestClass::Upload => return dispatch(call, route.operation).await,
+            RequestClass::Upload => {
+                let body = std::mem::take(call.request.body_mut());
+                *call.request.body_mut() = end_on_revocation(body, caller.clone());
+
+                let result = dispatch(call, route.operation).await;
+                if result.is_err() {
+                    caller.check_credential()?;
+                }
+                return result;
+            }
             RequestClass::Subscription => {
                 let slot = shared.pools.subscribers.acquire(&caller, 1)?;
                 let response = dispatch(call, route.operation).await?;
@@ -341,6 +351,31 @@ impl Pools {
             share.attach(body.to_bytes()).into(),
         ))
     }
+}
+
+/// Waits for `reading`, but fails with 401 as soon as the caller's credential ends.
+async fn while_valid(
+    caller: &Caller,
+    reading: impl Future<Output = Result<(), Problem>>,
+) -> Result<(), Problem> {
+    tokio::select! {
+    biased;
+    result = reading => result?,
+    _ = caller.clone().revoked() => {}
+    }
+
+    Ok(caller.check_credential()?)
+}
+
+/// Returns a request body that fails as soon as the caller's credential ends, so that its handler stops reading.
+fn end_on_revocation(body: Body, caller: Caller) -> Body {
+    let data = body.into_data_stream().take_until(caller.clone().revoked());
+    let end = futures::stream::once(async move {
+        caller.check_credential().map_err(axum::Error::new)?;
+        Ok(Bytes::new())
+    });
+
+    Body::from_stream(data.chain(end))
 }
 
 macro_rules! dispatch {

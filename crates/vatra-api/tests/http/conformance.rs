@@ -10,6 +10,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use vatra_api_types::{Endpoint, Lines, Problem, Raw, routes};
+use vatra_model::schema::enums::Tlp;
 
 use crate::client::{Response, alert};
 use crate::harness::{Server, TestConfig};
@@ -164,7 +165,13 @@ fn validator(schema: &Value) -> Arc<Validator> {
 
 #[test]
 fn request_examples_match_schema_and_are_accepted() {
-    let server = Server::start(&TestConfig::default());
+    // Revoking a name that this node does not know requires the highest clearance.
+    let mut config = TestConfig::default();
+    for token in &mut config.api.access.tokens {
+        token.clearance = Tlp::Red;
+    }
+
+    let server = Server::start(&config);
     let admin = server.admin();
     let mut tried = 0;
     for (path, methods) in DOCUMENT["paths"].as_object().unwrap() {

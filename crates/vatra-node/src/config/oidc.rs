@@ -33,6 +33,8 @@ pub struct OidcConfig {
     pub name_claim: String,
     /// Claim that lists the person's groups.
     pub groups_claim: String,
+    /// Audiences that an ID token may list in addition to the client ID.
+    pub trusted_audiences: Vec<String>,
     /// Permissions by group. The first rule that matches applies.
     pub groups: Vec<GroupRule>,
 }
@@ -64,6 +66,17 @@ impl OidcConfig {
             return false;
         };
         url.scheme() == "https" || (url.scheme() == "http" && is_loopback(&url))
+    }
+
+    /// Returns the origin of the console as browsers send it, or `None` if `redirect_url` is not a URL.
+    #[must_use]
+    pub fn console_origin(&self) -> Option<String> {
+        Some(
+            Url::parse(&self.redirect_url)
+                .ok()?
+                .origin()
+                .ascii_serialization(),
+        )
     }
 
     /// Returns the first rule that applies to a member of `groups`.
@@ -126,6 +139,7 @@ pub(super) fn read(
             .groups_claim
             .clone()
             .unwrap_or_else(|| GROUPS_CLAIM.to_owned()),
+        trusted_audiences: raw.trusted_audiences.clone(),
         groups: raw
             .group
             .iter()

@@ -217,6 +217,9 @@ pub(super) struct RawOidc {
     /// Claim with the person's groups. Dots select a nested claim, as in `realm_access.roles`.
     #[cfg_attr(test, schemars(extend("default" = GROUPS_CLAIM)))]
     pub groups_claim: Option<String>,
+    /// Audiences that an ID token may list in addition to `client_id`.
+    #[serde(default)]
+    pub trusted_audiences: Vec<String>,
     #[serde(default)]
     pub group: Vec<RawGroup>,
 }

@@ -101,12 +101,34 @@ impl Connectors {
         inspected
     }
 
-    /// Checks that this node may change or remove `known` at all.
+    /// Checks that `caller` is cleared for `known`, and that this node may change or remove it.
     pub(crate) fn check_may_change(
         &self,
+        caller: &Caller,
         name: &str,
         known: &Subscription,
     ) -> Result<(), ServiceError> {
+        let settings = Settings::of(known);
+        let config = self.context.config();
+        let consumer = config
+            .api
+            .tokens
+            .iter()
+            .find(|token| settings.token.as_ref() == Some(&token.name));
+        let label = settings
+            .sink
+            .map(|sink| sink.tlp)
+            .or(consumer.map(|token| token.tlp));
+        if let Some(label) = label
+            && !caller.is_cleared_for(label)
+        {
+            let detail =
+                format!("{name} handles tlp {label}, which is above the token's clearance");
+            return Err(forbidden(detail)
+                .with_field("name")
+                .with_remedy(format!("use a token created with --tlp {label}")));
+        }
+
         let is_local = Settings::of(known).sink.is_some_and(|sink| sink.is_local);
         if known.is_sink() && !is_local && self.authority().current_key().is_none() {
             let detail = match source_name(name) {

@@ -93,7 +93,9 @@ impl Subscriptions {
         let place = self.initial_place(request.from_start).await?;
         let put = |known: Option<&Subscription>, version| {
             match known {
-                Some(known) if request.replace => self.check_may_replace(caller, &name, known)?,
+                Some(known) if request.replace => {
+                    self.connectors.check_may_change(caller, &name, known)?
+                }
                 Some(known) if self.has_settings(&name, known, &request) => {
                     return Ok(Update::Keep);
                 }
@@ -139,27 +141,6 @@ impl Subscriptions {
             self.audit_sink(caller, "configureSink", &name, config);
         }
         Ok(self.describe(&name, &subscription))
-    }
-
-    fn check_may_replace(
-        &self,
-        caller: &Caller,
-        name: &str,
-        known: &Subscription,
-    ) -> Result<(), ServiceError> {
-        self.connectors.check_may_change(name, known)?;
-
-        if Settings::of(known)
-            .sink
-            .is_some_and(|sink| !caller.is_cleared_for(sink.tlp))
-        {
-            let detail = format!("sink {name} receives a label above the token's clearance");
-            return Err(ServiceError::new(ServiceErrorKind::NotCleared, detail)
-                .with_field("name")
-                .with_remedy("use a token that is cleared for the sink's label"));
-        }
-
-        Ok(())
     }
 
     /// Opens a subscription for consumption. An unknown name creates a subscription that begins at `start`.
@@ -257,7 +238,7 @@ impl Subscriptions {
 
         let control = |known: Option<&Subscription>, version| {
             let known = known.ok_or_else(|| not_found_error(&name))?;
-            self.connectors.check_may_change(&name, known)?;
+            self.connectors.check_may_change(caller, &name, known)?;
             let mut new = successor(Some(known), version, &place);
             match action {
                 SubscriptionAction::Acknowledge(_) => return Ok(Update::Keep),

@@ -98,7 +98,7 @@ impl Sources {
         let connector = Connector::Source(Box::new(config.clone()));
         let put = |known: Option<&Subscription>, version| {
             match known {
-                Some(known) if replace => self.connectors.check_may_change(&key, known)?,
+                Some(known) if replace => self.connectors.check_may_change(caller, &key, known)?,
                 Some(known) if self.has_settings(&key, known, &config) => return Ok(Update::Keep),
                 Some(_) => {
                     let detail = format!("source {name} already exists with different settings");
@@ -155,7 +155,7 @@ impl Sources {
                         .with_remedy("approve it with `vatra source run --approve`, or add it again with --replace"));
                 };
 
-                self.connectors.check_may_change(&key, known)?;
+                self.connectors.check_may_change(caller, &key, known)?;
                 self.approve(caller, &name, &mut new, config)?;
                 return Ok(Update::Put(Box::new(new)));
             }
@@ -203,11 +203,15 @@ impl Sources {
     }
 
     /// Removes a source and returns its last status. Its alerts are kept.
-    pub async fn remove(&self, name: String) -> Result<SourceStatus, ServiceError> {
+    pub async fn remove(
+        &self,
+        caller: &Caller,
+        name: String,
+    ) -> Result<SourceStatus, ServiceError> {
         let key = source_key(&name);
         let remove = |known: Option<&Subscription>, _| {
             let known = known.ok_or_else(|| not_found_error(&name))?;
-            self.connectors.check_may_change(&key, known)?;
+            self.connectors.check_may_change(caller, &key, known)?;
             Ok(Update::Remove)
         };
 

@@ -139,7 +139,8 @@ impl<'a> LabelAudit<'a> {
                 .then_some("forbidden"),
             Ok(written) => written.changed.then_some("done"),
             Err(error) => match error.kind {
-                Kind::NotCleared
+                Kind::Revoked
+                | Kind::NotCleared
                 | Kind::NotOwner
                 | Kind::NotFound
                 | Kind::Conflict

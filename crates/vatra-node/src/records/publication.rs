@@ -11,7 +11,7 @@ use vatra_model::{Audience, MemberCode, RecordId, RecordKind};
 
 use super::cap_chains::Chains;
 use super::labels::LabelAudit;
-use super::{Records, call_options, check_clearance, nonce};
+use super::{Records, check_clearance, nonce};
 use crate::audit::{AuditClass, AuditEvent};
 use crate::caller::Caller;
 use crate::context::Queue;
@@ -116,7 +116,7 @@ impl Records {
 
         let audit = PublicationAudit::begin(self, caller, &ops);
         let submitted = self
-            .submit_all(ops, call_options(caller, IfMatch::default()), queue)
+            .submit_all(caller, ops, IfMatch::default(), queue)
             .await;
         audit.end(&submitted);
         for (index, label_audit) in label_audits {

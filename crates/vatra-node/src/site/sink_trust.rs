@@ -420,7 +420,9 @@ impl SinkAuthority {
         let own = self.own.iter().position(|own| own.key == creator.key);
         inspection.creator.clone_from(&creator.node);
         inspection.has_retired_creator = own > Some(0);
-        inspection.has_revoked_token = own.is_some() && self.creating_token(summary).is_none();
+        // Whoever can revoke a token must not be able to blind the audit trail in that way.
+        inspection.has_revoked_token =
+            own.is_some() && !summary.audit && self.creating_token(summary).is_none();
 
         match self.open(name, sink, summary, &certificate) {
             Ok(mut opened) => {

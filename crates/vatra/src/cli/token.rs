@@ -8,15 +8,15 @@ use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use vatra_api::AccessState;
-use vatra_api_types::RevokeTokenBody;
 use vatra_api_types::routes::RevokeToken;
+use vatra_api_types::{RevokeTokenBody, TokenRevocation};
 use vatra_model::schema::enums::Tlp;
 use vatra_model::{MemberCode, WallMs};
 use vatra_node::SSO_PREFIX;
 use vatra_node::config::directory::{lock_files, random_token};
 use vatra_node::config::{
     ACCESS_FILE, CONFIG_FILE, ConfigFile, TOKENS_FILE, TokenConfig, TokenRole, TokensFile,
-    check_token_name,
+    check_token_name, revoked_until,
 };
 use vatra_store::replace_file;
 
@@ -116,10 +116,7 @@ fn add(args: AddArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit
     );
 
     // A token must be newer than an earlier revocation of its name, even if a clock was wrong.
-    let revoked = access_state(target)?
-        .revoked
-        .get(&name)
-        .map(|at| at.plus(1));
+    let revoked = revoked_until(&access_state(target)?.revoked, &name, tlp).map(|at| at.plus(1));
     let token = random_token()?;
     let lock = lock_files(target.directory()?)?;
     let (mut tokens, file) = read_tokens(target)?;
@@ -247,26 +244,32 @@ fn remove_at_site(name: &str, target: &Target, out: &mut Printer) -> anyhow::Res
 
     if target.dir.is_some() {
         let _lock = lock_files(target.directory()?)?;
-        let (configured, file) = read_tokens(target)?;
-        match file.without(name) {
-            Some(file) => save(&file?, target)?,
-            None if name.starts_with(SSO_PREFIX) => print::hint(
-                "to prevent a new sign-in, disable the account at the identity provider",
-            ),
-            None if configured.iter().any(|token| token.name == name) => {}
-            None => print::warning(
-                "this node has no token of that name; check the spelling with `vatra token list` on the other nodes",
-            ),
+        let (_, file) = read_tokens(target)?;
+        if let Some(file) = file.without(name) {
+            save(&file?, target)?;
         }
     }
 
-    if out.is_json() {
-        out.json(&revocation)?;
-    } else {
-        out.line(&format!("revoked {} for this site", print::sanitize(name)))?;
-        print::note(
-            "the other nodes apply the revocation as soon as they and this node are in a majority of the site",
+    let TokenRevocation {
+        tokens, sessions, ..
+    } = revocation;
+    let line = format!(
+        "revoked {} for this site; matches on this node: tokens {tokens}, sessions {sessions}",
+        print::sanitize(name)
+    );
+    out.json_or_line(&revocation, &line)?;
+    print::note(
+        "the other nodes apply the revocation as soon as they and this node are in a majority of the site",
+    );
+    if name.starts_with(SSO_PREFIX) {
+        print::hint("to prevent a new sign-in, disable the account at the identity provider");
+    }
+
+    if tokens + sessions == 0 {
+        print::warning(
+            "no token or session on this node has that name; check the spelling with `vatra token list` on each node",
         );
+        return Ok(Exit::Partial);
     }
 
     Ok(Exit::Success)

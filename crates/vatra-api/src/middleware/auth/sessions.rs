@@ -6,6 +6,7 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 use vatra_model::WallMs;
+use vatra_node::config::revoked_until;
 
 use super::{AccessConfig, Token};
 
@@ -55,15 +56,13 @@ impl Session {
                 .find(|token| token.name == self.name && hex::encode(token.sha256) == *hash)?
                 .clone(),
             Credential::Provider { issuer, groups } => {
-                let is_revoked = config
-                    .revoked
-                    .get(&self.name)
-                    .is_some_and(|at| self.created <= *at);
-                let rule = config
-                    .oidc
-                    .as_ref()
-                    .filter(|oidc| oidc.issuer == *issuer && !is_revoked)?
-                    .rule_for(groups)?;
+                let oidc = config.oidc.as_ref().filter(|oidc| oidc.issuer == *issuer)?;
+                let rule = oidc.rule_for(groups)?;
+                if revoked_until(&config.revoked, &self.name, rule.clearance) >= Some(self.created)
+                {
+                    return None;
+                }
+
                 Token::new(&self.name, sha256, rule.role, rule.clearance)
             }
         };
