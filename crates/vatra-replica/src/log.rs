@@ -244,7 +244,8 @@ impl LogState {
 
     fn update_fork_head(&mut self) {
         let log = self.checked.id;
-        let trunk = if self.ends_in_pruned() {
+        let is_complete = self.durable.height >= self.end();
+        let trunk = if is_complete && self.ends_in_pruned() {
             EntryHash::ZERO
         } else {
             self.durable.head

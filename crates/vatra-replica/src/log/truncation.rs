@@ -200,6 +200,11 @@ impl LogState {
 
         self.recent.retain(|(seq, _)| *seq < lower.height);
         self.closing.retain(|seq| *seq < lower.height);
+
+        if let Some(fork) = &mut self.fork {
+            fork.invalidate_head();
+        }
+        self.update_fork_head();
     }
 
     /// Sets the head from the stored headers at the last valid sequence number and the one before it.
