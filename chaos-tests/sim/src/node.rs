@@ -18,7 +18,7 @@ use vatra_store::{Commit, Store};
 use vatra_stream::StoreId;
 
 use crate::changes;
-use crate::checks::p2_durability::BeforeHello;
+use crate::checks::p2_durability::HelloRound;
 use crate::disk::{Disk, IncarnationRow};
 use crate::federation::Site;
 use crate::injected_bugs::Bug;
@@ -42,8 +42,8 @@ pub struct Node {
     pub(crate) inputs: Vec<CoreInput>,
     /// Outputs withheld until the batch in progress is durable. `None` if no sync is in progress.
     pub(crate) outputs: Option<Vec<Output>>,
-    /// The frontiers before the last round in which the node sent a hello.
-    pub(crate) before_hello: BeforeHello,
+    /// The frontiers of the last round in which the node sent a hello.
+    pub(crate) hello_round: HelloRound,
     /// The ID of the store.
     pub store: Option<StoreId>,
     /// The views that the node is expected to show.
@@ -102,7 +102,7 @@ impl Node {
             core: None,
             inputs: Vec::new(),
             outputs: None,
-            before_hello: BeforeHello::default(),
+            hello_round: HelloRound::default(),
             store: None,
             oracle: ViewOracle::default(),
             run: 0,

@@ -285,6 +285,19 @@ impl NodeCore {
     ///
     /// Call this whenever an input arrives, and no later than [`NodeCore::deadline`].
     pub fn round(&mut self, now: Now, inputs: impl IntoIterator<Item = CoreInput>) -> Vec<Output> {
+        self.inspected_round(now, inputs, |_, _| {})
+    }
+
+    /// Runs a [`round`](Self::round), and calls `inspect` before each input with the replica that will handle it.
+    ///
+    /// A hello contains only the hash of a frontier that exists in the middle of a round. This lets the simulator
+    /// compare that frontier with the disk.
+    pub fn inspected_round(
+        &mut self,
+        now: Now,
+        inputs: impl IntoIterator<Item = CoreInput>,
+        mut inspect: impl FnMut(&Replica, &CoreInput),
+    ) -> Vec<Output> {
         let mut effects = Vec::new();
         for input in std::mem::take(&mut self.queued_inputs) {
             self.replica.handle(now, input, &mut effects);
@@ -293,6 +306,8 @@ impl NodeCore {
         // Deferred operations start before new inputs, because they arrived earlier.
         self.begin_deferred(now, &mut effects);
         for input in inputs {
+            inspect(&self.replica, &input);
+
             match input {
                 CoreInput::Replica(input) => self.replica.handle(now, input, &mut effects),
                 CoreInput::Call { call, ops, options } => {

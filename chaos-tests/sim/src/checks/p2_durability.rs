@@ -5,66 +5,13 @@ use vatra_model::{Entry, EntryHash, Frontier, Head, LogId};
 
 use crate::node::Node;
 
-/// Maximum number of shortened logs considered for one hello. Each triples the number of candidate frontiers.
-const SHORTENED_LOGS_MAX: usize = 6;
-/// Likewise for the logs that were stored before the round, but not advertised.
-const RETURNED_LOGS_MAX: usize = 3;
-
-/// The frontiers of a node just before the last round in which a link came up.
+/// The frontiers of a node in the last round in which a link came up.
 #[derive(Default)]
-pub(crate) struct BeforeHello {
-    durable: Frontier,
-    advertised: Frontier,
-}
-
-impl BeforeHello {
-    pub(crate) fn of(node: &Node) -> BeforeHello {
-        let advertised = node
-            .replica()
-            .map(vatra_replica::Replica::frontier)
-            .unwrap_or_default();
-        BeforeHello {
-            durable: node.disk.durable().frontier(),
-            advertised,
-        }
-    }
-}
-
-/// Returns the frontiers that the hash in a hello could refer to.
-///
-/// A hello is built in the middle of a round: before the batch is written, but possibly after a fork or a revocation
-/// has shortened a log.
-fn frontiers_within_round(node: &Node) -> Vec<Frontier> {
-    let before = &node.before_hello.advertised;
-    let after = node
-        .replica()
-        .map(vatra_replica::Replica::frontier)
-        .unwrap_or_default();
-    let shortened = before.0.iter().filter(|(log, head)| {
-        node.disk.durable().forks.contains_key(log)
-            || after.0.get(log).is_none_or(|now| now.height < head.height)
-    });
-
-    // A forked log is omitted until its strays have been read, which may also happen in the round.
-    let stored = node.before_hello.durable.0.iter();
-    let returned =
-        stored.filter(|(log, _)| !before.0.contains_key(log) && after.0.contains_key(log));
-    let changed = shortened
-        .take(SHORTENED_LOGS_MAX)
-        .chain(returned.take(RETURNED_LOGS_MAX));
-
-    let mut frontiers = vec![before.clone()];
-    for (log, _) in changed {
-        for mut frontier in frontiers.clone() {
-            frontier.0.remove(log);
-            frontiers.push(frontier.clone());
-            frontier.0.extend(after.0.get_key_value(log));
-            frontiers.push(frontier);
-        }
-    }
-
-    frontiers.extend([after, node.before_hello.durable.clone()]);
-    frontiers
+pub(crate) struct HelloRound {
+    /// The frontier of the disk before the round.
+    pub(crate) durable: Frontier,
+    /// The frontier of the replica at each link that came up. The link's hello contains its hash.
+    pub(crate) advertised: Vec<Frontier>,
 }
 
 /// Describes the first height in `message` that is not durable on the sender's disk, if there is one.
@@ -163,15 +110,21 @@ pub fn in_message(node: &Node, message: &Message) -> Option<String> {
                     || (is_fork && (lower == Some(*head) || has_corrupt_strays()))
             };
 
-            let is_durable = hello.frontier_hash == durable.hash()
-                || frontiers_within_round(node).iter().any(|told| {
-                    hello.frontier_hash == told.hash()
-                        && told.0.iter().all(|(log, head)| {
-                            is_stored(log, head)
-                                || node.before_hello.durable.0.get(log) == Some(head)
-                        })
-                });
-            (!is_durable).then(|| "the frontier does not match the disk".to_owned())
+            let round = &node.hello_round;
+            let mut frontiers = round.advertised.iter();
+            let Some(advertised) =
+                frontiers.find(|frontier| frontier.hash() == hello.frontier_hash)
+            else {
+                return Some("the hash is not that of the node's frontier".to_owned());
+            };
+
+            let (log, head) = advertised.0.iter().find(|(log, head)| {
+                !is_stored(log, head) && round.durable.0.get(log) != Some(head)
+            })?;
+            Some(format!(
+                "the head of {log} at height {} does not match the disk",
+                head.height
+            ))
         }
         _ => None,
     }

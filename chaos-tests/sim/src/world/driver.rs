@@ -35,18 +35,30 @@ impl World {
     /// Runs one round of the node's core with all its pending inputs.
     pub(crate) fn round(&mut self, index: usize) {
         let inputs = std::mem::take(&mut self.nodes[index].inputs);
-        if inputs
-            .iter()
-            .any(|input| matches!(input, CoreInput::Replica(Input::LinkUp { .. })))
-        {
-            self.nodes[index].before_hello = p2_durability::BeforeHello::of(&self.nodes[index]);
-        }
+        let is_link_up =
+            |input: &CoreInput| matches!(input, CoreInput::Replica(Input::LinkUp { .. }));
+        let has_link_up = inputs.iter().any(is_link_up);
+        let durable = has_link_up.then(|| self.nodes[index].disk.durable().frontier());
 
+        let mut advertised = Vec::new();
         let activity = inputs.last().map_or("a round", o4_no_panic::name);
-        let Some(outputs) = self.run_core(index, activity, |core, now| core.round(now, inputs))
-        else {
+        let outputs = self.run_core(index, activity, |core, now| {
+            core.inspected_round(now, inputs, |replica, input| {
+                if is_link_up(input) {
+                    advertised.push(replica.frontier());
+                }
+            })
+        });
+        let Some(outputs) = outputs else {
             return;
         };
+
+        if let Some(durable) = durable {
+            self.nodes[index].hello_round = p2_durability::HelloRound {
+                durable,
+                advertised,
+            };
+        }
 
         let stored = outputs.iter().find_map(|output| match output {
             Output::Stored(batch) => Some(batch.clone()),
