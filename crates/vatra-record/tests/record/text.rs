@@ -98,6 +98,17 @@ fn merge(base: &str, versions: &[&str]) -> Option<String> {
     None
 }
 
+/// Asserts the result of each case, given as the base, the concurrent versions and the merged text.
+fn assert_merges(cases: &[(&str, &[&str], &str)]) {
+    for (base, versions, merged) in cases {
+        assert_eq!(
+            merge(base, versions).as_deref(),
+            Some(*merged),
+            "{versions:?}"
+        );
+    }
+}
+
 #[test]
 fn edits_of_different_paragraphs_and_additions_are_merged() {
     let cases: &[(&str, &[&str], &str)] = &[
@@ -120,13 +131,8 @@ fn edits_of_different_paragraphs_and_additions_are_merged() {
             "A\n```\nx\n```\n```\ny\n```",
         ),
     ];
-    for (base, versions, merged) in cases {
-        assert_eq!(
-            merge(base, versions).as_deref(),
-            Some(*merged),
-            "{versions:?}"
-        );
-    }
+
+    assert_merges(cases);
 }
 
 #[test]
@@ -146,13 +152,8 @@ fn identical_edits_are_not_doubled() {
         ("A", &["A\nN", "A\nN\nX"], "A\nN\nX"),
         ("A\nB\nC", &["A\nC", "A\nC\nX"], "A\nC\nX"),
     ];
-    for (base, versions, merged) in cases {
-        assert_eq!(
-            merge(base, versions).as_deref(),
-            Some(*merged),
-            "{versions:?}"
-        );
-    }
+
+    assert_merges(cases);
 }
 
 #[test]
