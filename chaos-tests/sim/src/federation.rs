@@ -330,6 +330,7 @@ fn site(name: &str, seed: u64, index: usize, charter: &Charter) -> Site {
         key,
         not_before: WallMs(0),
         serial: 1,
+        is_relay: false,
     };
 
     let certificate = certificate

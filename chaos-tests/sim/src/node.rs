@@ -8,6 +8,7 @@ use vatra_core::local::LocalResult;
 use vatra_core::serve::{ResponseFrame, estimated_size};
 use vatra_core::{CoreInput, NodeCore, Output, SealingConfig};
 use vatra_model::certificate::SignedCertificate;
+use vatra_model::quarantine::QuarantineRules;
 use vatra_model::wire::{FRAME_ENTRIES_BYTES, Message, SignedPulse};
 use vatra_model::{
     CheckedEntry, EntryHash, Hlc, LogId, MonoMs, NodeKey, Secret, SignatureBytes, WallMs, codec,
@@ -19,7 +20,7 @@ use vatra_stream::StoreId;
 
 use crate::changes;
 use crate::checks::p2_durability::HelloRound;
-use crate::disk::{Disk, IncarnationRow};
+use crate::disk::{Disk, Image, IncarnationRow};
 use crate::federation::Site;
 use crate::injected_bugs::Bug;
 use crate::network::LANES;
@@ -48,6 +49,8 @@ pub struct Node {
     pub store: Option<StoreId>,
     /// The views that the node is expected to show.
     pub oracle: ViewOracle,
+    /// The site's quarantine rules, which outlive the store.
+    pub quarantine: QuarantineRules,
     /// Number of the current process run, incremented by each start.
     pub run: u64,
     /// Offset of the node's wall clock from virtual time, in milliseconds.
@@ -105,6 +108,7 @@ impl Node {
             hello_round: HelloRound::default(),
             store: None,
             oracle: ViewOracle::default(),
+            quarantine: QuarantineRules::new(),
             run: 0,
             skew_ms,
             drift_ppm: 0,
@@ -268,7 +272,7 @@ impl Node {
 
     fn apply_all_to_oracle(&mut self, entries: &[Arc<CheckedEntry>]) {
         for entry in entries {
-            self.apply_to_oracle(entry);
+            Node::apply_to_oracle(&mut self.oracle, self.disk.durable(), entry);
         }
     }
 
@@ -321,9 +325,8 @@ impl Node {
     }
 
     /// Applies a durable entry to the oracle, unless it lies past the end of a revoked log. Skips hidden changes.
-    fn apply_to_oracle(&mut self, entry: &CheckedEntry) {
+    fn apply_to_oracle(oracle: &mut ViewOracle, disk: &Image, entry: &CheckedEntry) {
         let header = entry.header();
-        let disk = self.disk.durable();
         if let Some((member, origin)) = disk.origin(&header.log)
             && disk.covers(&header.log, header.seq.0, entry.hash())
         {
@@ -332,9 +335,46 @@ impl Node {
                 .iter()
                 .filter(|decoded| !disk.hidden_changes().contains(&decoded.id));
             for decoded in visible {
-                self.oracle.apply(decoded);
+                oracle.apply(decoded);
             }
         }
+    }
+
+    /// Returns the views that follow from the entries which the quarantine keeps, or `None` if there is no quarantine.
+    pub(crate) fn kept_oracle(&self) -> Option<ViewOracle> {
+        if self.quarantine.is_empty() {
+            return None;
+        }
+
+        let disk = self.disk.durable();
+        let mut oracle = ViewOracle::default();
+        for entry in disk.all() {
+            if !self.withholds(&entry) {
+                Node::apply_to_oracle(&mut oracle, disk, &entry);
+            }
+        }
+        Some(oracle)
+    }
+
+    /// Returns whether a quarantine rule withholds `entry`.
+    pub(crate) fn withholds(&self, entry: &CheckedEntry) -> bool {
+        let header = entry.header();
+        let Some((member, key)) = self.disk.durable().origin(&header.log) else {
+            return false;
+        };
+
+        self.quarantine.iter().any(|(origin, rule)| {
+            origin.includes(member, key) && !rule.kept.contains(header.log, header.seq)
+        })
+    }
+
+    /// Returns whether the core has stored the current quarantine rules, which it does in its next round.
+    pub(crate) fn applies_quarantine(&self) -> bool {
+        let applied = self
+            .core
+            .as_ref()
+            .and_then(|core| core.views().origins.quarantine());
+        applied.unwrap_or_default().0 == self.quarantine
     }
 
     /// Returns the node's public key.

@@ -9,6 +9,7 @@ mod links;
 mod membership;
 mod operations;
 mod partitions;
+mod quarantine;
 mod queue;
 mod receive;
 

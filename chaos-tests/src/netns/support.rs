@@ -40,7 +40,8 @@ pub fn check(scenario: &Scenario, seed: u64) -> Result<Vec<Injector>, FileError>
             | Action::Retention { .. }
             | Action::ImportSource { .. }
             | Action::Cancel { .. }
-            | Action::Erase { .. } => {
+            | Action::Erase { .. }
+            | Action::Quarantine { .. } => {
                 "its history checker does not model this operation; use the simulator"
             }
             _ if action.nodes() == Some(Nodes::Leader) => "the mesh has no leader",

@@ -116,7 +116,7 @@ fn every_change_after_an_acknowledgement_is_listed_until_cleared() -> Result<()>
             .stdout
             .contains("LT requests assistance: [AMBER] Grid\n  > Need the")
     );
-    vatra(&lab, UA, "quarantine add LT")?;
+    vatra(&lab, UA, "quarantine add LT --since 1h")?;
     wait_for(&lab, ua, &[])?;
     vatra(&lab, UA, "quarantine release LT")?;
     clear(ua, &open[0])?;
@@ -214,7 +214,7 @@ fn repeated_restored_and_unseen_changes_are_not_lost() -> Result<()> {
 
 #[test]
 fn item_that_is_cleared_on_one_node_is_cleared_for_the_site() -> Result<()> {
-    let SiteLab { lab, size } = SiteLab::start(2)?;
+    let SiteLab { lab, size, .. } = SiteLab::start(2)?;
     let id = lab.client(size).publish(&alert("Grid", "green"))?.id;
     let new = wait_for(&lab, lab.client(0), &["new"])?.remove(0);
     wait_for(&lab, lab.client(1), &["new"])?;

@@ -363,6 +363,7 @@ fn node_without_sealing_keys_is_unhealthy_unless_it_is_relay_only() -> anyhow::R
     ensure!(!lacks_key(&site)?);
 
     site.make_relay_only(0)?;
+    let restore = site.back_up(0, "relay-backup")?;
     site.while_stopped(0, |site| site.run(0, &restore).map(drop))?;
     ensure!(
         !lacks_key(&site)? && !site.path(0, "sealing").exists(),

@@ -365,7 +365,8 @@ fn etag_changes_only_when_list_does() -> Result<()> {
         &id,
         &json!({"indicators": {"add": [{"value": "203.0.113.3"}]}}),
     )?;
-    expect("")?;
+    crate::quarantine::wait_replicated(&lab, &[UA, LT])?;
+    expect("203.0.113.1")?;
     vatra(&lab, LT, "quarantine release UA")?;
     expect("203.0.113.1 203.0.113.3")?;
     vatra(&lab, UA, &format!("erase {id} --reason mistake"))?;

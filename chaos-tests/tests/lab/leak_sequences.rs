@@ -1,7 +1,7 @@
 //! Property test: no sequence of API calls, restores and failovers shows restricted text to an output that is not
 //! cleared for it.
 //!
-//! Each sequence runs on a site of two reading nodes and one relay-only node. Every restricted text contains a unique
+//! Each sequence runs on a site of three reading nodes and one relay-only node. Every restricted text contains a unique
 //! marker. A model records the label of each marker and the clearance of each output, and all outputs are searched at
 //! the end. `VATRA_LEAK_SEEDS=10..50` runs other sequences than the default ones.
 
@@ -20,8 +20,8 @@ use vatra_model::schema::enums::Tlp;
 use crate::search::look_up;
 use crate::site_lab::{SECONDS_MAX, SiteLab, alert, has_seen, put_sink};
 
-const NODES: usize = 3;
-const RELAY: usize = 2;
+const NODES: usize = 4;
+const RELAY: usize = 3;
 /// Index of LT's node.
 const FOREIGN: usize = NODES;
 const STEPS: usize = 40;

@@ -6,6 +6,7 @@ use serde_json::{Value, json};
 use vatra_client::reqwest::Method;
 
 use crate::erasure::vatra;
+use crate::site_lab::SiteLab;
 
 const UA: usize = 0;
 const LT: usize = 1;
@@ -111,4 +112,32 @@ fn key_announcements_count_before_they_are_signed() -> Result<()> {
         Ok(lab.client(LT).alert_count()? == accepted)
     })
     .map(drop)
+}
+
+#[test]
+fn one_token_leaves_quota_and_reserve_for_the_others() -> Result<()> {
+    let site = SiteLab::start(1)?;
+    site.lab.amend_charter("quota", &["2MiB"])?;
+    let script = site.token(UA, "script", "contributor", "green")?;
+
+    for severity in ["minor", "extreme"] {
+        let mut count = 0;
+        let refusal = loop {
+            let response = script.post("/api/v1/alerts", &alert(severity))?;
+            if response.status != 201 {
+                break response.expect_status(429)?;
+            }
+            count += 1;
+        };
+
+        assert!(count > 10, "only {count} {severity} alerts were accepted");
+        assert_eq!(refusal["type"], "urn:vatra:problem:budget-exhausted");
+    }
+
+    let officer = site.token(UA, "officer", "contributor", "green")?;
+    officer.publish(&alert("minor"))?;
+    officer.publish(&alert("extreme"))?;
+    site.wait("the audit line", || {
+        Ok(site.run(UA, "audit export")?.contains("exceedWriteBudget"))
+    })
 }

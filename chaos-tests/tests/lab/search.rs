@@ -263,7 +263,7 @@ fn index_obeys_clearance_sealing_quarantine_and_erasure() -> Result<()> {
     vatra(&lab, UA, "quarantine add LT")?;
     lab.client(LT)
         .publish(&listing("Withheld", "green", "withheld.example"))?;
-    lab.wait_converged(&[UA, LT], SECONDS_MAX)?;
+    crate::quarantine::wait_replicated(&lab, &[UA, LT])?;
     assert_eq!(
         look_up(&lab, lab.client(UA), "", &["withheld.example"])?["items"],
         json!([])

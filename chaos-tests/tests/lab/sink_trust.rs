@@ -1,4 +1,4 @@
-//! Who may create, change and deliver a sink: relay-only nodes, revoked creators, key rotation and the allowlist.
+//! Who may create, change and deliver a sink: nodes without the sealing key, revoked creators, key rotation and the allowlist.
 
 use std::fs;
 
@@ -12,67 +12,20 @@ use crate::backups;
 use crate::site_lab::{SECONDS_MAX, SiteLab, alert, has_seen, put_sink};
 
 #[test]
-fn relay_only_node_cannot_create_or_change_sealed_sink() -> anyhow::Result<()> {
-    let mut site = SiteLab::start(2)?;
-    let own = Receiver::start()?;
-    let foreign = Receiver::start()?;
-    let reader = site.wait_for_group()?;
-    let relay = 1 - reader;
-    site.make_relay_only(relay)?;
-    site.add_sink(site.client(reader), "siem", &own, "red")?;
-    assert_eq!(
-        put_sink(site.client(relay), "other", &foreign, "amber")?.expect_status(403)?["field"],
-        "tlp"
-    );
-
-    put_sink(site.client(relay), "siem", &foreign, "green")?.expect_status(403)?;
-    let path = "/api/v1/subscriptions/siem";
-    let client = site.client(relay);
-    client
-        .json(
-            Method::PUT,
-            path,
-            &json!({"token": "admin", "replace": true}),
-        )?
-        .expect_status(403)?;
-    client
-        .send_with(Method::DELETE, path, &[], Vec::new())?
-        .expect_status(403)?;
-
-    for action in ["pause", "resume", "replay", "discard"] {
-        client
-            .post(&format!("{path}/{action}"), &json!({}))?
-            .expect_status(403)?;
-    }
-
-    // The relay-only node may have a sink of its own, which stays unsealed even after the node is given the key.
-    site.add_sink(site.client(relay), "wallboard", &foreign, "green")?;
-    site.run(relay, "node key add KEYS/sealing.key")?;
-    let mut sealed_green = alert("Sealed green", "green");
-    sealed_green["audience"] = json!(["LT", "UA"]);
-    let sealed = site.client(2).publish(&sealed_green)?.id;
-    site.wait("the sealed alert", || {
-        Ok(has_seen(&own, &sealed) && site.client(relay).has_alert(&sealed)?)
-    })?;
-    site.deliver(&foreign, "Public", "green")?;
-    assert!(!has_seen(&foreign, &sealed));
-    let sink = site.subscription(reader, "wallboard")?["sink"].take();
-    assert_eq!(&sink["sealed"], &json!(false));
-    assert_eq!(
-        text(&sink["created_by"], "node").as_str(),
-        site.lab.node(relay).name()
-    );
-    Ok(())
-}
-
-#[test]
 fn sealed_delivery_does_not_depend_on_leader() -> anyhow::Result<()> {
     let mut site = SiteLab::start(2)?;
     let receiver = Receiver::start()?;
-    let relay = site.wait_for_group()?;
-    let reader = 1 - relay;
-    site.make_relay_only(relay)?;
-    assert_eq!(site.wait_for_group()?, relay, "the only voter leads again");
+    let keyless = site.wait_for_group()?;
+    let reader = 1 - keyless;
+    site.while_stopped(keyless, |site| {
+        Ok(fs::remove_dir_all(site.path(keyless, "sealing"))?)
+    })?;
+    site.wait_for_group()?;
+    assert_eq!(
+        site.wait_for_group()?,
+        keyless,
+        "the only voter leads again"
+    );
     site.add_sink(site.client(reader), "siem", &receiver, "red")?;
     let id = site.deliver(&receiver, "First", "red")?;
     site.wait("the audit of the delivery", || {
@@ -85,7 +38,7 @@ fn sealed_delivery_does_not_depend_on_leader() -> anyhow::Result<()> {
     site.lab.node_mut(reader).stop()?;
     site.client(2).publish(&alert("Second", "red"))?;
     site.wait("the report that no node can deliver", || {
-        site.reports(relay, "sink-undeliverable")
+        site.reports(keyless, "sink-undeliverable")
     })?;
     site.lab.start(reader)?;
     site.wait("the alert that was held back", || {
@@ -94,23 +47,26 @@ fn sealed_delivery_does_not_depend_on_leader() -> anyhow::Result<()> {
 }
 
 #[test]
-fn subscription_consumed_at_relay_keeps_sealed_events() -> anyhow::Result<()> {
+fn subscription_consumed_without_the_key_keeps_sealed_events() -> anyhow::Result<()> {
     let mut site = SiteLab::start(2)?;
     let reader = 0;
-    let relay = 1;
-    site.make_relay_only(relay)?;
+    let keyless = 1;
+    site.while_stopped(keyless, |site| {
+        Ok(fs::remove_dir_all(site.path(keyless, "sealing"))?)
+    })?;
+    site.wait_for_group()?;
 
     let publish = |title, tlp| {
         let id = site.client(2).publish(&alert(title, tlp))?.id;
         let frontier = |index: usize| anyhow::Ok(site.client(index).status()?["frontier"].take());
         site.wait("replication", || {
-            Ok(site.client(reader).has_alert(&id)? && frontier(relay)? == frontier(2)?)
+            Ok(site.client(reader).has_alert(&id)? && frontier(keyless)? == frontier(2)?)
         })?;
         anyhow::Ok(id)
     };
 
     let old = publish("Old", "red")?;
-    let stream = site.client(relay).follow(Start::Query("name=siem"))?;
+    let stream = site.client(keyless).follow(Start::Query("name=siem"))?;
     let sealed = publish("Sealed", "red")?;
     let public = publish("Public", "green")?;
     let has = |events: &[Event], id: &str| events.iter().any(|event| event.subject == id);
@@ -118,11 +74,11 @@ fn subscription_consumed_at_relay_keeps_sealed_events() -> anyhow::Result<()> {
         has(events, &public)
     })?;
     assert_eq!(stream.events()[0].kind, "vatra.incomplete");
-    assert!(site.reports(relay, "subscription-incomplete")?);
+    assert!(site.reports(keyless, "subscription-incomplete")?);
 
     let cursor = json!({"cursor": stream.cursor()});
     let acknowledged = site
-        .client(relay)
+        .client(keyless)
         .post("/api/v1/subscriptions/siem/acknowledge", &cursor)?
         .expect_status(200)?;
     site.wait("the cursor", || {
@@ -333,14 +289,14 @@ fn allowlist_restricts_new_and_existing_sinks() -> anyhow::Result<()> {
         .replace("http:", "")
         .replace('/', "");
     let allow =
-        format!("\n[sinks]\nallow = [\"{address}\", \"relay.example\", \"@cert.example\"]\n");
+        format!("\n[sinks]\nallow = [\"{address}\", \"keyless.example\", \"@cert.example\"]\n");
     fs::write(&path, fs::read_to_string(&path)? + &allow)?;
     site.run(0, "node reload")?;
     site.deliver(&listed, "Restricted", "red")?;
     site.wait("the report", || site.reports(0, "sink-undeliverable"))?;
     assert!(!has_seen(&unlisted, "Restricted"));
 
-    let email = |to| json!({"kind": "email", "url": "smtp://relay.example", "tlp": "green", "from": "a@b.example", "to": [to]});
+    let email = |to| json!({"kind": "email", "url": "smtp://keyless.example", "tlp": "green", "from": "a@b.example", "to": [to]});
     let nats = json!({"kind": "nats", "url": "nats://other.example", "tlp": "green"});
     let put = |sink| {
         site.client(0).json(

@@ -15,6 +15,8 @@ pub(crate) struct SiteLab {
     pub(crate) lab: Lab,
     /// Number of UA's nodes, which is also the index of LT's running node.
     pub(crate) size: usize,
+    /// The indexes of UA's nodes that are not relays.
+    readers: Vec<usize>,
 }
 
 /// Returns an alert for the whole federation or, if `tlp` is restricted, for UA and LT.
@@ -60,17 +62,24 @@ impl SiteLab {
             lab.start(index)?;
         }
 
-        let site = SiteLab { lab, size };
+        let site = SiteLab {
+            lab,
+            size,
+            readers: (0..size).collect(),
+        };
         site.wait_for_group()?;
         Ok(site)
     }
 
-    /// Waits until all of the site's nodes are in one group with the full number of voters. Returns the leader.
+    /// Waits until all of the site's reading nodes are in one group with the full number of voters. Returns the leader.
     pub(crate) fn wait_for_group(&self) -> anyhow::Result<usize> {
+        let size = self.readers.len();
         let mut leader = None;
         self.wait("the site's group", || {
-            let groups: Vec<Value> = (0..self.size)
-                .map(|index| Ok(self.client(index).status()?["site_group"].take()))
+            let groups: Vec<Value> = self
+                .readers
+                .iter()
+                .map(|&index| Ok(self.client(index).status()?["site_group"].take()))
                 .collect::<anyhow::Result<_>>()?;
             let members = groups[0]["members"]
                 .as_array()
@@ -84,11 +93,10 @@ impl SiteLab {
                 .iter()
                 .position(|member| member["is_leader"] == true);
 
-            let is_complete =
-                members.len() == self.size && voters == self.size - (self.size + 1) % 2;
+            let is_complete = members.len() == size && voters == size - (size + 1) % 2;
             Ok(leader.is_some() && is_complete && groups.iter().all(|group| *group == groups[0]))
         })?;
-        leader.context("the group has no leader")
+        Ok(self.readers[leader.context("the group has no leader")?])
     }
 
     pub(crate) fn wait(
@@ -146,17 +154,18 @@ impl SiteLab {
         self.lab.start(index).map(drop)
     }
 
-    /// Restarts a node without its sealing key.
+    /// Converts a node to a relay, which leaves the site's group.
     pub(crate) fn make_relay_only(&mut self, index: usize) -> anyhow::Result<()> {
-        let config = self.path(index, "node.toml");
-        fs::write(
-            &config,
-            fs::read_to_string(&config)? + "\n[sealing]\nrelay_only = true\n",
-        )?;
         self.while_stopped(index, |site| {
-            Ok(fs::remove_dir_all(site.path(index, "sealing"))?)
+            site.run(index, "node rotate-key --member KEYS --force --relay-only")
+                .map(drop)
         })?;
-        self.wait_for_group().map(drop)
+
+        self.readers.retain(|reader| *reader != index);
+        if !self.readers.is_empty() {
+            self.wait_for_group()?;
+        }
+        Ok(())
     }
 
     /// Deletes everything from a stopped node's directory except its configuration and keys.

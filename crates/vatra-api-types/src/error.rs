@@ -27,6 +27,8 @@ pub enum ServiceErrorKind {
     /// The member or node has reached its storage quota. The request can be retried once the charter raises the quota
     /// or records are deleted (507).
     QuotaExceeded,
+    /// The credential has used its share of the remaining storage quota (429).
+    BudgetExhausted,
     /// A queue is full. The request can be retried shortly (503).
     Busy,
     /// The node cannot perform the operation until an operator intervenes, for example because its store is read-only

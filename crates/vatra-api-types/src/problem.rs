@@ -296,6 +296,10 @@ const KINDS: &[(&str, &str)] = &[
         "429: the token exceeded its rate limit",
     ),
     (
+        "budget-exhausted",
+        "429: the credential has used its write budget",
+    ),
+    (
         "fault",
         "500: internal error; a write may or may not have been committed",
     ),
@@ -394,6 +398,11 @@ impl From<ServiceError> for Problem {
                 StatusCode::INSUFFICIENT_STORAGE,
                 "quota-exceeded",
                 "Quota exceeded",
+            ),
+            ServiceErrorKind::BudgetExhausted => (
+                StatusCode::TOO_MANY_REQUESTS,
+                "budget-exhausted",
+                "Write budget exhausted",
             ),
             ServiceErrorKind::Busy => (StatusCode::SERVICE_UNAVAILABLE, "busy", "Node busy"),
             ServiceErrorKind::Unavailable => (

@@ -373,10 +373,10 @@ routes! {
     /// List the members and nodes that are in quarantine at this site
     GET "/api/v1/quarantine" OPERATE ListQuarantine {} -> QuarantinedOrigins => quarantine::list;
 
-    /// Withhold the new records of a member or node at this site
+    /// Withhold the changes of a member or node at this site
     POST "/api/v1/quarantine/add" OPERATE QuarantineOrigin { body: QuarantineBody } -> QuarantinedOrigins => quarantine::add;
 
-    /// End a quarantine and deliver the withheld events
+    /// End a quarantine and apply the withheld changes
     POST "/api/v1/quarantine/release" OPERATE ReleaseOrigin { body: QuarantineBody }
         -> QuarantinedOrigins => quarantine::release;
 

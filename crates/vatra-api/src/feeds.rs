@@ -214,8 +214,7 @@ impl FeedRequest {
 
     /// Returns a hash of everything apart from a record that determines its entry in the MISP index.
     fn index_context(&self) -> u64 {
-        let inputs = (&self.publisher.members, self.archive.quarantine_rules());
-        BuildHasherDefault::<DefaultHasher>::default().hash_one(inputs)
+        BuildHasherDefault::<DefaultHasher>::default().hash_one(&self.publisher.members)
     }
 
     /// Selects the records of the file. Blocks on the disk.

@@ -1,8 +1,8 @@
 //! Background work that runs between rounds.
 //!
 //! The backlog covers erasure and pruning, retries of entries that another software version suppressed, pending
-//! changes whose dependencies have arrived, follow-up changes, re-emission of events for repaired entries and released
-//! origins, and expiry events.
+//! changes whose dependencies have arrived, follow-up changes, re-emission of events for repaired entries, and expiry
+//! events.
 
 use std::sync::Arc;
 
@@ -10,13 +10,14 @@ use vatra_model::pack::Packer;
 use vatra_model::{CheckedEntry, MonoMs, Position, Public};
 use vatra_projection::entry_codec::unpack_entry;
 use vatra_projection::pending::ChangeLocation;
+use vatra_projection::quarantine::Quarantine;
 use vatra_projection::suppression;
 use vatra_replica::{Batch, Now};
 
 use crate::deletion::DeletionState;
 use crate::erasure::ErasureState;
 use crate::follow_up::FollowUps;
-use crate::origin_quarantine::OriginQuarantine;
+
 use crate::pruning::Pruning;
 use crate::recovery::RecoveryState;
 use crate::{CoreError, NodeCore, Output, ReaderUpdate, error_chain};
@@ -36,7 +37,8 @@ pub(crate) struct Backlog {
     pub(crate) erasure: ErasureState,
     pub(crate) deletion: DeletionState,
     pub(crate) pruning: Pruning,
-    pub(crate) origin_quarantine: OriginQuarantine,
+    /// New quarantine rules that are not stored yet.
+    pub(crate) quarantine: Option<Quarantine>,
     pub(crate) follow_ups: FollowUps,
     pub(crate) recovery: RecoveryState,
 }
@@ -50,7 +52,7 @@ impl Default for Backlog {
             erasure: ErasureState::default(),
             deletion: DeletionState::default(),
             pruning: Pruning::default(),
-            origin_quarantine: OriginQuarantine::default(),
+            quarantine: None,
             follow_ups: FollowUps::default(),
             recovery: RecoveryState::default(),
         }
@@ -83,7 +85,9 @@ impl NodeCore {
             ("apply pending changes", NodeCore::continue_projection),
             ("write follow-up changes", NodeCore::continue_follow_ups),
             ("re-emit events", NodeCore::reemit_events),
-            ("release quarantined origins", NodeCore::continue_release),
+            ("store the quarantine rules", |core, _| {
+                core.save_quarantine()
+            }),
             ("emit expiry events", NodeCore::emit_expiry_events),
             ("compare with other nodes", NodeCore::compare_with_peers),
         ];
@@ -113,7 +117,7 @@ impl NodeCore {
             .map(|due| now.mono.plus(due.0.saturating_sub(now.wall.0)));
         let has_work = self.projector.has_due_work()
             || self.backlog.reemit_cursor.is_some()
-            || self.backlog.origin_quarantine.has_work();
+            || self.backlog.quarantine.is_some();
         let due = expiry
             .into_iter()
             .chain(has_work.then_some(now.mono))

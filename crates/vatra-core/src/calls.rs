@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use vatra_model::change::{Create, Op, SERIAL, Value};
-use vatra_model::charter::MemberRole;
+use vatra_model::charter::{MemberRole, QuotaTier};
 use vatra_model::view::AlertView;
 use vatra_model::{Change, Class, KeyId, LogId, MemberCode, Position, RecordId, RecordKind, Seq};
 use vatra_projection::projector::Positions;
@@ -14,6 +14,7 @@ use vatra_replica::{Effect, Input, Now};
 use vatra_store::{Health, ReadError, Snapshot};
 
 use crate::NotAdmitted;
+use crate::budget::WriteBudgets;
 use crate::local::{
     CallOptions, LocalError, LocalOp, LocalResult, WriteResult, Writes, encode_change, is_exercise,
 };
@@ -30,6 +31,7 @@ pub(crate) struct Calls {
     publications: BTreeMap<u64, Publication>,
     next_token: u64,
     pub(crate) readers: ReadersCache,
+    pub(crate) budgets: WriteBudgets,
     /// Records changed in this round. Further operations on them are deferred, so that they see the committed result.
     touched: BTreeSet<RecordId>,
     /// The snapshot that the calls of a round share. It is released before the round commits.
@@ -418,6 +420,8 @@ impl NodeCore {
         let tier = writes.quota_tier();
         let pending = self.calls.pending.get(&op.call);
         let token_name = pending.and_then(|pending| pending.options.token_name.clone());
+        let is_unbudgeted = tier == QuotaTier::Write
+            && pending.is_some_and(|pending| pending.options.may_fill_quota);
 
         // Validate and encode every group before signing any, so that a rejected operation writes nothing.
         let mut checked = Vec::new();
@@ -452,6 +456,11 @@ impl NodeCore {
         self.replica
             .check_local_quota(tier, bytes)
             .map_err(LocalError::QuotaExceeded)?;
+        if let Some(name) = token_name
+            && !is_unbudgeted
+        {
+            self.charge_budget(now.mono, name, tier, bytes)?;
+        }
 
         self.calls.touched.insert(record);
         for (publication, class, readers, changes) in checked {

@@ -164,6 +164,8 @@ impl NodeCore {
         from: usize,
         obsolete: Option<Vec<u8>>,
     ) -> Result<ProjectedChunk, CoreError> {
+        self.save_quarantine()?;
+
         let mut projected = self.projector.project(
             batch,
             from,

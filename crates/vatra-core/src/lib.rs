@@ -13,7 +13,7 @@
 //! - [`boot`] starts a core, and opens a new incarnation if the store may have been rolled back.
 //! - [`local`] defines the operations of local clients, and their results.
 //! - [`serve`] reads the response to a peer's catch-up request from the store. It may run on another thread.
-//! - [`origin_quarantine`] withholds the new records of an origin from readers.
+//! - [`quarantine`] applies the site's quarantine rules.
 //! - [`rebuild`] derives a new store from the entries of the present one and of a backup.
 //! - [`recovery`] tracks what such a store may lack, and [`cutoff`] lists what it has of a log.
 //!
@@ -51,6 +51,7 @@
 mod admission;
 mod backlog;
 pub mod boot;
+mod budget;
 mod calls;
 mod commit;
 pub mod cutoff;
@@ -66,8 +67,8 @@ mod imports;
 mod indicators;
 pub mod local;
 pub mod metrics;
-pub mod origin_quarantine;
 mod pruning;
+pub mod quarantine;
 mod quota;
 mod readdress;
 pub mod rebuild;
@@ -437,14 +438,14 @@ impl NodeCore {
 
         // Pending and withheld changes are stored, but their events have not been delivered.
         let mut heights = self.log_heights();
-        for change in pending::all(&snapshot)? {
-            if let Some(height) = heights.get_mut(&change.log) {
-                *height = change.seq.0.min(*height);
+        let pending = pending::all(&snapshot)?
+            .into_iter()
+            .map(|change| (change.log, change.seq.0));
+        for (log, seq) in pending.chain(self.projector.withheld_from()) {
+            if let Some(height) = heights.get_mut(&log) {
+                *height = seq.min(*height);
             }
         }
-        self.backlog
-            .origin_quarantine
-            .exclude_withheld(views, &mut heights);
 
         // While decryption is in progress, the stream may lack sealed events for any key.
         let mut keys = BTreeSet::new();

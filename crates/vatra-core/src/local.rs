@@ -29,6 +29,8 @@ pub struct CallOptions {
     pub may_address: Option<Vec<MemberCode>>,
     /// Whether the client may lower a label or widen an audience by readdressing.
     pub may_widen: bool,
+    /// Whether the client's write budget applies only to the reserves of the quota.
+    pub may_fill_quota: bool,
     /// Name of the client's API token, which each change records. `None` for the node's own changes.
     pub token_name: Option<String>,
     /// Version tags, one of which must match the record. `None` accepts any version.
@@ -42,6 +44,7 @@ impl CallOptions {
             clearance,
             may_address: None,
             may_widen: true,
+            may_fill_quota: true,
             token_name: None,
             versions: None,
         }
@@ -246,6 +249,11 @@ pub enum LocalError {
     /// This node's key or its member has reached the storage quota, so other nodes would reject the change.
     #[error("{0}; nothing was stored")]
     QuotaExceeded(vatra_replica::QuotaExceeded),
+    /// The credential has recently written as much as is left of the storage quota.
+    #[error(
+        "this credential has used its write budget, which is half of the remaining storage quota; nothing was stored"
+    )]
+    BudgetExhausted,
     /// The disk is full.
     #[error("the store's disk is full; nothing was stored")]
     StoreFull,

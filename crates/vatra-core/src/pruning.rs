@@ -77,7 +77,7 @@ struct PruneScan {
     recent: Range<WallMs>,
     /// For each log, the height that every member is known to have replicated.
     replicated_heights: BTreeMap<LogId, u64>,
-    /// Members whose latest entries this node has not received yet.
+    /// Members whose latest entries this node has not received yet, or withholds.
     behind: BTreeSet<MemberCode>,
     /// Whether this node has every sealing key that its member has ever used.
     has_all_keys: bool,
@@ -196,6 +196,9 @@ impl NodeCore {
         let period_ms = u64::from(retention.seconds) * 1_000;
         let recent_ms = period_ms.min(charter.current().grace_ms());
 
+        let members = charter.current().members.iter().map(|member| member.code);
+        let quarantined = members.filter(|member| self.views().origins.is_quarantined(*member));
+
         let logs = self.own_logs(&status);
         let pruned = &self.replica.removals().for_member(member).pruned;
         PruneScan {
@@ -209,6 +212,7 @@ impl NodeCore {
                 .iter()
                 .filter(|(_, lag)| lag.entries > 0)
                 .map(|(member, _)| *member)
+                .chain(quarantined)
                 .collect(),
             has_all_keys: charter
                 .sealing_keys(member)

@@ -18,6 +18,7 @@ use vatra_projection::crash_marker::CrashMarker;
 use vatra_projection::incarnations::{self, IncarnationRequest};
 use vatra_projection::metrics::ProjectorMetrics;
 use vatra_projection::projector::Projector;
+use vatra_projection::quarantine::Quarantine;
 use vatra_projection::rows::{
     DELETION_PROGRESS, IncarnationRow, SCHEMA, current_incarnation, stored_deletion_progress,
     stored_erasure_ledger, stored_state,
@@ -101,6 +102,16 @@ pub fn rebuild(
         Some(present) => Loss::of(present, &inventory)?,
         None => Loss::default(),
     };
+
+    // The quarantine is applied first, so that the stream has no event of a withheld change.
+    if let Some(rules) = sources
+        .stores()
+        .find_map(|source| Quarantine::read(source.reader()).ok()?)
+    {
+        let mut commit = Commit::default();
+        rules.save(&mut commit);
+        store.commit(&commit)?;
+    }
 
     // Cutoffs and erasures are applied last, so that the stream has the withdrawals that consumers may still need.
     let founding = Charter::from_first_epoch(charter.epochs()[0].clone())

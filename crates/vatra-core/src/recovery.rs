@@ -120,7 +120,8 @@ impl NodeCore {
         }
         self.backlog.recovery.next_check = now.mono.plus(CHECK_INTERVAL_MS);
 
-        if !self.backlog.recovery.is_digest_current && self.is_caught_up() {
+        if !self.backlog.recovery.is_digest_current && self.is_caught_up() && !self.has_quarantine()
+        {
             self.replica.set_digest(self.projector.state.digest);
             self.backlog.recovery.is_digest_current = true;
         }

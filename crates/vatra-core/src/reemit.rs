@@ -1,4 +1,4 @@
-//! Re-emission of events for entries that were repaired after corruption, or withheld by a quarantine.
+//! Re-emission of events for entries that were repaired after corruption.
 
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -18,15 +18,15 @@ const BYTES_MAX: usize = 4 << 20;
 
 /// Events that are re-emitted in one commit.
 #[derive(Default)]
-pub(crate) struct ReemitBatch {
-    pub(crate) commit: Commit,
+struct ReemitBatch {
+    commit: Commit,
     update: ReaderUpdate,
     ids: BTreeMap<RecordId, IdRow>,
     bytes: usize,
 }
 
 impl ReemitBatch {
-    pub(crate) fn is_full(&self) -> bool {
+    fn is_full(&self) -> bool {
         self.commit.stream.len() >= EVENTS_MAX || self.bytes >= BYTES_MAX
     }
 }
@@ -49,7 +49,7 @@ impl NodeCore {
                 has_more = true;
                 break;
             }
-            if self.reemit_event(now, &snapshot, position, 0, &mut batch) {
+            if self.reemit_event(now, &snapshot, position, &mut batch) {
                 batch.commit.index.push((reemit::key(position), None));
             }
             last = position;
@@ -62,14 +62,13 @@ impl NodeCore {
         Ok(())
     }
 
-    /// Adds the event at `position` to `batch` under a new position, with `flags` added to its kind. Returns `false` if
-    /// the event is unreadable.
-    pub(crate) fn reemit_event(
+    /// Adds the event at `position` to `batch` under a new position. Returns `false` if the event is unreadable.
+    fn reemit_event(
         &self,
         now: Now,
         snapshot: &Snapshot,
         position: Position,
-        flags: u8,
+
         batch: &mut ReemitBatch,
     ) -> bool {
         let next = Position(self.disk.next_position().0 + batch.commit.stream.len() as u64);
@@ -86,7 +85,7 @@ impl NodeCore {
             let row = StreamRow {
                 position: next,
                 received: now.wall,
-                kind: row.kind | flags,
+
                 ..self.projector.views.origins.unmasked(row)
             };
             let event = self
@@ -139,7 +138,7 @@ impl NodeCore {
         true
     }
 
-    pub(crate) fn commit_reemit_batch(&mut self, mut batch: ReemitBatch) -> Result<(), CoreError> {
+    fn commit_reemit_batch(&mut self, mut batch: ReemitBatch) -> Result<(), CoreError> {
         if batch.commit.index.is_empty() {
             return Ok(());
         }

@@ -31,6 +31,8 @@ pub struct NodeCertificate {
     pub not_before: WallMs,
     /// Serial number chosen by the member. A higher serial supersedes a lower one for the same node.
     pub serial: u64,
+    /// Whether the node only relays. It then has no sealing key and no authority in its site (ADR 0101).
+    pub is_relay: bool,
 }
 
 /// A certificate with its signature and the exact bytes that were signed.
@@ -121,13 +123,16 @@ impl NodeCertificate {
         let mut bytes = Vec::with_capacity(128);
         let mut e = Encoder::new(&mut bytes);
         let written: Result<_, minicbor::encode::Error<std::convert::Infallible>> = (|| {
-            e.array(6)?
+            e.array(6 + u64::from(self.is_relay))?
                 .str(self.member.as_str())?
                 .str(&self.site)?
                 .str(&self.node)?;
             e.bytes(&self.key.0)?
                 .u64(self.not_before.0)?
                 .u64(self.serial)?;
+            if self.is_relay {
+                e.bool(true)?;
+            }
             Ok(())
         })();
         written.expect("writing to a Vec cannot fail");
@@ -136,7 +141,8 @@ impl NodeCertificate {
 
     fn decode_body(bytes: &[u8]) -> Result<NodeCertificate, CertificateError> {
         let mut d = Decoder::new(bytes);
-        if cbor::array(&mut d, "body", 6)? != 6 {
+        let fields = cbor::array(&mut d, "body", 7)?;
+        if fields < 6 {
             return Err(CertificateError::Malformed { what: "body" });
         }
 
@@ -150,7 +156,11 @@ impl NodeCertificate {
             key: NodeKey(cbor::fixed(&mut d, "node key")?),
             not_before: WallMs(cbor::unsigned(&mut d, "not-before")?),
             serial: cbor::unsigned(&mut d, "serial")?,
+            is_relay: fields == 7,
         };
+        if certificate.is_relay && !matches!(d.bool(), Ok(true)) {
+            return Err(CertificateError::Malformed { what: "relay" });
+        }
 
         if d.position() != bytes.len() {
             return Err(CertificateError::Malformed {
@@ -245,6 +255,7 @@ mod tests {
             key: Secret::from_seed(&[1; 32]).node_key(),
             not_before: WallMs(1_764_000_000_000),
             serial: 1,
+            is_relay: false,
         }
     }
 

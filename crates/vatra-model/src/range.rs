@@ -3,7 +3,9 @@
 /// The sequence numbers `from..to` of one log. The range is empty if `from >= to`.
 ///
 /// Unlike [`std::ops::Range`], it is `Copy`, and it is ordered by its start and then its end.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Serialize, serde::Deserialize,
+)]
 pub struct SeqRange {
     /// The first sequence number.
     pub from: u64,

@@ -7,7 +7,7 @@ mod bundles;
 mod doctor;
 mod drills;
 mod logs;
-mod origin_quarantine;
+mod quarantine;
 mod recovery;
 mod reload;
 mod status;

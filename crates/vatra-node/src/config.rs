@@ -385,16 +385,28 @@ impl NodeConfig {
             }
         }
 
+        let keys = sealing::load(dir)?;
+        anyhow::ensure!(
+            certified.is_relay || !file.is_relay_only(),
+            "sealing.relay_only is set, but this node's key has authority in its site and opens its backups, which \
+             contain the sealing keys; remove the setting, and convert the node with `vatra node rotate-key --relay-only`"
+        );
+        anyhow::ensure!(
+            !certified.is_relay || keys.is_empty(),
+            "this node is a relay, but has sealing keys; delete them from {} and from the service's credentials",
+            dir.join(layout::SEALING_DIR).display()
+        );
+
         let mut api = file.api(dir, key.purpose())?;
         TokensFile::read(dir)?.add_to(&mut api.tokens)?;
 
         Ok(NodeConfig {
             dir: dir.to_owned(),
             sealing: SealingConfig {
-                keys: sealing::load(dir)?,
+                keys,
                 hold: file.hold(identity.member, &charter)?,
             },
-            is_relay_only: file.is_relay_only(),
+            is_relay_only: certified.is_relay,
             backup_recipients: file.backup_recipients()?,
             root_keys: Vec::new(),
             allowlist: Arc::new(file.allowlist()?),

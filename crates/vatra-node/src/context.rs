@@ -27,6 +27,7 @@ use crate::runtime::links::Links;
 use crate::runtime::mailbox::{Producer, Urgency, Weight};
 use crate::runtime::node_runtime::NodeRuntime;
 use crate::runtime::trace;
+use crate::site::is_sibling;
 
 /// Interval at which a request that is waiting for the driver checks for a stalled disk.
 const STALL_CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -83,6 +84,33 @@ impl Context {
 
     pub(crate) fn site(&self) -> &Arc<Site> {
         &self.driver.site
+    }
+
+    /// Checks that a decision of this node would apply to its whole site.
+    ///
+    /// # Errors
+    /// Fails with `NotCleared` at a relay whose site has reading nodes, because they accept nothing from it.
+    pub(crate) fn check_site_authority(&self) -> Result<(), ServiceError> {
+        let config = self.config();
+        let own = config.certificate.certificate();
+        if !own.is_relay {
+            return Ok(());
+        }
+
+        let trust = self.trust();
+        let Some(reader) = trust.nodes().find(|other| {
+            is_sibling(own, other)
+                && !other.is_relay
+                && !trust.charter().is_revoked(other.member, &other.key)
+        }) else {
+            return Ok(());
+        };
+
+        let error = ServiceError::new(
+            ServiceErrorKind::NotCleared,
+            "a relay-only node cannot decide for its site",
+        );
+        Err(error.with_remedy(format!("use a reading node, such as {}", reader.node)))
     }
 
     pub(crate) fn audit(&self) -> &AuditWriter {

@@ -69,6 +69,7 @@ pub(crate) fn service_error(error: LocalError) -> ServiceError {
         LocalError::KeyReused | LocalError::DeletionUnauthorised => ServiceErrorKind::Invalid,
         LocalError::Stale(_) => ServiceErrorKind::Stale,
         LocalError::StoreFull => ServiceErrorKind::StoreFull,
+        LocalError::BudgetExhausted => ServiceErrorKind::BudgetExhausted,
         LocalError::QuotaExceeded(_) => ServiceErrorKind::QuotaExceeded,
         LocalError::StoreReadOnly(_) | LocalError::NotStored => ServiceErrorKind::Unavailable,
         LocalError::Unreadable(_) => ServiceErrorKind::Fault,
@@ -95,6 +96,9 @@ pub(crate) fn service_error(error: LocalError) -> ServiceError {
         LocalError::QuotaExceeded(full) => rejection
             .with_limit(full.limit_bytes)
             .with_remedy("raise the quota with `vatra charter quota`, or set a retention period"),
+        LocalError::BudgetExhausted => {
+            rejection.with_remedy("check what it has written; then raise the quota, or use another credential")
+        }
         LocalError::StoreFull => rejection.with_remedy(ReadOnlyReason::Full.remedy()),
         LocalError::StoreReadOnly(reason) => rejection.with_remedy(reason.remedy()),
         LocalError::NotStored => rejection.with_remedy("retry the request; the node's log shows the cause"),

@@ -100,7 +100,7 @@ pub(crate) fn diagnose(facts: &Facts) -> Diagnosis {
     } in &facts.quarantined_origins
     {
         let message = format!(
-            "{by} has quarantined {origin}; its new alerts are withheld from this site's users"
+            "{by} has quarantined {origin}; its changes are withheld from this site's users, and digests are not compared"
         );
         let remedy = format!(
             "once it can be trusted again or is revoked, run `vatra quarantine release {origin}`"

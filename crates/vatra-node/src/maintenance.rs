@@ -8,6 +8,7 @@ mod fsck;
 pub(crate) mod heads;
 mod rebuild;
 mod rekey;
+mod relay;
 pub mod revoked;
 mod stopped;
 
@@ -21,6 +22,7 @@ pub use self::heads::{StoredHead, stored_heads};
 pub use self::rebuild::{Reading, RebuildOutcome, can_rebuild, clean_up_rebuild, rebuild};
 
 pub use self::rekey::retire_key;
+pub(crate) use self::relay::strip_for_relay;
 pub use self::stopped::{StoppedStore, has_lost_store, inspect, not_admitted};
 
 pub(crate) use self::backup::{BackupCollector, LatestBackup, remove_snapshots, write_snapshot};

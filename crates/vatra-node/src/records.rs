@@ -26,6 +26,7 @@ pub use self::attachments::File;
 pub use self::contacts::NewContact;
 pub(crate) use self::publication::adds_readers;
 pub use self::publication::{NewAlert, OnExisting};
+use crate::audit::AuditEvent;
 use crate::caller::Caller;
 use crate::context::{Context, Queue};
 use crate::errors::{service_error, shutdown_error};
@@ -115,13 +116,24 @@ impl Records {
         }
 
         let options = call_options(caller, if_match);
-        match self.context.submit(ops, options, queue).await {
-            Ok(results) => results
-                .into_iter()
-                .map(|result| result.map(api_write_result).map_err(service_error))
-                .collect(),
-            Err(error) => vec![Err(error); count],
+        let results = match self.context.submit(ops, options, queue).await {
+            Ok(results) => results,
+            Err(error) => return vec![Err(error); count],
+        };
+
+        // A bulk request or a source has no status of its own that would be audited.
+        if results.contains(&Err(local::LocalError::BudgetExhausted)) {
+            let event = AuditEvent::done(caller.actor(), "exceedWriteBudget", Vec::new());
+            self.context.audit().record(AuditEvent {
+                outcome: "failed",
+                ..event
+            });
         }
+
+        results
+            .into_iter()
+            .map(|result| result.map(api_write_result).map_err(service_error))
+            .collect()
     }
 }
 
@@ -149,6 +161,7 @@ fn call_options(caller: &Caller, if_match: IfMatch) -> CallOptions {
         clearance: caller.clearance(),
         may_address: caller.may_address().map(<[MemberCode]>::to_vec),
         may_widen: caller.role() >= Role::Operator,
+        may_fill_quota: caller.role() == Role::Admin && caller.is_cleared_for(Tlp::Red),
         token_name: Some(caller.name().to_owned()),
         versions: if_match.0,
     }

@@ -70,6 +70,7 @@ mod offline;
 pub mod origins;
 pub mod pending;
 pub mod projector;
+pub mod quarantine;
 pub mod reemit;
 pub mod rows;
 pub mod sealed;

@@ -49,8 +49,6 @@ pub struct ListRow {
     pub lowest_tlp: Tlp,
     /// Whether the record is no longer visible.
     pub is_hidden: bool,
-    /// The number of the local quarantine rule that withholds the record from readers, if any.
-    pub withheld_by: Option<u8>,
     is_pruned: bool,
     /// Whether [`Listing::revisions`] has the record.
     has_revisions: bool,
@@ -426,7 +424,7 @@ impl Listing {
                     lowest_tlp: summary.tlp,
                     is_pruned: false,
                     has_revisions: false,
-                    withheld_by: None,
+
                     is_hidden,
                 });
             }
@@ -454,22 +452,14 @@ impl Listing {
         }
     }
 
-    /// Sets [`ListRow::withheld_by`] for the records that were created at `from` or later.
-    pub fn withhold(&mut self, from: Position, mut rule_for: impl FnMut(&ListRow) -> Option<u8>) {
-        let start = self.rows.partition_point(|row| row.created < from);
-        for row in self.rows[start..].iter_mut() {
-            row.withheld_by = rule_for(row);
-        }
-    }
-
-    /// Returns the row of `record` if it is visible or only withheld.
+    /// Returns the row of `record` if it is visible.
     pub fn get(&self, record: RecordId) -> Option<&ListRow> {
         self.slot(&record)
             .map(|slot| &self.rows[slot])
             .filter(|row| !row.is_hidden)
     }
 
-    /// Returns the row of the record that was created at `position`, if it is visible or only withheld.
+    /// Returns the row of the record that was created at `position`, if it is visible.
     pub fn created_at(&self, position: Position) -> Option<&ListRow> {
         let slot = self
             .rows
@@ -499,7 +489,7 @@ impl Listing {
         })
     }
 
-    /// Returns the rows created after `after`, oldest first, including hidden and withheld rows.
+    /// Returns the rows created after `after`, oldest first, including hidden rows.
     pub fn all_after(&self, after: Position) -> impl Iterator<Item = &ListRow> {
         self.rows[self.rows.partition_point(|row| row.created <= after)..].iter()
     }
@@ -509,10 +499,7 @@ impl Listing {
         let end = before.map_or(self.rows.len(), |before| {
             self.rows.partition_point(|row| row.created < before)
         });
-        self.rows[..end]
-            .iter()
-            .rev()
-            .filter(|row| !row.is_hidden && row.withheld_by.is_none())
+        self.rows[..end].iter().rev().filter(|row| !row.is_hidden)
     }
 
     /// Returns the visible rows of contacts, newest first.
@@ -521,13 +508,12 @@ impl Listing {
             .iter()
             .rev()
             .filter_map(|contact| self.get(*contact))
-            .filter(|row| row.withheld_by.is_none())
     }
 
     /// Returns the visible rows created after `after`, oldest first.
     pub fn oldest_first(&self, after: Option<Position>) -> impl Iterator<Item = &ListRow> {
         self.all_after(after.unwrap_or(Position(0)))
-            .filter(|row| !row.is_hidden && row.withheld_by.is_none())
+            .filter(|row| !row.is_hidden)
     }
 }
 

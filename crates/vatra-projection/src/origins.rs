@@ -16,6 +16,7 @@ use vatra_store::Snapshot;
 
 use crate::error::Result;
 use crate::key_ring::KeyRing;
+use crate::quarantine::Quarantine;
 
 /// The node that writes a log.
 #[derive(Clone, Debug)]
@@ -53,6 +54,8 @@ pub struct Origins {
     forks: RwLock<Arc<BTreeMap<LogId, u64>>>,
     /// The current charter, if it contains any cutoff.
     revoking_charter: RwLock<Option<Arc<Charter>>>,
+    /// The quarantine rules, if the store has ever had any.
+    quarantine: RwLock<Option<Arc<Quarantine>>>,
     erasure_ledger: RwLock<ErasureLedger>,
     deletion_progress: RwLock<Arc<DeletionProgress>>,
 }
@@ -174,6 +177,21 @@ impl Origins {
     /// Returns whether the charter contains any cutoff, and so may end a log.
     pub fn has_revocations(&self) -> bool {
         self.revoking_charter.read().is_some()
+    }
+
+    /// Returns whether a cutoff or a quarantine may have retracted changes.
+    pub fn may_have_retractions(&self) -> bool {
+        self.has_revocations() || self.quarantine.read().is_some()
+    }
+
+    /// Returns the quarantine rules, or `None` if the store has never had any.
+    pub fn quarantine(&self) -> Option<Arc<Quarantine>> {
+        self.quarantine.read().clone()
+    }
+
+    /// Replaces the quarantine rules. Call this once their row is durable.
+    pub fn set_quarantine(&self, rules: Option<Quarantine>) {
+        *self.quarantine.write() = rules.map(Arc::new);
     }
 
     /// Returns the point at which a cutoff ends `log`, or `None` if no cutoff applies to it.

@@ -18,6 +18,7 @@ mod round;
 mod rows;
 mod tombstones;
 mod unsealing;
+mod withholding;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
@@ -47,13 +48,14 @@ use crate::expiry::{self, Expiry};
 use crate::metrics::ProjectorMetrics;
 use crate::origins::Origins;
 use crate::pending;
+use crate::quarantine::Quarantine;
 use crate::rows::{IncarnationRow, StateRow, stored_state};
 use crate::strays::{self, stray_row};
 use crate::suppression::{Reason, SuppressedChange, Suppressions, WHOLE_ENTRY};
 use crate::views::{DecodedEntry, Views};
 
 pub use restoration::is_in_grace_period;
-pub use retraction::revoked_log_ends;
+pub use retraction::{QuarantineChange, revoked_log_ends};
 use retraction::{RETRACTED_MAX, RetractionProgress};
 use round::Round;
 
@@ -199,7 +201,7 @@ pub struct Projector {
 /// Outstanding work that removes changes from the views.
 #[derive(Default)]
 struct RemovalWork {
-    /// Work caused by cutoffs.
+    /// Work caused by cutoffs and quarantines.
     retraction: RetractionProgress,
     /// Work caused by the removal or demotion of a member.
     departures: Option<DepartureScan>,
@@ -221,6 +223,7 @@ impl Projector {
         let snapshot = reader.snapshot()?;
         let origins = Arc::new(Origins::load(&snapshot)?);
         origins.set_forks(strays::forks(reader)?.values());
+        origins.set_quarantine(Quarantine::read(reader)?);
 
         let suppressions = Arc::new(Suppressions::load(&snapshot, &origins)?);
         let views = Arc::new(Views::new(reader.clone(), origins));
@@ -446,7 +449,7 @@ impl Projector {
             self.removal_work.retraction.awaits_charter = false;
         }
 
-        if projected.has_repairs && self.views.origins.has_revocations() {
+        if projected.has_repairs && self.views.origins.may_have_retractions() {
             self.removal_work.retraction.retry_records();
         }
 

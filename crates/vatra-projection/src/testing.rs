@@ -61,6 +61,7 @@ pub fn log_row(writer: u8, head: Head) -> LogRow {
         key: secret(writer).node_key(),
         not_before: WallMs(0),
         serial: 1,
+        is_relay: false,
     };
     let signed: SignedCertificate = certificate
         .sign(&Secret::from_seed(&[90 + writer; 32]))
@@ -515,6 +516,7 @@ pub fn batch_from_another_node(named: Create) -> Batch {
         key: secret(33).node_key(),
         not_before: WallMs(0),
         serial: 1,
+        is_relay: false,
     };
 
     let signed = certificate

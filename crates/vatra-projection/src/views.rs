@@ -43,7 +43,7 @@ pub(crate) use documents::{EditedRecord, SavedRecord};
 use items::ItemCache;
 pub use items::{ListItem, RecordEntry, ResponseStatus};
 pub use source_states::SOURCE_STATES;
-pub(crate) use stream_rows::{ALERT_RESTORED, CONTACT_RESTORED};
+pub(crate) use stream_rows::{ALERT_RESTORED, CONTACT_RESTORED, RESTRICTION, is_restriction};
 pub use stream_rows::{all_positions, event_kind, event_type, has_position, is_restoration};
 
 /// Capacity of the decoded-entry cache. Adjacent stream rows usually refer to the same entry.
@@ -222,9 +222,9 @@ impl Views {
         read_parts(alert, |part| self.view(snapshot, part))
     }
 
-    /// Returns whether a record that had an event is still visible. A revocation may have retracted it.
+    /// Returns whether a record that had an event is still visible. A revocation or a quarantine may have retracted it.
     pub fn is_visible(&self, snapshot: &Snapshot, record: RecordId) -> Result<bool> {
-        Ok(!self.origins.has_revocations() || self.view(snapshot, record)?.is_some())
+        Ok(!self.origins.may_have_retractions() || self.view(snapshot, record)?.is_some())
     }
 
     /// Returns the view of `record` as users see it: with an exact indicator count, and flagged as forked if one of its
@@ -260,7 +260,7 @@ impl Views {
                 .get(&row.log)
                 .is_some_and(|location| row.seq.0 >= *location)
                 || is_stray();
-            if is_past_fork && !self.is_revoked(snapshot, &row)? {
+            if is_past_fork && !self.is_void(snapshot, &row)? {
                 return Ok(true);
             }
         }
@@ -268,10 +268,20 @@ impl Views {
         Ok(false)
     }
 
-    /// Returns whether a revocation has invalidated the change that `row` refers to.
-    pub fn is_revoked(&self, snapshot: &Snapshot, row: &StreamRow) -> Result<bool> {
-        if !self.origins.has_revocations() {
+    /// Returns whether the content of the change of `row` is revoked or withheld, or was not applied by that row.
+    pub fn is_void(&self, snapshot: &Snapshot, row: &StreamRow) -> Result<bool> {
+        if !self.origins.may_have_retractions() {
             return Ok(false);
+        }
+
+        if is_restriction(row) {
+            return Ok(true);
+        }
+        if let Some(rules) = self.origins.quarantine()
+            && let Some(writer) = self.origins.get(&row.log)
+            && rules.withholds(&writer, row.log, row.seq)
+        {
+            return Ok(true);
         }
 
         match self.origins.end_of(&row.log) {
@@ -281,7 +291,7 @@ impl Views {
             None if self.origins.get(&row.log).is_some() => Ok(false),
             // For a pinned sequence number and for strays, the entry's hash decides.
             _ => match self.entry(snapshot, row.log, row.seq) {
-                Ok(decoded) => Ok(self.is_past_end(&decoded)),
+                Ok(decoded) => Ok(self.is_excluded(&decoded)),
                 Err(error) if !error.is_io() && self.is_unreadable_past_end(snapshot, row)? => {
                     Ok(true)
                 }
@@ -320,6 +330,27 @@ impl Views {
         self.origins
             .end_of(&header.log)
             .is_some_and(|end| !end.covers(header.seq, decoded.hash))
+    }
+
+    /// Returns whether the changes of `decoded` are left out of their records, by a cutoff or by the site's quarantine.
+    pub fn is_excluded(&self, decoded: &DecodedEntry) -> bool {
+        self.is_past_end(decoded) || self.origins.is_withheld(decoded)
+    }
+
+    /// Applies a change that is not merged into `record` as a restriction, if a quarantine may be the reason. Returns
+    /// whether the view has changed.
+    ///
+    /// This includes the changes of a quarantined node's siblings, which may wait for a withheld change.
+    pub(crate) fn restrict(
+        &self,
+        record: &mut Record,
+        entry: &DecodedEntry,
+        index: u16,
+        change: &Change,
+    ) -> bool {
+        self.origins.is_quarantined(entry.origin.member)
+            && !self.is_past_end(entry)
+            && record.restrict(entry.authored(index, change))
     }
 
     /// Reads and decodes the entry at `seq` under the storage ID `log`, using a small cache.
@@ -573,7 +604,9 @@ impl Views {
         };
 
         // A notice is local to this store and stays valid even if the change that it refers to is revoked.
-        let is_void = !is_retraction && !row.is_notice() && self.is_past_end(&decoded);
+        let is_withheld = !is_restriction(row) && self.origins.is_withheld(&decoded);
+        let is_void =
+            !is_retraction && !row.is_notice() && (is_withheld || self.is_past_end(&decoded));
         if is_void && row.before.is_none() {
             return Ok(None);
         }

@@ -85,6 +85,7 @@ mod snapshot;
 
 mod budget;
 mod graph;
+mod restriction;
 mod section;
 
 mod effect;
@@ -94,6 +95,7 @@ mod project;
 mod source;
 mod unedited;
 
+pub use crate::restriction::may_restrict;
 pub use authority::RejectReason;
 pub use record::{
     ApplyOutcome, AuthoredChange, Editor, MissingDependency, Record, SuppressionReason,

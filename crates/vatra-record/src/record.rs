@@ -15,6 +15,7 @@ use crate::authority::{self, Identity, RejectReason};
 use crate::effect::{ChangeKind, assigned_label};
 use crate::graph::{CurrentValue, Node};
 use crate::project;
+use crate::restriction::Restriction;
 use crate::section::{Section, SectionChange};
 
 /// Approximate memory in bytes of an empty section and its view.
@@ -93,6 +94,7 @@ pub struct Record {
     pub(crate) id: RecordId,
     pub(crate) identity: Option<Identity>,
     pub(crate) sections: BTreeMap<SectionId, Arc<Section>>,
+    pub(crate) restrictions: Vec<Restriction>,
 }
 
 impl Record {
@@ -103,6 +105,7 @@ impl Record {
             id,
             identity: None,
             sections: BTreeMap::new(),
+            restrictions: Vec::new(),
         }
     }
 
@@ -180,6 +183,11 @@ impl Record {
                 Err(RejectReason::NotRecordChange)
             }
         };
+
+        if let Some(core) = self.sections.get(&SectionId::Core) {
+            self.restrictions
+                .retain(|restriction| !core.graph.contains(&restriction.change));
+        }
         verdict.unwrap_or_else(ApplyOutcome::Rejected)
     }
 
@@ -353,7 +361,13 @@ impl Record {
         );
 
         let schema = SectionSchema::of(identity.kind, section);
-        if let Some(label) = state.graph.label_set_by_others(editor.member)
+        let restricted = self
+            .restrictions
+            .iter()
+            .filter_map(|restriction| restriction.label);
+        let by_others = restricted.chain(state.graph.label_set_by_others(editor.member));
+        if let Some(label) = by_others.max()
+            && section == SectionId::Core
             && assigned_label(schema, ChangeKind::Edit, &edit.ops) < Some(label)
         {
             edit.ops.push(Op::Set {
@@ -546,6 +560,10 @@ impl Record {
     /// Returns the materialised view, or `None` while the create is missing.
     #[must_use]
     pub fn view(&self) -> Option<View> {
-        project::view(self.id, self.identity.as_ref()?, &self.sections)
+        let mut view = project::view(self.id, self.identity.as_ref()?, &self.sections)?;
+        for restriction in &self.restrictions {
+            restriction.apply(&mut view);
+        }
+        Some(view)
     }
 }

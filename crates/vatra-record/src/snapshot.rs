@@ -22,12 +22,13 @@ use crate::authority::Identity;
 use crate::budget::Usage;
 use crate::graph::{CurrentValue, Graph, Node, Write};
 use crate::record::{Record, SuppressionReason};
+use crate::restriction::Restriction;
 use crate::section::{Section, SectionChange};
 use crate::snapshot::bytes::{Reader, Writer};
 use crate::text::{Fingerprint, ParagraphKind};
 
 /// Snapshot version. Increment it when the layout or the schema changes.
-const VERSION: u8 = 5;
+const VERSION: u8 = 6;
 
 /// Number of changes in a full segment.
 const SEGMENT_CHANGES: usize = 8;
@@ -148,6 +149,11 @@ impl Record {
             }
         }
 
+        w.count(self.restrictions.len());
+        for restriction in &self.restrictions {
+            write_restriction(&mut w, restriction);
+        }
+
         w.count(self.sections.len());
         for (id, section) in &self.sections {
             write_section_header(&mut w, self.id, *id, section);
@@ -188,6 +194,8 @@ impl Record {
             _ => return Err(corrupt("invalid identity")),
         };
 
+        let restrictions = r.list(read_restriction)?;
+
         let mut sections = BTreeMap::new();
         for header in r.list(read_section_header)? {
             let mut graph = Graph::default();
@@ -212,6 +220,7 @@ impl Record {
             id,
             identity,
             sections,
+            restrictions,
         })
     }
 }
@@ -232,6 +241,20 @@ fn segment_key(section: SectionId, number: u32) -> Vec<u8> {
     };
 
     [&member[..], &number.to_be_bytes()].concat()
+}
+
+fn write_restriction(w: &mut Writer, restriction: &Restriction) {
+    w.raw(&restriction.change.0);
+    w.text(restriction.label.map_or("", |label| label.as_str()));
+    w.text(restriction.ending.map_or("", |status| status.as_str()));
+}
+
+fn read_restriction(r: &mut Reader<'_>) -> Result<Restriction, LoadError> {
+    Ok(Restriction {
+        change: ChangeId(r.array()?),
+        label: Tlp::find(r.text()?),
+        ending: AlertStatus::find(r.text()?),
+    })
 }
 
 fn write_identity(w: &mut Writer, identity: &Identity) {

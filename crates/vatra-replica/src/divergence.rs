@@ -88,6 +88,12 @@ impl Replica {
         self.divergence.history.truncate(HISTORY_MAX);
     }
 
+    /// Stops announcing and comparing digests until the next [`Replica::set_digest`]. Peers are not told why.
+    pub fn withdraw_digest(&mut self) {
+        self.gossip.schedule.digest = None;
+        self.divergence = Divergence::default();
+    }
+
     /// Compares the digests of other nodes with this node's.
     pub fn compare_digests(&mut self, now: Now) {
         let beacons = self.gossip.beacons();

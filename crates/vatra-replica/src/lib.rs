@@ -78,6 +78,7 @@
 //!     key: secret.node_key(),
 //!     not_before: WallMs(0),
 //!     serial: 1,
+//!     is_relay: false,
 //! };
 //! let config = ReplicaConfig {
 //!     secret,

@@ -38,6 +38,7 @@ mod ledger;
 mod log_store;
 mod messages;
 mod network;
+mod relays;
 mod site;
 mod state;
 mod state_machine;
@@ -53,7 +54,7 @@ pub use self::log_store::{Row, RowChange};
 pub use self::site::{GroupStatus, Host, NoMajority, Sibling, Site, StoreHistory};
 pub use self::state::{
     CLAIM_MS, CLAIMS_MAX, CLIENT_SUBSCRIPTIONS_MAX, CURSOR_BYTES_MAX, Claim, Command,
-    NAME_BYTES_MAX, Outcome, QUARANTINE_LOGS_MAX, QUARANTINES_MAX, QuarantineRule,
-    QuarantinedOrigin, REPORT_BYTES_MAX, REVOKED_TOKENS_MAX, SETTINGS_BYTES_MAX, SUBSCRIPTIONS_MAX,
-    SUBSCRIPTIONS_PER_CLIENT_MAX, SiteState, StreamPosition, Subscription, TimeBounds, Version,
+    NAME_BYTES_MAX, Outcome, QUARANTINES_MAX, QuarantineRule, QuarantinedOrigin, REPORT_BYTES_MAX,
+    REVOKED_TOKENS_MAX, SETTINGS_BYTES_MAX, SUBSCRIPTIONS_MAX, SUBSCRIPTIONS_PER_CLIENT_MAX,
+    SiteState, StreamPosition, Subscription, TimeBounds, Version,
 };

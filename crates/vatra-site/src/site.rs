@@ -17,6 +17,7 @@ use crate::ledger::{self, Ledger, SavedLedger};
 use crate::log_store::{PersistentState, Row, RowChange};
 use crate::messages::{Group, MemberStatus, Node, Packet, Request, Response, Types};
 use crate::network::RpcClient;
+use crate::relays;
 use crate::state::{
     Command, Outcome, QuarantineRule, QuarantinedOrigin, Scope, SiteState, StreamPosition,
     Subscription, Version,
@@ -49,6 +50,11 @@ pub struct Sibling {
 pub trait Host: Send + Sync + 'static {
     /// Returns the other known and admitted nodes of the site.
     fn siblings(&self) -> Vec<Sibling>;
+
+    /// Returns the linked relay-only nodes of the site. They are not siblings, and only receive its [policy](SiteState::policy).
+    fn linked_relays(&self) -> Vec<NodeKey> {
+        Vec::new()
+    }
 
     /// Returns whether the site may have nodes that are not known yet.
     fn may_have_more_siblings(&self) -> bool;
@@ -349,6 +355,7 @@ impl Site {
 
         let mut tasks = JoinSet::new();
         tasks.spawn(ledger.keep_saved(host));
+        tasks.spawn(relays::push_policy(shared.clone()));
         tasks.spawn(Supervisor::new(shared.clone(), incarnation).run());
         tasks.spawn(election::poll_siblings(shared.clone(), is_restored));
         Site {
@@ -386,6 +393,17 @@ impl Site {
             }
         }
 
+        Ok(())
+    }
+
+    /// Handles a message that a reading node has sent to this node, which is one of its site's relays.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if `bytes` is not a valid policy of this version.
+    pub fn receive_policy(&self, bytes: &[u8]) -> Result<(), codec::DecodeError> {
+        let state: SiteState = codec::decode_serde(bytes, "the site's policy")?;
+        self.shared.ledger.merge(&state.policy());
         Ok(())
     }
 

@@ -15,7 +15,7 @@ use vatra_model::{RecordId, WallMs};
 
 pub(crate) use self::merge::{Changes, Scope};
 pub use self::quarantine::QUARANTINES_MAX;
-pub use vatra_model::quarantine::{QUARANTINE_LOGS_MAX, QuarantineRule, QuarantinedOrigin};
+pub use vatra_model::quarantine::{QuarantineRule, QuarantinedOrigin};
 
 /// Maximum number of token names that a node revokes for its site. Concurrent revocations may double it.
 pub const REVOKED_TOKENS_MAX: usize = 1024;
@@ -251,6 +251,16 @@ impl SiteState {
     #[must_use]
     pub fn claim(&self, alert: RecordId, now: WallMs) -> Option<&Claim> {
         self.claims.get(&alert).filter(|claim| claim.is_active(now))
+    }
+
+    /// Returns the part of the state that also applies at the site's relays: token revocations and quarantine rules.
+    #[must_use]
+    pub fn policy(&self) -> SiteState {
+        SiteState {
+            quarantine: self.quarantine.clone(),
+            revoked_tokens: self.revoked_tokens.clone(),
+            ..SiteState::default()
+        }
     }
 
     /// Returns the version of the subscription `name` or of its tombstone, or the lowest version if it is unknown.

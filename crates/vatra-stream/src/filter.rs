@@ -68,7 +68,6 @@ impl FilterError {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Filter {
     conditions: Vec<Condition>,
-    excludes_sealed: bool,
 }
 
 /// Status bit for a record that is active but past its expiry time. No `AlertStatus` value uses this bit.
@@ -192,19 +191,10 @@ impl Filter {
         Ok(())
     }
 
-    /// Excludes all sealed records, whatever their label.
-    #[must_use]
-    pub fn without_sealed(self) -> Filter {
-        Filter {
-            excludes_sealed: true,
-            ..self
-        }
-    }
-
     /// Returns whether the filter has no conditions.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.conditions.is_empty() && !self.excludes_sealed
+        self.conditions.is_empty()
     }
 
     /// Returns whether the filter has a condition called `name`. A `min_severity` condition counts as `severity`.
@@ -276,9 +266,6 @@ impl Filter {
     #[must_use]
     pub fn matches_summary(&self, summary: &Summary) -> bool {
         if summary.is_exercise && !self.has("realm") && !self.has("exercise") {
-            return false;
-        }
-        if summary.is_sealed && self.excludes_sealed {
             return false;
         }
 

@@ -113,7 +113,7 @@ pub fn check(world: &World) -> Vec<String> {
 
         // Events that depend on a corrupt row are emitted only after its repair.
         let is_intact = node.disk.unreadable.is_empty() && !node.disk.has_corrupt_index;
-        let is_idle = node.outputs.is_none() && is_intact;
+        let is_idle = node.outputs.is_none() && is_intact && node.applies_quarantine();
         if !world.setup.views
             || !node
                 .core
@@ -123,8 +123,10 @@ pub fn check(world: &World) -> Vec<String> {
             continue;
         }
 
-        let missed = node
-            .oracle
+        let kept = node.kept_oracle();
+        let missed = kept
+            .as_ref()
+            .unwrap_or(&node.oracle)
             .changes_with_events()
             .filter(|change| !subscriber.received.contains(change))
             .count();
@@ -135,9 +137,9 @@ pub fn check(world: &World) -> Vec<String> {
         }
     }
 
-    for (index, ..) in
-        idle(world).filter(|(_, node, _)| node.disk.durable().has_removals_or_cutoffs())
-    {
+    for (index, ..) in idle(world).filter(|(_, node, _)| {
+        node.disk.durable().has_removals_or_cutoffs() || !node.quarantine.is_empty()
+    }) {
         let is_gone = |record: &&RecordId| {
             world
                 .view(index, **record)

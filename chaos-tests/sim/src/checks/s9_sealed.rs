@@ -15,6 +15,7 @@ use vatra_projection::views::{DocumentRow, Views};
 use vatra_record::Record;
 use vatra_seal::ContentKey;
 
+use super::s2_views::is_restricted_view;
 use crate::changes::DecodedChange;
 use crate::node::Node;
 use crate::world::World;
@@ -48,7 +49,9 @@ pub fn check(world: &World) -> Vec<String> {
             Ok((true, _)) => violations.push(format!(
                 "node {index} stores a sealed record in plaintext (S9)"
             )),
-            Ok((_, listed)) if listed != with_derived_endings(core.views(), expected(node)) => {
+            Ok((_, listed))
+                if node.applies_quarantine() && !is_expected(node, core.views(), &listed) =>
+            {
                 violations.push(format!(
                     "the sealed records of node {index} do not match its entries and keys (S9)"
                 ));
@@ -164,8 +167,22 @@ fn has_plaintext_on_disk(
     Ok(is_exposed)
 }
 
+/// Returns whether the `listed` records follow from the node's entries, keys and quarantine.
+fn is_expected(node: &Node, views: &Views, listed: &BTreeMap<RecordId, View>) -> bool {
+    let full = with_derived_endings(views, expected(node, false));
+    if node.quarantine.is_empty() {
+        return *listed == full;
+    }
+
+    let kept = with_derived_endings(views, expected(node, true));
+    listed.keys().eq(kept.keys())
+        && listed
+            .iter()
+            .all(|(id, view)| is_restricted_view(view.clone(), &kept[id], &full[id]))
+}
+
 /// Computes the expected sealed records from all of a node's entries at once, independently of the projector.
-fn expected(node: &Node) -> BTreeMap<RecordId, View> {
+fn expected(node: &Node, is_quarantine_applied: bool) -> BTreeMap<RecordId, View> {
     let disk = node.disk.durable();
     let keys = node.site.sealing_keys();
     let mut packer = Packer::new();
@@ -191,7 +208,11 @@ fn expected(node: &Node) -> BTreeMap<RecordId, View> {
             );
         }
 
-        if header.is_announcement() || !disk.covers(&header.log, header.seq.0, entry.hash()) {
+        let is_withheld = is_quarantine_applied && node.withholds(entry);
+        if is_withheld
+            || header.is_announcement()
+            || !disk.covers(&header.log, header.seq.0, entry.hash())
+        {
             continue;
         }
 

@@ -58,6 +58,7 @@ pub(super) fn certificate() -> SignedCertificate {
         key: node().node_key(),
         not_before: WallMs(1),
         serial: 1,
+        is_relay: false,
     };
     certificate.sign(&root()).expect("valid certificate names")
 }

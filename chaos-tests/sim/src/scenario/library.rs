@@ -53,6 +53,7 @@ library!(
     "cnw-replay",
     "deletion",
     "key-changes",
+    "quarantine",
     "rolling-upgrade",
     "root-key-lost",
     "bad-readers",

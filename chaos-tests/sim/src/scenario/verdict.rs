@@ -332,7 +332,7 @@ pub const INVARIANTS: &[Invariant] = &[
     ),
     invariant(
         "S2",
-        "determinism: nodes with the same entries have identical views",
+        "determinism: nodes with the same entries and quarantine have identical views",
         "the view digests of nodes that store the same entries",
     ),
     invariant(

@@ -42,7 +42,9 @@ impl World {
 
         let mut advertised = Vec::new();
         let activity = inputs.last().map_or("a round", o4_no_panic::name);
+        let quarantine = self.nodes[index].quarantine.clone();
         let outputs = self.run_core(index, activity, |core, now| {
+            core.set_quarantine(quarantine);
             core.inspected_round(now, inputs, |replica, input| {
                 if is_link_up(input) {
                     advertised.push(replica.frontier());

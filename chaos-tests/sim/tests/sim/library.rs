@@ -121,5 +121,6 @@ library!(
     cnw_replay_passes "cnw-replay",
     deletion_passes "deletion",
     key_changes_passes "key-changes",
+    quarantine_passes "quarantine",
     root_key_lost_passes "root-key-lost",
 );

@@ -19,6 +19,7 @@ mod meshes;
 mod nodes;
 mod parts;
 mod push_tree;
+mod quarantine;
 mod quota;
 mod recovery;
 mod sealing;

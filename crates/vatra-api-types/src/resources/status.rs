@@ -86,6 +86,9 @@ pub struct Status {
     pub store: StoreStatus,
     /// Active link cuts from drills.
     pub cuts: Vec<CutStatus>,
+    /// The origins in quarantine at this site, each with its number of withheld changes. Counting stops at 10,000.
+    #[serde(default)]
+    pub quarantined: BTreeMap<String, u64>,
     /// Run state of the node.
     pub state: RunState,
     /// Whether the node has finished starting and `GET /api/v1/doctor` reports no critical or warning findings.

@@ -23,6 +23,8 @@ import { formatAgo, formatSeconds, formatTime } from './lib/time.js';
 
 /** Maximum number of unreachable members that get an item each. More are combined into one item. */
 const SEPARATE_ITEMS_MAX = 3;
+/** The number at which the node stops counting withheld changes. */
+const WITHHELD_MAX = 10_000;
 
 const bar = required(document.getElementById('status-bar'));
 bar.setAttribute('aria-label', t('statusBar.label'));
@@ -83,6 +85,17 @@ function escalation() {
       .join(', '),
   });
 }
+
+const quarantines = () =>
+  Object.entries(state.status.quarantined ?? {}).map(([origin, count]) =>
+    item(
+      'late',
+      '#/mesh',
+      count < WITHHELD_MAX
+        ? rich('statusBar.quarantine', { origin, count })
+        : rich('statusBar.quarantineMany', { origin, count }),
+    ),
+  );
 
 const drills = () =>
   state.status.cuts.map(({ members, nodes, until, reason }) =>
@@ -226,6 +239,7 @@ export function renderStatusBar() {
     bar,
     attention(),
     drills(),
+    quarantines(),
     readOnly(status),
     streamFailure(status),
     outages(others, unreachable),

@@ -18,7 +18,7 @@ const SLOT_BYTES: usize = 64;
 /// Time after which an unused entry is removed, in hours. This frees the entries of pruned alerts.
 const UNUSED_HOURS_MAX: u64 = 48;
 
-/// The inputs of an entry: the date of the alert's revision, and a hash of the member names and quarantine rules.
+/// The inputs of an entry: the date of the alert's revision, and a hash of the member names.
 pub(crate) type Version = (WallMs, u64);
 
 /// What the manifest and the hash list contain for one alert.

@@ -179,7 +179,7 @@ impl Request {
     }
 
     fn hash_inputs(&self, entries: &[ArchiveEntry]) -> u128 {
-        let mut hash = Sha256::new_with_prefix(self.archive.quarantine_rules().to_le_bytes());
+        let mut hash = Sha256::new();
         for entry in entries {
             hash.update(entry.added.0.to_le_bytes());
         }

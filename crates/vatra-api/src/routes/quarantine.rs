@@ -7,8 +7,9 @@ use crate::context::Call;
 use crate::response::{Handled, Reply};
 
 pub(crate) async fn list(call: Call, _: ListQuarantine) -> Handled<QuarantinedOrigins> {
-    let items = call.node().admin().quarantined(&call.caller).await?;
-    Ok(Reply::json(&QuarantinedOrigins { items }))
+    let items = call.node().admin().quarantined().await?;
+    let in_progress = call.node().admin().is_retracting().await?;
+    Ok(Reply::json(&QuarantinedOrigins { items, in_progress }))
 }
 
 pub(crate) async fn add(
@@ -18,7 +19,7 @@ pub(crate) async fn add(
     let detail = audit_detail(&body)?;
     call.node()
         .admin()
-        .quarantine(&call.caller, &body.origin, body.reason.unwrap_or_default())
+        .quarantine(&call.caller, &body.origin, body.reason, body.since)
         .await?;
     Ok(list(call, ListQuarantine {})
         .await?
@@ -37,9 +38,14 @@ pub(crate) async fn release(
 }
 
 /// Validates the reason, and describes the request for the audit log.
-fn audit_detail(QuarantineBody { origin, reason }: &QuarantineBody) -> Result<String, Problem> {
-    let Some(reason) = reason else {
-        return Ok(origin.clone());
-    };
-    check_reason(reason).map(|()| format!("{origin}: {reason}"))
+fn audit_detail(body: &QuarantineBody) -> Result<String, Problem> {
+    let mut detail = body.origin.clone();
+    if let Some(since) = body.since {
+        detail += &format!(" since {since}");
+    }
+    if let Some(reason) = &body.reason {
+        check_reason(reason)?;
+        detail += &format!(": {reason}");
+    }
+    Ok(detail)
 }

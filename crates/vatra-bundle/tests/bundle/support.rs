@@ -43,6 +43,7 @@ pub(crate) fn certificate(member: u8) -> SignedCertificate {
         key: node(member).node_key(),
         not_before: WallMs(0),
         serial: 1,
+        is_relay: false,
     };
     certificate.sign(&root(member)).unwrap()
 }

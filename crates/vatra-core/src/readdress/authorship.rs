@@ -79,7 +79,7 @@ impl OwnContent {
         let copied = link.inherited.as_ref().map(records_of).unwrap_or_default();
         for record in records_of(&link.alert) {
             for (entry, index) in views.changes_of(snapshot, record)? {
-                if entry.origin.member != link.alert.owner || views.is_past_end(&entry) {
+                if entry.origin.member != link.alert.owner || views.is_excluded(&entry) {
                     continue;
                 }
 

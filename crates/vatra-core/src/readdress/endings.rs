@@ -36,7 +36,7 @@ impl ValidChange {
         record: RecordId,
     ) -> Result<Vec<ValidChange>, LocalError> {
         let stored = views.changes_of(snapshot, record)?.into_iter();
-        let valid = stored.filter(|(entry, _)| !views.is_past_end(entry));
+        let valid = stored.filter(|(entry, _)| !views.is_excluded(entry));
         valid
             .map(|(entry, index)| {
                 Ok(ValidChange {

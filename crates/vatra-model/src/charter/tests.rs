@@ -189,6 +189,7 @@ fn only_unrevoked_member_nodes_are_admitted() {
             key: root(99).node_key(),
             not_before: WallMs(0),
             serial: 1,
+            is_relay: false,
         };
         certificate.sign(&root(signer)).expect("valid names")
     };

@@ -137,11 +137,7 @@ impl Admin {
                 .collect(),
             suppressions: self.suppressed_changes(),
             traffic: self.traffic(),
-            quarantined_origins: self
-                .quarantined_origins()
-                .into_iter()
-                .map(|(_, status)| status)
-                .collect(),
+            quarantined_origins: self.quarantined_origins(),
             lacks_site_quorum: !site.status().has_quorum,
             site_state_lost_at: self.site_state_lost_at(),
             defers_serials: !site.read(|state| state.knows_serials),

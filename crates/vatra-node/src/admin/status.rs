@@ -1,5 +1,7 @@
 //! The node's status report and readiness.
 
+use std::collections::BTreeMap;
+
 use vatra_api_types::{
     FrontierStatus, IncarnationStatus, ServiceError, SiteGroup, SiteMember, Status, StoreState,
     StoreStatus, SuppressionStatus,
@@ -31,6 +33,15 @@ impl Admin {
     /// Returns the node's status. Its counts exclude the records above the caller's clearance.
     pub async fn status(&self, caller: &Caller) -> Result<Status, ServiceError> {
         let mut status = self.report().await?;
+        // A store that cannot be read must not hide the status that reports it.
+        let origins = self
+            .quarantined()
+            .await
+            .unwrap_or_else(|_| self.quarantined_origins());
+        status.quarantined = origins
+            .into_iter()
+            .map(|it| (it.origin, it.withheld))
+            .collect();
 
         if !caller.is_cleared_for(Tlp::Red) {
             let counts = self
@@ -110,6 +121,7 @@ impl Admin {
             charter_hash: hex::encode(replica.charter_hash),
             store: self.store_status(&health),
             cuts: self.active_drills(),
+            quarantined: BTreeMap::new(),
             state: diagnosis.state,
             healthy: diagnosis.healthy,
             issues: diagnosis.issues(),

@@ -25,6 +25,8 @@ impl Admin {
         name: &str,
         sessions: &[Tlp],
     ) -> Result<TokenRevocation, ServiceError> {
+        self.context.check_site_authority()?;
+
         let site = self.context.site();
         let mut config = self.context.config_changes();
         let token = config

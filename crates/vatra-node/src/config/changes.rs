@@ -57,10 +57,7 @@ impl NodeConfig {
                 limits.bundle_mib == newer_limits.bundle_mib,
             ),
             ("attention", self.attention == newer.attention),
-            (
-                "sealing",
-                (&self.sealing, self.is_relay_only) == (&newer.sealing, newer.is_relay_only),
-            ),
+            ("sealing", self.sealing == newer.sealing),
             (
                 "sinks.allow",
                 self.allowed_destinations == newer.allowed_destinations,
@@ -109,7 +106,8 @@ impl NodeConfig {
             peers: newer.peers,
             attention: newer.attention,
             sealing: newer.sealing,
-            is_relay_only: newer.is_relay_only,
+            is_relay_only: self.is_relay_only,
+
             backup_recipients: newer.backup_recipients,
             root_keys: newer.root_keys,
             allowed_destinations: newer.allowed_destinations,

@@ -48,7 +48,7 @@ pub struct NodePlan {
     pub purpose: Purpose,
     /// Storage engine.
     pub engine: EngineKind,
-    /// Whether the node is meant to run without sealing keys.
+    /// Whether the node is certified as a relay, which has no sealing keys.
     pub relay_only: bool,
 }
 
@@ -73,6 +73,7 @@ impl NodePlan {
             not_before: now,
             // Use the time as the serial number, so that a renewed certificate supersedes the previous one.
             serial: now.0,
+            is_relay: self.relay_only,
         };
         let certificate = certificate.sign(&root.secret())?;
         self.install(dir, &key, &certificate, now)
@@ -156,12 +157,7 @@ impl NodePlan {
              [api]\nlisten = \"{api}\"\n\n\
              # The token is in {ADMIN_TOKEN_FILE}. Store it securely elsewhere, then delete that file.\n\
              [[api.token]]\nname = \"admin\"\nsha256 = \"{sha256}\"\nrole = \"admin\"\ntlp = \"red\"\ncreated = \"{now}\"\n\n\
-             [store]\npath = \"store\"\nengine = \"{engine}\"\ncache_mib = 8\n{sealing}",
-            sealing = if self.relay_only {
-                "\n[sealing]\nrelay_only = true\n"
-            } else {
-                ""
-            },
+             [store]\npath = \"store\"\nengine = \"{engine}\"\ncache_mib = 8\n",
             name = certified.node,
             member = certified.member,
             site = certified.site,
@@ -180,6 +176,7 @@ pub fn replace_key(
     dir: &Path,
     config: &NodeConfig,
     root: &Key,
+    is_relay: bool,
     now: WallMs,
 ) -> anyhow::Result<SignedCertificate> {
     let key = Key::random(KeyKind::Node, config.key.purpose())?;
@@ -188,6 +185,7 @@ pub fn replace_key(
         key: NodeKey(key.public()),
         not_before: now,
         serial: now.0,
+        is_relay,
         ..previous.clone()
     };
     let certificate = certificate.sign(&root.secret())?;
@@ -198,7 +196,7 @@ pub fn replace_key(
 /// Makes a stopped node use the certified `key`, and deletes the old key file.
 ///
 /// Only after a routine rotation does the node keep trusting the sinks and backups of the old key. A key that was revoked
-/// before its rotation may have been stolen.
+/// before its rotation may have been stolen. A node that becomes a relay keeps nothing of the old key either.
 pub fn install_key(
     dir: &Path,
     config: &NodeConfig,
@@ -209,6 +207,11 @@ pub fn install_key(
     let _lock = lock_files(dir)?;
     let file = ConfigFile::read(dir)?;
 
+    let becomes_relay = certificate.certificate().is_relay && !config.is_relay_only;
+    if becomes_relay {
+        crate::maintenance::strip_for_relay(config)?;
+    }
+
     // Use a new file name, so that one atomic write of `node.toml` switches both the key and the certificate.
     let name = format!("node-{}.key", certificate.certificate().serial);
     replace_file(
@@ -217,7 +220,7 @@ pub fn install_key(
     )
     .with_context(|| dir.display().to_string())?;
 
-    if is_routine {
+    if is_routine && !becomes_relay {
         super::retired_keys::add(dir, &config.key).with_context(|| dir.display().to_string())?;
     }
 

@@ -127,7 +127,11 @@ pub(super) fn read(
     Ok(OidcConfig {
         issuer: url("api.oidc.issuer", &raw.issuer)?,
         client_id: raw.client_id.clone(),
-        client_secret: raw.client_secret.clone(),
+        // An empty secret would be a valid key for tokens that are signed with HMAC.
+        client_secret: raw
+            .client_secret
+            .clone()
+            .filter(|secret| !secret.is_empty()),
         redirect_url,
         ca_file: raw.ca_file.as_ref().map(|file| dir.join(file)),
         scopes: raw.scopes.clone().unwrap_or_else(|| vec![SCOPE.to_owned()]),

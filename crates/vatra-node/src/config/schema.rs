@@ -405,7 +405,8 @@ pub(super) struct RawSealing {
     #[serde(default)]
     #[cfg_attr(test, schemars(with = "Vec<String>"))]
     pub hold: Vec<Spanned<String>>,
-    /// Whether the node is meant to run without sealing keys. Otherwise it is unhealthy while it has none.
+    /// Whether to refuse to start unless the node is certified as a relay. This does not convert a node; use
+    /// `vatra node rotate-key --relay-only`.
     #[serde(default)]
     pub relay_only: bool,
 }

@@ -79,7 +79,7 @@ fn check_count(dir: &Path, count: usize) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn files_in(dir: &Path) -> anyhow::Result<Vec<PathBuf>> {
+pub(crate) fn files_in(dir: &Path) -> anyhow::Result<Vec<PathBuf>> {
     let items: Vec<_> = match fs::read_dir(dir).and_then(Iterator::collect) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
         items => items.with_context(|| dir.display().to_string())?,

@@ -129,8 +129,7 @@ impl Connectors {
                 .with_remedy(format!("use a token created with --tlp {label}")));
         }
 
-        let is_local = Settings::of(known).sink.is_some_and(|sink| sink.is_local);
-        if known.is_sink() && !is_local && self.authority().current_key().is_none() {
+        if known.is_sink() && self.authority().current_key().is_none() {
             let detail = match source_name(name) {
                 Some(name) => format!(
                     "source {name} is encrypted, and this node lacks the current sealing key"

@@ -16,7 +16,7 @@ use vatra_site::{Deliverer, Subscription};
 use super::Subscriptions;
 use super::connectors::source_name;
 use crate::audit::AuditEvent;
-use crate::site::sink_trust::{Inspection, ROLLED_BACK};
+use crate::site::sink_trust::{Inspection, ROLLED_BACK, Settings};
 
 impl Subscriptions {
     /// Starts and stops sinks and sources as they change and as nodes come and go. Never returns; dropping the future
@@ -115,7 +115,7 @@ impl Subscriptions {
         }
     }
 
-    /// Pauses all sinks if the site's only node has turned out to be an old copy.
+    /// Pauses all sinks except audit sinks if the site's only node has turned out to be an old copy.
     fn pause_after_rollback(&self) {
         let has_unchecked_sinks = self.context.has_unchecked_sinks();
         if !has_unchecked_sinks.load(Ordering::Relaxed) {
@@ -127,7 +127,12 @@ impl Subscriptions {
             .site()
             .read(|state| state.subscriptions.clone())
         {
-            self.pause_automatically(&name, sink.version.generation, ROLLED_BACK);
+            if Settings::of(&sink)
+                .sink
+                .is_none_or(|summary| !summary.audit)
+            {
+                self.pause_automatically(&name, sink.version.generation, ROLLED_BACK);
+            }
         }
         has_unchecked_sinks.store(false, Ordering::Relaxed);
     }

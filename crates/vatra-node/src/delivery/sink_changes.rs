@@ -40,7 +40,7 @@ impl Subscriptions {
     pub(super) fn check_new_sink(&self, config: &SinkConfig) -> Result<(), ServiceError> {
         let authority = self.connectors.authority();
         // A relay-only node may forward its own audit log, which names no sealed record.
-        if authority.is_relay() && config.tlp > Tlp::Green && !config.audit {
+        if authority.config.is_relay_only && config.tlp > Tlp::Green && !config.audit {
             let detail = format!(
                 "a relay-only node cannot create a sink for tlp {}",
                 config.tlp.as_str()
@@ -50,7 +50,7 @@ impl Subscriptions {
                 .with_remedy(USE_READING_NODE));
         }
 
-        if !authority.is_relay() && authority.current_key().is_none() {
+        if authority.current_key().is_none() {
             let detail = "this node does not have the member's current sealing key, so it cannot create a sink";
             return Err(forbidden(detail)
                 .with_field("sink")
@@ -78,11 +78,6 @@ impl Subscriptions {
         action: SubscriptionAction,
     ) -> Result<Update, ServiceError> {
         let inspection = self.connectors.inspect(name, known);
-        let is_local = inspection
-            .settings
-            .sink
-            .as_ref()
-            .is_some_and(|sink| sink.is_local);
         let untrusted = match &inspection.opened {
             Some(opened) if !opened.is_trusted => inspection.obstacle.as_ref(),
             _ => None,
@@ -102,8 +97,7 @@ impl Subscriptions {
                     .connectors
                     .authority()
                     .authenticate(name, &mut new, opened),
-                // The version and paused state of a local sink are not authenticated.
-                None if is_local => {}
+
                 None => return Err(cannot_open()),
             }
             return Ok(Update::Put(Box::new(new)));
@@ -193,18 +187,14 @@ impl Subscriptions {
             failing
         };
 
-        // A node is not expected to forward its log to the audit sinks of nodes that it cannot trust or decrypt.
-        let is_expected = summary.audit
-            && inspection.opened.is_none()
-            && (summary.is_local || self.connectors.authority().is_relay());
         let undeliverable = obstacle.is_some();
         let failing = match obstacle {
-            Some(reason) if !is_expected => Some(Failure {
+            Some(reason) => Some(Failure {
                 since: inspection.at,
                 reason,
                 withdrawal: None,
             }),
-            _ => failing,
+            None => failing,
         };
 
         let delivered_by = if is_running && !summary.audit {
@@ -229,7 +219,7 @@ impl Subscriptions {
             receiver: summary.receiver,
             tlp: summary.tlp,
             audit: summary.audit,
-            sealed: !summary.is_local,
+            sealed: !self.context.config().is_relay_only,
             created_by: SinkCreator {
                 node: inspection.creator.clone(),
                 token: summary.token,

@@ -170,14 +170,8 @@ impl SinkTask<'_> {
         Ok(self.reader.audit_deliveries(sink).only_while(is_permitted))
     }
 
-    /// Returns the sink's filter. A local sink is denied sealed records even if its node is later given the sealing key.
     fn filter(&self) -> anyhow::Result<Filter> {
-        let filter = Filter::default().with(&self.settings.filter)?;
-
-        match &self.settings.sink {
-            Some(sink) if !sink.is_local => Ok(filter),
-            _ => Ok(filter.without_sealed()),
-        }
+        Ok(Filter::default().with(&self.settings.filter)?)
     }
 
     async fn checkpoint_progress(&self) {

@@ -166,7 +166,12 @@ impl Subscriptions {
         self.opened.lock().insert(name.clone(), generation);
 
         let mut incomplete = None;
-        if self.connectors.authority().current_key().is_none() {
+        if self.context.config().is_relay_only {
+            incomplete = Some(format!(
+                "{} is a relay, and has no sealed records",
+                self.context.name
+            ));
+        } else if self.connectors.authority().current_key().is_none() {
             incomplete = Some(format!(
                 "{} cannot decrypt sealed records; their events are kept for this subscription until it is consumed \
                  on a node that has the sealing key",

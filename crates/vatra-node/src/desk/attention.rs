@@ -15,7 +15,6 @@ use vatra_api_types::limits::ATTENTION_KIND_ITEMS_MAX;
 use vatra_api_types::{Attention, AttentionItem, AttentionKind, OnCall, ServiceError};
 use vatra_model::{MemberCode, Position, RecordId, WallMs};
 use vatra_projection::listing::ListRow;
-use vatra_site::QuarantinedOrigin;
 use vatra_stream::Filter;
 
 use self::history::History;
@@ -60,8 +59,6 @@ struct Entry {
 pub(super) struct Situation {
     pub(super) frontiers: MemberFrontiers,
     pub(super) unreachable: Vec<MemberCode>,
-    /// The members that are in quarantine or have a node that is.
-    quarantined: Vec<MemberCode>,
 }
 
 impl Desk {
@@ -102,22 +99,11 @@ impl Desk {
     }
 
     pub(super) async fn situation(&self) -> Result<Situation, ServiceError> {
-        let trust = self.context.trust();
-        let origins = self.context.site().read(|state| state.quarantined());
-        let quarantined = origins
-            .into_keys()
-            .filter_map(|origin| match origin {
-                QuarantinedOrigin::Member(member) => Some(member),
-                QuarantinedOrigin::Node(node) => trust.member(&node),
-            })
-            .collect();
-
         let frontiers = self.mesh.member_frontiers().await?;
         let unreachable = self.mesh.unreachable_members().await?;
         Ok(Situation {
             frontiers,
             unreachable,
-            quarantined,
         })
     }
 
@@ -270,7 +256,7 @@ impl Evaluation<'_> {
 
             // The cache is shared between callers, and the label may have been raised since the row was read.
             for item in items {
-                if self.records.shows(item.alert, item.tlp)? {
+                if self.records.shows(item.tlp) {
                     list.push(item);
                 }
             }
@@ -402,7 +388,7 @@ impl Evaluation<'_> {
             (AttentionKind::Overdue, Some(member)) => {
                 item.at <= self.now && !row.summary.is_expired && !cut_off.contains(&member)
             }
-            (_, Some(member)) => !self.situation.quarantined.contains(&member),
+
             _ => true,
         };
         let mut items = Vec::from_iter(entry.items.iter().filter(applies).cloned());

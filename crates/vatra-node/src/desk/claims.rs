@@ -69,6 +69,8 @@ impl Desk {
         alert: RecordId,
         request: ClaimRequest,
     ) -> Result<Claim, ServiceError> {
+        self.context.check_site_authority()?;
+
         let ClaimRequest { by, takes_over } = request;
         let (mut at, is_checked) = self.time_bounds().await?;
         if !is_checked
@@ -131,7 +133,7 @@ impl Desk {
         for link in replica.links.iter().filter(|link| link.greeted) {
             if trust
                 .node(&link.node)
-                .is_some_and(|node| is_sibling(own, node))
+                .is_some_and(|node| is_sibling(own, node) && !node.is_relay)
             {
                 siblings.push(link.clock_ahead_ms);
             } else {

@@ -12,7 +12,7 @@ use crate::config::NodeConfig;
 pub(crate) struct SealingFacts {
     /// The member's current sealing key, if the node should have it and does not.
     missing_key: Option<[u8; 32]>,
-    /// Whether the node is configured as relay-only and has no sealing keys.
+    /// Whether the node is certified as a relay.
     is_relay: bool,
     hold: Vec<MemberCode>,
 }
@@ -21,7 +21,7 @@ impl SealingFacts {
     pub(crate) fn of(config: &NodeConfig, charter: &Charter) -> SealingFacts {
         let sealing = &config.sealing;
         let member = config.member;
-        let is_relay = config.is_relay_only && sealing.keys.is_empty();
+        let is_relay = config.is_relay_only;
         let missing_key = charter
             .sealing_key(member)
             .filter(|key| !is_relay && !sealing.keys.contains(key));
@@ -45,7 +45,7 @@ pub(super) fn check(facts: &SealingFacts, findings: &mut Findings) {
             "sealing-key",
             message,
             "copy the key file to this host and install it with `vatra node key add`; if the node is meant only to \
-             relay, delete its sealing keys and set sealing.relay_only = true",
+             relay, convert it with `vatra node rotate-key --relay-only`",
         ));
     }
 
@@ -56,7 +56,7 @@ pub(super) fn check(facts: &SealingFacts, findings: &mut Findings) {
             IssueSeverity::Note,
             "relay-only",
             message,
-            "if users read alerts on this node, run `vatra node key add`",
+            "let people and services that need sealed alerts use a reading node",
         ));
     }
 

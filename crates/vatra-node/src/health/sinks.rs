@@ -39,8 +39,6 @@ pub(super) fn check_site_state(facts: &Facts, findings: &mut Findings) {
 }
 
 pub(super) fn check(subscriptions: &[NamedSubscription], findings: &mut Findings) {
-    check_audit_forwarding(subscriptions, findings);
-
     for subscription in subscriptions {
         let name = &subscription.name;
         if let Some(reason) = &subscription.paused {
@@ -68,28 +66,6 @@ pub(super) fn check(subscriptions: &[NamedSubscription], findings: &mut Findings
         {
             check_delivery(name, sink, findings);
         }
-    }
-}
-
-fn check_audit_forwarding(subscriptions: &[NamedSubscription], findings: &mut Findings) {
-    let audit_sinks: Vec<_> = subscriptions
-        .iter()
-        .filter_map(|item| item.sink.as_ref())
-        .filter(|sink| sink.audit)
-        .collect();
-    let are_unusable = audit_sinks
-        .iter()
-        .all(|sink| sink.undeliverable && sink.failing.is_none());
-
-    if !audit_sinks.is_empty() && are_unusable {
-        let message = "other nodes of this site forward their audit logs, but this node cannot use their sinks";
-        let remedy = "add a sink on this node with `vatra sink add --audit`";
-        findings.add(finding(
-            IssueSeverity::Note,
-            "audit-not-forwarded",
-            message,
-            remedy,
-        ));
     }
 }
 

@@ -32,6 +32,7 @@ fn certificate(member: &str, node: &str, key: NodeKey) -> NodeCertificate {
         key,
         not_before: WallMs(5),
         serial: 5,
+        is_relay: false,
     }
 }
 

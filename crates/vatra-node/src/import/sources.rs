@@ -88,7 +88,8 @@ impl Sources {
             .map_err(|_| shutdown_error())??;
 
         let authority = self.connectors.authority();
-        if authority.current_key().is_none() && (config.audience.is_some() || !authority.is_relay())
+        if authority.current_key().is_none()
+            || (config.audience.is_some() && authority.config.is_relay_only)
         {
             let detail = "this node does not have the member's current sealing key, so it cannot add this source";
             return Err(forbidden(detail).with_remedy(USE_READING_NODE));

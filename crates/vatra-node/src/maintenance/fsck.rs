@@ -14,6 +14,7 @@ use vatra_model::view::Digest;
 use vatra_model::{Change, CheckedEntry, Entry, Head, LogId, Public, RecordId, Seq, codec, schema};
 use vatra_projection::entry_codec::unpack_entry;
 use vatra_projection::origins::Origins;
+use vatra_projection::quarantine::Quarantine;
 use vatra_projection::rows::{SCHEMA, STATE, StateRow};
 use vatra_projection::sealed::is_masked;
 use vatra_projection::strays::{forks, is_storage_id_of};
@@ -52,6 +53,7 @@ pub fn fsck(config: &NodeConfig, progress: impl FnMut(u64, u64)) -> anyhow::Resu
     let origins = Arc::new(Origins::load(&snapshot).unwrap_or_default());
     origins.keys.unlock(&reader, &config.sealing.keys);
     origins.apply_charter(&charter);
+    origins.set_quarantine(Quarantine::read(&reader).unwrap_or_default());
 
     let progress_row =
         vatra_projection::rows::stored_deletion_progress(&reader).unwrap_or_default();

@@ -180,16 +180,6 @@ impl Archive {
         generation(&self.reader)
     }
 
-    /// Returns a number that changes when an origin is quarantined or released, which changes the export of an entry.
-    #[must_use]
-    pub fn quarantine_rules(&self) -> u64 {
-        self.reader
-            .catalog
-            .driver
-            .quarantine_changes
-            .load(Ordering::Acquire)
-    }
-
     /// Lists the records that the caller sees, or may previously have seen, in order of last change.
     #[must_use]
     pub fn select(&self, query: &ArchiveQuery<'_>) -> Vec<ArchiveEntry> {

@@ -61,12 +61,12 @@ impl Catalog {
     }
 
     /// Returns a reader that is cleared for every label, for decisions that must consider all of the member's records.
-    /// The quarantine still applies. What it reads must not be returned to a client.
+    /// What it reads must not be returned to a client.
     pub(crate) fn fully_cleared_reader(self: &Arc<Self>) -> RecordReader {
         self.reader(&Caller::new("node", Role::Admin, Tlp::Red))
     }
 
-    /// Returns the summary of a record regardless of clearance and quarantine, to authorise a write or audit a refusal.
+    /// Returns the summary of a record regardless of clearance, to authorise a write or audit a refusal.
     pub(crate) fn unchecked_summary(&self, record: RecordId) -> Option<Summary> {
         self.driver
             .listing
@@ -75,7 +75,7 @@ impl Catalog {
             .map(|row| row.summary)
     }
 
-    /// Returns the label and the audience of a record regardless of clearance and quarantine, to authorise and audit a
+    /// Returns the label and the audience of a record regardless of clearance, to authorise and audit a
     /// readdress.
     pub(crate) async fn unchecked_addressing(
         &self,

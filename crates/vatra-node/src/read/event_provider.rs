@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use parking_lot::RwLock;
 use tokio::sync::watch;
-use vatra_core::origin_quarantine::OriginFilter;
+
 use vatra_model::schema::enums::AlertStatus;
 use vatra_model::view::{ItemTag, Summary};
 use vatra_model::{Class, Position, RecordId, WallMs};
@@ -19,7 +19,6 @@ use vatra_stream::{
     StoredEvent,
 };
 
-use super::visibility::shows_change;
 use crate::runtime::driver::DriverHandle;
 use crate::runtime::recent_events::RecentEvents;
 
@@ -154,7 +153,7 @@ pub(super) struct NodeEvents {
     recent: Arc<RecentEvents>,
     durable: watch::Receiver<Position>,
     listing: Arc<RwLock<Listing>>,
-    origin_filter: Arc<OriginFilter>,
+
     node_changes: watch::Receiver<NodeChangeCounts>,
 }
 
@@ -166,32 +165,9 @@ impl NodeEvents {
             recent: driver.recent.clone(),
             durable: driver.durable.subscribe(),
             listing: driver.listing.clone(),
-            origin_filter: driver.origin_filter.clone(),
+
             node_changes: driver.node_changes.subscribe(),
         }
-    }
-
-    /// Removes the events that a quarantine withholds.
-    fn filtered(&self, events: Vec<StoredEvent>, end: Position) -> Result<EventBatch, ReadError> {
-        if self.origin_filter.rules().is_empty() {
-            return Ok(EventBatch { events, end });
-        }
-
-        let snapshot = self.views.reader.snapshot()?;
-        let mut passed = Vec::new();
-        for event in events {
-            if let Some(row) = snapshot.stream_row(event.position)?
-                && !shows_change(&self.views, &self.origin_filter, &snapshot, &row)?
-            {
-                continue;
-            }
-            passed.push(event);
-        }
-
-        Ok(EventBatch {
-            events: passed,
-            end,
-        })
     }
 
     fn event_at(&self, position: Position) -> Result<Option<StoredEvent>, ReadError> {
@@ -224,7 +200,7 @@ impl EventProvider for NodeEvents {
             let end = events
                 .last()
                 .map_or(durable.max(after), |event| event.position);
-            return self.filtered(events, end);
+            return Ok(EventBatch { events, end });
         }
 
         let (events, end) = match self.views.events(after, limit) {
@@ -235,7 +211,7 @@ impl EventProvider for NodeEvents {
         };
         self.recent
             .record_store_read(self.views.reader.last_position().unwrap_or(end));
-        self.filtered(events, end)
+        Ok(EventBatch { events, end })
     }
 
     fn node_changes(&self) -> Option<watch::Receiver<NodeChangeCounts>> {

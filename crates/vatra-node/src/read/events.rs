@@ -1,7 +1,7 @@
 //! Event streams for subscribers and sinks.
 //!
 //! The hub applies the caller's clearance to each event, because it must turn a record that the subscriber can no longer
-//! see into a `left` event. The quarantine is applied below the hub, in `event_provider.rs`.
+//! see into a `left` event.
 
 use bytes::Bytes;
 use vatra_model::schema::enums::Tlp;

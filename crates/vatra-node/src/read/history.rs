@@ -160,7 +160,7 @@ fn history_item(
 
 /// The emitted and unretracted changes of a record and its parts.
 struct EffectiveChanges {
-    /// The position at which each change was first emitted since its last retraction. `None` if no log has been revoked,
+    /// The position at which each change was first emitted since its last retraction. `None` if no log has been cut off,
     /// in which case all changes are effective.
     positions: Option<BTreeMap<ChangeLocation, Position>>,
     count: u64,
@@ -173,7 +173,7 @@ impl EffectiveChanges {
         whole: &RecordWithParts,
     ) -> anyhow::Result<EffectiveChanges> {
         let all = whole.all_positions(snapshot)?;
-        if !views.origins.has_revocations() {
+        if !views.origins.may_have_retractions() {
             return Ok(EffectiveChanges {
                 positions: None,
                 count: all.len() as u64,
@@ -185,7 +185,7 @@ impl EffectiveChanges {
             let row = stream_row(snapshot, position)?;
             if is_retraction(&row) {
                 positions.remove(&ChangeLocation::of(&row));
-            } else if !views.is_revoked(snapshot, &row)? {
+            } else if !views.is_void(snapshot, &row)? {
                 positions
                     .entry(ChangeLocation::of(&row))
                     .or_insert(position);

@@ -25,7 +25,7 @@ impl VisibleRecords<'_> {
         let Some(View::Alert(alert)) = self.views.user_view(&snapshot, id)? else {
             return Ok(None);
         };
-        if !self.shows(id, alert.tlp)? {
+        if !self.shows(alert.tlp) {
             return Ok(None);
         }
 

@@ -319,7 +319,7 @@ impl Matcher<'_> {
             Err(error) if error.is_io() => return Err(error.into()),
             _ => return Ok(Vec::new()),
         };
-        if !self.records.shows(id, alert.tlp)? {
+        if !self.records.shows(alert.tlp) {
             return Ok(Vec::new());
         }
 

@@ -39,26 +39,9 @@ impl VisibleRecords<'_> {
         Ok(records)
     }
 
-    /// Counts the records within the caller's clearance that each quarantine rule withholds, by the rule's index.
-    pub(crate) fn withheld_counts(&self) -> BTreeMap<usize, u64> {
-        let mut counts = BTreeMap::new();
-
-        for row in self.lock_listing().all() {
-            if let Some(rule) = row.withheld_by
-                && !row.is_hidden
-                && self.scope.is_cleared_for(row.summary.tlp)
-            {
-                *counts.entry(usize::from(rule)).or_default() += 1;
-            }
-        }
-
-        counts
-    }
-
     /// Computes record counts and a digest for each audience, over the sealed records within the caller's clearance.
     ///
-    /// Withheld records are included, because members compare these digests and a quarantine is local. The totals are
-    /// never stored, because they would reveal the audiences to anyone who can read the disk.
+    /// The totals are never stored, because they would reveal the audiences to anyone who can read the disk.
     pub(crate) fn audience_totals(&self) -> anyhow::Result<Vec<AudienceStatus>> {
         let is_counted =
             |row: &&ListRow| !row.is_hidden && row.summary.is_sealed && !row.summary.is_exercise;

@@ -2,20 +2,16 @@
 //!
 //! A caller sees a record if all of the following hold:
 //!
-//! 1. **Existence.** This node can decrypt the record, and it has not been erased, retracted or pruned. The projection
-//!    decides this for all callers alike.
+//! 1. **Existence.** This node can decrypt the record, and it has not been erased, retracted, pruned or withheld by a
+//!    quarantine. The projection decides this for all callers alike.
 //! 2. **Clearance.** The record's TLP label does not exceed the caller's clearance.
-//! 3. **Quarantine.** The record was not created by an origin that this site has quarantined (ADR 0076).
-//! 4. **Realm.** For TAXII and the feeds, the record is in the realm of the caller's token. Lists and streams select a
+//! 3. **Realm.** For TAXII and the feeds, the record is in the realm of the caller's token. Lists and streams select a
 //!    realm with a filter instead, which is not a permission.
 
 use vatra_api_types::Problem;
-use vatra_core::origin_quarantine::OriginFilter;
+
 use vatra_model::schema::enums::Tlp;
-use vatra_model::{Position, RecordId};
 use vatra_projection::listing::ListRow;
-use vatra_projection::views::Views;
-use vatra_store::{ReadError, Snapshot, StreamRow};
 
 use crate::caller::Caller;
 
@@ -23,61 +19,25 @@ use crate::caller::Caller;
 #[derive(Clone, Copy)]
 pub(super) struct Scope<'a> {
     caller: &'a Caller,
-    views: &'a Views,
-    quarantine: &'a OriginFilter,
 }
 
 impl<'a> Scope<'a> {
-    pub(super) fn new(
-        caller: &'a Caller,
-        views: &'a Views,
-        quarantine: &'a OriginFilter,
-    ) -> Scope<'a> {
-        Scope {
-            caller,
-            views,
-            quarantine,
-        }
+    pub(super) fn new(caller: &'a Caller) -> Scope<'a> {
+        Scope { caller }
     }
 
     /// Returns whether the caller sees the record of a row in the listing.
     ///
-    /// The listing can be one commit behind the store, so whatever is then loaded must pass [`Scope::shows`] too.
+    /// The listing can be one commit behind the store, so whatever is then loaded must be checked too.
     pub(super) fn shows_row(&self, row: &ListRow) -> bool {
-        !row.is_hidden && row.withheld_by.is_none() && self.is_cleared_for(row.summary.tlp)
-    }
-
-    /// Returns whether the caller sees a record that was loaded from `snapshot` with `label`.
-    pub(super) fn shows(
-        &self,
-        snapshot: &Snapshot,
-        record: RecordId,
-        label: Tlp,
-    ) -> Result<bool, ReadError> {
-        if !self.is_cleared_for(label) {
-            return Ok(false);
-        }
-
-        let rule = self
-            .quarantine
-            .rule_for(self.views, snapshot, record, Position(0))?;
-        Ok(rule.is_none())
+        !row.is_hidden && self.is_cleared_for(row.summary.tlp)
     }
 
     /// Returns whether the caller sees the record of `row`, or may have seen it before it was erased or relabelled.
     ///
     /// A consumer that keeps copies must receive a placeholder for such a record.
     pub(super) fn has_shown_row(&self, row: &ListRow) -> bool {
-        row.withheld_by.is_none() && self.is_cleared_for(row.lowest_tlp)
-    }
-
-    /// Applies [`shows_change`], for the latest edit of an exported record.
-    pub(super) fn shows_change(
-        &self,
-        snapshot: &Snapshot,
-        row: &StreamRow,
-    ) -> Result<bool, ReadError> {
-        shows_change(self.views, self.quarantine, snapshot, row)
+        self.is_cleared_for(row.lowest_tlp)
     }
 
     pub(super) fn is_cleared_for(&self, label: Tlp) -> bool {
@@ -89,18 +49,6 @@ impl<'a> Scope<'a> {
     pub(super) fn clearance(&self) -> Tlp {
         self.caller.clearance()
     }
-}
-
-/// Returns whether callers may learn of the change of `row`, which a quarantined origin may have written.
-///
-/// This does not depend on the caller, so event streams apply it once for all subscribers.
-pub(super) fn shows_change(
-    views: &Views,
-    quarantine: &OriginFilter,
-    snapshot: &Snapshot,
-    row: &StreamRow,
-) -> Result<bool, ReadError> {
-    Ok(!quarantine.withholds(views, snapshot, row)?)
 }
 
 /// The two separate sets of records that TAXII and the feeds serve.

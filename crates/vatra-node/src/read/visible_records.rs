@@ -52,7 +52,7 @@ pub(crate) struct RecordEntries {
 impl<'a> VisibleRecords<'a> {
     pub(super) fn new(driver: &'a DriverHandle, caller: &'a Caller) -> VisibleRecords<'a> {
         VisibleRecords {
-            scope: Scope::new(caller, &driver.views, &driver.origin_filter),
+            scope: Scope::new(caller),
             views: &driver.views,
             listing: &driver.listing,
             listing_changes: &driver.listing_changes,
@@ -67,7 +67,7 @@ impl<'a> VisibleRecords<'a> {
             return Ok(None);
         };
 
-        let is_shown = self.shows(id, view.summary().tlp)?;
+        let is_shown = self.shows(view.summary().tlp);
         Ok(is_shown.then_some(view))
     }
 
@@ -91,7 +91,7 @@ impl<'a> VisibleRecords<'a> {
             return Ok(None);
         };
 
-        let is_shown = self.shows(row.record, item.summary.tlp)?;
+        let is_shown = self.shows(item.summary.tlp);
         Ok(is_shown.then_some(item))
     }
 
@@ -106,13 +106,13 @@ impl<'a> VisibleRecords<'a> {
         };
 
         let view = ViewJson::of(&item);
-        let is_shown = view.summary.record_kind == kind && self.shows(id, view.summary.tlp)?;
+        let is_shown = view.summary.record_kind == kind && self.shows(view.summary.tlp);
         Ok(is_shown.then_some(view))
     }
 
-    /// Returns whether the caller sees what was derived from `record` while it was labelled `label`.
-    pub(crate) fn shows(&self, record: RecordId, label: Tlp) -> Result<bool, ReadError> {
-        self.scope.shows(&*self.snapshot()?, record, label)
+    /// Returns whether the caller sees what was derived from a record while it had `label`.
+    pub(crate) fn shows(&self, label: Tlp) -> bool {
+        self.scope.is_cleared_for(label)
     }
 
     /// Returns the row of a record.
@@ -226,7 +226,7 @@ impl<'a> VisibleRecords<'a> {
         }
     }
 
-    /// Returns the changes of `alert` that have not been revoked, each as an entry and an index in it. Returns none if
+    /// Returns the changes of `alert` that are in effect, each as an entry and an index in it. Returns none if
     /// they cannot be read.
     pub(crate) fn changes_of(&self, alert: &AlertView) -> Vec<(Arc<DecodedEntry>, u16)> {
         let Ok(snapshot) = self.snapshot() else {
@@ -237,7 +237,7 @@ impl<'a> VisibleRecords<'a> {
             .views
             .changes_of(&snapshot, alert.id)
             .unwrap_or_default();
-        changes.retain(|(entry, _)| !self.views.is_past_end(entry));
+        changes.retain(|(entry, _)| !self.views.is_excluded(entry));
         changes
     }
 

@@ -150,6 +150,7 @@ impl<'a> LabelAudit<'a> {
                 | Kind::Stale
                 | Kind::StoreFull
                 | Kind::QuotaExceeded
+                | Kind::BudgetExhausted
                 | Kind::Busy
                 | Kind::Unavailable => None,
             },

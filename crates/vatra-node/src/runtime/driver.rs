@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use parking_lot::RwLock;
 use tokio::sync::{Notify, oneshot, watch};
 use vatra_core::local::{CallOptions, LocalOp, LocalResult};
-use vatra_core::origin_quarantine::OriginFilter;
+
 use vatra_core::{CoreInput, ImportResult, NodeCore, ReaderUpdate, SealingConfig};
 use vatra_model::pack::Packer;
 use vatra_model::{CheckedEntry, NodeKey, Position, WallMs};
@@ -111,15 +111,13 @@ pub(crate) struct DriverHandle {
     pub(crate) listing: Arc<RwLock<Listing>>,
     /// Incremented after every change to the listing.
     pub(crate) listing_changes: AtomicU64,
-    /// Incremented after every change to the quarantine rules.
-    pub(crate) quarantine_changes: AtomicU64,
+
     pub(crate) search: SearchIndex,
     pub(crate) served: ServedFile,
     pub(crate) recent: Arc<RecentEvents>,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) suppressions: Arc<Suppressions>,
-    /// The rules that withhold the records of quarantined origins from readers.
-    pub(crate) origin_filter: Arc<OriginFilter>,
+
     pub(crate) scrub: Arc<Scrub>,
     pub(crate) audit: AuditWriter,
     pub(crate) durable: watch::Sender<Position>,
@@ -158,25 +156,6 @@ impl DriverHandle {
             .map(|()| response)
     }
 
-    /// Applies the quarantine rules to the records in `listing` that were created at `from` or later.
-    pub(crate) fn withhold_quarantined(&self, listing: &mut Listing, from: Position) {
-        let snapshot = if self.origin_filter.rules().is_empty() {
-            None
-        } else {
-            self.views.reader.snapshot().ok()
-        };
-
-        // A record that cannot be read here cannot be served either.
-        listing.withhold(from, |row| {
-            let snapshot = snapshot.as_ref()?;
-            let rule = self
-                .origin_filter
-                .rule_for(&self.views, snapshot, row.record, row.latest)
-                .ok()??;
-            u8::try_from(rule).ok()
-        });
-    }
-
     /// Publishes a committed update to the listing and the event cache. Returns the position of its last event, which
     /// the caller must announce to subscribers.
     fn publish_update(&self, update: ReaderUpdate, at: WallMs) -> Option<Position> {
@@ -201,7 +180,6 @@ impl DriverHandle {
         let has_removals =
             update.stale_to.is_some() || !update.hidden.is_empty() || !update.pruned.is_empty();
         let has_changes = has_removals || !summaries.is_empty();
-        let first = summaries.first().map(|(_, position, _)| *position);
 
         let responses = update
             .events
@@ -210,10 +188,6 @@ impl DriverHandle {
         let responses = BTreeSet::from_iter(responses.map(|event| event.position));
         for (record, position, summary) in summaries {
             listing.apply(record, position, at, summary, responses.contains(&position));
-        }
-
-        if let Some(first) = first {
-            self.withhold_quarantined(&mut listing, first);
         }
 
         for record in update.hidden.iter() {
@@ -479,8 +453,8 @@ impl Driver {
                 not_before: self.core.not_before(),
                 served: self.shared.served.get(),
             };
-            let mut listing = Listing::load_with(&self.shared.views, bounds)?;
-            self.shared.withhold_quarantined(&mut listing, Position(0));
+            let listing = Listing::load_with(&self.shared.views, bounds)?;
+
             *self.shared.listing.write() = listing;
             self.shared.listing_changes.fetch_add(1, Ordering::Release);
             self.shared.search.note_reload();
@@ -494,17 +468,8 @@ impl Driver {
         }
 
         self.quarantine_changes.mark_unchanged();
-        if self
-            .core
-            .set_quarantined(self.shared.site.read(|state| state.quarantined()))
-        {
-            let mut listing = self.shared.listing.write();
-            self.shared.withhold_quarantined(&mut listing, Position(0));
-            self.shared
-                .quarantine_changes
-                .fetch_add(1, Ordering::Release);
-            self.shared.listing_changes.fetch_add(1, Ordering::Release);
-        }
+        let rules = self.shared.site.read(|state| state.quarantined());
+        self.core.set_quarantine(rules);
     }
 
     fn allocate_id(&mut self) -> u64 {

@@ -230,15 +230,21 @@ impl Ingest {
                 vec![(Weight::small(Producer::of(node)), input)]
             }
             Message::Site { bytes } => {
-                let site = self
-                    .site
-                    .as_ref()
-                    .filter(|(_, me)| trust.node(&node).is_some_and(|by| is_sibling(me, by)));
-                let (site, _) = site.ok_or(Reject::Unexpected(
-                    "site message from another site or on the wrong lane",
+                let site = self.site.as_ref().filter(|(_, me)| {
+                    trust
+                        .node(&node)
+                        .is_some_and(|by| is_sibling(me, by) && !by.is_relay)
+                });
+                let (site, me) = site.ok_or(Reject::Unexpected(
+                    "site message from another site, from a relay or on the wrong lane",
                 ))?;
-                site.receive(node, &bytes)
-                    .map_err(|error| malformed(error.to_string()))?;
+
+                let received = if me.is_relay {
+                    site.receive_policy(&bytes)
+                } else {
+                    site.receive(node, &bytes)
+                };
+                received.map_err(|error| malformed(error.to_string()))?;
                 Vec::new()
             }
             message => {

@@ -178,7 +178,6 @@ impl NodeRuntime {
         core.set_serial_allocator(serials.clone());
 
         core.set_workers(start_workers()?);
-        core.restore_quarantined(site.read(|state| state.quarantined()))?;
 
         let served = ServedFile::load(&config.dir);
         let bounds = ClockBounds {
@@ -194,14 +193,14 @@ impl NodeRuntime {
             charter_changed: Notify::new(),
             listing: Arc::new(RwLock::new(Listing::load_with(core.views(), bounds)?)),
             listing_changes: 0.into(),
-            quarantine_changes: 0.into(),
+
             search: SearchIndex::default(),
             served,
             recent: Arc::new(RecentEvents::starting_at(end)),
             views: core.views().clone(),
             metrics,
             suppressions: core.suppressions().clone(),
-            origin_filter: core.origin_filter().clone(),
+
             scrub: Arc::new(Scrub::default()),
             audit: AuditWriter::start(config.dir.clone())?,
             durable: watch::Sender::new(end),
@@ -215,7 +214,6 @@ impl NodeRuntime {
             serials,
         });
 
-        shared.withhold_quarantined(&mut shared.listing.write(), vatra_model::Position(0));
         let address_book = AddressBook::load(reader)?;
         mesh.restore_names(address_book.names().clone());
 

@@ -65,6 +65,10 @@ fn is_replaced(trust: &Trust, node: &NodeCertificate) -> bool {
 
 impl Host for SiteHost {
     fn siblings(&self) -> Vec<Sibling> {
+        if self.me.is_relay {
+            return Vec::new();
+        }
+
         let trust = self.trust();
         let mut newest: BTreeMap<&str, &NodeCertificate> = BTreeMap::new();
         let others = trust
@@ -81,10 +85,31 @@ impl Host for SiteHost {
             key: other.key,
             is_linked: self.links.is_linked(&other.key),
         };
-        newest.into_values().map(sibling).collect()
+        newest
+            .into_values()
+            .filter(|other| !other.is_relay)
+            .map(sibling)
+            .collect()
+    }
+
+    fn linked_relays(&self) -> Vec<NodeKey> {
+        if self.me.is_relay {
+            return Vec::new();
+        }
+
+        self.trust()
+            .nodes()
+            .filter(|other| other.is_relay && is_sibling(&self.me, other))
+            .map(|relay| relay.key)
+            .filter(|relay| self.links.is_linked(relay))
+            .collect()
     }
 
     fn may_have_more_siblings(&self) -> bool {
+        if self.me.is_relay {
+            return false;
+        }
+
         let trust = self.trust();
         let Some(member) = trust.charter().current().member(self.me.member) else {
             return false;

@@ -89,6 +89,16 @@ pub(crate) async fn apply_restored_revocations(dir: &Path, site: &Site) {
     }
 }
 
+/// Reduces the ledger of a node that becomes a relay to the site's token revocations and quarantine rules.
+pub(crate) fn keep_policy(dir: &Path) -> anyhow::Result<()> {
+    let SavedLedger::Current(bytes) = load(dir, true) else {
+        return Ok(mark_new_node(dir)?);
+    };
+
+    let state = codec::decode_serde::<SiteState>(&bytes, "the site's state")?;
+    Ok(save(dir, &codec::encode_serde(&state.policy()))?)
+}
+
 pub(super) fn save(dir: &Path, bytes: &[u8]) -> io::Result<()> {
     let content = [&Sha256::digest(bytes)[..], bytes].concat();
     replace_file(&dir.join(SITE_STATE_FILE), &content)

@@ -155,11 +155,15 @@ impl SerialNumbers {
 
         // Each site has its own counter, so include the site name unless it equals the member code.
         let name = me.site.to_uppercase();
-        let site_prefix = if name == member {
+        let mut site_prefix = if name == member {
             String::new()
         } else {
             format!("{name}-")
         };
+        // A relay does not share its site's counter.
+        if me.is_relay {
+            site_prefix += &format!("{}-", me.node.to_uppercase());
+        }
 
         let pool = Pool {
             block_size: BLOCK_MIN,

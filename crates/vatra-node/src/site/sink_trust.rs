@@ -1,13 +1,13 @@
 //! Encryption and authentication of the sinks in the site's state (ADR 0061).
 //!
-//! Every node of a site can write to that state, including a relay-only node that is not trusted with sealed records.
-//! A node therefore delivers a sink only if it can verify where the sink came from:
+//! That state is in every backup and outlives the nodes that wrote it. A node therefore delivers a sink only if it can
+//! verify where the sink came from:
 //!
 //! - The creating node signs the sink's name, settings and configuration, so the sink stops when that node is revoked.
 //! - The configuration is encrypted with a key derived from the member's sealing key. A tag under the same key covers
 //!   the version and the paused state, so a node without the key can neither replay nor resume a sink.
-//! - A relay-only node encrypts its sinks for itself. No other node delivers such a *local* sink, and it never receives
-//!   sealed records.
+//!
+//! A relay-only node shares no sinks with its site. Its own keys take the place of the sealing keys (ADR 0101).
 //!
 //! Sources are protected in the same way, and count as sinks in this module (ADR 0084).
 
@@ -117,8 +117,7 @@ pub(crate) struct SinkSummary {
     pub(crate) tlp: Tlp,
     /// Whether the sink receives the audit log instead of records.
     pub(crate) audit: bool,
-    /// Whether the sink was created on a relay-only node.
-    pub(crate) is_local: bool,
+
     /// Certificate of the creating node, in base64.
     certificate: String,
     /// Name of the creating token.
@@ -133,8 +132,8 @@ pub(crate) struct OpenedSink {
     config: Connector,
     /// The creator's signature, followed by the encoded configuration.
     signed: Vec<u8>,
-    /// The public sealing key under which the sink is encrypted, or `None` for a local sink.
-    key: Option<[u8; 32]>,
+    /// The public sealing key under which the sink is encrypted.
+    key: [u8; 32],
     /// Whether this node has evidence that the sink was not written with a sealing key that had already been replaced.
     pub(crate) is_trusted: bool,
 }
@@ -214,13 +213,12 @@ fn tagged_bytes(name: &str, sink: &Subscription) -> Vec<u8> {
 }
 
 impl SinkAuthority {
-    /// Returns whether this node has no sealing key at all.
-    pub(crate) fn is_relay(&self) -> bool {
-        self.sealing.is_empty()
-    }
-
     /// Returns the member's current public sealing key, if this node has its secret.
     pub(crate) fn current_key(&self) -> Option<[u8; 32]> {
+        if self.config.is_relay_only {
+            return Some(self.own[0].key.0);
+        }
+
         self.trust
             .charter()
             .sealing_key(self.config.member)
@@ -228,7 +226,7 @@ impl SinkAuthority {
     }
 
     /// Writes the settings, secret and tag of a sink that this node and `token` create. `sink` must already have its
-    /// version and paused state. Without the current sealing key, the sink is local.
+    /// version and paused state. Without the current sealing key, no node can deliver the result.
     pub(crate) fn create(
         &self,
         name: &str,
@@ -242,7 +240,7 @@ impl SinkAuthority {
             receiver: config.receiver(),
             tlp: config.tlp(),
             audit: matches!(config, Connector::Sink(sink) if sink.audit),
-            is_local: self.current_key().is_none(),
+
             certificate: String::new(),
             token: token.name.clone(),
             token_tag: token_tag(&self.own[0], token),
@@ -253,7 +251,13 @@ impl SinkAuthority {
             token: None,
             sink: Some(summary),
         };
-        self.sign(name, sink, settings, config, self.current_key());
+        self.sign(
+            name,
+            sink,
+            settings,
+            config,
+            self.current_key().unwrap_or_default(),
+        );
     }
 
     /// Signs a sink with this node's current key, and encrypts it with the sealing key `key`.
@@ -263,7 +267,7 @@ impl SinkAuthority {
         sink: &mut Subscription,
         mut settings: Settings,
         config: &Connector,
-        key: Option<[u8; 32]>,
+        key: [u8; 32],
     ) {
         if let Some(summary) = &mut settings.sink {
             summary.certificate = BASE64_STANDARD.encode(self.config.certificate.encode());
@@ -294,19 +298,16 @@ impl SinkAuthority {
         (is_same && is_permitted).then_some(token)
     }
 
-    fn encrypt(&self, name: &str, sink: &mut Subscription, signed: &[u8], key: Option<[u8; 32]>) {
-        let key = key
-            .and_then(|key| self.sealing.get(&key))
-            .unwrap_or(&self.own[0].settings);
+    fn encrypt(&self, name: &str, sink: &mut Subscription, signed: &[u8], key: [u8; 32]) {
+        let key = self.sealing.get(&key).unwrap_or(&self.own[0].settings);
         sink.secret = key.seal(signed);
         sink.tag = key.tag(&tagged_bytes(name, sink)).to_vec();
     }
 
     /// Authenticates a new version or paused state of a sink that keeps its creator. Moves it to the current sealing key.
     pub(crate) fn authenticate(&self, name: &str, sink: &mut Subscription, opened: &OpenedSink) {
-        if let Some(key) = opened.key {
-            self.encrypt(name, sink, &opened.signed, self.current_key().or(Some(key)));
-        }
+        let key = self.current_key().unwrap_or(opened.key);
+        self.encrypt(name, sink, &opened.signed, key);
     }
 
     /// Returns the automatic change that `sink` needs after its token was revoked or a key was rotated, if any.
@@ -331,7 +332,7 @@ impl SinkAuthority {
             return must_pause.then_some(revised);
         };
 
-        let key = opened.key.map(|key| self.current_key().unwrap_or(key));
+        let key = self.current_key().unwrap_or(opened.key);
         let has_current_keys = !inspection.has_retired_creator && key == opened.key;
         if !must_pause && (sink.is_unconfirmed || has_current_keys) {
             return None;
@@ -350,27 +351,17 @@ impl SinkAuthority {
         &self,
         name: &str,
         sink: &Subscription,
-        summary: &SinkSummary,
         creator: &SignedCertificate,
     ) -> Result<OpenedSink, String> {
         let creator = creator.certificate();
         let own = self.own.iter().find(|own| own.key == creator.key);
-        let (key, signed) = if summary.is_local {
-            let own = own.ok_or_else(|| {
-                format!("only the relay-only node {} can deliver it", creator.node)
-            })?;
-            (None, own.settings.open(&sink.secret).ok())
-        } else if self.is_relay() {
-            return Err("this node has no sealing key".to_owned());
-        } else {
-            let tagged = tagged_bytes(name, sink);
-            let (public, key) = self
-                .sealing
-                .iter()
-                .find(|(_, key)| key.verifies(&tagged, &sink.tag))
-                .ok_or("it was not written with any sealing key that this node has")?;
-            (Some(*public), key.open(&sink.secret).ok())
-        };
+        let tagged = tagged_bytes(name, sink);
+        let (&key, secret) = self
+            .sealing
+            .iter()
+            .find(|(_, key)| key.verifies(&tagged, &sink.tag))
+            .ok_or("it was not written with any sealing key that this node has")?;
+        let signed = secret.open(&sink.secret).ok();
 
         let verify = |signed: Vec<u8>| {
             let (signature, payload) = signed.split_first_chunk()?;
@@ -381,7 +372,7 @@ impl SinkAuthority {
                 .ok()?;
 
             let config = serde_json::from_slice(payload).ok()?;
-            let is_current = key == self.trust.charter().sealing_key(self.config.member);
+            let is_current = Some(key) == self.current_key();
             Some(OpenedSink {
                 config,
                 signed,
@@ -420,11 +411,11 @@ impl SinkAuthority {
         let own = self.own.iter().position(|own| own.key == creator.key);
         inspection.creator.clone_from(&creator.node);
         inspection.has_retired_creator = own > Some(0);
-        // Whoever can revoke a token must not be able to blind the audit trail in that way.
+        // Whoever can revoke a token or a key must not be able to blind the audit trail in that way.
         inspection.has_revoked_token =
             own.is_some() && !summary.audit && self.creating_token(summary).is_none();
 
-        match self.open(name, sink, summary, &certificate) {
+        match self.open(name, sink, &certificate) {
             Ok(mut opened) => {
                 opened.is_trusted |= was_trusted;
                 inspection.obstacle = self.obstacle(&opened);
@@ -436,7 +427,9 @@ impl SinkAuthority {
         let is_admitted = (creator.member, &creator.site)
             == (self.config.member, &self.config.site)
             && charter.admit(&certificate).is_ok();
-        inspection.hold = if !is_admitted && !inspection.has_retired_creator {
+        inspection.hold = if summary.audit {
+            None
+        } else if !is_admitted && !inspection.has_retired_creator {
             Some(format!(
                 "the key of node {}, which created it, was revoked",
                 creator.node
@@ -534,7 +527,14 @@ impl SinkInspector {
             return known.clone();
         }
 
-        let sealing = config.sealing.keys.settings_keys().collect();
+        let sealing = if config.is_relay_only {
+            own_keys(&config.dir, &config.key)
+                .into_iter()
+                .map(|own| (own.key.0, own.settings))
+                .collect()
+        } else {
+            config.sealing.keys.settings_keys().collect()
+        };
         let authority = Arc::new(SinkAuthority {
             config,
             trust,

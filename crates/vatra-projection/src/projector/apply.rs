@@ -67,11 +67,19 @@ impl Projector {
         };
 
         inject_faults(&change);
-        if let Some(copy) = FollowUp::of_copy(record, &change) {
+        let is_withheld = self.views.origins.is_withheld(&decoded);
+        if let Some(copy) = FollowUp::of_copy(record, &change)
+            && !is_withheld
+        {
             round.out.commit.index.push((copy.key(), Some(Vec::new())));
         }
 
-        match self.apply_or_create(round, entry_index, index, record, &change) {
+        let result = if is_withheld {
+            self.withhold(round, &decoded, index, record, &change)
+        } else {
+            self.apply_or_create(round, entry_index, index, record, &change)
+        };
+        match result {
             Err(error) if !error.is_io() => {
                 // The stored record is corrupt. Defer the change, so that it does not block the rest of the log.
                 self.metrics.deferred.inc();
@@ -134,6 +142,7 @@ impl Projector {
         let result = match record.missing_dependency(authored) {
             Some(dependency) => {
                 state.add_pending(record_id, dependency, pending());
+                self.restrict_and_emit(round, &mut state, record_id, pending(), change);
                 Ok(())
             }
             None => match record.apply(authored) {

@@ -90,7 +90,7 @@ impl Projector {
         }
     }
 
-    /// Applies one pending change. Returns it if it was merged into the record.
+    /// Applies one pending change. Returns it if it was merged into the record, or restricts it.
     fn apply_pending(
         &mut self,
         round: &mut Round<'_>,
@@ -117,11 +117,15 @@ impl Projector {
 
         self.crash_marker.begin(pending.entry.hash);
         inject_faults(&change);
+        if self.views.origins.is_withheld(&pending.entry) {
+            return self.restrict(state, pending, &change);
+        }
+
         let record = state.record.as_mut().expect("record should be loaded");
         let authored = pending.entry.authored(pending.index, &change);
         if let Some(dependency) = record.missing_dependency(authored) {
-            state.add_pending(record_id, dependency, pending);
-            return None;
+            state.add_pending(record_id, dependency, pending.clone());
+            return self.restrict(state, pending, &change);
         }
 
         state.is_edited = true;
@@ -139,7 +143,11 @@ impl Projector {
                 let reason = record
                     .suppression_reason(pending.section, &pending.id)
                     .map(Reason::Suppressed);
-                Some(UnblockedChange { pending, reason })
+                Some(UnblockedChange {
+                    pending,
+                    reason,
+                    is_restriction: false,
+                })
             }
         }
     }

@@ -654,7 +654,12 @@ impl RebuiltRecord {
         for (row, entry, change) in self.rows {
             let index = row.change_index;
             let id = entry.change_id(row.change_index);
-            let is_kept = view.is_some() && change.is_some() && !self.missing.contains_key(&id);
+            let is_restriction = state
+                .record
+                .as_ref()
+                .is_some_and(|after| after.is_restricted_by(&id));
+            let is_applied = is_restriction || !self.missing.contains_key(&id);
+            let is_kept = view.is_some() && change.is_some() && is_applied;
 
             // A record's first row has no history row, so delete the history row of the change that becomes first.
             if !is_kept || state.id.created == Position(0) {

@@ -189,7 +189,7 @@ impl Projector {
         let header = &decoded.entry.header;
         if !self.crash_marker.may_decode_in_parallel()
             || self.skip_reason(round, decoded).is_some()
-            || self.views.is_past_end(decoded)
+            || self.views.is_excluded(decoded)
             || (decoded.is_sealed() && decoded.key().is_none())
             // The charter may change the views of a member that has left.
             || self.views.origins.charter_if_left(decoded.origin.member).is_some()

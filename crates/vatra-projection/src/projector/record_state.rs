@@ -48,6 +48,8 @@ pub(super) struct UnblockedChange {
     pub(super) pending: PendingChange,
     /// The reason the change is suppressed, if it is.
     pub(super) reason: Option<Reason>,
+    /// Whether only its label or its ending was applied.
+    pub(super) is_restriction: bool,
 }
 
 impl Projector {
@@ -263,7 +265,13 @@ impl RecordState {
         mut payload: EventPayload,
         unblocked: Vec<UnblockedChange>,
     ) {
-        for UnblockedChange { pending, reason } in unblocked {
+        let has_ended = payload.now.is_some_and(|now| now.status.is_terminal());
+        for UnblockedChange {
+            pending,
+            reason,
+            is_restriction,
+        } in unblocked
+        {
             let entry = pending.entry;
             let index = pending.index;
             if let Some(reason) = reason {
@@ -271,10 +279,15 @@ impl RecordState {
             }
 
             let event_type = match entry.change(index) {
+                // The withheld ending of a co-writer has no effect.
+                _ if is_restriction && !has_ended => updated_type(kind),
                 Ok(change) if reason.is_none() => edited_type(&change, kind),
                 _ => updated_type(kind),
             };
             self.id.latest = round.emit(&entry, index, record, event_type, payload.clone());
+            if is_restriction {
+                round.mark_restriction();
+            }
             payload.before = None;
         }
     }

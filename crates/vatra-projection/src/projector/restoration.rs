@@ -24,7 +24,7 @@ const ENTRIES_MAX: usize = 64;
 /// Key prefix of the rows that mark a record whose create is hidden but not deleted. The record ID follows.
 const GRACE_PREFIX: &[u8] = b"grace/";
 
-/// Returns whether `record` is hidden by a statement that is not due, so that a revocation can still restore it.
+/// Returns whether `record` is withheld, or hidden by a statement that is not due, and so can still be restored.
 ///
 /// # Errors
 /// Fails if the store cannot be read.
@@ -206,6 +206,7 @@ impl Projector {
                         header.seq.0 + 1,
                     );
                 }
+                (false, false) if self.views.origins.is_withheld(&entry) => {}
                 (false, false) => round.mark_grace_period(&entry, index, false)?,
             }
         }
@@ -236,11 +237,14 @@ impl Projector {
         let count = round.out.events.len();
         self.project_changes(round, skip_reason, Vec::new())?;
 
-        let latest = BTreeMap::from_iter(
-            round.out.events[count..]
-                .iter()
-                .map(|event| (event.record, event.clone())),
-        );
+        let events = round.out.events[count..].to_vec();
+        Projector::emit_restoration_notices(round, events);
+        Ok(())
+    }
+
+    /// Adds a notice for each record in `events`, which the round has emitted for the second time.
+    pub(super) fn emit_restoration_notices(round: &mut Round<'_>, events: Vec<StoredEvent>) {
+        let latest = BTreeMap::from_iter(events.into_iter().map(|event| (event.record, event)));
         for event in latest.into_values() {
             let row = round
                 .out
@@ -276,8 +280,6 @@ impl Projector {
                 ..event
             });
         }
-
-        Ok(())
     }
 
     /// Records that an entry of the batch is no longer missing. Returns `false` if it is a refetched entry that must be

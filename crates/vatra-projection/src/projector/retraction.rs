@@ -4,29 +4,37 @@
 //! rebuilt without it. Both steps run incrementally and record their progress in index rows, so that commits stay small
 //! and a crash loses no work. Subscribers receive a retraction for every affected change that had an event.
 //! If a later charter raises the end, the same scan applies the entries that have become valid again.
+//!
+//! A quarantine is a local end of an origin's logs, and its start and its release use the same scan (ADR 0100).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
 
 use vatra_model::charter::{Charter, LogEnd};
 use vatra_model::fork::stray_log;
 use vatra_model::limits::STRAYS_MAX;
 use vatra_model::view::Summary;
 use vatra_model::{Change, ChangeId, EntryHash, LogId, RecordId, RecordKind, Seq, codec};
-use vatra_record::{MissingDependency, Record};
-use vatra_store::{PAGE_ROWS_MAX, PageLimits, ReadError, Snapshot, StreamRow};
+use vatra_record::{MissingDependency, Record, may_restrict};
+use vatra_store::{Commit, PAGE_ROWS_MAX, PageLimits, ReadError, Snapshot, StreamRow};
 use vatra_stream::EventType;
 
 use super::Projector;
 use super::departures::DepartureScan;
 use super::parts::alert_of;
 use super::record_state::RecordState;
-use super::round::{EventPayload, Round, decrement_count, increment_count, record_of};
+use super::round::{
+    EventPayload, Round, created_type, decrement_count, increment_count, record_of, updated_type,
+};
+use crate::entry_codec::unpack_header;
 use crate::error::{Context, catch_panic};
 use crate::key_ring::KeyState;
 use crate::pending::{ChangeLocation, PendingChange, section_of};
+use crate::quarantine::Quarantine;
 use crate::views::{
-    AppliedRetraction, DecodedEntry, RETRACT_PREFIX, all_positions, event_type, tombstone_json,
+    AppliedRetraction, DecodedEntry, RETRACT_PREFIX, all_positions, event_type, has_position,
+    is_restriction, tombstone_json,
 };
 use crate::{ProjectionError, Result};
 
@@ -34,10 +42,13 @@ use crate::{ProjectionError, Result};
 const SCAN_PREFIX: &[u8] = b"ended/";
 /// Maximum number of entries that one commit scans.
 const SCAN_ENTRIES_MAX: usize = 64;
+/// Number of changes after which a commit scans no further entries.
+const SCAN_CHANGES: usize = 256;
+
 /// Maximum number of scan steps in one commit, if they find nothing. A cutoff can end thousands of logs.
 const SCAN_LOGS_MAX: usize = 128;
 /// Maximum number of entry bytes that one commit scans.
-const SCAN_BYTES_MAX: usize = 4 << 20;
+const SCAN_BYTES_MAX: usize = 1 << 20;
 /// Maximum number of records that one commit rebuilds. Each may be large and emit several events.
 const RECORDS_MAX: usize = if cfg!(test) { 4 } else { 64 };
 /// Maximum number of changes that one commit retracts.
@@ -53,13 +64,20 @@ pub(super) struct LogScan {
     next_stray: Option<u32>,
     /// The lowest earlier end, if the entries between it and `end` may still be retracted.
     raised_from: Option<LogEnd>,
-    /// Whether an entry could not be decrypted because its sealing key was removed. The scan must then be repeated.
+    /// The lowest sequence number that a change of the quarantine has withheld or released.
+    quarantine_from: Option<u64>,
+    /// Whether an entry could not be read, usually because its sealing key was removed. The scan must then be repeated.
     has_locked: bool,
 }
 
 impl LogScan {
     /// Returns the scan that brings the views in line with `end`, given the `saved` progress of an earlier scan.
     fn of(end: LogEnd, saved: Option<LogScan>) -> LogScan {
+        let incomplete = saved
+            .as_ref()
+            .filter(|saved| saved.is_unfinished() || saved.has_locked);
+        let quarantine_from = incomplete.and_then(|saved| saved.quarantine_from);
+
         let lowest = match saved {
             Some(saved) if saved.end == end && !saved.has_locked => return saved,
             Some(saved) => match &saved.raised_from {
@@ -76,9 +94,10 @@ impl LogScan {
         let first = unaffected.prefix().map_or(0, |prefix| prefix.last.0);
         LogScan {
             end,
-            next: Some(first),
+            next: Some(first.min(quarantine_from.unwrap_or(u64::MAX))),
             next_stray: Some(0),
             raised_from,
+            quarantine_from,
             has_locked: false,
         }
     }
@@ -86,6 +105,108 @@ impl LogScan {
     fn is_unfinished(&self) -> bool {
         self.next.is_some() || self.next_stray.is_some()
     }
+
+    /// Reads the saved progress of `log`. A corrupt row is ignored, and the log is then scanned again.
+    fn read(snapshot: &Snapshot, log: LogId) -> Result<Option<LogScan>> {
+        match snapshot.index(&[SCAN_PREFIX, &log.0].concat()) {
+            Ok(Some(row)) => Ok(codec::decode(&row, "the scan progress of a revoked log").ok()),
+            Ok(None) | Err(ReadError::Corrupt(_)) => Ok(None),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    fn save(&self, log: LogId, commit: &mut Commit) {
+        let key = [SCAN_PREFIX, &log.0].concat();
+        commit.index.push((key, Some(codec::encode(self))));
+    }
+
+    /// Extends the scan to all entries from `seq` on, because the quarantine has changed for them.
+    fn rewind(&mut self, seq: u64) {
+        if !self.is_unfinished() {
+            self.raised_from = None;
+            self.quarantine_from = None;
+        }
+
+        self.quarantine_from = Some(self.quarantine_from.map_or(seq, |earlier| earlier.min(seq)));
+        self.next = Some(self.next.map_or(seq, |next| next.min(seq)));
+        self.next_stray = Some(0);
+    }
+
+    /// Advances past up to `entries_max` entries of `log` from `from` on, and returns their locations.
+    fn next_entries(
+        &mut self,
+        snapshot: &Snapshot,
+        log: LogId,
+        from: u64,
+        entries_max: usize,
+    ) -> Result<Vec<(LogId, Seq)>> {
+        let limits = PageLimits {
+            rows_max: entries_max,
+            bytes_max: SCAN_BYTES_MAX,
+        };
+        let page = snapshot.entries(log, Seq(from), Seq(u64::MAX), limits)?;
+        for corruption in &page.corrupt {
+            tracing::error!(%log, %corruption, "corrupt entry past the end of a revoked log; its changes cannot be retracted");
+            self.has_locked |= self.quarantine_from.is_some();
+        }
+        self.next = page
+            .last
+            .and_then(Seq::next)
+            .filter(|_| page.has_more)
+            .map(|next| next.0);
+
+        let mut locations = Vec::new();
+        let mut changes = 0;
+        for row in &page.rows {
+            if changes >= SCAN_CHANGES {
+                self.next = Some(row.seq.0);
+                break;
+            }
+
+            changes +=
+                unpack_header(&row.bytes).map_or(0, |(header, _)| usize::from(header.change_count));
+            locations.push((log, row.seq));
+        }
+        Ok(locations)
+    }
+
+    /// Advances past the next affected stray of `log` from the index `number` on, and returns its location.
+    fn next_stray(
+        &mut self,
+        snapshot: &Snapshot,
+        log: LogId,
+        number: u32,
+    ) -> Result<Option<(LogId, Seq)>> {
+        let limits = PageLimits {
+            rows_max: STRAYS_MAX,
+            bytes_max: SCAN_BYTES_MAX,
+        };
+        let strays = snapshot.strays(log, limits)?.rows;
+
+        self.next_stray = None;
+        for (index, stray) in (0..).zip(&strays).skip(number as usize) {
+            let mut ends = self.raised_from.iter().chain([&self.end]);
+            if self.quarantine_from.is_some() || ends.any(|end| !end.covers(stray.seq, stray.hash))
+            {
+                self.next_stray = Some(index + 1);
+                return Ok(Some((stray_log(log, stray.hash), stray.seq)));
+            }
+        }
+        Ok(None)
+    }
+}
+
+/// Returns the end of a log that no cutoff applies to.
+fn unlimited() -> LogEnd {
+    LogEnd::after(Seq(u64::MAX), EntryHash::ZERO)
+}
+
+/// A change of the quarantine rules, with the scans that apply it to the stored entries.
+pub struct QuarantineChange {
+    /// The rows to write before [`Projector::after_quarantine_change`] is called.
+    pub commit: Commit,
+    rules: Quarantine,
+    scans: BTreeMap<LogId, LogScan>,
 }
 
 /// Returns the sequence number at which each revoked log ends, for the logs whose scan has started.
@@ -151,21 +272,13 @@ impl Projector {
         let scanned = revoked_log_ends(snapshot)?
             .into_keys()
             .chain(self.removal_work.retraction.scans.keys().copied());
-        let lapsed = LogEnd::after(Seq(u64::MAX), EntryHash::ZERO);
-        let mut ends: BTreeMap<LogId, LogEnd> = scanned.map(|log| (log, lapsed.clone())).collect();
+
+        let mut ends: BTreeMap<LogId, LogEnd> = scanned.map(|log| (log, unlimited())).collect();
         ends.extend(self.views.origins.revoked_logs());
         self.removal_work.retraction.scans.clear();
 
         for (log, end) in ends {
-            // Ignore a corrupt row. The log is then scanned again.
-            let saved = match snapshot.index(&[SCAN_PREFIX, &log.0].concat()) {
-                Ok(saved) => saved.and_then(|row| {
-                    codec::decode::<LogScan>(&row, "the scan progress of a revoked log").ok()
-                }),
-                Err(ReadError::Corrupt(_)) => None,
-                Err(error) => return Err(error.into()),
-            };
-            let scan = LogScan::of(end, saved);
+            let scan = LogScan::of(end, LogScan::read(snapshot, log)?);
             if scan.is_unfinished() {
                 tracing::debug!(%log, end_seq = scan.end.height(), "charter moved the end of a log; updating its records");
                 self.removal_work.retraction.scans.insert(log, scan);
@@ -177,6 +290,68 @@ impl Projector {
             self.removal_work.retraction.retry_records();
         }
         Ok(())
+    }
+
+    /// Prepares the replacement of the quarantine rules. Returns `None` if they are in effect already.
+    ///
+    /// # Errors
+    /// Fails if the store cannot be read.
+    pub fn change_quarantine(&self, rules: Quarantine) -> Result<Option<QuarantineChange>> {
+        let origins = &self.views.origins;
+        let earlier = origins.quarantine().unwrap_or_default();
+        if *earlier == rules {
+            return Ok(None);
+        }
+
+        let snapshot = self.views.reader.snapshot()?;
+        let mut commit = Commit::default();
+        let mut scans = BTreeMap::new();
+        for (log, writer) in origins.all().iter() {
+            if earlier.kept(writer).eq(rules.kept(writer)) {
+                continue;
+            }
+
+            let kept = earlier.kept(writer).chain(rules.kept(writer));
+            let first = kept.map(|kept| kept.first_withheld(*log)).min();
+            let end = origins.end_of(log).unwrap_or_else(unlimited);
+
+            let mut scan = LogScan::of(end, LogScan::read(&snapshot, *log)?);
+            scan.rewind(first.unwrap_or(0));
+            scan.save(*log, &mut commit);
+            scans.insert(*log, scan);
+        }
+
+        rules.save(&mut commit);
+        Ok(Some(QuarantineChange {
+            commit,
+            rules,
+            scans,
+        }))
+    }
+
+    /// Applies the new rules and starts their scans. Call this once the commit of `change` is durable.
+    pub fn after_quarantine_change(&mut self, change: QuarantineChange) {
+        self.views.origins.set_quarantine(Some(change.rules));
+        self.removal_work.retraction.scans.extend(change.scans);
+    }
+
+    /// Returns whether some records do not reflect the cutoffs or the quarantine yet.
+    #[must_use]
+    pub fn is_retracting(&self) -> bool {
+        self.removal_work.retraction.has_work()
+    }
+
+    /// Returns the first entry of each log that is withheld, or that is released but not applied yet.
+    #[must_use]
+    pub fn withheld_from(&self) -> BTreeMap<LogId, u64> {
+        let mut first = self.views.origins.withheld_from();
+        for (log, scan) in &self.removal_work.retraction.scans {
+            if let Some(next) = scan.quarantine_from.and(scan.next) {
+                let lowest = first.entry(*log).or_insert(next);
+                *lowest = next.min(*lowest);
+            }
+        }
+        first
     }
 
     /// Takes from `charter` only the members' current sealing keys. No document is stored under a key that they replace.
@@ -259,7 +434,7 @@ impl Projector {
             };
 
             let (scan, affected) = self.scan_log(round, log, scan)?;
-            let is_idle = affected.is_empty() && scan.raised_from.is_none() && scan.next.is_none();
+            let is_idle = affected.is_empty() && round.entries.is_empty() && scan.next.is_none();
             if !affected.is_empty() {
                 remaining.retry_records();
             }
@@ -267,9 +442,7 @@ impl Projector {
                 queue_record(round, record);
             }
 
-            let key = [SCAN_PREFIX, &log.0].concat();
-            let row = codec::encode(&scan);
-            round.out.commit.index.push((key, Some(row)));
+            scan.save(log, &mut round.out.commit);
             if scan.is_unfinished() {
                 remaining.scans.insert(log, scan);
             }
@@ -282,62 +455,28 @@ impl Projector {
         Ok(())
     }
 
-    /// Scans the next entries past the end of `log`. Returns the new progress and the records that they change.
+    /// Scans the next entries past the end of `log`. Returns the new progress and the records that must be rebuilt.
     fn scan_log(
         &mut self,
         round: &mut Round<'_>,
         log: LogId,
         mut scan: LogScan,
     ) -> Result<(LogScan, BTreeSet<RecordId>)> {
-        let mut scanned = Vec::new();
-        let snapshot = &round.snapshot;
-
-        // One entry per commit bounds the events of the changes that are applied again.
-        let entries_max = if scan.raised_from.is_some() {
-            1
-        } else {
-            SCAN_ENTRIES_MAX
+        let scanned = match (scan.next, scan.next_stray) {
+            (Some(from), _) => {
+                let entries_max = SCAN_ENTRIES_MAX.min(self.crash_marker.chunk_entries_max());
+                scan.next_entries(&round.snapshot, log, from, entries_max)?
+            }
+            (None, Some(number)) => {
+                Vec::from_iter(scan.next_stray(&round.snapshot, log, number)?)
+            }
+            (None, None) => Vec::new(),
         };
-        if let Some(from) = scan.next {
-            let limits = PageLimits {
-                rows_max: entries_max,
-                bytes_max: SCAN_BYTES_MAX,
-            };
-            let page = snapshot.entries(log, Seq(from), Seq(u64::MAX), limits)?;
-            for corruption in &page.corrupt {
-                tracing::error!(%log, %corruption, "corrupt entry past the end of a revoked log; its changes cannot be retracted");
-            }
-
-            scanned.extend(page.rows.iter().map(|row| (log, row.seq)));
-            scan.next = page
-                .last
-                .and_then(Seq::next)
-                .filter(|_| page.has_more)
-                .map(|next| next.0);
-        } else if let Some(number) = scan.next_stray {
-            let limits = PageLimits {
-                rows_max: STRAYS_MAX,
-                bytes_max: SCAN_BYTES_MAX,
-            };
-            let strays = snapshot.strays(log, limits)?.rows;
-            let next = number as usize + entries_max;
-            for stray in strays.iter().take(next).skip(number as usize) {
-                let mut ends = scan.raised_from.iter().chain([&scan.end]);
-                if ends.any(|end| !end.covers(stray.seq, stray.hash)) {
-                    scanned.push((stray_log(log, stray.hash), stray.seq));
-                }
-            }
-
-            scan.next_stray = u32::try_from(next)
-                .ok()
-                .filter(|next| (*next as usize) < strays.len());
-        }
 
         let mut affected = BTreeSet::new();
         for (stored, seq) in scanned {
             scan.has_locked |= self.scan_entry(round, &scan, stored, seq, &mut affected)?;
         }
-
         Ok((scan, affected))
     }
 
@@ -381,6 +520,8 @@ impl Projector {
                 }
                 affected.extend(record_of(&change, &decoded));
             }
+        } else if scan.quarantine_from.is_some() {
+            self.reproject_entry(round, decoded, affected)?;
         } else if scan
             .raised_from
             .as_ref()
@@ -392,6 +533,51 @@ impl Projector {
         }
 
         Ok(false)
+    }
+
+    /// Projects a stored entry under the current quarantine, and adds the records that must also be rebuilt to `affected`.
+    fn reproject_entry(
+        &mut self,
+        round: &mut Round<'_>,
+        decoded: Arc<DecodedEntry>,
+        affected: &mut BTreeSet<RecordId>,
+    ) -> Result<()> {
+        let first_row = round.out.commit.stream.len();
+        let first_event = round.out.events.len();
+        let skip_reason = self.begin_entry(round, &decoded);
+        round.entries.push(decoded.clone());
+        self.project_changes(round, skip_reason, Vec::new())?;
+        if skip_reason.is_some() {
+            return Ok(());
+        }
+
+        let is_withheld = self.views.origins.is_withheld(&decoded);
+        let mut known = BTreeSet::new();
+        for index in 0..decoded.entry.header.change_count {
+            if !is_withheld && !round.is_hidden(&decoded, index) {
+                round.mark_grace_period(&decoded, index, false)?;
+            }
+            if let Ok(change) = decoded.change(index)
+                && let Some(record) = record_of(&change, &decoded)
+                && !matches!(has_position(&round.snapshot, record), Ok(false))
+            {
+                known.insert(record);
+            }
+        }
+
+        // Only the events of a record that was visible before can be taken for duplicates.
+        let mut events = round.out.events[first_event..].to_vec();
+        events.retain(|event| known.contains(&event.record));
+        Projector::emit_restoration_notices(round, events);
+
+        // A released change gets no event here if its record has no saved document, and so was loaded with the change.
+        if !is_withheld {
+            for row in &round.out.commit.stream[first_row..] {
+                known.remove(&row.record);
+            }
+        }
+        affected.extend(known);
+        Ok(())
     }
 
     /// Rebuilds `record` without the changes past the ends of their logs, and emits their retractions.
@@ -475,7 +661,9 @@ impl Projector {
         Ok(outcome)
     }
 
-    /// Emits a retraction for each change in `emitted` that is past the end of its log or depends on one that is.
+    /// Emits an event for each change in `emitted` that the rebuild has treated differently than its latest event says.
+    ///
+    /// This is a retraction, unless a quarantine or a cutoff was lifted while the record awaited its rebuild.
     fn emit_retractions(
         &self,
         round: &mut Round<'_>,
@@ -485,6 +673,7 @@ impl Projector {
         payload: &EventPayload,
     ) -> Result<RetractionOutcome> {
         let mut outcome = RetractionOutcome::Done;
+        let first_event = round.out.events.len();
         for earlier in emitted {
             let entry = &earlier.decoded;
             let index = earlier.row.change_index;
@@ -499,9 +688,8 @@ impl Projector {
                 state.add_pending(record, dependency, pending);
             }
 
-            if earlier.is_retracted
-                || (earlier.dependency.is_none() && !self.views.is_past_end(entry))
-            {
+            let before = Standing::of(&earlier.row);
+            if before == earlier.standing {
                 continue;
             }
             if round.retracted >= RETRACTED_MAX {
@@ -509,17 +697,29 @@ impl Projector {
                 continue;
             }
 
-            // Match the retraction against the original summary, so that it reaches the same subscribers even if the
-            // remaining record no longer passes their filters.
             let summary = summary_of(&earlier.row)?;
-            let payload = EventPayload {
-                retracted: Some(summary),
-                ..payload.clone()
+            let mut payload = payload.clone();
+            let event_type = if earlier.standing < before || payload.now.is_none() {
+                // Match the retraction against the original summary, so that it reaches the same subscribers even if the
+                // remaining record no longer passes their filters.
+                payload.retracted = Some(summary);
+                retraction_of(&summary)
+            } else if matches!(earlier.change, Change::Create(_)) {
+                created_type(summary.record_kind)
+            } else {
+                updated_type(summary.record_kind)
             };
-            state.id.latest = round.emit(entry, index, record, retraction_of(&summary), payload);
+
+            state.id.latest = round.emit(entry, index, record, event_type, payload);
+            if earlier.standing == Standing::Restriction {
+                round.mark_restriction();
+            }
             round.retracted += 1;
         }
 
+        let mut repeated = round.out.events[first_event..].to_vec();
+        repeated.retain(|event| !event.event_type.is_retraction());
+        Projector::emit_restoration_notices(round, repeated);
         Ok(outcome)
     }
 
@@ -544,9 +744,13 @@ impl Projector {
             .map(|emitted| (&*emitted.decoded, emitted.row.change_index, &emitted.change));
         let (rebuilt, missing) = self.rebuild_record(record, changes);
         for emitted in &mut emitted {
-            emitted.dependency = missing
-                .get(&emitted.decoded.change_id(emitted.row.change_index))
-                .copied();
+            let id = emitted.decoded.change_id(emitted.row.change_index);
+            emitted.dependency = missing.get(&id).copied();
+            if rebuilt.is_restricted_by(&id) {
+                emitted.standing = Standing::Restriction;
+            } else if emitted.dependency.is_some() || self.views.is_excluded(&emitted.decoded) {
+                emitted.standing = Standing::Retracted;
+            }
             summary_of(&emitted.row)?;
         }
 
@@ -560,8 +764,8 @@ impl Projector {
         Ok((emitted, rebuilt, kind))
     }
 
-    /// Builds `record` from `changes`, each given with its entry and its index there, leaving out those past the ends of
-    /// their logs.
+    /// Builds `record` from `changes`, each given with its entry and its index there, leaving out those that are revoked
+    /// or withheld.
     ///
     /// Also returns the changes that could not be applied, each with the dependency that it lacks.
     pub(super) fn rebuild_record<'c>(
@@ -569,14 +773,25 @@ impl Projector {
         record: RecordId,
         changes: impl Iterator<Item = (&'c DecodedEntry, u16, &'c Change)>,
     ) -> (Record, BTreeMap<ChangeId, MissingDependency>) {
-        let valid = changes.filter(|(entry, _, _)| !self.views.is_past_end(entry));
-        let authored = valid.map(|(entry, index, change)| entry.authored(index, change));
-        let (rebuilt, unapplied) = Record::from_applicable(record, authored);
+        let valid = Vec::from_iter(changes.filter(|(entry, _, _)| !self.views.is_past_end(entry)));
+        let merged = valid
+            .iter()
+            .filter(|(entry, _, _)| !self.views.origins.is_withheld(entry))
+            .map(|(entry, index, change)| entry.authored(*index, change));
+        let (mut rebuilt, unapplied) = Record::from_applicable(record, merged);
 
-        let missing = unapplied
-            .into_iter()
-            .map(|(change, dependency)| (change.id, dependency))
-            .collect();
+        let mut missing = BTreeMap::new();
+        for (change, dependency) in unapplied {
+            missing.insert(change.id, dependency);
+        }
+
+        for (entry, index, change) in valid {
+            if rebuilt.change_count() > 0 {
+                self.views.restrict(&mut rebuilt, entry, index, change);
+            } else if may_restrict(change) {
+                missing.insert(entry.change_id(index), MissingDependency::Create);
+            }
+        }
         (rebuilt, missing)
     }
 
@@ -589,13 +804,13 @@ impl Projector {
                 .stream_row(position)?
                 .with_context(|| format!("stream row {position} is missing"))?;
             let row = self.views.origins.unmasked(row);
-            let is_retracted = event_type(row.kind).is_some_and(EventType::is_retraction);
+
             let location = ChangeLocation::of(&row);
 
             // The latest row wins: a change may be retracted and applied again, in either order.
             if let Some(known) = indexes.get(&location) {
                 emitted[*known].row = row;
-                emitted[*known].is_retracted = is_retracted;
+
                 continue;
             }
 
@@ -617,7 +832,7 @@ impl Projector {
                 decoded,
                 change,
                 row,
-                is_retracted,
+                standing: Standing::Merged,
                 dependency: None,
             });
         }
@@ -666,14 +881,36 @@ enum RetractionOutcome {
     Unreadable,
 }
 
+/// How much of a change applies to its record, in ascending order.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Standing {
+    Retracted,
+    /// Only its label or its ending applies.
+    Restriction,
+    Merged,
+}
+
+impl Standing {
+    /// Returns the standing of a change after the event in `row`.
+    fn of(row: &StreamRow) -> Standing {
+        if is_restriction(row) {
+            Standing::Restriction
+        } else if event_type(row.kind).is_some_and(EventType::is_retraction) {
+            Standing::Retracted
+        } else {
+            Standing::Merged
+        }
+    }
+}
+
 /// A change for which an event was emitted.
 struct EmittedChange {
-    decoded: std::sync::Arc<DecodedEntry>,
+    decoded: Arc<DecodedEntry>,
     change: Change,
     /// The stream row of the change's latest event.
     row: StreamRow,
-    /// Whether that event was a retraction.
-    is_retracted: bool,
+    /// The effect of the change on the rebuilt record.
+    standing: Standing,
     /// The dependency that is missing once the changes past the ends of revoked logs are removed.
     dependency: Option<MissingDependency>,
 }

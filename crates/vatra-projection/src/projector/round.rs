@@ -24,7 +24,7 @@ use crate::pending::{self, ChangeLocation};
 use crate::reemit;
 use crate::rows::StateRow;
 use crate::suppression::{Reason, SuppressedChange};
-use crate::views::{DecodedEntry, Views, all_positions, event_kind};
+use crate::views::{DecodedEntry, RESTRICTION, Views, all_positions, event_kind};
 
 /// The record state that an event carries.
 #[derive(Clone)]
@@ -352,6 +352,13 @@ impl<'b> Round<'b> {
         }
 
         position
+    }
+
+    /// Records that the change that was emitted last applies only as a restriction.
+    pub(super) fn mark_restriction(&mut self) {
+        if let Some(row) = self.out.commit.stream.last_mut() {
+            row.kind |= RESTRICTION;
+        }
     }
 
     /// Updates the expiry index for a record whose expiry changes from `before` to `now`.

@@ -12,7 +12,7 @@ use vatra_seal::ContentKey;
 use vatra_store::{Commit, ReadError, Snapshot};
 use vatra_stream::EventType;
 
-use super::{DecodedEntry, NO_KEY, Views, all_positions, event_type};
+use super::{DecodedEntry, NO_KEY, Views, all_positions, event_type, is_restriction};
 use crate::error::Context;
 use crate::origins::Origins;
 use crate::pending::{self, ChangeLocation};
@@ -236,7 +236,7 @@ impl Views {
             rebuilt.view()
         } else {
             let is_included = |location: &ChangeLocation, decoded: &DecodedEntry| {
-                !self.is_past_end(decoded) || unretracted.contains(location)
+                !self.is_excluded(decoded) || unretracted.contains(location)
             };
             self.rebuild_with(snapshot, record, is_included)?.view()
         };
@@ -254,7 +254,7 @@ impl Views {
         record: RecordId,
     ) -> Result<BTreeSet<ChangeLocation>> {
         let mut unretracted = BTreeSet::new();
-        if !self.origins.has_revocations() {
+        if !self.origins.may_have_retractions() {
             return Ok(unretracted);
         }
 
@@ -265,9 +265,9 @@ impl Views {
                 .stream_row(position)?
                 .with_context(|| format!("stream row {position} is missing"))?;
             let location = ChangeLocation::of(&row);
-            if event_type(row.kind).is_some_and(EventType::is_retraction) {
+            if is_restriction(&row) || event_type(row.kind).is_some_and(EventType::is_retraction) {
                 unretracted.remove(&location);
-            } else if self.is_revoked(snapshot, &row)?
+            } else if self.is_void(snapshot, &row)?
                 && !applied.covers(&*self.entry(snapshot, row.log, row.seq)?)
             {
                 unretracted.insert(location);
@@ -277,9 +277,9 @@ impl Views {
         Ok(unretracted)
     }
 
-    /// Rebuilds `record` from all its changes that are not revoked, including pending changes.
+    /// Rebuilds `record` from all its changes that are neither revoked nor withheld, including pending changes.
     fn rebuild(&self, snapshot: &Snapshot, record: RecordId) -> Result<Record> {
-        self.rebuild_with(snapshot, record, |_, decoded| !self.is_past_end(decoded))
+        self.rebuild_with(snapshot, record, |_, decoded| !self.is_excluded(decoded))
     }
 
     fn rebuild_with(
@@ -298,20 +298,29 @@ impl Views {
 
         locations.extend(pending::locations(snapshot, record)?);
         let mut changes = Vec::with_capacity(locations.len());
+        let mut withheld = Vec::new();
         for location in locations {
             let decoded = self.entry(snapshot, location.log, location.seq)?;
-            if is_included(&location, &decoded) {
-                let change = decoded.change(location.index)?;
-                changes.push((decoded, location.index, change));
-            }
+            let list = if is_included(&location, &decoded) {
+                &mut changes
+            } else if !self.is_past_end(&decoded) {
+                &mut withheld
+            } else {
+                continue;
+            };
+
+            let change = decoded.change(location.index)?;
+            list.push((decoded, location.index, change));
         }
 
-        Ok(Record::from_changes(
-            record,
-            changes
-                .iter()
-                .map(|(decoded, index, change)| decoded.authored(*index, change)),
-        ))
+        let authored = changes
+            .iter()
+            .map(|(decoded, index, change)| decoded.authored(*index, change));
+        let mut rebuilt = Record::from_changes(record, authored);
+        for (decoded, index, change) in withheld.iter().chain(&changes) {
+            self.restrict(&mut rebuilt, decoded, *index, change);
+        }
+        Ok(rebuilt)
     }
 }
 

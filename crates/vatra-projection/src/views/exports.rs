@@ -11,7 +11,7 @@ use vatra_model::{Change, IdSeed, Position, RecordId, RecordKind, SectionId, Wal
 use vatra_store::{ReadError, Snapshot, StreamRow};
 use vatra_stream::EventType;
 
-use super::{Views, all_positions, event_type};
+use super::{Views, all_positions, event_type, is_restriction};
 use crate::Result;
 use crate::error::Context;
 use crate::sealed::seal_document;
@@ -294,6 +294,7 @@ impl Views {
 
             for row in rows {
                 if event_type(row.kind).is_some_and(EventType::is_retraction)
+                    || is_restriction(row)
                     || !applied.insert((row.log, row.seq, row.change_index))
                 {
                     replay.mark_concurrent();

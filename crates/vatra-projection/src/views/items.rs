@@ -268,7 +268,7 @@ impl Views {
             };
 
             let is_response = event_type(row.kind) == Some(EventType::AlertResponded);
-            if is_response || self.is_revoked(snapshot, &row)? {
+            if is_response || self.is_void(snapshot, &row)? {
                 continue;
             }
 

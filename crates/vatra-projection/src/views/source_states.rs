@@ -30,7 +30,7 @@ impl Views {
                 continue;
             };
             if event_type(row.kind).is_some_and(EventType::is_retraction)
-                || self.is_revoked(snapshot, &row)?
+                || self.is_void(snapshot, &row)?
             {
                 continue;
             }

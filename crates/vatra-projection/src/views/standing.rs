@@ -37,7 +37,7 @@ impl Views {
                 .filter(|row| row.record == record)
                 .copied(),
         );
-        let valid = rows.filter(|row| !matches!(self.is_revoked(snapshot, row), Ok(true)));
+        let valid = rows.filter(|row| !matches!(self.is_void(snapshot, row), Ok(true)));
 
         // A stray is stored under its own ID, so its origin is known only from the entry.
         let origins = valid.filter_map(|row| {

@@ -9,6 +9,14 @@ pub(crate) const ALERT_RESTORED: u8 = 12;
 /// Row kind of the notice that a contact is restored. Its event is an update.
 pub(crate) const CONTACT_RESTORED: u8 = 13;
 
+/// Flag in a row's kind: from this row on, its change is withheld and applies only as a restriction.
+pub(crate) const RESTRICTION: u8 = 0x40;
+
+/// Returns whether only the label or the ending of the change of `row` was applied.
+pub(crate) fn is_restriction(row: &StreamRow) -> bool {
+    row.kind & RESTRICTION != 0
+}
+
 /// Returns whether `row` is the notice that follows the repeated events of a restored record.
 pub fn is_restoration(row: &StreamRow) -> bool {
     matches!(
@@ -26,9 +34,9 @@ pub fn event_kind(event_type: EventType) -> u8 {
     u8::try_from(index).expect("event kinds should fit in a byte")
 }
 
-/// Returns the event type for a stream row's `kind`, ignoring the notice flag.
+/// Returns the event type for a stream row's `kind`, ignoring its flags.
 pub fn event_type(kind: u8) -> Option<EventType> {
-    match kind & !StreamRow::NOTICE {
+    match kind & !(StreamRow::NOTICE | RESTRICTION) {
         ALERT_RESTORED => Some(EventType::AlertUpdated),
         CONTACT_RESTORED => Some(EventType::ContactUpdated),
         kind => EventType::ALL.get(usize::from(kind)).copied(),

@@ -24,6 +24,7 @@ fn checked_log() -> CheckedLog {
         key,
         not_before: WallMs(0),
         serial: 1,
+        is_relay: false,
     };
 
     let descriptor = LogDescriptor {

@@ -36,6 +36,7 @@ impl Writer {
             key: self.secret.node_key(),
             not_before: WallMs(0),
             serial: 1,
+            is_relay: false,
         };
         descriptor(
             &certificate

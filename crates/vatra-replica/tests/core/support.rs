@@ -82,6 +82,7 @@ pub(crate) fn certificate(index: u8) -> SignedCertificate {
         key: key(index),
         not_before: WallMs(0),
         serial: 1,
+        is_relay: false,
     };
     certificate.sign(&root(index)).expect("names are valid")
 }

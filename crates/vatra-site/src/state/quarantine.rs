@@ -1,4 +1,4 @@
-//! Quarantine rules: a last-writer-wins register for each origin whose new records the site hides (ADR 0076).
+//! Quarantine rules: a last-writer-wins register for each origin whose entries the site withholds (ADR 0100).
 
 use std::collections::BTreeMap;
 

@@ -349,8 +349,13 @@ fn maximal_state_fits_in_one_frame() {
         assert_eq!(put(&mut state, &name(number), now.0, new), Outcome::Done);
     }
 
-    let heights = (0..QUARANTINE_LOGS_MAX)
-        .map(|log| (vatra_model::LogId([log as u8; 16]), 1 << 30))
+    let kept = (0..vatra_model::quarantine::QUARANTINE_RANGES_MAX)
+        .map(|log| {
+            (
+                vatra_model::LogId([log as u8; 16]),
+                vatra_model::SeqRange::new(1 << 29, 1 << 30),
+            )
+        })
         .collect();
     let active = QuarantineRule {
         generation: now.0,
@@ -358,7 +363,7 @@ fn maximal_state_fits_in_one_frame() {
         since: now,
         by: name(0),
         reason: "x".repeat(1_024),
-        heights,
+        kept,
     };
 
     for number in 0..quarantine::RULES_MAX {

@@ -115,8 +115,7 @@ pub(crate) struct InitArgs {
     /// Charter file to install. You can also copy it to the node directory later, as charter.vatra.
     #[arg(long, value_name = "FILE")]
     charter: Option<PathBuf>,
-    /// Do not install sealing keys, so that the node relays sealed alerts but cannot read them. Intended for border
-    /// nodes.
+    /// Create a relay, which cannot read sealed alerts and has no authority in its site. Intended for border nodes.
     #[arg(long)]
     relay_only: bool,
 }
@@ -209,12 +208,12 @@ fn init_with_offline_key(
     let new = Some(NewNode {
         mesh: plan.mesh,
         api: plan.api,
-        relay_only: plan.relay_only,
     });
     let node = |key| NodeToCertify {
         node: args.node.clone(),
         site: args.site.clone(),
         key,
+        relay_only: plan.relay_only,
         new,
     };
     let request = SigningRequest::new(code, charter);

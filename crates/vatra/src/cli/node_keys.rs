@@ -42,6 +42,10 @@ pub(crate) struct RotateArgs {
     /// on all nodes.
     #[arg(long)]
     force: bool,
+    /// Convert the node to a relay, permanently. Deletes its sealing keys, its inbox and its copy of the site's sinks and
+    /// sources. The node can then no longer open its earlier backups.
+    #[arg(long)]
+    relay_only: bool,
 }
 
 #[derive(Debug, Args)]
@@ -69,6 +73,13 @@ pub(crate) struct RevokeArgs {
 pub(super) fn rotate(args: &RotateArgs, out: &mut Printer) -> anyhow::Result<Exit> {
     // Skip the admission check: the certificate may be signed by a root key that the federation has since replaced.
     let config = NodeConfig::load_unadmitted(&args.dir)?;
+    if args.relay_only && !config.is_relay_only {
+        print::warning(
+            "this deletes the node's sealing keys and inbox; sinks and sources that were created on this node pause until an administrator resumes them on a reading node",
+        );
+        signing::confirm_if_attended("Convert this node to a relay?")?;
+    }
+
     let keys = match args.root.get() {
         RootKey::Local(keys_dir) => load_member_keys(keys_dir, config.member)?,
         RootKey::Offline(file) => return request_rotation(args, &config, file, out),
@@ -80,7 +91,8 @@ pub(super) fn rotate(args: &RotateArgs, out: &mut Printer) -> anyhow::Result<Exi
         let charter = with_revocation(current_charter(&args.dir)?, &keys, revocation)?;
         write_charter(&args.dir, &charter)?;
     }
-    let certificate = replace_key(&args.dir, &config, &keys.root, input::now())?;
+    let is_relay = args.relay_only || config.is_relay_only;
+    let certificate = replace_key(&args.dir, &config, &keys.root, is_relay, input::now())?;
 
     let old = config.certificate.certificate();
     let key = certificate.certificate().key;
@@ -129,6 +141,7 @@ fn request_rotation(
         node: old.node.clone(),
         site: Some(old.site.clone()),
         key,
+        relay_only: args.relay_only || old.is_relay,
         new: None,
     };
     let exit =

@@ -3,19 +3,27 @@
 use clap::{Args, Subcommand};
 use vatra_api_types::routes::{ListQuarantine, QuarantineOrigin, ReleaseOrigin};
 use vatra_api_types::{QuarantineBody, QuarantinedOrigin};
+use vatra_model::WallMs;
 
 use super::api::Api;
 use super::exit::Exit;
+use super::input;
 use super::print::Printer;
 use super::status::format_time;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum QuarantineCommand {
-    /// Withhold the new records of a member or node from this site's users; they are still stored and relayed.
-    Add(OriginArgs),
+    /// Withhold the changes of a member or node from this site's users; they are still stored and relayed.
+    Add {
+        #[command(flatten)]
+        origin: OriginArgs,
+        /// Also withdraw what this node has received from it since a duration ago (2h) or a time (2026-12-17T22:00).
+        #[arg(long, value_name = "TIME", value_parser = input::past)]
+        since: Option<WallMs>,
+    },
     /// List the members and nodes in quarantine.
     List,
-    /// End a quarantine and deliver the events that it withheld.
+    /// End a quarantine and apply the changes that it withheld.
     #[command(visible_alias = "remove")]
     Release(OriginArgs),
 }
@@ -36,14 +44,19 @@ pub(crate) fn run(
     api: &Api,
     out: &mut Printer,
 ) -> anyhow::Result<Exit> {
-    let body = |args: &OriginArgs| QuarantineBody {
+    let body = |args: &OriginArgs, since| QuarantineBody {
+        since,
         origin: args.origin.clone(),
         reason: args.reason.clone(),
     };
     let origins = match command {
-        QuarantineCommand::Add(args) => api.call(QuarantineOrigin { body: body(args) })?,
+        QuarantineCommand::Add { origin, since } => api.call(QuarantineOrigin {
+            body: body(origin, *since),
+        })?,
         QuarantineCommand::List => api.call(ListQuarantine {})?,
-        QuarantineCommand::Release(args) => api.call(ReleaseOrigin { body: body(args) })?,
+        QuarantineCommand::Release(args) => api.call(ReleaseOrigin {
+            body: body(args, None),
+        })?,
     };
     if out.is_json() {
         out.json(&origins)?;
@@ -51,18 +64,25 @@ pub(crate) fn run(
     }
 
     if let QuarantineCommand::Release(args) = command {
-        out.line(&format!(
-            "released {}; its withheld events are being delivered",
-            args.origin
-        ))?;
+        out.line(&format!("released {}", args.origin))?;
+    }
+
+    if origins.in_progress {
+        out.line(
+            "records are still being withdrawn or restored; check with `vatra quarantine list`",
+        )?;
     }
 
     let row = |item: QuarantinedOrigin| {
+        let withheld = match item.withheld {
+            count @ QuarantinedOrigin::WITHHELD_MAX => format!("{count} or more"),
+            count => count.to_string(),
+        };
         vec![
             item.origin,
             format!("{:.16}", format_time(item.since)),
             item.by,
-            item.withheld.to_string(),
+            withheld,
             item.reason,
         ]
     };
@@ -72,7 +92,7 @@ pub(crate) fn run(
         out.line("no member or node is in quarantine")?;
     } else {
         out.table(
-            &["Origin", "Since (UTC)", "By", "Withheld records", "Reason"],
+            &["Origin", "Since (UTC)", "By", "Withheld changes", "Reason"],
             rows,
         )?;
     }

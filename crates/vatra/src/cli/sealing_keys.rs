@@ -114,10 +114,18 @@ pub(super) fn run(
 ) -> anyhow::Result<Exit> {
     let dir = target.directory()?;
     let NodeConfig {
-        member, charter, ..
+        member,
+        charter,
+        is_relay_only,
+        ..
     } = NodeConfig::load(dir)?;
     let mut exit = Exit::Success;
     if let KeyCommand::Add { files } = command {
+        anyhow::ensure!(
+            !is_relay_only,
+            "a relay cannot have sealing keys; create a reading node with `vatra node init`"
+        );
+
         let load = |file: &PathBuf| as_owner(file, || Key::load(file, KeyKind::Sealing));
         let keys: Vec<Key> = files.iter().map(load).collect::<Result<_, _>>()?;
         for (file, key) in files.iter().zip(&keys) {

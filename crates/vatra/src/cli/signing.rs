@@ -214,6 +214,7 @@ fn certify(
         key: node.key,
         not_before: now,
         serial: now.0,
+        is_relay: node.relay_only,
     };
     Ok(claim.sign(&keys.root.secret())?)
 }
@@ -256,11 +257,16 @@ fn describe(
 ) -> anyhow::Result<Vec<String>> {
     let mut effects = Vec::new();
     if let Some(NodeCertificate {
-        node, site, key, ..
+        node,
+        site,
+        key,
+        is_relay,
+        ..
     }) = certificate.map(SignedCertificate::certificate)
     {
+        let role = if *is_relay { "relay-only" } else { "reading" };
         effects
-            .push(format!("certifies key {key} as node {node} in site {site}; its holder can publish as the member"));
+            .push(format!("certifies key {key} as {role} node {node} in site {site}; its holder can publish as the member"));
     }
 
     if let Some(draft) = &request.revoke {
@@ -391,6 +397,7 @@ fn accept_certificate(
     let wanted = request.certify.as_ref().context("invalid request")?;
     let is_requested_node = certified.member == request.member
         && certified.node == wanted.node
+        && certified.is_relay == wanted.relay_only
         && certified.key.0 == key.public();
     let is_requested_site = wanted
         .site
@@ -438,9 +445,9 @@ fn accept_certificate(
         &format!("node {node} of {member} in site {site} now has key {key}"),
     )?;
     print::hint(match wanted.new {
-        Some(NewNode {
-            relay_only: false, ..
-        }) => "install the sealing keys with `vatra node key add`, then start the node",
+        Some(_) if !wanted.relay_only => {
+            "install the sealing keys with `vatra node key add`, then start the node"
+        }
         _ => "start the node, and make a new backup",
     });
     Ok(Exit::Success)
@@ -486,7 +493,7 @@ fn create_node(
         charter: Some(charter.encode()),
         purpose: key.purpose(),
         engine: EngineKind::Redb,
-        relay_only: new.relay_only,
+        relay_only: certificate.certificate().is_relay,
     };
     plan.install(dir, key, certificate, input::now())?;
     add_peers(dir, &peers)

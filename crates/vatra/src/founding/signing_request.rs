@@ -49,6 +49,7 @@ pub(crate) struct NodeToCertify {
     /// The site, or `None` for that of the member's other nodes.
     pub(crate) site: Option<String>,
     pub(crate) key: NodeKey,
+    pub(crate) relay_only: bool,
     /// The settings of a new node. `None` in a key rotation.
     pub(crate) new: Option<NewNode>,
 }
@@ -59,7 +60,6 @@ pub(crate) struct NodeToCertify {
 pub(crate) struct NewNode {
     pub(crate) mesh: SocketAddr,
     pub(crate) api: SocketAddr,
-    pub(crate) relay_only: bool,
 }
 
 /// The signatures for a [`SigningRequest`].

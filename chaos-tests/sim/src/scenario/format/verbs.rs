@@ -393,6 +393,14 @@ verbs! {
         alerts: Option<Count<1, 1_000>>,
         node: Nodes,
     }
+    /// makes nodes withhold the changes of another member, and releases it at the end
+    Quarantine = "quarantine", Must {
+        /// also withdraw the changes that arrived within this time before the step
+        backdate: Option<Between<Span>>,
+        node: Nodes,
+        /// the nodes whose members are quarantined
+        origin: Nodes,
+    }
     /// makes a node listed in mesh.byzantine behave maliciously
     Byz = "byz", May {
         /// the malicious behaviour

@@ -146,6 +146,7 @@ pub const COUNTERS: &[Counter] = &[
     fault!("certify_node", "occurrences of this Byzantine act"),
     fault!("replaced_roots", "root keys that an epoch replaced"),
     fault!("rotated_keys", "node keys that were rotated"),
+    fault!("quarantines", "quarantines that a node began"),
     fault!("rekeys", "sealing keys that were rotated"),
     own!(
         "source_items",

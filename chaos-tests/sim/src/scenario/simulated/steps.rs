@@ -2,8 +2,9 @@
 
 use crate::disk::{Backup, Keep};
 use crate::rng::SimRng;
+
 use crate::scenario::format::quantity::{Between, Offset, Span};
-use crate::scenario::format::selector::{Label, Links};
+use crate::scenario::format::selector::{Label, Links, Nodes};
 use crate::scenario::format::verbs::{Action, Rows, Unsynced};
 use crate::scenario::network::{FaultId, Switch, switches};
 use crate::scenario::plan::{Occurrence, offset_ms};
@@ -84,6 +85,14 @@ impl Simulation {
             Action::Byz { act, .. } => {
                 for node in nodes.iter() {
                     self.start_act(fault_id, *node, *act);
+                }
+            }
+            Action::Quarantine {
+                backdate, origin, ..
+            } => {
+                let backdate_ms = backdate.map(|span| span.low.ms());
+                for (node, origin) in self.pairs_with(&nodes, origin) {
+                    self.world.quarantine(node, origin, backdate_ms);
                 }
             }
             _ => self.perform_instant(&nodes, action),
@@ -241,6 +250,11 @@ impl Simulation {
                     self.world.resume(*node);
                 }
             }
+            Action::Quarantine { origin, .. } => {
+                for (node, origin) in self.pairs_with(&nodes, &origin) {
+                    self.world.release(node, origin);
+                }
+            }
             Action::Clone { .. } => self.stop_clones(fault_id),
             Action::Byz { .. } => {
                 for node in nodes.iter() {
@@ -271,6 +285,15 @@ impl Simulation {
                 .filter_map(|name| self.index(name))
                 .collect(),
         }
+    }
+
+    /// Pairs each of `nodes` with the index of each of `others`.
+    fn pairs_with(&self, nodes: &[usize], others: &Nodes) -> Vec<(usize, usize)> {
+        let mut pairs = Vec::new();
+        for other in others.names().iter().filter_map(|name| self.index(name)) {
+            pairs.extend(nodes.iter().map(|node| (*node, other)));
+        }
+        pairs
     }
 
     /// Returns a random generator for `action` that is independent of all other steps.

@@ -112,6 +112,12 @@ export const MESSAGES = {
     '<b>DRILL</b> Disconnected from {members} until {time}: {reason}',
   'statusBar.drillAll':
     '<b>DRILL</b> Disconnected from all members until {time}: {reason}',
+  'statusBar.quarantine': {
+    one: '<b>{origin} is in quarantine</b>: {count} change withheld',
+    other: '<b>{origin} is in quarantine</b>: {count} changes withheld',
+  },
+  'statusBar.quarantineMany':
+    '<b>{origin} is in quarantine</b>: at least {count} changes withheld',
   'statusBar.noUpdates': '<b>No live updates</b> from {node}: {reason}',
   'statusBar.readOnly': '<b>Read-only.</b> You cannot publish on this node.',
   'statusBar.readOnlyWithReason':

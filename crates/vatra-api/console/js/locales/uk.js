@@ -117,6 +117,14 @@ export const MESSAGES = {
     '<b>ТРЕНУВАННЯ</b> Від’єднано від {members} до {time}: {reason}',
   'statusBar.drillAll':
     '<b>ТРЕНУВАННЯ</b> Від’єднано від усіх учасників до {time}: {reason}',
+  'statusBar.quarantine': {
+    one: '<b>{origin} на карантині</b>: затримано {count} зміну',
+    few: '<b>{origin} на карантині</b>: затримано {count} зміни',
+    many: '<b>{origin} на карантині</b>: затримано {count} змін',
+    other: '<b>{origin} на карантині</b>: затримано {count} зміни',
+  },
+  'statusBar.quarantineMany':
+    '<b>{origin} на карантині</b>: затримано щонайменше {count} змін',
   'statusBar.noUpdates': '<b>Немає оновлень</b> від {node}: {reason}',
   'statusBar.readOnly':
     '<b>Лише читання.</b> На цьому вузлі не можна публікувати.',

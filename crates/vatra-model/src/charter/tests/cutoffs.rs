@@ -24,6 +24,7 @@ fn certificate(key: u8, signer: u8) -> SignedCertificate {
         key,
         not_before: WallMs(0),
         serial: 1,
+        is_relay: false,
     };
     unsigned.sign(&root(signer)).expect("valid names")
 }

@@ -271,11 +271,13 @@ fn merge_sealing_keys(
     config: &ConfigFile,
     archived: &Path,
 ) -> anyhow::Result<Vec<String>> {
+    if config.identity()?.certificate.certificate().is_relay {
+        return Ok(Vec::new());
+    }
+
     let own_keys = sealing::node_keys(dir)?;
     let mut missing = sealing::node_keys(archived)?;
-    missing.retain(|key| {
-        !config.is_relay_only() && own_keys.iter().all(|own| own.public() != key.public())
-    });
+    missing.retain(|key| own_keys.iter().all(|own| own.public() != key.public()));
     missing.truncate(SEALING_KEYS_MAX.saturating_sub(own_keys.len()));
 
     sealing::add(dir, &missing)?;

@@ -174,13 +174,15 @@ fn load(
         .map(View::summary)
         .filter(|summary| records.scope.is_cleared_for(summary.tlp));
 
-    // After an edit by a quarantined origin, clients keep the version that they have. A withdrawal is never withheld.
-    if let Some(edit) = content.as_ref().and_then(|content| content.rows.last())
-        && visible.is_some_and(|summary| !summary.status.is_terminal())
-        && !records.scope.shows_change(&snapshot, edit)?
-    {
-        return Ok(None);
-    }
+    let is_withheld = match &content {
+        Some(content) if view.is_none() => {
+            let create = records
+                .views
+                .entry(&snapshot, content.create.log, content.create.seq)?;
+            !records.views.is_past_end(&create)
+        }
+        _ => false,
+    };
 
     let stored = StoredRecord {
         records,
@@ -201,6 +203,13 @@ fn load(
             clearance,
             AlertStatus::Superseded,
             "No longer shared with this recipient",
+        )?,
+        // A cancellation would revoke the STIX objects, which no later version may undo (STIX 2.1, section 3.6).
+        None if is_withheld => placeholder(
+            entry,
+            clearance,
+            AlertStatus::Superseded,
+            "Withheld by this site",
         )?,
         None if content.is_none() => placeholder(
             entry,

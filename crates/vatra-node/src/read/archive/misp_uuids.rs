@@ -156,8 +156,7 @@ pub(super) fn assign(reader: &RecordReader) -> Result<Arc<EventUuids>, ServiceEr
     Ok(uuids)
 }
 
-/// Returns whether the record of `row` competes for a UUID. Withheld alerts do, so that the end of a quarantine takes no
-/// UUID from an event that was served.
+/// Returns whether the record of `row` competes for a UUID.
 fn competes(scope: Scope<'_>, row: &ListRow) -> bool {
     row.summary.record_kind == RecordKind::Alert
         && scope.is_cleared_for(row.lowest_tlp)

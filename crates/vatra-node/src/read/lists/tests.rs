@@ -3,7 +3,7 @@ use std::sync::atomic::AtomicU64;
 
 use parking_lot::RwLock;
 use vatra_api_types::{Role, Since};
-use vatra_core::origin_quarantine::OriginFilter;
+
 use vatra_model::schema::enums::Tlp;
 use vatra_model::{Change, WallMs};
 use vatra_projection::listing::Listing;
@@ -27,7 +27,7 @@ pub(in crate::read) fn with_records<T>(
     let views = &fixture.projector.views;
 
     work(&VisibleRecords {
-        scope: Scope::new(&caller, views, &OriginFilter::default()),
+        scope: Scope::new(&caller),
         views,
         listing,
         listing_changes: &AtomicU64::default(),
@@ -318,23 +318,23 @@ fn label_is_rechecked_when_view_is_loaded() {
 }
 
 #[test]
-fn withheld_row_is_hidden_from_every_accessor() {
+fn hidden_row_is_absent_from_every_accessor() {
     let (fixture, listing) = store_with_alerts(2);
-    let withheld = *listing
+    let hidden = *listing
         .read()
         .newest_first(None)
         .next()
         .expect("listing is not empty");
-    listing.write().withhold(withheld.created, |_| Some(0));
+    listing.write().hide(&hidden.record);
 
     with_records(&fixture, &listing, Tlp::Red, |records| {
-        assert!(records.row(withheld.record).is_none());
+        assert!(records.row(hidden.record).is_none());
         assert_eq!(records.newest(9, |_| true).len(), 1);
         assert_eq!(records.counts().alerts, 1);
 
         let query = query(None, 9);
         let found = List {
-            only: Some(&[withheld.created]),
+            only: Some(&[hidden.created]),
             ..alerts(records, &query)
         };
         assert_eq!(found.page().expect("readable").total, 0);

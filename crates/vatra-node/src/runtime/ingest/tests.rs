@@ -124,6 +124,7 @@ fn response_frame(request: u32) -> (NodeKey, Vec<u8>) {
         key: origin.node_key(),
         not_before: WallMs(0),
         serial: 1,
+        is_relay: false,
     };
 
     let incarnation = Incarnation(1);

@@ -79,14 +79,13 @@ fn sink(node: &SinkAuthority, key: Option<[u8; 32]>) -> Subscription {
         &node.config.api.tokens[0],
     );
 
-    let mut settings = Settings::of(&sink);
-    settings.sink.as_mut().unwrap().is_local = key.is_none();
+    let settings = Settings::of(&sink);
     node.sign(
         "soar",
         &mut sink,
         settings,
         &config,
-        key.map(|key| public_key(&key).id()),
+        key.map(|key| public_key(&key).id()).unwrap_or_default(),
     );
     sink
 }
@@ -96,10 +95,10 @@ fn only_nodes_with_the_sealing_key_read_and_deliver_a_sink() {
     let site = TestSite::new();
     let first = site.node("a", &[NEW_KEY]);
     let second = site.node("b", &[NEW_KEY]);
-    let relay = site.node("relay", &[]);
+    let keyless = site.node("keyless", &[]);
     let sink = sink(&first, Some(NEW_KEY));
     assert_eq!(
-        [&first, &second, &relay].map(|node| node.inspect("soar", &sink, false).rank),
+        [&first, &second, &keyless].map(|node| node.inspect("soar", &sink, false).rank),
         [2, 2, 0]
     );
     assert!(
@@ -113,7 +112,7 @@ fn only_nodes_with_the_sealing_key_read_and_deliver_a_sink() {
 fn sink_written_or_altered_without_the_sealing_key_is_not_delivered() {
     let site = TestSite::new();
     let reader = site.node("a", &[NEW_KEY]);
-    let relay = site.node("relay", &[]);
+    let keyless = site.node("keyless", &[]);
     let genuine = sink(&reader, Some(NEW_KEY));
     let mut paused = Subscription {
         paused: Some("by admin".into()),
@@ -131,8 +130,8 @@ fn sink_written_or_altered_without_the_sealing_key_is_not_delivered() {
     assert!(reader.inspect("soar", &paused, false).opened.is_some());
 
     let forgeries = [
-        ("created as a local sink", sink(&relay, None)),
-        ("created with another key", sink(&relay, Some(NEW_KEY))),
+        ("created without a key", sink(&keyless, None)),
+        ("created with another key", sink(&keyless, Some(NEW_KEY))),
         (
             "replayed after its removal",
             Subscription {
@@ -151,15 +150,6 @@ fn sink_written_or_altered_without_the_sealing_key_is_not_delivered() {
             "given a filter",
             Subscription {
                 settings: genuine.settings.replace("[]", r#"["tlp=red"]"#),
-                ..genuine.clone()
-            },
-        ),
-        (
-            "marked as local",
-            Subscription {
-                settings: genuine
-                    .settings
-                    .replace(r#"local":false"#, r#"local":true"#),
                 ..genuine.clone()
             },
         ),

@@ -2,8 +2,9 @@
 
 use anyhow::Result;
 use chaos_tests::lab::receiver::Receiver;
-use chaos_tests::lab::{Lab, LabConfig, Start};
-use serde_json::json;
+use chaos_tests::lab::{Lab, LabConfig, Start, text};
+use serde_json::{Value, json};
+use vatra_client::reqwest::Method;
 
 use crate::erasure::vatra;
 use crate::site_lab::{SECONDS_MAX, SiteLab, alert, has_seen};
@@ -24,6 +25,48 @@ fn replayed(lab: &Lab, node: usize, record: &str, last: &str) -> Result<Vec<Stri
         .filter(|event| event.subject == record)
         .map(|event| event.kind)
         .collect())
+}
+
+/// Waits until `nodes` store the same entries. Their digests differ during a quarantine.
+pub(crate) fn wait_replicated(lab: &Lab, nodes: &[usize]) -> Result<()> {
+    let frontier = |node: usize| anyhow::Ok(lab.client(node).status()?["frontier"].take());
+    for node in &nodes[1..] {
+        lab.wait_until(SECONDS_MAX, "replication", || {
+            Ok(frontier(*node)? == frontier(nodes[0])?)
+        })?;
+    }
+    Ok(())
+}
+
+/// Returns everything that UA serves about `alert` to people, firewalls, TAXII and MISP.
+fn served(lab: &Lab, alert: &str) -> Result<String> {
+    let mut paths = ["", "/history", "/comments", "/indicators"]
+        .map(|part| format!("/api/v1/alerts/{alert}{part}"))
+        .to_vec();
+    paths.extend(
+        [
+            "/api/v1/attention",
+            "/feeds/indicators/rpz.zone",
+            "/api/ops/collections/alerts/objects/",
+        ]
+        .map(str::to_owned),
+    );
+    let manifest = lab
+        .client(UA)
+        .get("/feeds/misp/manifest.json")?
+        .expect_status(200)?;
+    for (uuid, _) in manifest.as_object().into_iter().flatten() {
+        paths.push(format!("/feeds/misp/{uuid}.json"));
+    }
+
+    let mut text = String::new();
+    for path in paths {
+        text += &lab
+            .client(UA)
+            .send_with(Method::GET, &path, &[("accept", "*/*")], Vec::new())?
+            .text;
+    }
+    Ok(text)
 }
 
 #[test]
@@ -61,10 +104,7 @@ fn new_records_of_a_quarantined_member_are_withheld_until_release() -> Result<()
     })?;
     lab.client(PL)
         .respond(&withheld, &json!({"note": "Seen"}))?;
-    lab.wait_until(SECONDS_MAX, "equal digests", || {
-        Ok(lab.client(UA).digest()? == lab.client(PL).digest()?)
-    })?;
-    lab.wait_converged(&[UA, LT], SECONDS_MAX)?;
+    wait_replicated(&lab, &[UA, LT, PL])?;
 
     let check_hidden = |lab: &Lab| -> Result<()> {
         let last = lab.client(UA).publish(&alert("Own", "green"))?.id;
@@ -111,7 +151,7 @@ fn new_records_of_a_quarantined_member_are_withheld_until_release() -> Result<()
         );
         assert_eq!(
             vatra(lab, UA, "quarantine list")?["items"][0]["withheld"],
-            2
+            5
         );
         assert!(
             lab.client(UA)
@@ -174,13 +214,13 @@ fn quarantine_of_a_node_applies_to_the_whole_site_and_survives_failover() -> Res
         site.reports(1, "origin-quarantined")
     })?;
     let withheld = site.client(2).publish(&alert("Withheld", "green"))?.id;
-    site.lab.wait_converged(&[0, 1, 2], SECONDS_MAX)?;
+    wait_replicated(&site.lab, &[0, 1, 2])?;
 
     // A node with a new disk receives both alerts during the quarantine, and must tell them apart.
     site.while_stopped(1, |site| {
         Ok(std::fs::remove_dir_all(site.path(1, "store"))?)
     })?;
-    site.lab.wait_converged(&[0, 1, 2], SECONDS_MAX)?;
+    wait_replicated(&site.lab, &[0, 1, 2])?;
     assert!(site.client(1).has_alert(&earlier)?);
     assert!(!site.client(1).has_alert(&withheld)?);
     let own = site.client(0).publish(&alert("Own", "green"))?.id;
@@ -217,4 +257,81 @@ fn quarantine_of_a_node_applies_to_the_whole_site_and_survives_failover() -> Res
     site.lab.node_mut(0).kill()?;
     site.run(1, &format!("quarantine release {name}"))?;
     site.wait("the withheld alert", || Ok(has_seen(&receiver, "Withheld")))
+}
+
+#[test]
+fn withheld_edit_changes_only_the_label() -> Result<()> {
+    let lab = Lab::running(&LabConfig::of(&["UA", "LT", "PL"]))?;
+    let mut draft = alert("Shared", "clear");
+    draft["writers"] = json!(["LT", "PL"]);
+    draft["indicators"] = json!([{"value": "kept.example"}]);
+    let id = lab.client(PL).publish(&draft)?.id;
+    lab.wait_alert_count(1, SECONDS_MAX)?;
+    vatra(&lab, UA, "quarantine add PL")?;
+
+    let pl = lab.client(PL);
+    pl.update(&id, &json!({"body": "marker", "severity": "extreme"}))?;
+    pl.update(&id, &json!({"tlp": "green", "instruction": "marker", "indicators": {"add": [{"value": "marker.example"}]}}))?;
+    pl.post(
+        &format!("/api/v1/alerts/{id}/comments"),
+        &json!({"text": "marker", "to": "UA"}),
+    )?;
+    wait_replicated(&lab, &[PL, UA, LT])?;
+    lab.wait_until(SECONDS_MAX, "the stricter label", || {
+        Ok(lab.client(UA).get(&format!("/api/v1/alerts/{id}"))?.json()["tlp"] == "green")
+    })?;
+
+    lab.client(LT).update(&id, &json!({"title": "Corrected"}))?;
+    lab.wait_until(SECONDS_MAX, "the co-writer's edit", || {
+        Ok(served(&lab, &id)?.contains("Corrected"))
+    })?;
+    let text = served(&lab, &id)?;
+    assert!(
+        text.contains("kept.example") && !text.contains("marker"),
+        "{text}"
+    );
+
+    vatra(&lab, UA, "quarantine release PL")?;
+    lab.wait_converged(&[UA, LT, PL], SECONDS_MAX)?;
+    assert!(served(&lab, &id)?.contains("marker.example"));
+    Ok(())
+}
+
+#[test]
+fn backdated_quarantine_withdraws_indicators_and_release_restores_them() -> Result<()> {
+    let lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
+    let mut draft = alert("Suspect", "green");
+    draft["indicators"] = json!([{"value": "marker.example"}]);
+    let id = lab.client(LT).publish(&draft)?.id;
+    lab.wait_alert_count(1, SECONDS_MAX)?;
+
+    let indicator = || -> Result<Value> {
+        let path = "/api/ops/collections/alerts/objects/?match[type]=indicator";
+        let response =
+            lab.client(UA)
+                .send_with(Method::GET, path, &[("accept", "*/*")], Vec::new())?;
+        Ok(response.expect_status(200)?["objects"][0].take())
+    };
+    let original = indicator()?;
+
+    vatra(&lab, UA, "quarantine add LT --since 1h")?;
+    lab.wait_until(SECONDS_MAX, "the withdrawal", || {
+        Ok(!served(&lab, &id)?.contains("marker"))
+    })?;
+    assert!(served(&lab, &id)?.contains(r#""deleted":true"#));
+    let withdrawn = indicator()?;
+    assert_eq!(withdrawn["id"], original["id"]);
+    assert!(
+        withdrawn["revoked"].is_null(),
+        "a revocation is permanent: {withdrawn}"
+    );
+
+    vatra(&lab, UA, "quarantine release LT")?;
+    lab.wait_until(SECONDS_MAX, "the release", || {
+        Ok(indicator()?["pattern"] == original["pattern"])
+    })?;
+    let restored = indicator()?;
+    assert_eq!(restored["id"], original["id"]);
+    assert!(text(&restored, "modified") > text(&withdrawn, "modified"));
+    Ok(())
 }

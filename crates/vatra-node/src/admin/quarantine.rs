@@ -1,55 +1,72 @@
-//! Quarantine and release of origins (ADR 0076).
+//! Quarantine and release of origins (ADR 0100).
 
-use std::cmp::Reverse;
+use std::time::{Duration, Instant};
 
 use vatra_api_types::{QuarantinedOrigin as OriginStatus, ServiceError, ServiceErrorKind};
+use vatra_core::quarantine::heights_at;
+use vatra_model::WallMs;
+use vatra_model::quarantine::KeptEntries;
 use vatra_replica::Trust;
-use vatra_site::{QUARANTINE_LOGS_MAX, QUARANTINES_MAX, QuarantineRule, QuarantinedOrigin};
+use vatra_site::{QUARANTINES_MAX, QuarantineRule, QuarantinedOrigin};
 
 use super::Admin;
 use crate::caller::Caller;
-use crate::errors::shutdown_error;
+use crate::errors::{read_store, shutdown_error, store_read_error};
 use crate::runtime::clock::wall;
 use crate::runtime::names::name_of;
 
+/// Maximum time for which a request waits until the stored records reflect its rule. The work then continues.
+const APPLY_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Interval between checks of that work.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
 impl Admin {
-    /// Lists the origins that are in quarantine at this site, with the number of withheld records within the caller's
-    /// clearance.
-    pub async fn quarantined(&self, caller: &Caller) -> Result<Vec<OriginStatus>, ServiceError> {
-        // The driver applies changed rules before it runs a query, so the response reflects them.
-        let applied = self
-            .driver
-            .query(|core, _| core.origin_filter().rules())
-            .ok_or_else(shutdown_error)?;
-        let applied = applied.await.map_err(|_| shutdown_error())?;
-
-        let origins = self.quarantined_origins();
-        let counts = self
-            .catalog
-            .reader(caller)
-            .read_unaudited(|records| Ok(records.withheld_counts()))
-            .await?;
-
+    /// Lists the origins that are in quarantine at this site, with the number of changes that this node withholds.
+    pub async fn quarantined(&self) -> Result<Vec<OriginStatus>, ServiceError> {
+        let trust = self.context.trust();
         let mut statuses = Vec::new();
-        for (origin, mut status) in origins {
-            for (index, rule) in applied.iter().enumerate() {
-                if rule.origin == origin {
-                    status.withheld += counts.get(&index).copied().unwrap_or(0);
-                }
-            }
-            statuses.push(status);
+        for (origin, rule) in self.context.site().read(|state| state.quarantined()) {
+            let status = status_of(&trust, origin, &rule);
+            let views = self.driver.views.clone();
+            let count =
+                move || Ok(views.count_withheld(origin, &rule.kept, OriginStatus::WITHHELD_MAX)?);
+            statuses.push(OriginStatus {
+                withheld: read_store(count).await?,
+                ..status
+            });
         }
-
         Ok(statuses)
     }
 
-    /// Quarantines the member or node that `text` names. Does nothing if it is in quarantine already.
+    /// Returns whether this node is still withdrawing or restoring records.
+    pub async fn is_retracting(&self) -> Result<bool, ServiceError> {
+        // The driver applies changed rules before it runs a query.
+        let response = self
+            .driver
+            .query(|core, _| core.is_retracting())
+            .ok_or_else(shutdown_error)?;
+        response.await.map_err(|_| shutdown_error())
+    }
+
+    /// Quarantines the member or node that `text` names, from now on or from the earlier time `since`.
+    ///
+    /// An existing quarantine can only be extended into the past.
     pub async fn quarantine(
         &self,
         caller: &Caller,
         text: &str,
-        reason: String,
+        reason: Option<String>,
+        since: Option<WallMs>,
     ) -> Result<(), ServiceError> {
+        self.context.check_site_authority()?;
+        if since > Some(wall()) {
+            let error = ServiceError::new(ServiceErrorKind::Invalid, "since is in the future");
+            return Err(error
+                .with_field("since")
+                .with_remedy("give the time at which the attack began, or omit it"));
+        }
+
         let origin = resolve(&self.context.trust(), text)?;
         if origin.includes(self.context.member, self.context.key) {
             let detail = format!("origin {text} includes this node");
@@ -61,11 +78,12 @@ impl Admin {
         }
 
         let active = self.context.site().read(|state| state.quarantined());
-        if active.contains_key(&origin) {
+        let earlier = active.get(&origin);
+        if earlier.is_some_and(|rule| since.is_none_or(|since| since >= rule.since)) {
             return Ok(());
         }
 
-        if active.len() >= QUARANTINES_MAX {
+        if earlier.is_none() && active.len() >= QUARANTINES_MAX {
             let detail =
                 format!("the site has reached its limit of {QUARANTINES_MAX} quarantined origins");
             let remedy =
@@ -74,31 +92,40 @@ impl Admin {
                 .with_limit(QUARANTINES_MAX as u64));
         }
 
-        let logs = self.context.replica_status().await?.0.logs.into_iter();
-        let mut heights = Vec::from_iter(
-            logs.filter(|log| origin.includes(log.member, log.origin))
-                .map(|log| (log.log, log.head.height)),
-        );
-        heights.sort_unstable_by_key(|(_, height)| Reverse(*height));
+        let mut kept = match earlier {
+            Some(rule) => rule.kept.clone(),
+            None => self.stored_entries(origin).await?,
+        };
+        if let Some(since) = since {
+            let views = self.driver.views.clone();
+            kept = kept.below(&read_store(move || Ok(heights_at(&views, since)?)).await?);
+        }
 
-        let heights = heights.into_iter().take(QUARANTINE_LOGS_MAX).collect();
-        let by = caller.name().to_owned();
-        self.set_rule(
-            origin,
-            QuarantineRule {
-                generation: 0,
-                is_active: true,
-                since: wall(),
-                by,
-                reason,
-                heights,
-            },
-        )
-        .await
+        let reason = reason.or_else(|| Some(earlier?.reason.clone()));
+        let rule = QuarantineRule {
+            generation: 0,
+            is_active: true,
+            since: since.unwrap_or_else(wall),
+            by: caller.name().to_owned(),
+            reason: reason.unwrap_or_default(),
+            kept,
+        };
+        self.set_rule(origin, rule).await
+    }
+
+    async fn stored_entries(&self, origin: QuarantinedOrigin) -> Result<KeptEntries, ServiceError> {
+        let response = self
+            .driver
+            .query(move |core, _| core.stored_entries(origin))
+            .ok_or_else(shutdown_error)?;
+        let stored = response.await.map_err(|_| shutdown_error())?;
+        stored.map_err(|error| store_read_error(&error.into()))
     }
 
     /// Ends the quarantine of the origin that `text` names. Fails with `NotFound` if there is none.
     pub async fn release_origin(&self, text: &str) -> Result<(), ServiceError> {
+        self.context.check_site_authority()?;
+
         let trust = self.context.trust();
         let active = self.context.site().read(|state| state.quarantined());
         let Some(origin) = active
@@ -116,32 +143,13 @@ impl Admin {
         self.set_rule(origin, QuarantineRule::default()).await
     }
 
-    /// Lists the origins in quarantine, without counting their records.
-    pub(super) fn quarantined_origins(&self) -> Vec<(QuarantinedOrigin, OriginStatus)> {
+    /// Lists the origins in quarantine, without counting their changes.
+    pub(super) fn quarantined_origins(&self) -> Vec<OriginStatus> {
         let trust = self.context.trust();
-        let status = |(
-            origin,
-            QuarantineRule {
-                since, by, reason, ..
-            },
-        )| {
-            (
-                origin,
-                OriginStatus {
-                    origin: display_name(&trust, origin),
-                    since,
-                    by,
-                    reason,
-                    withheld: 0,
-                },
-            )
-        };
-
-        self.context
-            .site()
-            .read(|state| state.quarantined())
-            .into_iter()
-            .map(status)
+        let rules = self.context.site().read(|state| state.quarantined());
+        rules
+            .iter()
+            .map(|(origin, rule)| status_of(&trust, *origin, rule))
             .collect()
     }
 
@@ -151,6 +159,10 @@ impl Admin {
         rule: QuarantineRule,
     ) -> Result<(), ServiceError> {
         if self.context.site().set_quarantine_rule(origin, rule).await {
+            let deadline = Instant::now() + APPLY_TIMEOUT;
+            while self.is_retracting().await? && Instant::now() < deadline {
+                tokio::time::sleep(POLL_INTERVAL).await;
+            }
             return Ok(());
         }
 
@@ -168,6 +180,16 @@ fn origin_error(kind: ServiceErrorKind, detail: String, remedy: &str) -> Service
     ServiceError::new(kind, detail)
         .with_field("origin")
         .with_remedy(remedy)
+}
+
+fn status_of(trust: &Trust, origin: QuarantinedOrigin, rule: &QuarantineRule) -> OriginStatus {
+    OriginStatus {
+        origin: display_name(trust, origin),
+        since: rule.since,
+        by: rule.by.clone(),
+        reason: rule.reason.clone(),
+        withheld: 0,
+    }
 }
 
 fn display_name(trust: &Trust, origin: QuarantinedOrigin) -> String {

@@ -1,0 +1,182 @@
+//! Non-interference: TLP:RED data changes no response to a TLP:GREEN caller, apart from listed metadata.
+//!
+//! The two states are those of one node before and after it receives the RED data, so all IDs and keys are equal.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use anyhow::Result;
+use chaos_tests::lab::client::Client;
+use chaos_tests::lab::{Start, text};
+use serde_json::{Value, json};
+use vatra_client::reqwest::Method;
+
+use crate::quarantine::wait_replicated;
+use crate::search::look_up;
+use crate::site_lab::{SECONDS_MAX, SiteLab, alert};
+
+/// Routes that describe logs and traffic, which a relay sees too. They must only be free of RED content.
+const LOG_ROUTES: [&str; 4] = ["/api/v1/logs", "/api/v1/mesh", "/api/v1/doctor", "/metrics"];
+
+/// Fields that follow the clock, the traffic or the length of the logs. The threat model lists them.
+const METADATA: &[&str] = &[
+    "cursor",
+    "position",
+    "frontier",
+    "links",
+    "store",
+    "last_seen_at",
+    "duty.body.at",
+    "duty.body.since",
+];
+
+/// Read routes that the OpenAPI document does not list, and searches for words of both labels.
+const OTHER_PATHS: [&str; 15] = [
+    "/api/v1/alerts?text=shared",
+    "/api/v1/alerts?text=secret*",
+    "/api/v1/alerts?text=%22shared%20s*%22",
+    "/api/v1/alerts?limit=1",
+    "/api/ops/collections/alerts/objects/",
+    "/api/ops/collections/indicators/objects/",
+    "/api/ops/collections/responses/objects/",
+    "/api/ops/collections/alerts/manifest/",
+    "/feeds/misp/manifest.json",
+    "/feeds/cap.atom",
+    "/feeds/csaf/changes.csv",
+    "/feeds/roster.vcf",
+    "/feeds/shifts.ics",
+    "/feeds/indicators/domain.txt",
+    "/feeds/indicators/excluded.json",
+];
+
+/// Requests every GET route of the API except the streams and the binary frontier, with `id` as the record.
+fn read_all(client: &Client, id: &str) -> Result<BTreeMap<String, Value>> {
+    let document = client.get("/api/v1/openapi.json")?.expect_status(200)?;
+    let mut paths = OTHER_PATHS.map(str::to_owned).to_vec();
+    for (path, methods) in document["paths"].as_object().into_iter().flatten() {
+        if methods["get"].is_object() && !path.contains("/stream") && !path.ends_with("/frontier") {
+            paths.push(path.clone());
+        }
+    }
+
+    let mut responses = BTreeMap::new();
+    for path in paths {
+        let target = path
+            .replace("{id}", id)
+            .replace("{member}", "UA")
+            .replace("{sha256}", &"0".repeat(64))
+            .replace("{submission}", "none");
+        let response = client.send_with(Method::GET, &target, &[("accept", "*/*")], Vec::new())?;
+        assert!(!response.text.contains("secretword"), "{path}");
+
+        let text = response.text.replace(id, "ID");
+        let body = serde_json::from_str(&text).unwrap_or(Value::String(text));
+        if !LOG_ROUTES.contains(&path.as_str()) {
+            responses.insert(path, json!({"status": response.status, "body": body}));
+        }
+    }
+    Ok(responses)
+}
+
+/// Adds the location of each difference between two values to `found`, except within metadata.
+fn compare(at: &str, before: &Value, after: &Value, found: &mut Vec<String>) {
+    match (before, after) {
+        (Value::Object(left), Value::Object(right)) => {
+            for key in BTreeSet::from_iter(left.keys().chain(right.keys())) {
+                let at = format!("{at}.{key}");
+                if !METADATA.iter().any(|suffix| at.ends_with(suffix)) {
+                    compare(&at, &before[key], &after[key], found);
+                }
+            }
+        }
+        (Value::Array(left), Value::Array(right)) if left.len() == right.len() => {
+            for (left, right) in left.iter().zip(right) {
+                compare(at, left, right, found);
+            }
+        }
+        _ if before != after => found.push(format!("{at}: {before} became {after}")),
+        _ => {}
+    }
+}
+
+#[test]
+fn red_data_changes_no_response_to_a_green_caller() -> Result<()> {
+    let site = SiteLab::start(1)?;
+    let admin = site.client(0);
+    let green = site.token(0, "green", "admin", "green")?;
+
+    let mut draft = alert("Shared substation", "green");
+    draft["indicators"] = json!([{"value": "shared.example"}]);
+    let public = admin.publish(&draft)?.id;
+    let observe = |hidden: &str| -> Result<Value> {
+        wait_replicated(&site.lab, &[0, 1])?;
+        site.wait("the delivery", || {
+            Ok(!admin
+                .get(&format!("/api/v1/alerts/{public}/reach"))?
+                .text
+                .contains("pending"))
+        })?;
+        Ok(
+            json!({"public": read_all(&green, &public)?, "hidden": read_all(&green, hidden)?, "lookup": look_up(&site.lab, &green, "", &["shared.example", "secretword.example"])?}),
+        )
+    };
+    let before = observe(&"ab".repeat(16))?;
+
+    let mut draft = alert("Shared secretword", "red");
+    draft["severity"] = json!("extreme");
+    draft["indicators"] = json!([{"value": "shared.example"}, {"value": "secretword.example"}]);
+    draft["supersedes"] = json!([public]);
+    site.client(1).publish(&draft)?;
+    let red = admin.publish(&draft)?.id;
+    admin
+        .post(
+            &format!("/api/v1/alerts/{red}/claim"),
+            &json!({"by": "secretword"}),
+        )?
+        .expect_status(200)?;
+    admin.respond(&red, &json!({"note": "secretword"}))?;
+    let contact = json!({"name": "secretword", "role": "duty-officer", "tlp": "red", "audience": ["UA"], "phones": [{"number": "+380000000001"}]});
+    admin
+        .post("/api/v1/contacts", &contact)?
+        .expect_status(201)?;
+
+    let mut differences = Vec::new();
+    compare("", &before, &observe(&red)?, &mut differences);
+    assert!(differences.is_empty(), "{differences:#?}");
+
+    let last = admin.publish(&alert("Last", "green"))?.id;
+    let stream = green.follow(Start::First)?;
+    stream.wait(SECONDS_MAX, "the last alert", |events| {
+        events.iter().any(|event| event.subject == last)
+    })?;
+    for event in stream.events().iter().filter(|event| {
+        event.kind.starts_with("vatra.alert") || event.kind.starts_with("vatra.contact")
+    }) {
+        assert!(
+            [&public, &last].contains(&&event.subject),
+            "{}",
+            text(&event.body, "type")
+        );
+    }
+    Ok(())
+}
+
+#[test]
+fn erasure_removes_the_name_in_a_claim() -> Result<()> {
+    let site = SiteLab::start(1)?;
+    let id = site.client(0).publish(&alert("Claimed", "red"))?.id;
+    let has_name = || -> Result<bool> {
+        let ledger = std::fs::read(site.path(0, "site-state"))?;
+        Ok(String::from_utf8_lossy(&ledger).contains("Olena"))
+    };
+
+    site.client(0)
+        .post(
+            &format!("/api/v1/alerts/{id}/claim"),
+            &json!({"by": "Olena"}),
+        )?
+        .expect_status(200)?;
+    site.wait("the saved claim", has_name)?;
+
+    site.run(0, &format!("erase {id} --reason personal"))?;
+    site.wait("the removal of the name", || Ok(!has_name()?))
+}

@@ -1,0 +1,84 @@
+//! Relay-only nodes: conversion, and their lack of authority in their site.
+
+use std::fs;
+
+use anyhow::Result;
+use chaos_tests::lab::receiver::Receiver;
+use serde_json::json;
+
+use crate::site_lab::{SiteLab, alert, has_seen, put_sink};
+
+const FOREIGN: usize = 2;
+
+#[test]
+fn relay_follows_the_policy_of_its_site_and_cannot_change_it() -> Result<()> {
+    let mut site = SiteLab::start(2)?;
+    let relay = site.wait_for_group()?;
+    let reader = 1 - relay;
+    let siem = Receiver::start()?;
+    let wallboard = Receiver::start()?;
+    site.add_sink(site.client(reader), "siem", &siem, "red")?;
+    site.make_relay_only(relay)?;
+
+    assert!(site.subscription(relay, "siem")?.is_null());
+    put_sink(site.client(relay), "siem", &wallboard, "amber")?.expect_status(403)?;
+    site.client(relay)
+        .post("/api/v1/quarantine/add", &json!({"origin": "LT"}))?
+        .expect_status(403)?;
+
+    // A sink of the same name at the relay is another sink.
+    site.add_sink(site.client(relay), "siem", &wallboard, "green")?;
+    site.deliver(&siem, "Sealed", "red")?;
+    site.deliver(&wallboard, "Public", "green")?;
+    assert!(!has_seen(&wallboard, "Sealed"));
+
+    let script = site.token(relay, "script", "contributor", "green")?;
+    site.token(reader, "script", "contributor", "green")?;
+    site.while_stopped(relay, |site| {
+        site.run(reader, "token remove script --site").map(drop)
+    })?;
+    site.wait("the revocation at the relay", || {
+        Ok(script.get("/api/v1/me")?.status == 401)
+    })?;
+
+    site.run(reader, "quarantine add LT")?;
+    site.wait("the quarantine at the relay", || {
+        site.reports(relay, "origin-quarantined")
+    })
+}
+
+#[test]
+fn converted_node_opens_no_earlier_backup() -> Result<()> {
+    let mut site = SiteLab::start(2)?;
+    let sealed = site.client(FOREIGN).publish(&alert("Sealed", "red"))?.id;
+    let own = site.client(0).publish(&alert("Own", "green"))?.id;
+    site.wait("the sealed alert", || site.client(0).has_alert(&sealed))?;
+
+    let first = site.back_up(0, "first")?;
+    site.while_stopped(0, |site| {
+        site.run(0, "node rotate-key --member KEYS --force")
+            .map(drop)
+    })?;
+    let second = site.back_up(0, "second")?;
+
+    let path = site.path(0, "node.toml");
+    let config = fs::read_to_string(&path)?;
+    fs::write(&path, format!("{config}\n[sealing]\nrelay_only = true\n"))?;
+    let refusal = site.lab.cli(0).run(["node", "check"])?.stderr;
+    assert!(refusal.contains("rotate-key --relay-only"), "{refusal}");
+    fs::write(&path, config)?;
+
+    site.make_relay_only(0)?;
+    assert!(site.client(0).has_alert(&own)? && !site.client(0).has_alert(&sealed)?);
+    assert!(site.run(0, "node key add KEYS/sealing.key").is_err());
+
+    site.lab.node_mut(0).stop()?;
+    for restore in [first, second] {
+        let refusal = site.lab.cli(0).run(restore.split(' '))?.stderr;
+        assert!(
+            refusal.contains("not encrypted to this node's key"),
+            "{refusal}"
+        );
+    }
+    site.run(0, "fsck").map(drop)
+}

@@ -1,0 +1,119 @@
+//! Application of the site's quarantine rules, and selection of the entries that a new rule keeps (ADR 0100).
+//!
+//! The site decides which origins are in quarantine, and the projection withholds their entries.
+
+use std::collections::BTreeMap;
+
+use vatra_model::erasure::Pruned;
+use vatra_model::quarantine::{KeptEntries, QuarantineRules, QuarantinedOrigin};
+use vatra_model::{LogId, Position, SeqRange, WallMs};
+use vatra_projection::quarantine::Quarantine;
+use vatra_projection::views::{Views, event_type};
+use vatra_store::{PAGE_ROWS_MAX, ReadError};
+
+use crate::pruning::Pruning;
+use crate::{CoreError, NodeCore, cutoff};
+
+impl NodeCore {
+    /// Replaces the quarantine rules. They apply to every entry that is stored from now on, and to the stored ones in the
+    /// background. A rule that includes this node is ignored.
+    pub fn set_quarantine(&mut self, mut rules: QuarantineRules) {
+        rules.retain(|origin, _| !origin.includes(self.me.member, self.me.key));
+        self.backlog.quarantine = Some(Quarantine(rules));
+        let _retried_later = self.save_quarantine();
+    }
+
+    /// Returns whether some records do not reflect the quarantine rules or the charter's cutoffs yet.
+    #[must_use]
+    pub fn is_retracting(&self) -> bool {
+        self.backlog.quarantine.is_some() || self.projector.is_retracting()
+    }
+
+    /// Returns the entries of `origin` that this node has stored. A quarantine that starts now keeps them.
+    ///
+    /// # Errors
+    /// Fails if the store cannot be read.
+    pub fn stored_entries(&self, origin: QuarantinedOrigin) -> Result<KeptEntries, CoreError> {
+        let views = self.views();
+        let mut kept = Vec::new();
+        for log in views.origins.logs_of(origin) {
+            let stored = cutoff::stored_ranges(
+                &views.reader,
+                log,
+                self.replica.head(&log),
+                &Pruned::default(),
+            )?;
+            for range in stored.ranges() {
+                kept.push((
+                    log,
+                    SeqRange::new(range.first.0, range.last.0.saturating_add(1)),
+                ));
+            }
+        }
+        Ok(KeptEntries::from_iter(kept))
+    }
+
+    /// Stores the rules if they have changed, and starts to apply them.
+    pub(crate) fn save_quarantine(&mut self) -> Result<(), CoreError> {
+        let Some(rules) = self.backlog.quarantine.clone() else {
+            return Ok(());
+        };
+
+        if let Some(change) = self.projector.change_quarantine(rules)? {
+            self.commit_rows(&change.commit)?;
+            self.projector.after_quarantine_change(change);
+            // A scan in progress would not know that it lacks the withheld edits.
+            self.backlog.pruning = Pruning::default();
+            self.replica.withdraw_digest();
+            self.backlog.recovery.is_digest_current = false;
+        }
+
+        self.backlog.quarantine = None;
+        Ok(())
+    }
+
+    /// Returns whether any origin is in quarantine, in which case this node's records may differ from those of its peers.
+    pub(crate) fn has_quarantine(&self) -> bool {
+        self.views()
+            .origins
+            .quarantine()
+            .is_some_and(|rules| !rules.0.is_empty())
+    }
+}
+
+/// Returns the height of each log before the first of its entries that took effect on this node at `since` or later.
+///
+/// The local time of arrival decides, because a hostile origin chooses its own timestamps. Scans the whole stream.
+///
+/// # Errors
+/// Fails if the store cannot be read.
+pub fn heights_at(views: &Views, since: WallMs) -> Result<BTreeMap<LogId, u64>, ReadError> {
+    let snapshot = views.reader.snapshot()?;
+    let mut earlier: BTreeMap<LogId, u64> = BTreeMap::new();
+    let mut later: BTreeMap<LogId, u64> = BTreeMap::new();
+
+    let mut after = Some(Position(0));
+    while let Some(position) = after {
+        let page = snapshot.stream_after(position, PAGE_ROWS_MAX)?;
+        after = page.last.filter(|_| page.has_more);
+
+        for row in &page.rows {
+            if row.is_notice() || event_type(row.kind).is_some_and(|kind| kind.is_retraction()) {
+                continue;
+            }
+
+            if row.received < since {
+                let height = earlier.entry(row.log).or_default();
+                *height = row.seq.0.saturating_add(1).max(*height);
+            } else {
+                let first = later.entry(row.log).or_insert(u64::MAX);
+                *first = row.seq.0.min(*first);
+            }
+        }
+    }
+
+    for (log, height) in &mut earlier {
+        *height = later.get(log).copied().unwrap_or(u64::MAX).min(*height);
+    }
+    Ok(earlier)
+}
