@@ -335,3 +335,75 @@ fn backdated_quarantine_withdraws_indicators_and_release_restores_them() -> Resu
     assert!(text(&restored, "modified") > text(&withdrawn, "modified"));
     Ok(())
 }
+
+#[test]
+fn ending_overrules_withheld_edits_at_every_member() -> Result<()> {
+    let lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
+    let mut shared = alert("Shared", "green");
+    shared["writers"] = json!(["UA", "LT"]);
+    let id = lab.client(UA).publish(&shared)?.id;
+    lab.wait_alert_count(1, SECONDS_MAX)?;
+
+    vatra(&lab, UA, "quarantine add LT")?;
+    lab.client(LT).update(&id, &json!({"title": "Withheld"}))?;
+    lab.client(UA)
+        .post(&format!("/api/v1/alerts/{id}/cancel"), &json!({}))?
+        .expect_status(200)?;
+
+    vatra(&lab, UA, "quarantine release LT")?;
+    lab.wait_converged(&[UA, LT], SECONDS_MAX)?;
+    assert_eq!(lab.client(LT).alert(&id)?["status"], "cancelled");
+    Ok(())
+}
+
+#[test]
+fn backdating_uses_the_first_arrival_after_a_release_and_a_rebuild() -> Result<()> {
+    let mut lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
+    let sealed = lab.client(LT).publish(&alert("Old", "amber"))?.id;
+    lab.wait_until(SECONDS_MAX, "the alert", || {
+        lab.client(UA).has_alert(&sealed)
+    })?;
+
+    let rules = lab
+        .client(UA)
+        .post("/api/v1/quarantine/add", &json!({"origin": "LT"}))?
+        .expect_status(200)?;
+    let since = text(&rules["items"][0], "since");
+    let is_kept_since = |lab: &Lab, since: &str| {
+        vatra(lab, UA, "quarantine release LT")?;
+        vatra(lab, UA, &format!("quarantine add LT --since {since}"))?;
+        lab.client(UA).has_alert(&sealed)
+    };
+
+    assert!(!is_kept_since(&lab, "1h")?);
+    assert!(is_kept_since(&lab, &since)?);
+
+    lab.node_mut(UA).stop()?;
+    lab.cli(UA).run(["node", "rebuild"])?.expect_code(0)?;
+    lab.start(UA)?;
+    assert!(is_kept_since(&lab, &since)?);
+    Ok(())
+}
+
+#[test]
+fn operator_cannot_quarantine_without_clearance_or_sign_as_another_token() -> Result<()> {
+    let site = SiteLab::start(1)?;
+    let token = site.run(UA, "token add --name desk --role operator --tlp green")?;
+    let desk = site.client(UA).with_token(token.trim());
+
+    for verb in ["add", "release"] {
+        desk.post(
+            &format!("/api/v1/quarantine/{verb}"),
+            &json!({"origin": "LT"}),
+        )?
+        .expect_status(403)?;
+    }
+
+    let id = desk.publish(&alert("Own", "green"))?.id;
+    let response = desk.post(
+        &format!("/api/v1/alerts/{id}/comments"),
+        &json!({"text": "Hello", "by": "admin"}),
+    )?;
+    assert!(response.text.contains("another token"), "{}", response.text);
+    Ok(())
+}

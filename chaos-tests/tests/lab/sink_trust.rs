@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use vatra_client::reqwest::Method;
 
 use crate::backups;
-use crate::site_lab::{SECONDS_MAX, SiteLab, alert, has_seen, put_sink};
+use crate::site_lab::{SECONDS_MAX, SiteLab, alert, has_seen};
 
 #[test]
 fn sealed_delivery_does_not_depend_on_leader() -> anyhow::Result<()> {

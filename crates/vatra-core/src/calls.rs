@@ -633,7 +633,10 @@ impl NodeCore {
             (op, _) => {
                 let parts = |alert: &AlertView| Ok(views.stored_parts(snapshot, alert)?);
                 match op.into_writes(self.editor(), &loaded, &view, parts, now.wall)? {
-                    Some(writes) => Ok(Outcome::Writes(writes)),
+                    Some(mut writes) => {
+                        self.overrule_withheld_edits(&view, &mut writes.own);
+                        Ok(Outcome::Writes(writes))
+                    }
                     None => Ok(Outcome::Unchanged(self.latest_receipt(snapshot, record)?)),
                 }
             }

@@ -2,13 +2,16 @@
 //!
 //! The site decides which origins are in quarantine, and the projection withholds their entries.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use vatra_model::erasure::Pruned;
+use vatra_model::limits::CHANGE_SEEN_MAX;
 use vatra_model::quarantine::{KeptEntries, QuarantineRules, QuarantinedOrigin};
-use vatra_model::{LogId, Position, SeqRange, WallMs};
+use vatra_model::view::View;
+use vatra_model::{Change, LogId, Position, SectionId, SeqRange, WallMs};
 use vatra_projection::quarantine::Quarantine;
 use vatra_projection::views::{Views, event_type};
+use vatra_record::ends;
 use vatra_store::{PAGE_ROWS_MAX, ReadError};
 
 use crate::pruning::Pruning;
@@ -53,6 +56,29 @@ impl NodeCore {
         Ok(KeptEntries::from_iter(kept))
     }
 
+    /// Orders an ending among `changes` after every edit of the quarantined co-writers of `view`.
+    ///
+    /// Otherwise an edit that this site withholds would dispute the ending at all other members.
+    pub(crate) fn overrule_withheld_edits(&self, view: &View, changes: &mut [Change]) {
+        let View::Alert(alert) = view else { return };
+
+        for change in changes {
+            if let Change::Edit(edit) = change
+                && edit.section == SectionId::Core
+                && alert.writers.len() > 1
+                && ends(&edit.ops)
+            {
+                let mut seen = BTreeMap::from_iter(edit.seen.actors.drain(..));
+                for actor in self.views().origins.quarantined_actors(&alert.writers) {
+                    if seen.len() < CHANGE_SEEN_MAX {
+                        seen.insert(actor, u32::MAX);
+                    }
+                }
+                edit.seen.actors.extend(seen);
+            }
+        }
+    }
+
     /// Stores the rules if they have changed, and starts to apply them.
     pub(crate) fn save_quarantine(&mut self) -> Result<(), CoreError> {
         let Some(rules) = self.backlog.quarantine.clone() else {
@@ -81,14 +107,20 @@ impl NodeCore {
     }
 }
 
-/// Returns the height of each log before the first of its entries that took effect on this node at `since` or later.
+/// Returns the height of each log of `origin` before the first entry that first took effect on this node at `since` or later.
 ///
 /// The local time of arrival decides, because a hostile origin chooses its own timestamps. Scans the whole stream.
 ///
 /// # Errors
 /// Fails if the store cannot be read.
-pub fn heights_at(views: &Views, since: WallMs) -> Result<BTreeMap<LogId, u64>, ReadError> {
+pub fn heights_at(
+    views: &Views,
+    origin: QuarantinedOrigin,
+    since: WallMs,
+) -> Result<BTreeMap<LogId, u64>, ReadError> {
     let snapshot = views.reader.snapshot()?;
+    let logs = BTreeSet::from_iter(views.origins.logs_of(origin));
+    let mut seen = BTreeSet::new();
     let mut earlier: BTreeMap<LogId, u64> = BTreeMap::new();
     let mut later: BTreeMap<LogId, u64> = BTreeMap::new();
 
@@ -99,6 +131,11 @@ pub fn heights_at(views: &Views, since: WallMs) -> Result<BTreeMap<LogId, u64>, 
 
         for row in &page.rows {
             if row.is_notice() || event_type(row.kind).is_some_and(|kind| kind.is_retraction()) {
+                continue;
+            }
+
+            // A release repeats the events of the entries that it restores.
+            if !logs.contains(&row.log) || !seen.insert((row.log, row.seq)) {
                 continue;
             }
 

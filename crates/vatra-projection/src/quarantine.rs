@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use vatra_model::change::ActorId;
 use vatra_model::limits::STRAYS_MAX;
 use vatra_model::quarantine::{KeptEntries, QuarantineRules, QuarantinedOrigin};
 use vatra_model::{LogId, MemberCode, Seq, codec};
@@ -85,6 +86,20 @@ impl Origins {
             .iter()
             .filter(|(_, writer)| origin.includes(writer.member, writer.node))
             .map(|(log, _)| *log)
+            .collect()
+    }
+
+    /// Returns the actors under which the quarantined nodes of `members` write their edits.
+    pub fn quarantined_actors(&self, members: &[MemberCode]) -> Vec<ActorId> {
+        let Some(rules) = self.quarantine() else {
+            return Vec::new();
+        };
+        self.all()
+            .values()
+            .filter(|writer| {
+                members.contains(&writer.member) && rules.kept(writer).next().is_some()
+            })
+            .map(|writer| ActorId::derive(&writer.node, writer.descriptor.incarnation.0))
             .collect()
     }
 

@@ -179,7 +179,8 @@ pub(crate) fn assigned_label(
 }
 
 /// Returns whether `ops` end an alert or contact.
-pub(crate) fn ends(ops: &[Op]) -> bool {
+#[must_use]
+pub fn ends(ops: &[Op]) -> bool {
     ops.iter()
         .any(|op| matches!(op, Op::Set { field, value: Value::Text(text) } if field == "status" && text != "active"))
 }

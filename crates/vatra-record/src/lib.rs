@@ -97,6 +97,7 @@ mod unedited;
 
 pub use crate::restriction::may_restrict;
 pub use authority::RejectReason;
+pub use effect::ends;
 pub use record::{
     ApplyOutcome, AuthoredChange, Editor, MissingDependency, Record, SuppressionReason,
 };

@@ -23,7 +23,7 @@ impl World {
 
         if let Some(ms) = backdate_ms {
             let since = WallMs(state.now(self.now_us).wall.0.saturating_sub(ms));
-            kept = kept.below(&heights_at(core.views(), since).unwrap_or_default());
+            kept = kept.below(&heights_at(core.views(), origin, since).unwrap_or_default());
         }
 
         let rule = QuarantineRule {

@@ -31,7 +31,10 @@ pub(crate) async fn release(
     ReleaseOrigin { body }: ReleaseOrigin,
 ) -> Handled<QuarantinedOrigins> {
     let detail = audit_detail(&body)?;
-    call.node().admin().release_origin(&body.origin).await?;
+    call.node()
+        .admin()
+        .release_origin(&call.caller, &body.origin)
+        .await?;
     Ok(list(call, ListQuarantine {})
         .await?
         .with_audit_detail(detail))

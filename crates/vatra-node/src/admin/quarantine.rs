@@ -5,7 +5,9 @@ use std::time::{Duration, Instant};
 use vatra_api_types::{QuarantinedOrigin as OriginStatus, ServiceError, ServiceErrorKind};
 use vatra_core::quarantine::heights_at;
 use vatra_model::WallMs;
+use vatra_model::certificate::SignedCertificate;
 use vatra_model::quarantine::KeptEntries;
+use vatra_model::schema::enums::Tlp;
 use vatra_replica::Trust;
 use vatra_site::{QUARANTINES_MAX, QuarantineRule, QuarantinedOrigin};
 
@@ -27,7 +29,7 @@ impl Admin {
         let trust = self.context.trust();
         let mut statuses = Vec::new();
         for (origin, rule) in self.context.site().read(|state| state.quarantined()) {
-            let status = status_of(&trust, origin, &rule);
+            let status = status_of(self.rule_name(&trust, origin), &rule);
             let views = self.driver.views.clone();
             let count =
                 move || Ok(views.count_withheld(origin, &rule.kept, OriginStatus::WITHHELD_MAX)?);
@@ -60,6 +62,7 @@ impl Admin {
         since: Option<WallMs>,
     ) -> Result<(), ServiceError> {
         self.context.check_site_authority()?;
+        check_clearance(caller)?;
         if since > Some(wall()) {
             let error = ServiceError::new(ServiceErrorKind::Invalid, "since is in the future");
             return Err(error
@@ -98,7 +101,7 @@ impl Admin {
         };
         if let Some(since) = since {
             let views = self.driver.views.clone();
-            kept = kept.below(&read_store(move || Ok(heights_at(&views, since)?)).await?);
+            kept = kept.below(&read_store(move || Ok(heights_at(&views, origin, since)?)).await?);
         }
 
         let reason = reason.or_else(|| Some(earlier?.reason.clone()));
@@ -123,14 +126,15 @@ impl Admin {
     }
 
     /// Ends the quarantine of the origin that `text` names. Fails with `NotFound` if there is none.
-    pub async fn release_origin(&self, text: &str) -> Result<(), ServiceError> {
+    pub async fn release_origin(&self, caller: &Caller, text: &str) -> Result<(), ServiceError> {
         self.context.check_site_authority()?;
+        check_clearance(caller)?;
 
         let trust = self.context.trust();
         let active = self.context.site().read(|state| state.quarantined());
         let Some(origin) = active
             .into_keys()
-            .find(|origin| is_named(&trust, *origin, text))
+            .find(|origin| is_named(&self.rule_name(&trust, *origin), *origin, text))
         else {
             let detail = "origin is not in quarantine".to_owned();
             return Err(origin_error(
@@ -149,8 +153,24 @@ impl Admin {
         let rules = self.context.site().read(|state| state.quarantined());
         rules
             .iter()
-            .map(|(origin, rule)| status_of(&trust, *origin, rule))
+            .map(|(origin, rule)| status_of(self.rule_name(&trust, *origin), rule))
             .collect()
+    }
+
+    /// Returns the name of a quarantined origin. The certificate of a revoked node remains only in its logs.
+    fn rule_name(&self, trust: &Trust, origin: QuarantinedOrigin) -> String {
+        let origins = &self.driver.views.origins;
+        if let QuarantinedOrigin::Node(_) = origin
+            && let Some(writer) = origins
+                .logs_of(origin)
+                .first()
+                .and_then(|log| origins.get(log))
+            && let Ok(signed) = SignedCertificate::decode(&writer.descriptor.certificate)
+        {
+            return format!("{}/{}", writer.member, signed.certificate().node);
+        }
+
+        display_name(trust, origin)
     }
 
     async fn set_rule(
@@ -176,15 +196,29 @@ impl Admin {
     }
 }
 
+/// Checks that `caller` may read everything that a quarantine hides, or that a release lets in.
+fn check_clearance(caller: &Caller) -> Result<(), ServiceError> {
+    if caller.is_cleared_for(Tlp::Red) {
+        return Ok(());
+    }
+
+    let detail = "a quarantine affects records of every label, so it requires TLP:RED clearance";
+    Err(
+        ServiceError::new(ServiceErrorKind::NotCleared, detail).with_remedy(
+            "use a token with that clearance, or run the command on the node's host with --dir",
+        ),
+    )
+}
+
 fn origin_error(kind: ServiceErrorKind, detail: String, remedy: &str) -> ServiceError {
     ServiceError::new(kind, detail)
         .with_field("origin")
         .with_remedy(remedy)
 }
 
-fn status_of(trust: &Trust, origin: QuarantinedOrigin, rule: &QuarantineRule) -> OriginStatus {
+fn status_of(origin: String, rule: &QuarantineRule) -> OriginStatus {
     OriginStatus {
-        origin: display_name(trust, origin),
+        origin,
         since: rule.since,
         by: rule.by.clone(),
         reason: rule.reason.clone(),
@@ -200,8 +234,7 @@ fn display_name(trust: &Trust, origin: QuarantinedOrigin) -> String {
 }
 
 /// Returns whether `text` is the code, name or key of `origin`. A key may be abbreviated as in the node's status.
-fn is_named(trust: &Trust, origin: QuarantinedOrigin, text: &str) -> bool {
-    let name = display_name(trust, origin);
+fn is_named(name: &str, origin: QuarantinedOrigin, text: &str) -> bool {
     let is_node = |key: vatra_model::NodeKey| {
         name.split_once('/').is_some_and(|(_, node)| node == text)
             || (text.len() >= key.short().len() && key.to_string().starts_with(text))
@@ -222,7 +255,10 @@ fn resolve(trust: &Trust, text: &str) -> Result<QuarantinedOrigin, ServiceError>
         .nodes()
         .filter(|node| !trust.charter().is_revoked(node.member, &node.key));
     let origins = members.chain(nodes.map(|node| QuarantinedOrigin::Node(node.key)));
-    match Vec::from_iter(origins.filter(|origin| is_named(trust, *origin, text)))[..] {
+    match Vec::from_iter(
+        origins.filter(|origin| is_named(&display_name(trust, *origin), *origin, text)),
+    )[..]
+    {
         [origin] => Ok(origin),
         [] => Err(origin_error(
             ServiceErrorKind::NotFound,

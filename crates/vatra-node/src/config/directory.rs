@@ -17,6 +17,7 @@ use vatra_transport::DialAddress;
 use vatra_store::replace_file;
 
 use crate::config::keys::{Key, KeyKind, Purpose, write_new};
+use crate::config::layout::{PENDING_KEY_FILE, PENDING_REQUEST_FILE};
 use crate::config::{
     ADMIN_TOKEN_FILE, CHARTER_FILE, CONFIG_FILE, ConfigFile, EngineKind, FileKind, KEY_FILE,
     NodeConfig, PeerDiscovery, decode_certificate, read_charter, read_file,
@@ -227,6 +228,13 @@ pub fn install_key(
     let text = file.with_key(&BASE64_STANDARD.encode(certificate.encode()), &name);
     replace_file(&dir.join(CONFIG_FILE), text.as_bytes())
         .with_context(|| dir.display().to_string())?;
+
+    if becomes_relay {
+        // An earlier request for a reading node's key may have been signed.
+        for name in [PENDING_KEY_FILE, PENDING_REQUEST_FILE] {
+            let _may_be_absent = fs::remove_file(dir.join(name));
+        }
+    }
 
     let old = dir.join(file.identity()?.key_file);
     fs::remove_file(&old).with_context(|| {

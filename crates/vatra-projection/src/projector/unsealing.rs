@@ -425,6 +425,10 @@ impl Projector {
                 continue;
             };
 
+            if let Some(received) = self.received.get(&entry.entry.header.hash()) {
+                round.now = *received;
+            }
+
             round.out.commit.index.push((row, None));
             let skip_reason = self.begin_entry(round, &entry);
             round.entries.push(entry);

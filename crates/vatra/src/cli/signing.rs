@@ -428,8 +428,10 @@ fn accept_certificate(
         )?,
         None => rotate_key(dir, &request, &key, &certificate, charter)?,
     }
-    for name in [PENDING_KEY_FILE, PENDING_REQUEST_FILE] {
-        fs::remove_file(dir.join(name))?;
+    for path in [PENDING_KEY_FILE, PENDING_REQUEST_FILE].map(|name| dir.join(name)) {
+        if path.exists() {
+            fs::remove_file(path)?;
+        }
     }
 
     let NodeCertificate {
