@@ -360,13 +360,14 @@ fn etag_changes_only_when_list_does() -> Result<()> {
         "allowlist"
     );
 
+    let before = lt.get(IP)?.etag;
     vatra(&lab, LT, "quarantine add UA")?;
     ua.update(
         &id,
         &json!({"indicators": {"add": [{"value": "203.0.113.3"}]}}),
     )?;
     crate::quarantine::wait_replicated(&lab, &[UA, LT])?;
-    expect("203.0.113.1")?;
+    assert_eq!(get_if_changed(lt, IP, &before)?.status, 304);
     vatra(&lab, LT, "quarantine release UA")?;
     expect("203.0.113.1 203.0.113.3")?;
     vatra(&lab, UA, &format!("erase {id} --reason mistake"))?;

@@ -415,7 +415,7 @@ impl Model {
             .map(|path| format!("/api/v1/{path}"))
             .collect();
         paths.extend(
-            ["alerts", "indicators", "responses"]
+            ["alerts", "sightings", "responses"]
                 .map(|name| format!("/api/ops/collections/{name}/objects/")),
         );
         paths.extend(FEEDS.map(|name| format!("/feeds/{name}")));

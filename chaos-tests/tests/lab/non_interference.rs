@@ -36,7 +36,7 @@ const OTHER_PATHS: [&str; 15] = [
     "/api/v1/alerts?text=%22shared%20s*%22",
     "/api/v1/alerts?limit=1",
     "/api/ops/collections/alerts/objects/",
-    "/api/ops/collections/indicators/objects/",
+    "/api/ops/collections/sightings/objects/",
     "/api/ops/collections/responses/objects/",
     "/api/ops/collections/alerts/manifest/",
     "/feeds/misp/manifest.json",
