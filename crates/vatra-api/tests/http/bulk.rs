@@ -67,7 +67,7 @@ fn client_that_reads_after_sending_gets_all_results_in_order() {
 #[test]
 fn valid_lines_are_accepted_despite_invalid_lines_and_retry_is_idempotent() {
     let server = Server::start_ua(&Federation::with_smallest_quota(), &TestConfig::default());
-    server.admin().exhaust_quota();
+    server.red_admin().exhaust_quota();
     let earlier = server.alert_count();
 
     // Only flash alerts may use the quota's reserve.

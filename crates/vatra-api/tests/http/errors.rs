@@ -16,7 +16,7 @@ fn invalid_input_is_rejected_by_name_without_side_effects() {
     let server = Server::start_ua(&Federation::with_smallest_quota(), &TestConfig::default());
     let client = server.admin();
     let id = client.publish("One");
-    client.exhaust_quota();
+    server.red_admin().exhaust_quota();
     let before = server.status();
 
     let missing = "f".repeat(32);

@@ -47,6 +47,7 @@ impl Default for TestConfig {
         api.access
             .tokens
             .push(token("low", Role::Admin, Tlp::Clear));
+        api.access.tokens.push(token("red", Role::Admin, Tlp::Red));
 
         TestConfig {
             api,
@@ -103,7 +104,7 @@ impl Server {
 
         let mut config = TestConfig::default();
         for peer in &peers {
-            peer.admin().exhaust_quota();
+            peer.red_admin().exhaust_quota();
             config.peers.push(peer.as_peer());
         }
 
@@ -178,6 +179,11 @@ impl Server {
 
     pub(crate) fn client(&self, role: Role) -> Client {
         self.with_token(&format!("token-{role}"))
+    }
+
+    /// Returns an administrator with TLP:RED clearance, who has no write budget and may quarantine.
+    pub(crate) fn red_admin(&self) -> Client {
+        self.with_token("token-red")
     }
 
     pub(crate) fn admin(&self) -> Client {

@@ -247,7 +247,7 @@ fn diagnosis_lists_most_severe_finding_first() {
     // A quarantine adds a warning.
     let quarantine = json!({"origin": "LT", "reason": "Flood"});
     let response = server
-        .admin()
+        .red_admin()
         .json("POST", "/api/v1/quarantine/add", &quarantine);
     assert_eq!(response.status, 200, "{}", response.text());
 
