@@ -27,7 +27,7 @@ use vatra_replica::{Batch, Trust, Workers};
 use vatra_seal::SealingKeys;
 use vatra_store::{Commit, Fence, MetaKey, Salvage, Space, Store};
 
-use self::inventory::Inventory;
+use self::inventory::{Found, Inventory};
 pub use self::loss::Loss;
 use crate::recovery::{RECOVERY, Recovery};
 use crate::retained::Retained;
@@ -315,14 +315,21 @@ impl Replay<'_> {
                 self.projector
                     .write_notices(self.store, found.received.min(self.now))?;
             }
-            let is_in_batch = |key| key == first || Some(key) != newest.as_ref();
+
+            // A key is usable only after its batch. Sealed entries in the same batch would be applied out of order, and
+            // their older times of arrival would look like a correction of the clock.
+            let is_announcement = found.is_announcement;
+            let is_in_batch = |key, found: &Found<'_>| {
+                found.is_announcement == is_announcement
+                    && (key == first || Some(key) != newest.as_ref())
+            };
 
             let mut batch = self.empty_batch();
             let mut changes = 0;
             let mut bytes = 0;
             while changes < BATCH_CHANGES
                 && bytes < BATCH_BYTES
-                && let Some((key, found)) = rest.next_if(|(key, _)| is_in_batch(*key))
+                && let Some((key, found)) = rest.next_if(|(key, found)| is_in_batch(*key, found))
             {
                 let entry = found.read(key, &mut packer)?;
                 let header = entry.header();

@@ -53,7 +53,7 @@ pub(super) struct Found<'a> {
     prev: EntryHash,
     /// Number of changes whose bytes this copy has.
     changes: usize,
-    is_announcement: bool,
+    pub(super) is_announcement: bool,
     /// Whether some source has the entry in a row, which shows that it was committed.
     is_committed: bool,
     pub(super) received: WallMs,
