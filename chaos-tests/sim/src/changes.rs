@@ -54,7 +54,10 @@ pub(crate) fn decode(
                 (record, view_of_create(record, id, author, hlc, create))
             }
             Change::Edit(edit) => (edit.record, None),
-            Change::Open(_) | Change::Tombstone(_) | Change::Unknown { .. } => return None,
+            Change::Open(_)
+            | Change::Tombstone(_)
+            | Change::Withdrawal(_)
+            | Change::Unknown { .. } => return None,
         };
         let unedited = view.map(|view| {
             let item = Digest::item(view.id(), &view.canonical_bytes());

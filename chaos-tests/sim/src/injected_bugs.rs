@@ -71,6 +71,8 @@ pub enum Bug {
     WrongRecordErased,
     /// Subscribers are not notified when an alert is retracted or erased.
     RetractionNotEmitted,
+    /// Filtered subscribers are not notified when a record stops matching.
+    LeftNotEmitted,
     /// A cutoff ends each log at its first gap.
     LogEndsAtFirstGap,
 }

@@ -183,7 +183,10 @@ fn entries(simulation: &Simulation, selector: &EntrySelector) -> TracedEntries {
                         author.map(|author| record_id(author, create).to_string())
                     }
                     Change::Edit(edit) => Some(edit.record.to_string()),
-                    Change::Open(_) | Change::Tombstone(_) | Change::Unknown { .. } => None,
+                    Change::Open(_)
+                    | Change::Tombstone(_)
+                    | Change::Withdrawal(_)
+                    | Change::Unknown { .. } => None,
                 })
                 .collect();
             if selector.matches(log, seq, entry.hash(), &records) {

@@ -30,7 +30,11 @@ const KEYS: &[(&str, &str)] = &[
     ("mesh", "the nodes and their links"),
     (
         "mesh.nodes",
-        "members with one node each, as a list of names or a count",
+        "the nodes of the members, as a list of names or a count",
+    ),
+    (
+        "mesh.site_size",
+        "number of consecutive nodes that form one site, on real processes (default: 1)",
     ),
     (
         "mesh.observers",
@@ -120,6 +124,10 @@ const KEYS: &[(&str, &str)] = &[
     (
         "workload.sealed",
         "fraction of new alerts that are sealed for one other member",
+    ),
+    (
+        "workload.consumers",
+        "compare stateful stream and feed consumers with the lists of real nodes",
     ),
     (
         "workload.size",

@@ -149,9 +149,10 @@ fn new_records_of_a_quarantined_member_are_withheld_until_release() -> Result<()
             feed.contains("Own") && !feed.contains("Withheld") && !feed.contains("Erased"),
             "{feed}"
         );
+        // The count includes the withdrawal of the erased alert.
         assert_eq!(
             vatra(lab, UA, "quarantine list")?["items"][0]["withheld"],
-            5
+            6
         );
         assert!(
             lab.client(UA)

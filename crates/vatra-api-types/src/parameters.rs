@@ -80,6 +80,8 @@ group! {
         from: Option<StreamStart>,
         /// Resume the named subscription, on any node of the site. A new subscription starts at `from`
         name: Option<SubscriptionName>,
+        /// Maximum number of unacknowledged events of a named subscription (default 100, at most 100,000)
+        max_ack_pending: Option<u64>,
         /// Cursor of the last event received. Overrides `cursor` and `from`.
         last_event_id: Option<LastEventId>,
         /// Deliver the alerts of one owner about the same item only once

@@ -10,7 +10,9 @@ use reqwest::{Body, Method, Url};
 use rustls::ClientConfig;
 use serde::de::DeserializeOwned;
 use tokio::time::{Instant, sleep, timeout};
-use vatra_api_types::routes::{CreateAlert, CreateAlerts, ImportBundle, UploadAttachment};
+use vatra_api_types::routes::{
+    CreateAlert, CreateAlerts, ImportBundle, ReadMe, Ready, UploadAttachment,
+};
 use vatra_api_types::{
     BUNDLE_TYPE, BulkLine, BundleLine, CreateOutcome, Endpoint, IdempotencyKey, Lines, NDJSON,
     Preview, Raw, RawRequest, StreamParameters, WriteResult,
@@ -26,6 +28,12 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const PUBLISH_TIMEOUT: Duration = Duration::from_secs(60);
 /// Time to wait for the reason why a node has refused an upload.
 const REFUSAL_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Time to wait for a node that may replace an isolated one. Local alerts wait meanwhile.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// A lag that every connected node satisfies.
+const ANY_LAG_SECONDS: u64 = 1_000_000_000;
 pub(crate) const RETRY_DELAY: Duration = Duration::from_millis(250);
 
 /// Optional settings of a [`Client`].
@@ -334,6 +342,31 @@ impl Client {
             .fetch_update(Ordering::Relaxed, Ordering::Relaxed, next);
     }
 
+    /// Makes another node than the one at `isolated` the current one, if it reaches other members and accepts the token.
+    /// Returns whether there is such a node.
+    pub(crate) async fn leave_isolated(&self, isolated: &str) -> bool {
+        for (index, url) in self.nodes.iter().enumerate() {
+            if url == isolated {
+                continue;
+            }
+
+            let node = self.only(url);
+            let probe = async {
+                node.download(Ready {
+                    max_lag: Some(ANY_LAG_SECONDS),
+                })
+                .await?;
+                node.send(ReadMe {}).await
+            };
+            if matches!(timeout(PROBE_TIMEOUT, probe).await, Ok(Ok(_))) {
+                tracing::warn!(from = isolated, to = url, "leaving a node that is isolated");
+                self.current.store(index, Ordering::Relaxed);
+                return true;
+            }
+        }
+        false
+    }
+
     /// Returns a client for only the node at `url`.
     pub(crate) fn only(&self, url: &str) -> Client {
         Client {
@@ -348,8 +381,12 @@ impl Client {
     /// A misconfigured node is skipped until `faults`, which counts such errors, has reached the number of nodes.
     pub(crate) fn should_retry(&self, error: &Error, faults: &mut usize) -> bool {
         let (Error::Tls { url, .. } | Error::Unexpected { url, .. }) = error else {
+            if error.is_transient() {
+                tracing::warn!(%error, "request to a node failed");
+            }
             return error.is_transient();
         };
+        tracing::warn!(%error, "skipping a misconfigured node");
         self.fail_over(url);
         *faults += 1;
         *faults < self.nodes.len()

@@ -19,6 +19,14 @@ pub enum Error {
         /// Description of the network error.
         reason: String,
     },
+    /// The file of a mirror cannot be read or written.
+    #[error("cannot use the mirror's file {}: {source}", path.display())]
+    File {
+        /// Path of the file.
+        path: std::path::PathBuf,
+        /// The cause.
+        source: std::io::Error,
+    },
     /// The TLS handshake failed.
     #[error("TLS handshake with the node at {url} failed: {reason}")]
     Tls {

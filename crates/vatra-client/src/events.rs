@@ -1,16 +1,22 @@
 //! Event streams that resume after a failure.
 
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
 use tokio::time::sleep;
 use vatra_api_types::routes::{AcknowledgeStream, FollowStreamLines};
-use vatra_api_types::{AcknowledgeBody, Event, LastEventId, StreamParameters};
+use vatra_api_types::{AcknowledgeBody, Event, EventData, LastEventId, StreamParameters};
 
 use crate::client::RETRY_DELAY;
 use crate::{Client, Error, LineStream};
 
+/// Minimum interval between searches for a node that is not isolated.
+const PROBE_INTERVAL: Duration = Duration::from_secs(4);
+
 /// An event stream that resumes after its last event, on any node of the site.
 ///
-/// Events are delivered at least once, and in order for each record. Deduplicate them by their `id`. Only a named
-/// subscription resumes without loss on a different node.
+/// Events are delivered at least once, and in order for each record. The stream leaves a node that is isolated from
+/// the other members if another node is not.
 #[derive(Debug)]
 pub struct Events {
     client: Client,
@@ -18,6 +24,12 @@ pub struct Events {
     node: Client,
     query: StreamParameters,
     stream: Option<LineStream<Event>>,
+    /// Whether the last checkpoint reported that its node is isolated.
+    is_isolated: bool,
+    /// The time before which the other nodes are not probed again.
+    next_probe: Instant,
+    /// Whether the latest acknowledgement has failed. The node may then hold back further events.
+    has_lost_ack: AtomicBool,
 }
 
 impl Events {
@@ -27,6 +39,9 @@ impl Events {
             client,
             query,
             stream: None,
+            is_isolated: false,
+            next_probe: Instant::now(),
+            has_lost_ack: AtomicBool::new(false),
         }
     }
 
@@ -38,10 +53,22 @@ impl Events {
     /// # Errors
     /// Fails if retrying would not help, for example because the token or a parameter is invalid.
     pub async fn next(&mut self) -> Result<Event, Error> {
+        loop {
+            let event = self.next_or_checkpoint().await?;
+            if event.r#type != "vatra.checkpoint" {
+                return Ok(event);
+            }
+        }
+    }
+
+    /// Like [`Events::next`], but also returns checkpoints.
+    ///
+    /// # Errors
+    /// See [`Events::next`].
+    pub async fn next_or_checkpoint(&mut self) -> Result<Event, Error> {
         let mut faults = 0;
         loop {
             match self.try_next().await {
-                Ok(event) if event.r#type == "vatra.checkpoint" => {}
                 Err(error) if self.client.should_retry(&error, &mut faults) => {
                     sleep(RETRY_DELAY).await
                 }
@@ -55,6 +82,17 @@ impl Events {
     /// # Errors
     /// Fails if the stream cannot be opened or has ended. The next call reconnects.
     pub async fn try_next(&mut self) -> Result<Event, Error> {
+        if self.is_isolated && self.next_probe <= Instant::now() {
+            if self.client.leave_isolated(self.node.url()).await {
+                self.stream = None;
+            }
+            self.next_probe = Instant::now() + PROBE_INTERVAL;
+        }
+        self.is_isolated = false;
+        if self.has_lost_ack.swap(false, Ordering::Relaxed) {
+            self.stream = None;
+        }
+
         let stream = match &mut self.stream {
             Some(stream) => stream,
             None => {
@@ -65,6 +103,8 @@ impl Events {
         };
         let error = match stream.next().await {
             Ok(Some(event)) => {
+                self.is_isolated =
+                    matches!(event.data, EventData::Checkpoint { isolated: true, .. });
                 self.query.last_event_id = Some(LastEventId(event.cursor.0.clone()));
                 if self.node.url() != stream.url() {
                     self.node = self.client.only(stream.url());
@@ -93,8 +133,8 @@ impl Events {
 
     /// Acknowledges `event` and all earlier events of a named subscription.
     ///
-    /// Returns `false` if the site could not record the acknowledgement. The events may then be redelivered, unless a
-    /// later acknowledgement covers them.
+    /// Returns `false` if the site could not record the acknowledgement. The stream then resumes after the last
+    /// acknowledged event.
     ///
     /// # Errors
     /// Fails if the stream has no name, or if the token or the subscription no longer exists.
@@ -111,7 +151,10 @@ impl Events {
         match self.node.send(AcknowledgeStream { name, body }).await {
             Ok(_) => Ok(true),
             // Status 409 means that another node issued the cursor.
-            Err(error) if error.is_transient() || error.status() == Some(409) => Ok(false),
+            Err(error) if error.is_transient() || error.status() == Some(409) => {
+                self.has_lost_ack.store(true, Ordering::Relaxed);
+                Ok(false)
+            }
             Err(error) => Err(error),
         }
     }

@@ -9,6 +9,8 @@
 //! 4. For a named subscription, call [`Events::acknowledge`] after processing an event. The site stores the cursor, so the
 //!    subscription resumes there after a restart.
 //!
+//! A service that needs the current alerts rather than their events uses [`Client::mirror`] instead of steps 3 and 4.
+//!
 //! Programs without an async runtime can use [`blocking::wait`]. The crate's `examples` directory has complete programs.
 //!
 //! # Example
@@ -33,10 +35,12 @@ mod client;
 mod decode;
 mod error;
 mod events;
+mod mirror;
 
 pub use body::{Download, LineStream};
 pub use client::{Client, Config};
 pub use error::Error;
 pub use events::Events;
+pub use mirror::{Mirror, MirrorChange};
 pub use vatra_api_types::{self as types, routes};
 pub use {reqwest, rustls, vatra_model as model};

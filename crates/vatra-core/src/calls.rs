@@ -376,7 +376,7 @@ impl NodeCore {
                 self.calls.touched.insert(record);
                 self.submit_statements(now, id, written, statements, effects);
                 if is_erasure {
-                    self.publish_erasure_tombstone(now, snapshot, record, effects);
+                    self.publish_erasure_remains(now, snapshot, record, effects);
                 }
             }
             Outcome::Unchanged(written) => self.calls.set_result(id, Ok(written)),

@@ -257,6 +257,19 @@ impl NodeCore {
                 *height = theirs.copied().unwrap_or(0).min(*height);
             }
         }
+
+        // A peer that is ahead in one of this node's own logs may hold the branch of a clone. Pruning names entries by
+        // sequence number, so wait until both agree on the fork point.
+        for node in self.replica.reachable() {
+            let theirs = self.replica.heights_of(&node);
+            for log in &status.logs {
+                let is_ahead = theirs.get(&log.log) > Some(&log.head.height);
+                if is_ahead && log.origin == self.me.key {
+                    replicated.insert(log.log, 0);
+                }
+            }
+        }
+
         replicated
     }
 
@@ -522,6 +535,7 @@ impl PruneScan {
         };
         let record = match entry.change(index)? {
             Change::Create(create) => record_id(self.member, &create),
+            Change::Withdrawal(_) => return Ok(group),
             Change::Edit(edit) if is_gone(edit.record)? => {
                 self.selected.insert(edit.record);
                 return Ok(group);

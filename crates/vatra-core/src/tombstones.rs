@@ -70,10 +70,10 @@ impl NodeCore {
         }
     }
 
-    /// Publishes the tombstone for a record that is being erased, if it was imported.
+    /// Publishes the withdrawal of a record that is being erased and, if it was imported, its tombstone.
     ///
     /// A failure does not stop the erasure, which itself refuses imports until it is pruned.
-    pub(crate) fn publish_erasure_tombstone(
+    pub(crate) fn publish_erasure_remains(
         &mut self,
         now: Now,
         snapshot: &Snapshot,
@@ -83,14 +83,25 @@ impl NodeCore {
         let publication = self
             .erasure_tombstone(snapshot, record)
             .and_then(|tombstone| {
-                let changes = Vec::from_iter(tombstone.map(Change::Tombstone));
+                let mut changes = Vec::from_iter(tombstone.map(Change::Tombstone));
+                let views = self.views();
+                if let Some(view) = views.view(snapshot, record)?
+                    && !view.summary().is_exercise
+                {
+                    changes.extend(
+                        views
+                            .withdrawals(snapshot, &view)?
+                            .into_iter()
+                            .map(Change::Withdrawal),
+                    );
+                }
                 self.publication(now, Class::Priority, changes)
             });
         match publication {
             Ok(Some(input)) => self.replica.handle(now, input, effects),
             Ok(None) => {}
             Err(error) => {
-                tracing::warn!(%record, %error, "failed to write the tombstone of an erased record")
+                tracing::warn!(%record, %error, "failed to write the withdrawal of an erased record")
             }
         }
     }

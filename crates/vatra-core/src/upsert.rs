@@ -264,7 +264,8 @@ fn with_op(mut change: Change, op: &Op) -> Change {
     match &mut change {
         Change::Create(create) => create.ops.push(op.clone()),
         Change::Edit(edit) => edit.ops.push(op.clone()),
-        Change::Open(_) | Change::Tombstone(_) | Change::Unknown { .. } => {}
+        Change::Open(_) | Change::Tombstone(_) | Change::Withdrawal(_) | Change::Unknown { .. } => {
+        }
     }
     change
 }

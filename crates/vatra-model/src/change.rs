@@ -8,6 +8,7 @@ mod decode;
 mod encode;
 mod keys;
 mod tombstone;
+mod withdrawal;
 
 use std::fmt;
 
@@ -20,6 +21,7 @@ use decode::{RawChange, find_token_name};
 use encode::{encode_announcement, encode_create, encode_edit, encode_open};
 use keys::KEY_TYPE;
 pub use tombstone::Tombstone;
+pub use withdrawal::Withdrawal;
 
 use crate::audience::Audience;
 use crate::ids::{ChangeId, Incarnation, LogId, MemberCode, NodeKey, RecordId, digest16};
@@ -47,6 +49,8 @@ pub enum Change {
     Open(LogOpen),
     /// Permanent marker of an imported record that has ended or was erased.
     Tombstone(Tombstone),
+    /// What consumers need in order to drop an erased record.
+    Withdrawal(Withdrawal),
     /// A change from a newer protocol version. It is stored and relayed, and reported as newer than this node.
     Unknown {
         /// Type number of the change.
@@ -374,7 +378,8 @@ impl Change {
     pub fn with_audience(mut self, sealed_for: &Audience) -> Change {
         if let Change::Create(Create { audience, .. })
         | Change::Edit(Edit { audience, .. })
-        | Change::Tombstone(Tombstone { audience, .. }) = &mut self
+        | Change::Tombstone(Tombstone { audience, .. })
+        | Change::Withdrawal(Withdrawal { audience, .. }) = &mut self
         {
             *audience = Some(sealed_for.clone());
         }
@@ -398,7 +403,8 @@ impl Change {
         match self {
             Change::Create(Create { audience, .. })
             | Change::Edit(Edit { audience, .. })
-            | Change::Tombstone(Tombstone { audience, .. }) => audience.as_ref(),
+            | Change::Tombstone(Tombstone { audience, .. })
+            | Change::Withdrawal(Withdrawal { audience, .. }) => audience.as_ref(),
             Change::Open(_) | Change::Unknown { .. } => None,
         }
     }
@@ -411,7 +417,10 @@ impl Change {
         let (ops, register) = match self {
             Change::Create(create) => (&create.ops, ISSUED_AT),
             Change::Edit(edit) => (&edit.ops, MODIFIED_AT),
-            Change::Open(_) | Change::Tombstone(_) | Change::Unknown { .. } => return hlc.wall(),
+            Change::Open(_)
+            | Change::Tombstone(_)
+            | Change::Withdrawal(_)
+            | Change::Unknown { .. } => return hlc.wall(),
         };
         let explicit = ops.iter().find_map(|op| match op {
             Op::Set { field, value } if field == register => wall_time(value),
@@ -425,7 +434,10 @@ impl Change {
         let (ops, register) = match self {
             Change::Create(create) => (&mut create.ops, ISSUED_AT),
             Change::Edit(edit) => (&mut edit.ops, MODIFIED_AT),
-            Change::Open(_) | Change::Tombstone(_) | Change::Unknown { .. } => return,
+            Change::Open(_)
+            | Change::Tombstone(_)
+            | Change::Withdrawal(_)
+            | Change::Unknown { .. } => return,
         };
 
         let value = Value::Int(i64::try_from(at.0).unwrap_or(i64::MAX));
@@ -453,6 +465,7 @@ impl Change {
             Change::Edit(edit) => encode_edit(&mut e, edit, token_name),
             Change::Open(open) => encode_open(&mut e, open),
             Change::Tombstone(tombstone) => tombstone.encode(&mut e),
+            Change::Withdrawal(withdrawal) => withdrawal.encode(&mut e),
             Change::Unknown { kind } => e
                 .map(1)
                 .and_then(|e| e.u64(KEY_TYPE))

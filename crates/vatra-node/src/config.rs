@@ -18,6 +18,7 @@ mod reference;
 pub(crate) mod retired_keys;
 mod schema;
 pub mod sealing;
+pub mod site_tokens;
 mod text;
 mod tls;
 mod tokens;
@@ -38,6 +39,7 @@ use vatra_model::certificate::{NodeCertificate, SignedCertificate};
 use vatra_model::charter::{CHARTER_BYTES_MAX, Charter};
 use vatra_model::schema::enums::Tlp;
 use vatra_model::{Class, MemberCode, NodeKey, WallMs};
+use vatra_site::SiteState;
 use vatra_stream::HubConfig;
 use vatra_transport::DialAddress;
 
@@ -133,10 +135,19 @@ pub struct ApiConfig {
 }
 
 impl ApiConfig {
-    /// Removes the tokens that the site has revoked, so that they are treated like tokens that were deleted.
-    pub(crate) fn apply_revocations(&mut self, revoked: BTreeMap<String, WallMs>) {
-        self.tokens.retain(|token| !token.is_revoked(&revoked));
-        self.revoked = revoked;
+    /// Replaces the site's tokens with those in its `state`, and removes the tokens that the site has revoked.
+    ///
+    /// A token of this node hides a token of the site that has the same name.
+    pub(crate) fn apply_site_state(&mut self, state: &SiteState) {
+        self.revoked = state.revoked_tokens.clone();
+        self.tokens
+            .retain(|token| !token.site && !token.is_revoked(&self.revoked));
+
+        for token in site_tokens::valid(state) {
+            if self.tokens.iter().all(|own| own.name != token.name) {
+                self.tokens.push(token);
+            }
+        }
     }
 }
 
@@ -170,6 +181,8 @@ pub struct TokenConfig {
     pub may_address: Option<Vec<MemberCode>>,
     /// Whether TAXII and the feeds serve exercises to the client instead of real data.
     pub exercises: bool,
+    /// Whether every reading node of the site accepts the token.
+    pub site: bool,
     /// Time at which the token was created, if it is known.
     pub created: Option<WallMs>,
     /// Time from which the token is rejected, if any.

@@ -31,8 +31,8 @@ pub struct Subscriptions {
     desk: Desk,
     /// Local progress of the named subscriptions.
     cursors: PortableCursors,
-    /// The generation in which each named subscription was last opened on this node.
-    opened: Mutex<BTreeMap<String, u64>>,
+    /// The named subscriptions that were opened on this node.
+    opened: Mutex<BTreeMap<String, subscriptions::Consumer>>,
 }
 
 impl Subscriptions {

@@ -19,7 +19,7 @@ use crate::admin::{Admin, ConfigListener, RELOADS_QUEUED_MAX, ReloadReply, Reloa
 use crate::audit::{AuditClass, AuditEvent};
 use crate::bundles::Bundles;
 use crate::caller::Caller;
-use crate::config::NodeConfig;
+use crate::config::{NodeConfig, site_tokens};
 use crate::context::Context;
 use crate::delivery::{Connectors, Subscriptions};
 use crate::desk::Desk;
@@ -79,10 +79,8 @@ impl Node {
         ledger_file::apply_restored_revocations(&config.dir, &driver.site).await;
 
         // Subscribe before reading, so that no revocation is missed.
-        let revocations = driver.site.token_revocations();
-        config
-            .api
-            .apply_revocations(driver.site.read(|state| state.revoked_tokens.clone()));
+        let revocations = driver.site.token_changes();
+        site_tokens::synchronise(&mut config.api, &driver.site);
 
         let config = watch::Sender::new(Arc::new(config));
         let (reloads, reload_requests) = mpsc::channel(RELOADS_QUEUED_MAX);

@@ -69,7 +69,9 @@ pub fn inject_crash(change: &vatra_model::Change) {
     let ops = match change {
         Change::Create(create) => &create.ops,
         Change::Edit(edit) => &edit.ops,
-        Change::Open(_) | Change::Tombstone(_) | Change::Unknown { .. } => return,
+        Change::Open(_) | Change::Tombstone(_) | Change::Withdrawal(_) | Change::Unknown { .. } => {
+            return;
+        }
     };
     if ops
         .iter()

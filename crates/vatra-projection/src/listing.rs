@@ -189,11 +189,11 @@ impl Listing {
 
         // Consumers that fetched the alert before its label was raised need the stub too.
         if let Some(residue) = views.residue(snapshot, notice.record)?
-            && let Some(lowest) = residue.lowest_tlp
+            && let Some(first) = residue.summary
             && let Some(slot) = self.slot(&notice.record)
         {
             let row = &mut self.rows[slot];
-            row.lowest_tlp = lowest.min(row.lowest_tlp);
+            row.lowest_tlp = first.tlp.min(row.lowest_tlp);
         }
         Ok(())
     }

@@ -18,6 +18,7 @@ mod round;
 mod rows;
 mod tombstones;
 mod unsealing;
+mod withdrawals;
 mod withholding;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};

@@ -28,7 +28,7 @@ use vatra_model::{
 use vatra_record::{AuthoredChange, Record};
 use vatra_seal::{ContentKey, OpenError};
 use vatra_store::{PageLimits, ReadError, Reader, Snapshot, StreamRow};
-use vatra_stream::{EventType, Origin, StoredEvent};
+use vatra_stream::{Doubt, EventType, Origin, StoredEvent};
 
 use self::record_cache::RecordCache;
 use crate::entry_codec::unpack_entry;
@@ -532,6 +532,9 @@ impl Views {
 
     /// Reads the events in up to `limit` stream rows after `after`, each with its record's current view.
     ///
+    /// An edit that changes nothing that a filter can see is left out if its record has a later event, so the cost of a
+    /// replay is linear in the length of a timeline or thread.
+    ///
     /// Also returns the position to resume after. Unreadable events are skipped, and are re-emitted once their entry is
     /// repaired.
     pub fn events(
@@ -544,6 +547,10 @@ impl Views {
         let page = snapshot.stream_after(after, limit)?;
         let mut events = Vec::with_capacity(page.rows.len());
         for row in &page.rows {
+            if matches!(self.is_superseded(&snapshot, row), Ok(true)) {
+                continue;
+            }
+
             match self.event(&snapshot, row, watermark) {
                 Ok(Some(event)) => events.push(event),
                 Ok(None) => {}
@@ -564,6 +571,25 @@ impl Views {
             snapshot.last_position()?.max(after)
         };
         Ok((events, end))
+    }
+
+    /// Returns whether a later event of the same record tells a subscriber everything that the event of `row` would.
+    fn is_superseded(&self, snapshot: &Snapshot, row: &StreamRow) -> Result<bool> {
+        let is_edit = matches!(
+            event_type(row.kind),
+            Some(EventType::AlertUpdated | EventType::AlertResponded | EventType::ContactUpdated)
+        );
+        if !is_edit || row.before.is_some() || is_restoration(row) {
+            return Ok(false);
+        }
+        if snapshot
+            .id(row.record)?
+            .is_none_or(|id| id.latest <= row.position)
+        {
+            return Ok(false);
+        }
+
+        Ok(self.entry(snapshot, row.log, row.seq)?.doubt(row) == Doubt::NONE)
     }
 
     /// Builds the event for a stream row, with its record's current view.
@@ -804,6 +830,33 @@ impl DecodedEntry {
         }
     }
 
+    /// Returns the fields that another store may have served with other values before the event of `row`.
+    fn doubt(&self, row: &StreamRow) -> Doubt {
+        match event_type(row.kind) {
+            Some(kind) if kind.is_retraction() => Doubt::ALL,
+            // An expiry, a tombstone or the charter can end a record without an edit.
+            Some(EventType::AlertCreated | EventType::ContactCreated) => {
+                let created = Summary::from_bytes(&row.summary);
+                if created.is_some_and(|it| it.is_expired || it.status.is_terminal()) {
+                    Doubt::STATUS
+                } else {
+                    Doubt::NONE
+                }
+            }
+            _ if row.is_notice() => {
+                if row.before.is_some() {
+                    Doubt::STATUS
+                } else {
+                    Doubt::NONE
+                }
+            }
+            _ => match self.change(row.change_index) {
+                Ok(Change::Edit(edit)) => Doubt::of(&edit.ops),
+                _ => Doubt::ALL,
+            },
+        }
+    }
+
     /// Builds the event for `row`, which refers to a change in this entry or is a later notice for its record.
     pub fn event(
         &self,
@@ -813,6 +866,9 @@ impl DecodedEntry {
     ) -> Result<StoredEvent> {
         let event_type = event_type(row.kind).context("stream row has an unknown event kind")?;
         let retracted = Summary::from_bytes(&row.summary).filter(|_| event_type.is_retraction());
+        let is_precaution =
+            summary.is_none() && matches!(self.change(row.change_index), Ok(Change::Withdrawal(_)));
+
         Ok(StoredEvent {
             position: row.position,
             event_type,
@@ -826,6 +882,8 @@ impl DecodedEntry {
             received_at: row.received,
             is_notice: row.is_notice(),
             is_void: false,
+            is_precaution,
+            doubt: self.doubt(row),
             summary,
             earlier: [row.before.as_ref().and_then(Summary::from_bytes), retracted],
             view,

@@ -179,9 +179,10 @@ impl Record {
         let verdict = match authored.change {
             Change::Create(create) => self.apply_create(authored, create),
             Change::Edit(edit) => self.apply_edit(authored, edit),
-            Change::Open(_) | Change::Tombstone(_) | Change::Unknown { .. } => {
-                Err(RejectReason::NotRecordChange)
-            }
+            Change::Open(_)
+            | Change::Tombstone(_)
+            | Change::Withdrawal(_)
+            | Change::Unknown { .. } => Err(RejectReason::NotRecordChange),
         };
 
         if let Some(core) = self.sections.get(&SectionId::Core) {

@@ -438,8 +438,8 @@ impl Sink {
 
 /// Returns whether a person should be notified. Bulk alerts are left out, because one import can create thousands.
 fn is_news(message: &Message) -> bool {
-    let class = message.encoded.summary().and_then(|summary| summary.class);
-    message.is_notable && class != Some(Class::Bulk)
+    let event = &message.encoded;
+    message.is_notable && !event.is_precaution() && event.class() != Some(Class::Bulk)
 }
 
 /// Logs the outcome of an attempt for each message. The ID of a sealed record is omitted, because it can reveal the

@@ -61,9 +61,15 @@ impl Email {
     /// Sends the message in a separate envelope for each recipient, so that one invalid mailbox does not block the
     /// others.
     pub(crate) async fn send(&mut self, message: &Message) -> Result<(), SendError> {
-        let name = message.attribute("id");
+        // Omit the state tag, so that mail programs recognise a message that a sibling repeats.
+        let mut parts = Vec::from_iter(message.attribute("id").split('.'));
+        if parts.len() > 1 {
+            parts.remove(1);
+        }
+
+        let name = parts.join(".");
         let thread = message.attribute("subject");
-        self.send_text(name, thread, compose(message)).await
+        self.send_text(&name, thread, compose(message)).await
     }
 
     /// Sends a subject and body, both defanged, under the id `name`, in the thread of the record `thread`.

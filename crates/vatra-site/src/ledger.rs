@@ -8,17 +8,20 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::RwLock;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};
 use vatra_model::{WallMs, codec};
 
 use crate::site::Host;
-use crate::state::{Changes, SiteState};
+use crate::state::{Changes, Command, Outcome, SiteState};
 
 /// Interval at which the ledger is saved if only cursors have advanced.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(30);
 /// Delay before a failed save is retried.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
+
+/// Minimum interval at which acknowledgements are saved and proposed to the group.
+const ACKNOWLEDGEMENT_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The ledger that a node finds at startup.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -45,14 +48,16 @@ pub(crate) struct Ledger {
     pub(crate) subscriptions: watch::Sender<()>,
     /// A notification that an origin was quarantined or released.
     pub(crate) quarantine: watch::Sender<()>,
-    /// A notification that a token was revoked.
-    pub(crate) revoked_tokens: watch::Sender<()>,
+    /// A notification that a token was shared or revoked.
+    pub(crate) tokens: watch::Sender<()>,
     /// Number of changes that must be saved promptly.
     changed: watch::Sender<u64>,
     /// The value of `changed` at the last save, or `u64::MAX` while saving fails.
     saved: watch::Sender<u64>,
     /// Whether a cursor has advanced since the last save.
     has_progress: AtomicBool,
+    /// A notification that a subscriber has acknowledged events at this node.
+    acknowledged: Notify,
 }
 
 impl Ledger {
@@ -74,7 +79,7 @@ impl Ledger {
             || changes.claims
             || changes.definitions
             || changes.quarantine
-            || changes.revoked_tokens
+            || changes.tokens
         {
             self.changed.send_modify(|count| *count += 1);
         }
@@ -85,14 +90,33 @@ impl Ledger {
         if changes.quarantine {
             self.quarantine.send_replace(());
         }
-        if changes.revoked_tokens {
-            self.revoked_tokens.send_replace(());
+        if changes.tokens {
+            self.tokens.send_replace(());
         }
         if changes.claims {
             self.claims.send_modify(|count| *count += 1);
         }
 
         changes
+    }
+
+    /// Applies a [`Command::Acknowledge`]. Returns whether its generation is current.
+    pub(crate) fn acknowledge(&self, command: Command) -> bool {
+        let is_current = self.state.write().apply(command) == Outcome::Done;
+        if is_current {
+            self.has_progress.store(true, Ordering::Relaxed);
+            self.acknowledged.notify_one();
+        }
+        is_current
+    }
+
+    /// Has the acknowledgements saved and proposed to the group, in batches. Never returns.
+    pub(crate) async fn publish_acknowledgements(self: Arc<Self>) {
+        loop {
+            self.acknowledged.notified().await;
+            self.mark_changed();
+            sleep(ACKNOWLEDGEMENT_INTERVAL).await;
+        }
     }
 
     /// Waits until the changes so far have been saved, or saving them has failed. Returns whether they were saved.

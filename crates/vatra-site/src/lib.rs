@@ -38,7 +38,7 @@ mod ledger;
 mod log_store;
 mod messages;
 mod network;
-mod relays;
+mod policy;
 mod site;
 mod state;
 mod state_machine;
@@ -56,5 +56,5 @@ pub use self::state::{
     CLAIM_MS, CLAIMS_MAX, CLIENT_SUBSCRIPTIONS_MAX, CURSOR_BYTES_MAX, Claim, Command,
     NAME_BYTES_MAX, Outcome, QUARANTINES_MAX, QuarantineRule, QuarantinedOrigin, REPORT_BYTES_MAX,
     REVOKED_TOKENS_MAX, SETTINGS_BYTES_MAX, SUBSCRIPTIONS_MAX, SUBSCRIPTIONS_PER_CLIENT_MAX,
-    SiteState, StreamPosition, Subscription, TimeBounds, Version,
+    SharedToken, SiteState, StreamPosition, Subscription, TimeBounds, Version,
 };

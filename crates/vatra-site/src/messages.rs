@@ -41,6 +41,8 @@ pub(crate) enum Packet {
     Request { number: u64, request: Request },
     /// The response to the request with the same ID. A node that cannot serve a request sends nothing.
     Response { number: u64, response: Response },
+    /// The sender's tokens, token revocations and quarantine rules.
+    Policy(Box<SiteState>),
 }
 
 #[derive(Debug, Serialize, Deserialize)]

@@ -17,10 +17,10 @@ use crate::ledger::{self, Ledger, SavedLedger};
 use crate::log_store::{PersistentState, Row, RowChange};
 use crate::messages::{Group, MemberStatus, Node, Packet, Request, Response, Types};
 use crate::network::RpcClient;
-use crate::relays;
+use crate::policy;
 use crate::state::{
-    Command, Outcome, QuarantineRule, QuarantinedOrigin, Scope, SiteState, StreamPosition,
-    Subscription, Version,
+    Command, Outcome, QuarantineRule, QuarantinedOrigin, Scope, SharedToken, SiteState,
+    StreamPosition, Subscription, Version,
 };
 use crate::state_machine::AppliedState;
 use crate::supervisor::Supervisor;
@@ -354,8 +354,9 @@ impl Site {
         });
 
         let mut tasks = JoinSet::new();
+        tasks.spawn(ledger.clone().publish_acknowledgements());
         tasks.spawn(ledger.keep_saved(host));
-        tasks.spawn(relays::push_policy(shared.clone()));
+        tasks.spawn(policy::push(shared.clone()));
         tasks.spawn(Supervisor::new(shared.clone(), incarnation).run());
         tasks.spawn(election::poll_siblings(shared.clone(), is_restored));
         Site {
@@ -373,6 +374,9 @@ impl Site {
         match codec::decode_serde(bytes, "a site message")? {
             Packet::Response { number, response } => {
                 self.shared.rpc.handle_response(from, number, response)
+            }
+            Packet::Policy(policy) => {
+                self.shared.ledger.merge(&policy);
             }
             Packet::Request { number, request } => {
                 let Ok(permit) = self.shared.request_slots.clone().try_acquire_owned() else {
@@ -458,10 +462,26 @@ impl Site {
         self.shared.ledger.merge(&fragment);
     }
 
-    /// Records the progress of a subscription, unless it has left `generation`, and waits until the ledger is saved.
+    /// Records the progress of a subscription. Returns `false` if it has left `generation`.
     ///
-    /// Unlike [`Command::Acknowledge`], this needs no quorum: the progress takes effect on this node at once, and is
-    /// proposed to the group in the background. It costs a file write on this node, so it suits infrequent updates.
+    /// Needs no quorum: the progress takes effect on this node at once, and is saved and proposed to the group in the
+    /// background. A crash before then only repeats events.
+    pub fn acknowledge(
+        &self,
+        name: &str,
+        generation: u64,
+        place: StreamPosition,
+        report: String,
+    ) -> bool {
+        self.shared.ledger.acknowledge(Command::Acknowledge {
+            name: name.to_owned(),
+            generation,
+            place,
+            report,
+        })
+    }
+
+    /// Like [`Site::acknowledge`], but waits until the ledger is saved.
     pub async fn advance(
         &self,
         name: &str,
@@ -469,18 +489,39 @@ impl Site {
         place: StreamPosition,
         report: String,
     ) {
-        let mut fragment = self.read(|state| state.excerpt(&Scope::Subscription(name.to_owned())));
-        fragment.apply(Command::Acknowledge {
-            name: name.to_owned(),
-            generation,
-            place,
-            report,
-        });
-
-        if self.shared.ledger.merge(&fragment).progress {
+        if self.acknowledge(name, generation, place, report) {
             self.shared.ledger.mark_changed();
             let _ = timeout(SAVE_TIMEOUT, self.shared.ledger.flushed()).await;
         }
+    }
+
+    /// Adds a subscription without a quorum. Returns `false` if the name is in use or a limit has been reached.
+    pub fn put_locally(&self, name: &str, new: Box<Subscription>) -> bool {
+        let mut state = self.read(SiteState::clone);
+        let put = Command::Put {
+            name: name.to_owned(),
+            based_on: state.generation(name),
+            new,
+        };
+        let scope = put.scope();
+        if state.subscriptions.contains_key(name) || state.apply(put) != Outcome::Done {
+            return false;
+        }
+
+        self.shared.ledger.merge(&state.excerpt(&scope)).definitions
+    }
+
+    /// Shares API tokens with the site's other reading nodes. Needs no quorum.
+    pub fn share_tokens(&self, tokens: BTreeMap<String, SharedToken>) {
+        let mut fragment = SiteState::default();
+        fragment.tokens = tokens;
+        self.shared.ledger.merge(&fragment);
+    }
+
+    /// Returns whether another reading node of the site is known.
+    #[must_use]
+    pub fn has_siblings(&self) -> bool {
+        !self.shared.host.siblings().is_empty() || self.status().members.len() > 1
     }
 
     /// Records that the site has issued no serial number at or above `next_serials`, and the time since which its state
@@ -532,10 +573,10 @@ impl Site {
             .unwrap_or(false)
     }
 
-    /// Returns a receiver that is notified when a token is revoked.
+    /// Returns a receiver that is notified when a token is shared or revoked.
     #[must_use]
-    pub fn token_revocations(&self) -> watch::Receiver<()> {
-        self.shared.ledger.revoked_tokens.subscribe()
+    pub fn token_changes(&self) -> watch::Receiver<()> {
+        self.shared.ledger.tokens.subscribe()
     }
 
     /// Returns a receiver that is notified when an origin is quarantined or released.

@@ -149,6 +149,22 @@ pub struct StreamPosition {
     pub at: WallMs,
 }
 
+/// An API token of the whole site. Of two with the same name, the greater wins.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct SharedToken {
+    /// The time at which the token was created.
+    pub created: WallMs,
+    /// Whether the token was revoked. It is kept as a tombstone until its place is needed.
+    pub is_revoked: bool,
+    /// The token's hash and permissions. Opaque to this crate.
+    pub definition: String,
+}
+
+impl SharedToken {
+    /// Maximum number of a site's tokens, including tombstones.
+    pub const COUNT_MAX: usize = 256;
+}
+
 /// An operation on the site state. A command may be applied twice if the leader fails before responding, so each is
 /// safe to repeat.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -244,6 +260,8 @@ pub struct SiteState {
     pub(crate) quarantine: BTreeMap<QuarantinedOrigin, QuarantineRule>,
     /// The names of revoked API tokens, each with the time up to which tokens of that name are void.
     pub revoked_tokens: BTreeMap<String, WallMs>,
+    /// The API tokens that every reading node accepts, by name.
+    pub tokens: BTreeMap<String, SharedToken>,
 }
 
 impl SiteState {

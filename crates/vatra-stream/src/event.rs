@@ -9,11 +9,13 @@ use std::ops::Range;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
+use sha2::{Digest, Sha256};
 pub use vatra_model::event::EventType;
 use vatra_model::view::Summary;
-use vatra_model::{ChangeId, MemberCode, NodeKey, Position, RecordId, WallMs};
+use vatra_model::{ChangeId, Class, MemberCode, NodeKey, Position, RecordId, WallMs};
 
 pub use self::local::{LocalEvent, NodeChange, NodeChangeCounts};
+use crate::Doubt;
 use crate::cursor::{Cursor, StoreId};
 
 /// The prefix of the type of every event about a contact.
@@ -52,10 +54,14 @@ pub struct StoredEvent {
     pub made_at: WallMs,
     /// Time at which this node stored the change, by its own clock.
     pub received_at: WallMs,
-    /// Whether this is a node-local notice, such as an expiry, and not a change. Its ID is `<change>.<position>`.
+    /// Whether this is a node-local notice, such as an expiry, and not a change.
     pub is_notice: bool,
     /// Whether the change was later retracted. If so, only `left` events are delivered for it.
     pub is_void: bool,
+    /// Whether this retracts a record that the store never had, so that no subscriber has received it from this store.
+    pub is_precaution: bool,
+    /// The fields in which a subscriber's copy may differ from both `summary` and `earlier`.
+    pub doubt: Doubt,
     /// Filterable fields of the view, or `None` if the record is no longer visible.
     pub summary: Option<Summary>,
     /// Earlier summaries of the record, used to notify subscribers whose filter it no longer matches.
@@ -73,6 +79,8 @@ enum Presentation {
     Left,
     /// A `left` event without the view, because the record's label now exceeds the subscriber's clearance.
     Hidden,
+    /// A `left` event without the view, for a subscriber that probably does not have the record.
+    Precaution,
 }
 
 /// An encoded event. Clones share the underlying bytes.
@@ -88,6 +96,13 @@ pub struct EncodedEvent {
     left_variants: Option<Box<LeftVariants>>,
     is_void: bool,
     has_left: bool,
+    is_precaution: bool,
+}
+
+impl Presentation {
+    fn has_view(self) -> bool {
+        matches!(self, Presentation::Plain | Presentation::Left)
+    }
 }
 
 /// Lazily encoded `left` variants of an event, shared by all subscribers that need them.
@@ -97,6 +112,26 @@ struct LeftVariants {
     store: StoreId,
     left: OnceLock<Arc<EncodedEvent>>,
     hidden: OnceLock<Arc<EncodedEvent>>,
+    precaution: OnceLock<Arc<EncodedEvent>>,
+    replay: u64,
+}
+
+impl LeftVariants {
+    fn encoded(
+        &self,
+        cache: &OnceLock<Arc<EncodedEvent>>,
+        presentation: Presentation,
+    ) -> Arc<EncodedEvent> {
+        let encode = || {
+            Arc::new(EncodedEvent::encode_as(
+                presentation,
+                &self.event,
+                self.store,
+                self.replay,
+            ))
+        };
+        cache.get_or_init(encode).clone()
+    }
 }
 
 /// Separator between the SSE `id: <cursor>` line and the JSON.
@@ -108,22 +143,31 @@ impl EncodedEvent {
     /// Encodes a durable event of the given store.
     #[must_use]
     pub fn new(event: &StoredEvent, store: StoreId) -> EncodedEvent {
-        let mut encoded = EncodedEvent::encode_as(Presentation::Plain, event, store);
-        if event.earlier.iter().any(Option::is_some) {
-            let left = OnceLock::new();
-            let hidden = OnceLock::new();
+        EncodedEvent::replayed(event, store, 0)
+    }
+
+    /// Encodes an event under an ID that is specific to the number `replay`, unless the event creates its record.
+    pub(crate) fn replayed(event: &StoredEvent, store: StoreId, replay: u64) -> EncodedEvent {
+        let mut encoded = EncodedEvent::encode_as(Presentation::Plain, event, store, replay);
+        if event.earlier.iter().any(Option::is_some) || event.doubt != Doubt::NONE {
             encoded.left_variants = Some(Box::new(LeftVariants {
                 event: event.clone(),
                 store,
-                left,
-                hidden,
+                left: OnceLock::new(),
+                hidden: OnceLock::new(),
+                precaution: OnceLock::new(),
+                replay,
             }));
         }
-
         encoded
     }
 
-    fn encode_as(presentation: Presentation, event: &StoredEvent, store: StoreId) -> EncodedEvent {
+    fn encode_as(
+        presentation: Presentation,
+        event: &StoredEvent,
+        store: StoreId,
+        replay: u64,
+    ) -> EncodedEvent {
         debug_assert!(!event.view.contains(&b'\n'), "a view is compact JSON");
 
         let cursor = Cursor {
@@ -139,7 +183,8 @@ impl EncodedEvent {
             ..
         } = event;
 
-        write_id_and_type(&mut frame, presentation, event);
+        let tag = state_tag(presentation, event, store, replay);
+        write_id_and_type(&mut frame, presentation, event, tag);
         write_infallible(
             &mut frame,
             format_args!(
@@ -150,7 +195,7 @@ impl EncodedEvent {
         );
 
         let view_from = frame.len();
-        if presentation == Presentation::Hidden {
+        if !presentation.has_view() {
             let is_contact = event.event_type.as_str().starts_with(CONTACT_TYPE_PREFIX);
             let kind = if is_contact { "contact" } else { "alert" };
             write_infallible(
@@ -163,10 +208,15 @@ impl EncodedEvent {
 
         let view = view_from..frame.len();
         close_frame(&mut frame);
+
+        let summary = event
+            .summary
+            .filter(|_| presentation != Presentation::Precaution);
         EncodedEvent {
             position: event.position,
-            summary: event.summary,
-            visible_record: event.summary.map(|_| event.record),
+            summary,
+            visible_record: summary.map(|_| event.record),
+            is_precaution: event.is_precaution || presentation == Presentation::Precaution,
             frame: frame.into(),
             json_from,
             view,
@@ -206,22 +256,36 @@ impl EncodedEvent {
 
     /// Returns the `left` variant of this event, if it has one. The view is included only if `is_readable`.
     pub(crate) fn left(&self, is_readable: bool) -> Option<Arc<EncodedEvent>> {
-        let LeftVariants {
-            event,
-            store,
-            left,
-            hidden,
-        } = self.left_variants.as_deref()?;
-        let (encoded, presentation) = if is_readable {
-            (left, Presentation::Left)
+        let variants = self.left_variants.as_deref()?;
+        Some(if is_readable {
+            variants.encoded(&variants.left, Presentation::Left)
         } else {
-            (hidden, Presentation::Hidden)
-        };
-        Some(
-            encoded
-                .get_or_init(|| Arc::new(EncodedEvent::encode_as(presentation, event, *store)))
-                .clone(),
-        )
+            variants.encoded(&variants.hidden, Presentation::Hidden)
+        })
+    }
+
+    /// Returns the `left` variant without content, for a subscriber that may have the record from another store.
+    pub(crate) fn precaution(&self) -> Option<Arc<EncodedEvent>> {
+        let variants = self.left_variants.as_deref()?;
+        Some(variants.encoded(&variants.precaution, Presentation::Precaution))
+    }
+
+    /// Returns whether this withdraws a record that the subscriber has probably never received. Do not show it to people.
+    #[must_use]
+    pub fn is_precaution(&self) -> bool {
+        self.is_precaution
+    }
+
+    /// Returns the class of the alert or, if it is no longer visible, the class that it had.
+    #[must_use]
+    pub fn class(&self) -> Option<Class> {
+        self.summary().or_else(|| self.earlier().last())?.class
+    }
+
+    pub(crate) fn doubt(&self) -> Doubt {
+        self.left_variants
+            .as_ref()
+            .map_or(Doubt::NONE, |variants| variants.event.doubt)
     }
 
     /// Returns the record that the event describes, or `None` for a control event or a record that is not visible.
@@ -270,17 +334,44 @@ impl EncodedEvent {
     }
 }
 
+/// Returns the part of an event's ID that follows the change ID.
+///
+/// It covers the data, so one ID never stands for two states. Except for a creation, it also covers the cursor: a node
+/// that lags can return a subscriber to an older state, and the event that corrects this must not look like a duplicate.
+fn state_tag(presentation: Presentation, event: &StoredEvent, store: StoreId, replay: u64) -> u64 {
+    let mut hash = Sha256::new();
+    if presentation.has_view() {
+        hash.update(&event.view);
+    }
+
+    let is_creation = matches!(
+        event.event_type,
+        EventType::AlertCreated | EventType::ContactCreated
+    );
+    if !is_creation || event.is_notice || presentation != Presentation::Plain {
+        hash.update(store.0);
+        hash.update(event.position.0.to_be_bytes());
+        hash.update(replay.to_be_bytes());
+    }
+
+    let hash = hash.finalize();
+    u64::from_be_bytes(std::array::from_fn(|index| hash[index]))
+}
+
 /// Starts the JSON object of an event with its `specversion`, `id`, `type` and, if it has one, `cause`.
-fn write_id_and_type(frame: &mut Vec<u8>, presentation: Presentation, event: &StoredEvent) {
+fn write_id_and_type(
+    frame: &mut Vec<u8>,
+    presentation: Presentation,
+    event: &StoredEvent,
+    tag: u64,
+) {
     let change = &event.change;
     write_infallible(
         frame,
-        format_args!("{{\"specversion\":\"1.0\",\"id\":\"{change}"),
+        format_args!("{{\"specversion\":\"1.0\",\"id\":\"{change}.{tag:016x}"),
     );
-    if event.is_notice {
-        write_infallible(frame, format_args!(".{}", event.position));
-    }
-    if event.event_type.is_retraction() {
+
+    if event.event_type.is_retraction() && presentation.has_view() {
         frame.extend_from_slice(b".retracted");
     }
 
@@ -312,7 +403,7 @@ fn write_id_and_type(frame: &mut Vec<u8>, presentation: Presentation, event: &St
             );
         }
         // Omit `cause`: the subscriber is no longer cleared to know what happened to the record.
-        Presentation::Hidden => {
+        Presentation::Hidden | Presentation::Precaution => {
             write_infallible(frame, format_args!(".left\",\"type\":\"{left}\""))
         }
     }
@@ -385,6 +476,8 @@ mod tests {
             received_at: WallMs(1_764_000_009_000),
             is_notice: false,
             is_void: false,
+            is_precaution: false,
+            doubt: Doubt::NONE,
             summary: Some(summary()),
             earlier: [None; 2],
             view: Arc::from(&br#"{"title":"Grid \n down"}"#[..]),
@@ -402,7 +495,7 @@ mod tests {
         let value: Value = serde_json::from_slice(&line).unwrap();
         let expected = json!({
             "specversion": "1.0",
-            "id": "04".repeat(16),
+            "id": "04".repeat(16) + ".b8b3719ed7028a33",
             "source": format!("vatra://LT/{}", "02".repeat(32)),
             "type": "vatra.alert.created",
             "subject": "03".repeat(16),
@@ -430,7 +523,10 @@ mod tests {
         };
         let value: Value =
             serde_json::from_slice(&EncodedEvent::new(&retracted, STORE).line()).unwrap();
-        assert_eq!(value["id"], json!(format!("{}.retracted", "04".repeat(16))));
+        assert_eq!(
+            value["id"],
+            json!(format!("{}.f2deea6d2ff33fd5.retracted", "04".repeat(16)))
+        );
         assert_eq!(value["type"], json!("vatra.alert.retracted"));
         assert_eq!(
             EventType::ALL
@@ -454,8 +550,9 @@ mod tests {
         };
         let seen = decode(true);
         let hidden = decode(false);
+        assert_ne!(seen["id"], hidden["id"]);
         for left in [&seen, &hidden] {
-            assert_eq!(left["id"], json!(format!("{}.left", "04".repeat(16))));
+            assert!(left["id"].as_str().unwrap().ends_with(".left"));
             assert_eq!(&left["type"], &json!("vatra.alert.left"));
             assert_eq!(&left["subject"], &json!("03".repeat(16)));
         }
@@ -471,16 +568,23 @@ mod tests {
     }
 
     #[test]
-    fn notice_id_includes_position() {
-        let expired = StoredEvent {
-            event_type: EventType::AlertExpired,
-            is_notice: true,
-            ..event()
+    fn id_depends_on_the_state_and_except_for_a_creation_on_the_position() {
+        let id = |event_type, position, view: &str| {
+            let event = StoredEvent {
+                event_type,
+                position: Position(position),
+                view: view.as_bytes().into(),
+                ..event()
+            };
+            let line = EncodedEvent::new(&event, STORE).line();
+            serde_json::from_slice::<Value>(&line).unwrap()["id"].take()
         };
-        let value: Value =
-            serde_json::from_slice(&EncodedEvent::new(&expired, STORE).line()).unwrap();
-        assert_eq!(&value["id"], &json!(format!("{}.42", "04".repeat(16))));
-        assert_eq!(&value["type"], &json!("vatra.alert.expired"));
+
+        let created = EventType::AlertCreated;
+        let expired = EventType::AlertExpired;
+        assert_eq!(id(created, 1, "1"), id(created, 2, "1"));
+        assert_ne!(id(created, 1, "1"), id(created, 1, "2"));
+        assert_ne!(id(expired, 1, "1"), id(expired, 2, "1"));
     }
 
     #[test]
@@ -514,7 +618,11 @@ mod tests {
             .to_string()
         };
 
-        let checkpoint = encode(LocalEvent::Checkpoint { at: Position(9) });
+        let checkpoint = encode(LocalEvent::Checkpoint {
+            is_caught_up: true,
+            is_isolated: false,
+            at: Position(9),
+        });
         assert_eq!(&checkpoint["type"], &json!("vatra.checkpoint"));
         assert_eq!(&checkpoint["cursor"], &json!(cursor(9)));
 

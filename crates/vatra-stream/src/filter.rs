@@ -3,6 +3,8 @@
 //! A filter is a conjunction of `name=value` conditions. Most conditions accept comma-separated alternatives. Query
 //! strings and `--filter` use the same syntax.
 
+use crate::Doubt;
+
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -115,6 +117,24 @@ impl Condition {
             // These fields are immutable.
             Condition::ExternalId(_) | Condition::Exercise(_) => true,
             _ => earlier.text_hash == now.text_hash,
+        }
+    }
+
+    fn depends_on(&self, fields: Doubt) -> bool {
+        match self {
+            Condition::Severity(_) => fields.has(Doubt::SEVERITY),
+            Condition::Sector(_) => fields.has(Doubt::SECTORS),
+            Condition::Status(_) => fields.has(Doubt::STATUS),
+            Condition::Class(_) => fields.has(Doubt::CLASS),
+            Condition::Tlp(_) => fields.has(Doubt::LABEL),
+            Condition::Text(_) => fields.has(Doubt::TEXT),
+            Condition::Awaiting(_) => fields.has(Doubt::AWAITING) || fields.has(Doubt::STATUS),
+            Condition::Owner(_)
+            | Condition::Kind(_)
+            | Condition::Record(_)
+            | Condition::ExternalId(_)
+            | Condition::Realm(_)
+            | Condition::Exercise(_) => false,
         }
     }
 
@@ -265,12 +285,39 @@ impl Filter {
     /// Returns whether a record meets the conditions that can be evaluated on its summary.
     #[must_use]
     pub fn matches_summary(&self, summary: &Summary) -> bool {
+        self.summary_meets(summary, |_| true)
+    }
+
+    /// Returns whether a record meets the conditions on fields that never change. Without a `view`, those that need one
+    /// count as met.
+    pub(crate) fn can_ever_match(&self, summary: &Summary, view: Option<&[u8]>) -> bool {
+        let is_fixed = |condition: &Condition| {
+            let needs_alert = matches!(
+                condition,
+                Condition::Severity(_) | Condition::Class(_) | Condition::Awaiting(_)
+            );
+            !condition.depends_on(Doubt::ALL)
+                || (needs_alert && summary.record_kind != RecordKind::Alert)
+        };
+        self.summary_meets(summary, is_fixed)
+            && view.is_none_or(|view| self.matches_selected_conditions(view, is_fixed))
+    }
+
+    /// Returns whether a record fails a condition on one of the fields in `doubt`.
+    pub(crate) fn fails_on(&self, doubt: Doubt, summary: &Summary, view: &[u8]) -> bool {
+        let is_affected = |condition: &Condition| condition.depends_on(doubt);
+        !self.summary_meets(summary, is_affected)
+            || !self.matches_selected_conditions(view, is_affected)
+    }
+
+    fn summary_meets(&self, summary: &Summary, is_selected: impl Fn(&Condition) -> bool) -> bool {
         if summary.is_exercise && !self.has("realm") && !self.has("exercise") {
             return false;
         }
 
         let is_alert = summary.record_kind == RecordKind::Alert;
-        self.conditions.iter().all(|condition| match condition {
+        let mut selected = self.conditions.iter().filter(|it| is_selected(it));
+        selected.all(|condition| match condition {
             Condition::Severity(accepted) => {
                 is_alert && accepted & bit(summary.severity as u8) != 0
             }

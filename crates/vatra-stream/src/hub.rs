@@ -9,8 +9,9 @@ use std::time::Duration;
 use parking_lot::{Mutex, MutexGuard};
 use thiserror::Error;
 use tokio::sync::{Notify, Semaphore, watch};
-use vatra_model::Position;
+use tokio::time::{Instant, sleep_until};
 use vatra_model::schema::enums::Tlp;
+use vatra_model::{Class, Position};
 
 use crate::cursor::{ResumePoint, StoreId};
 use crate::event::{EncodedEvent, Origin};
@@ -27,6 +28,12 @@ const FEED_POSITIONS: usize = 256;
 const FEED_INLINE_POSITIONS: u64 = 8;
 /// Number of subscribers that the feeder wakes before it yields to other tasks.
 const WAKE_BATCH_SIZE: usize = 16;
+/// Number of subscribers from which wake-ups are batched. Each costs a write to a socket, however many events it covers.
+const BATCHED_SUBSCRIBERS_MIN: usize = 200;
+
+/// Minimum interval between batched wake-ups. A flash alert never waits for it.
+const BATCH_INTERVAL: Duration = Duration::from_millis(100);
+
 /// Maximum number of subscribers that read from the store concurrently to catch up.
 const CATCH_UP_READERS_MAX: usize = 4;
 
@@ -121,6 +128,8 @@ pub(crate) struct HubState {
     window: Mutex<Window>,
     /// Wakes the feeder when a subscriber joins or the hub closes.
     wake_feeder: Notify,
+    /// Wakes the subscribers that wait for an acknowledgement when the hub closes.
+    pub(crate) closed: Notify,
     next_subscriber_id: AtomicU64,
     subscribers: AtomicUsize,
     subscribers_max: AtomicUsize,
@@ -150,6 +159,7 @@ impl Hub {
                 is_closed: false,
             }),
             wake_feeder: Notify::new(),
+            closed: Notify::new(),
             next_subscriber_id: AtomicU64::new(0),
             subscribers: AtomicUsize::new(0),
             subscribers_max: AtomicUsize::new(config.subscribers_max),
@@ -229,6 +239,7 @@ impl Hub {
             .shared
             .next_subscriber_id
             .fetch_add(1, Ordering::Relaxed);
+        let is_reset = cursor_error.is_some();
         let subscription = Subscription::new(
             Arc::clone(&self.shared),
             id,
@@ -238,9 +249,10 @@ impl Hub {
         );
 
         match start {
-            Start::After(ResumePoint::Portable(parts)) => {
-                subscription.with_frontier(parts.clone(), last)
-            }
+            Start::After(ResumePoint::Portable(parts)) => subscription
+                .with_frontier(parts.clone(), last)
+                .after_failover(),
+            _ if is_reset => subscription.after_failover(),
             _ => subscription,
         }
     }
@@ -291,7 +303,7 @@ impl HubState {
     }
 
     /// Fills the ring buffer from the store up to position `last`.
-    async fn catch_up_to(self: &Arc<HubState>, last: Position) {
+    async fn catch_up_to(self: &Arc<HubState>, last: Position, wake_ups: &mut WakeUps) {
         loop {
             let at = {
                 let mut window = self.window();
@@ -324,7 +336,8 @@ impl HubState {
                         .iter()
                         .map(|event| EncodedEvent::new(event, self.store))
                         .collect();
-                    self.append(at, encoded, batch.end).await;
+                    self.append(at, encoded, batch.end, wake_ups);
+                    wake_ups.send_if_due().await;
                 }
                 // Skip the unreadable range. Each subscriber then reads it from the store and gets the error, instead
                 // of waiting indefinitely.
@@ -354,22 +367,26 @@ impl HubState {
         }
     }
 
-    /// Appends events to the ring and wakes the idle subscribers that they may match.
-    ///
-    /// Yields between batches of wake-ups, so that other tasks can run, such as the one that responds to the publisher.
-    async fn append(&self, at: Position, events: Vec<EncodedEvent>, end: Position) {
-        let woken = {
-            let mut window = self.window();
-            let woken = window.idle.advance(at, &events, end);
-            window.ring.append(events, end);
-            woken
-        };
-        for batch in woken.chunks(WAKE_BATCH_SIZE) {
-            for wake in batch.iter() {
-                wake.notify_one();
-            }
-            tokio::task::yield_now().await;
+    /// Appends events to the ring, and schedules a wake-up for the idle subscribers that they may match.
+    fn append(
+        &self,
+        at: Position,
+        events: Vec<EncodedEvent>,
+        end: Position,
+        wake_ups: &mut WakeUps,
+    ) {
+        if events
+            .iter()
+            .any(|event| event.class() == Some(Class::Flash))
+        {
+            wake_ups.due = Instant::now();
         }
+
+        let mut window = self.window();
+        wake_ups
+            .pending
+            .extend(window.idle.advance(at, &events, end));
+        window.ring.append(events, end);
     }
 
     fn restart_ring_at(&self, at: Position) {
@@ -384,19 +401,50 @@ impl HubState {
         window.idle.wake_all();
         drop(window);
         self.wake_feeder.notify_one();
+        self.closed.notify_waiters();
+    }
+}
+
+/// The idle subscribers that have new events.
+struct WakeUps {
+    pending: Vec<Arc<Notify>>,
+    due: Instant,
+}
+
+impl WakeUps {
+    /// Yields between batches, so that other tasks can run, such as the one that responds to the publisher.
+    async fn send_if_due(&mut self) {
+        if Instant::now() < self.due {
+            return;
+        }
+        if self.pending.len() >= BATCHED_SUBSCRIBERS_MIN {
+            self.due = Instant::now() + BATCH_INTERVAL;
+        }
+
+        for batch in std::mem::take(&mut self.pending).chunks(WAKE_BATCH_SIZE) {
+            for wake in batch {
+                wake.notify_one();
+            }
+            tokio::task::yield_now().await;
+        }
     }
 }
 
 /// Runs the feeder task, which keeps the ring up to date with the store while there are subscribers.
 async fn feed(shared: Arc<HubState>, mut durable: watch::Receiver<Position>) {
+    let mut wake_ups = WakeUps {
+        pending: Vec::new(),
+        due: Instant::now(),
+    };
     while !shared.window().is_closed {
         let last = *durable.borrow_and_update();
         if shared.subscribers.load(Ordering::Acquire) > 0 {
-            shared.catch_up_to(last).await;
+            shared.catch_up_to(last, &mut wake_ups).await;
         }
         tokio::select! {
             changed = durable.changed() => if changed.is_err() { return shared.close() },
             () = shared.wake_feeder.notified() => {}
+            () = sleep_until(wake_ups.due), if !wake_ups.pending.is_empty() => wake_ups.send_if_due().await,
         }
     }
 }

@@ -49,6 +49,7 @@
 
 mod cursor;
 mod dedup;
+mod doubt;
 mod event;
 mod filter;
 mod hub;
@@ -62,10 +63,12 @@ pub use cursor::{
     CURSOR_BYTES_MAX, CURSOR_PARTS_MAX, Cursor, CursorError, CursorPart, KeyTag, ResumePoint,
     StoreId,
 };
+pub use doubt::Doubt;
 pub use event::{
     EncodedEvent, EventType, LocalEvent, NodeChange, NodeChangeCounts, Origin, StoredEvent,
 };
 pub use filter::{FILTER_CONDITIONS_MAX, FILTER_KEYS, FILTER_VALUE_BYTES_MAX, Filter, FilterError};
 pub use hub::{Hub, HubConfig, HubStats, SubscribeError};
+pub use interest::Interest;
 pub use provider::{EventBatch, EventProvider};
 pub use subscription::{Item, Start, StreamError, Subscription};

@@ -125,6 +125,16 @@ pub trait EventProvider: Send + Sync + 'static {
         None
     }
 
+    /// Returns whether the node reaches no other member. Must not read from disk.
+    fn is_isolated(&self) -> bool {
+        false
+    }
+
+    /// Returns whether the store may lack records that an earlier store of this node had. Must not read from disk.
+    fn is_recovering(&self) -> bool {
+        false
+    }
+
     /// Returns a receiver for the last durable position. A new value must be sent only after the commit is on disk.
     fn durable(&self) -> watch::Receiver<Position>;
 }

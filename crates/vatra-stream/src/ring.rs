@@ -128,6 +128,8 @@ mod tests {
             node: NodeKey([1; 32]),
         };
         LocalEvent::Checkpoint {
+            is_caught_up: true,
+            is_isolated: false,
             at: Position(position),
         }
         .encode(StoreId([7; 16]), origin, WallMs(0))

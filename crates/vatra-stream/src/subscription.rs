@@ -1,5 +1,6 @@
 //! The pull-based state machine that delivers the stream to one subscriber.
 
+mod flow_control;
 mod out_of_order;
 mod undelivered;
 
@@ -173,6 +174,14 @@ pub struct Subscription {
     node_changes: Option<(watch::Receiver<NodeChangeCounts>, NodeChangeCounts)>,
     /// State for early delivery of flash alerts, if [`Subscription::flash_first`] is enabled.
     flash_priority: Option<out_of_order::FlashPriority>,
+    /// The unacknowledged events, if [`Subscription::with_ack_window`] is enabled.
+    ack_window: Option<flow_control::AckWindow>,
+    /// The last position at subscription time. The subscriber is caught up once it has passed it.
+    opened_at: Position,
+    /// Whether a checkpoint has been sent since then.
+    has_announced_catch_up: bool,
+    /// The number that distinguishes the IDs of the events up to `opened_at`, or 0. See [`Subscription::after_failover`].
+    replay: u64,
     /// Time without polling after which the subscriber is disconnected.
     lag_after: Duration,
     is_finished: bool,
@@ -186,8 +195,13 @@ impl Subscription {
         cursor_error: Option<CursorError>,
         interest: Interest,
     ) -> Subscription {
+        let opened_at = *shared.provider.durable().borrow();
         Subscription {
             flash_priority: None,
+            ack_window: None,
+            opened_at,
+            has_announced_catch_up: false,
+            replay: 0,
             lag_after: shared.config.lag_after,
             ring_from: shared.provider.views_ahead_to(),
             shared,
@@ -215,6 +229,15 @@ impl Subscription {
     /// Skips the events up to `to` that the `parts` of a portable cursor already covers.
     pub(crate) fn with_frontier(mut self, parts: Vec<CursorPart>, to: Position) -> Subscription {
         self.pending_frontier = Some((parts, to));
+        self
+    }
+
+    /// Gives the stored events new IDs, for a subscriber that may have followed another store since it received them.
+    ///
+    /// That store may have lagged. The subscriber then needs these events again, even if it discards repeated IDs.
+    #[must_use]
+    pub fn after_failover(mut self) -> Subscription {
+        self.replay = now().0;
         self
     }
 
@@ -271,6 +294,10 @@ impl Subscription {
                 return Ok(Some(item));
             }
 
+            if !self.buffer.is_empty() {
+                self.wait_for_acknowledgement().await;
+                continue;
+            }
             self.advance()
                 .await
                 .inspect_err(|_| self.is_finished = true)?;
@@ -300,9 +327,8 @@ impl Subscription {
     /// Returns whether an event that was read earlier must no longer be sent, because its record has since been erased.
     #[must_use]
     pub fn is_withdrawn(&self, event: &EncodedEvent) -> bool {
-        // A `left` event is still sent, because the erasure event itself would not match the subscriber's filter.
+        // The retraction that follows reaches every subscriber that may have the record.
         event.position() <= self.shared.provider.stale_to()
-            && !event.has_left()
             && event
                 .visible_record()
                 .is_some_and(|record| self.is_removed(record))
@@ -352,16 +378,22 @@ impl Subscription {
             self.buffer.pop_front();
         }
 
-        let item = if let Some(event) = self.buffer.pop_front() {
+        let item = if self.admit_next_event()
+            && let Some(event) = self.buffer.pop_front()
+        {
             self.at = event.position();
             Item::Event(event)
         } else {
-            self.at = self.at.max(self.scanned_to);
+            if self.buffer.is_empty() {
+                self.at = self.at.max(self.scanned_to);
+            }
+            let has_caught_up = self.at >= self.opened_at && !self.has_announced_catch_up;
             let pruned_to = self.shared.provider.pruned_to();
             if self.at < pruned_to || self.cursor_error.is_some() {
                 self.reset(pruned_to)
-            } else if now >= self.checkpoint_at {
-                Item::Checkpoint(self.encode(LocalEvent::Checkpoint { at: self.at }))
+            } else if now >= self.checkpoint_at || has_caught_up {
+                self.has_announced_catch_up |= has_caught_up;
+                self.checkpoint()
             } else if let Some((receiver, delivered)) = &mut self.node_changes
                 && let Some(change) = next_node_change(receiver, delivered)
             {
@@ -383,6 +415,17 @@ impl Subscription {
 
         self.yielded_at = Some(now);
         Ok(Some(item))
+    }
+
+    fn checkpoint(&self) -> Item {
+        let provider = &self.shared.provider;
+        // In this order, so that the position covers everything that the recovery has stored.
+        let is_caught_up = !provider.is_recovering() && self.at >= *provider.durable().borrow();
+        Item::Checkpoint(self.encode(LocalEvent::Checkpoint {
+            at: self.at,
+            is_caught_up,
+            is_isolated: provider.is_isolated(),
+        }))
     }
 
     /// Moves past the events that are no longer retained, and returns the item that tells the subscriber why.
@@ -422,7 +465,7 @@ impl Subscription {
         };
 
         match ring_read {
-            RingRead::Events(events, end) if self.at >= self.ring_from => {
+            RingRead::Events(events, end) if self.at >= self.ring_from && !self.is_replaying() => {
                 self.buffer_events(events, end);
                 Ok(())
             }
@@ -467,7 +510,12 @@ impl Subscription {
         }
     }
 
+    fn is_replaying(&self) -> bool {
+        self.replay != 0 && self.at < self.opened_at
+    }
+
     async fn read_store(&mut self) -> Result<(), StreamError> {
+        let replay = if self.is_replaying() { self.replay } else { 0 };
         let at = self.at;
         let shared = Arc::clone(&self.shared);
 
@@ -480,7 +528,7 @@ impl Subscription {
             let events: Vec<_> = batch
                 .events
                 .iter()
-                .map(|event| Arc::new(EncodedEvent::new(event, store)))
+                .map(|event| Arc::new(EncodedEvent::replayed(event, store, replay)))
                 .collect();
             Ok(follows.then_some((events, batch.end)))
         });

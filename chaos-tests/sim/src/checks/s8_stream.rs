@@ -1,14 +1,18 @@
-//! S8: a subscriber receives every visible change stored after its cursor, in position order, across any restarts.
-//! An active alert never ends or disappears without an event.
+//! S8: a subscriber learns of every visible change stored after its cursor, in position order, across any restarts.
+//! One that filters and deduplicates ends with exactly the matching records.
 
-use std::collections::BTreeSet;
+mod mirror;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use vatra_core::NodeCore;
 use vatra_model::schema::enums::AlertStatus;
 use vatra_model::view::Summary;
 use vatra_model::{ChangeId, Position, RecordId, RecordKind};
-use vatra_stream::{StoreId, StoredEvent};
+use vatra_stream::{EncodedEvent, StoreId, StoredEvent};
 
+use self::mirror::Mirror;
 use crate::checks::stored::idle;
 use crate::world::World;
 
@@ -22,7 +26,9 @@ pub struct Subscriber {
     cursor: Position,
     received: BTreeSet<ChangeId>,
     /// The alerts that were active according to their latest event.
-    active: BTreeSet<RecordId>,
+    active: BTreeMap<RecordId, Summary>,
+    /// Consumers that filter and deduplicate the same events.
+    mirrors: Vec<Mirror>,
     /// Number of events received out of position order.
     out_of_order: u64,
     /// Number of times that the cursor was reset because the store no longer recognised it.
@@ -32,12 +38,22 @@ pub struct Subscriber {
 impl Subscriber {
     /// Receives events that the node emitted, and advances the cursor.
     pub fn receive(&mut self, events: &[StoredEvent]) {
+        if self.mirrors.is_empty() {
+            self.mirrors = Mirror::all();
+        }
+
+        let store = self.store.unwrap_or(StoreId(Default::default()));
         for event in events {
+            let encoded = Arc::new(EncodedEvent::new(event, store));
+            for mirror in &mut self.mirrors {
+                mirror.receive(event.record, encoded.clone());
+            }
+
             self.out_of_order += u64::from(event.position <= self.cursor);
             self.cursor = event.position;
             self.received.insert(event.change);
-            if event.summary.as_ref().is_some_and(is_active) {
-                self.active.insert(event.record);
+            if let Some(summary) = event.summary.filter(is_active) {
+                self.active.insert(event.record, summary);
             } else {
                 self.active.remove(&event.record);
             }
@@ -57,23 +73,59 @@ impl Subscriber {
             .last_position()
             .expect("an in-memory store is readable");
         if self.store.is_some() && (self.store != store || self.cursor > end) {
+            self.mirrors.iter_mut().for_each(Mirror::reset);
             *self = Subscriber {
+                mirrors: std::mem::take(&mut self.mirrors),
                 resets: self.resets + 1,
                 ..Subscriber::default()
             };
         }
 
         self.store = store;
+        let start = self.cursor;
+        let mut latest = BTreeMap::new();
         loop {
             let (events, end) = core
                 .views()
                 .events(self.cursor, PAGE)
                 .expect("an in-memory store is readable");
             self.receive(&events);
+            latest.extend(events.iter().map(|event| (event.record, event.position)));
             if end <= self.cursor && events.is_empty() {
-                return;
+                break;
             }
             self.cursor = end;
+        }
+
+        self.add_coalesced(core, start, &latest);
+        self.mirrors.iter_mut().for_each(Mirror::on_caught_up);
+    }
+
+    /// Counts a change after `start` as received if a later event of its record was. `latest` has the position of each
+    /// record's last replayed event.
+    fn add_coalesced(
+        &mut self,
+        core: &NodeCore,
+        start: Position,
+        latest: &BTreeMap<RecordId, Position>,
+    ) {
+        let views = core.views();
+        let snapshot = views
+            .reader
+            .snapshot()
+            .expect("an in-memory store is readable");
+
+        let mut after = Some(start);
+        while let Some(Ok(page)) = after.map(|position| snapshot.stream_after(position, PAGE)) {
+            after = page.last.filter(|_| page.has_more);
+            for row in &page.rows {
+                if latest.get(&row.record) > Some(&row.position)
+                    && let Ok(entry) = views.entry(&snapshot, row.log, row.seq)
+                    && let Ok(event) = entry.event(row, None, Arc::default())
+                {
+                    self.received.insert(event.change);
+                }
+            }
         }
     }
 
@@ -123,6 +175,12 @@ pub fn check(world: &World) -> Vec<String> {
             continue;
         }
 
+        for mirror in &subscriber.mirrors {
+            if let Some(difference) = mirror.difference(&subscriber.active) {
+                violations.push(format!("on node {index}, {difference} (S8)"));
+            }
+        }
+
         let kept = node.kept_oracle();
         let missed = kept
             .as_ref()
@@ -145,7 +203,7 @@ pub fn check(world: &World) -> Vec<String> {
                 .view(index, **record)
                 .is_none_or(|view| !is_active(&view.summary()))
         };
-        if let Some(record) = world.monitor.subscribers[index].active.iter().find(is_gone) {
+        if let Some(record) = world.monitor.subscribers[index].active.keys().find(is_gone) {
             violations.push(format!(
                 "the active alert {record} disappeared from node {index} without an event (S8)"
             ));

@@ -237,7 +237,10 @@ fn expected(node: &Node, is_quarantine_applied: bool) -> BTreeMap<RecordId, View
             let record = match &change {
                 Change::Create(create) => record_id(author, create),
                 Change::Edit(edit) => edit.record,
-                Change::Open(_) | Change::Tombstone(_) | Change::Unknown { .. } => continue,
+                Change::Open(_)
+                | Change::Tombstone(_)
+                | Change::Withdrawal(_)
+                | Change::Unknown { .. } => continue,
             };
             records.entry(record).or_default().push(DecodedChange {
                 id,

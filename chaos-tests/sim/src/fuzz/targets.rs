@@ -283,7 +283,9 @@ fn change(bytes: &[u8]) {
             assert!(edit.deps.len() <= CHANGE_DEPS_MAX);
             &edit.ops[..]
         }
-        Change::Open(_) | Change::Tombstone(_) | Change::Unknown { .. } => &[],
+        Change::Open(_) | Change::Tombstone(_) | Change::Withdrawal(_) | Change::Unknown { .. } => {
+            &[]
+        }
     };
     assert!(ops.len() <= CHANGE_OPS_MAX);
 

@@ -57,6 +57,7 @@ library!(
     "rolling-upgrade",
     "root-key-lost",
     "bad-readers",
+    "stale-consumers",
     "limits",
     "power-cuts",
     "big-heal",

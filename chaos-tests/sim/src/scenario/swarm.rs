@@ -374,6 +374,7 @@ fn random_mesh(rng: &mut SimRng) -> Mesh {
     ];
 
     Mesh {
+        site_size: None,
         nodes: (1..=count).map(|number| format!("n{number}")).collect(),
         byzantine: Vec::new(),
         observers: Vec::new(),

@@ -362,7 +362,7 @@ pub const INVARIANTS: &[Invariant] = &[
     ),
     invariant(
         "S8",
-        "stream completeness: a subscriber never misses an event",
+        "stream completeness: a subscriber ends with exactly the matching records",
         "one subscriber per node, which resumes after each restart",
     ),
     invariant(

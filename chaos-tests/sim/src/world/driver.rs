@@ -252,6 +252,11 @@ impl World {
                             .events
                             .retain(|event| !event.event_type.is_retraction());
                     }
+                    if self.has_bug(Bug::LeftNotEmitted) {
+                        for event in &mut update.events {
+                            event.earlier = [None; 2];
+                        }
+                    }
                     self.monitor.subscribers[index].receive(&update.events);
                 }
                 Output::Send { peer, message } => {

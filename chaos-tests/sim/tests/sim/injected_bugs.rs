@@ -428,6 +428,7 @@ injected_bug_tests! {
     log_ended_at_first_gap_is_caught: LogEndsAtFirstGap, ["S1"], lost_node;
     wrong_erasure_is_caught: WrongRecordErased, ["S13"], erasure;
     missing_retraction_event_is_caught: RetractionNotEmitted, ["S8"], erasure;
+    missing_left_event_is_caught: LeftNotEmitted, ["S8"], erasure;
 }
 
 macro_rules! control_tests {

@@ -937,6 +937,8 @@ class EventData2(TypedDict):
 
 
 class EventData3(TypedDict):
+    caught_up: bool
+    isolated: bool
     position: int
 
 
@@ -1056,6 +1058,7 @@ StreamParameters = TypedDict("StreamParameters", {
     "from": Literal["start", "now"],
     "grouped": bool,
     "kind": str,
+    "max_ack_pending": int,
     "min_severity": Severity,
     "owner": str,
     "realm": str,

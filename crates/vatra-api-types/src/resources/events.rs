@@ -15,8 +15,7 @@ use crate::CursorText;
 pub struct Event {
     /// CloudEvents version, always `1.0`.
     pub specversion: String,
-    /// Id of the change, identical on every node. `retracted` and `left` events append that word. Events that only this
-    /// node emits use their position.
+    /// Unique for the data of the event. The part before the first dot is the id of the change, identical on every node.
     pub id: String,
     /// URI of the node that made the change: `vatra://MEMBER/KEY`.
     pub source: String,
@@ -54,10 +53,16 @@ pub enum EventData {
         kind: String,
         shown: bool,
     },
-    /// A record whose TLP label now exceeds the subscriber's clearance.
+    /// A record that the subscriber must drop if it has it, because of its filter or its clearance.
     Hidden { id: RecordId, kind: String },
     /// Payload of `vatra.checkpoint`.
-    Checkpoint { position: Position },
+    Checkpoint {
+        position: Position,
+        /// Whether the events so far give the current state of the node, and the node is not recovering.
+        caught_up: bool,
+        /// Whether the node reaches no other member. Another node of the site may have newer alerts.
+        isolated: bool,
+    },
     /// Empty payload of `vatra.status.changed`, `vatra.reach.changed` and `vatra.claims.changed`. Fetch the resource
     /// again.
     #[serde(deserialize_with = "no_fields")]

@@ -155,6 +155,10 @@ pub(crate) async fn ready(call: Call, Ready { max_lag }: Ready) -> Handled<Raw> 
         Some(max) if behind > max => Err(not_ready(format!(
             "replication lag is {behind} s, which exceeds max_lag of {max} s"
         ))),
+        Some(_) if readiness.is_isolated => Err(not_ready(
+            "the node is isolated from all other members, so its replication lag is unknown"
+                .to_owned(),
+        )),
         _ => Ok(Reply::encoded("text/plain", "ready\n")),
     }
 }

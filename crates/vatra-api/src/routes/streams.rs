@@ -29,6 +29,10 @@ enum Framing {
 /// turn a block with only this field into an empty event.
 const SSE_RETRY: &[u8] = b"retry: 1000\n";
 
+/// Default and maximum of the parameter `max_ack_pending`.
+const ACK_PENDING_DEFAULT: u64 = 100;
+const ACK_PENDING_MAX: usize = 100_000;
+
 pub(crate) async fn server_sent_events(
     call: Call,
     FollowStream { query }: FollowStream,
@@ -45,6 +49,7 @@ pub(crate) async fn lines(
 
 async fn follow<T>(call: Call, query: StreamParameters, framing: Framing) -> Handled<T> {
     let mut start = start(&query)?;
+    let pending_max = ack_pending_max(&query)?;
     let mut filter = parse_filters(&query.filters)?;
     let mut options = StreamOptions {
         is_grouped: query.grouped,
@@ -64,6 +69,8 @@ async fn follow<T>(call: Call, query: StreamParameters, framing: Framing) -> Han
         filter = filter.with(&opened.filter).map_err(filter_problem)?;
         changed = opened.changed;
         options.incomplete = opened.incomplete;
+        options.ack_window = Some((pending_max, opened.acknowledged));
+        options.may_have_failed_over = opened.has_siblings;
         // Grouping picks each item's representative alert by stream order, so flash alerts must not be reordered.
         options.is_flash_first = !options.is_grouped;
     }
@@ -111,6 +118,16 @@ fn start(query: &StreamParameters) -> Result<Start, Problem> {
         (None, Some(cursor), None) => cursor.0.parse().map(Start::After).map_err(cursor_problem),
         (None, None, Some(StreamStart::Beginning)) => Ok(Start::Beginning),
         (None, None, Some(StreamStart::Now) | None) => Ok(Start::Now),
+    }
+}
+
+fn ack_pending_max(query: &StreamParameters) -> Result<usize, Problem> {
+    match usize::try_from(query.max_ack_pending.unwrap_or(ACK_PENDING_DEFAULT)) {
+        Ok(count @ 1..=ACK_PENDING_MAX) => Ok(count),
+        _ => Err(Problem::parameter(
+            "max_ack_pending",
+            format!("must be 1 to {ACK_PENDING_MAX}"),
+        )),
     }
 }
 

@@ -178,11 +178,12 @@ fn probes_expose_only_health() {
     assert_eq!(anonymous.get("/livez").text(), "live\n".to_owned());
     assert_eq!(anonymous.get("/readyz").status, 200);
     assert_eq!(anonymous.get("/readyz").text(), "ready\n".to_owned());
-    assert_eq!(
-        anonymous.get("/readyz?max_lag=0").status,
-        200,
-        "a lag that equals the maximum is acceptable"
-    );
+    wait_until("the node reports that it has no links", || {
+        anonymous
+            .get("/readyz?max_lag=3600")
+            .text()
+            .contains("isolated")
+    });
 
     let bad = anonymous.get("/readyz?max_lag=soon");
     assert_eq!(bad.status, 400);
@@ -194,7 +195,11 @@ fn lagging_node_is_not_ready_beyond_maximum_lag() {
     let (server, _peers) = Server::start_lagging();
     let anonymous = server.with_token("");
     wait_until("the lag exceeds one second", || {
-        anonymous.get("/readyz?max_lag=1").status != 200
+        anonymous.get("/readyz?max_lag=3600").status == 200
+            && anonymous
+                .get("/readyz?max_lag=1")
+                .text()
+                .contains("exceeds")
     });
 
     let behind = anonymous.get("/readyz?max_lag=1");

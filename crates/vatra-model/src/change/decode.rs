@@ -9,7 +9,7 @@ use super::keys::*;
 use super::keys::{KEY_HEAD, KEY_WRAPS};
 use super::{
     ActorId, Change, ChangeError, Create, Edit, IdSeed, Initiator, KeyAnnouncement, LogOpen, Op,
-    RecordKind, SectionId, Seen, Tombstone, Value,
+    RecordKind, SectionId, Seen, Tombstone, Value, Withdrawal,
 };
 use crate::cbor;
 use crate::ids::{ChangeId, Incarnation, LogId, MemberCode, ParseIdError, RecordId};
@@ -42,6 +42,7 @@ pub(super) struct RawChange {
     head: Option<Vec<u8>>,
     status: Option<AlertStatus>,
     erased: Option<ChangeId>,
+    residue: Option<Vec<u8>>,
     has_unknown_kind: bool,
 }
 
@@ -102,6 +103,12 @@ impl RawChange {
             KEY_STATUS => {
                 self.status = AlertStatus::find(cbor::text(d, "status", FIELD_NAME_BYTES_MAX)?)
             }
+            KEY_RESIDUE => {
+                let bytes = d
+                    .bytes()
+                    .map_err(|_| ChangeError::Malformed { what: "residue" })?;
+                self.residue = Some(bytes.to_vec());
+            }
             KEY_ERASED => self.erased = Some(ChangeId(cbor::fixed(d, "erased create")?)),
             _ => cbor::skip(d, "an unknown value")?,
         }
@@ -149,6 +156,11 @@ impl RawChange {
                     .filter(|status| status.is_terminal())
                     .ok_or(missing("final status"))?,
                 erased: self.erased,
+                audience: None,
+            })),
+            TYPE_WITHDRAWAL => Ok(Change::Withdrawal(Withdrawal {
+                record: self.record.ok_or(missing("record"))?,
+                residue: self.residue.ok_or(missing("residue"))?,
                 audience: None,
             })),
             kind => Ok(Change::Unknown { kind }),

@@ -5,6 +5,7 @@ pub(super) const TYPE_EDIT: u64 = 2;
 pub(super) const TYPE_OPEN: u64 = 3;
 pub(super) const TYPE_ANNOUNCEMENT: u64 = 5;
 pub(super) const TYPE_TOMBSTONE: u64 = 6;
+pub(super) const TYPE_WITHDRAWAL: u64 = 7;
 
 pub(super) const KEY_TYPE: u64 = 0;
 pub(super) const KEY_KIND: u64 = 1;
@@ -26,6 +27,7 @@ pub(super) const KEY_SERIES: u64 = 24;
 pub(super) const KEY_SEEN: u64 = 25;
 pub(super) const KEY_STATUS: u64 = 27;
 pub(super) const KEY_ERASED: u64 = 28;
+pub(super) const KEY_RESIDUE: u64 = 29;
 
 pub(super) const OP_SET: u64 = 1;
 pub(super) const OP_ADD: u64 = 2;

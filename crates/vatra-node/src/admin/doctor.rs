@@ -51,7 +51,10 @@ impl Admin {
 
                 match NodeConfig::load(&config.dir) {
                     Ok(mut file) => {
-                        file.api.apply_revocations(config.api.revoked.clone());
+                        admin
+                            .context
+                            .site()
+                            .read(|state| file.api.apply_site_state(state));
                         facts.configuration = health::review(&file, wall());
                         facts.unapplied = Ok(config.changes_to(&file));
                     }

@@ -11,7 +11,7 @@ use vatra_replica::Input;
 use vatra_store::replace_file;
 
 use crate::config::directory::lock_files;
-use crate::config::{NodeConfig, read_charter};
+use crate::config::{NodeConfig, read_charter, site_tokens};
 use crate::read::Catalog;
 use crate::runtime::driver::{DriverHandle, DriverInput};
 use crate::runtime::mailbox::{Urgency, Weight};
@@ -58,7 +58,7 @@ impl Reloader {
                 }
                 Ok(()) = revocations.changed() => {
                     let config = NodeConfig::clone(&self.config.borrow());
-                    self.activate(Arc::new(self.with_revocations(config)));
+                    self.activate(Arc::new(self.with_site_tokens(config)));
                 }
                 () = self.shared.charter_changed.notified() => self.sync_charter_file().await,
             }
@@ -118,13 +118,11 @@ impl Reloader {
                 "fix the configuration and reload again; the node is still using the previous one",
             )
         })?;
-        Ok(self.apply(self.with_revocations(newer)))
+        Ok(self.apply(self.with_site_tokens(newer)))
     }
 
-    fn with_revocations(&self, mut config: NodeConfig) -> NodeConfig {
-        config
-            .api
-            .apply_revocations(self.shared.site.read(|state| state.revoked_tokens.clone()));
+    fn with_site_tokens(&self, mut config: NodeConfig) -> NodeConfig {
+        site_tokens::synchronise(&mut config.api, &self.shared.site);
         config
     }
 

@@ -1,6 +1,7 @@
 //! The node's status report and readiness.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
 
 use vatra_api_types::{
     FrontierStatus, IncarnationStatus, ServiceError, SiteGroup, SiteMember, Status, StoreState,
@@ -25,6 +26,8 @@ const SUPPRESSIONS_SHOWN_MAX: usize = 20;
 pub struct Readiness {
     /// Whether the node is serving reads and streams.
     pub is_serving: bool,
+    /// Whether the node reaches no other member, and so cannot know how far it is behind.
+    pub is_isolated: bool,
     /// Largest replication lag behind any member, in seconds.
     pub behind_seconds: u64,
 }
@@ -61,6 +64,7 @@ impl Admin {
         let Ok(status) = self.report().await else {
             return Readiness {
                 is_serving: false,
+                is_isolated: false,
                 behind_seconds: 0,
             };
         };
@@ -73,6 +77,7 @@ impl Admin {
             .unwrap_or(0);
         Readiness {
             is_serving: true,
+            is_isolated: self.driver.is_isolated.load(Ordering::Relaxed),
             behind_seconds,
         }
     }

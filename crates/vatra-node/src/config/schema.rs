@@ -286,6 +286,9 @@ pub(super) struct RawToken {
     /// exercises there.
     #[serde(default)]
     pub exercises: bool,
+    /// Whether every reading node of the site accepts the token. Only `vatra token remove` then revokes it.
+    #[serde(default)]
+    pub site: bool,
     /// Time of creation in RFC 3339 format. A token without one counts as older than any revocation of its name.
     #[cfg_attr(test, schemars(with = "Option<String>"))]
     pub created: Option<Spanned<String>>,

@@ -79,26 +79,7 @@ impl TokensFile {
             text.push('\n');
         }
 
-        text.push_str(&format!(
-            "\n{HEADER}\nname = {}\nsha256 = \"{}\"\nrole = \"{}\"\ntlp = \"{}\"\n",
-            toml::Value::from(token.name.as_str()),
-            hex::encode(token.sha256),
-            token.role.as_str(),
-            token.tlp,
-        ));
-
-        if let Some(members) = &token.may_address {
-            let codes: Vec<&str> = members.iter().map(MemberCode::as_str).collect();
-            text.push_str(&format!("may_address = {}\n", toml::Value::from(codes)));
-        }
-        if token.exercises {
-            text.push_str("exercises = true\n");
-        }
-
-        for (key, time) in [("created", token.created), ("expires", token.expires)] {
-            text.extend(time.map(|time| format!("{key} = \"{time}\"\n")));
-        }
-
+        text.push_str(&token.to_table());
         TokensFile::parse(ConfigText { path, text })
     }
 
@@ -117,6 +98,47 @@ impl TokensFile {
             path: self.config.path.clone(),
             text,
         }))
+    }
+}
+
+impl TokenConfig {
+    /// Returns the token as an `[[api.token]]` table.
+    pub(super) fn to_table(&self) -> String {
+        let mut text = String::new();
+        text.push_str(&format!(
+            "\n{HEADER}\nname = {}\nsha256 = \"{}\"\nrole = \"{}\"\ntlp = \"{}\"\n",
+            toml::Value::from(self.name.as_str()),
+            hex::encode(self.sha256),
+            self.role.as_str(),
+            self.tlp,
+        ));
+
+        if let Some(members) = &self.may_address {
+            let codes: Vec<&str> = members.iter().map(MemberCode::as_str).collect();
+            text.push_str(&format!("may_address = {}\n", toml::Value::from(codes)));
+        }
+        if self.exercises {
+            text.push_str("exercises = true\n");
+        }
+
+        for (key, time) in [("created", self.created), ("expires", self.expires)] {
+            text.extend(time.map(|time| format!("{key} = \"{time}\"\n")));
+        }
+
+        if self.site {
+            text.push_str("site = true\n");
+        }
+        text
+    }
+
+    /// Parses the result of [`TokenConfig::to_table`].
+    pub(super) fn from_table(text: &str) -> Option<TokenConfig> {
+        let file = TokensFile::parse(ConfigText {
+            path: TOKENS_FILE.into(),
+            text: text.to_owned(),
+        })
+        .ok()?;
+        read_token(&file.config, file.raw.api.token.first()?).ok()
     }
 }
 
@@ -174,6 +196,7 @@ fn read_token(config: &ConfigText, raw: &RawToken) -> Result<TokenConfig, Config
         tlp,
         may_address: raw.may_address.clone(),
         exercises: raw.exercises,
+        site: raw.site,
         created,
         expires,
     })
@@ -223,6 +246,7 @@ mod tests {
             tlp: Tlp::Amber,
             may_address: None,
             exercises: false,
+            site: false,
             created: Some(WallMs(1_700_000_000_123)),
             expires: None,
         }

@@ -131,7 +131,10 @@ impl SinkTask<'_> {
 
     async fn deliver_from(&self, start: &Start) -> anyhow::Result<SinkStopReason> {
         let sink = self.guarded_sink()?;
-        let events = self.reader.subscribe_sink(start, self.filter()?);
+        let mut events = self.reader.subscribe_sink(start, self.filter()?);
+        if self.subscriptions.context.site().has_siblings() {
+            events = events.after_failover();
+        }
 
         let Err(reason) = sink.deliver(events, &self.progress).await;
         Ok(reason)

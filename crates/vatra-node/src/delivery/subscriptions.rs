@@ -2,11 +2,12 @@
 
 use std::pin::Pin;
 
+use tokio::sync::watch;
 use vatra_api_types::{NamedSubscription, ServiceError, ServiceErrorKind, SubscriptionRequest};
 use vatra_core::StreamPoint;
 use vatra_model::{Position, WallMs};
 use vatra_sinks::Report;
-use vatra_site::{Command, Outcome, StreamPosition, Subscription};
+use vatra_site::{StreamPosition, Subscription, Version};
 use vatra_stream::{Cursor, KeyTag, Start};
 
 use super::Subscriptions;
@@ -26,6 +27,18 @@ pub struct OpenedSubscription {
     pub changed: Pin<Box<dyn Future<Output = ()> + Send>>,
     /// Reason why this node cannot deliver all of the subscription's events, if it cannot.
     pub incomplete: Option<String>,
+    /// The position that the consumer has acknowledged at this node.
+    pub acknowledged: watch::Receiver<Position>,
+    /// Whether other nodes can serve the subscription too.
+    pub has_siblings: bool,
+}
+
+/// The consumer of a named subscription at this node.
+#[derive(Default)]
+pub(super) struct Consumer {
+    /// The generation in which it last opened the subscription.
+    generation: u64,
+    acknowledged: watch::Sender<Position>,
 }
 
 /// An action on a named subscription.
@@ -160,10 +173,16 @@ impl Subscriptions {
 
         let site = self.context.site().clone();
         let generation = subscription.version.generation;
-        self.opened
-            .lock()
-            .retain(|name, _| site.read(|state| state.subscriptions.contains_key(name)));
-        self.opened.lock().insert(name.clone(), generation);
+        let has_siblings = site.has_siblings();
+        let acknowledged = {
+            let mut opened = self.opened.lock();
+            opened.retain(|name, _| site.read(|state| state.subscriptions.contains_key(name)));
+
+            let consumer = opened.entry(name.clone()).or_default();
+            consumer.generation = generation;
+            consumer.acknowledged.send_replace(Position(0));
+            consumer.acknowledged.subscribe()
+        };
 
         let mut incomplete = None;
         if self.context.config().is_relay_only {
@@ -193,6 +212,8 @@ impl Subscriptions {
             filter: Settings::of(&subscription).filter,
             changed,
             incomplete,
+            acknowledged,
+            has_siblings,
         })
     }
 
@@ -406,20 +427,31 @@ impl Subscriptions {
             ..Settings::default()
         }
         .encode();
-        let subscribe = |known: Option<&Subscription>, version| {
-            let new = Subscription {
+        let new = |version| {
+            Box::new(Subscription {
                 settings: settings.clone(),
                 client: client.clone(),
                 ..successor(None, version, &place)
-            };
+            })
+        };
+        let subscribe = |known: Option<&Subscription>, version| {
             Ok(if known.is_some() {
                 Update::Keep
             } else {
-                Update::Put(Box::new(new))
+                Update::Put(new(version))
             })
         };
 
-        let subscription = self.connectors.update(name, subscribe).await?;
+        // Without a quorum, use the lowest possible version. It yields to whatever the majority creates under this name.
+        let site = self.context.site();
+        let lowest = Version::after(site.read(|state| state.generation(name)), WallMs(0));
+        let is_cut_off = site.has_siblings() && !site.status().has_quorum;
+        let subscription = if is_cut_off && site.put_locally(name, new(lowest)) {
+            self.connectors.find(name)?
+        } else {
+            self.connectors.update(name, subscribe).await?
+        };
+
         if subscription.client == client {
             self.context.audit().record(AuditEvent::done(
                 caller.actor(),
@@ -440,17 +472,19 @@ impl Subscriptions {
         let subscription = self.connectors.find(name)?;
         check_owner(caller, &subscription)?;
 
+        let mut generation = subscription.version.generation;
+        if let Some(consumer) = self.opened.lock().get(name) {
+            generation = consumer.generation;
+            consumer
+                .acknowledged
+                .send_modify(|at| *at = cursor.position.max(*at));
+        }
+
         // Never move the cursor backwards, even with two consumers under one name or a delayed acknowledgement.
         if self.local_cursor(&subscription.place) >= Some(cursor) {
             return Ok(subscription);
         }
 
-        let generation = self
-            .opened
-            .lock()
-            .get(name)
-            .copied()
-            .unwrap_or(subscription.version.generation);
         self.save_progress(name, generation, cursor.position, String::new())
             .await?;
         self.connectors.find(name)
@@ -476,23 +510,17 @@ impl Subscriptions {
             at: wall(),
         };
 
-        match self
+        if self
             .context
-            .propose(Command::Acknowledge {
-                name: name.to_owned(),
-                generation,
-                place,
-                report,
-            })
-            .await?
+            .site()
+            .acknowledge(name, generation, place, report)
         {
-            Outcome::Done => Ok(()),
-            _ => Err(ServiceError::new(
-                ServiceErrorKind::Conflict,
-                format!("subscription {name} has changed since this event was delivered"),
-            )
-            .with_remedy("reconnect to the subscription")),
+            return Ok(());
         }
+
+        let detail = format!("subscription {name} has changed since this event was delivered");
+        Err(ServiceError::new(ServiceErrorKind::Conflict, detail)
+            .with_remedy("reconnect to the subscription"))
     }
 }
 
@@ -515,7 +543,12 @@ fn check_owner(caller: &Caller, subscription: &Subscription) -> Result<(), Servi
     {
         return Ok(());
     }
-    Err(ServiceError::new(ServiceErrorKind::NotCleared, "this subscription name belongs to another token or to a sink")
-        .with_field("name")
-        .with_remedy("choose another name; an application's tokens must have the same name on all nodes of the site"))
+    Err(ServiceError::new(
+        ServiceErrorKind::NotCleared,
+        "this subscription name belongs to another token or to a sink",
+    )
+    .with_field("name")
+    .with_remedy(
+        "choose another name; create an application's token with `vatra token add --site`",
+    ))
 }

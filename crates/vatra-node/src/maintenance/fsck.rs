@@ -353,9 +353,10 @@ impl<P: FnMut(u64, u64)> Inspector for NodeInspector<P> {
                 Err("change refers to another record".into())
             }
             Change::Create(_) | Change::Edit(_) => Ok(()),
-            Change::Open(_) | Change::Tombstone(_) | Change::Unknown { .. } => {
-                Err("change does not refer to a record".into())
-            }
+            Change::Open(_)
+            | Change::Tombstone(_)
+            | Change::Withdrawal(_)
+            | Change::Unknown { .. } => Err("change does not refer to a record".into()),
         }
     }
 

@@ -161,7 +161,10 @@ impl Evidence {
             let record = match change {
                 Change::Create(create) => record_id(self.owner, &create),
                 Change::Edit(edit) => edit.record,
-                Change::Open(_) | Change::Tombstone(_) | Change::Unknown { .. } => continue,
+                Change::Open(_)
+                | Change::Tombstone(_)
+                | Change::Withdrawal(_)
+                | Change::Unknown { .. } => continue,
             };
             if self.records.len() < RECORDS_MAX {
                 self.records.insert(record);

@@ -1,8 +1,9 @@
 //! The event provider for subscriptions: recent events come from memory, and older ones from the store.
 
 use std::cmp::Reverse;
-use std::collections::VecDeque;
+use std::collections::{HashSet, VecDeque};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::RwLock;
 use tokio::sync::watch;
@@ -155,6 +156,8 @@ pub(super) struct NodeEvents {
     listing: Arc<RwLock<Listing>>,
 
     node_changes: watch::Receiver<NodeChangeCounts>,
+    is_isolated: Arc<AtomicBool>,
+    is_recovering: Arc<AtomicBool>,
 }
 
 impl NodeEvents {
@@ -167,6 +170,8 @@ impl NodeEvents {
             listing: driver.listing.clone(),
 
             node_changes: driver.node_changes.subscribe(),
+            is_isolated: driver.is_isolated.clone(),
+            is_recovering: driver.is_recovering.clone(),
         }
     }
 
@@ -216,6 +221,14 @@ impl EventProvider for NodeEvents {
 
     fn node_changes(&self) -> Option<watch::Receiver<NodeChangeCounts>> {
         Some(self.node_changes.clone())
+    }
+
+    fn is_isolated(&self) -> bool {
+        self.is_isolated.load(Ordering::Relaxed)
+    }
+
+    fn is_recovering(&self) -> bool {
+        self.is_recovering.load(Ordering::Acquire)
     }
 
     fn active_alerts(&self, item: ItemTag, at: Position) -> Result<Vec<StoredEvent>, ReadError> {
@@ -310,6 +323,7 @@ impl EventProvider for NodeEvents {
         };
         let frontier = Vec::from_iter(frontier.iter().map(expand));
 
+        let mut missed_records = HashSet::new();
         let mut missed = MissedRanges::default();
         let mut at = Position(0);
         while at < to {
@@ -330,7 +344,12 @@ impl EventProvider for NodeEvents {
                         .get(&row.log)
                         .is_some_and(|height| row.seq.0 < *height)
                 };
-                let is_received = frontier.iter().filter(has_entry).any(was_readable);
+                // A replay may coalesce a missed event into any later one of its record.
+                let is_received = !missed_records.contains(&row.record)
+                    && frontier.iter().filter(has_entry).any(was_readable);
+                if !is_received {
+                    missed_records.insert(row.record);
+                }
                 missed.add(row.position, row.received, RowRole::of(row, is_received));
             }
 

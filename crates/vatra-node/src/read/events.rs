@@ -4,6 +4,7 @@
 //! see into a `left` event.
 
 use bytes::Bytes;
+use tokio::sync::watch;
 use vatra_model::schema::enums::Tlp;
 use vatra_model::{Position, RecordId};
 use vatra_sinks::Sink;
@@ -24,6 +25,10 @@ pub struct StreamOptions {
     pub wants_node_changes: bool,
     /// The reason why this node cannot deliver all events, which is announced first.
     pub incomplete: Option<String>,
+    /// The maximum number of unacknowledged events, and the acknowledged position.
+    pub ack_window: Option<(usize, watch::Receiver<Position>)>,
+    /// Whether the subscriber may have followed another node since it last acknowledged an event here.
+    pub may_have_failed_over: bool,
 }
 
 /// The events that one caller may see, in stream order.
@@ -102,6 +107,12 @@ impl RecordReader {
 
         if let Some(reason) = options.incomplete {
             subscription = subscription.incomplete(reason);
+        }
+        if let Some((pending_max, acknowledged)) = options.ack_window {
+            subscription = subscription.with_ack_window(pending_max, acknowledged);
+        }
+        if options.may_have_failed_over {
+            subscription = subscription.after_failover();
         }
         if options.is_flash_first {
             subscription = subscription.flash_first();

@@ -134,7 +134,9 @@ fn history_item(
     let (section, action, ops, initiator) = match &change {
         Change::Create(create) => (SectionId::Core, "create", &create.ops, create.initiator),
         Change::Edit(edit) => (edit.section, "edit", &edit.ops, edit.initiator),
-        Change::Open(_) | Change::Tombstone(_) | Change::Unknown { .. } => return Ok(None),
+        Change::Open(_) | Change::Tombstone(_) | Change::Withdrawal(_) | Change::Unknown { .. } => {
+            return Ok(None);
+        }
     };
     let section = match whole.part(row.record) {
         Some(part) => format!("part({}.{})", part.owner, part.number),

@@ -165,7 +165,8 @@ impl<T> Page<T> {
 /// Converts an invalid filter into the response that a client receives.
 #[must_use]
 pub fn filter_problem(error: FilterError) -> Problem {
-    let problem = Problem::parameter(error.field().unwrap_or("filter"), error.to_string());
+    let problem = Problem::parameter(error.field().unwrap_or("filter"), error.to_string())
+        .with_remedy("correct the filter and repeat the request; a stream's cursor stays valid");
     match error {
         FilterError::BadLength { .. } => {
             problem.with_limit(vatra_stream::FILTER_VALUE_BYTES_MAX as u64)

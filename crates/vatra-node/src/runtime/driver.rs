@@ -134,7 +134,9 @@ pub(crate) struct DriverHandle {
     /// Set when a peer reveals that the site's only node was rolled back, until its sinks have been paused.
     pub(crate) has_unchecked_sinks: AtomicBool,
     /// Whether the listing may still be older than what clients have seen.
-    pub(crate) is_recovering: AtomicBool,
+    pub(crate) is_recovering: Arc<AtomicBool>,
+    /// Whether the federation has other members, and this node reaches none of them.
+    pub(crate) is_isolated: Arc<AtomicBool>,
     /// Allocator of serial numbers for new alerts.
     pub(crate) serials: Arc<SerialNumbers>,
 }
@@ -283,7 +285,7 @@ impl Driver {
     pub(crate) fn run(mut self) {
         let mut items = Vec::new();
         self.trust_changed();
-        let mut quota_due = Instant::now();
+        let mut review_due = Instant::now();
         while self
             .shared
             .mailbox
@@ -302,9 +304,12 @@ impl Driver {
                 .rejected_logs
                 .set(gauge(self.core.replica().rejected_logs()));
 
-            if quota_due <= Instant::now() {
-                quota_due = Instant::now() + std::time::Duration::from_secs(1);
+            if review_due <= Instant::now() {
+                review_due = Instant::now() + std::time::Duration::from_secs(1);
                 self.shared.metrics.set_quota(self.core.replica());
+                self.shared
+                    .is_isolated
+                    .store(self.is_isolated(), Ordering::Relaxed);
             }
 
             self.shared.pulse.send_replace(Instant::now());
@@ -336,6 +341,18 @@ impl Driver {
         self.clock
             .instant(self.core.deadline(self.clock.now()))
             .min(Instant::now() + HOUSEKEEPING_INTERVAL)
+    }
+
+    fn is_isolated(&self) -> bool {
+        let replica = self.core.replica();
+        let trust = replica.trust();
+        let is_foreign = |node| {
+            trust
+                .member(node)
+                .is_some_and(|member| member != self.core.member())
+        };
+        let reachable = replica.reachable();
+        trust.charter().current().members.len() > 1 && !reachable.iter().any(is_foreign)
     }
 
     fn round(&mut self, items: impl Iterator<Item = DriverInput>) {

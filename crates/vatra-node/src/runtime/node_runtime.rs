@@ -210,7 +210,8 @@ impl NodeRuntime {
             disk,
             site,
             has_unchecked_sinks: false.into(),
-            is_recovering: core.recovery().is_recovering.into(),
+            is_recovering: Arc::new(core.recovery().is_recovering.into()),
+            is_isolated: Arc::default(),
             serials,
         });
 

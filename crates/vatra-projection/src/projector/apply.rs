@@ -11,7 +11,6 @@ use super::round::{
 };
 use super::{Projector, inject_faults};
 use crate::Result;
-use crate::error::Context;
 use crate::follow_up::FollowUp;
 use crate::pending::{PendingChange, section_of};
 use crate::suppression::Reason;
@@ -57,6 +56,14 @@ impl Projector {
         if let Change::Tombstone(tombstone) = change {
             round.add_tombstone(&decoded, index, tombstone);
             return Ok(());
+        }
+
+        if let Change::Withdrawal(withdrawal) = &change {
+            // A corrupt record must not block the rest of the log.
+            return match self.project_withdrawal(round, &decoded, index, withdrawal) {
+                Err(error) if !error.is_io() => Ok(()),
+                result => result,
+            };
         }
 
         let Some(record) = record_of(&change, &decoded) else {
@@ -183,29 +190,11 @@ impl Projector {
     ) -> Result<()> {
         state.is_edited = true;
         state.is_changed = true;
-        let Some(mut view) = state.record.as_ref().and_then(Record::view) else {
+        let Some(view) = state.record.as_ref().and_then(Record::view) else {
             state.hide(round);
             state.add_pending(record_id, MissingDependency::Create, pending);
             return Ok(());
         };
-
-        let unblocked = if state.may_have_pending() {
-            let dependencies = vec![
-                MissingDependency::Change(pending.id),
-                MissingDependency::Create,
-            ];
-            self.unblock(round, state, record_id, dependencies)?
-        } else {
-            Vec::new()
-        };
-
-        if !unblocked.is_empty() {
-            view = state
-                .record
-                .as_ref()
-                .and_then(Record::view)
-                .context("record lost its view after pending changes were applied")?;
-        }
 
         let was_visible = state.is_visible();
         let kind = view.kind();
@@ -220,7 +209,7 @@ impl Projector {
             pending.index,
             record_id,
             event_type,
-            payload.clone(),
+            payload,
         );
 
         if change.is_none() {
@@ -239,11 +228,14 @@ impl Projector {
             increment_count(&mut round.out.state, kind);
         }
 
-        let payload = EventPayload {
-            before: None,
-            ..payload
-        };
-        state.emit_unblocked(round, record_id, kind, payload, unblocked);
+        // The change has its own row first. Other nodes may have served that state, with a lower label.
+        if state.may_have_pending() {
+            let dependencies = vec![
+                MissingDependency::Change(pending.id),
+                MissingDependency::Create,
+            ];
+            self.unblock_and_emit(round, state, record_id, dependencies)?;
+        }
         Ok(())
     }
 }
@@ -261,6 +253,8 @@ fn create_record(
         latest: Position(0),
         flags: [0; 8],
     };
+    round.out.hidden.retain(|hidden| *hidden != record);
+
     let mut state = RecordState::new(id, None);
     let payload = set_view(&mut state, round);
     let kind = payload.now.expect("a new record is visible").record_kind;

@@ -14,7 +14,7 @@ impl Projector {
     ///
     /// Returns the changes merged into the record, oldest first. Changes that do not fit in this commit stay in the
     /// backlog.
-    pub(super) fn unblock(
+    fn unblock(
         &mut self,
         round: &mut Round<'_>,
         state: &mut RecordState,
@@ -187,24 +187,24 @@ impl Projector {
         let result = match loaded.and_then(Record::view) {
             // The dependency was retracted by a revocation after it arrived.
             None => Ok(()),
-            Some(_) => self.unblock_and_emit(round, &mut state, record, dependency),
+            Some(_) => self.unblock_and_emit(round, &mut state, record, vec![dependency]),
         };
 
         round.records.insert(record, state);
         result
     }
 
-    /// Applies the pending changes that wait for `dependency`, and emits their events.
-    fn unblock_and_emit(
+    /// Applies the pending changes that wait for `dependencies`, and emits their events.
+    pub(super) fn unblock_and_emit(
         &mut self,
         round: &mut Round<'_>,
         state: &mut RecordState,
         record: RecordId,
-        dependency: MissingDependency,
+        dependencies: Vec<MissingDependency>,
     ) -> Result<()> {
-        let unblocked = self.unblock(round, state, record, vec![dependency])?;
-        if let Some(view) = state.record.as_ref().and_then(Record::view)
-            && !unblocked.is_empty()
+        let unblocked = self.unblock(round, state, record, dependencies)?;
+        if !unblocked.is_empty()
+            && let Some(view) = state.record.as_ref().and_then(Record::view)
         {
             let kind = view.kind();
             let payload = state.set_view(round, view);

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use vatra_model::entry::CompressedChanges;
 use vatra_model::erasure::ErasureLedger;
 use vatra_model::schema::enums::AlertStatus;
-use vatra_model::view::View;
+use vatra_model::view::{Summary, View};
 use vatra_model::{
     Change, LogId, MemberCode, NodeKey, Position, RecordId, RecordKind, Seq, WallMs, codec,
 };
@@ -726,12 +726,23 @@ impl RebuiltRecord {
         round: &mut Round<'_>,
         record: RecordId,
     ) -> Result<()> {
-        let Some(before) = &self.before else {
-            return Ok(());
-        };
         let Some((first, entry, _)) = self.rows.iter().find(|(_, _, change)| change.is_none())
         else {
             return Ok(());
+        };
+
+        let created =
+            Summary::from_bytes(&projector.views.origins.unmasked(*first).summary).map(|summary| {
+                Summary {
+                    text_hash: 0,
+                    ..summary
+                }
+            });
+        let Some(before) = &self.before else {
+            // The record was retracted earlier. That event is deleted now, and a slow subscriber may not have read it.
+            return created.map_or(Ok(()), |created| {
+                emit_removal_notice(round, entry, first, created, None)
+            });
         };
 
         let change = entry.change_ref(first.change_index);
@@ -746,7 +757,7 @@ impl RebuiltRecord {
             }
             View::Contact(_) => (true, true),
             View::Part(part) => {
-                round.parts.insert(part.alert, record);
+                round.parts.entry(part.alert).or_default().insert(record);
                 round.out.pruned.push(record);
                 return Ok(());
             }
@@ -777,17 +788,26 @@ impl RebuiltRecord {
         }
 
         summary.text_hash = 0;
-        let view = tombstone_json(record, before.kind());
-        round.out.hidden.push(record);
-
-        let payload = EventPayload {
-            now: None,
-            before: None,
-            retracted: Some(summary),
-            view,
-        };
-        emit_notice(round, entry, first, retraction_of(&summary), payload)
+        emit_removal_notice(round, entry, first, summary, created)
     }
+}
+
+/// Emits the retraction of a removed record. Its `last` and `first` summaries decide which subscribers receive it.
+fn emit_removal_notice(
+    round: &mut Round<'_>,
+    entry: &DecodedEntry,
+    create: &StreamRow,
+    last: Summary,
+    first: Option<Summary>,
+) -> Result<()> {
+    round.out.hidden.push(create.record);
+    let payload = EventPayload {
+        now: None,
+        before: first,
+        retracted: Some(last),
+        view: tombstone_json(create.record, last.record_kind),
+    };
+    emit_notice(round, entry, create, retraction_of(&last), payload)
 }
 
 /// Emits a notice that refers to the same change as `about`. The changes of parts get none.

@@ -2,7 +2,7 @@
 //!
 //! Subscribers receive events for the alert, never for a part.
 
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 
 use vatra_model::part::PartName;
@@ -31,11 +31,11 @@ impl Projector {
 
         let with_event: HashSet<RecordId> =
             round.out.events.iter().map(|event| event.record).collect();
-        for (alert, part) in std::mem::take(&mut round.parts) {
+        for (alert, parts) in std::mem::take(&mut round.parts) {
             if with_event.contains(&alert) {
                 continue;
             }
-            match self.emit_part_notice(round, alert, part) {
+            match self.emit_part_notice(round, alert, &parts) {
                 Err(error) if !error.is_io() => {
                     let error = format!("{error:#}");
                     tracing::error!(%alert, error, "failed to read an alert; no event emitted for its changed part");
@@ -51,7 +51,7 @@ impl Projector {
         &self,
         round: &mut Round<'_>,
         alert: RecordId,
-        part: RecordId,
+        parts: &BTreeSet<RecordId>,
     ) -> Result<()> {
         let Some(id) = round
             .snapshot
@@ -65,14 +65,16 @@ impl Projector {
             return Ok(());
         };
 
-        let references = |part| {
-            view.as_alert()
-                .is_some_and(|alert| alert.active_parts().iter().any(|named| named.id == part))
-        };
+        let is_affected = view.as_alert().is_some_and(|alert| {
+            alert
+                .active_parts()
+                .iter()
+                .any(|named| parts.contains(&named.id))
+        });
         let Some(latest) = round
             .snapshot
             .stream_row(id.latest)?
-            .filter(|_| references(part))
+            .filter(|_| is_affected)
         else {
             return Ok(());
         };

@@ -239,7 +239,7 @@ impl RecordState {
         facts: ViewFacts,
     ) -> EventPayload {
         if let Some(alert) = facts.part_of {
-            round.parts.insert(alert, record);
+            round.parts.entry(alert).or_default().insert(record);
         }
         if facts.needs_recount {
             round.recounts.insert(record);

@@ -639,7 +639,7 @@ impl Projector {
         if view.is_none()
             && let Some(alert) = alert_of(changes)
         {
-            round.parts.insert(alert, record);
+            round.parts.entry(alert).or_default().insert(record);
         }
 
         if was_visible

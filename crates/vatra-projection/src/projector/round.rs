@@ -67,8 +67,8 @@ pub(super) struct Round<'b> {
     pub(super) watermark: Expiry,
     /// The statements in effect, including those of this batch.
     pub(super) ledger: ErasureLedger,
-    /// Alerts whose parts have changed, each mapped to one of those parts.
-    pub(super) parts: BTreeMap<RecordId, RecordId>,
+    /// The parts that have changed, by alert.
+    pub(super) parts: BTreeMap<RecordId, BTreeSet<RecordId>>,
     /// Alerts whose events need an indicator count that is derived from their parts.
     pub(super) recounts: BTreeSet<RecordId>,
     /// The tombstones in this chunk, by record and author.
@@ -412,7 +412,9 @@ pub(super) fn record_of(change: &Change, decoded: &DecodedEntry) -> Option<Recor
     match change {
         Change::Create(create) => Some(record_id(decoded.origin.member, create)),
         Change::Edit(edit) => Some(edit.record),
-        Change::Open(_) | Change::Tombstone(_) | Change::Unknown { .. } => None,
+        Change::Open(_) | Change::Tombstone(_) | Change::Withdrawal(_) | Change::Unknown { .. } => {
+            None
+        }
     }
 }
 

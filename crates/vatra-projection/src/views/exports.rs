@@ -4,14 +4,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use vatra_formats::export::inventory::{Element, ElementKind, Inventory, Part, Replay, Salt};
 use vatra_formats::export::{Uuid, misp};
+use vatra_model::change::Withdrawal;
 use vatra_model::part::{PartName, part_id};
 use vatra_model::schema::enums::Tlp;
-use vatra_model::view::{AlertView, Summary, View};
+use vatra_model::view::{AlertView, ItemTag, SUMMARY_BYTES, Summary, View};
 use vatra_model::{Change, IdSeed, Position, RecordId, RecordKind, SectionId, WallMs};
 use vatra_store::{ReadError, Snapshot, StreamRow};
 use vatra_stream::EventType;
 
-use super::{Views, all_positions, event_type, is_restriction};
+use super::{DecodedEntry, Views, all_positions, event_type, is_restriction};
 use crate::Result;
 use crate::error::Context;
 use crate::sealed::seal_document;
@@ -19,10 +20,13 @@ use crate::sealed::seal_document;
 /// Key prefix of the index rows that store residues. The record ID follows.
 const RESIDUE_PREFIX: &[u8] = b"residue/";
 /// First byte of a residue that is not encrypted.
-const RESIDUE_FORMAT: u8 = 1;
+const RESIDUE_FORMAT: u8 = 3;
 /// Maximum number of elements in a residue, which is five times what an alert can have at once. The most recently
 /// changed ones are kept.
 const RESIDUE_ELEMENTS_MAX: usize = 100_000;
+/// Maximum number of elements in one withdrawal, which must fit in a change.
+const WITHDRAWAL_ELEMENTS_MAX: usize = 3_000;
+
 /// Allowance for the revisions that notices have caused, in milliseconds. Each can add a second to the revision time.
 const NOTICES_MS: u64 = 10_000;
 
@@ -57,8 +61,8 @@ pub struct Residue {
     pub created: WallMs,
     /// A revision time that is later than all that consumers have received up to `last`.
     pub next_revision: WallMs,
-    /// The least restrictive label that the alert ever had.
-    pub lowest_tlp: Option<Tlp>,
+    /// The filterable fields that the record was created with, which include its least restrictive label.
+    pub summary: Option<Summary>,
     /// The UUID of the MISP event from which the alert was imported.
     pub source: Option<Uuid>,
     /// The exported elements. Only their kinds and labels are stored.
@@ -70,7 +74,15 @@ impl Residue {
         [RESIDUE_PREFIX, &record.0].concat()
     }
 
-    fn encode(&self) -> Vec<u8> {
+    /// Returns the index row, sealed with the key of `entry` if it has one.
+    pub(crate) fn row_for(&self, entry: &DecodedEntry) -> Vec<u8> {
+        match entry.key() {
+            Some(key) => seal_document(&key, &self.encode()),
+            None => self.encode(),
+        }
+    }
+
+    pub(crate) fn encode(&self) -> Vec<u8> {
         let mut bytes = vec![RESIDUE_FORMAT];
         bytes.extend(
             [
@@ -82,7 +94,10 @@ impl Residue {
             .map(u64::to_be_bytes)
             .concat(),
         );
-        bytes.push(self.lowest_tlp.map_or(u8::MAX, |tlp| tlp as u8));
+        bytes.extend(
+            self.summary
+                .map_or([u8::MAX; SUMMARY_BYTES], |summary| summary.to_bytes()),
+        );
         bytes.extend(self.source.unwrap_or_default().into_bytes());
 
         let mut elements = Vec::from_iter(&self.elements);
@@ -98,13 +113,13 @@ impl Residue {
         bytes
     }
 
-    fn decode(bytes: &[u8]) -> Option<Residue> {
+    pub(crate) fn decode(bytes: &[u8]) -> Option<Residue> {
         let (numbers, rest) = bytes
             .strip_prefix(&[RESIDUE_FORMAT])?
             .split_first_chunk::<32>()?;
         let [first, last, created, next_revision] =
             std::array::from_fn(|index| u64::from_be_bytes(numbers.as_chunks().0[index]));
-        let (lowest_tlp, rest) = rest.split_first()?;
+        let (summary, rest) = rest.split_first_chunk()?;
         let (source, elements) = rest.split_first_chunk()?;
         let element = |&[uuid @ .., kind, label]: &[u8; 18]| {
             let kind = *ElementKind::ALL.get(usize::from(kind))?;
@@ -125,7 +140,7 @@ impl Residue {
             last: Position(last),
             created: WallMs(created),
             next_revision: WallMs(next_revision),
-            lowest_tlp: Tlp::ALL.get(usize::from(*lowest_tlp)).copied(),
+            summary: Summary::from_bytes(summary),
             source: Some(Uuid::from_bytes(*source)).filter(|uuid| !uuid.is_nil()),
             elements: elements
                 .as_chunks()
@@ -393,13 +408,58 @@ impl Views {
         })
     }
 
-    /// Builds the row of the residue of `alert`, which is about to lose changes. Returns `None` if the stored row is
-    /// up to date, or if the record is not an alert.
+    /// Returns the changes that carry the residue of the record in `view` to other nodes.
+    ///
+    /// # Errors
+    /// Fails if the record cannot be read.
+    pub fn withdrawals(&self, snapshot: &Snapshot, view: &View) -> Result<Vec<Withdrawal>> {
+        let residue = match self.updated_residue(snapshot, view.id())? {
+            Some((residue, _)) => Some(residue),
+            None => self.residue(snapshot, view.id())?,
+        };
+        let Some(mut residue) = residue else {
+            return Ok(Vec::new());
+        };
+
+        // Positions mean nothing on another node.
+        residue.first = Position(0);
+        residue.last = Position(0);
+
+        let mut elements = std::mem::take(&mut residue.elements)
+            .into_iter()
+            .take(RESIDUE_ELEMENTS_MAX);
+        let mut withdrawals = Vec::new();
+        while withdrawals.is_empty() || elements.len() > 0 {
+            residue.elements = elements.by_ref().take(WITHDRAWAL_ELEMENTS_MAX).collect();
+            withdrawals.push(Withdrawal {
+                record: view.id(),
+                residue: residue.encode(),
+                audience: view.audience().cloned(),
+            });
+        }
+        Ok(withdrawals)
+    }
+
+    /// Builds the row of the residue of `record`, which is about to lose changes. Returns `None` if the stored row is
+    /// up to date.
     pub(crate) fn residue_row(
         &self,
         snapshot: &Snapshot,
-        alert: RecordId,
+        record: RecordId,
     ) -> Result<Option<Vec<u8>>> {
+        let Some((residue, create)) = self.updated_residue(snapshot, record)? else {
+            return Ok(None);
+        };
+        let create = self.entry(snapshot, create.log, create.seq)?;
+        Ok(Some(residue.row_for(&create)))
+    }
+
+    /// Returns the residue of a record and the row of its create, unless the stored residue is up to date.
+    fn updated_residue(
+        &self,
+        snapshot: &Snapshot,
+        alert: RecordId,
+    ) -> Result<Option<(Residue, StreamRow)>> {
         let view = self.view(snapshot, alert)?;
         let Some(content) = self.content_rows(snapshot, alert, view.as_ref())? else {
             return Ok(None);
@@ -419,7 +479,7 @@ impl Views {
             });
 
         let revisions =
-            Vec::from_iter(revisions.filter(|row| row.summary.record_kind == RecordKind::Alert));
+            Vec::from_iter(revisions.filter(|row| row.summary.record_kind != RecordKind::Part));
         let earlier = self.residue(snapshot, alert)?;
         let last = content.rows.last().unwrap_or(&content.create).position;
         if revisions.is_empty() || earlier.as_ref().is_some_and(|earlier| earlier.last >= last) {
@@ -446,20 +506,24 @@ impl Views {
 
         residue.last = last;
         residue.next_revision = latest.plus(NOTICES_MS);
-        residue.lowest_tlp = revisions
+        let summaries = revisions
             .iter()
-            .map(|row| row.summary.tlp)
-            .chain(residue.lowest_tlp)
-            .min();
+            .map(|row| row.summary)
+            .chain(residue.summary);
+        // The hashes would let a reader guess the erased text and the external ID.
+        residue.summary = summaries
+            .min_by_key(|summary| summary.tlp)
+            .map(|summary| Summary {
+                text_hash: 0,
+                ack_hash: 0,
+                item: residue.source.map(|_| ItemTag([1; 8])),
+                ..summary
+            });
+
         let inventory = self.inventory(snapshot, &content, &revisions, Tlp::Red)?;
         residue.elements.extend(inventory.elements);
 
-        let create = self.entry(snapshot, content.create.log, content.create.seq)?;
-        let row = match create.key() {
-            Some(key) => seal_document(&key, &residue.encode()),
-            None => residue.encode(),
-        };
-        Ok(Some(row))
+        Ok(Some((residue, content.create)))
     }
 }
 
@@ -485,7 +549,7 @@ mod tests {
             last: Position(2),
             created: WallMs(3),
             next_revision: WallMs(4),
-            lowest_tlp: Some(Tlp::Green),
+            summary: None,
             source: Some(Uuid::from_u128(5)),
             elements: (0..=RESIDUE_ELEMENTS_MAX).map(element).collect(),
         };

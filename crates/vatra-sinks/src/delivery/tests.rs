@@ -18,7 +18,7 @@ use vatra_model::view::Summary;
 use vatra_model::{ChangeId, Class, NodeKey, RecordKind};
 use vatra_store::ReadError;
 use vatra_stream::{
-    EventBatch, EventProvider, Filter, Hub, HubConfig, Origin, Start, StoreId, StoredEvent,
+    Doubt, EventBatch, EventProvider, Filter, Hub, HubConfig, Origin, Start, StoreId, StoredEvent,
 };
 
 use super::*;
@@ -52,6 +52,8 @@ fn event(number: u64) -> StoredEvent {
         received_at: WallMs(2),
         is_notice: false,
         is_void: false,
+        is_precaution: false,
+        doubt: Doubt::NONE,
         earlier: [None; 2],
         summary: Some(Summary {
             record_kind: RecordKind::Alert,

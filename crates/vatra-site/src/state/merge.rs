@@ -7,8 +7,8 @@
 use vatra_model::{RecordId, WallMs};
 
 use super::{
-    CLAIMS_MAX, Claim, Command, REMOVED_MAX, SUBSCRIPTIONS_MAX, SiteState, StreamPosition,
-    Subscription, Version,
+    CLAIMS_MAX, Claim, Command, REMOVED_MAX, SUBSCRIPTIONS_MAX, SharedToken, SiteState,
+    StreamPosition, Subscription, Version,
 };
 
 /// The part of the state that a command can change.
@@ -43,7 +43,7 @@ pub(crate) struct Changes {
     pub(crate) counters: bool,
     pub(crate) claims: bool,
     pub(crate) quarantine: bool,
-    pub(crate) revoked_tokens: bool,
+    pub(crate) tokens: bool,
     /// A subscription was added, removed, confirmed or given a new version.
     pub(crate) definitions: bool,
     /// The position or report of a subscription has advanced.
@@ -111,8 +111,11 @@ impl SiteState {
             changes.quarantine |= self.merge_quarantine_rule(*origin, rule);
         }
 
+        for (name, token) in &other.tokens {
+            changes.tokens |= self.merge_token(name, token);
+        }
         for (name, at) in &other.revoked_tokens {
-            changes.revoked_tokens |= self.merge_revoked_token(name, *at);
+            changes.tokens |= self.merge_revoked_token(name, *at);
         }
 
         for (name, generation) in &other.removed {
@@ -157,6 +160,25 @@ impl SiteState {
         }
 
         self.revoked_tokens.contains_key(name)
+    }
+
+    fn merge_token(&mut self, name: &str, token: &SharedToken) -> bool {
+        if self.tokens.get(name) >= Some(token) {
+            return false;
+        }
+
+        self.tokens.insert(name.to_owned(), token.clone());
+        if self.tokens.len() > SharedToken::COUNT_MAX {
+            // Drop a tombstone if there is one, and otherwise the newest token, which is the least likely to be in use.
+            let excess = self
+                .tokens
+                .iter()
+                .max_by_key(|(_, token)| (token.is_revoked, token.created));
+            if let Some(name) = excess.map(|(name, _)| name.clone()) {
+                self.tokens.remove(&name);
+            }
+        }
+        self.tokens.contains_key(name)
     }
 
     pub(super) fn merge_claim(&mut self, alert: RecordId, claim: &Claim) -> bool {

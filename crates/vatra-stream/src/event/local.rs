@@ -50,6 +50,10 @@ pub enum LocalEvent {
     Checkpoint {
         /// Last position processed for the subscriber.
         at: Position,
+        /// Whether the subscriber has the state of the node, and the node is not recovering.
+        is_caught_up: bool,
+        /// Whether the node reaches no other member.
+        is_isolated: bool,
     },
     /// The node's state changed. Sent only to subscribers that opted in.
     NodeChanged {
@@ -86,7 +90,16 @@ impl LocalEvent {
     pub fn encode(self, store: StoreId, node: Origin, now: WallMs) -> EncodedEvent {
         let cursor_at = |position| Cursor { store, position };
         let (kind, at, data) = match self {
-            LocalEvent::Checkpoint { at } => ("checkpoint", at, format!("{{\"position\":{at}}}")),
+            LocalEvent::Checkpoint {
+                at,
+                is_caught_up,
+                is_isolated,
+            } => {
+                let data = format!(
+                    r#"{{"position":{at},"caught_up":{is_caught_up},"isolated":{is_isolated}}}"#
+                );
+                ("checkpoint", at, data)
+            }
             LocalEvent::NodeChanged { at, change } => (change.as_str(), at, "{}".to_owned()),
             LocalEvent::Lagged { from, to } => {
                 let data = format!(
@@ -134,6 +147,7 @@ impl LocalEvent {
             left_variants: None,
             is_void: false,
             has_left: false,
+            is_precaution: false,
         }
     }
 }

@@ -7,6 +7,7 @@ use vatra_model::view::Summary;
 use vatra_model::{ChangeId, Position, RecordId, WallMs};
 
 use super::{StreamError, Subscription};
+use crate::Doubt;
 use crate::event::{EncodedEvent, EventType, StoredEvent};
 
 /// Number of positions that a subscriber must exceed in lag before flash alerts are delivered early.
@@ -130,6 +131,8 @@ impl Subscription {
             received_at: at,
             is_notice: false,
             is_void: false,
+            is_precaution: false,
+            doubt: Doubt::NONE,
             summary: None,
             earlier: [None; 2],
             view: format!("{{\"id\":\"{record}\",\"kind\":\"{kind}\",\"shown\":false}}")

@@ -13,6 +13,7 @@ use vatra_model::view::Summary;
 use vatra_model::{ChangeId, Class, NodeKey, RecordId};
 
 use super::*;
+use crate::Doubt;
 use crate::cursor::{Cursor, StoreId};
 use crate::event::{EventType, Origin, StoredEvent};
 use crate::filter::Filter;
@@ -61,6 +62,8 @@ fn stored(position: u64, severity: Severity) -> StoredEvent {
         received_at: WallMs(2),
         is_notice: false,
         is_void: false,
+        is_precaution: false,
+        doubt: Doubt::NONE,
         earlier: [None; 2],
         summary: Some(Summary {
             record_kind: RecordKind::Alert,

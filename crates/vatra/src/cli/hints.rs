@@ -32,7 +32,7 @@ pub(super) fn for_error(error: &Error) -> Option<String> {
         Error::Tls { .. } => {
             "pass the CA certificate that signed the node's certificate with --ca FILE"
         }
-        Error::Usage(_) | Error::Unexpected { .. } => return None,
+        Error::Usage(_) | Error::Unexpected { .. } | Error::File { .. } => return None,
     };
     Some(hint.to_owned())
 }

@@ -334,8 +334,14 @@ mod tests {
             "/api/v1/stream.ndjson?from=start&owner=LT"
         );
 
-        tail.handle_event(&event("vatra.checkpoint", &json!({"position": 7})), b"")
-            .unwrap();
+        tail.handle_event(
+            &event(
+                "vatra.checkpoint",
+                &json!({"position": 7, "caught_up": true, "isolated": false}),
+            ),
+            b"",
+        )
+        .unwrap();
         assert_eq!(
             tail.request().encode().unwrap().target(),
             "/api/v1/stream.ndjson?cursor=ab.7&owner=LT"

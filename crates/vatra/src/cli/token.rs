@@ -16,7 +16,7 @@ use vatra_node::SSO_PREFIX;
 use vatra_node::config::directory::{lock_files, random_token};
 use vatra_node::config::{
     ACCESS_FILE, CONFIG_FILE, ConfigFile, TOKENS_FILE, TokenConfig, TokenRole, TokensFile,
-    check_token_name, revoked_until,
+    check_token_name, revoked_until, site_tokens,
 };
 use vatra_store::replace_file;
 
@@ -25,6 +25,9 @@ use super::input;
 use super::print::{self, Printer};
 use super::reload;
 use super::target::Target;
+
+/// What `vatra token list` shows as the file of a token of the whole site.
+const SITE: &str = "(site)";
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum TokenCommand {
@@ -57,6 +60,9 @@ pub(crate) struct AddArgs {
     /// Reject the token after this time, such as 12h or 90d (default: never).
     #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
     expires_in: Option<Duration>,
+    /// Make every reading node of the site accept the token, so that its client can fail over.
+    #[arg(long)]
+    site: bool,
 }
 
 #[derive(Debug, Args)]
@@ -106,7 +112,19 @@ fn add(args: AddArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit
         may_address,
         exercises,
         expires_in,
+        site,
     } = args;
+    let dir = target.directory()?;
+    let is_relay = ConfigFile::read(dir)?
+        .identity()?
+        .certificate
+        .certificate()
+        .is_relay;
+    anyhow::ensure!(
+        !(site && is_relay),
+        "--site: a relay-only node cannot decide for its site; use a reading node"
+    );
+
     let now = input::now();
     let expires = expires_in
         .map(|duration| now.plus(u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)));
@@ -122,6 +140,7 @@ fn add(args: AddArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit
     let (mut tokens, file) = read_tokens(target)?;
     file.add_to(&mut tokens)?;
 
+    tokens.extend(site_tokens::saved(dir));
     if tokens.iter().any(|other| other.name == name) {
         anyhow::bail!(
             "--name {name:?}: a token with this name already exists; choose another name, or revoke it with \
@@ -135,6 +154,7 @@ fn add(args: AddArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit
         role,
         tlp,
         may_address,
+        site,
         exercises,
         created: revoked.max(Some(now)),
         expires,
@@ -191,6 +211,13 @@ fn token_rows(target: &Target) -> anyhow::Result<Vec<Value>> {
     let (mut tokens, file) = read_tokens(target)?;
     let configured = tokens.len();
     file.add_to(&mut tokens)?;
+
+    for shared in site_tokens::saved(target.directory()?) {
+        if !tokens.contains(&shared) {
+            tokens.push(shared);
+        }
+    }
+
     let access = access_state(target)?;
     let now = input::now();
 
@@ -198,8 +225,10 @@ fn token_rows(target: &Target) -> anyhow::Result<Vec<Value>> {
     for (index, token) in tokens.iter().enumerate() {
         let file = if index < configured {
             CONFIG_FILE
-        } else {
+        } else if !token.site {
             TOKENS_FILE
+        } else {
+            SITE
         };
 
         let state = match token.expires {
@@ -259,7 +288,7 @@ fn remove_at_site(name: &str, target: &Target, out: &mut Printer) -> anyhow::Res
     );
     out.json_or_line(&revocation, &line)?;
     print::note(
-        "the other nodes apply the revocation as soon as they and this node are in a majority of the site",
+        "the other nodes apply the revocation as soon as they have a link to this node or to another one that has it",
     );
     if name.starts_with(SSO_PREFIX) {
         print::hint("to prevent a new sign-in, disable the account at the identity provider");
@@ -277,7 +306,14 @@ fn remove_at_site(name: &str, target: &Target, out: &mut Printer) -> anyhow::Res
 
 fn remove(args: &RemoveArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
     let name = &args.name;
-    if args.site {
+    let is_shared = || {
+        anyhow::Ok(
+            token_rows(target)?
+                .iter()
+                .any(|row| row["name"] == **name && row["file"] == SITE),
+        )
+    };
+    if args.site || is_shared()? {
         return remove_at_site(name, target, out);
     }
 

@@ -24,9 +24,11 @@ pub const NODES_MAX: usize = 64;
     expecting = "a table [mesh] with at least \"nodes\""
 )]
 pub struct Mesh {
-    /// Members with one node each, in order. A count in the file expands to the names `n1`, `n2` and so on.
+    /// The nodes of the members, in order. A count in the file expands to the names `n1`, `n2` and so on.
     #[serde(deserialize_with = "names_or_count")]
     pub nodes: Vec<String>,
+    /// Number of consecutive nodes that form the site of one member (default: 1).
+    pub site_size: Option<Count<1, 5>>,
     /// Members that only read and relay.
     #[serde(default)]
     pub observers: Vec<String>,
@@ -44,6 +46,14 @@ pub struct Mesh {
     /// Storage engine of the nodes that do not use the default. Simulated stores are in memory, and ignore it.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub engine: BTreeMap<String, Engine>,
+}
+
+impl Mesh {
+    /// Returns the number of nodes of each member.
+    #[must_use]
+    pub fn nodes_per_site(&self) -> usize {
+        self.site_size.map_or(1, |size| size.0 as usize)
+    }
 }
 
 /// A storage engine of real nodes.
@@ -126,6 +136,9 @@ pub struct Workload {
     pub subscribers: Count<0, 64>,
     /// TAXII polling rate of the whole mesh.
     pub readers: Pace,
+    /// Whether real nodes have consumers that keep a copy of their streams and feeds, which is compared at the end.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub consumers: bool,
     /// Recorded trace to replay in addition to the other load.
     pub trace: Option<Trace>,
 }
@@ -161,6 +174,7 @@ impl Default for Workload {
             }),
             subscribers: Count(0),
             readers: Pace::NEVER,
+            consumers: false,
             trace: None,
         }
     }

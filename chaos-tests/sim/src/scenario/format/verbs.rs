@@ -136,7 +136,7 @@ words! {
     /// Corruption of a bundle in transit.
     Damage { None, Truncated, Flipped }
     /// The behaviour of a faulty subscriber.
-    Reading { Slow, Never, Reconnects }
+    Reading { Slow, Never, Reconnects, Lossy }
     /// The behaviour of a faulty webhook receiver.
     Receiving { Dead, Slow, Refuses }
 }

@@ -94,6 +94,14 @@ pub fn check(scenario: &Scenario) -> Result<(), FileError> {
         ));
     }
 
+    if scenario.mesh.nodes_per_site() > 1 {
+        return Err(unsupported_error(
+            "mesh.site_size",
+            "sites of several nodes",
+            PROCESS_BACKENDS,
+        ));
+    }
+
     check_workload(scenario)?;
     for (index, step) in scenario.steps.iter().enumerate() {
         let key = format!("step[{}]", index + 1);
