@@ -1,11 +1,12 @@
 """Tests that the Python client publishes and follows across node crashes. Prints the number of each alert received."""
 
 import sys
+import tempfile
 
 from node import FULL, ROOT, TOKEN, URL
 
 sys.path.insert(0, str(ROOT / "clients/python/src"))
-from vatra import Refused, Site, alert_of, contact_of
+from vatra import Mirror, Refused, Site, alert_of, contact_of
 
 site = Site(["http://127.0.0.1:1", URL], TOKEN)
 events = site.follow("example", {"from": "start"})
@@ -63,3 +64,18 @@ assert (imported["created"], updated["created"], updated["id"]) == (
     False,
     imported["id"],
 )
+
+with tempfile.TemporaryDirectory() as home:
+
+    def mirrored_changes(filters):
+        """Opens the mirror as a new process would. Returns the IDs that it updates and removes."""
+        updates, removals = [], []
+        mirror = Mirror(site, f"{home}/state", filters, updates.append, removals.append)
+        mirror.catch_up()
+        assert set(mirror.alerts) == {item["id"] for item in site.alerts(filters)}
+        return {item["id"] for item in updates}, set(removals)
+
+    assert imported["id"] in mirrored_changes({"status": "active"})[0]
+    site.cancel(imported["id"])
+    assert mirrored_changes({"status": "active"}) == (set(), {imported["id"]})
+    assert mirrored_changes({"status": "resolved"})[0] == {last}

@@ -7,9 +7,12 @@
         ship(event)
         site.acknowledge("siem", event)
 
+A service that needs the current alerts rather than their events uses a `Mirror`.
+
 Requests and responses are dictionaries. Their types are in `vatra.types`.
 """
 
 from ._client import Refused, Site, alert_of, contact_of
+from ._mirror import Mirror
 
-__all__ = ["Refused", "Site", "alert_of", "contact_of"]
+__all__ = ["Mirror", "Refused", "Site", "alert_of", "contact_of"]

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import http.client
 import json
+import logging
 import ssl
 import time
 import urllib.parse
@@ -34,7 +35,17 @@ SILENCE_MAX = 15
 PAUSE = 0.25
 # Default time in seconds for which a request is retried.
 RETRY_SECONDS = 60
+# Time in seconds to wait for a node that may replace an isolated one. Local alerts wait meanwhile.
+PROBE_TIMEOUT = 1
+# Minimum interval in seconds between searches for such a node.
+PROBE_INTERVAL = 4
+# A lag in seconds that every connected node satisfies.
+ANY_LAG = 10**9
+# Time in seconds after which continuing failures are logged as warnings.
+ROUTINE_FAILURE_MAX = 3
 UNAVAILABLE = (OSError, http.client.HTTPException)
+
+logger = logging.getLogger("vatra")
 
 
 class Refused(Exception):
@@ -71,17 +82,15 @@ class Site:
     def __init__(
         self, addresses: Iterable[str], token: str, tls: ssl.SSLContext | None = None
     ) -> None:
-        self.nodes = [urllib.parse.urlsplit(address) for address in addresses]
-        if not self.nodes or any(
-            node.scheme not in ("http", "https") or not node.netloc
-            for node in self.nodes
-        ):
-            raise ValueError(
-                'addresses must be a list of URLs, such as ["http://127.0.0.1:4101"]'
-            )
+        self.nodes = [_parse_address(address) for address in addresses]
+        if not self.nodes:
+            raise ValueError("addresses must not be empty")
 
         self.token = token
         self.tls = tls
+        self._next_probe = 0.0
+        self._first_failure = self._last_failure = float("-inf")
+        self._has_lost_ack = False
 
     def publish(
         self, key: str, alert: AlertDraft, seconds: float = RETRY_SECONDS
@@ -166,22 +175,34 @@ class Site:
     def follow(
         self, name: str, parameters: StreamParameters | None = None
     ) -> Iterator[Event]:
-        """Yields a subscription's events indefinitely, at least once each and in order for each record."""
-        path = "stream.ndjson?" + _encode({"name": name, **(parameters or {})})
-        cursor = ""
+        """Yields a subscription's events indefinitely, at least once each and in order for each record.
+
+        The node pauses after `max_ack_pending` (100) events that you have not acknowledged.
+        """
+        for event in self.stream({"name": name, **(parameters or {})}):
+            if event.get("subject"):
+                yield event
+
+    def stream(self, query: Mapping[str, object], cursor: str = "") -> Iterator[Event]:
+        """Yields the events after `cursor` indefinitely, including checkpoints and resets."""
+        path = f"stream.ndjson?{_encode(query)}"
         while True:
+            self._has_lost_ack = False
             try:
                 with self._send("GET", path, None, {"Last-Event-ID": cursor}) as stream:
                     # Discard a truncated line. The event is sent again in full after reconnecting.
                     while (line := stream.readline()).endswith(b"\n"):
                         event: Event = json.loads(line)
                         cursor = event["cursor"]
-                        if event.get("subject"):
-                            yield event
-            except UNAVAILABLE:
-                pass
+                        yield event
 
-            self._fail_over()
+                        # Without an acknowledgement, the node may hold back further events.
+                        if self._has_lost_ack or self._leave_if_isolated(event):
+                            break
+                    else:
+                        raise ConnectionError("the stream was closed")
+            except UNAVAILABLE as error:
+                self._fail_over(error)
 
     def acknowledge(self, name: str, event: Event) -> bool:
         """Acknowledges this event and all earlier ones. Returns False if that failed; they may then be redelivered."""
@@ -191,11 +212,11 @@ class Site:
                 "POST", f"subscriptions/{_quote(name)}/acknowledge", body, {}
             ).close()
             return True
-        except UNAVAILABLE:
-            return False
-        except Refused as error:
-            if error.status != 409:
+        except (OSError, http.client.HTTPException, Refused) as error:
+            if isinstance(error, Refused) and error.status != 409:
                 raise
+            logger.warning("failed to acknowledge an event: %s", error)
+            self._has_lost_ack = True
             return False
 
     def _call(
@@ -212,26 +233,72 @@ class Site:
             try:
                 with self._send(method, path, body, headers or {}) as response:
                     return json.load(response), response.getheader("ETag", "")
-            except UNAVAILABLE:
+            except UNAVAILABLE as error:
                 if time.monotonic() > deadline:
                     raise
-                self._fail_over()
+                self._fail_over(error)
 
-    def _fail_over(self) -> None:
+    def _leave_if_isolated(self, event: Event) -> bool:
+        """Switches to a node that reaches other members, if `event` reports that the current one does not."""
+        if not event["data"].get("isolated") or time.monotonic() < self._next_probe:
+            return False
+
+        for node in self.nodes[1:]:
+            try:
+                for path in (f"/readyz?max_lag={ANY_LAG}", "/api/v1/me"):
+                    self._send_to(node, PROBE_TIMEOUT, "GET", path, None, {}).close()
+            except (OSError, http.client.HTTPException, Refused):
+                continue
+
+            logger.warning(
+                "%s is isolated; moving to %s", self.nodes[0].netloc, node.netloc
+            )
+            self.nodes.remove(node)
+            self.nodes.insert(0, node)
+            return True
+
+        self._next_probe = time.monotonic() + PROBE_INTERVAL
+        return False
+
+    def _fail_over(self, error: Exception) -> None:
+        now = time.monotonic()
+        if now - self._last_failure > SILENCE_MAX + ROUTINE_FAILURE_MAX:
+            self._first_failure = now
+        self._last_failure = now
+
+        # One failover is routine. Failures that continue need attention.
+        is_lasting = now - self._first_failure > ROUTINE_FAILURE_MAX
+        level = logging.WARNING if is_lasting else logging.INFO
+        logger.log(
+            level, "retrying after a failure of %s: %s", self.nodes[0].netloc, error
+        )
+
         self.nodes.append(self.nodes.pop(0))
         time.sleep(PAUSE)
 
     def _send(
         self, method: str, path: str, body: object, headers: Mapping[str, str]
     ) -> http.client.HTTPResponse:
-        node = self.nodes[0]
+        return self._send_to(
+            self.nodes[0], SILENCE_MAX, method, f"/api/v1/{path}", body, headers
+        )
+
+    def _send_to(
+        self,
+        node: urllib.parse.SplitResult,
+        timeout: float,
+        method: str,
+        path: str,
+        body: object,
+        headers: Mapping[str, str],
+    ) -> http.client.HTTPResponse:
         connection: http.client.HTTPConnection
         if node.scheme == "https":
             connection = http.client.HTTPSConnection(
-                node.netloc, timeout=SILENCE_MAX, context=self.tls
+                node.netloc, timeout=timeout, context=self.tls
             )
         else:
-            connection = http.client.HTTPConnection(node.netloc, timeout=SILENCE_MAX)
+            connection = http.client.HTTPConnection(node.netloc, timeout=timeout)
 
         common = {
             "Authorization": f"Bearer {self.token}",
@@ -240,13 +307,14 @@ class Site:
         }
         connection.request(
             method,
-            f"/api/v1/{path}",
+            path,
             None if body is None else json.dumps(body),
             {**headers, **common},
         )
         response = connection.getresponse()
 
         if response.status < 300:
+            self._last_failure = float("-inf")
             return response
 
         with response:
@@ -265,6 +333,21 @@ class Site:
             detail=text,
         )
         raise Refused(response.status, problem)
+
+
+def _parse_address(address: str) -> urllib.parse.SplitResult:
+    """Parses the URL of a node. A mistake would otherwise look like an outage, and be retried for ever."""
+    try:
+        url = urllib.parse.urlsplit(address)
+        has_host = url.hostname and url.port != 0 and not set(url.netloc) & set(" ,@")
+        if has_host and url.scheme in ("http", "https") and url.path in ("", "/"):
+            return url
+    except ValueError:
+        pass
+
+    raise ValueError(
+        f'invalid address {address!r}: addresses must be a list of URLs, such as ["http://127.0.0.1:4101"]'
+    )
 
 
 def _quote(segment: str) -> str:

@@ -1,0 +1,117 @@
+"""A local copy of the alerts that match a filter, kept current through restarts and failovers."""
+
+from __future__ import annotations
+
+import json
+import os
+from collections.abc import Callable, Mapping
+
+from ._client import Site, alert_of, logger
+from .types import AlertView, Event
+
+
+class Mirror:
+    """The alerts that a list with `filters` returns, saved in plain text at `path` together with their cursor.
+
+    `on_update` receives each new or changed alert, and `on_remove` the ID of each alert that no longer matches or
+    exists. Both must be idempotent: after a crash, the changes since the last checkpoint are reported again.
+    """
+
+    def __init__(
+        self,
+        site: Site,
+        path: str | os.PathLike[str],
+        filters: Mapping[str, str] | None = None,
+        on_update: Callable[[AlertView], object] = lambda alert: None,
+        on_remove: Callable[[str], object] = lambda alert_id: None,
+    ) -> None:
+        self._site = site
+        self._path = os.fspath(path)
+        self._filters = dict(filters or {})
+        self._on_update = on_update
+        self._on_remove = on_remove
+
+        try:
+            with open(self._path, encoding="utf-8") as file:
+                saved = json.load(file)
+        except FileNotFoundError:
+            saved = {}
+
+        self.alerts: dict[str, AlertView] = saved.get("alerts", {})
+        self._cursor: str = saved.get("cursor", "")
+        self._saved_cursor = ""
+        # The alerts that the current store has not sent yet. They are removed once the stream has caught up.
+        self._unconfirmed = set(saved.get("unconfirmed", []))
+        # An earlier process may have reported alerts that it did not save.
+        self._may_have_unsaved = bool(saved)
+
+        if saved.get("filters") != self._filters:
+            self._cursor = ""
+            self._unconfirmed = set(self.alerts)
+
+    def run(self) -> None:
+        """Follows the site indefinitely. Raises `Refused` if a node rejects the token or the filter."""
+        self._follow(until_caught_up=False)
+
+    def catch_up(self) -> None:
+        """Like `run`, but returns as soon as `alerts` equals the state of a node."""
+        self._follow(until_caught_up=True)
+
+    def _follow(self, until_caught_up: bool) -> None:
+        query = {**self._filters, "record": "alert", "from": "start"}
+        for event in self._site.stream(query, self._cursor):
+            self._apply(event)
+            self._cursor = event["cursor"]
+
+            if event["type"] == "vatra.checkpoint":
+                self._save()
+            if until_caught_up and event["data"].get("caught_up"):
+                return
+
+    def _apply(self, event: Event) -> None:
+        alert_id = event.get("subject")
+        alert = alert_of(event)
+
+        if alert and not event["type"].endswith(".left"):
+            if self.alerts.get(alert["id"]) != alert:
+                self._on_update(alert)
+                self.alerts[alert["id"]] = alert
+            self._unconfirmed.discard(alert["id"])
+        elif alert_id:
+            self._remove(alert_id)
+        elif event["type"] == "vatra.reset":
+            logger.info("reading all alerts again: %s", event["data"].get("reason"))
+            self._unconfirmed = set(self.alerts)
+        elif event["data"].get("caught_up"):
+            for unconfirmed in list(self._unconfirmed):
+                self._remove(unconfirmed)
+            self._may_have_unsaved = False
+
+    def _remove(self, alert_id: str) -> None:
+        if alert_id in self.alerts or self._may_have_unsaved:
+            self._on_remove(alert_id)
+
+        self.alerts.pop(alert_id, None)
+        self._unconfirmed.discard(alert_id)
+        self._saved_cursor = ""
+
+    def _save(self) -> None:
+        """Replaces the file atomically, if anything has changed."""
+        if self._saved_cursor == self._cursor:
+            return
+
+        state = {
+            "filters": self._filters,
+            "cursor": self._cursor,
+            "alerts": self.alerts,
+            "unconfirmed": sorted(self._unconfirmed),
+        }
+        partial = f"{self._path}.part"
+        descriptor = os.open(partial, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)
+        with open(descriptor, "w", encoding="utf-8") as file:
+            json.dump(state, file)
+            file.flush()
+            os.fsync(descriptor)
+
+        os.replace(partial, self._path)
+        self._saved_cursor = self._cursor
