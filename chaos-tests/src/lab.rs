@@ -6,11 +6,13 @@
 pub mod binary;
 pub mod cli;
 pub mod client;
+pub mod feed_consumers;
 pub mod hosts;
 pub mod node;
 pub mod ports;
 pub mod receiver;
 pub mod stream;
+pub mod stream_consumer;
 pub(crate) mod system;
 pub mod usage;
 pub mod wan;

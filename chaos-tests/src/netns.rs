@@ -6,6 +6,7 @@
 
 mod checker;
 mod clients;
+mod consumers;
 mod director;
 mod disk;
 mod federation;

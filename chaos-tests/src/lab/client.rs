@@ -277,6 +277,29 @@ impl Client {
             .expect_status(200)
     }
 
+    /// Returns all alerts that match the query string `filter`, which may be empty.
+    ///
+    /// # Errors
+    /// Fails if a request fails.
+    pub fn alerts(&self, filter: &str) -> anyhow::Result<Vec<Value>> {
+        let mut alerts = Vec::new();
+        let mut cursor = String::new();
+        loop {
+            let path = format!("/api/v1/alerts?limit=1000{cursor}&{filter}");
+            let mut page = self.get(path.trim_end_matches('&'))?.expect_status(200)?;
+            alerts.append(
+                page["items"]
+                    .as_array_mut()
+                    .context("the page has no items")?,
+            );
+
+            let Some(next) = page["next"].as_str() else {
+                return Ok(alerts);
+            };
+            cursor = format!("&cursor={next}");
+        }
+    }
+
     /// Returns whether the node serves the alert.
     pub fn has_alert(&self, id: &str) -> anyhow::Result<bool> {
         let response = self.get(&format!("/api/v1/alerts/{id}"))?;

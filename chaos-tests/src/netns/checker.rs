@@ -11,7 +11,7 @@ use vatra_sim::scenario::timings::Sample;
 use vatra_sim::scenario::verdict::{EffectCheck, INVARIANTS, Outcome, Violation};
 use xxhash_rust::xxh3::xxh3_128;
 
-use super::history::{Alert, Event, Reader, Record, Verb, Write};
+use super::history::{Alert, Comparison, Event, Reader, Record, Verb, Write};
 use super::machine::METRICS;
 
 /// The invariants whose violation clients can observe, each with the symptom that the checker detects.
@@ -26,7 +26,7 @@ pub const CHECKED: &[(&str, &str)] = &[
     ("S7", "a cancelled alert that becomes active again"),
     (
         "S8",
-        "an event or alert that a subscriber, webhook or TAXII client never received",
+        "an event or alert that a subscriber, webhook or TAXII client never received, or a consumer that ends unlike the list",
     ),
     (
         "S9",
@@ -40,6 +40,7 @@ pub const CHECKED: &[(&str, &str)] = &[
         "S12",
         "equal frontiers with different digests after clock faults",
     ),
+    ("S13", "an erased alert that a node lists at the end"),
     (
         "L1",
         "a write to an undisturbed node that fails or takes more than 1 s",
@@ -64,12 +65,11 @@ const COUNTED: &str = "cuts kills restarts pauses power_losses clock_changes hos
     left revoked replaced_roots clones restored_disks wiped_disks flips index_flips index_repairs imports duplicate_imports checks \
     writes acknowledged refused_writes full_disks sealed replayed polls lost_sectors lost_batches torn_writes write_errors \
     slow_syncs dropped_by_cut dropped_by_filter dropped_by_queue black_holes lost_packets burst_losses corrupt_packets \
-    reordered duplicates flips_found flips_repaired";
-const LIMITATIONS: [&str; 4] = [
+    reordered duplicates flips_found flips_repaired erasures rotated_keys";
+const LIMITATIONS: [&str; 3] = [
     "determinism: the seed fixes the steps and the network's random choices, but not thread timing",
     "separate hosts: all nodes share one kernel and its CPUs with the clients and the network emulator",
     "Byzantine members, and state that the API does not expose: the simulator covers both",
-    "sites with several nodes",
 ];
 const SECOND: u64 = 1_000_000;
 /// Maximum number of violations recorded per invariant.
@@ -99,6 +99,9 @@ struct Checker<'h> {
     writes: BTreeMap<u64, (&'h Write, u64)>,
     /// Marks of the cancellations of each alert.
     cancels: BTreeMap<u64, Vec<u64>>,
+    /// Marks of the alerts that a client tried to erase.
+    erased: BTreeSet<u64>,
+    site_size: usize,
     nodes: Vec<NodeObservations<'h>>,
     /// Invariants that the run exercised.
     exercised: BTreeSet<&'static str>,
@@ -162,6 +165,8 @@ pub fn check_history(history: &str) -> anyhow::Result<(Outcome, Scenario)> {
     let mut checker = Checker {
         writes: Default::default(),
         cancels: Default::default(),
+        erased: Default::default(),
+        site_size: scenario.mesh.nodes_per_site(),
         nodes: nodes.iter().map(|_| NodeObservations::default()).collect(),
         exercised: Default::default(),
         outcome,
@@ -249,6 +254,9 @@ impl<'h> Checker<'h> {
                 if write.verb == Verb::Cancel {
                     cancels.push(write.mark);
                 }
+                if write.verb == Verb::Erase {
+                    self.erased.insert(write.alert);
+                }
             }
         }
 
@@ -320,7 +328,15 @@ impl<'h> Checker<'h> {
             return true;
         };
 
-        let member = |node: usize| self.outcome.nodes[node].trim_end_matches("-copy");
+        let names = &self.outcome.nodes;
+        let member = |node: usize| {
+            let original = names[node].trim_end_matches("-copy");
+            names
+                .iter()
+                .position(|name| name == original)
+                .unwrap_or(node)
+                / self.site_size
+        };
         [member(write.node), member(reader)].contains(&member(node))
     }
 
@@ -449,6 +465,7 @@ impl<'h> Checker<'h> {
                     });
                 }
             }
+            Event::Compared { node, comparison } => self.check_consumer(at, *node, comparison),
             Event::Leak { file } => self.require("S9", at, false, || {
                 format!("found the plaintext of a sealed alert in {file}")
             }),
@@ -482,6 +499,20 @@ impl<'h> Checker<'h> {
         });
     }
 
+    /// Checks that a consumer has ended with exactly what the node lists (S8).
+    fn check_consumer(&mut self, at: u64, node: usize, comparison: &Comparison) {
+        let Comparison {
+            consumer,
+            held,
+            listed,
+        } = comparison;
+        self.require("S8", at, held == listed, || {
+            let extra = Vec::from_iter(held.difference(listed).take(3));
+            let missing = Vec::from_iter(listed.difference(held).take(3));
+            format!("stale: the {consumer} of node {node} has {extra:?} and lacks {missing:?}")
+        });
+    }
+
     /// Checks a view that `reader` received in the event `id`, and records its delivery.
     fn observe_read(
         &mut self,
@@ -495,7 +526,8 @@ impl<'h> Checker<'h> {
 
         let marks = self.marks_of(alert);
         let (events, alerts) = self.nodes[node].read.entry(reader).or_default();
-        events.insert(id);
+        // The rest of an event ID depends on the state of the record at the time of the read.
+        events.insert(id.split_once('.').map_or(id, |(change, _)| change));
         alerts.extend(marks);
 
         if reader != Reader::Subscriber(0) {
@@ -638,7 +670,8 @@ impl<'h> Checker<'h> {
             .is_none_or(|(witness, began, _)| {
                 received(witness).is_some_and(|(first, _)| first < began)
             });
-        write.is_acknowledged() && is_valid && (0..self.nodes.len()).any(has_kept)
+        let is_erased = write.verb != Verb::Erase && self.erased.contains(&write.alert);
+        write.is_acknowledged() && is_valid && !is_erased && (0..self.nodes.len()).any(has_kept)
     }
 
     /// Splits the nodes that may read `alert` into those that show the write `mark` at the end and those that do not.
@@ -656,6 +689,9 @@ impl<'h> Checker<'h> {
     /// Second pass: checks one record against the complete history.
     fn check_retrospectively(&mut self, record: &Record, duration: Span) {
         match &record.event {
+            Event::Write(write) if write.verb == Verb::Erase => {
+                self.check_erasure(record.at, write)
+            }
             Event::Write(write) => {
                 self.check_replication(record.at, write);
                 if write.began <= duration.0 {
@@ -708,6 +744,21 @@ impl<'h> Checker<'h> {
         }
     }
 
+    /// Checks that no node shows an alert whose erasure is durable (S13).
+    fn check_erasure(&mut self, at: u64, write: &Write) {
+        if !self.must_survive(write) {
+            return;
+        }
+
+        let (present, _) = self.holders(write.alert, write.alert);
+        self.require("S13", at, present.is_empty(), || {
+            format!(
+                "nodes {present:?} show the erased alert mark-{}",
+                write.alert
+            )
+        });
+    }
+
     /// Records the latency with which a write reached each other node.
     fn record_deliveries(&mut self, write: &Write) {
         for (node, seen) in self.nodes.iter().enumerate() {
@@ -742,7 +793,7 @@ impl<'h> Checker<'h> {
             } else {
                 marks.contains(&write.mark)
             };
-            if is_due && self.must_survive(write) {
+            if is_due && write.verb != Verb::Erase && self.must_survive(write) {
                 due.push(write);
             }
         }

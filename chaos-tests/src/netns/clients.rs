@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use anyhow::Context;
 use serde_json::{Value, json};
 use vatra_client::reqwest::Method;
 use vatra_model::Class;
@@ -26,6 +25,19 @@ fn draft(mark: u64, class: Class, body: &str) -> Value {
         "kind": "incident", "title": format!("mark-{mark}"), "severity": "moderate", "sectors": ["energy"], "tlp": "green",
         "class": class, "body": format!("{body}."),
     })
+}
+
+/// Returns a severity that moves an alert into or out of the filter of the consumers.
+fn severity(mark: u64) -> &'static str {
+    if mark.is_multiple_of(3) {
+        "moderate"
+    } else {
+        "severe"
+    }
+}
+
+fn indicators(mark: u64) -> Value {
+    json!([{"type": "domain", "value": format!("mark-{mark}.example.org")}])
 }
 
 impl Machine {
@@ -60,7 +72,7 @@ impl Machine {
         let before = self.state().undisturbed();
         let status = self
             .client
-            .json(method, &format!("/api/v1/alerts{path}"), body)
+            .json(method, &format!("/api/v1/{path}"), body)
             .map_or(0, |response| response.status);
         let is_fair = before.is_some() && before == self.state().undisturbed();
         self.record_write(
@@ -82,6 +94,10 @@ impl Machine {
         sealed_for: Option<usize>,
     ) {
         let mut alert = draft(mark, class, body);
+        if run.scenario.workload.consumers {
+            alert["severity"] = json!(severity(mark));
+            alert["indicators"] = indicators(mark);
+        }
         if let Some(reader) = sealed_for {
             alert["tlp"] = json!("amber");
             alert["audience"] = json!([run.federation.codes[reader]]);
@@ -95,7 +111,7 @@ impl Machine {
                 ..self.attempt(run, Verb::Publish, mark, mark)
             },
             Method::POST,
-            "",
+            "alerts",
             &alert,
         );
     }
@@ -145,7 +161,7 @@ impl Machine {
         };
 
         let mark = run.next_mark();
-        let (verb, method, part, body) = match (is_own, cancels) {
+        let (verb, method, part, mut body) = match (is_own, cancels) {
             (true, true) => (Verb::Cancel, Method::POST, "/cancel", json!({})),
             (true, false) => (
                 Verb::Update,
@@ -161,14 +177,40 @@ impl Machine {
             ),
         };
 
+        if verb == Verb::Update && run.scenario.workload.consumers {
+            body["severity"] = json!(severity(mark));
+            body["indicators"] = indicators(mark);
+        }
+
         self.send(
             run,
             self.attempt(run, verb, mark, alert),
             method,
-            &format!("/{id}{part}"),
+            &format!("alerts/{id}{part}"),
             &body,
         );
         true
+    }
+
+    /// Erases up to `count` random alerts of this member.
+    pub(super) fn erase(&self, run: &Run, count: usize) {
+        let mut own = Vec::from_iter(
+            self.state()
+                .alerts
+                .values()
+                .filter(|(_, is_own)| *is_own)
+                .cloned(),
+        );
+        run.rng(&format!("erasures of {}", self.name))
+            .shuffle(&mut own);
+
+        for (alert, _) in own.into_iter().take(count) {
+            let write = self.attempt(run, Verb::Erase, run.next_mark(), alert.mark);
+            let path = format!("erasures/{}", alert.id);
+            self.send(run, write, Method::POST, &path, &json!({"reason": "test"}));
+            self.state().alerts.remove(&alert.mark);
+            run.count("erasures", 1);
+        }
     }
 
     /// Performs one random write of the workload.
@@ -194,8 +236,8 @@ impl Machine {
 
         let others = Vec::from_iter(
             run.members()
-                .map(|other| other.original)
-                .filter(|other| *other != self.original),
+                .filter(|other| !run.is_same_member(other, self))
+                .map(|other| other.original),
         );
         let sealed_for = match rng.pick(&others) {
             Some(reader) if rng.hits(work.sealed) => Some(*reader),
@@ -374,25 +416,11 @@ impl Machine {
 
     /// Returns all alerts that the node lists.
     pub(super) fn list(&self) -> anyhow::Result<Vec<Alert>> {
-        let mut alerts = Vec::new();
-        let mut cursor = String::new();
-        loop {
-            let page = self
-                .client
-                .get(&format!("/api/v1/alerts?limit=1000{cursor}"))?
-                .expect_status(200)?;
-            alerts.extend(
-                page["items"]
-                    .as_array()
-                    .context("the page has no items")?
-                    .iter()
-                    .filter_map(Alert::of),
-            );
-
-            let Some(next) = page["next"].as_str() else {
-                return Ok(alerts);
-            };
-            cursor = format!("&cursor={next}");
-        }
+        Ok(self
+            .client
+            .alerts("")?
+            .iter()
+            .filter_map(Alert::of)
+            .collect())
     }
 }

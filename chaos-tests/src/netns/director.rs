@@ -28,6 +28,7 @@ use vatra_sim::scenario::trace;
 
 use super::InnerArgs;
 use super::clients::SECRET;
+use super::consumers::Consumers;
 use super::federation::{Federation, public_ip};
 use super::history::{self, Alert, Event, Reader};
 use super::machine::Machine;
@@ -290,6 +291,12 @@ impl Director {
             }
             if work.readers.interval().is_some() {
                 self.add_reader(node, Reader::Taxii);
+            }
+
+            let machine = &run.machines[node];
+            if work.consumers && machine.is_running() {
+                *machine.consumers.lock() = Some(Consumers::start(&run, machine)?);
+                spawn(&run, node, |run, machine| machine.consume(run));
             }
 
             spawn(&run, node, |run, machine| run.fail_on(machine.watch(run)));
@@ -715,11 +722,12 @@ impl Director {
             last_mark = Some(mark);
         }
 
+        let settle = Duration::from_micros(run.scenario.settle.0);
         for machine in run.members() {
             self.add_reader(machine.index, Reader::Replay);
             self.operate(machine.index, move |run, machine| {
                 record_alerts(run, machine, last_mark, time);
-                Ok(())
+                machine.record_consumers(run, settle)
             });
         }
         self.wait_for(&self.operators)?;

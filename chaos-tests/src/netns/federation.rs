@@ -29,8 +29,9 @@ pub(super) struct Federation {
     /// Working directory of all commands and their files.
     pub work: PathBuf,
     pub binary: PathBuf,
-    /// Member codes, in scenario order.
+    /// The member code of each node, in scenario order.
     pub codes: Vec<String>,
+    site_size: usize,
     /// Members that sign the next epoch. The lock also serialises the creation of epochs.
     signers: Mutex<Vec<usize>>,
 }
@@ -42,11 +43,24 @@ impl Federation {
         scenario: &Scenario,
         founders: &[usize],
     ) -> anyhow::Result<Federation> {
+        let site_size = scenario.mesh.nodes_per_site();
         let mut codes = Vec::from_iter(scenario.node_names().map(str::to_uppercase));
-        if codes.iter().any(|code| code.parse::<MemberCode>().is_err()) {
-            codes = (0..codes.len()).map(|node| format!("N{node}")).collect();
+        if site_size > 1 || codes.iter().any(|code| code.parse::<MemberCode>().is_err()) {
+            codes = (0..codes.len())
+                .map(|node| format!("N{}", node / site_size))
+                .collect();
         }
 
+        let mut members = codes.clone();
+        members.dedup();
+
+        // The first node of a site stands for its member.
+        let founders = Vec::from_iter(
+            founders
+                .iter()
+                .copied()
+                .filter(|node| node % site_size == 0),
+        );
         let signers = Vec::from_iter(
             founders
                 .iter()
@@ -57,16 +71,17 @@ impl Federation {
             work: work.to_owned(),
             binary: crate::lab::binary::find()?.canonicalize()?,
             codes,
+            site_size,
             signers: Mutex::new(signers),
         };
 
         this.vatra(&format!(
-            "lab new --host 10.77.0.{{}} --dir lab --members {}",
-            this.codes.join(",")
+            "lab new --host 10.77.0.{{}} --dir lab --nodes-per-site {site_size} --members {}",
+            members.join(",")
         ))?;
         this.vatra("charter new --federation chaos --out draft")?;
         for node in founders {
-            this.vatra(&this.add_member_command(scenario, *node))?;
+            this.vatra(&this.add_member_command(scenario, node))?;
         }
 
         this.sign(&this.signers.lock())?;
@@ -74,12 +89,15 @@ impl Federation {
     }
 
     pub(super) fn vatra(&self, arguments: &str) -> anyhow::Result<()> {
+        self.output_of(arguments).map(drop)
+    }
+
+    pub(super) fn output_of(&self, arguments: &str) -> anyhow::Result<String> {
         execute(
             Command::new(&self.binary)
                 .args(arguments.split(' '))
                 .current_dir(&self.work),
         )
-        .map(drop)
     }
 
     fn keys(&self, node: usize) -> String {
@@ -88,7 +106,11 @@ impl Federation {
 
     /// Returns the name that `vatra lab new` assigned to a member's node.
     pub(super) fn node_name(&self, node: usize) -> String {
-        format!("{}-1", self.codes[node].to_lowercase())
+        format!(
+            "{}-{}",
+            self.codes[node].to_lowercase(),
+            node % self.site_size + 1
+        )
     }
 
     fn add_member_command(&self, scenario: &Scenario, node: usize) -> String {
@@ -188,6 +210,15 @@ impl Federation {
         Ok(())
     }
 
+    /// Replaces the key of a stopped node.
+    pub(super) fn rotate_key(&self, machine: &Machine) -> anyhow::Result<()> {
+        let keys = self.keys(machine.original);
+        self.vatra(&format!(
+            "node rotate-key --dir nodes/{} --member {keys}",
+            machine.name
+        ))
+    }
+
     /// Replaces a member's root key. The member's node must be stopped.
     pub(super) fn replace_root(&self, run: &Run, machine: &Machine) -> anyhow::Result<()> {
         let keys = self.keys(machine.index);
@@ -205,9 +236,7 @@ impl Federation {
         )?;
 
         self.install_charter(&machine.dir)?;
-        self.vatra(&format!(
-            "node rotate-key --dir nodes/{name} --member {keys}"
-        ))?;
+        self.rotate_key(machine)?;
         self.vatra(&format!(
             "node key add {keys}/sealing.key --dir nodes/{name}"
         ))

@@ -92,6 +92,8 @@ pub enum Event {
         readers: Vec<Reader>,
         corrupt_rows: u64,
     },
+    /// The final state of a consumer of a node.
+    Compared { node: usize, comparison: Comparison },
     /// A file contains the plaintext of a sealed alert.
     Leak { file: String },
     /// The end of the run, with the counters after the last step (`bitten`) and at the end.
@@ -113,6 +115,7 @@ impl Event {
             | Event::Destroyed { node }
             | Event::Usage { node, .. }
             | Event::Holds { node, .. }
+            | Event::Compared { node, .. }
             | Event::Started { node, .. }
             | Event::Died { node, .. } => vec![*node],
             Event::Began { .. }
@@ -124,6 +127,14 @@ impl Event {
     }
 }
 
+/// The items that a consumer holds, and those that the node lists for it.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Comparison {
+    pub consumer: String,
+    pub held: BTreeSet<String>,
+    pub listed: BTreeSet<String>,
+}
+
 /// A write request and its result.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Write {
@@ -132,7 +143,7 @@ pub struct Write {
     pub mark: u64,
     /// Mark of the write that published the alert.
     pub alert: u64,
-    /// The only other node that may read the alert, if the write publishes a sealed alert.
+    /// A node of the only other member that may read the alert, if the write publishes a sealed alert.
     pub sealed_for: Option<usize>,
     pub began: u64,
     /// HTTP status, or 0 if there was no response.
@@ -157,6 +168,7 @@ pub enum Verb {
     Update,
     Answer,
     Cancel,
+    Erase,
 }
 
 /// A consumer of alerts on a node.

@@ -15,6 +15,7 @@ use vatra_sim::rng::SimRng;
 use vatra_sim::scenario::format::verbs::{Action, DiskFault};
 use vatra_sim::scenario::network::FaultId;
 
+use super::consumers::Consumers;
 use super::disk::{Disk, Faults};
 use super::federation::{Federation, public_address, public_ip};
 use super::history::{Alert, Event, Reader};
@@ -53,6 +54,8 @@ pub(super) struct Machine {
     network: Namespace,
     /// The node process. Locked while it starts or stops.
     pub node: Mutex<Node>,
+    /// The consumers, while the workload has any.
+    pub consumers: Mutex<Option<Consumers>>,
     state: Mutex<State>,
 }
 
@@ -89,7 +92,7 @@ impl State {
     }
 
     /// Returns whether `is_selected` holds for any active step.
-    fn has_fault(&self, is_selected: impl Fn(&Action) -> bool) -> bool {
+    pub(super) fn has_fault(&self, is_selected: impl Fn(&Action) -> bool) -> bool {
         self.faults.values().any(|(_, action)| is_selected(action))
     }
 
@@ -256,6 +259,7 @@ impl Machine {
             disk,
             network,
             node: Mutex::new(node),
+            consumers: Mutex::default(),
             state: Mutex::default(),
         })
     }

@@ -93,4 +93,15 @@ impl Run {
             .iter()
             .filter(|machine| machine.state().is_member)
     }
+
+    /// Returns the other nodes of the site of `machine`.
+    pub(super) fn siblings(&self, machine: &Machine) -> impl Iterator<Item = &Machine> {
+        self.members().filter(|other| {
+            other.original != machine.original && self.is_same_member(other, machine)
+        })
+    }
+
+    pub(super) fn is_same_member(&self, one: &Machine, other: &Machine) -> bool {
+        self.federation.codes[one.original] == self.federation.codes[other.original]
+    }
 }

@@ -99,6 +99,19 @@ impl Machine {
                 federation.revoke(run, self)?;
                 ("revoked", true)
             }
+            Action::RotateKey { .. } if self.is_running() => {
+                self.stop(run)?;
+                let rotated = federation.rotate_key(self);
+                if let Err(error) = &rotated {
+                    run.note(format!("{} keeps its key: {error:#}", self.name));
+                }
+                self.start(run)?;
+                ("rotated_keys", rotated.is_ok())
+            }
+            Action::Erase { alerts, .. } => {
+                self.erase(run, alerts.map_or(1, |count| count.0 as usize));
+                return Ok(());
+            }
             Action::ReplaceRoot { .. } if is_member => {
                 self.stop(run)?;
                 federation.replace_root(run, self)?;

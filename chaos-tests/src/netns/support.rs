@@ -24,6 +24,15 @@ pub fn check(scenario: &Scenario, seed: u64) -> Result<Vec<Injector>, FileError>
         ));
     }
 
+    let site_size = scenario.mesh.nodes_per_site();
+    let counts = [scenario.mesh.nodes.len(), scenario.node_names().count()];
+    if counts.iter().any(|count| count % site_size != 0) {
+        return Err(FileError::at(
+            "mesh.site_size",
+            "the numbers of nodes and observers must be multiples of it",
+        ));
+    }
+
     let plan = Plan::new(scenario, seed);
     for action in scenario
         .steps
@@ -35,12 +44,19 @@ pub fn check(scenario: &Scenario, seed: u64) -> Result<Vec<Injector>, FileError>
             Action::Byz { act, .. } if *act != Act::WriteOn => {
                 "the real binary has no malicious behaviour; use the simulator"
             }
-            Action::RotateKey { .. }
-            | Action::Rekey { .. }
+            Action::Join { .. }
+            | Action::Leave { .. }
+            | Action::Revoke { .. }
+            | Action::ReplaceRoot { .. }
+            | Action::Clone { .. }
+                if site_size > 1 =>
+            {
+                "it needs sites of one node; remove mesh.site_size"
+            }
+            Action::Rekey { .. }
             | Action::Retention { .. }
             | Action::ImportSource { .. }
             | Action::Cancel { .. }
-            | Action::Erase { .. }
             | Action::Quarantine { .. } => {
                 "its history checker does not model this operation; use the simulator"
             }

@@ -93,6 +93,44 @@ fn partition_and_restore_pass_and_tampered_history_fails() {
 }
 
 #[test]
+fn consumers_of_two_sites_end_current() {
+    let dir = tempfile::tempdir().unwrap();
+    let Some(run) = scenario(dir.path(), &[], "") else {
+        return;
+    };
+
+    let text = include_str!("../../scenarios/stale-consumers.toml");
+    fs::write(dir.path().join("smoke.toml"), text).unwrap();
+    expect_exit_code(0, run);
+}
+
+#[test]
+fn consumer_that_loses_withdrawals_is_detected() {
+    let dir = tempfile::tempdir().unwrap();
+    let Some(run) = scenario(dir.path(), &[], "") else {
+        return;
+    };
+
+    let text = r#"
+        schema = 1
+        name = "lossy"
+        duration = "6s"
+        settle = "5s"
+        mesh.nodes = ["ua", "lt"]
+        workload = { alerts = "10/s", retracts = "40%", consumers = true }
+        step = [{ at = "0s", do = "subscriber", node = "lt", mode = "lossy" }]
+    "#;
+    fs::write(dir.path().join("smoke.toml"), text).unwrap();
+
+    let report = expect_exit_code(1, run);
+    assert!(
+        report.contains("stale: the filtered-stream of node 1"),
+        "{report}"
+    );
+    assert!(!report.contains("of node 0"), "{report}");
+}
+
+#[test]
 fn ext4_power_loss_and_clock_jump_lose_no_data() {
     let dir = tempfile::tempdir().unwrap();
     let steps = r#"

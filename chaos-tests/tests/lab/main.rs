@@ -82,6 +82,7 @@ mod sneakernet;
 mod sources;
 mod stores;
 mod streams;
+mod subscriber_state;
 mod tombstones;
 mod traces;
 mod trust;

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Result, ensure};
+use chaos_tests::lab::feed_consumers::{Misp, Platform};
 use chaos_tests::lab::{Client, Lab, LabConfig, text};
 use proptest::prelude::*;
 use proptest::strategy::ValueTree;
@@ -11,157 +12,10 @@ use serde_json::{Value, json};
 
 use crate::erasure::vatra;
 use crate::search::with;
-use crate::site_lab::alert;
+use crate::site_lab::{SiteLab, alert};
 
 const SECONDS_MAX: u64 = 30;
 const SOURCE: &str = "7c1f0a52-3c0e-4f55-9a57-0d6a1f6f2b01";
-
-fn items(list: &Value) -> impl Iterator<Item = &Value> {
-    list.as_array().into_iter().flatten()
-}
-
-/// A MISP server that pulls a feed, with the merge rules of MISP 2.5.1 that `docs/integrations/misp.md` lists.
-#[derive(Default)]
-struct Misp {
-    /// The conditions in the feed's URL.
-    conditions: &'static str,
-    events: BTreeMap<String, Event>,
-}
-
-#[derive(Default)]
-struct Event {
-    timestamp: u64,
-    info: String,
-    tags: BTreeSet<String>,
-    attributes: BTreeMap<String, Value>,
-}
-
-impl Misp {
-    fn pull(&mut self, client: &Client) -> Result<()> {
-        let get = |name: &str| {
-            client
-                .get(&format!("/feeds/misp{}/{name}.json", self.conditions))?
-                .expect_status(200)
-        };
-        for (uuid, entry) in get("manifest")?.as_object().into_iter().flatten() {
-            let held = self.events.entry(uuid.clone()).or_default();
-            if entry["timestamp"].as_u64() > Some(held.timestamp) {
-                let event = get(uuid)?["Event"].take();
-                ensure!(event["uuid"] == *uuid, "{uuid} contains {}", event["uuid"]);
-                held.merge(&event);
-            }
-        }
-
-        Ok(())
-    }
-
-    fn ids_export(&self) -> BTreeSet<String> {
-        let attributes = self
-            .events
-            .values()
-            .flat_map(|event| event.attributes.values());
-        attributes
-            .filter(|it| it["to_ids"] == true && it["deleted"] == false)
-            .map(|it| text(it, "value"))
-            .collect()
-    }
-
-    fn titles(&self) -> BTreeSet<&str> {
-        self.events
-            .values()
-            .map(|event| event.info.as_str())
-            .collect()
-    }
-}
-
-impl Event {
-    fn merge(&mut self, event: &Value) {
-        for tag in items(&event["Tag"]) {
-            // The first pull attaches a tag even if it is marked as deleted.
-            match tag["deleted"] == true && self.timestamp > 0 {
-                true => self.tags.remove(&text(tag, "name")),
-                false => self.tags.insert(text(tag, "name")),
-            };
-        }
-
-        // All attributes are validated against the stored ones before any is saved.
-        let key = |attribute: &Value| (text(attribute, "type"), text(attribute, "value"));
-        let live = self
-            .attributes
-            .iter()
-            .filter(|(_, held)| held["deleted"] == false);
-        let taken = BTreeMap::from_iter(live.map(|(uuid, held)| (key(held), uuid.clone())));
-        for attribute in items(&event["Attribute"]) {
-            let uuid = text(attribute, "uuid");
-            let held = self
-                .attributes
-                .get(&uuid)
-                .and_then(|held| held["timestamp"].as_u64());
-            if attribute["timestamp"].as_u64() > held
-                && taken
-                    .get(&key(attribute))
-                    .is_none_or(|other| *other == uuid)
-            {
-                self.attributes.insert(uuid, attribute.clone());
-            }
-        }
-
-        self.timestamp = event["timestamp"].as_u64().unwrap_or(0);
-        self.info = text(event, "info");
-    }
-}
-
-/// A platform that polls the collection `alerts` with `added_after`, and keeps the newest version of each object.
-#[derive(Default)]
-struct Platform {
-    conditions: &'static str,
-    added_after: Option<String>,
-    objects: BTreeMap<String, Value>,
-}
-
-impl Platform {
-    /// Polls until nothing is left. Returns the numbers of indicators received, and of those with a new version.
-    fn pull(&mut self, client: &Client) -> Result<(usize, usize)> {
-        let mut received = 0;
-        let mut changed = 0;
-        loop {
-            let after = self
-                .added_after
-                .as_ref()
-                .map(|date| format!("&added_after={date}"))
-                .unwrap_or_default();
-            let path = format!(
-                "/api/ops{}/collections/alerts/objects/?limit=200{after}",
-                self.conditions
-            );
-            let response = client.get(&path)?;
-            let page = response.expect_status(200)?;
-            for object in items(&page["objects"]) {
-                let is_indicator = usize::from(object["type"] == "indicator");
-                received += is_indicator;
-                let held = self.objects.get(&text(object, "id"));
-                if held.is_none_or(|held| object["modified"].as_str() > held["modified"].as_str()) {
-                    changed += is_indicator;
-                    self.objects.insert(text(object, "id"), object.clone());
-                }
-            }
-
-            if response.added_last.is_empty() {
-                return Ok((received, changed));
-            }
-
-            self.added_after = Some(response.added_last);
-        }
-    }
-
-    fn detections(&self) -> BTreeSet<String> {
-        let live = self
-            .objects
-            .values()
-            .filter(|object| object["x_opencti_detection"] == true);
-        live.map(|object| text(object, "name")).collect()
-    }
-}
 
 /// Both kinds of consumer.
 #[derive(Default)]
@@ -170,14 +24,8 @@ struct Consumers(Misp, Platform);
 impl Consumers {
     fn with_conditions(conditions: &'static str) -> Consumers {
         Consumers(
-            Misp {
-                conditions,
-                ..Misp::default()
-            },
-            Platform {
-                conditions,
-                ..Platform::default()
-            },
+            Misp::with_conditions(conditions),
+            Platform::with_conditions(conditions),
         )
     }
 
@@ -394,6 +242,41 @@ fn erased_alert_is_withdrawn_after_deletion_and_restart() -> Result<()> {
 }
 
 #[test]
+fn new_disk_withdraws_alerts_that_it_never_stores() -> Result<()> {
+    let mut site = SiteLab::start(1)?;
+    let mut ids = Vec::new();
+    // The first alert needs more than one withdrawal.
+    for (tlp, count) in [("green", 3_100), ("amber", 1)] {
+        let fields = json!({"indicators": domains(tlp, 0..count)});
+        ids.push(publish(site.client(0), "Erased", tlp, fields)?);
+    }
+
+    let values = actionable(site.client(0))?;
+    let mut consumers = Consumers::default();
+    site.wait("the indicators", || {
+        consumers.act_on(site.client(1), &values)
+    })?;
+
+    site.while_stopped(1, |site| {
+        for id in &ids {
+            site.run(
+                0,
+                &format!("erase {id} --reason personal --now --member KEYS"),
+            )?;
+        }
+        site.replace_disk(1)
+    })?;
+    site.wait("the withdrawals", || {
+        consumers.act_on(site.client(1), &BTreeSet::new())
+    })?;
+
+    let mut green = Misp::default();
+    green.pull(&site.token(1, "green", "subscriber", "green")?)?;
+    assert_eq!(green.events.len(), 1);
+    Ok(())
+}
+
+#[test]
 fn only_changed_objects_get_a_new_version() -> Result<()> {
     let mut lab = Lab::running(&LabConfig::of(&["UA"]))?;
     let id = publish(
@@ -498,10 +381,7 @@ fn first_import_keeps_its_source_uuid_and_cannot_take_another() -> Result<()> {
         events[&restricted]["info"] == "Open" && !events.to_string().contains("Restricted"),
         "{events}"
     );
-    let mut source = Misp {
-        conditions: "/skip_imports_of=UA",
-        ..Misp::default()
-    };
+    let mut source = Misp::with_conditions("/skip_imports_of=UA");
     source.pull(lab.client(0))?;
     assert_eq!(source.titles(), BTreeSet::from(["Hostile", "Native"]));
     Ok(())

@@ -194,3 +194,9 @@ fn checker_detects_injected_violations() {
         "never delivered"
     );
 }
+
+#[test]
+fn erased_alert_that_stays_listed_violates_s13() {
+    let erasure = Event::Write(write(Verb::Erase, 4, 1));
+    assert!(violated_invariants(vec![erasure], &[]).contains(&"S13".to_owned()));
+}

@@ -1,0 +1,267 @@
+//! A subscriber ends with the node's state (P7): failover, withdrawals, site tokens, flow control and replay.
+
+use std::time::Duration;
+
+use anyhow::Result;
+use chaos_tests::lab::stream_consumer::StreamConsumer;
+use chaos_tests::lab::{Client, text};
+use serde_json::{Value, json};
+use vatra_client::types::{Event, Filters, StreamParameters, StreamStart, SubscriptionName};
+use vatra_client::{Events, MirrorChange};
+
+use crate::search::with;
+use crate::site_lab::{SECONDS_MAX, SiteLab, alert};
+
+#[test]
+fn subscriber_that_discards_repeated_ids_recovers_from_a_lagging_sibling() -> Result<()> {
+    let mut site = SiteLab::start(2)?;
+    let (client, _) = site_client(&site)?;
+    let consumers = [
+        StreamConsumer::start(&client, Some("all"), ""),
+        StreamConsumer::start(&client, Some("active"), "status=active"),
+        StreamConsumer::start(&client, None, "status=active"),
+    ];
+
+    let id = site.client(2).publish(&alert("Outage", "green"))?.id;
+    site.wait("the sibling", || {
+        let subscriptions = site.client(1).get("/api/v1/subscriptions")?.json();
+        Ok(site.client(1).has_alert(&id)? && subscriptions["items"][1].is_object())
+    })?;
+    site.lab.node_mut(1).stop()?;
+    cancel(site.client(2), &id)?;
+    wait_until_current(&site, 2, &consumers)?;
+
+    site.lab.node_mut(0).kill()?;
+    site.lab.node_mut(2).stop()?;
+    site.lab.start(1)?;
+    site.client(1)
+        .respond(&id, &json!({"acknowledged": {"by": "Desk"}}))?;
+    wait_until_current(&site, 1, &consumers)?;
+
+    site.lab.start(2)?;
+    site.wait("the cancellation", || {
+        Ok(site.client(1).alert(&id)?["status"] == "cancelled")
+    })?;
+    wait_until_current(&site, 1, &consumers)
+}
+
+#[test]
+fn subscriber_leaves_an_isolated_node_only_for_a_better_one() -> Result<()> {
+    let site = SiteLab::start(2)?;
+    let (client, _) = site_client(&site)?;
+    let consumers = [StreamConsumer::start(&client, Some("siem"), "")];
+    site.client(2).publish(&alert("First", "green"))?;
+    wait_until_current(&site, 2, &consumers)?;
+    site.wait("the sibling", || {
+        Ok(site.subscription(1, "siem")?.is_object())
+    })?;
+
+    for (isolated, publisher) in [(0, 2), (1, 1)] {
+        site.run(isolated, "link cut all --for 5m --reason test")?;
+        site.wait("the isolation", || {
+            Ok(site.client(isolated).get("/readyz?max_lag=600")?.status == 503)
+        })?;
+
+        site.client(publisher).publish(&alert("Later", "green"))?;
+        wait_until_current(&site, publisher, &consumers)?;
+    }
+    Ok(())
+}
+
+#[test]
+fn site_token_works_without_a_quorum_and_stays_revoked() -> Result<()> {
+    let mut site = SiteLab::start(3)?;
+    let (client, token) = site_client(&site)?;
+    site.lab.node_mut(0).stop()?;
+    site.lab.node_mut(1).stop()?;
+    site.while_stopped(2, |_| Ok(()))?;
+
+    site.client(2).publish(&alert("Local", "green"))?;
+    let mut events = client.follow(named(100));
+    let event = wait(events.next())?;
+    assert!(wait(events.acknowledge(&event))?);
+
+    // The node that created the token still has it in its file.
+    site.run(2, "token remove service")?;
+    site.lab.start(0)?;
+    site.wait("the revocation", || {
+        Ok(site.run(0, "token list")?.contains("revoked"))
+    })?;
+    site.lab.node_mut(2).stop()?;
+    site.while_stopped(0, |_| Ok(()))?;
+
+    let revoked = site.client(0).with_token(&token);
+    assert_eq!(revoked.get("/api/v1/alerts")?.status, 401);
+    Ok(())
+}
+
+#[test]
+fn flash_alert_overtakes_all_but_the_unacknowledged_window() -> Result<()> {
+    let site = SiteLab::start(1)?;
+    let client = site.client(0);
+    let item = with(
+        alert("Feed", "green"),
+        json!({"severity": "minor", "class": "bulk"}),
+    );
+    client.bulk(format!("{item}\n").repeat(600).into_bytes())?;
+
+    let mut events = client.typed()?.follow(named(5));
+    for _ in 0..5 {
+        wait(events.next())?;
+    }
+    let checkpoint = wait(events.next_or_checkpoint())?;
+    assert_eq!(checkpoint.r#type, "vatra.checkpoint");
+
+    client.publish(&alert("Flash", "green"))?;
+    assert_eq!(next(&mut events)?.1["title"], "Flash");
+
+    assert!(wait(events.acknowledge(&checkpoint))?);
+    assert_eq!(next(&mut events)?.1["title"], "Feed");
+    Ok(())
+}
+
+#[test]
+fn replay_coalesces_a_long_timeline() -> Result<()> {
+    let mut site = SiteLab::start(1)?;
+    site.lab.node_mut(1).stop()?;
+    let id = site.client(0).publish(&alert("Incident", "green"))?.id;
+    for number in 0..100 {
+        let entry = json!({"at": "2026-01-14T06:00:00Z", "text": format!("Entry {number}")});
+        site.client(0).update(&id, &json!({"timeline": [entry]}))?;
+    }
+    site.client(0).publish(&alert("Last", "green"))?;
+    site.while_stopped(0, |_| Ok(()))?;
+
+    let mut events = site.client(0).typed()?.follow(StreamParameters {
+        from: Some(StreamStart::Beginning),
+        ..StreamParameters::default()
+    });
+    let mut replayed = Vec::new();
+    loop {
+        let (event, view) = next(&mut events)?;
+        if view["title"] == "Last" {
+            break;
+        }
+        assert!(view["timeline"][99].is_object());
+        replayed.push(event.r#type);
+    }
+    assert!((1..=4).contains(&replayed.len()), "{replayed:?}");
+    Ok(())
+}
+
+#[test]
+fn restore_keeps_sealed_and_open_alerts_in_order_of_arrival() -> Result<()> {
+    let mut site = SiteLab::start(1)?;
+    let labels = ["amber", "green", "red", "clear"];
+    for tlp in labels {
+        site.client(0).publish(&alert("Outage", tlp))?;
+    }
+
+    let restore = site.back_up(0, "backup")?;
+    site.while_stopped(0, |site| site.run(0, &restore).map(drop))?;
+
+    // TAXII dates follow this order, so a client's cursor would otherwise skip alerts.
+    let alerts = site.client(0).alerts("")?;
+    let oldest_first = Vec::from_iter(alerts.iter().rev().map(|alert| text(alert, "tlp")));
+    assert_eq!(oldest_first, labels);
+    Ok(())
+}
+
+#[test]
+fn mirror_learns_what_ended_while_it_was_stopped() -> Result<()> {
+    let mut site = SiteLab::start(1)?;
+    site.lab.node_mut(1).stop()?;
+    let kept = site.client(0).publish(&alert("Kept", "green"))?.id;
+    let erased = site.client(0).publish(&alert("Erased", "amber"))?.id;
+    assert_eq!(catch_up(&site)?, [format!("+{kept}"), format!("+{erased}")]);
+
+    cancel(site.client(0), &erased)?;
+    site.run(0, &format!("erase {erased} --reason personal"))?;
+    site.wait("the erasure", || Ok(!site.client(0).has_alert(&erased)?))?;
+    assert_eq!(catch_up(&site)?, [format!("-{erased}")]);
+
+    // No store knows of this alert after the restore, so no event can withdraw it.
+    let restore = site.back_up(0, "backup")?;
+    let lost = site.client(0).publish(&alert("Lost", "green"))?.id;
+    assert_eq!(catch_up(&site)?, [format!("+{lost}")]);
+
+    site.while_stopped(0, |site| {
+        site.replace_disk(0)?;
+        site.run(0, &restore).map(drop)
+    })?;
+    site.lab.start(1)?;
+    let changes = catch_up(&site)?;
+    assert!(changes.contains(&format!("-{lost}")), "{changes:?}");
+    assert!(!changes.contains(&format!("-{kept}")), "{changes:?}");
+    Ok(())
+}
+
+/// Opens the mirror of the active alerts as a new process would, and returns the changes that it reports.
+fn catch_up(site: &SiteLab) -> Result<Vec<String>> {
+    let path = site.lab.dir().join("mirror.json");
+    let filters = Filters::default().with("status", "active");
+    let mut mirror = site.client(0).typed()?.mirror(path, filters)?;
+
+    let mut changes = Vec::new();
+    wait(mirror.catch_up(|change| match change {
+        MirrorChange::Updated(alert) => changes.push(format!("+{}", alert.id)),
+        MirrorChange::Removed(id) => changes.push(format!("-{id}")),
+    }))?;
+    changes.dedup();
+    Ok(changes)
+}
+
+/// Creates the site token `service`, and returns it with a client for all nodes of the site once they accept it.
+fn site_client(site: &SiteLab) -> Result<(vatra_client::Client, String)> {
+    let token = site.run(0, "token add --site --name service --role subscriber")?;
+    let mut urls = Vec::new();
+    for index in 0..site.size {
+        let client = site.client(index).with_token(token.trim());
+        site.wait("the token", || {
+            Ok(site.run(index, "token list")?.contains("service") && client.alerts("").is_ok())
+        })?;
+        urls.push(client.url());
+    }
+
+    let urls = Vec::from_iter(urls.iter().map(String::as_str));
+    let client = vatra_client::Client::new(&urls, token.trim())?;
+    Ok((client, token.trim().to_owned()))
+}
+
+fn named(max_ack_pending: u64) -> StreamParameters {
+    StreamParameters {
+        name: Some(SubscriptionName("siem".to_owned())),
+        from: Some(StreamStart::Beginning),
+        max_ack_pending: Some(max_ack_pending),
+        ..StreamParameters::default()
+    }
+}
+
+fn cancel(client: &Client, id: &str) -> Result<()> {
+    let response = client.post(&format!("/api/v1/alerts/{id}/cancel"), &json!({}))?;
+    response.expect_status(200).map(drop)
+}
+
+fn wait_until_current(site: &SiteLab, node: usize, consumers: &[StreamConsumer]) -> Result<()> {
+    for consumer in consumers {
+        site.wait("the consumer to equal the list", || {
+            let held = consumer.held();
+            let listed = consumer.listed(site.client(node))?;
+            anyhow::ensure!(held == listed, "it has {held:?} instead of {listed:?}");
+            Ok(true)
+        })?;
+    }
+    Ok(())
+}
+
+/// Returns the next event, and its data as JSON.
+fn next(events: &mut Events) -> Result<(Event, Value)> {
+    let event = wait(events.next())?;
+    let mut json: Value = serde_json::from_slice(events.last_line())?;
+    Ok((event, json["data"].take()))
+}
+
+fn wait<T>(call: impl Future<Output = Result<T, vatra_client::Error>>) -> Result<T> {
+    let limit = Duration::from_secs(SECONDS_MAX);
+    vatra_client::blocking::wait(async { Ok(tokio::time::timeout(limit, call).await??) })
+}
