@@ -6,6 +6,9 @@ acknowledged messages survive a power loss. Its sites are leaf nodes, each with 
 
 For throughput, all three sites import in bulk concurrently until each stores every alert. Here NATS runs with its default
 setting, which acknowledges without an fsync. Vatra has no such setting.
+
+For fan-out, many clients subscribe at the publishing site, each on its own connection. Those of NATS are JetStream push
+consumers without acknowledgements, or core subscriptions, which cannot resume.
 """
 
 import argparse
@@ -15,6 +18,8 @@ import functools
 import http.client
 import json
 import pathlib
+import resource
+import selectors
 import socket
 import statistics
 import subprocess
@@ -26,6 +31,7 @@ import time
 SITES = ["UA", "LT", "PL"]
 PER_SECOND = 50
 WARM_UP = 100
+FAN_OUT_ALERTS = 300
 WAIT_SECONDS = 30
 # Alerts per bulk request, and the number that a NATS client sends before it waits for acknowledgements.
 BULK_REQUEST = 5_000
@@ -237,6 +243,14 @@ class Vatra:
             "GET", "/api/v1/status"
         )["alerts"]
 
+    def subscribe(self, number):
+        """Returns a socket that receives the alerts of the first site."""
+        client = HttpClient(self.port + 1, self.token(0))
+        status, _ = client.send("GET", "/api/v1/stream.ndjson")
+        if status != b"200":
+            raise SystemExit(f"the node refused subscriber {number} with {status}")
+        return client.socket
+
     def follow(self, arrived):
         client = self.connect(1)
         client.send("GET", "/api/v1/stream?from=now")
@@ -259,7 +273,7 @@ class NatsClient:
         self.socket, self.lines = connect(port)
 
         # Leaf nodes forward subjects, so each client needs a unique reply subject.
-        self.inbox = b"answers.%d" % id(self)
+        self.inbox = b"answers.%d" % time.monotonic_ns()
         self.socket.sendall(
             b'CONNECT {"verbose":false,"headers":true,"no_responders":true}\r\nSUB %s 1\r\n'
             % self.inbox
@@ -397,20 +411,30 @@ class Nats:
         )
         return sum(stream["state"]["messages"] for stream in streams)
 
-    def follow(self, arrived):
-        client = NatsClient(self.port + 1)
+    def consumer(self, index, stream, subject):
+        """Returns a client at site `index` that receives the new messages of `stream` on `subject`."""
+        client = NatsClient(self.port + index)
         consumer = {
-            "deliver_subject": "arrivals",
+            "deliver_subject": subject,
             "deliver_policy": "new",
             "ack_policy": "none",
+            "mem_storage": True,
         }
-        payload = json.dumps({"stream_name": "others", "config": consumer}).encode()
-        response = client.request("$JS.API.CONSUMER.CREATE.others", payload)
+        payload = json.dumps({"stream_name": stream, "config": consumer}).encode()
+        response = client.request(f"$JS.API.CONSUMER.CREATE.{stream}", payload)
 
         if "error" in response:
             raise SystemExit(f"NATS: {response['error']}")
 
-        client.socket.sendall(b"SUB arrivals 2\r\n")
+        client.socket.sendall(f"SUB {subject} 2\r\n".encode())
+        return client
+
+    def subscribe(self, number):
+        """Returns a socket that receives the alerts of the first site."""
+        return self.consumer(0, "own", f"arrivals.{number}").socket
+
+    def follow(self, arrived):
+        client = self.consumer(1, "others", "arrivals")
 
         def read():
             while True:
@@ -419,6 +443,14 @@ class Nats:
                 arrived.setdefault(json.loads(message).get("title"), at)
 
         threading.Thread(target=read, daemon=True).start()
+
+
+class CoreNats(Nats):
+    def subscribe(self, number):
+        client = NatsClient(self.port)
+        client.socket.sendall(f"SUB alerts.{SITES[0]} 2\r\n".encode())
+        client.request("$JS.API.INFO")
+        return client.socket
 
 
 def measure(system, alerts):
@@ -490,6 +522,40 @@ def measure_bulk(system, alerts, **fields):
     }
 
 
+def measure_fan_out(system, subscribers):
+    selector = selectors.DefaultSelector()
+    for number in range(subscribers):
+        selector.register(system.subscribe(number), selectors.EVENT_READ)
+
+    def receive_until(due):
+        """Counts the alerts that arrive, by a byte that occurs once in each."""
+        count = 0
+        while (left := due - time.perf_counter()) > 0:
+            for key, _ in selector.select(left):
+                count += key.fileobj.recv(1 << 16).count(b"~")
+        return count
+
+    figures = {}
+    for severity, kind in [("moderate", "ordinary"), ("extreme", "flash")]:
+        cpu = cpu_seconds(system.processes[0])
+        missing = deliveries = FAN_OUT_ALERTS * subscribers
+        due = time.perf_counter()
+        for number in range(FAN_OUT_ALERTS):
+            system.publish(alert(number, severity, instruction="~"))
+            due += 1 / PER_SECOND
+            missing -= receive_until(due)
+
+        while missing > 0:
+            if time.perf_counter() > due + WAIT_SECONDS:
+                raise SystemExit(f"{missing} of {deliveries} deliveries are missing")
+            missing -= receive_until(time.perf_counter() + 0.1)
+
+        cpu = cpu_seconds(system.processes[0]) - cpu
+        figures[f"CPU time per delivery, {kind} alerts", "us"] = cpu / deliveries * 1e6
+
+    return figures
+
+
 def on_fresh(start, measure):
     """Returns a function that applies `measure` to a new system, which `start` creates in a temporary directory."""
 
@@ -549,12 +615,20 @@ def main():
         default=100_000,
         help="alerts per bulk import; 0 skips the bulk benchmark",
     )
+    parser.add_argument(
+        "--subscribers",
+        type=int,
+        default=1_000,
+        help="subscribers of one node; 0 skips the fan-out benchmark",
+    )
 
     args = parser.parse_args()
+    _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
 
-    def both(measure, sync):
+    def both(measure, sync, nats=Nats):
         return {
-            "NATS": on_fresh(lambda home: Nats(args.nats, home, sync), measure),
+            "NATS": on_fresh(lambda home: nats(args.nats, home, sync), measure),
             "Vatra": on_fresh(lambda home: Vatra(args.vatra, home), measure),
         }
 
@@ -564,6 +638,15 @@ def main():
             args.runs,
             both(lambda system: measure(system, args.alerts), sync="always"),
         )
+
+    if args.subscribers:
+        fan_out = functools.partial(measure_fan_out, subscribers=args.subscribers)
+        for kind, nats in [("JetStream consumers", Nats), ("core NATS", CoreNats)]:
+            compare(
+                f"{args.subscribers:,} subscribers at {PER_SECOND} alerts/s, {kind}",
+                args.runs,
+                both(fan_out, sync="always", nats=nats),
+            )
 
     if args.bulk:
         compare(
