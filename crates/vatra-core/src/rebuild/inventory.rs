@@ -191,6 +191,21 @@ impl<'a> Inventory<'a> {
                 .or_insert((row.received, row.position));
         })?;
 
+        // The backup was read first, but consumers have followed this store. What only the backup has reaches them now.
+        if !arrivals.is_empty() {
+            for (key, found) in &mut self.entries {
+                let stored = match found.place {
+                    Place::Row(stored) => stored,
+                    Place::Raw(_) => key.log,
+                };
+                match arrivals.get(&(stored, Seq(key.seq))) {
+                    Some(arrival) => (found.received, found.position) = *arrival,
+                    None if found.has_event() => found.received = self.now,
+                    None => {}
+                }
+            }
+        }
+
         let mut needs_search = source.damaged().contains(&Space::Entries);
         let snapshot = source.reader().snapshot()?;
         let mut after = None;
