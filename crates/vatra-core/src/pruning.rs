@@ -46,6 +46,8 @@ pub(crate) struct Pruning {
     /// The retention policy for which `due` was computed.
     retention: Option<Retention>,
     due: MonoMs,
+    /// The fork points of this member's logs at the previous step.
+    fork_points: Vec<(LogId, u64)>,
     scan: Option<PruneScan>,
 }
 
@@ -118,6 +120,7 @@ impl NodeCore {
             self.backlog.pruning = Pruning {
                 retention: retention.clone(),
                 due: soon,
+                fork_points: Vec::new(),
                 scan: None,
             };
         }
@@ -129,6 +132,16 @@ impl NodeCore {
             return Ok(());
         }
         if !self.is_ready_to_prune() {
+            self.backlog.pruning.due = now.mono.plus(SCAN_INTERVAL_MS_MIN);
+            return Ok(());
+        }
+
+        // Pruning names entries by sequence number, so it would also delete the other branch of a fork that turns out to
+        // begin earlier. Wait until the search for the fork point has settled.
+        let fork_points = self.own_fork_points(now);
+        if self.backlog.pruning.fork_points != fork_points {
+            self.backlog.pruning.fork_points = fork_points;
+            self.backlog.pruning.scan = None;
             self.backlog.pruning.due = now.mono.plus(SCAN_INTERVAL_MS_MIN);
             return Ok(());
         }
@@ -258,18 +271,6 @@ impl NodeCore {
             }
         }
 
-        // A peer that is ahead in one of this node's own logs may hold the branch of a clone. Pruning names entries by
-        // sequence number, so wait until both agree on the fork point.
-        for node in self.replica.reachable() {
-            let theirs = self.replica.heights_of(&node);
-            for log in &status.logs {
-                let is_ahead = theirs.get(&log.log) > Some(&log.head.height);
-                if is_ahead && log.origin == self.me.key {
-                    replicated.insert(log.log, 0);
-                }
-            }
-        }
-
         replicated
     }
 
@@ -302,6 +303,12 @@ impl NodeCore {
         }
 
         logs
+    }
+
+    fn own_fork_points(&self, now: Now) -> Vec<(LogId, u64)> {
+        let logs = self.replica.status(now).logs.into_iter();
+        let own = logs.filter(|log| log.member == self.me.member);
+        own.filter_map(|log| Some((log.log, log.forked?))).collect()
     }
 
     /// Queues a checkpoint for the changes that `scan` has selected, if there are any.
