@@ -1,5 +1,6 @@
 //! Requests, and failover between the nodes of a site.
 
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -142,6 +143,11 @@ impl Client {
     #[must_use]
     pub fn url(&self) -> &str {
         &self.nodes[self.current.load(Ordering::Relaxed)]
+    }
+
+    /// Returns a hash that tells whether another client has the same token.
+    pub(crate) fn token_hash(&self) -> u64 {
+        BuildHasherDefault::<DefaultHasher>::default().hash_one(&self.authorization)
     }
 
     /// Sends a request whose response is one JSON document.

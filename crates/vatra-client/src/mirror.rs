@@ -37,7 +37,8 @@ pub struct Mirror {
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 struct State {
-    filter: String,
+    /// The filters and a hash of the token, whose clearance also selects alerts.
+    selection: String,
     cursor: Option<String>,
     alerts: BTreeMap<RecordId, AlertView>,
     /// The alerts that the current store has not sent yet. They are removed once the stream has caught up.
@@ -47,7 +48,7 @@ struct State {
 impl Client {
     /// Opens the mirror in the file at `path`, or a new one. It connects in [`Mirror::run`] or [`Mirror::catch_up`].
     ///
-    /// The file contains the alerts in plain text. It may have been saved with other `filters`.
+    /// The file contains the alerts in plain text. It may have been saved with other `filters` or another token.
     ///
     /// # Errors
     /// Returns [`Error::File`] if the file exists and is unreadable.
@@ -61,9 +62,9 @@ impl Client {
         };
 
         let may_have_unsaved = state.cursor.is_some();
-        let filter = format!("{filters:?}");
-        if state.filter != filter {
-            state.filter = filter;
+        let selection = format!("{filters:?} {:x}", self.token_hash());
+        if state.selection != selection {
+            state.selection = selection;
             state.cursor = None;
             state.unconfirmed = state.alerts.keys().copied().collect();
         }

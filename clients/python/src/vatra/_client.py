@@ -215,7 +215,7 @@ class Site:
         except (OSError, http.client.HTTPException, Refused) as error:
             if isinstance(error, Refused) and error.status != 409:
                 raise
-            logger.warning("failed to acknowledge an event: %s", error)
+            logger.info("failed to acknowledge an event: %s", error)
             self._has_lost_ack = True
             return False
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 import json
 import os
 from collections.abc import Callable, Mapping
@@ -45,7 +46,10 @@ class Mirror:
         # An earlier process may have reported alerts that it did not save.
         self._may_have_unsaved = bool(saved)
 
-        if saved.get("filters") != self._filters:
+        # Another token may have another clearance.
+        token_hash = hashlib.sha256(site.token.encode()).hexdigest()[:16]
+        self._selection = [self._filters, token_hash]
+        if saved.get("selection") != self._selection:
             self._cursor = ""
             self._unconfirmed = set(self.alerts)
 
@@ -101,7 +105,7 @@ class Mirror:
             return
 
         state = {
-            "filters": self._filters,
+            "selection": self._selection,
             "cursor": self._cursor,
             "alerts": self.alerts,
             "unconfirmed": sorted(self._unconfirmed),
