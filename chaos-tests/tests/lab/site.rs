@@ -189,6 +189,18 @@ fn named_subscription_fails_over_and_rejects_other_tokens() -> anyhow::Result<()
     };
     let (received, events) = publish(&lab, leader, 0..4)?;
     assert_eq!(tail(&lab, leader, events)?, received);
+
+    // Acknowledgements replicate in the background.
+    let progress = |node: usize| {
+        let mut list = lab
+            .client(node)
+            .get("/api/v1/subscriptions")?
+            .expect_status(200)?;
+        anyhow::Ok(list["items"][0]["portable_cursor"].take())
+    };
+    lab.wait_until(SECONDS_MAX, "the acknowledgement", || {
+        Ok(progress(second)? == progress(leader)?)
+    })?;
     let (pending, events) = publish(&lab, second, 4..7)?;
 
     lab.node_mut(leader).kill()?;

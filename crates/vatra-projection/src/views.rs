@@ -645,7 +645,14 @@ impl Views {
                     Some(now),
                     expiry::with_expired_flag(view.canonical_bytes(), &now),
                 )?;
-                Ok(Some(StoredEvent { is_void, ..event }))
+
+                // The retracted change has since been restored.
+                let is_precaution = is_retraction && !self.is_excluded(&decoded);
+                Ok(Some(StoredEvent {
+                    is_void,
+                    is_precaution,
+                    ..event
+                }))
             }
             None if is_retraction => {
                 let retracted = Summary::from_bytes(&row.summary)

@@ -495,16 +495,16 @@ impl Site {
         }
     }
 
-    /// Adds a subscription without a quorum. Returns `false` if the name is in use or a limit has been reached.
-    pub fn put_locally(&self, name: &str, new: Box<Subscription>) -> bool {
+    /// Stores a subscription without a quorum. Returns `false` if it has left the generation `based_on`, or at a limit.
+    pub fn put_locally(&self, name: &str, based_on: u64, new: Box<Subscription>) -> bool {
         let mut state = self.read(SiteState::clone);
         let put = Command::Put {
             name: name.to_owned(),
-            based_on: state.generation(name),
+            based_on,
             new,
         };
         let scope = put.scope();
-        if state.subscriptions.contains_key(name) || state.apply(put) != Outcome::Done {
+        if state.apply(put) != Outcome::Done {
             return false;
         }
 
@@ -522,6 +522,12 @@ impl Site {
     #[must_use]
     pub fn has_siblings(&self) -> bool {
         !self.shared.host.siblings().is_empty() || self.status().members.len() > 1
+    }
+
+    /// Returns whether the site has other reading nodes, and this one is not in a majority.
+    #[must_use]
+    pub fn is_cut_off(&self) -> bool {
+        self.has_siblings() && !self.status().has_quorum
     }
 
     /// Records that the site has issued no serial number at or above `next_serials`, and the time since which its state

@@ -58,7 +58,7 @@ pub struct StoredEvent {
     pub is_notice: bool,
     /// Whether the change was later retracted. If so, only `left` events are delivered for it.
     pub is_void: bool,
-    /// Whether this retracts a record that the store never had, so that no subscriber has received it from this store.
+    /// Whether this retracts a record that the store never had, or a change that is in effect again.
     pub is_precaution: bool,
     /// The fields in which a subscriber's copy may differ from both `summary` and `earlier`.
     pub doubt: Doubt,
@@ -270,7 +270,7 @@ impl EncodedEvent {
         Some(variants.encoded(&variants.precaution, Presentation::Precaution))
     }
 
-    /// Returns whether this withdraws a record that the subscriber has probably never received. Do not show it to people.
+    /// Returns whether this withdrawal is probably unnecessary, or has been undone. Do not show it to people.
     #[must_use]
     pub fn is_precaution(&self) -> bool {
         self.is_precaution

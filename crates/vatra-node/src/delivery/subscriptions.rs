@@ -8,7 +8,7 @@ use vatra_core::StreamPoint;
 use vatra_model::{Position, WallMs};
 use vatra_sinks::Report;
 use vatra_site::{StreamPosition, Subscription, Version};
-use vatra_stream::{Cursor, KeyTag, Start};
+use vatra_stream::{Cursor, KeyTag, ResumePoint, Start};
 
 use super::Subscriptions;
 use super::connectors::{Update, not_found_error, source_name, successor};
@@ -163,7 +163,7 @@ impl Subscriptions {
         name: String,
         start: Start,
     ) -> Result<OpenedSubscription, ServiceError> {
-        let subscription = self.find_or_subscribe(caller, &name, start).await?;
+        let mut subscription = self.find_or_subscribe(caller, &name, start).await?;
         check_owner(caller, &subscription)?;
         if let Some(reason) = &subscription.paused {
             let detail = format!("subscription {name} is paused: {reason}");
@@ -172,6 +172,16 @@ impl Subscriptions {
         }
 
         let site = self.context.site().clone();
+        let has_failed_over = self.local_cursor(&subscription.place).is_none();
+        if has_failed_over && site.is_cut_off() {
+            // This node may return the consumer to older states. In the next generation, its progress overrules that of
+            // the siblings once they meet, so they send the newer states again. Any change by an operator still wins.
+            let based_on = subscription.version.generation;
+            subscription.version = Version::after(based_on, WallMs(0));
+            site.put_locally(&name, based_on, Box::new(subscription));
+            subscription = self.connectors.find(&name)?;
+        }
+
         let generation = subscription.version.generation;
         let has_siblings = site.has_siblings();
         let acknowledged = {
@@ -217,6 +227,10 @@ impl Subscriptions {
         })
     }
 
+    fn is_foreign(&self, start: &Start) -> bool {
+        matches!(start, Start::After(ResumePoint::Cursor(cursor)) if cursor.store != self.context.store_id)
+    }
+
     async fn find_or_subscribe(
         &self,
         caller: &Caller,
@@ -238,7 +252,14 @@ impl Subscriptions {
         // A client that presents a cursor has used this subscription before. Recreating it would silently lose its
         // filter and position.
         let site = self.context.site();
-        if site.status().leader.is_some() && site.group().is_some() {
+        let is_synchronised = site.status().leader.is_some() && site.group().is_some();
+
+        // A sibling without a quorum may have created the subscription.
+        let is_removed = site.read(|state| state.version(name).generation > 0);
+        if is_synchronised && site.has_siblings() && self.is_foreign(&start) && !is_removed {
+            return self.subscribe_client(caller, name, true).await;
+        }
+        if is_synchronised {
             return Err(not_found);
         }
 
@@ -444,9 +465,10 @@ impl Subscriptions {
 
         // Without a quorum, use the lowest possible version. It yields to whatever the majority creates under this name.
         let site = self.context.site();
-        let lowest = Version::after(site.read(|state| state.generation(name)), WallMs(0));
-        let is_cut_off = site.has_siblings() && !site.status().has_quorum;
-        let subscription = if is_cut_off && site.put_locally(name, new(lowest)) {
+        let based_on = site.read(|state| state.generation(name));
+        let lowest = new(Version::after(based_on, WallMs(0)));
+        let is_local = site.is_cut_off() && self.connectors.find(name).is_err();
+        let subscription = if is_local && site.put_locally(name, based_on, lowest) {
             self.connectors.find(name)?
         } else {
             self.connectors.update(name, subscribe).await?

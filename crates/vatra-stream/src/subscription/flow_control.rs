@@ -19,7 +19,7 @@ pub(super) struct AckWindow {
 }
 
 impl AckWindow {
-    fn is_full(&mut self) -> bool {
+    pub(super) fn is_full(&mut self) -> bool {
         let acknowledged = *self.acknowledged.borrow_and_update();
         while self.pending.front().is_some_and(|at| *at <= acknowledged) {
             self.pending.pop_front();

@@ -48,16 +48,19 @@ impl Subscription {
         };
         let at = self.at;
         let last = *self.shared.provider.durable().borrow();
-        let after = priority.scanned_to.max(self.scanned_to);
+
+        // Behind an acknowledgement window, even a buffered event can wait indefinitely.
+        let (sent_to, is_blocked) = match &mut self.ack_window {
+            Some(window) => (at, window.is_full()),
+            None => (self.scanned_to, false),
+        };
+        let has_backlog = is_blocked || last.0 > at.0 + BACKLOG_THRESHOLD;
+        let after = priority.scanned_to.max(sent_to);
         let has_early_event = self
             .buffer
             .front()
             .is_some_and(|event| event.position() == at);
-        if after >= last
-            || last.0 <= at.0 + BACKLOG_THRESHOLD
-            || has_early_event
-            || self.cursor_error.is_some()
-        {
+        if after >= last || !has_backlog || has_early_event || self.cursor_error.is_some() {
             return;
         }
 
@@ -100,6 +103,8 @@ impl Subscription {
             );
             if let Some(early) = self.interest.select(Arc::new(early)) {
                 priority.delivered_early.insert(position);
+                self.buffer
+                    .retain(|buffered| buffered.position() != position);
                 self.buffer.push_front(early);
             }
         }

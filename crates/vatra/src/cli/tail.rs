@@ -160,7 +160,7 @@ impl Tail<'_> {
             cursor: cursor.clone(),
         };
 
-        // A failure is harmless: unacknowledged events are redelivered, and the next acknowledgement covers them.
+        // After a failure, the next event or checkpoint tries again.
         if let Err(error) = api.call(AcknowledgeStream {
             name: SubscriptionName(name.clone()),
             body,
@@ -168,6 +168,7 @@ impl Tail<'_> {
             print::note(&format!(
                 "failed to save the cursor of subscription {name}: {error}"
             ));
+            return;
         }
 
         self.last_ack = Some((cursor.clone(), Instant::now()));
@@ -175,18 +176,21 @@ impl Tail<'_> {
 
     fn follow(&mut self, mut stream: LineStream<Event>, api: &Api) -> anyhow::Result<StreamEnd> {
         loop {
-            match wait(stream.next()) {
-                Ok(Some(event)) => self.handle_event(&event, stream.last_line())?,
+            let event = match wait(stream.next()) {
+                Ok(Some(event)) => event,
                 Ok(None) => return Ok(StreamEnd::Broken("closed by the node".to_owned())),
                 Err(Error::Unreachable { reason, .. }) => return Ok(StreamEnd::Broken(reason)),
                 Err(error @ Error::Tls { .. }) => return Ok(StreamEnd::Broken(error.to_string())),
                 Err(error) => return Err(error.into()),
-            }
+            };
+            self.handle_event(&event, stream.last_line())?;
 
-            if self
-                .last_ack
-                .as_ref()
-                .is_none_or(|(_, at)| at.elapsed() >= ACKNOWLEDGE_INTERVAL)
+            // The node sends a checkpoint when it waits for an acknowledgement.
+            if matches!(event.data, EventData::Checkpoint { .. })
+                || self
+                    .last_ack
+                    .as_ref()
+                    .is_none_or(|(_, at)| at.elapsed() >= ACKNOWLEDGE_INTERVAL)
             {
                 self.acknowledge(api);
             }
