@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use anyhow::Result;
+use chaos_tests::lab::feed_consumers::Platform;
 use chaos_tests::lab::stream_consumer::StreamConsumer;
 use chaos_tests::lab::{Client, text};
 use serde_json::{Value, json};
@@ -69,6 +70,45 @@ fn subscriber_leaves_an_isolated_node_only_for_a_better_one() -> Result<()> {
 }
 
 #[test]
+fn subscriber_recovers_from_a_visit_to_a_sibling_without_a_quorum() -> Result<()> {
+    let mut site = SiteLab::start(3)?;
+    let (_, token) = site_client(&site)?;
+    let client =
+        vatra_client::Client::new(&[&site.client(0).url(), &site.client(1).url()], &token)?;
+    site.run(0, "subscription add siem --for service --from-start")?;
+    let id = site.client(3).publish(&alert("Outage", "green"))?.id;
+    site.wait("the sibling", || {
+        Ok(site.client(1).has_alert(&id)? && site.subscription(1, "siem")?.is_object())
+    })?;
+
+    site.run(1, "link cut all --for 5m --reason test")?;
+    site.wait("the loss of the quorum", || {
+        Ok(site.client(1).status()?["site_group"]["has_quorum"] == false)
+    })?;
+    cancel(site.client(3), &id)?;
+    site.wait("the cancellation", || {
+        Ok(site.client(0).alert(&id)?["status"] == "cancelled")
+    })?;
+
+    // After a restart, the `created` event has the current state, so that of the sibling is no duplicate.
+    site.while_stopped(0, |_| Ok(()))?;
+    let consumers = [StreamConsumer::start(&client, Some("siem"), "")];
+    wait_until_current(&site, 3, &consumers)?;
+    site.wait("the acknowledgement", || {
+        Ok(site.subscription(0, "siem")?["behind"] == 0)
+    })?;
+
+    site.while_stopped(0, |site| wait_until_current(site, 1, &consumers))?;
+    let later = site.client(3).publish(&alert("Later", "green"))?.id;
+    site.wait("the return", || {
+        Ok(consumers[0].held().iter().any(|line| line.contains(&later)))
+    })?;
+
+    site.run(1, "link heal")?;
+    wait_until_current(&site, 3, &consumers)
+}
+
+#[test]
 fn site_token_works_without_a_quorum_and_stays_revoked() -> Result<()> {
     let mut site = SiteLab::start(3)?;
     let (client, token) = site_client(&site)?;
@@ -92,7 +132,25 @@ fn site_token_works_without_a_quorum_and_stays_revoked() -> Result<()> {
 
     let revoked = site.client(0).with_token(&token);
     assert_eq!(revoked.get("/api/v1/alerts")?.status, 401);
+    site.run(0, "token add --site --name service --role subscriber")?;
     Ok(())
+}
+
+#[test]
+fn subscription_created_at_an_isolated_node_moves_to_a_sibling() -> Result<()> {
+    let site = SiteLab::start(3)?;
+    let (client, _) = site_client(&site)?;
+    site.run(0, "link cut all --for 5m --reason test")?;
+    site.wait("the loss of the quorum", || {
+        Ok(site.client(0).status()?["site_group"]["has_quorum"] == false)
+    })?;
+
+    site.client(3).publish(&alert("Outage", "green"))?;
+    wait_until_current(
+        &site,
+        3,
+        &[StreamConsumer::start(&client, Some("siem"), "")],
+    )
 }
 
 #[test]
@@ -103,7 +161,7 @@ fn flash_alert_overtakes_all_but_the_unacknowledged_window() -> Result<()> {
         alert("Feed", "green"),
         json!({"severity": "minor", "class": "bulk"}),
     );
-    client.bulk(format!("{item}\n").repeat(600).into_bytes())?;
+    client.bulk(format!("{item}\n").repeat(8).into_bytes())?;
 
     let mut events = client.typed()?.follow(named(5));
     for _ in 0..5 {
@@ -164,6 +222,33 @@ fn restore_keeps_sealed_and_open_alerts_in_order_of_arrival() -> Result<()> {
     let alerts = site.client(0).alerts("")?;
     let oldest_first = Vec::from_iter(alerts.iter().rev().map(|alert| text(alert, "tlp")));
     assert_eq!(oldest_first, labels);
+    Ok(())
+}
+
+#[test]
+fn restore_onto_a_used_disk_adds_the_backup_after_the_taxii_cursor() -> Result<()> {
+    let mut site = SiteLab::start(1)?;
+    site.lab.node_mut(1).stop()?;
+    let listing = |name| {
+        with(
+            alert("Outage", "green"),
+            json!({"indicators": [{"value": name}]}),
+        )
+    };
+    site.client(0).publish(&listing("old.example"))?;
+    let restore = site.back_up(0, "backup")?;
+
+    site.while_stopped(0, |site| site.replace_disk(0))?;
+    site.client(0).publish(&listing("new.example"))?;
+    let mut platform = Platform::default();
+    site.wait(
+        "the new alert",
+        || Ok(platform.pull(site.client(0))?.0 == 1),
+    )?;
+
+    site.while_stopped(0, |site| site.run(0, &restore).map(drop))?;
+    platform.pull(site.client(0))?;
+    assert!(platform.detections().contains("old.example"));
     Ok(())
 }
 

@@ -134,11 +134,22 @@ fn add(args: AddArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit
     );
 
     // A token must be newer than an earlier revocation of its name, even if a clock was wrong.
-    let revoked = revoked_until(&access_state(target)?.revoked, &name, tlp).map(|at| at.plus(1));
+    let revocations = access_state(target)?.revoked;
+    let revoked = revoked_until(&revocations, &name, tlp).map(|at| at.plus(1));
     let token = random_token()?;
     let lock = lock_files(target.directory()?)?;
-    let (mut tokens, file) = read_tokens(target)?;
+    let (mut tokens, mut file) = read_tokens(target)?;
     file.add_to(&mut tokens)?;
+
+    // A revocation at a sibling leaves the token in this node's file.
+    if let Some(index) = tokens
+        .iter()
+        .position(|old| old.name == name && old.is_revoked(&revocations))
+        && let Some(without) = file.without(&name)
+    {
+        file = without?;
+        tokens.remove(index);
+    }
 
     tokens.extend(site_tokens::saved(dir));
     if tokens.iter().any(|other| other.name == name) {
@@ -212,9 +223,10 @@ fn token_rows(target: &Target) -> anyhow::Result<Vec<Value>> {
     let configured = tokens.len();
     file.add_to(&mut tokens)?;
 
-    for shared in site_tokens::saved(target.directory()?) {
-        if !tokens.contains(&shared) {
-            tokens.push(shared);
+    let of_site = site_tokens::saved(target.directory()?);
+    for shared in &of_site {
+        if !tokens.contains(shared) {
+            tokens.push(shared.clone());
         }
     }
 
@@ -233,6 +245,13 @@ fn token_rows(target: &Target) -> anyhow::Result<Vec<Value>> {
 
         let state = match token.expires {
             _ if token.is_revoked(&access.revoked) => "revoked",
+            _ if token.site
+                && of_site
+                    .iter()
+                    .any(|it| it.name == token.name && it != token) =>
+            {
+                "superseded"
+            }
             Some(expires) if expires <= now => "expired",
             _ => "valid",
         };
@@ -306,12 +325,12 @@ fn remove_at_site(name: &str, target: &Target, out: &mut Printer) -> anyhow::Res
 
 fn remove(args: &RemoveArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
     let name = &args.name;
+    // A token of this node comes first, and is the one to remove if a site token has the same name.
     let is_shared = || {
-        anyhow::Ok(
-            token_rows(target)?
-                .iter()
-                .any(|row| row["name"] == **name && row["file"] == SITE),
-        )
+        let first = token_rows(target)?
+            .into_iter()
+            .find(|row| row["name"] == **name);
+        anyhow::Ok(first.is_some_and(|row| row["file"] == SITE))
     };
     if args.site || is_shared()? {
         return remove_at_site(name, target, out);
