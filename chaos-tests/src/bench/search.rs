@@ -259,6 +259,8 @@ fn measure_reads(lab: &Lab, alerts: u64) -> anyhow::Result<Vec<(Figure, f64)>> {
         (Figure::Lookup, median_ms(200, look_up)? / unit_ms),
         (Figure::SearchMemory, peak_mb(lab)?),
     ];
+
+    lift_blocklist_budget(lab)?;
     let blocklist = "/feeds/indicators/domain.txt";
     let mut list = String::new();
 
@@ -284,6 +286,14 @@ fn measure_reads(lab: &Lab, alerts: u64) -> anyhow::Result<Vec<(Figure, f64)>> {
         ),
     ]);
     Ok(figures)
+}
+
+fn lift_blocklist_budget(lab: &Lab) -> anyhow::Result<()> {
+    let path = lab.node(0).dir().join("node.toml");
+    let config = std::fs::read_to_string(&path)?;
+    std::fs::write(path, config + "\n[blocklists]\nbudget_values = 0\n")?;
+
+    lab.cli(0).run(["node", "reload"])?.expect_code(0).map(drop)
 }
 
 /// Returns the median latency of `request` in milliseconds. Fails if a response has another status than `status`.

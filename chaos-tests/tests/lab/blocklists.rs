@@ -35,6 +35,43 @@ fn subscriber(lab: &Lab, node: usize, options: &str) -> Result<Client> {
     Ok(lab.client(node).with_token(&text(&added, "token")))
 }
 
+/// Replaces the `[blocklists]` section of a running node.
+fn configure(lab: &Lab, node: usize, settings: &str) -> Result<()> {
+    let path = lab.node(node).dir().join("node.toml");
+    let config = fs::read_to_string(&path)?;
+    let rest = config.split("\n[blocklists]").next().unwrap_or_default();
+    fs::write(path, format!("{rest}\n[blocklists]\n{settings}\n"))?;
+    vatra(lab, node, "node reload").map(drop)
+}
+
+fn wait_for_list(lab: &Lab, client: &Client, expected: &str) -> Result<()> {
+    lab.wait_until(SECONDS_MAX, &format!("the list {expected:?}"), || {
+        let found = values(&client.get(IP)?)?;
+        ensure!(found == expected, "it is {found:?}");
+        Ok(true)
+    })
+    .map(drop)
+}
+
+/// Waits for an attention item of `kind`, and returns its text.
+fn wait_for_item(lab: &Lab, node: usize, kind: &str) -> Result<String> {
+    let mut found = None;
+    lab.wait_until(SECONDS_MAX, kind, || {
+        let list = lab.client(node).get("/api/v1/attention")?.json();
+        let mut items = list["items"].as_array().into_iter().flatten();
+        found = items
+            .find(|item| item["kind"] == kind)
+            .map(|item| text(item, "text"));
+        Ok(found.is_some())
+    })?;
+    Ok(found.unwrap_or_default())
+}
+
+fn blocking(client: &Client, value: &str) -> Result<Value> {
+    let response = client.post("/api/v1/indicators/lookup", &json!({"values": [value]}))?;
+    Ok(response.expect_status(200)?["items"][0]["blocking"].take())
+}
+
 /// Returns the values of a plain list, separated by spaces.
 fn values(list: &HttpResponse) -> Result<String> {
     ensure!(list.status == 200, "HTTP {}: {}", list.status, list.text);
@@ -78,8 +115,8 @@ fn resolve(name: &str) -> Result<u8> {
 /// A local zone stands in for the internet: every name in `example` exists. The process ends with the PID namespace.
 fn start_unbound(lab: &Lab, url: &str) -> Result<String> {
     let dir = lab.dir().display();
-    let zone = "$TTL 0\n@ SOA localhost. hostmaster.localhost. 1 60 60 60 0\n@ NS localhost.\n\
-                * A 192.0.2.1\nhosted A 203.0.113.7\n";
+    let zone = "$TTL 60\n@ SOA localhost. hostmaster.localhost. 1 60 60 60 0\n@ NS localhost.\n\
+                * A 192.0.2.1\nhosted A 203.0.113.7\nwww.gov CNAME bad\n";
     fs::write(format!("{dir}/example.zone"), zone)?;
 
     let config = format!(
@@ -114,6 +151,7 @@ rpz:
 fn unbound_and_nftables_block_until_other_member_cancels() -> Result<()> {
     isolated(&["unbound", "unbound-control"], || {
         let lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
+        configure(&lab, LT, r#"allow = ["gov.example"]"#)?;
         let consumer = subscriber(&lab, LT, "--name edge")?;
         let url = format!(
             "{}/feeds/indicators/rpz.zone?token={}",
@@ -158,18 +196,16 @@ fn unbound_and_nftables_block_until_other_member_cancels() -> Result<()> {
                     "vatra.rpz",
                 ]))?;
 
-                let codes = [
-                    "bad.example",
-                    "www.bad.example",
-                    "hosted.example",
-                    "good.example",
-                ]
-                .map(resolve);
-                let codes = codes.into_iter().collect::<Result<Vec<u8>>>()?;
-                ensure!(
-                    codes == [code, code, code, NOERROR],
-                    "response codes {codes:?}"
-                );
+                for (name, expected) in [
+                    ("bad.example", code),
+                    ("www.bad.example", code),
+                    ("hosted.example", NOERROR),
+                    ("www.gov.example", NOERROR),
+                ] {
+                    // The second response comes from the cache, to which Unbound applies other rules.
+                    let codes = [resolve(name)?, resolve(name)?];
+                    ensure!(codes == [expected; 2], "{name}: response codes {codes:?}");
+                }
 
                 Ok(true)
             })?;
@@ -348,12 +384,7 @@ fn etag_changes_only_when_list_does() -> Result<()> {
     lt.publish(&listing("green", "unrelated.example"))?;
     assert_eq!(get_if_changed(lt, IP, &before)?.status, 304);
 
-    let config = lab.node(LT).dir().join("node.toml");
-    fs::write(
-        &config,
-        fs::read_to_string(&config)? + "\n[blocklists]\nallow = [\"203.0.113.2\"]\n",
-    )?;
-    vatra(&lab, LT, "node reload")?;
+    configure(&lab, LT, r#"allow = ["203.0.113.2"]"#)?;
     expect("203.0.113.1")?;
     assert_eq!(
         lt.get("/feeds/indicators/excluded.json")?.json()["items"][0]["reason"],
@@ -389,4 +420,174 @@ fn etag_changes_only_when_list_does() -> Result<()> {
         }
     }
     anyhow::bail!("an indicator with an end of validity was never listed")
+}
+
+#[test]
+fn own_false_positive_unblocks_a_value_and_a_publishers_only_its_listing() -> Result<()> {
+    let lab = Lab::running(&LabConfig::of(&["UA", "LT", "PL"]))?;
+    let [ua, lt, pl] = [0, 1, 2].map(|node| lab.client(node));
+    let indicators =
+        [1, 2, 3].map(|n| json!({"iid": format!("i{n}"), "value": format!("203.0.113.{n}")}));
+    let id = ua
+        .publish(&with(
+            alert("Mistakes", "green"),
+            json!({"indicators": indicators}),
+        ))?
+        .id;
+    pl.publish(&listing("green", "203.0.113.1 203.0.113.2"))?;
+    lab.wait_alert_count(2, SECONDS_MAX)?;
+
+    for (client, iid) in [(lt, "i1"), (ua, "i2"), (ua, "i3")] {
+        client.respond(
+            &id,
+            &json!({"sightings": [{"id": iid, "of": iid, "kind": "false-positive"}]}),
+        )?;
+    }
+    wait_for_list(&lab, lt, "203.0.113.2")?;
+    wait_for_list(&lab, pl, "203.0.113.1 203.0.113.2")?;
+    assert_eq!(
+        wait_for_item(&lab, UA, "false_positive")?,
+        "203[.]0[.]113[.]1"
+    );
+    assert_eq!(
+        blocking(lt, "203.0.113.1")?["reasons"],
+        json!(["false positive"])
+    );
+    assert_eq!(blocking(lt, "203.0.113.2")?["listed_by"], json!(["PL"]));
+
+    // The report stays with its value when the publisher reuses the ID or ends the alert.
+    ua.update(
+        &id,
+        &json!({"indicators": [{"iid": "i1", "value": "203.0.113.4"}]}),
+    )?;
+    wait_for_list(&lab, lt, "203.0.113.2 203.0.113.4")?;
+    ua.post(&format!("/api/v1/alerts/{id}/cancel"), &json!({}))?;
+    wait_for_list(&lab, lt, "203.0.113.2")?;
+
+    lt.respond(
+        &id,
+        &json!({"sightings": [{"id": "undo", "of": "i1", "replaces": "i1"}]}),
+    )?;
+    wait_for_list(&lab, lt, "203.0.113.1 203.0.113.2")
+}
+
+#[test]
+fn site_limits_and_selects_the_members_that_it_enforces() -> Result<()> {
+    let lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
+    let lt = lab.client(LT);
+    configure(&lab, LT, "budget_addresses = 256")?;
+    lab.client(UA).publish(&listing("amber", "192.0.2.0/24"))?;
+    let routine = with(
+        listing("green", "198.51.100.0/24 203.0.113.1"),
+        json!({"severity": "minor"}),
+    );
+    lab.client(UA).publish(&routine)?;
+
+    wait_for_list(&lab, lt, "192.0.2.0/24 203.0.113.1")?;
+    wait_for_item(&lab, LT, "over_budget")?;
+    assert_eq!(
+        blocking(lt, "198.51.100.7")?["reasons"],
+        json!(["over budget"])
+    );
+    assert_eq!(blocking(lt, "192.0.2.7")?["tlp"], "amber");
+
+    // A sealed alert has no effect on the list of a consumer that may not read it.
+    wait_for_list(
+        &lab,
+        &subscriber(&lab, LT, "--name low")?,
+        "198.51.100.0/24 203.0.113.1",
+    )?;
+
+    configure(&lab, LT, r#"members = ["LT"]"#)?;
+    wait_for_list(&lab, lt, "")
+}
+
+#[test]
+fn readdressing_does_not_list_a_false_positive_again() -> Result<()> {
+    let lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
+    let ua = lab.client(UA);
+    let indicators = json!([{"iid": "a", "value": "203.0.113.1"}, {"value": "203.0.113.2"}]);
+    let id = ua
+        .publish(&with(
+            alert("Mistake", "amber"),
+            json!({"indicators": indicators}),
+        ))?
+        .id;
+    ua.respond(
+        &id,
+        &json!({"sightings": [{"id": "s", "of": "a", "kind": "false-positive"}]}),
+    )?;
+
+    vatra(
+        &lab,
+        UA,
+        &format!("alert readdress {id} --to @all --tlp green --reason public"),
+    )?;
+    wait_for_list(&lab, &subscriber(&lab, LT, "--name low")?, "203.0.113.2")
+}
+
+#[test]
+fn invalid_warninglist_leaves_its_previous_version_in_force() -> Result<()> {
+    let mut lab = Lab::running(&LabConfig::of(&["UA"]))?;
+    lab.client(UA)
+        .publish(&listing("green", "8.8.8.8 203.0.113.1 203.0.113.2"))?;
+    let dir = lab.node(UA).dir().join("warninglists");
+    fs::create_dir(&dir)?;
+
+    let install = |entry: &str| {
+        fs::write(
+            dir.join("banks.json"),
+            json!({"name": "Banks", "type": "cidr", "list": [entry]}).to_string(),
+        )?;
+        vatra(&lab, UA, "node reload")
+    };
+    install("203.0.113.1")?;
+    wait_for_list(&lab, lab.client(UA), "203.0.113.2")?;
+    assert!(
+        install("203.0.113.999")?
+            .to_string()
+            .contains("banks.json: list[0]")
+    );
+
+    lab.node_mut(UA).kill()?;
+    lab.start(UA)?;
+    wait_for_list(&lab, lab.client(UA), "203.0.113.2")?;
+    assert!(
+        lab.client(UA)
+            .get("/api/v1/doctor")?
+            .text
+            .contains("banks.json")
+    );
+
+    fs::remove_dir_all(dir)?;
+    configure(&lab, UA, r#"warninglist_overrides = ["8.8.8.8"]"#)?;
+    wait_for_list(&lab, lab.client(UA), "8.8.8.8 203.0.113.1 203.0.113.2")
+}
+
+#[test]
+fn address_of_a_configured_peer_is_never_listed() -> Result<()> {
+    let lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
+    let certificate = lab.dir().join("lt.cert");
+    fs::write(
+        &certificate,
+        lab.cli(LT).run(["node", "show"])?.expect_code(0)?.stdout,
+    )?;
+    vatra(
+        &lab,
+        UA,
+        &format!(
+            "peer add --certificate {} --address 198.51.100.7:4100 --no-dial",
+            certificate.display()
+        ),
+    )?;
+    vatra(&lab, UA, "node reload")?;
+
+    let ua = lab.client(UA);
+    ua.publish(&listing("green", "198.51.100.0/24 198.51.100.8"))?;
+    wait_for_list(&lab, ua, "198.51.100.8")?;
+    assert_eq!(
+        blocking(ua, "198.51.100.7")?["reasons"],
+        json!(["node of the mesh"])
+    );
+    Ok(())
 }

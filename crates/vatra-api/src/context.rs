@@ -16,7 +16,6 @@ use prometheus_client::registry::Registry;
 use tokio::sync::Semaphore;
 use vatra_api_types::limits::{BODY_BYTES_MAX, BULK_LARGE_GROUPS_IN_FLIGHT};
 use vatra_api_types::{Endpoint, Problem, Query, RawRequest};
-use vatra_formats::export::blocklist::Allowlist;
 use vatra_model::pacing::Rate;
 use vatra_node::Caller;
 use vatra_node::admin::Readiness;
@@ -48,8 +47,6 @@ pub struct ApiConfig {
     /// Requests from any other foreign origin are rejected. Requests without an `Origin` header are not affected.
     pub origins: Vec<String>,
 
-    /// Values that blocklists must never cover.
-    pub allowlist: Arc<Allowlist>,
     /// Timeout for non-streaming requests. If too low, writes fail while the disk is busy.
     pub request_timeout: Duration,
     /// Timeout for receiving a request body. For bulk requests and bundle imports, the maximum idle time between
@@ -106,7 +103,7 @@ impl ApiConfig {
             access,
             access_file: Some(config.dir.join(ACCESS_FILE)),
             origins,
-            allowlist: config.allowlist.clone(),
+
             bundle_bytes_max: config.limits.bundle_bytes(),
             ..ApiConfig::default()
         }
@@ -120,7 +117,6 @@ impl Default for ApiConfig {
             access_file: None,
             origins: Vec::new(),
 
-            allowlist: Arc::default(),
             request_timeout: Duration::from_secs(30),
             body_timeout: Duration::from_secs(30),
             connections_max: 4096 + 1024,
@@ -201,7 +197,7 @@ impl Api {
                 origins: AllowedOrigins::new(origins),
                 logins: LoginCodes::default(),
                 feeds: FeedCache::default(),
-                allowlist: Mutex::new((0, config.allowlist.clone())),
+
                 bundle_bytes_max: config.bundle_bytes_max.into(),
                 pools,
                 large_groups: Semaphore::new(BULK_LARGE_GROUPS_IN_FLIGHT),
@@ -213,7 +209,7 @@ impl Api {
         }
     }
 
-    /// Applies the credentials, origins, allowlist and bundle size limit of `config`, and the node's current subscriber limit, without a
+    /// Applies the credentials, origins and bundle size limit of `config`, and the node's current subscriber limit, without a
     /// restart.
     ///
     /// Streams opened with a token that was removed or changed are closed. All other settings are ignored.
@@ -221,11 +217,6 @@ impl Api {
         let shared = &self.shared;
         shared.authenticator.configure(config.access);
         shared.origins.set(config.origins);
-
-        let mut allowlist = shared.allowlist.lock();
-        if allowlist.1 != config.allowlist {
-            *allowlist = (allowlist.0 + 1, config.allowlist);
-        }
 
         shared
             .bundle_bytes_max
@@ -286,8 +277,6 @@ pub(crate) struct ApiState {
 
     pub(crate) origins: AllowedOrigins,
     pub(crate) feeds: FeedCache,
-    /// The allowlist of the blocklists, after the number of times that it has been replaced.
-    pub(crate) allowlist: Mutex<(u64, Arc<Allowlist>)>,
 }
 
 impl ApiState {

@@ -59,7 +59,7 @@ pub(crate) async fn serve(call: Call) -> Result<Response, Problem> {
         .and_then(blocklist::Format::from_file_name)
     {
         call.node().admin().check_recovered()?;
-        return blocklists::serve(call, archive, format).await;
+        return blocklists::serve(call, realm, format).await;
     }
 
     let request = FeedRequest::parse(&call, archive, path)?;
@@ -108,11 +108,9 @@ async fn serve_records(call: Call, request: FeedRequest) -> Result<Response, Pro
     if selected.entries.len() > 1 {
         let file = CachedFile {
             generation,
-            inputs: 0,
-            valid_until: None,
+
             etag,
             tlp: selected.tlp,
-            content: None,
         };
         cache.insert(cache_key, file);
     }

@@ -5,6 +5,8 @@
 mod authorship;
 mod endings;
 
+use std::collections::BTreeSet;
+
 use vatra_model::change::{Create, Initiator, TLP};
 use vatra_model::draft::{AlertCreates, AlertDraft, AlertPatch, DraftError, SetPatch};
 use vatra_model::schema::alert_elements::TimelineEntry;
@@ -121,6 +123,20 @@ impl NodeCore {
         let mut whole = alert.clone();
         whole.inline_parts(parts);
         let mut draft = AlertDraft::from_view(whole);
+
+        // The copy has no responses, so keep what the writers have reported as false positives off the blocklists.
+        let responses = alert
+            .writers
+            .iter()
+            .filter_map(|writer| alert.responses.get(writer));
+        let reports = responses.flat_map(|response| response.false_positives());
+        let reported = BTreeSet::from_iter(reports.map(|report| report.of.as_deref()));
+        for indicator in &mut draft.indicators {
+            if reported.contains(&None) || reported.contains(&Some(indicator.iid.as_str())) {
+                indicator.to_ids = Some(false);
+            }
+        }
+
         // Drop the reasons for earlier readdressing, which were meant for the audience at that time.
         draft
             .timeline

@@ -23,6 +23,7 @@ mod text;
 mod tls;
 mod tokens;
 mod values;
+pub(crate) mod warninglists;
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -34,7 +35,7 @@ use std::sync::Arc;
 pub use vatra_core::NotAdmitted;
 use vatra_core::SealingConfig;
 use vatra_egress::allowlist::Destination;
-use vatra_formats::export::blocklist::Allowlist;
+use vatra_formats::export::blocklist;
 use vatra_model::certificate::{NodeCertificate, SignedCertificate};
 use vatra_model::charter::{CHARTER_BYTES_MAX, Charter};
 use vatra_model::schema::enums::Tlp;
@@ -92,8 +93,8 @@ pub struct NodeConfig {
     pub root_keys: Vec<PathBuf>,
     /// The destinations that sinks may deliver to, or `None` if they are not restricted.
     pub allowed_destinations: Option<Vec<Destination>>,
-    /// The values that blocklist feeds must never cover.
-    pub allowlist: Arc<Allowlist>,
+    /// Settings of the blocklist feeds.
+    pub blocklists: Arc<blocklist::Settings>,
     /// Settings for links to other nodes.
     pub mesh: MeshConfig,
     /// API listeners and access control.
@@ -136,18 +137,12 @@ pub struct ApiConfig {
 
 impl ApiConfig {
     /// Replaces the site's tokens with those in its `state`, and removes the tokens that the site has revoked.
-    ///
-    /// A token of this node hides a token of the site that has the same name.
     pub(crate) fn apply_site_state(&mut self, state: &SiteState) {
         self.revoked = state.revoked_tokens.clone();
         self.tokens
             .retain(|token| !token.site && !token.is_revoked(&self.revoked));
 
-        for token in site_tokens::valid(state) {
-            if self.tokens.iter().all(|own| own.name != token.name) {
-                self.tokens.push(token);
-            }
-        }
+        self.tokens.extend(site_tokens::valid(state));
     }
 }
 
@@ -398,6 +393,20 @@ impl NodeConfig {
             }
         }
 
+        let blocklists = file.blocklists()?;
+        for code in blocklists
+            .members
+            .iter()
+            .flatten()
+            .chain(&blocklists.budget_exempt)
+        {
+            if charter.current().member(*code).is_none() {
+                warnings.push(format!(
+                    "[blocklists] names {code}, which is not a member of the federation"
+                ));
+            }
+        }
+
         let keys = sealing::load(dir)?;
         anyhow::ensure!(
             certified.is_relay || !file.is_relay_only(),
@@ -422,7 +431,7 @@ impl NodeConfig {
             is_relay_only: certified.is_relay,
             backup_recipients: file.backup_recipients()?,
             root_keys: Vec::new(),
-            allowlist: Arc::new(file.allowlist()?),
+            blocklists: Arc::new(blocklists),
             allowed_destinations: file.allowed_destinations()?,
             mesh,
             api,

@@ -9,6 +9,8 @@
 //! `Catalog` whose names say so.
 
 mod archive;
+mod blocklist_index;
+mod blocklists;
 mod catalog;
 mod erasures;
 mod event_provider;
@@ -25,8 +27,9 @@ mod visibility;
 mod visible_records;
 
 pub use self::archive::{
-    Archive, ArchiveEntry, ArchiveQuery, Dating, EventUuids, Export, Exported, ExportedRecord,
+    Archive, ArchiveEntry, ArchiveQuery, Dating, EventUuids, Export, ExportedRecord,
 };
+pub use self::blocklists::{Blocklist, BlocklistChunks, BlocklistSnapshot};
 pub(crate) use self::catalog::Catalog;
 pub use self::events::{EventStream, StreamOptions};
 pub(crate) use self::lists::{PageItem, URGENCY_RANKS, urgency};

@@ -62,19 +62,9 @@ pub(crate) fn qualified(field: Field, term: &[u8]) -> Vec<u8> {
 pub fn sighted_indicators(alert: &AlertView) -> Vec<(MemberCode, &Sighting, &Indicator)> {
     let mut by_id = BTreeMap::<&str, Vec<_>>::new();
     for (member, response) in &alert.responses {
-        let replaced = BTreeSet::from_iter(
-            response
-                .sightings
-                .iter()
-                .filter_map(|later| later.replaces.as_ref()),
-        );
-        for sighting in response
-            .sightings
-            .iter()
-            .filter(|sighting| !replaced.contains(&sighting.id))
-        {
+        for sighting in response.current_sightings() {
             for id in sighting.of.iter() {
-                by_id.entry(id).or_default().push((*member, &**sighting));
+                by_id.entry(id).or_default().push((*member, sighting));
             }
         }
     }

@@ -54,6 +54,12 @@ impl DialAddress {
         }
     }
 
+    /// Returns the name or the IP address of the host.
+    #[must_use]
+    pub fn host(&self) -> String {
+        self.host.to_string()
+    }
+
     /// Returns the port, or `None` for a WebSocket address, whose port is usually not the node's mesh port.
     #[must_use]
     pub fn mesh_port(&self) -> Option<u16> {

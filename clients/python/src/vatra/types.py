@@ -212,6 +212,7 @@ class _SightingOptional(TypedDict, total=False):
     of: str
     replaces: str
     source: str
+    values: list[str]
     where: str
 
 

@@ -53,6 +53,10 @@ pub enum AttentionKind {
     Overdue,
     /// `member` is unreachable and does not have the current version of our alert.
     Undelivered,
+    /// `member` reports indicators of our alert as false positives.
+    FalsePositive,
+    /// `member` has exceeded its blocklist budget at this node. This is its newest alert with withheld values.
+    OverBudget,
 }
 
 /// One item of the attention list.
@@ -137,6 +141,8 @@ impl AttentionItem {
             AttentionKind::Reopened => "Alert is active despite its ending".to_owned(),
             AttentionKind::Question => format!("Message from {member}"),
             AttentionKind::Assistance => format!("{member} requests assistance"),
+            AttentionKind::FalsePositive => format!("{member} reports a false positive"),
+            AttentionKind::OverBudget => format!("{member} has exceeded its blocklist budget"),
             AttentionKind::Overdue => format!("{member} has not acknowledged"),
             AttentionKind::Undelivered if self.status.is_terminal() => {
                 format!("{member} does not know that the alert is {}", self.status)

@@ -1,14 +1,15 @@
 //! Paginated access to an alert's indicators. An alert can have thousands, and its view includes only the first ones.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use vatra_model::MemberCode;
 use vatra_model::schema::ID_CHARS_MAX;
 use vatra_model::schema::alert_elements::Indicator;
 use vatra_model::schema::enums::Tlp;
+use vatra_model::{MemberCode, WallMs};
 
 /// One page of an alert's indicators.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -25,6 +26,22 @@ pub struct IndicatorPage {
     pub total: u64,
     /// Number of indicators that have not replicated to this node yet.
     pub missing: u64,
+    /// What this node's blocklists make of each indicator, by `iid`. Empty while the node builds them.
+    pub listings: BTreeMap<String, Vec<ValueListing>>,
+}
+
+/// Whether an indicator puts one of its values on this node's blocklists. Another alert may list the same value.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct ValueListing {
+    /// The normalised value. Absent if the indicator has none that a list can contain.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub value: Option<String>,
+    /// Why it is not listed, such as `too old`. Absent if it is listed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reason: Option<String>,
+    /// The end of the listing, if it has one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub until: Option<WallMs>,
 }
 
 /// Position of an indicator within its alert. It remains valid when other indicators are added or removed.

@@ -1,6 +1,7 @@
 //! Lookup of indicator values, and their extraction from text.
 
 use std::borrow::Cow;
+use std::collections::BTreeSet;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -42,10 +43,27 @@ pub struct LookupItem {
     pub reported_by: Vec<MemberCode>,
     /// The members that have observed a matching indicator. Negative and false-positive sightings do not count.
     pub sighted_by: Vec<MemberCode>,
+    /// Whether this node blocks the value because of the matching alerts. Null while it builds its blocklists.
+    pub blocking: Option<Blocking>,
     /// Number of matching alerts.
     pub total: u64,
     /// Up to 10 matching alerts: the closest relation first, then active alerts, then the most recent.
     pub alerts: Vec<IndicatorMatch>,
+}
+
+/// Whether this node's blocklists have a value, or a domain or network that contains it.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+pub struct Blocking {
+    /// Whether they do.
+    pub blocked: bool,
+    /// The members whose alerts block it.
+    pub listed_by: BTreeSet<MemberCode>,
+    /// The clearance that a consumer needs to receive the block. Null if there is none.
+    pub tlp: Option<Tlp>,
+    /// The end of the block. Null if it has none.
+    pub until: Option<WallMs>,
+    /// Why it is not blocked, such as `too old`. Empty if it is.
+    pub reasons: BTreeSet<String>,
 }
 
 /// An alert with an indicator that is related to a value.

@@ -5,6 +5,7 @@ use vatra_api_types::routes::{ExtractIndicators, LookUpIndicators};
 use vatra_api_types::{
     ExtractedIndicator, ExtractionResult, LookupResult, Problem, RejectedIndicator,
 };
+use vatra_formats::export::blocklist::Policy;
 use vatra_formats::indicators::{self, Extraction};
 use vatra_model::schema::PATTERN_BYTES_MAX;
 use vatra_node::read::LookupQuery;
@@ -65,27 +66,35 @@ pub(crate) async fn extract(
     }
 
     let _slot = call.api.shared.pools.searches.acquire(&call.caller, 1)?;
-    let Extraction {
-        found,
-        rejected,
-        vulnerabilities,
-    } = blocking(move || Ok(indicators::extract(&body.text))).await?;
-    let indicators = found.into_iter().map(|found| ExtractedIndicator {
-        kind: found.observable.type_name().into(),
-        value: found.observable.to_string(),
-        text: found.text,
-        line: found.line as u64,
-        warning: found.warning,
-    });
+    let policy = call.reader().blocklist_policy();
+    let result = blocking(move || Ok(preview(indicators::extract(&body.text), &policy))).await?;
+    Ok(Reply::json(&result))
+}
 
-    let rejected = rejected.into_iter().map(|it| RejectedIndicator {
+/// Adds a warning to each value that is probably context, or that `policy` would not block.
+fn preview(extraction: Extraction, policy: &Policy) -> ExtractionResult {
+    let indicators = extraction.found.into_iter().map(|found| {
+        let indicator = found.indicator();
+        let reason = policy
+            .screen(&found.observable)
+            .map(|reason| reason.to_string());
+        ExtractedIndicator {
+            kind: indicator.kind.into(),
+            value: indicator.value.unwrap_or_default(),
+            text: found.text,
+            line: found.line as u64,
+            warning: reason.or(found.doubt.map(str::to_owned)),
+        }
+    });
+    let rejected = extraction.rejected.into_iter().map(|it| RejectedIndicator {
         text: it.text,
         line: it.line as u64,
         reason: it.reason,
     });
-    Ok(Reply::json(&ExtractionResult {
+
+    ExtractionResult {
         indicators: indicators.collect(),
         rejected: rejected.collect(),
-        vulnerabilities,
-    }))
+        vulnerabilities: extraction.vulnerabilities,
+    }
 }

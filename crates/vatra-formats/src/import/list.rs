@@ -3,29 +3,27 @@
 //! The external ID is `list:` and the file name, so a newer file of the same name updates the alert. A TLP label in a
 //! comment line applies to the whole file, and the strictest label of any row raises it.
 
+mod table;
+
 use std::collections::BTreeMap;
 
 use sha2::{Digest as _, Sha256};
-use vatra_model::observable::{Observable, ValueType};
 use vatra_model::schema::INDICATORS_TOTAL_MAX;
 use vatra_model::schema::alert_elements::Indicator;
 use vatra_model::schema::enums::{AlertKind, Severity};
 
 use crate::import::builder::{DraftBuilder, comment};
 use crate::import::label::{self, Label};
-use crate::import::text::single_line;
-use crate::import::{
-    Format, FormatReader, ImportDefaults, ImportProblem, Imported, ItemLocation, patterns,
-    timestamps,
-};
-use crate::indicators::hazards::has_known_suffix;
+use crate::import::text::{excerpt, single_line};
+use crate::import::{Format, FormatReader, ImportDefaults, ImportProblem, Imported, ItemLocation};
+use crate::indicators::{Extraction, extract};
 
 /// Number of leading lines that detection inspects.
 const DETECT_LINES: usize = 20;
+/// Maximum length of a line whose text is kept as the comment of its values.
+const COMMENTED_LINE_BYTES_MAX: usize = 4_096;
 /// Maximum number of characters of the file name in the external ID.
 const NAME_CHARS_MAX: usize = 120;
-/// Delimiters of a table. Of two that are equally frequent, the later one wins.
-const DELIMITERS: [u8; 3] = [b',', b';', b'\t'];
 
 /// Reader that yields the single item of a file.
 pub(crate) struct Reader<'a> {
@@ -62,17 +60,11 @@ impl FormatReader for Reader<'_> {
 impl Reader<'_> {
     fn build(&self, text: &str, id: &str, name: &str) -> Result<DraftBuilder, ImportProblem> {
         let rows = match self.format {
-            Format::Csv => table_rows(text)?,
-            _ => data_lines(text)
-                .map(list_row)
-                .take(INDICATORS_TOTAL_MAX + 1)
-                .collect(),
+            Format::Csv => table::rows(text)?,
+            _ => list_rows(text)?,
         };
         if rows.len() > INDICATORS_TOTAL_MAX {
-            let detail = format!(
-                "the file has more than the maximum of {INDICATORS_TOTAL_MAX} indicators per alert"
-            );
-            return Err(ImportProblem::new("", detail).with_remedy("split the file"));
+            return Err(too_many());
         }
 
         let decision = self.decide_label(text, &rows)?;
@@ -94,12 +86,19 @@ impl Reader<'_> {
         }
 
         for row in rows {
-            add_indicator(&mut builder, row);
+            match row.problem {
+                Some(problem) => builder.reject_indicator(&problem),
+                // The builder prefers a duplicate of the value that is for detection.
+                None if row.indicator.to_ids == Some(false) => {
+                    builder.add_observable(row.indicator)
+                }
+                None => builder.add_indicator(row.indicator),
+            }
         }
 
         // An empty or garbled download must not remove the indicators of the previous import.
         if !builder.has_indicators() {
-            let remedy = "write one indicator per line, or give the table a column named `value`";
+            let remedy = "write one indicator per line or cell";
             return Err(
                 ImportProblem::new("", "the file has no valid indicator").with_remedy(remedy)
             );
@@ -118,6 +117,11 @@ impl Reader<'_> {
             file_label.merge(row.label.clone());
         }
 
+        // A heading, a repeated value or any cell can have a label too.
+        file_label.merge(Label::from_tlp(
+            text.lines().filter_map(label::find_tlp_in_text).max(),
+        ));
+
         let decision = file_label.decide("tlp", self.defaults)?;
         if is_unlabelled {
             let unlabelled = Label::default().decide("tlp", self.defaults)?;
@@ -130,74 +134,40 @@ impl Reader<'_> {
     }
 }
 
-/// Adds the indicator of `row` to the draft, or records why it is rejected.
-fn add_indicator(builder: &mut DraftBuilder, row: Row) {
-    if let Some(time) = row.invalid_time {
-        builder.reject_indicator(&format!(
-            "validity is not a time such as 2026-01-31T00:00:00Z: {time:?}"
-        ));
-        return;
-    }
-
-    let indicator = row.indicator;
-    if indicator.kind.is_empty()
-        && let Some(value) = &indicator.value
-        && let Some(Observable::Domain(name)) = Observable::detect(value)
-        && !has_known_suffix(&name)
-    {
-        builder.reject_indicator(&format!("value has an unknown top-level domain: {name:?}"));
-        return;
-    }
-
-    builder.add_indicator(indicator);
-}
-
 /// Detects a list or table from its first lines.
 pub(super) fn detect(head: &str) -> Option<Format> {
-    let lines = || data_lines(head).take(DETECT_LINES);
-    let cells = |line: &'_ str| {
-        Vec::from_iter(
-            line.split([',', ';', '\t'])
-                .map(|cell| cell.replace('"', "")),
-        )
-    };
-    let first = cells(lines().next()?);
-    if !first.iter().any(|cell| is_value(cell))
-        && first.iter().any(|cell| Column::of(cell).has_values())
-    {
+    let lines = Vec::from_iter(
+        data_lines(head)
+            .take(DETECT_LINES)
+            .map(|line| split_comment(line).0),
+    );
+    if table::is_table(&lines) {
         return Some(Format::Csv);
     }
 
-    let listed = lines()
-        .filter(|line| {
-            list_row(line)
-                .indicator
-                .value
-                .is_some_and(|value| is_value(&value))
-        })
-        .count();
-    let tabulated = lines()
-        .filter(|line| cells(line).iter().any(|cell| is_value(cell)))
-        .count();
-
-    if listed == 0 && tabulated == 0 {
-        None
-    } else if listed >= tabulated {
-        Some(Format::List)
-    } else {
-        Some(Format::Csv)
-    }
+    let found = extract(&Vec::from_iter(data_lines(head)).join("\n")).found;
+    found
+        .iter()
+        .any(|it| it.starts_line || it.is_defanged)
+        .then_some(Format::List)
 }
 
 #[derive(Clone, Default)]
 struct Row {
     indicator: Indicator,
     label: Label,
-    /// A validity time that could not be parsed.
-    invalid_time: Option<String>,
+    /// The reason why the row is skipped.
+    problem: Option<String>,
 }
 
 impl Row {
+    fn invalid(problem: String) -> Row {
+        Row {
+            problem: Some(problem),
+            ..Row::default()
+        }
+    }
+
     fn set_comment(&mut self, text: &str) {
         self.label
             .merge(Label::from_tlp(label::find_tlp_in_text(text)));
@@ -217,7 +187,9 @@ fn is_value(text: &str) -> bool {
 fn is_comment(line: &str) -> bool {
     let line = line.trim();
     line.starts_with('#')
-        || line.starts_with("; ")
+        || line.starts_with("! ") || line.starts_with("@@")
+// A row of a table can start with an empty cell.
+|| line.strip_prefix(';').is_some_and(|rest| rest.starts_with(' ') || !rest.contains(';'))
         || line.starts_with("//")
         || label::parse_tlp_text(line).is_some()
 }
@@ -227,229 +199,79 @@ fn data_lines(text: &str) -> impl Iterator<Item = &str> {
         .filter(|line| !line.trim().is_empty() && !is_comment(line))
 }
 
-/// Parses a value with an optional comment, or a line of a hosts file.
-fn list_row(line: &str) -> Row {
+/// Splits a line into its data and its comment. The data of a line in a hosts file are its names.
+fn split_comment(line: &str) -> (&str, &str) {
+    if is_comment(line) {
+        return ("", "");
+    }
+
     let is_mark = |(at, _): &(usize, &str)| line[..*at].ends_with(char::is_whitespace);
-    let (value, rest) = line.split_at(
-        line.match_indices(['#', ';'])
-            .find(is_mark)
-            .map_or(line.len(), |(at, _)| at),
-    );
-    let value = match value.trim().split_once(char::is_whitespace) {
-        Some(("0.0.0.0" | "127.0.0.1", name)) => name,
-        _ => value,
+    let mark = line.match_indices(['#', ';']).find(is_mark);
+    let (data, comment) = line.split_at(mark.map_or(line.len(), |(at, _)| at));
+
+    let data = match data.trim().split_once(char::is_whitespace) {
+        Some(("0.0.0.0" | "127.0.0.1", names)) => names,
+        _ => data,
     };
-
-    let mut row = Row::default();
-    row.indicator.value = Some(value.trim().to_owned());
-    row.set_comment(rest.trim_start_matches(['#', ';']));
-    row
+    (data.trim(), comment.trim_start_matches(['#', ';']))
 }
 
-/// Meaning of a column of a table.
-#[derive(Clone, PartialEq)]
-enum Column {
-    Value,
-    /// Values of the type that the heading names, such as `sha256`.
-    Typed(String),
-    Type,
-    Pattern,
-    Comment,
-    ToIds,
-    FirstSeen,
-    LastSeen,
-    ValidFrom,
-    ValidUntil,
-    Tlp,
-    Ignored,
-}
-
-impl Column {
-    fn of(heading: &str) -> Column {
-        match heading
-            .to_ascii_lowercase()
-            .replace([' ', '-', '_'], "")
-            .as_str()
-        {
-            "value" | "indicator" | "indicatorvalue" | "ioc" | "iocvalue" | "observable"
-            | "hash" => Column::Value,
-            "type" | "indicatortype" | "ioctype" | "kind" => Column::Type,
-            "pattern" => Column::Pattern,
-            "comment" | "context" | "description" | "note" | "notes" => Column::Comment,
-            "toids" => Column::ToIds,
-            "firstseen" => Column::FirstSeen,
-            "lastseen" => Column::LastSeen,
-            "validfrom" => Column::ValidFrom,
-            "validuntil" | "expires" => Column::ValidUntil,
-            name if label::is_tlp_field(name) => Column::Tlp,
-            name if ValueType::of(name).is_some() => Column::Typed(name.to_owned()),
-            _ => Column::Ignored,
-        }
+/// Extracts the values of a list. The rest of a line becomes the comment of its values.
+fn list_rows(text: &str) -> Result<Vec<Row>, ImportProblem> {
+    let words =
+        data_lines(text).flat_map(|line| split_comment(line).0.split([' ', '\t', ',', ';', '|']));
+    if words
+        .filter(|word| is_value(word))
+        .nth(INDICATORS_TOTAL_MAX)
+        .is_some()
+    {
+        return Err(too_many());
     }
 
-    fn has_values(&self) -> bool {
-        matches!(self, Column::Value | Column::Typed(_))
-    }
+    let lines = Vec::from_iter(text.lines().map(split_comment));
+    let data = Vec::from_iter(lines.iter().map(|(data, _)| *data));
+    let extraction = extract(&data.join("\n"));
 
-    /// Guesses the meaning of a cell in a table without a header.
-    fn guess(cell: &str) -> Column {
-        match Column::of(cell) {
-            _ if is_value(cell) => Column::Value,
-            Column::Typed(_) => Column::Type,
-            _ if patterns::is_indicator(cell) => Column::Type,
-            _ => Column::Comment,
-        }
-    }
-}
-
-/// Reads the rows of a table, stopping once there are too many.
-fn table_rows(text: &str) -> Result<Vec<Row>, ImportProblem> {
-    let Some(first) = data_lines(text).next() else {
-        return Ok(Vec::new());
-    };
-
-    let start: usize = text
-        .split_inclusive('\n')
-        .take_while(|line| data_lines(line).next().is_none())
-        .map(str::len)
-        .sum();
-    let mut builder = csv::ReaderBuilder::new();
-    builder
-        .delimiter(detect_delimiter(first))
-        .has_headers(false)
-        .flexible(true)
-        .trim(csv::Trim::All)
-        .comment(Some(b'#'));
-    let records = builder
-        .from_reader(&text.as_bytes()[start..])
-        .into_records();
-
-    let mut header = None;
     let mut rows = Vec::new();
-    for (index, record) in records.enumerate() {
-        let record =
-            record.map_err(|error| ImportProblem::new("", format!("invalid CSV: {error}")))?;
-        if index == 0
-            && !record.iter().any(is_value)
-            && record.iter().any(|cell| Column::of(cell).has_values())
-        {
-            header = Some(Vec::from_iter(record.iter().map(Column::of)));
-        } else if let Some(columns) = &header {
-            add_rows(columns, &record, &mut rows);
-        } else {
-            add_rows(&guess_columns(&record), &record, &mut rows);
+    for rejected in extraction.rejected {
+        rows.push(Row::invalid(format!(
+            "line {}: {:?}: {}",
+            rejected.line, rejected.text, rejected.reason
+        )));
+    }
+    for found in extraction.found {
+        let (data, comment) = lines[found.line - 1];
+        let mut row = Row {
+            indicator: found.indicator(),
+            ..Row::default()
+        };
+        if data.len() + comment.len() <= COMMENTED_LINE_BYTES_MAX {
+            row.set_comment(comment);
+            row.set_comment(
+                data.strip_prefix(&found.text)
+                    .unwrap_or(data)
+                    .trim_start_matches([' ', '\t', '-', ',', ':']),
+            );
         }
+        rows.push(row);
+    }
 
-        if rows.len() > INDICATORS_TOTAL_MAX {
-            break;
+    // In prose, such a word is a file name. Alone on a line, it may be a mistyped value.
+    for (line, data) in (1..).zip(data) {
+        let is_name = data.contains('.') && !data.contains(char::is_whitespace);
+        if is_name && extract(data) == Extraction::default() {
+            rows.push(Row::invalid(format!(
+                "line {line}: {:?}: not a valid address or name",
+                excerpt(data)
+            )));
         }
     }
     Ok(rows)
 }
 
-/// Returns the delimiter that occurs most often in `line`, or a comma if none occurs.
-fn detect_delimiter(line: &str) -> u8 {
-    let most_frequent = DELIMITERS
-        .into_iter()
-        .max_by_key(|mark| line.bytes().filter(|byte| byte == mark).count());
-    match most_frequent {
-        Some(mark) if line.as_bytes().contains(&mark) => mark,
-        _ => b',',
-    }
-}
-
-/// Guesses the columns of a record in a table that has no header.
-fn guess_columns(record: &csv::StringRecord) -> Vec<Column> {
-    let mut columns = Vec::from_iter(record.iter().map(Column::guess));
-
-    // Only the first value is the indicator. Without a valid one, report the first cell that could be it.
-    let value = [Column::Value, Column::Comment]
-        .iter()
-        .find_map(|kind| columns.iter().position(|one| one == kind));
-    for (index, column) in columns.iter_mut().enumerate() {
-        if Some(index) == value {
-            *column = Column::Value;
-        } else if *column != Column::Type {
-            *column = Column::Comment;
-        }
-    }
-
-    columns
-}
-
-/// Appends the indicator in a record's value column or, if there is no such column, those in its typed columns.
-fn add_rows(columns: &[Column], record: &csv::StringRecord, rows: &mut Vec<Row>) {
-    let cells = || {
-        record
-            .iter()
-            .zip(columns)
-            .filter(|(cell, _)| !cell.is_empty())
-    };
-
-    let mut row = Row::default();
-    for (cell, column) in cells() {
-        set_cell(&mut row, column, cell);
-    }
-
-    if !columns.contains(&Column::Value) {
-        for (cell, column) in cells() {
-            let Column::Typed(kind) = column else {
-                continue;
-            };
-
-            let indicator = Indicator {
-                kind: kind.clone(),
-                value: Some(cell.to_owned()),
-                ..row.indicator.clone()
-            };
-            rows.push(Row {
-                indicator,
-                ..row.clone()
-            });
-
-            if rows.len() > INDICATORS_TOTAL_MAX {
-                return;
-            }
-        }
-    } else if row.indicator.value.is_some() || row.indicator.pattern.is_some() {
-        // Many tables have a category such as "C2" as the type. The value then determines the real one.
-        let item = &mut row.indicator;
-        if !item.has_known_type()
-            && !patterns::is_indicator(&item.kind)
-            && item.value.as_deref().is_some_and(is_value)
-        {
-            item.kind.clear();
-        }
-        rows.push(row);
-    }
-}
-
-/// Stores a non-empty `cell` in the field of `row` that its `column` names.
-fn set_cell(row: &mut Row, column: &Column, cell: &str) {
-    let item = &mut row.indicator;
-    match column {
-        Column::Value => {
-            if item.value.is_none() {
-                item.value = Some(cell.to_owned());
-            }
-        }
-        Column::Type => item.kind = Vec::from_iter(cell.split_whitespace()).join("-"),
-        Column::Pattern => item.pattern = Some(cell.to_owned()),
-        Column::ToIds => {
-            item.to_ids = Some(matches!(
-                &*cell.to_ascii_lowercase(),
-                "1" | "true" | "yes" | "y"
-            ))
-        }
-        Column::FirstSeen => item.first_seen = timestamps::parse(cell),
-        Column::LastSeen => item.last_seen = timestamps::parse(cell),
-        Column::ValidFrom | Column::ValidUntil if timestamps::parse(cell).is_none() => {
-            row.invalid_time = Some(single_line(cell, NAME_CHARS_MAX).text);
-        }
-        Column::ValidFrom => item.valid_from = timestamps::parse(cell),
-        Column::ValidUntil => item.valid_until = timestamps::parse(cell),
-        Column::Comment => row.set_comment(cell),
-        Column::Tlp => row.label.merge(Label::from_tlp_field(Some(cell))),
-        Column::Typed(_) | Column::Ignored => {}
-    }
+fn too_many() -> ImportProblem {
+    let detail = format!(
+        "the file has more than the maximum of {INDICATORS_TOTAL_MAX} indicators per alert"
+    );
+    ImportProblem::new("", detail).with_remedy("split the file")
 }

@@ -286,6 +286,10 @@ pub(crate) fn unquote(literal: &str) -> Option<String> {
         }
     }
 
+    // Some versions of MISP put a backslash before each percent sign of a URL.
+    if text.starts_with("http") {
+        text = text.replace("\\%", "%");
+    }
     (!text.is_empty()).then_some(text)
 }
 

@@ -1,19 +1,24 @@
 //! Extraction of indicators from free text, such as a report or an e-mail.
 //!
 //! Each word is refanged and split into candidates, and a real parser decides on each whole candidate. No indicator
-//! spans whitespace.
+//! spans whitespace. Pastes, lists and the cells of tables all pass through here.
 
 use core::net::IpAddr;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
+use vatra_model::schema::alert_elements::Indicator;
 
-use vatra_model::observable::{Observable, refang};
+use vatra_model::observable::{Observable, endpoint, refang};
 
-use super::hazards::{has_known_suffix, hazard, top_level};
+use super::hazards::{has_known_suffix, top_level};
 use crate::export::is_cve;
 
 /// Top-level domains that are also common file name extensions.
-const FILE_LIKE_DOMAINS: &[&str] = &["cab", "mov", "one", "ps", "py", "sh", "so", "zip"];
+const FILE_LIKE_DOMAINS: &[&str] = &["cab", "md", "mov", "one", "ps", "py", "sh", "so", "zip"];
+/// URL schemes that only name the transport to an endpoint, as in CERT-UA's `(tcp)://203[.]0.113.7:443`.
+const TRANSPORT_SCHEMES: &[&str] = &["ssl", "tcp", "tls", "udp"];
+/// Number of consecutive plain values from which they are a list of indicators, and not of references.
+const LIST_VALUES_MIN: usize = 20;
 /// Maximum number of characters of a rejected candidate that are reported.
 const REJECTED_CHARS_MAX: usize = 256;
 /// Maximum length of a defanging mark in bytes, as in `[dot]`.
@@ -30,17 +35,60 @@ pub struct Extraction {
     pub vulnerabilities: Vec<String>,
 }
 
-/// The first occurrence of a value in a text.
+/// An occurrence of a value in a text.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Found {
     /// The normalised value.
     pub observable: Observable,
+    /// The port that the text gives for a host.
+    pub port: Option<u16>,
     /// The value as written.
     pub text: String,
     /// Line number, starting at 1.
     pub line: usize,
-    /// Reason for a person to check the value, such as `private range`.
-    pub warning: Option<String>,
+    /// Why the value is probably context, and not meant to be blocked.
+    pub doubt: Option<&'static str>,
+    pub(crate) is_defanged: bool,
+    /// Whether the value continues other text, as in `Chrome/120.0.0.0` or `<random>.hoster.example`.
+    pub(crate) is_fragment: bool,
+    /// Whether it is in the prose that follows a value which starts the line.
+    is_in_remark: bool,
+    /// Whether no word precedes the value on its line.
+    pub(crate) starts_line: bool,
+}
+
+impl Found {
+    /// Returns the value as an indicator, which is context if there is a doubt.
+    #[must_use]
+    pub fn indicator(&self) -> Indicator {
+        let host = &self.observable;
+        let (kind, value) = match (host, self.port) {
+            (Observable::Domain(_), Some(port)) => ("hostname|port", format!("{host}|{port}")),
+            (Observable::Address(_), Some(port)) => ("ip-dst|port", format!("{host}|{port}")),
+            _ => (host.type_name(), host.to_string()),
+        };
+
+        Indicator {
+            kind: kind.to_owned(),
+            value: Some(value),
+            to_ids: self.doubt.map(|_| false),
+            ..Indicator::default()
+        }
+    }
+
+    /// Returns whether an author who defangs would have defanged this value if it were malicious.
+    fn is_plain_link(&self) -> bool {
+        let host = self.observable.host();
+        !self.is_defanged
+            && matches!(
+                host.as_ref().unwrap_or(&self.observable),
+                Observable::Domain(_) | Observable::Email(_)
+            )
+    }
+
+    fn is_file_like(&self) -> bool {
+        matches!(&self.observable, Observable::Domain(name) if FILE_LIKE_DOMAINS.contains(&top_level(name)))
+    }
 }
 
 /// Text that looks like an indicator but is invalid, such as `203.0.113.999`.
@@ -54,20 +102,109 @@ pub struct Rejected {
     pub reason: String,
 }
 
-/// Finds the addresses, networks, domain names, URLs, e-mail addresses, hashes and CVE ids in `text`, in one pass.
+/// Finds the addresses, networks, domain names, URLs, e-mail addresses, hashes and CVE ids in `text`.
 ///
 /// A name that is not defanged counts only if its top-level domain exists. The caller bounds the size of `text`.
 #[must_use]
 pub fn extract(text: &str) -> Extraction {
     let mut scanner = Scanner::default();
     for (line, content) in (1..).zip(text.lines()) {
+        scanner.starts_line = true;
+        scanner.has_leading_value = false;
+        scanner.is_in_remark = false;
         for written in content
             .split(|c: char| c.is_whitespace() || c.is_control() || "<>\"`|«»“”„".contains(c))
         {
+            let count = scanner.result.found.len();
             scanner.scan(&Word::new(written, line));
+            if scanner.result.found.len() == count && written.contains(char::is_alphabetic) {
+                scanner.is_in_remark |= scanner.has_leading_value;
+            }
+            scanner.starts_line &= !written.contains(char::is_alphabetic);
         }
     }
-    scanner.result
+
+    let mut result = scanner.result;
+    mark_context(&mut result.found);
+    result.found = distinct(result.found);
+    result
+}
+
+/// Marks the plain links and file names that accompany the indicators.
+///
+/// Values that start consecutive lines form a list. Its plain entries are indicators like their neighbours.
+fn mark_context(found: &mut [Found]) {
+    let text_defangs = found.iter().any(|it| it.is_defanged);
+    let (mut listed, inline): (Vec<_>, Vec<_>) = found.iter_mut().partition(|it| it.starts_line);
+
+    let mark = |value: &mut Found, is_listed: bool, is_among_names: bool| {
+        if !value.is_plain_link() {
+            return;
+        }
+        if value.is_file_like() && (text_defangs || !is_among_names) {
+            value.doubt = Some("looks like a file name");
+        } else if text_defangs && !is_listed {
+            value.doubt = Some("not defanged, unlike other values");
+        } else if value.is_in_remark {
+            value.doubt = Some("in a remark on another value");
+        }
+    };
+
+    for value in inline {
+        mark(value, false, false);
+    }
+    for list in listed.chunk_by_mut(|one, next| next.line == one.line + 1) {
+        let is_listed = list.len() >= LIST_VALUES_MIN || list.iter().any(|it| it.is_defanged);
+        let is_among_names = list
+            .iter()
+            .any(|it| it.is_plain_link() && !it.is_file_like());
+        for value in list {
+            mark(value, is_listed, is_among_names);
+        }
+    }
+}
+
+/// Keeps one occurrence of each value: the first without a doubt, if there is one.
+fn distinct(occurrences: Vec<Found>) -> Vec<Found> {
+    let mut indexes = BTreeMap::new();
+    let mut kept: Vec<Found> = Vec::new();
+    for found in occurrences {
+        let index = *indexes
+            .entry((found.observable.clone(), found.port))
+            .or_insert(kept.len());
+        match kept.get_mut(index) {
+            Some(first) if first.doubt.is_some() && found.doubt.is_none() => *first = found,
+            Some(_) => {}
+            None => kept.push(found),
+        }
+    }
+    kept
+}
+
+/// Returns the meaning and the length of the typographic form that starts `text`, if there is one.
+fn typography(text: &str) -> Option<(&'static str, usize)> {
+    if text.starts_with(r"\[.\]") {
+        return Some((".", r"\[.\]".len()));
+    }
+
+    match text.chars().next()? {
+        c @ ('\u{2010}' | '\u{2011}') => Some(("-", c.len_utf8())),
+        c @ ('\u{ad}' | '\u{200b}'..='\u{200f}' | '\u{2060}' | '\u{feff}') => {
+            Some(("", c.len_utf8()))
+        }
+        _ => None,
+    }
+}
+
+/// Returns the scheme if `text` starts with one in brackets, as in `(tcp)://`.
+fn bracketed_scheme(text: &str) -> Option<&str> {
+    let rest = text.strip_prefix(['(', '['])?;
+    let (scheme, rest) = rest.split_at(rest.find(|c: char| !c.is_ascii_alphanumeric())?);
+    let rest = rest.strip_prefix([')', ']'])?;
+    ["://", "[:]//", "[://]"]
+        .iter()
+        .any(|mark| rest.starts_with(mark))
+        .then_some(scheme)
 }
 
 /// A word of the text, with its bracketed marks undone.
@@ -85,6 +222,20 @@ impl<'a> Word<'a> {
         let mut offsets = Vec::new();
         let mut at = 0;
         while let Some(c) = written[at..].chars().next() {
+            // Word processors insert invisible characters and their own hyphens, and Markdown escapes brackets.
+            if let Some((text, length)) = typography(&written[at..]) {
+                plain.push_str(text);
+                offsets.resize(plain.len(), at);
+                at += length;
+                continue;
+            }
+            if let Some(scheme) = bracketed_scheme(&written[at..]) {
+                plain.push_str(scheme);
+                offsets.resize(plain.len(), at);
+                at += scheme.len() + "()".len();
+                continue;
+            }
+
             let closing = written[at..]
                 .bytes()
                 .take(MARK_BYTES_MAX)
@@ -118,7 +269,10 @@ impl<'a> Word<'a> {
     }
 
     fn is_defanged(&self, span: &Range<usize>) -> bool {
-        self.written(span) != &self.plain[span.clone()]
+        let written = self.written(span);
+        written != refang(written)
+            || written.contains(r"\[.")
+            || bracketed_scheme(written).is_some()
     }
 
     /// Removes `punctuation` from both ends of a span.
@@ -133,13 +287,19 @@ impl<'a> Word<'a> {
         let rest = &self.plain[start..];
         let mut depth = 0;
         let mut has_path = false;
-        let length = rest.find(|c| {
+        let end = rest.char_indices().find(|&(at, c)| {
             depth += i64::from("([{".contains(c)) - i64::from(")]}".contains(c));
             has_path |= "/?#".contains(c);
-            depth < 0 || (!has_path && ",;".contains(c))
+            let precedes_url = || {
+                rest[at + 1..]
+                    .trim_start_matches(|c: char| c.is_ascii_alphabetic())
+                    .starts_with("://")
+            };
+            depth < 0 || (",;".contains(c) && (!has_path || precedes_url()))
         });
+
         start
-            + rest[..length.unwrap_or(rest.len())]
+            + rest[..end.map_or(rest.len(), |(at, _)| at)]
                 .trim_end_matches(['.', ',', ';', ':', '!', '?', '\'', '*', '’'])
                 .len()
     }
@@ -161,7 +321,12 @@ impl<'a> Word<'a> {
 #[derive(Default)]
 struct Scanner {
     result: Extraction,
-    values: BTreeSet<Observable>,
+    /// Whether the current line has had no word or value yet.
+    starts_line: bool,
+    /// Whether a value has started the current line.
+    has_leading_value: bool,
+    /// Whether prose has followed that value.
+    is_in_remark: bool,
     /// Rejected candidates and CVE ids that have been reported.
     others: BTreeSet<String>,
 }
@@ -189,7 +354,21 @@ impl Scanner {
                 + before
                     .trim_end_matches(|c: char| c.is_ascii_alphanumeric())
                     .len();
-            return self.add_whole(word, scheme..word.url_end(run.end + 2), "not a valid URL");
+            self.add_candidate(word, word.trim(run.start..scheme, &['.', '-', '_', ':']));
+
+            let end = word.url_end(run.end + 2);
+            let name = word.plain[scheme..run.end - 1].to_ascii_lowercase();
+            let authority = word.plain[run.end + 2..end].trim_end_matches('/');
+            if TRANSPORT_SCHEMES.contains(&name.as_str()) && !authority.contains('/') {
+                let parsed = endpoint(authority).map(|(host, port)| (host, Some(port)));
+                if let Some((host, port)) =
+                    parsed.or_else(|| Some((Observable::detect(authority)?, None)))
+                {
+                    self.accept(word, &(scheme..end), host, port);
+                    return end;
+                }
+            }
+            return self.add_whole(word, scheme..end, "not a valid URL");
         }
 
         let mut span = word.trim(run.clone(), &['.', '-', '_', '+', '@']);
@@ -270,8 +449,7 @@ impl Scanner {
             if let Some(host) = word.value(&first)
                 && let Ok(port) = after.parse::<u16>()
             {
-                let note = format!("reported only with port {port}");
-                self.accept(word, &span, host, Some(note));
+                self.accept(word, &span, host, Some(port));
             } else {
                 self.add_candidate(word, first);
                 self.add_candidate(word, second);
@@ -280,7 +458,24 @@ impl Scanner {
             return;
         }
 
-        if let Some(reason) = malformed_reason(text) {
+        // A label can adjoin an address, and a WebDAV path has `host@80` or `host@SSL`.
+        let first = text.split(['-', '_', '@', ':']).next().unwrap_or_default();
+        let last = text.rsplit(['-', '_', '@', ':']).next().unwrap_or_default();
+        let is_address = |text: &str| text.parse::<IpAddr>().is_ok();
+        let is_range = text.contains('-')
+            && is_address(first)
+            && last.starts_with(|c: char| c.is_ascii_digit());
+        let is_port = |text: &str| text.eq_ignore_ascii_case("ssl") || text.parse::<u16>().is_ok();
+
+        if let Some((host, _)) = text.split_once('@')
+            && is_port(last)
+        {
+            self.add_candidate(word, span.start..span.start + host.len());
+        } else if is_address(first) && !is_range {
+            self.add_candidate(word, span.start..span.start + first.len());
+        } else if is_address(last) && !is_range && word.is_defanged(&span) {
+            self.add_candidate(word, span.end - last.len()..span.end);
+        } else if let Some(reason) = malformed_reason(text) {
             self.reject(word, &span, reason);
         } else if word.is_defanged(&span) {
             self.reject(word, &span, "not a valid address or name");
@@ -292,26 +487,37 @@ impl Scanner {
         word: &Word<'_>,
         span: &Range<usize>,
         observable: Observable,
-        note: Option<String>,
+        port: Option<u16>,
     ) {
-        if !self.values.insert(observable.clone()) {
-            return;
-        }
+        let before = &word.plain[..span.start];
+        let is_defanged = word.is_defanged(span);
+        let starts_line =
+            std::mem::take(&mut self.starts_line) && !before.contains(char::is_alphabetic);
+        self.has_leading_value |= starts_line;
 
-        let warning = if let Some(hazard) = hazard(&observable) {
-            Some(hazard.to_owned())
-        } else if note.is_some() {
-            note
-        } else if let Observable::Domain(name) = &observable {
-            domain_doubt(name, word, span).map(str::to_owned)
-        } else {
-            None
+        // A wildcard for a whole label, or a dot that starts a line, stands for the domain itself.
+        let is_whole_domain = before == "*." || (starts_line && before == ".");
+        let is_suffix = before.ends_with(['.', '@']) && !is_whole_domain;
+        let is_version = !is_defanged
+            && before
+                .strip_suffix('/')
+                .is_some_and(|name| name.ends_with(char::is_alphanumeric));
+        let is_fragment = match observable {
+            Observable::Domain(_) => is_suffix || is_version,
+            Observable::Address(_) => is_version,
+            _ => false,
         };
+
         self.result.found.push(Found {
             observable,
+            port,
             text: word.written(span).to_owned(),
             line: word.line,
-            warning,
+            doubt: is_fragment.then_some("part of a longer name"),
+            is_defanged,
+            is_fragment,
+            is_in_remark: self.is_in_remark,
+            starts_line,
         });
     }
 
@@ -358,18 +564,6 @@ fn malformed_reason(text: &str) -> Option<&'static str> {
         && text.contains(char::is_alphabetic)
     {
         Some("no supported hash has this length")
-    } else {
-        None
-    }
-}
-
-/// Returns why the domain `name`, found at `span` of `word`, may not be meant as an indicator.
-fn domain_doubt(name: &str, word: &Word<'_>, span: &Range<usize>) -> Option<&'static str> {
-    let suffix_type = psl::suffix(name.as_bytes()).and_then(|suffix| suffix.typ());
-    if suffix_type == Some(psl::Type::Private) {
-        Some("site on a shared hosting domain")
-    } else if FILE_LIKE_DOMAINS.contains(&top_level(name)) && !word.is_defanged(span) {
-        Some("looks like a file name")
     } else {
         None
     }
@@ -451,22 +645,51 @@ mod tests {
     }
 
     #[test]
-    fn doubtful_values_have_warnings() {
-        for (text, warning) in [
-            ("10.1.2.3", Some("private range")),
-            ("10.1.0.0/16", Some("private range")),
-            ("0.0.0.0/0", Some("very wide prefix")),
-            ("http://127.0.0.1/a", Some("loopback range")),
-            ("gov.ua", Some("public suffix")),
-            ("github.io", Some("public suffix")),
-            ("x.github.io", Some("site on a shared hosting domain")),
-            ("x.duckdns.org", Some("site on a shared hosting domain")),
-            ("invoice.zip", Some("looks like a file name")),
-            ("203.0.113.9:443", Some("reported only with port 443")),
-            ("203.0.113.9", None),
-            ("bad.example", None),
+    fn only_values_that_the_author_means_are_for_detection() {
+        for (text, expected) in [
+            ("C2 x.duckdns.org drops invoice.zip", "x.duckdns.org"),
+            (
+                "ASP.NET drops update.pl from bad[.]example and 203.0.113.9",
+                "bad.example 203.0.113.9",
+            ),
+            (
+                "see bad.example or hxxp://b.example/, C2 bad[.]example",
+                "bad.example http://b.example/",
+            ),
+            (
+                "a[.]example\nb.example\nrun.sh\n\nhttps://vendor.example/blog",
+                "a.example b.example",
+            ),
+            ("a.example\nbad.sh", "a.example bad.sh"),
+            ("a.example - imitates bank.example", "a.example"),
+            (
+                "bad\u{2011}bank[.]example ev\u{200b}il\\[.\\]example",
+                "bad-bank.example evil.example",
+            ),
+            (
+                "x-*.host[.]example @isp[.]example *.a[.]example",
+                "a.example",
+            ),
+            ("Chrome/120.0.0.0 runs Win32/Agent.BY", ""),
+            (
+                "(tcp)://203[.]0.113.7:8443 (wss)://a[.]example/x",
+                "203.0.113.7|8443 wss://a.example/x",
+            ),
+            (
+                r"\\a[.]example@SSL\x 203.0.113.1-scanner C2-203.0.113[.]2",
+                "a.example 203.0.113.1 203.0.113.2",
+            ),
+            (
+                "http://a.example/x,http://b.example/y",
+                "http://a.example/x http://b.example/y",
+            ),
         ] {
-            assert_eq!(extract(text).found[0].warning.as_deref(), warning, "{text}");
+            let found = extract(text)
+                .found
+                .into_iter()
+                .filter(|found| found.doubt.is_none());
+            let values = Vec::from_iter(found.filter_map(|found| found.indicator().value));
+            assert_eq!(values.join(" "), expected, "{text}");
         }
     }
 
@@ -500,7 +723,7 @@ mod tests {
     proptest! {
         #[test]
         fn reported_text_is_in_the_input(
-            text in r"([\[\]().:/@, -]|\[\.\]|\[://\]|://|hxxp|a\.com|1\.2\.3\.4|ї|\PC){0,24}",
+            text in r"([\[\]().:/@, -]|\[\.\]|\[://\]|://|\(tcp\)|hxxp|a\.com|1\.2\.3\.4|ї|\PC){0,24}",
         ) {
             let result = extract(&text);
             prop_assert!(result.found.iter().all(|found| text.contains(&found.text)));

@@ -101,13 +101,9 @@ pub(crate) fn hazard(value: &Observable) -> Option<&'static str> {
                 || PROVIDER_DOMAINS.contains(&name.as_str());
             covers_suffix.then_some("public suffix")
         }
-        Observable::Url(url) => {
-            // A page can be served directly from a public suffix, such as that of a storage service.
-            let is_page = url
-                .splitn(4, '/')
-                .nth(3)
-                .is_some_and(|path| !path.is_empty());
-            hazard(&value.host()?).filter(|reason| !is_page || *reason != "public suffix")
+        // A page can be served directly from a public suffix, such as that of a storage service.
+        Observable::Url(_) => {
+            hazard(&value.host()?).filter(|reason| !is_page(value) || *reason != "public suffix")
         }
         Observable::Hash(algorithm, hash) => {
             let of_empty_file = match algorithm {
@@ -122,6 +118,16 @@ pub(crate) fn hazard(value: &Observable) -> Option<&'static str> {
         }
         Observable::Email(_) | Observable::FileName(_) => None,
     }
+}
+
+/// Returns whether `value` is a URL with a path or a query, as opposed to the root of a site.
+pub(crate) fn is_page(value: &Observable) -> bool {
+    let Observable::Url(url) = value else {
+        return false;
+    };
+    url.splitn(4, '/')
+        .nth(3)
+        .is_some_and(|path| !path.is_empty() && !path.starts_with('#'))
 }
 
 /// Returns the last label of a domain name.

@@ -7,8 +7,8 @@ use vatra_model::observable::{Observable, ValueType};
 pub(crate) struct Pattern<'a> {
     /// Comparisons with `=` or `IN` that are not negated.
     pub(crate) equalities: Vec<Equality<'a>>,
-    /// Whether the pattern consists only of these comparisons joined by `OR`, so that each one alone is a match.
-    pub(crate) is_disjunction: bool,
+    /// Whether one of these values alone does not identify what the pattern describes.
+    pub(crate) has_conditions: bool,
 }
 
 /// A comparison of an object path with a string.
@@ -24,7 +24,8 @@ impl Equality<'_> {
         match self.path.split_once(':')? {
             ("file", "name") => Some(ValueType::FileName),
             ("file", hash) => ValueType::of(hash.strip_prefix("hashes.")?.trim_matches('\'')),
-            ("network-traffic", "src_ref.value" | "dst_ref.value") => {
+            ("network-traffic", "src_ref.value" | "dst_ref.value")
+            | ("domain-name", "resolves_to_refs[*].value") => {
                 Observable::detect(&self.value).map(|value| value.value_type())
             }
             (object, "value") => ValueType::of(object),
@@ -44,36 +45,73 @@ impl Equality<'_> {
     }
 }
 
-/// Reads a pattern in linear time. Syntax that is invalid or not understood clears `is_disjunction`.
+/// Reads a pattern in linear time. Syntax that is invalid or not understood sets `has_conditions`.
 pub(crate) fn parse(text: &str) -> Pattern<'_> {
     let tokens =
         Vec::from_iter(tokens(text).filter(|token| !matches!(*token, "[" | "]" | "(" | ")" | ",")));
+    let is_flow = [
+        "AND",
+        "network-traffic:src_ref.value",
+        "network-traffic:dst_ref.value",
+    ]
+    .iter()
+    .all(|token| tokens.contains(token));
     let mut pattern = Pattern {
         equalities: Vec::new(),
-        is_disjunction: true,
+        has_conditions: is_flow || tokens.contains(&"FOLLOWEDBY"),
     };
+
     for alternative in tokens.split(|token| *token == "OR") {
+        let mut paths = Vec::new();
         for comparison in alternative.split(|token| matches!(*token, "AND" | "FOLLOWEDBY")) {
-            let [path, "=" | "IN", operands @ ..] = comparison else {
-                pattern.is_disjunction = false;
+            let [path, "=" | "IN" | "ISSUBSET", operands @ ..] = comparison else {
+                pattern.has_conditions = true;
                 continue;
             };
 
-            let before = pattern.equalities.len();
-            let values = operands
-                .iter()
-                .map_while(|operand| crate::import::patterns::unquote(operand));
-            pattern
-                .equalities
-                .extend(values.map(|value| Equality { path, value }));
-
-            let is_whole = comparison.len() == alternative.len()
-                && pattern.equalities.len() - before == operands.len();
-            pattern.is_disjunction &= is_whole;
+            paths.push(*path);
+            for operand in operands {
+                if let Some(value) = crate::import::patterns::unquote(operand) {
+                    pattern.equalities.push(Equality { path, value });
+                } else if operand.parse::<u64>().is_err() {
+                    pattern.has_conditions = true;
+                    break;
+                }
+            }
         }
+        pattern.has_conditions |= paths.len() > 1 && !describe_one_object(&paths);
     }
 
     pattern
+}
+
+/// Returns whether a conjunction over `paths` only describes one file, endpoint or URL, as MISP writes its attributes.
+fn describe_one_object(paths: &[&str]) -> bool {
+    if paths.iter().all(|path| path.starts_with("file:")) {
+        return true;
+    }
+
+    let mut identifiers = 0;
+    for path in paths {
+        match path.split_once(':').unwrap_or_default() {
+            ("domain-name" | "url" | "ipv4-addr" | "ipv6-addr", "value")
+            | ("network-traffic", "src_ref.value" | "dst_ref.value") => identifiers += 1,
+            (
+                "network-traffic",
+                "src_ref.type" | "dst_ref.type" | "src_port" | "dst_port" | "protocols[*]"
+                | "protocols[0]",
+            )
+            | ("domain-name", "resolves_to_refs[*].value") => {}
+            (_, property) if property.starts_with("x_misp_") => {}
+            _ => return false,
+        }
+    }
+
+    // MISP's `ip-port` object gives both the address and the name of one endpoint.
+    identifiers <= 1
+        || paths
+            .iter()
+            .all(|path| path.starts_with("network-traffic:"))
 }
 
 /// Returns the indicator type and value for a conjunction that describes one file by its name, size and hashes.

@@ -75,6 +75,53 @@ fn file_becomes_one_alert() {
 }
 
 #[test]
+fn content_decides_what_a_list_or_table_blocks() {
+    for (text, expected) in [
+        (
+            "Indicator,Data,Note\nip,203.0.113.1,C2\nurl,a.example,see https://vendor.example/\nfile_name,update.pl,\nDescription,https://vendor.example/a,\n",
+            "domain a.example, filename update.pl, ipv4-addr 203.0.113.1",
+        ),
+        (
+            "Start\tEnd\tAttacks\tcontact\n198.51.100.0\t198.51.100.255\t7\tabuse@isp.example\n",
+            "ipv4-addr 198.51.100.0/24",
+        ),
+        (
+            "# id,url,reporter\n\"1\", \"http://a.example/x\", \"cert.example\"\n",
+            "url http://a.example/x",
+        ),
+        (
+            "192.0.2.0\t192.0.2.255\t24\t70\tisp.example\n",
+            "ipv4-addr 192.0.2.0/24",
+        ),
+        (
+            "Reported URL,victim\nhttp://a.example/x,bank.example\n,clinic[.]example\n",
+            "url http://a.example/x",
+        ),
+        (
+            "Command and Control,Family\na[.]example,x\n",
+            "domain a.example",
+        ),
+        ("domain,seen\n203.0.113.1,today\n", "ipv4-addr 203.0.113.1"),
+        (
+            "1,http://a.example/x,203.0.113.1,https://feed.example/1\n",
+            "ipv4-addr 203.0.113.1, url http://a.example/x",
+        ),
+        (
+            "Network IOCs\n\na[.]example (C2)\nLoaded from 203.0.113.1 by run.py\nSee vendor.example\n",
+            "domain a.example, ipv4-addr 203.0.113.1",
+        ),
+    ] {
+        let format = detect(text.as_bytes(), "input").expect(text);
+        let mut draft = drafts(text.as_bytes(), format, &named("input")).remove(0);
+        draft.indicators.retain_mut(|indicator| {
+            indicator.comment = None;
+            indicator.to_ids != Some(false)
+        });
+        assert_eq!(describe(&draft).join(", "), expected);
+    }
+}
+
+#[test]
 fn invalid_values_are_counted_and_named() {
     let text = b"203.0.113.999\nbad.example\nloader.pdb\n";
     let [item] = &all(text, Format::List, &named("a"))[..] else {

@@ -369,7 +369,7 @@ impl ResponseDraft {
         let new: Vec<Sighting> = self
             .sightings
             .into_iter()
-            .filter(|sighting| existing.iter().all(|known| **known != *sighting))
+            .filter(|sighting| !existing.iter().any(|known| sighting.repeats(known)))
             .collect();
         check::count("sightings", existing.len() + new.len(), SIGHTINGS_MAX)?;
         ops.elements("sightings", &new)?;

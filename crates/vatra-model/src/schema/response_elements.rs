@@ -7,8 +7,8 @@ use crate::ids::MemberCode;
 use crate::schema::alert_elements::{Element, Keyed, check_time_order};
 use crate::schema::check::{self, CheckResult, DraftError};
 use crate::schema::enums::{Outlook, Sector, Severity, SightingKind};
-use crate::schema::string_schemas::{Id, Language, Line, Note, Url};
-use crate::schema::{NOTE_BYTES_MAX, SIGHTING_COUNT_MAX};
+use crate::schema::string_schemas::{Id, Language, Line, Note, Text, Url};
+use crate::schema::{ELEMENTS_MAX, NOTE_BYTES_MAX, PATTERN_BYTES_MAX, SIGHTING_COUNT_MAX};
 use crate::time::WallMs;
 
 /// Confirmation that a person has taken note of an alert. Delivery to nodes is tracked separately.
@@ -187,6 +187,11 @@ pub struct Sighting {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Line")]
     pub source: Option<String>,
+    /// The values that a false positive is about. The node sets them from the indicator `of`, so that the report keeps its
+    /// meaning if the indicator is changed or removed.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(with = "Vec<Text<PATTERN_BYTES_MAX>>", length(max = ELEMENTS_MAX))]
+    pub values: Vec<String>,
     /// Identifier of the sighting that this one corrects.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Id")]
@@ -202,6 +207,16 @@ impl Sighting {
             Some(SightingKind::NotSeen | SightingKind::FalsePositive)
         ) && self.count != Some(0)
     }
+
+    /// Returns whether this is `known` again. Its `values` may differ, because the indicator may have changed since.
+    pub(crate) fn repeats(&self, known: &Sighting) -> bool {
+        self.id == known.id
+            && *known
+                == Sighting {
+                    values: known.values.clone(),
+                    ..self.clone()
+                }
+    }
 }
 
 impl Element for Sighting {
@@ -214,6 +229,7 @@ impl Element for Sighting {
         "count",
         "where",
         "source",
+        "values",
         "replaces",
     ];
 
@@ -223,6 +239,9 @@ impl Element for Sighting {
         check::optional(&self.location, |text| check::line("where", text))?;
         check::optional(&self.source, |text| check::line("source", text))?;
         check::optional(&self.replaces, |text| check::id("replaces", text))?;
+        check::each_up_to("values", &self.values, ELEMENTS_MAX, |value| {
+            check::text("", value, PATTERN_BYTES_MAX)
+        })?;
         if let Some(count) = &self.count {
             check::number("count", count, &0, &SIGHTING_COUNT_MAX)?;
         }

@@ -20,7 +20,7 @@ use crate::schema::alert_elements::{
 use crate::schema::area::Area;
 use crate::schema::enums::{
     Action, Agreement, AlertKind, AlertStatus, Assessment, Assistance, Certainty, Handling, Sector,
-    Severity, Tlp, Urgency,
+    Severity, SightingKind, Tlp, Urgency,
 };
 use crate::schema::response_elements::{
     Acknowledgement, Advisory, Answered, Comment, Impact, Sighting,
@@ -462,6 +462,25 @@ pub struct ResponseView {
     /// Unresolved concurrent values, by field. The value that is shown comes first.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub conflicts: Conflicts,
+}
+
+impl ResponseView {
+    /// Returns the sightings that no later one replaces.
+    pub fn current_sightings(&self) -> impl Iterator<Item = &Sighting> {
+        let replaced = BTreeSet::from_iter(
+            self.sightings
+                .iter()
+                .filter_map(|later| later.replaces.as_ref()),
+        );
+        let all = self.sightings.iter().map(|sighting| &**sighting);
+        all.filter(move |sighting| !replaced.contains(&sighting.id))
+    }
+
+    /// Returns the current reports of false positives.
+    pub fn false_positives(&self) -> impl Iterator<Item = &Sighting> {
+        self.current_sightings()
+            .filter(|sighting| sighting.kind == Some(SightingKind::FalsePositive))
+    }
 }
 
 /// Adds the `record` tag to the schema of an alert.

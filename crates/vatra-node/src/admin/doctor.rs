@@ -145,7 +145,7 @@ impl Admin {
             site_state_lost_at: self.site_state_lost_at(),
             defers_serials: !site.read(|state| state.knows_serials),
             cuts: self.active_drills(),
-            warnings: config.warnings.clone(),
+            warnings: [config.warnings.clone(), self.catalog.blocklists.warnings()].concat(),
             unapplied: Ok(Vec::new()),
             hlc_time: self.driver.state.borrow().hlc.wall(),
             contacts: Vec::new(),

@@ -11,6 +11,7 @@ use vatra_replica::Input;
 use vatra_store::replace_file;
 
 use crate::config::directory::lock_files;
+use crate::config::layout::WARNINGLISTS_DIR;
 use crate::config::{NodeConfig, read_charter, site_tokens};
 use crate::read::Catalog;
 use crate::runtime::driver::{DriverHandle, DriverInput};
@@ -118,7 +119,17 @@ impl Reloader {
                 "fix the configuration and reload again; the node is still using the previous one",
             )
         })?;
-        Ok(self.apply(self.with_site_tokens(newer)))
+
+        let mut result = self.apply(self.with_site_tokens(newer));
+
+        let catalog = self.catalog.clone();
+        let has_changed =
+            tokio::task::spawn_blocking(move || catalog.blocklists.reload_warninglists()).await;
+        if has_changed.unwrap_or_default() {
+            result.changed.push(WARNINGLISTS_DIR.to_owned());
+        }
+        result.warnings.extend(self.catalog.blocklists.warnings());
+        Ok(result)
     }
 
     fn with_site_tokens(&self, mut config: NodeConfig) -> NodeConfig {

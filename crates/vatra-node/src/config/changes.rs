@@ -62,7 +62,7 @@ impl NodeConfig {
                 "sinks.allow",
                 self.allowed_destinations == newer.allowed_destinations,
             ),
-            ("blocklists.allow", self.allowlist == newer.allowlist),
+            ("blocklists", self.blocklists == newer.blocklists),
             ("log.level", self.log_level == newer.log_level),
         ];
 
@@ -111,7 +111,7 @@ impl NodeConfig {
             backup_recipients: newer.backup_recipients,
             root_keys: newer.root_keys,
             allowed_destinations: newer.allowed_destinations,
-            allowlist: newer.allowlist,
+            blocklists: newer.blocklists,
             log_level: newer.log_level,
             warnings: newer.warnings,
         }

@@ -9,7 +9,7 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use toml::Spanned;
 use vatra_egress::allowlist::Destination;
-use vatra_formats::export::blocklist::Allowlist;
+use vatra_formats::export::blocklist::{self, ValueSet};
 use vatra_model::certificate::{CERTIFICATE_BYTES_MAX, SignedCertificate, check_name};
 use vatra_model::charter::Charter;
 use vatra_model::{MemberCode, NodeKey};
@@ -510,15 +510,51 @@ impl ConfigFile {
         Ok(Some(destinations))
     }
 
-    /// Returns `allow` from the `[blocklists]` section.
-    pub(super) fn allowlist(&self) -> Result<Allowlist, ConfigError> {
-        let entries = &self.raw.blocklists.allow;
-        // Parse each entry on its own first, so that an error names its line.
-        for raw in entries {
-            Allowlist::parse([raw.get_ref().as_str()])
-                .map_err(|error| self.error("blocklists.allow", raw, error))?;
-        }
-        Ok(Allowlist::parse(entries.iter().map(|raw| raw.get_ref().as_str())).unwrap_or_default())
+    /// Returns the `[blocklists]` section.
+    pub(super) fn blocklists(&self) -> Result<blocklist::Settings, ConfigError> {
+        let raw = &self.raw.blocklists;
+        let values = |key: &str, entries: &[Spanned<String>]| {
+            let parse = |entry: &Spanned<String>| {
+                ValueSet::parse_entry(entry.get_ref())
+                    .map_err(|error| self.error(key, entry, error))
+            };
+            entries.iter().map(parse).collect::<Result<ValueSet, _>>()
+        };
+
+        Ok(blocklist::Settings {
+            allow: values("blocklists.allow", &raw.allow)?,
+            warninglist_overrides: values(
+                "blocklists.warninglist_overrides",
+                &raw.warninglist_overrides,
+            )?,
+            members: raw.members.clone(),
+            budget_exempt: raw.budget_exempt.clone(),
+            budget_values: self.number(
+                "blocklists.budget_values",
+                raw.budget_values.as_ref(),
+                schema::BUDGET_VALUES,
+            )?,
+            budget_addresses: self.number(
+                "blocklists.budget_addresses",
+                raw.budget_addresses.as_ref(),
+                schema::BUDGET_ADDRESSES,
+            )?,
+            ip_lifetime_days: self.number(
+                "blocklists.ip_lifetime_days",
+                raw.ip_lifetime_days.as_ref(),
+                schema::IP_LIFETIME,
+            )?,
+            domain_lifetime_days: self.number(
+                "blocklists.domain_lifetime_days",
+                raw.domain_lifetime_days.as_ref(),
+                schema::NAME_LIFETIME,
+            )?,
+            url_lifetime_days: self.number(
+                "blocklists.url_lifetime_days",
+                raw.url_lifetime_days.as_ref(),
+                schema::NAME_LIFETIME,
+            )?,
+        })
     }
 
     /// Returns the log level from the `[log]` section.

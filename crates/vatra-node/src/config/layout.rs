@@ -55,6 +55,10 @@ node_files! {
     RETIRED_KEYS_FILE = "retired-keys", IfNeverRun;
     /// Submissions that await review. The directory moves with the store.
     INBOX_DIR = "store.inbox", IfMissing;
+    /// The operator's warninglists.
+    WARNINGLISTS_DIR = "warninglists", IfNeverRun;
+    /// The last valid version of each of them.
+    ACCEPTED_WARNINGLISTS_DIR = "accepted-warninglists", IfNeverRun;
     /// The initial admin token, written once by `vatra node init`.
     ADMIN_TOKEN_FILE = "admin.token", IfNewNode;
     /// The configuration. Its presence marks the directory as a node, so it is installed last.

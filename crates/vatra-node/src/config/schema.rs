@@ -5,6 +5,7 @@
 
 use serde::Deserialize;
 use toml::Spanned;
+use vatra_formats::export::blocklist::Settings;
 use vatra_model::MemberCode;
 use vatra_model::limits::LINKS_MAX;
 #[cfg(test)]
@@ -44,6 +45,26 @@ pub(super) const BUNDLE_MIB: Integer<u32> = Integer {
     default: 256,
     min: 1,
     max: 65_536,
+};
+pub(super) const BUDGET_VALUES: Integer<u32> = Integer {
+    default: Settings::BUDGET_VALUES,
+    min: 0,
+    max: 100_000_000,
+};
+pub(super) const BUDGET_ADDRESSES: Integer<u32> = Integer {
+    default: Settings::BUDGET_ADDRESSES,
+    min: 0,
+    max: 1 << 30,
+};
+pub(super) const IP_LIFETIME: Integer<u32> = Integer {
+    default: Settings::IP_LIFETIME_DAYS,
+    min: 0,
+    max: 36_500,
+};
+pub(super) const NAME_LIFETIME: Integer<u32> = Integer {
+    default: Settings::NAME_LIFETIME_DAYS,
+    min: 0,
+    max: 36_500,
 };
 pub(super) const FLASH_DEADLINE: Integer<u32> = Integer {
     default: 900,
@@ -396,6 +417,32 @@ pub(super) struct RawBlocklists {
     #[serde(default)]
     #[cfg_attr(test, schemars(with = "Vec<String>"))]
     pub allow: Vec<Spanned<String>>,
+    /// Values that may be blocked although a warninglist has them, such as `["pastebin.com"]`.
+    #[serde(default)]
+    #[cfg_attr(test, schemars(with = "Vec<String>"))]
+    pub warninglist_overrides: Vec<Spanned<String>>,
+    /// If it is set, only the indicators of these members are listed. Include your own member.
+    #[cfg_attr(test, schemars(with = "Option<Vec<String>>"))]
+    pub members: Option<Vec<MemberCode>>,
+    /// Members to which the budgets do not apply.
+    #[serde(default)]
+    #[cfg_attr(test, schemars(with = "Vec<String>"))]
+    pub budget_exempt: Vec<MemberCode>,
+    /// Maximum number of distinct values that one member can have listed. 0 removes the limit.
+    #[cfg_attr(test, schemars(with = "Option<u32>", transform = BUDGET_VALUES.annotate()))]
+    pub budget_values: Option<Spanned<toml::Value>>,
+    /// Maximum total size of one member's networks, in IPv4 addresses and IPv6 /48 prefixes. 0 removes the limit.
+    #[cfg_attr(test, schemars(with = "Option<u32>", transform = BUDGET_ADDRESSES.annotate()))]
+    pub budget_addresses: Option<Spanned<toml::Value>>,
+    /// Days for which an address or network is listed. 0 turns ageing off.
+    #[cfg_attr(test, schemars(with = "Option<u32>", transform = IP_LIFETIME.annotate()))]
+    pub ip_lifetime_days: Option<Spanned<toml::Value>>,
+    /// Days for which a domain name is listed. 0 turns ageing off.
+    #[cfg_attr(test, schemars(with = "Option<u32>", transform = NAME_LIFETIME.annotate()))]
+    pub domain_lifetime_days: Option<Spanned<toml::Value>>,
+    /// Days for which a URL is listed. 0 turns ageing off.
+    #[cfg_attr(test, schemars(with = "Option<u32>", transform = NAME_LIFETIME.annotate()))]
+    pub url_lifetime_days: Option<Spanned<toml::Value>>,
 }
 
 /// Encryption of restricted records.

@@ -34,7 +34,11 @@ fn is_mailed(item: &AttentionItem, earlier: &[AttentionItem]) -> bool {
                 && of_alert.any(|it| it.key.rsplit('.').next() != item.key.rsplit('.').next())
         }
         AttentionKind::SeverityRaised | AttentionKind::Ended | AttentionKind::Reopened => false,
-        AttentionKind::Question | AttentionKind::Assistance => {
+        // A feed that stays over its budget moves the item from alert to alert.
+        AttentionKind::OverBudget => !earlier
+            .iter()
+            .any(|it| it.kind == item.kind && it.member == item.member),
+        AttentionKind::Question | AttentionKind::Assistance | AttentionKind::FalsePositive => {
             of_alert.all(|it| it.key != item.key)
         }
         _ => item.class != Class::Bulk && of_alert.all(|it| it.key != item.key),

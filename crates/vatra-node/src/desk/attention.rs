@@ -13,6 +13,7 @@ use std::collections::{BTreeMap, HashMap};
 use parking_lot::Mutex;
 use vatra_api_types::limits::ATTENTION_KIND_ITEMS_MAX;
 use vatra_api_types::{Attention, AttentionItem, AttentionKind, OnCall, ServiceError};
+use vatra_formats::export::blocklist::Excess;
 use vatra_model::{MemberCode, Position, RecordId, WallMs};
 use vatra_projection::listing::ListRow;
 use vatra_stream::Filter;
@@ -141,6 +142,8 @@ impl Desk {
             now: wall(),
         };
 
+        let excess = self.catalog.blocklists.excess(records)?;
+
         let mut cache = self.attention.0.lock();
         let inputs = Some((situation.frontiers.trust.charter().current().epoch, config));
         if cache.inputs != inputs {
@@ -151,7 +154,11 @@ impl Desk {
         }
         records.evict_removed(&mut cache.entries);
 
-        evaluation.run(&mut cache.entries)
+        let mut attention = evaluation.run(&mut cache.entries)?;
+        for excess in &excess {
+            attention.items.extend(evaluation.over_budget(excess)?);
+        }
+        Ok(attention)
     }
 }
 
@@ -352,6 +359,7 @@ impl Evaluation<'_> {
         let items = [
             rules.changes(),
             rules.requests(),
+            rules.false_positives(),
             rules.deadlines(&responders, self.config),
         ]
         .concat();
@@ -370,6 +378,31 @@ impl Evaluation<'_> {
             ends_at,
             calls: calls.map(Box::new),
         }))
+    }
+
+    fn over_budget(&self, excess: &Excess) -> anyhow::Result<Option<AttentionItem>> {
+        let (Some(row), Ok(Some(alert))) = (
+            self.records.row(excess.alert),
+            self.records.alert(excess.alert),
+        ) else {
+            return Ok(None);
+        };
+        if self
+            .filter
+            .is_some_and(|filter| !filter.matches_summary(&row.summary))
+            || !self.matches_view(&row)?
+        {
+            return Ok(None);
+        }
+
+        let read_history: &dyn Fn() -> History = &|| History::read(self.records, &alert);
+        let rules = Rules {
+            alert: &alert,
+            own: self.own,
+            received_at: row.latest_at,
+            history: LazyCell::new(read_history),
+        };
+        Ok(rules.over_budget(excess))
     }
 
     /// Returns the items of `entry` that apply now.

@@ -18,7 +18,7 @@ use vatra_model::{Position, RecordId, RecordKind, WallMs};
 use vatra_projection::listing::{ListRow, Listing, Revision};
 use vatra_stream::Filter;
 
-pub use self::export::{Export, Exported, ExportedRecord};
+pub use self::export::{Export, ExportedRecord};
 pub use self::misp_uuids::EventUuids;
 pub(super) use self::misp_uuids::ImportedEvents;
 use super::reader::RecordReader;

@@ -14,6 +14,7 @@ use vatra_store::PAGE_ROWS_MAX;
 use vatra_stream::{Hub, HubConfig, HubStats, Origin};
 
 use super::archive::ImportedEvents;
+use super::blocklist_index::BlocklistIndex;
 use super::event_provider::NodeEvents;
 use super::reader::RecordReader;
 use crate::audit::{Disclosure, Reads, is_restricted};
@@ -22,11 +23,12 @@ use crate::context::Context;
 use crate::errors::read_store;
 use crate::runtime::driver::DriverHandle;
 
-/// The records of this node. Its fields are private to `read`.
+/// The records of this node. Only `read` can reach them through its fields.
 pub(crate) struct Catalog {
     pub(super) context: Arc<Context>,
     pub(super) driver: Arc<DriverHandle>,
     pub(super) hub: Hub,
+    pub(crate) blocklists: BlocklistIndex,
     pub(super) imported_events: Mutex<ImportedEvents>,
 }
 
@@ -45,6 +47,7 @@ impl Catalog {
         let hub = Hub::start(Arc::new(events), origin, limits);
 
         Catalog {
+            blocklists: BlocklistIndex::new(context.clone(), driver.clone()),
             context,
             driver,
             hub,

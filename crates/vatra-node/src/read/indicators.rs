@@ -1,6 +1,6 @@
 //! Paging through an alert's indicators: first those of the core section, then those of each part.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use vatra_api_types::limits::PAGE_BYTES_MAX;
 use vatra_api_types::{IndicatorCursor, IndicatorPage};
@@ -11,15 +11,26 @@ use vatra_model::{MemberCode, RecordId};
 use vatra_projection::views::{Views, has_position};
 use vatra_store::Snapshot;
 
+use super::blocklist_index::BlocklistIndex;
+use super::blocklists::listings;
 use super::query::IndicatorsQuery;
 use super::visible_records::VisibleRecords;
 
 impl VisibleRecords<'_> {
+    /// Returns all indicators of an alert, including those in its parts.
+    pub(crate) fn all_indicators(&self, id: RecordId) -> anyhow::Result<Vec<Indicator>> {
+        match self.views.whole_view(&*self.snapshot()?, id)? {
+            Some(View::Alert(alert)) if self.shows(alert.tlp) => Ok(alert.indicators),
+            _ => Ok(Vec::new()),
+        }
+    }
+
     /// Returns a page of an alert's indicators.
     pub(super) fn indicators(
         &self,
         id: RecordId,
         query: &IndicatorsQuery,
+        index: &BlocklistIndex,
     ) -> anyhow::Result<Option<IndicatorPage>> {
         let snapshot = self.snapshot()?;
         let Some(View::Alert(alert)) = self.views.user_view(&snapshot, id)? else {
@@ -35,6 +46,7 @@ impl VisibleRecords<'_> {
             next: None,
             total: alert.indicators_total,
             missing: 0,
+            listings: BTreeMap::new(),
         };
         let mut pager = Pager {
             query,
@@ -70,6 +82,8 @@ impl VisibleRecords<'_> {
         if is_full {
             pager.page.next = pager.last;
         }
+
+        pager.page.listings = listings(index, self, &alert, &pager.page.items)?;
         Ok(Some(pager.page))
     }
 }

@@ -124,8 +124,10 @@ impl RecordReader {
         id: RecordId,
         query: IndicatorsQuery,
     ) -> Result<Option<IndicatorPage>, ServiceError> {
+        let catalog = self.catalog.clone();
+
         self.read("readAlertIndicators", move |records| {
-            let page = records.indicators(id, &query)?;
+            let page = records.indicators(id, &query, &catalog.blocklists)?;
             let records = page.iter().map(|page| (id, page.tlp)).collect();
             Ok(Disclosed {
                 value: page,
@@ -166,8 +168,10 @@ impl RecordReader {
     /// Finds the alerts that have indicators related to the query's values. Fails with `Invalid` if there are more than
     /// [`LOOKUP_MATCHES_MAX`](vatra_api_types::limits::LOOKUP_MATCHES_MAX) matches.
     pub async fn look_up(&self, query: LookupQuery) -> Result<LookupResult, ServiceError> {
+        let catalog = self.catalog.clone();
+
         self.read("lookUpIndicators", move |records| {
-            let result = records.look_up(&query)?;
+            let result = records.look_up(&query, &catalog.blocklists)?;
 
             let alerts = result.items.iter().flat_map(|item| &item.alerts);
             let mut records = Vec::from_iter(alerts.map(|alert| (alert.id, alert.tlp)));

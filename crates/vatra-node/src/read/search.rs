@@ -3,6 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use vatra_api_types::limits::{LOOKUP_ALERTS_MAX, LOOKUP_MATCHES_MAX};
@@ -10,6 +11,7 @@ use vatra_api_types::{
     IndicatorMatch, IndicatorRelation, LookupItem, LookupResult, MemberSighting, ServiceError,
     ServiceErrorKind,
 };
+use vatra_formats::export::blocklist::Selection;
 use vatra_formats::indicators::observables;
 use vatra_model::observable::Observable;
 use vatra_model::schema::enums::{SightingKind, Tlp};
@@ -18,7 +20,10 @@ use vatra_model::{Position, RecordId};
 use vatra_projection::listing::{ListRow, Listing};
 use vatra_search::{Hit, IndexError, Lookup, Query, Relation, Value, sighted_indicators};
 
+use super::blocklist_index::BlocklistIndex;
+use super::blocklists::{INTERACTIVE_WAIT, blocking};
 use super::query::{ListQuery, LookupQuery};
+use super::visibility::Realm;
 use super::visible_records::VisibleRecords;
 use crate::runtime::search_index::IndexSnapshot;
 
@@ -75,7 +80,11 @@ impl VisibleRecords<'_> {
     }
 
     /// Looks up indicator values. Fails with a [`ServiceError`] if they have too many matches.
-    pub(super) fn look_up(&self, query: &LookupQuery) -> anyhow::Result<LookupResult> {
+    pub(super) fn look_up(
+        &self,
+        query: &LookupQuery,
+        index: &BlocklistIndex,
+    ) -> anyhow::Result<LookupResult> {
         let IndexSnapshot {
             searchers,
             is_behind,
@@ -86,7 +95,9 @@ impl VisibleRecords<'_> {
             unrecognised: Vec::new(),
             index_behind: is_behind,
         };
+        let selected = index.select(self, Realm::Operations, INTERACTIVE_WAIT)?;
         let mut matcher = Matcher {
+            blocklists: selected.map(|(_, selection)| selection),
             records: self,
             query,
             sightings: BTreeMap::new(),
@@ -163,6 +174,7 @@ type Sighting = (MemberSighting, Vec<Observable>);
 struct Matcher<'a> {
     records: &'a VisibleRecords<'a>,
     query: &'a LookupQuery,
+    blocklists: Option<Arc<Selection>>,
     /// The sightings of each alert that has been read.
     sightings: BTreeMap<RecordId, Vec<Sighting>>,
     /// The number of index matches that the request may still examine.
@@ -246,6 +258,10 @@ impl Matcher<'_> {
         let has_ended = |row: &ListRow| row.summary.is_expired || row.summary.status.is_terminal();
         rows.sort_by_key(|(hit, row)| (hit.relation, has_ended(row), Reverse(hit.key)));
 
+        let blocking = self
+            .blocklists
+            .as_ref()
+            .map(|lists| blocking(lists, value.recognised(), &rows));
         let total = rows.len() as u64;
         let mut alerts = Vec::new();
         let mut reported_by = BTreeSet::new();
@@ -272,6 +288,7 @@ impl Matcher<'_> {
             normalised: value.recognised().map(Observable::to_string),
             reported_by: reported_by.into_iter().collect(),
             sighted_by: sighted_by.into_iter().collect(),
+            blocking,
             total,
             alerts,
         })

@@ -1,11 +1,17 @@
 //! Edits of existing alerts, and this member's responses to them.
 
+use std::collections::BTreeMap;
+
 use vatra_api_types::{IfMatch, ServiceError, ServiceErrorKind, WriteResult};
 use vatra_core::local::LocalOp;
+use vatra_formats::indicators::observables;
 use vatra_model::RecordId;
 use vatra_model::draft::{AlertPatch, CommentDraft, Patched, ResponseDraft, SetPatch};
+use vatra_model::observable::Observable;
+use vatra_model::schema::ELEMENTS_MAX;
 use vatra_model::schema::alert_elements::TimelineEntry;
-use vatra_model::schema::enums::AlertStatus;
+use vatra_model::schema::enums::{AlertStatus, SightingKind};
+use vatra_model::schema::response_elements::Sighting;
 
 use super::Records;
 use crate::caller::Caller;
@@ -76,11 +82,52 @@ impl Records {
                 .with_remedy("correct the code"));
         }
 
+        self.name_false_positives(caller, id, &mut response.sightings)
+            .await?;
+
         let op = LocalOp::Respond {
             record: id,
             draft: Box::new(response),
         };
         self.submit(caller, op, if_match).await
+    }
+
+    /// Copies into each false-positive report the values that its indicator has now.
+    async fn name_false_positives(
+        &self,
+        caller: &Caller,
+        id: RecordId,
+        sightings: &mut [Sighting],
+    ) -> Result<(), ServiceError> {
+        let is_report = |sighting: &Sighting| sighting.kind == Some(SightingKind::FalsePositive);
+        let mut indicators = Vec::new();
+        if sightings.iter().any(is_report) {
+            let reader = self.catalog.reader(caller);
+            indicators = reader
+                .read_unaudited(move |records| records.all_indicators(id))
+                .await?;
+        }
+
+        let by_id = BTreeMap::from_iter(
+            indicators
+                .iter()
+                .map(|indicator| (&indicator.iid, indicator)),
+        );
+        for sighting in sightings {
+            sighting.values.clear();
+            if is_report(sighting)
+                && let Some(indicator) = sighting.of.as_ref().and_then(|iid| by_id.get(iid))
+            {
+                let values = observables(indicator)
+                    .into_iter()
+                    .filter(|value| !matches!(value, Observable::FileName(_)));
+                sighting.values = values
+                    .take(ELEMENTS_MAX)
+                    .map(|value| value.to_string())
+                    .collect();
+            }
+        }
+        Ok(())
     }
 
     /// Cancels or resolves an alert, appending `reason` to its timeline.

@@ -30,6 +30,12 @@ pub(crate) struct ProxyServer {
 }
 
 impl Proxy {
+    /// Returns the address of the proxy.
+    #[must_use]
+    pub fn address(&self) -> &DialAddress {
+        &self.server.address
+    }
+
     /// Parses a proxy URL and a list of exempt hosts, in the formats of `HTTPS_PROXY` and `NO_PROXY`.
     ///
     /// Special characters in the credentials must be percent-encoded.

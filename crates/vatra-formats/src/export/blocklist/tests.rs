@@ -1,7 +1,13 @@
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
 use insta::assert_snapshot;
 use ipnet::IpNet;
 use proptest::prelude::*;
 use serde_json::{Value, json};
+use vatra_model::schema::enums::Tlp;
+use vatra_model::view::{AlertView, WallUs};
+use vatra_model::{Class, RecordId, WallMs};
 
 use super::*;
 use crate::export::fixtures::Fixture;
@@ -14,6 +20,9 @@ fn alert(number: u8, indicators: Value) -> AlertView {
         id: RecordId([number; 16]),
         indicators,
         expires: None,
+        effective: None,
+        modified_at: WallUs(NOW.0 * 1_000),
+        responses: BTreeMap::new(),
         ..Fixture::active().alert
     }
 }
@@ -25,18 +34,82 @@ fn typed(kind: &str, values: &[impl ToString]) -> Vec<Value> {
         .collect()
 }
 
+#[derive(Debug, PartialEq)]
+struct Blocklist {
+    body: Vec<u8>,
+    etag_hash: [u8; 16],
+    tlp: Tlp,
+    valid_until: Option<WallMs>,
+}
+
+fn values(entries: &[&str]) -> ValueSet {
+    entries
+        .iter()
+        .map(|entry| ValueSet::parse_entry(entry).unwrap())
+        .collect()
+}
+
+fn policy(settings: Settings) -> Policy {
+    Policy {
+        settings: Arc::new(settings),
+        ..Policy::default()
+    }
+}
+
 fn build(format: Format, allowed: &[&str], alerts: &[AlertView], now: WallMs) -> Blocklist {
-    let mut builder = Builder::new(
-        format,
-        &Allowlist::parse(allowed.iter().copied()).unwrap(),
-        now,
-        false,
-    );
-    for alert in alerts {
-        builder.add(alert);
+    let settings = Settings {
+        allow: values(allowed),
+        ip_lifetime_days: 0,
+        ..Settings::default()
+    };
+    build_with(policy(settings), format, alerts, now)
+}
+
+/// Builds a file with one segment per alert.
+fn build_with(policy: Policy, format: Format, alerts: &[AlertView], now: WallMs) -> Blocklist {
+    let empty = Segment::default();
+    let mut segments = BTreeMap::new();
+    for (number, alert) in (0..).zip(alerts) {
+        let mut builder = empty.successor(&policy, now);
+        builder.add(alert, 0);
+        segments.insert(number, Arc::new(builder.finish()));
+    }
+    write(policy, format, &segments, now)
+}
+
+/// Writes a file with one chunk per line.
+fn write(
+    policy: Policy,
+    format: Format,
+    segments: &BTreeMap<u64, Arc<Segment>>,
+    now: WallMs,
+) -> Blocklist {
+    let selection = Arc::new(Selection::new(Arc::new(policy), segments, Tlp::Red, false));
+    let mut file = File::new(selection, format, now, |_| Ok::<_, ()>(true)).unwrap();
+
+    let mut body = String::new();
+    while !file.is_complete() {
+        body += &file.next_chunk(1, |_| "Two\u{2028}lines".to_owned());
     }
 
-    builder.finish()
+    let expires = segments.values().map(|segment| segment.expires()).min();
+    Blocklist {
+        body: body.into(),
+        etag_hash: file.etag_hash,
+        tlp: file.tlp,
+        valid_until: expires.filter(|at| at.0 < u64::MAX),
+    }
+}
+
+/// Returns the listed values of an indicator, and the reasons for the others.
+fn decide(policy: &Policy, indicator: Value) -> String {
+    let alert = alert(1, json!([indicator]));
+    let decisions = policy.decider(&alert, NOW)(&alert.indicators[0]);
+    let texts = decisions.into_iter().map(|decision| match decision.reason {
+        Some(reason) => reason.to_string(),
+        None => decision.value.unwrap().to_string(),
+    });
+    Vec::from_iter(texts).join(", ")
 }
 
 fn lines(list: &Blocklist) -> Vec<&str> {
@@ -54,7 +127,7 @@ fn files_match_golden_files_in_any_order() {
         "[domain-name:value = 'or.example' OR domain-name:value IN ('in.example')] OR [ipv4-addr:value = '192.0.2.1']",
         "[domain-name:value != 'unequal.example']",
         "[domain-name:value NOT = 'not.example']",
-        "[ipv4-addr:value = '192.0.2.2' AND network-traffic:dst_port = 443]",
+        "[ipv4-addr:value = '192.0.2.2' AND process:name = 'a.exe']",
         "[ipv4-addr:value = '192.0.2.3'] REPEATS 5 TIMES",
     ];
     let first = [
@@ -115,6 +188,7 @@ fn files_match_golden_files_in_any_order() {
     let second = [
         typed("domain", &["bad.example"]),
         typed("md5", &["cd".repeat(16)]),
+        typed("sha1", &["ef".repeat(20)]),
     ];
     let mut alerts = [
         alert(1, json!(first.concat())),
@@ -122,7 +196,6 @@ fn files_match_golden_files_in_any_order() {
     ];
     alerts[0].tlp = Tlp::AmberStrict;
     alerts[1].tlp = Tlp::Clear;
-    alerts[1].title = "Two\u{2028}lines".to_owned();
 
     for (name, format) in Format::FILES {
         let allowed = ["198.51.100.7", "cert.own.example"];
@@ -138,7 +211,7 @@ fn files_match_golden_files_in_any_order() {
         assert_eq!(build(format, &allowed, &alerts, NOW), list);
         let later = build(format, &allowed, &alerts, NOW.plus(1000));
         assert_eq!(later.etag_hash, list.etag_hash);
-        assert_eq!(later.body != list.body, format == Format::Rpz);
+        assert_eq!(later.body != list.body, format.is_zone());
         assert_ne!(build(format, &[], &[], NOW).etag_hash, list.etag_hash);
     }
 }
@@ -178,31 +251,135 @@ fn list_follows_the_rule_as_time_passes() {
     }
 
     assert_eq!(now, None);
-    assert!(!Builder::new(Format::Ip, &Allowlist::default(), NOW, true).add(&alerts[1]));
 }
 
 #[test]
-fn report_is_bounded_and_invalid_allowlist_entry_is_named() {
-    let values = Vec::from_iter(
-        (0..=EXCLUSIONS_LISTED_MAX).map(|n| format!("10.0.{}.{}", n / 256, n % 256)),
-    );
-    let list = build(
-        Format::Excluded,
-        &[],
-        &[alert(1, json!(typed("ip", &values)))],
-        NOW,
-    );
-    let report: Value = serde_json::from_slice(&list.body).unwrap();
+fn patterns_of_misp_attributes_yield_their_values() {
+    let address = "network-traffic:dst_ref.type = 'ipv4-addr' AND network-traffic:dst_ref.value = '192.0.2.1'";
+    let hash = "ab".repeat(32);
+    let conditional = "pattern has further conditions";
+
+    for (pattern, expected) in [
+(format!("[{address}]"), "192.0.2.1"),
+(format!("[{address} AND network-traffic:dst_port = 443]"), "192.0.2.1"),
+(format!("[file:name = 'a.exe' AND file:hashes.SHA256 = '{hash}']"), &hash),
+("[domain-name:value = 'a.example' AND domain-name:resolves_to_refs[*].value = '192.0.2.1']".to_owned(), "192.0.2.1, a.example"),
+(format!("[{address} AND network-traffic:dst_port != 443]"), conditional),
+(format!("[{address} AND network-traffic:src_ref.value = '192.0.2.1']"), conditional),
+(format!("[{address}] AND [process:name = 'a.exe']"), conditional),
+(format!("[{address}] WITHIN 5 SECONDS"), conditional),
+(r"[url:value = 'http://a.example/a\\%20b']".to_owned(), "http://a.example/a%20b"),
+("[mutex:name = 'a']".to_owned(), "no list for this type"),
+] {
+let indicator = json!({"type": "stix", "pattern": pattern});
+assert_eq!(decide(&Policy::default(), indicator), expected, "{pattern}");
+}
+}
+
+#[test]
+fn warninglists_protect_services_but_not_their_customers() {
+    let policy = policy(Settings {
+        warninglist_overrides: values(&["pastebin.com"]),
+        ..Settings::default()
+    });
+    let screen = |text| policy.screen(&ValueSet::parse_entry(text).unwrap());
+
+    for service in [
+        "ukr.net",
+        "www.ukr.net",
+        "https://github.com/",
+        "8.8.8.0/24",
+        "198.41.0.4",
+        "104.16.0.1",
+        "root-servers.net",
+    ] {
+        assert!(
+            matches!(screen(service), Some(Reason::Warninglist(_))),
+            "{service}"
+        );
+    }
+    for other in [
+        "vatra-test.duckdns.org",
+        "vatra-test.wordpress.com",
+        "https://github.com/a/b",
+        "pastebin.com",
+    ] {
+        assert_eq!(screen(other), None, "{other}");
+    }
+}
+
+#[test]
+fn warninglists_of_every_type_match_and_errors_have_a_position() {
+    let parse = |kind: &str, entry: &str| {
+        let list = json!({"name": "Ours", "type": kind, "list": [entry]});
+        Warninglist::parse(list.to_string().as_bytes())
+    };
+
+    for (kind, entry) in [
+        ("string", ".Bank.example"),
+        ("hostname", "bank.example"),
+        ("substring", "nk.ex"),
+        ("regex", "/^BANK/i"),
+    ] {
+        let policy = Policy {
+            warninglists: vec![Arc::new(parse(kind, entry).unwrap())],
+            ..Policy::default()
+        };
+        let decide = |name| decide(&policy, json!({"type": "domain", "value": name}));
+        assert_eq!(decide("bank.example"), "warninglist: Ours");
+        assert_eq!(decide("other.example"), "other.example");
+    }
+    for (kind, position) in [
+        ("cidr", "list[0]"),
+        ("regex", "list[0]"),
+        ("other", "line 1"),
+    ] {
+        assert!(parse(kind, "a").unwrap_err().to_string().contains(position));
+    }
+}
+
+#[test]
+fn network_values_age_unless_they_have_their_own_end() {
+    let last_seen = WallMs(NOW.0 - 100 * 86_400_000);
+    for (mut indicator, expected) in [
+        (json!({"type": "ip", "value": "192.0.2.1"}), "too old"),
+        (
+            json!({"type": "ip", "value": "192.0.2.1", "valid_until": NOW.plus(1)}),
+            "192.0.2.1",
+        ),
+        (json!({"type": "domain", "value": "a.example"}), "a.example"),
+    ] {
+        indicator["last_seen"] = json!(last_seen);
+        assert_eq!(decide(&Policy::default(), indicator), expected);
+    }
+}
+
+#[test]
+fn budget_counts_distinct_values_and_prefers_urgent_and_older_alerts() {
+    let alerts = [
+        (
+            1,
+            Class::Bulk,
+            &["192.0.2.9", "203.0.113.0/25", "203.0.113.128/25"][..],
+        ),
+        (2, Class::Bulk, &["192.0.2.1", "192.0.2.2", "192.0.2.9"]),
+        (3, Class::Flash, &["192.0.2.7", "192.0.2.9"]),
+    ]
+    .map(|(number, class, values)| AlertView {
+        class,
+        issued_at: WallMs(number.into()),
+        ..alert(number, json!(typed("ip", values)))
+    });
+
+    let settings = Settings {
+        budget_values: 4,
+        budget_addresses: 128,
+        ..Settings::default()
+    };
+    let list = build_with(policy(settings), Format::Ip, &alerts, NOW);
     assert_eq!(
-        report["items"].as_array().unwrap().len(),
-        EXCLUSIONS_LISTED_MAX
-    );
-    assert_eq!(list.excluded, values.len());
-    assert!(
-        Allowlist::parse(["a.example", "10.0.0.999"])
-            .unwrap_err()
-            .to_string()
-            .contains("10.0.0.999")
+        lines(&list),
+        ["192.0.2.1", "192.0.2.7", "192.0.2.9", "203.0.113.0/25"]
     );
 }
 
@@ -256,6 +433,33 @@ fn assert_minimal<T: ToString + PartialEq>(
 }
 
 proptest! {
+    #[test]
+    fn updated_segment_equals_a_new_index(
+        edits in prop::collection::vec((0..4_u8, prop::option::of(names(5))), 1..8),
+    ) {
+        let policy = Policy::default();
+        let mut alerts = BTreeMap::new();
+        let mut segment = Segment::default();
+        for (version, (number, names)) in (0..).zip(edits) {
+            alerts.remove(&number);
+            if let Some(names) = names {
+                alerts.insert(number, (alert(number, json!(typed("domain", &names))), version));
+            }
+
+            let mut builder = segment.successor(&policy, NOW);
+            for (alert, version) in alerts.values() {
+                if !builder.keep(alert.id, *version) {
+                    builder.add(alert, *version);
+                }
+            }
+            segment = builder.finish();
+        }
+
+        let alerts = Vec::from_iter(alerts.into_values().map(|(alert, _)| alert));
+        let updated = write(policy.clone(), Format::Rpz, &[(0, Arc::new(segment))].into(), NOW);
+        prop_assert_eq!(updated, build_with(policy, Format::Rpz, &alerts, NOW));
+    }
+
     #[test]
     fn networks_are_minimal_and_spare_the_allowlist(all in networks(12), allowed in networks(3)) {
         assert_minimal("ip", &all, &allowed, |outer, inner| outer.contains(inner));

@@ -9,6 +9,8 @@ use std::time::Duration;
 use sha2::{Digest as _, Sha256};
 use similar::{ChangeTag, TextDiff};
 use vatra_api_types::{AttentionItem, AttentionKind, DiffSpan};
+use vatra_formats::export::blocklist::Excess;
+use vatra_model::observable::{Observable, defang};
 use vatra_model::schema::enums::{AlertKind, AlertStatus, Assistance, Severity};
 use vatra_model::view::{AlertView, ResponseView};
 use vatra_model::{Class, MemberCode, WallMs};
@@ -282,6 +284,53 @@ impl Rules<'_> {
         }
 
         items
+    }
+
+    /// Returns an item for each member that reports false positives in our active alert.
+    pub(super) fn false_positives(&self) -> Vec<AttentionItem> {
+        let alert = self.alert;
+        if !alert.writers.contains(&self.own) || alert.status.is_terminal() {
+            return Vec::new();
+        }
+
+        let mut items = Vec::new();
+        for (&member, response) in &alert.responses {
+            let ids = Vec::from_iter(response.false_positives().map(|report| report.id.as_str()));
+            if member == self.own || ids.is_empty() {
+                continue;
+            }
+
+            let key = format!(
+                "false_positive:{member}={}",
+                hex::encode(&Sha256::digest(ids.join(" "))[..8])
+            );
+            let Some(item) = self.open_item(AttentionKind::FalsePositive, key, member) else {
+                continue;
+            };
+
+            let values = response.false_positives().flat_map(|report| &report.values);
+            let values =
+                Vec::from_iter(values.filter_map(|text| Some(defang(&Observable::detect(text)?))));
+            items.push(AttentionItem {
+                at: response.modified_at,
+                text: (!values.is_empty()).then(|| truncated(&values.join(", "))),
+                ..item
+            });
+        }
+        items
+    }
+
+    /// Returns the item about a member whose newest alert with withheld values this is.
+    pub(super) fn over_budget(&self, excess: &Excess) -> Option<AttentionItem> {
+        let key = format!("over_budget={}", self.alert.version_tag());
+        let item = self.open_item(AttentionKind::OverBudget, key, excess.member)?;
+        Some(AttentionItem {
+            text: Some(format!(
+                "Values not blocked: {} (see excluded.json)",
+                excess.values
+            )),
+            ..item
+        })
     }
 
     /// Returns an item for each of `readers` that has not acknowledged our alert. It applies from its time `at`.

@@ -1,7 +1,5 @@
 //! Loading of records for export, with their revision history, and auditing of the exported records.
 
-use std::sync::Arc;
-
 use serde_json::json;
 use vatra_api_types::ServiceError;
 use vatra_formats::export::{History, Publication, Publisher};
@@ -48,13 +46,6 @@ pub struct Export<'a> {
     restricted: Vec<(RecordId, Tlp)>,
 }
 
-/// A rendered document that may be cached. Its content is available only through [`Archive::release`], which audits it.
-#[derive(Clone, Debug)]
-pub struct Exported<T> {
-    content: T,
-    restricted: Arc<[(RecordId, Tlp)]>,
-}
-
 impl Archive {
     /// Renders a document for the caller, and audits the records in it as read through `action`.
     ///
@@ -65,40 +56,14 @@ impl Archive {
         action: &'static str,
         render: impl FnOnce(&mut Export<'_>) -> Result<T, E>,
     ) -> Result<T, E> {
-        let mut export = self.begin_export();
-        let content = render(&mut export)?;
-        Ok(self.release(action, export.finish(content)))
-    }
-
-    /// Begins a document that is cached, and may be sent several times or not at all.
-    #[must_use]
-    pub fn begin_export(&self) -> Export<'_> {
-        Export {
+        let mut export = Export {
             archive: self,
             restricted: Vec::new(),
-        }
-    }
+        };
+        let content = render(&mut export)?;
 
-    /// Audits the records in a document as read through `action`, and returns its content.
-    pub fn release<T>(&self, action: &'static str, document: Exported<T>) -> T {
-        self.reader
-            .audit(action, document.restricted.iter().copied());
-        document.content
-    }
-}
-
-impl<T: AsRef<[u8]>> Exported<T> {
-    /// Wraps content that was not rendered from records.
-    pub fn unrestricted(content: T) -> Exported<T> {
-        Exported {
-            content,
-            restricted: Arc::default(),
-        }
-    }
-
-    /// Returns the size of the content.
-    pub fn size_bytes(&self) -> usize {
-        self.content.as_ref().len()
+        self.reader.audit(action, export.restricted);
+        Ok(content)
     }
 }
 
@@ -144,14 +109,6 @@ impl Export<'_> {
     pub fn include_cached(&mut self, record: RecordId, label: Tlp) {
         if is_restricted(label) {
             self.restricted.push((record, label));
-        }
-    }
-
-    /// Completes the document.
-    pub fn finish<T>(self, content: T) -> Exported<T> {
-        Exported {
-            content,
-            restricted: self.restricted.into(),
         }
     }
 }

@@ -16,6 +16,7 @@ use clap::Args;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use sha2::{Digest as _, Sha256};
 use vatra_api_types::routes::ReadCharter;
+use vatra_formats::export::blocklist;
 use vatra_formats::import::{
     DETECT_HEAD_BYTES, Format, INPUT_BYTES_MAX, ImportDefaults, ImportedItem, Importer,
     ProblemCause, detect, import,
@@ -161,6 +162,7 @@ fn send_all(
     let mut withdrawn = Vec::new();
     let mut restricted = Vec::new();
     let mut seen_ids = BTreeSet::new();
+    let default_policy = blocklist::Policy::default();
 
     for item in importer.by_ref() {
         tally.bar.inc(1);
@@ -183,6 +185,9 @@ fn send_all(
                     draft.external_id = Some(content_id.to_owned());
                 }
                 draft.source_modified = item.source_modified.or(draft.source_modified);
+                for reason in default_policy.preview(&draft, input::now()) {
+                    *tally.not_blocked.entry(reason.to_string()).or_default() += 1;
+                }
 
                 let line =
                     serde_json::to_vec(&draft).context("failed to serialise alert as JSON")?;

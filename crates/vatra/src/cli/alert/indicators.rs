@@ -3,7 +3,7 @@
 use clap::Args;
 use serde_json::json;
 use vatra_api_types::routes::ReadAlertIndicators;
-use vatra_api_types::{IndicatorPage, PageLimit};
+use vatra_api_types::{IndicatorPage, PageLimit, ValueListing};
 use vatra_formats::export::tlp_label;
 use vatra_model::schema::alert_elements::Indicator;
 use vatra_model::{RecordId, RecordPrefix};
@@ -42,17 +42,21 @@ pub(crate) fn run(
         items,
         total,
         missing,
+        listings,
         ..
     } = fetch_all(api.alert_id(args.id)?, &api)?;
     if out.is_json() {
-        out.json(&json!({"tlp": tlp, "items": items, "total": total, "missing": missing}))?;
+        out.json(&json!({"tlp": tlp, "items": items, "total": total, "missing": missing, "listings": listings}))?;
     } else if args.csv {
         out.raw(to_csv(&items, &tlp_label(tlp)).as_bytes())?;
     } else {
         out.line(&tlp::heading(tlp))?;
         out.table(
-            &["iid", "type", "value", "to_ids"],
-            items.iter().map(table_row).collect(),
+            &["iid", "type", "value", "to_ids", "blocklists"],
+            items
+                .iter()
+                .map(|item| table_row(item, listings.get(&item.iid).map_or(&[], Vec::as_slice)))
+                .collect(),
         )?;
         print::note(&format!("{} indicators", items.len()));
     }
@@ -104,7 +108,14 @@ fn to_csv(items: &[Indicator], label: &str) -> String {
     text
 }
 
-fn table_row(item: &Indicator) -> Vec<String> {
+fn table_row(item: &Indicator, listings: &[ValueListing]) -> Vec<String> {
+    let mut states = Vec::from_iter(
+        listings
+            .iter()
+            .map(|listing| listing.reason.as_deref().unwrap_or("listed")),
+    );
+    states.dedup();
+
     let value = item.value.as_ref().or(item.pattern.as_ref());
     let to_ids = item.to_ids != Some(false);
     vec![
@@ -112,6 +123,7 @@ fn table_row(item: &Indicator) -> Vec<String> {
         item.kind.clone(),
         flat(&value),
         flat(&to_ids),
+        states.join("; "),
     ]
 }
 
@@ -128,11 +140,13 @@ pub(super) fn fetch_all(id: RecordId, api: &Api) -> anyhow::Result<IndicatorPage
     while let Some(cursor) = all.next {
         let page = fetch(Some(cursor.clone()))?;
         all.items.extend(page.items);
+        all.listings.extend(page.listings);
         // Stop if the cursor does not advance, which would otherwise loop forever.
         let next = page.next.filter(|next| *next != cursor);
         all = IndicatorPage {
             tlp: all.tlp.max(page.tlp),
             items: all.items,
+            listings: all.listings,
             next,
             ..page
         };

@@ -9,13 +9,14 @@ use anyhow::{anyhow, bail, ensure};
 use clap::Args;
 use serde_json::{Map, Value, json};
 use vatra_api_types::limits::EXTRACT_BYTES_MAX;
-use vatra_formats::indicators::{Extraction, Found, extract};
-use vatra_model::observable::Observable;
+use vatra_api_types::routes::ExtractIndicators;
+use vatra_api_types::{ExtractBody, ExtractedIndicator, ExtractionResult};
 use vatra_model::schema::alert_elements::Indicator;
 
 use crate::cli::exit::usage;
 use crate::cli::input;
 use crate::cli::print::{self, Printer};
+use crate::cli::target::Target;
 
 #[derive(Debug, Args)]
 pub(super) struct PasteArgs {
@@ -30,19 +31,23 @@ pub(super) struct PasteArgs {
 
 /// The values that were extracted from a pasted text.
 pub(super) struct Paste {
-    extraction: Extraction,
+    extraction: ExtractionResult,
     /// Values that the alert has already.
-    listed: BTreeSet<Observable>,
+    listed: BTreeSet<String>,
     is_accepted: bool,
 }
 
 impl PasteArgs {
-    /// Reads the text, if there is one. `json_file` is the command's other input.
+    /// Has the node extract the values of the text, if there is one. `json_file` is the command's other input.
     ///
     /// # Errors
     ///
     /// Fails if the text is unreadable or larger than [`EXTRACT_BYTES_MAX`], or if both inputs are standard input.
-    pub(super) fn read(&self, json_file: Option<&Path>) -> anyhow::Result<Option<Paste>> {
+    pub(super) fn read(
+        &self,
+        json_file: Option<&Path>,
+        target: &Target,
+    ) -> anyhow::Result<Option<Paste>> {
         let Some(path) = self.paste.as_deref() else {
             return Ok(None);
         };
@@ -50,11 +55,12 @@ impl PasteArgs {
             return Err(usage("--paste and --file cannot both read standard input"));
         }
 
-        let extraction = extract(&String::from_utf8_lossy(&input::read_bounded(
-            path,
-            EXTRACT_BYTES_MAX as u64,
-        )?));
-        if extraction.found.is_empty() && extraction.vulnerabilities.is_empty() {
+        let bytes = input::read_bounded(path, EXTRACT_BYTES_MAX as u64)?;
+        let body = ExtractBody {
+            text: String::from_utf8_lossy(&bytes).into_owned(),
+        };
+        let extraction = target.connect()?.call(ExtractIndicators { body })?;
+        if extraction.indicators.is_empty() && extraction.vulnerabilities.is_empty() {
             for line in rejections(&extraction) {
                 print::note(&line);
             }
@@ -75,26 +81,30 @@ impl PasteArgs {
 impl Paste {
     /// Leaves the values of `existing` as they are, so that pasting a report cannot make a context value actionable.
     pub(super) fn keep(&mut self, existing: &[Indicator]) {
-        self.listed = existing.iter().flat_map(Indicator::typed_values).collect();
+        for indicator in existing {
+            self.listed.extend(indicator.value.clone());
+            self.listed
+                .extend(indicator.typed_values().map(|value| value.to_string()));
+        }
     }
 
-    fn new_values(&self) -> impl Iterator<Item = &Found> {
+    fn new_values(&self) -> impl Iterator<Item = &ExtractedIndicator> {
         self.extraction
-            .found
+            .indicators
             .iter()
-            .filter(|found| !self.listed.contains(&found.observable))
+            .filter(|found| !self.listed.contains(&found.value))
     }
 
     /// Returns the elements to add to an alert, each with the name of its list field.
     pub(super) fn elements(&self) -> impl Iterator<Item = (String, Value)> {
         let indicators = self.new_values().map(
-            |Found {
-                 observable,
+            |ExtractedIndicator {
+                 kind,
+                 value,
                  warning,
                  ..
              }| {
-                let mut indicator =
-                    json!({"type": observable.type_name(), "value": observable.to_string()});
+                let mut indicator = json!({"type": kind, "value": value});
                 if warning.is_some() {
                     indicator["to_ids"] = json!(false);
                 }
@@ -136,37 +146,31 @@ impl Paste {
 
     /// Returns the table of values, followed by the rejected text, the vulnerabilities and the totals.
     fn preview_lines(&self) -> Vec<String> {
-        let row = |found: &Found| {
-            let Found {
-                observable,
+        let row = |found: &ExtractedIndicator| {
+            let ExtractedIndicator {
+                kind,
+                value,
                 line,
                 warning,
                 ..
             } = found;
             let note = match warning {
-                _ if self.listed.contains(observable) => {
-                    "already in the alert, unchanged".to_owned()
-                }
+                _ if self.listed.contains(value) => "already in the alert, unchanged".to_owned(),
                 Some(warning) => format!("context only: {warning}"),
                 None => String::new(),
             };
 
-            vec![
-                line.to_string(),
-                observable.type_name().to_owned(),
-                observable.to_string(),
-                note,
-            ]
+            vec![line.to_string(), kind.to_string(), value.clone(), note]
         };
 
-        let Extraction {
-            found,
+        let ExtractionResult {
+            indicators,
             vulnerabilities,
             ..
         } = &self.extraction;
         let mut lines = vec![print::wide_table(
             &["line", "type", "value", "warning"],
-            found.iter().map(row).collect(),
+            indicators.iter().map(row).collect(),
         )];
         lines.extend(rejections(&self.extraction));
         if !vulnerabilities.is_empty() {
@@ -213,7 +217,7 @@ impl Paste {
     }
 }
 
-fn rejections(extraction: &Extraction) -> impl Iterator<Item = String> {
+fn rejections(extraction: &ExtractionResult) -> impl Iterator<Item = String> {
     extraction.rejected.iter().map(|value| {
         format!(
             "rejected on line {}: {} ({})",

@@ -98,7 +98,7 @@ pub(crate) fn publish(
     target: &Target,
     out: &mut Printer,
 ) -> anyhow::Result<Exit> {
-    let paste = args.pasted.read(args.file.as_deref())?;
+    let paste = args.pasted.read(args.file.as_deref(), target)?;
     let mut alert = input::read_object(args.file.as_deref())?;
     alert.extend(args.fields.to_json()?);
     args.creation.add_to(&mut alert);
@@ -165,7 +165,7 @@ pub(crate) fn update(
     target: &Target,
     out: &mut Printer,
 ) -> anyhow::Result<Exit> {
-    let mut paste = args.pasted.read(args.file.as_deref())?;
+    let mut paste = args.pasted.read(args.file.as_deref(), target)?;
     let mut fields = input::read_object(args.file.as_deref())?;
     fields.extend(args.fields.to_json()?);
 

@@ -8,11 +8,12 @@ use clap::Args;
 use serde_json::json;
 use vatra_api_types::limits::LOOKUP_VALUES_MAX;
 use vatra_api_types::routes::LookUpIndicators;
-use vatra_api_types::{Filters, IndicatorMatch, LookupBody, LookupItem, LookupResult};
+use vatra_api_types::{Blocking, Filters, IndicatorMatch, LookupBody, LookupItem, LookupResult};
+use vatra_formats::export::tlp_label;
 use vatra_formats::import::INPUT_BYTES_MAX;
 use vatra_formats::indicators::{Extraction, extract};
 use vatra_model::event::FILTER_VALUE_BYTES_MAX;
-use vatra_model::observable::Observable;
+use vatra_model::observable::{Observable, endpoint};
 use vatra_model::schema::PATTERN_BYTES_MAX;
 use vatra_model::schema::enums::Tlp;
 
@@ -63,6 +64,12 @@ pub(crate) fn search(
         ));
     }
 
+    // Blocklists have no ports.
+    let query = match endpoint(&query) {
+        Some((host, _)) if !args.options.has_range() => host.to_string(),
+        _ => query,
+    };
+
     // A lookup has no range.
     if args.options.has_range() || Observable::detect(&query).is_none() {
         let page = args.options.fetch(Some(&query), &api)?;
@@ -102,7 +109,9 @@ fn look_up_value(
     } else {
         print_matches(&result, out)?;
         if result.items.is_empty() {
-            print::note(&format!("no matching alert has {query} as an indicator"));
+            print::note(&format!(
+                "no matching alert has {query} as an indicator, so none blocks it"
+            ));
         }
 
         if let Some(page) = page
@@ -177,8 +186,10 @@ fn values_in(text: &str) -> (Vec<String>, Vec<String>) {
         alone.found.is_empty() && alone.rejected.is_empty()
     });
     let names = BTreeSet::from_iter(names).into_iter().map(str::to_owned);
+    let mut seen = BTreeSet::new();
     let values = found
         .iter()
+        .filter(|found| seen.insert(&found.observable))
         .map(|found| found.observable.to_string())
         .chain(names);
     let (values, mut invalid): (Vec<_>, Vec<_>) =
@@ -239,7 +250,39 @@ fn print_matches(result: &LookupResult, out: &mut Printer) -> io::Result<()> {
     out.line(&print::wide_table(
         &headings,
         result.items.iter().flat_map(rows).collect(),
-    ))
+    ))?;
+
+    out.line("")?;
+    for item in &result.items {
+        let value = print::truncate(&item.value, VALUE_CHARS_MAX);
+        out.line(&print::sanitize(&format!(
+            "{value}: {}",
+            describe_blocking(item.blocking.as_ref())
+        )))?;
+    }
+    Ok(())
+}
+
+fn describe_blocking(blocking: Option<&Blocking>) -> String {
+    let Some(blocking) = blocking else {
+        return "the node is still building its blocklists".to_owned();
+    };
+    if !blocking.blocked {
+        return format!(
+            "not blocked here ({})",
+            Vec::from_iter(blocking.reasons.iter().cloned()).join("; ")
+        );
+    }
+
+    let mut text = format!("blocked here because of {}", flat(&blocking.listed_by));
+    match blocking.until {
+        Some(until) => text += &format!(", until {until}"),
+        None => text += ", until it is withdrawn",
+    }
+    if let Some(tlp) = blocking.tlp.filter(|tlp| *tlp > Tlp::Green) {
+        text += &format!(", only for consumers with {} clearance", tlp_label(tlp));
+    }
+    text
 }
 
 fn rows(item: &LookupItem) -> Vec<Vec<String>> {

@@ -43,6 +43,8 @@ pub(super) struct Tally {
     pub(super) delisted: Vec<String>,
     /// Number of source objects that were not mapped to any alert, by object type.
     unmapped: BTreeMap<String, usize>,
+    /// Number of values that blocklists with the default settings omit, by reason.
+    pub(super) not_blocked: BTreeMap<String, usize>,
 }
 
 impl Tally {
@@ -62,6 +64,7 @@ impl Tally {
             problems: Vec::new(),
             delisted: Vec::new(),
             unmapped: BTreeMap::new(),
+            not_blocked: BTreeMap::new(),
         }
     }
 
@@ -169,6 +172,7 @@ impl Tally {
             "rejected": self.rejected, "kept": self.kept, "delisted": self.delisted.iter().take(LISTED_MAX).collect::<Vec<_>>(),
             "unpublished": self.unpublished, "skipped": self.skipped + self.returned,
             "left_out": self.unmapped, "problems": self.problems, "dry_run": dry_run,
+            "not_blocked": self.not_blocked,
         })
     }
 
@@ -193,6 +197,18 @@ impl Tally {
             .collect();
         if !types.is_empty() {
             print::note(&format!("not mapped to any alert: {}", types.join(", ")));
+        }
+
+        if !self.not_blocked.is_empty() {
+            let reasons = Vec::from_iter(
+                self.not_blocked
+                    .iter()
+                    .map(|(reason, count)| format!("{count} ({reason})")),
+            );
+            print::note(&format!(
+                "values that blocklists omit by default: {}",
+                reasons.join(", ")
+            ));
         }
 
         if !self.delisted.is_empty() {

@@ -1,0 +1,314 @@
+//! Immutable, sorted runs of decisions. Lists are merged from them, so that a change re-sorts only one.
+
+use std::collections::BTreeMap;
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
+use std::ops::{Range, RangeInclusive};
+
+use vatra_model::observable::Observable;
+use vatra_model::schema::enums::Tlp;
+use vatra_model::view::AlertView;
+use vatra_model::{Class, MemberCode, RecordId, WallMs};
+
+use super::{Policy, Reason, key};
+
+const NEVER: WallMs = WallMs(u64::MAX);
+
+/// The decisions about a group of alerts. An alert takes 56 bytes, and each of its values 16 plus its length.
+#[derive(Debug, Default)]
+pub struct Segment {
+    pub(super) sources: Vec<Source>,
+    /// Sorted by key, then by source.
+    pub(super) entries: Vec<Entry>,
+    keys: Vec<u8>,
+    reasons: Vec<Reason>,
+    /// The keys that this member has reported as false positives, each with the index of its source.
+    pub(super) false_positives: Vec<(u16, Vec<u8>)>,
+    /// The sum of the listed entries of each member, including duplicates.
+    pub(super) usage: BTreeMap<MemberCode, Usage>,
+    expires: Option<WallMs>,
+}
+
+/// An alert. Of several alerts with the same value, the first in this order is cited.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Source {
+    pub(super) tlp: Tlp,
+    pub(super) issued_at: WallMs,
+    pub(super) id: RecordId,
+    pub(super) owner: MemberCode,
+    pub(super) class: Class,
+    pub(super) is_exercise: bool,
+    pub(super) title_hash: u32,
+    version: u64,
+    /// The earliest time at which one of its decisions changes.
+    expires: WallMs,
+}
+
+/// One value of one alert.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Entry {
+    key_start: u32,
+    key_length: u16,
+    pub(super) source: u16,
+    /// An index into `Segment::reasons`.
+    reason: Option<u16>,
+    /// Unix time in seconds, or the maximum for no end.
+    until_s: u32,
+}
+
+/// An amount of a member's budget.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Usage {
+    pub(super) values: u64,
+    pub(super) addresses: u64,
+}
+
+/// Builds the successor of a segment.
+#[derive(Debug)]
+pub struct SegmentBuilder<'a> {
+    previous: &'a Segment,
+    /// The index in the new segment of each previous source that is kept.
+    kept: Vec<Option<u16>>,
+    previous_indexes: BTreeMap<RecordId, usize>,
+    next: Segment,
+    policy: &'a Policy,
+    now: WallMs,
+}
+
+impl Segment {
+    /// Maximum number of alerts in a segment.
+    pub const ALERTS_MAX: u64 = 8_192;
+
+    /// Returns the earliest time at which a decision changes although no alert does.
+    #[must_use]
+    pub fn expires(&self) -> WallMs {
+        self.expires.unwrap_or(NEVER)
+    }
+
+    /// Starts a segment that can take over decisions from this one, which must have been made under the same `policy`.
+    #[must_use]
+    pub fn successor<'a>(&'a self, policy: &'a Policy, now: WallMs) -> SegmentBuilder<'a> {
+        SegmentBuilder {
+            previous: self,
+            kept: vec![None; self.sources.len()],
+            previous_indexes: self
+                .sources
+                .iter()
+                .map(|source| source.id)
+                .zip(0..)
+                .collect(),
+            next: Segment {
+                reasons: self.reasons.clone(),
+                ..Segment::default()
+            },
+            policy,
+            now,
+        }
+    }
+
+    pub(super) fn key(&self, entry: &Entry) -> &[u8] {
+        &self.keys[entry.key_start as usize..][..usize::from(entry.key_length)]
+    }
+
+    pub(super) fn source(&self, entry: &Entry) -> &Source {
+        &self.sources[usize::from(entry.source)]
+    }
+
+    pub(super) fn reason(&self, entry: &Entry) -> Option<&Reason> {
+        Some(&self.reasons[usize::from(entry.reason?)])
+    }
+
+    /// Returns the indexes of the entries whose keys start with one of `tags`.
+    pub(super) fn with_tags(&self, tags: &RangeInclusive<u8>) -> Range<usize> {
+        let start = self
+            .entries
+            .partition_point(|entry| self.key(entry)[0] < *tags.start());
+        let end = self
+            .entries
+            .partition_point(|entry| self.key(entry)[0] <= *tags.end());
+        start..end
+    }
+
+    /// Returns the index of the entry of `alert` that has `key`.
+    pub(super) fn find(&self, alert: RecordId, key: &[u8]) -> Option<usize> {
+        let start = self.entries.partition_point(|entry| self.key(entry) < key);
+        let mut equal = self.entries[start..]
+            .iter()
+            .take_while(|entry| self.key(entry) == key);
+        Some(start + equal.position(|entry| self.source(entry).id == alert)?)
+    }
+
+    fn push_source(&mut self, source: Source) -> u16 {
+        assert!((self.sources.len() as u64) < Segment::ALERTS_MAX);
+        self.expires = Some(self.expires().min(source.expires));
+        self.sources.push(source);
+        (self.sources.len() - 1) as u16
+    }
+
+    fn push_entry(&mut self, key: &[u8], source: u16, reason: Option<u16>, until_s: u32) {
+        self.entries.push(Entry {
+            key_start: self.keys.len() as u32,
+            key_length: key.len() as u16,
+            source,
+            reason,
+            until_s,
+        });
+        self.keys.extend_from_slice(key);
+
+        if reason.is_none() {
+            let owner = self.sources[usize::from(source)].owner;
+            let usage = self.usage.entry(owner).or_default();
+            *usage = usage.plus(Usage::of(key));
+        }
+    }
+
+    fn intern(&mut self, reason: Reason) -> u16 {
+        if let Some(index) = self.reasons.iter().position(|known| *known == reason) {
+            return index as u16;
+        }
+
+        self.reasons.push(reason);
+        (self.reasons.len() - 1) as u16
+    }
+}
+
+impl SegmentBuilder<'_> {
+    /// Takes over the decisions about `version` of an alert. Returns `false` if there are none that still hold.
+    ///
+    /// # Panics
+    /// Panics if the segment already has [`Segment::ALERTS_MAX`] alerts.
+    pub fn keep(&mut self, alert: RecordId, version: u64) -> bool {
+        let Some(&index) = self.previous_indexes.get(&alert) else {
+            return false;
+        };
+        let source = &self.previous.sources[index];
+        if source.version != version || source.expires <= self.now {
+            return false;
+        }
+
+        self.kept[index] = Some(self.next.push_source(source.clone()));
+        true
+    }
+
+    /// Decides on the indicators of an alert whose parts are inlined.
+    ///
+    /// # Panics
+    /// Panics if the segment already has [`Segment::ALERTS_MAX`] alerts.
+    pub fn add(&mut self, alert: &AlertView, version: u64) {
+        let decide = self.policy.decider(alert, self.now);
+        let mut decisions = Vec::new();
+        for indicator in &alert.indicators {
+            for decision in decide(indicator) {
+                let written = indicator.value.as_deref().or(indicator.pattern.as_deref());
+                let key = match (&decision.value, &decision.reason) {
+                    (_, Some(Reason::Context | Reason::UnsupportedType)) => None,
+                    (_, Some(Reason::Ended)) if alert.status.is_terminal() => None,
+                    (Some(value), _) => key::encode(value),
+                    (None, _) => written.map(key::encode_invalid),
+                };
+                decisions
+                    .extend(key.map(|key| (key, decision.reason, decision.until.unwrap_or(NEVER))));
+            }
+        }
+
+        let expires = decisions.iter().map(|(_, _, until)| *until).min();
+        let source = self.next.push_source(Source {
+            tlp: alert.tlp,
+            issued_at: alert.issued_at,
+            id: alert.id,
+            owner: alert.owner,
+            class: alert.class,
+            is_exercise: alert.exercise.is_some(),
+            title_hash: BuildHasherDefault::<DefaultHasher>::default().hash_one(&alert.title)
+                as u32,
+            version,
+            expires: expires.unwrap_or(NEVER),
+        });
+        for (key, reason, until) in decisions {
+            let reason = reason.map(|reason| self.next.intern(reason));
+            let until_s = u32::try_from(until.0 / 1_000).unwrap_or(u32::MAX);
+            self.next.push_entry(&key, source, reason, until_s);
+        }
+
+        let Some(response) = self
+            .policy
+            .member
+            .and_then(|member| alert.responses.get(&member))
+        else {
+            return;
+        };
+        for text in response.false_positives().flat_map(|report| &report.values) {
+            let key = Observable::detect(text).and_then(|value| key::encode(&value));
+            self.next
+                .false_positives
+                .extend(key.map(|key| (source, key)));
+        }
+    }
+
+    /// Returns the segment with the alerts that were kept or added.
+    #[must_use]
+    pub fn finish(self) -> Segment {
+        let SegmentBuilder {
+            previous,
+            kept,
+            mut next,
+            ..
+        } = self;
+        for entry in &previous.entries {
+            if let Some(source) = kept[usize::from(entry.source)] {
+                next.push_entry(previous.key(entry), source, entry.reason, entry.until_s);
+            }
+        }
+        for (source, key) in &previous.false_positives {
+            if let Some(source) = kept[usize::from(*source)] {
+                next.false_positives.push((source, key.clone()));
+            }
+        }
+
+        // If an alert has a value twice, keep the decision that lists it longest.
+        let mut entries = std::mem::take(&mut next.entries);
+        entries.sort_by_key(|entry| {
+            (
+                next.key(entry),
+                next.source(entry),
+                entry.reason.is_some(),
+                !entry.until_s,
+            )
+        });
+        entries.dedup_by_key(|entry| (next.key(entry), entry.source));
+
+        next.entries = entries;
+        next.entries.shrink_to_fit();
+        next.sources.shrink_to_fit();
+        next.keys.shrink_to_fit();
+        next
+    }
+}
+
+impl Entry {
+    pub(super) fn until(&self) -> Option<WallMs> {
+        (self.until_s < u32::MAX).then(|| WallMs(u64::from(self.until_s) * 1_000))
+    }
+}
+
+impl Usage {
+    /// Returns what listing `key` costs. A single address uses no address space, so that wide networks cannot displace it.
+    pub(super) fn of(key: &[u8]) -> Usage {
+        let host_bits = match key {
+            [key::IPV4, .., prefix] => 32_u8.saturating_sub(*prefix),
+            [key::IPV6, .., prefix] => 48_u8.saturating_sub(*prefix),
+            _ => 0,
+        };
+        let addresses = if host_bits == 0 { 0 } else { 1 << host_bits };
+        Usage {
+            values: 1,
+            addresses,
+        }
+    }
+
+    pub(super) fn plus(self, other: Usage) -> Usage {
+        Usage {
+            values: self.values + other.values,
+            addresses: self.addresses + other.addresses,
+        }
+    }
+}

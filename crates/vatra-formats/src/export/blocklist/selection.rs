@@ -1,0 +1,293 @@
+//! The entries that one clearance sees, and the rules that span alerts: budgets and this member's false positives.
+
+use std::cmp::Reverse;
+use std::collections::binary_heap::PeekMut;
+use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
+use std::ops::{Range, RangeInclusive};
+use std::sync::Arc;
+
+use vatra_model::observable::Observable;
+use vatra_model::schema::enums::Tlp;
+use vatra_model::{Class, MemberCode, RecordId, WallMs};
+
+use super::segment::{Segment, Source, Usage};
+use super::value_set::with_containers;
+use super::{Decision, Policy, Reason, key};
+
+/// A snapshot of the blocklists for one clearance and realm.
+///
+/// Budgets count only the alerts within the clearance, so that a list reveals nothing about the others.
+#[derive(Debug)]
+pub struct Selection {
+    pub(super) policy: Arc<Policy>,
+    pub(super) segments: Vec<Arc<Segment>>,
+    /// The number of each segment, in ascending order.
+    numbers: Vec<u64>,
+    clearance: Tlp,
+    pub(super) is_exercise: bool,
+    /// Sorted keys. A report counts at any label, because the firewall usually has a lower clearance than the desk.
+    false_positives: Vec<Vec<u8>>,
+    /// Whether each entry of each segment is over budget. Empty for a segment without such an entry.
+    over_budget: Vec<Vec<bool>>,
+    excess: Vec<Excess>,
+}
+
+/// What a member has listed beyond its budget.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Excess {
+    /// The member.
+    pub member: MemberCode,
+    /// The number of withheld values, counted once per alert.
+    pub values: u64,
+    /// The newest alert with a withheld value.
+    pub alert: RecordId,
+}
+
+/// An entry during a merge.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Item<'a> {
+    pub(super) key: &'a [u8],
+    pub(super) source: &'a Source,
+    pub(super) segment: usize,
+    pub(super) index: usize,
+}
+
+/// An entry's claim on its member's budget. Urgent alerts come first, and then old ones, which a flood cannot displace.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Claim {
+    class: Class,
+    issued_at: WallMs,
+    /// The rank of the value among the member's distinct values.
+    value: u32,
+    segment: u32,
+    index: u32,
+}
+
+impl Selection {
+    /// Applies the rules to numbered `segments`. Visits their entries only if a member may have exceeded a budget.
+    #[must_use]
+    pub fn new(
+        policy: Arc<Policy>,
+        segments: &BTreeMap<u64, Arc<Segment>>,
+        clearance: Tlp,
+        is_exercise: bool,
+    ) -> Selection {
+        let mut false_positives = BTreeSet::new();
+        let mut usage = BTreeMap::<MemberCode, Usage>::new();
+        for segment in segments.values() {
+            for (source, key) in &segment.false_positives {
+                if segment.sources[usize::from(*source)].is_exercise == is_exercise {
+                    false_positives.insert(key.clone());
+                }
+            }
+            for (member, more) in &segment.usage {
+                let sum = usage.entry(*member).or_default();
+                *sum = sum.plus(*more);
+            }
+        }
+
+        let mut selection = Selection {
+            policy,
+            segments: segments.values().cloned().collect(),
+            numbers: segments.keys().copied().collect(),
+            clearance,
+            is_exercise,
+            false_positives: false_positives.into_iter().collect(),
+            over_budget: vec![Vec::new(); segments.len()],
+            excess: Vec::new(),
+        };
+        for (member, usage) in usage {
+            if !selection.fits(usage) && !selection.policy.settings.budget_exempt.contains(&member)
+            {
+                selection.apply_budget(member);
+            }
+        }
+        selection
+    }
+
+    /// Returns the members that have exceeded a budget.
+    #[must_use]
+    pub fn excess(&self) -> &[Excess] {
+        &self.excess
+    }
+
+    /// Returns the final decision on `value` of `alert`, which is in the segment `number`.
+    #[must_use]
+    pub fn decision(&self, number: u64, alert: RecordId, value: &Observable) -> Option<Decision> {
+        let segment = self.numbers.binary_search(&number).ok()?;
+        let index = self.segments[segment].find(alert, &key::encode(value)?)?;
+        let item = self.item(segment, index);
+        if !self.shows(item.source) {
+            return None;
+        }
+
+        let reason = self.reason(&item).cloned();
+        let until = self.segments[segment].entries[index]
+            .until()
+            .filter(|_| reason.is_none());
+        Some(Decision {
+            value: Some(value.clone()),
+            reason,
+            until,
+        })
+    }
+
+    /// Like [`Selection::decision`], for `value` and for each host, domain and network of `alert` that contains it.
+    #[must_use]
+    pub fn covering_decisions(
+        &self,
+        number: u64,
+        alert: RecordId,
+        value: &Observable,
+    ) -> Vec<Decision> {
+        let hosts = value
+            .host()
+            .into_iter()
+            .flat_map(|host| with_containers(&host));
+        with_containers(value)
+            .chain(hosts)
+            .filter_map(|value| self.decision(number, alert, &value))
+            .collect()
+    }
+
+    pub(super) fn shows(&self, source: &Source) -> bool {
+        source.tlp <= self.clearance && source.is_exercise == self.is_exercise
+    }
+
+    pub(super) fn reason(&self, item: &Item<'_>) -> Option<&Reason> {
+        let segment = &self.segments[item.segment];
+        if let Some(reason) = segment.reason(&segment.entries[item.index]) {
+            return Some(reason);
+        }
+
+        let next = self
+            .false_positives
+            .partition_point(|key| key.as_slice() < item.key);
+        if self
+            .false_positives
+            .get(next)
+            .is_some_and(|key| key::covers(item.key, key))
+        {
+            return Some(&Reason::FalsePositive);
+        }
+
+        let is_over_budget = self.over_budget[item.segment].get(item.index) == Some(&true);
+        is_over_budget.then_some(&Reason::OverBudget)
+    }
+
+    /// Returns the entries of each segment whose keys start with one of `tags`.
+    pub(super) fn ranges(&self, tags: &RangeInclusive<u8>) -> Vec<Range<usize>> {
+        self.segments
+            .iter()
+            .map(|segment| segment.with_tags(tags))
+            .collect()
+    }
+
+    /// Merges the visible entries in `ranges` in key order. Consumes the ranges, so that a later call continues.
+    pub(super) fn merge<'a>(
+        &'a self,
+        ranges: &'a mut [Range<usize>],
+    ) -> impl Iterator<Item = Item<'a>> {
+        let mut heads = BinaryHeap::new();
+        for (segment, range) in ranges.iter().enumerate() {
+            if !range.is_empty() {
+                heads.push(Reverse(self.item(segment, range.start)));
+            }
+        }
+
+        let items = std::iter::from_fn(move || {
+            let mut head = heads.peek_mut()?;
+            let item = head.0;
+            let range = &mut ranges[item.segment];
+            range.start += 1;
+
+            if range.start < range.end {
+                head.0 = self.item(item.segment, range.start);
+            } else {
+                PeekMut::pop(head);
+            }
+            Some(item)
+        });
+        items.filter(|item| self.shows(item.source))
+    }
+
+    fn item(&self, segment: usize, index: usize) -> Item<'_> {
+        let run = &self.segments[segment];
+        let entry = &run.entries[index];
+        Item {
+            key: run.key(entry),
+            source: run.source(entry),
+            segment,
+            index,
+        }
+    }
+
+    fn fits(&self, usage: Usage) -> bool {
+        let settings = &self.policy.settings;
+        let is_within = |used: u64, limit: u32| limit == 0 || used <= u64::from(limit);
+        is_within(usage.values, settings.budget_values)
+            && is_within(usage.addresses, settings.budget_addresses)
+    }
+
+    fn apply_budget(&mut self, member: MemberCode) {
+        let claims = self.claims_of(member);
+        let mut is_admitted = vec![false; claims.len() + 1];
+        let mut used = Usage::default();
+        let mut withheld = 0;
+        let mut newest = None;
+
+        for claim in claims {
+            if is_admitted[claim.value as usize] {
+                continue;
+            }
+
+            let segment = claim.segment as usize;
+            let item = self.item(segment, claim.index as usize);
+            let needed = used.plus(Usage::of(item.key));
+            if self.fits(needed) {
+                used = needed;
+                is_admitted[claim.value as usize] = true;
+                continue;
+            }
+
+            withheld += 1;
+            newest = newest.max(Some((claim.issued_at, item.source.id)));
+            self.over_budget[segment].resize(self.segments[segment].entries.len(), false);
+            self.over_budget[segment][claim.index as usize] = true;
+        }
+
+        if let Some((_, alert)) = newest {
+            self.excess.push(Excess {
+                member,
+                values: withheld,
+                alert,
+            });
+        }
+    }
+
+    fn claims_of(&self, member: MemberCode) -> Vec<Claim> {
+        let mut claims = Vec::new();
+        let mut ranges = self.ranges(&key::ALL);
+        let mut previous: &[u8] = &[];
+        let mut value = 0;
+
+        for item in self.merge(&mut ranges) {
+            if item.source.owner != member || self.reason(&item).is_some() {
+                continue;
+            }
+
+            value += u32::from(item.key != previous);
+            previous = item.key;
+            claims.push(Claim {
+                class: item.source.class,
+                issued_at: item.source.issued_at,
+                value,
+                segment: item.segment as u32,
+                index: item.index as u32,
+            });
+        }
+
+        claims.sort_unstable();
+        claims
+    }
+}

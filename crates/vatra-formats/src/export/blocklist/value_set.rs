@@ -1,0 +1,107 @@
+//! Sets of values that blocklists must not affect.
+
+use ipnet::IpNet;
+use thiserror::Error;
+use vatra_model::observable::Observable;
+
+use super::key;
+use crate::import::text::excerpt;
+
+/// Addresses, networks, domain names, URLs and hashes.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ValueSet {
+    /// Sorted and disjoint.
+    networks: Vec<IpNet>,
+    /// The sorted keys of the other values.
+    keys: Vec<Box<[u8]>>,
+}
+
+/// Error for an invalid entry of a [`ValueSet`].
+#[derive(Clone, Debug, PartialEq, Eq, Error)]
+#[error("\"{}\" is not an address, network, domain name, URL or hash; correct or remove it", excerpt(.0))]
+pub struct InvalidEntry(pub String);
+
+impl ValueSet {
+    /// Parses an entry that an operator has written.
+    ///
+    /// # Errors
+    /// Fails if it is not a value of a type that can be blocked.
+    pub fn parse_entry(text: &str) -> Result<Observable, InvalidEntry> {
+        Observable::detect(text)
+            .filter(|value| key::encode(value).is_some())
+            .ok_or_else(|| InvalidEntry(text.to_owned()))
+    }
+
+    /// Returns whether blocking `value` would block an entry or a part of a network. A subdomain of an entry does not.
+    pub(super) fn is_affected_by(&self, value: &Observable) -> bool {
+        if let Some(network) = value.network() {
+            return self.overlapping(network).is_some();
+        }
+        let Some(key) = key::encode(value) else {
+            return false;
+        };
+
+        let next = self.keys.partition_point(|entry| **entry < *key);
+        self.keys
+            .get(next)
+            .is_some_and(|entry| key::covers(&key, entry))
+    }
+
+    /// Returns whether `value` is an entry, or is inside a network or below a domain that is one.
+    pub(super) fn covers(&self, value: &Observable) -> bool {
+        if let Some(network) = value.network() {
+            return self
+                .overlapping(network)
+                .is_some_and(|entry| entry.contains(&network));
+        }
+
+        with_containers(value)
+            .filter_map(|value| key::encode(&value))
+            .any(|key| {
+                self.keys
+                    .binary_search_by(|entry| (**entry).cmp(&key))
+                    .is_ok()
+            })
+    }
+
+    /// Returns the domain names.
+    pub(super) fn names(&self) -> impl Iterator<Item = String> {
+        let keys = self.keys.iter().filter(|key| key[0] == key::DOMAIN);
+        keys.map(|key| key::Text(key).to_string())
+    }
+
+    fn overlapping(&self, network: IpNet) -> Option<&IpNet> {
+        let next = self
+            .networks
+            .partition_point(|entry| entry.broadcast() < network.network());
+        self.networks
+            .get(next)
+            .filter(|entry| entry.network() <= network.broadcast())
+    }
+}
+
+impl FromIterator<Observable> for ValueSet {
+    fn from_iter<I: IntoIterator<Item = Observable>>(values: I) -> ValueSet {
+        let mut set = ValueSet::default();
+        for value in values {
+            match value.network() {
+                Some(network) => set.networks.push(network),
+                None => set.keys.extend(key::encode(&value).map(Box::from)),
+            }
+        }
+
+        set.keys.sort_unstable();
+        set.keys.dedup();
+        set.networks.sort_unstable();
+        set.networks.dedup_by(|later, kept| kept.contains(&*later));
+        set
+    }
+}
+
+/// Iterates over `value` and the ever wider networks or domains that contain it.
+pub(super) fn with_containers(value: &Observable) -> impl Iterator<Item = Observable> + use<> {
+    std::iter::successors(Some(value.clone()), |value| match value {
+        Observable::Domain(name) => Some(Observable::Domain(name.split_once('.')?.1.to_owned())),
+        _ => Some(value.network()?.supernet()?.into()),
+    })
+}

@@ -1,0 +1,422 @@
+//! CSV tables of indicators. The content of a cell decides its type; headings only tell indicators from their context.
+
+use csv::StringRecord;
+use ipnet::{Ipv4Net, Ipv4Subnets};
+use vatra_model::observable::{Observable, ValueType};
+use vatra_model::schema::INDICATORS_TOTAL_MAX;
+use vatra_model::schema::alert_elements::Indicator;
+
+use super::{Row, data_lines, is_value};
+use crate::import::label::{self, Label};
+use crate::import::text::excerpt;
+use crate::import::{ImportProblem, patterns, timestamps};
+use crate::indicators::{Found, extract};
+
+/// Delimiters of a table. Of two that are equally frequent, the later one wins.
+const DELIMITERS: [u8; 3] = [b',', b';', b'\t'];
+
+/// Words in the heading of a column, or in the type of a row, whose values are about the report and not the threat.
+const REFERENCE_WORDS: [&str; 5] = ["blog", "description", "link", "note", "reference"];
+/// Words in the heading of a column whose values must not be blocked, even if they are defanged.
+const BYSTANDER_WORDS: [&str; 13] = [
+    "abuse",
+    "asname",
+    "brand",
+    "contact",
+    "imphash",
+    "owner",
+    "provider",
+    "registra",
+    "reporter",
+    "signature",
+    "tags",
+    "target",
+    "victim",
+];
+/// Words that mark a heading or type as the attacker's, whatever other words it has.
+const THREAT_WORDS: [&str; 4] = ["c2", "control", "downloadlink", "phishinglink"];
+/// Words in a type whose values can look like domain names.
+const FILE_WORDS: [&str; 7] = [
+    "command", "file", "package", "process", "script", "service", "tool",
+];
+/// Number of leading rows that show whether a column has values.
+const SAMPLE_ROWS: usize = 200;
+
+/// Meaning of a column of a table.
+#[derive(Clone, PartialEq)]
+enum Column {
+    Value,
+    /// The heading names a type, such as `sha256`.
+    Typed(String),
+    /// The heading is unknown or missing.
+    Other,
+    RangeEnd,
+    Reference,
+    Bystander,
+    Type,
+    Pattern,
+    Comment,
+    ToIds,
+    FirstSeen,
+    LastSeen,
+    ValidFrom,
+    ValidUntil,
+    Tlp,
+}
+
+impl Column {
+    fn of(heading: &str) -> Column {
+        match heading
+            .to_ascii_lowercase()
+            .replace([' ', '-', '_', '"'], "")
+            .as_str()
+        {
+            "value" | "indicator" | "indicatorvalue" | "ioc" | "iocvalue" | "observable"
+            | "data" => Column::Value,
+            "type" | "indicatortype" | "ioctype" | "kind" => Column::Type,
+            "pattern" => Column::Pattern,
+            "comment" | "context" | "description" | "details" | "note" | "notes" => Column::Comment,
+            "toids" => Column::ToIds,
+            "firstseen" | "dateadded" | "firstseenutc" => Column::FirstSeen,
+            "lastseen" | "lastonline" | "lastseenutc" => Column::LastSeen,
+            "validfrom" => Column::ValidFrom,
+            "validuntil" | "expires" => Column::ValidUntil,
+            "end" | "endip" => Column::RangeEnd,
+            name if label::is_tlp_field(name) => Column::Tlp,
+            name if has_word(name, &BYSTANDER_WORDS) => Column::Bystander,
+            name if name == "source" || has_word(name, &REFERENCE_WORDS) => Column::Reference,
+            name if ValueType::of(name).is_some() => Column::Typed(name.to_owned()),
+            name if has_word(name, &FILE_WORDS) => Column::Typed("filename".to_owned()),
+            _ => Column::Other,
+        }
+    }
+
+    /// Returns how likely the column is to have a row's indicator, or `None` if it has another field.
+    fn rank(&self) -> Option<u8> {
+        match self {
+            Column::Value => Some(4),
+            Column::Typed(kind)
+                if matches!(
+                    ValueType::of(kind),
+                    Some(ValueType::Ip | ValueType::Domain | ValueType::Url)
+                ) =>
+            {
+                Some(3)
+            }
+            Column::Typed(_) | Column::Other => Some(2),
+            Column::Type | Column::Comment | Column::Reference => Some(1),
+            _ => None,
+        }
+    }
+}
+
+/// Returns whether the first data `lines` of a file are those of a table.
+pub(super) fn is_table(lines: &[&str]) -> bool {
+    let Some(first) = lines.first() else {
+        return false;
+    };
+    let delimiter = char::from(detect_delimiter(first));
+    let has_value = |line: &str| {
+        line.split(delimiter)
+            .any(|cell| is_value(cell.trim_matches(['"', ' '])))
+    };
+
+    let has_header = extract(first).found.is_empty();
+    let records = lines
+        .iter()
+        .filter(|line| line.contains(delimiter) && (has_header || !is_value(line)));
+    first.contains(delimiter)
+        && records.count() * 2 > lines.len()
+        && lines.iter().any(|line| has_value(line))
+}
+
+/// Reads the rows of a table, stopping once there are too many.
+pub(super) fn rows(text: &str) -> Result<Vec<Row>, ImportProblem> {
+    let Some(first) = data_lines(text).next() else {
+        return Ok(Vec::new());
+    };
+    let start: usize = text
+        .split_inclusive('\n')
+        .take_while(|line| data_lines(line).next().is_none())
+        .map(str::len)
+        .sum();
+
+    let mut builder = csv::ReaderBuilder::new();
+    builder
+        .delimiter(detect_delimiter(first))
+        .has_headers(false)
+        .flexible(true)
+        .trim(csv::Trim::All)
+        .comment(Some(b'#'));
+    // abuse.ch writes a space before each opening quote, which CSV does not allow.
+    let body = text[start..].replace(r#"", ""#, r#"",""#);
+    let records = || builder.from_reader(body.as_bytes()).into_records();
+
+    let mut sample = Vec::from_iter(records().take(SAMPLE_ROWS).flatten());
+    let mut columns = header(&sample);
+    let header_rows = usize::from(!columns.is_empty());
+    if columns.is_empty()
+        && let Some(width) = sample.first().map(StringRecord::len)
+    {
+        // The header may be one of the leading comments.
+        let delimiter = char::from(detect_delimiter(first));
+        let mut comments = text[..start]
+            .lines()
+            .map(|line| StringRecord::from_iter(line.trim_start_matches('#').split(delimiter)));
+        if let Some(comment) = comments.rfind(|comment| width > 2 && comment.len() == width) {
+            sample.insert(0, comment);
+            columns = header(&sample);
+        }
+    }
+
+    let mut rows = Vec::new();
+    for record in records().skip(header_rows) {
+        let record =
+            record.map_err(|error| ImportProblem::new("", format!("invalid CSV: {error}")))?;
+        add_rows(&columns, &record, &mut rows);
+        if rows.len() > INDICATORS_TOTAL_MAX {
+            break;
+        }
+    }
+    Ok(rows)
+}
+
+/// Returns the delimiter that occurs most often in `line`, or a comma if none occurs.
+fn detect_delimiter(line: &str) -> u8 {
+    let most_frequent = DELIMITERS
+        .into_iter()
+        .max_by_key(|mark| line.bytes().filter(|byte| byte == mark).count());
+    match most_frequent {
+        Some(mark) if line.as_bytes().contains(&mark) => mark,
+        _ => b',',
+    }
+}
+
+/// Returns the columns that the first of `records` names, or none if it is not a header.
+fn header(records: &[StringRecord]) -> Vec<Column> {
+    let Some((first, body)) = records.split_first() else {
+        return Vec::new();
+    };
+    if first.iter().any(|cell| !extract(cell).found.is_empty()) {
+        return Vec::new();
+    }
+
+    let mut columns = Vec::from_iter(first.iter().map(Column::of));
+    for index in 0..columns.len() {
+        let cells = || body.iter().filter_map(|record| record.get(index));
+        let types = cells().filter(|cell| is_type(cell)).count();
+        let has_types = types > cells().filter(|cell| is_value(cell)).count();
+        if has_types
+            && matches!(columns[index], Column::Value | Column::Other)
+            && !columns.contains(&Column::Type)
+        {
+            columns[index] = Column::Type;
+        }
+    }
+    columns
+}
+
+/// Appends the indicators of one record.
+fn add_rows(columns: &[Column], record: &StringRecord, rows: &mut Vec<Row>) {
+    let mut template = Row::default();
+    let mut cells = Vec::new();
+    for (index, text) in record
+        .iter()
+        .enumerate()
+        .filter(|(_, text)| !text.is_empty())
+    {
+        let column = match columns.get(index) {
+            Some(column) => column,
+            None if !columns.is_empty() => &Column::Comment,
+            None if is_type(text) => &Column::Type,
+            None if is_value(text) => &Column::Other,
+            None => &Column::Comment,
+        };
+        set_cell(&mut template, column, text);
+        cells.push((column, text));
+    }
+
+    let row_type = std::mem::take(&mut template.indicator.kind);
+    let mut indicators = indicators_of(&cells, &row_type);
+    if indicators.is_empty() && template.indicator.pattern.is_some() {
+        indicators.push(Indicator {
+            kind: row_type,
+            ..Indicator::default()
+        });
+    }
+
+    for Indicator {
+        kind,
+        value,
+        to_ids,
+        ..
+    } in indicators
+    {
+        let mut row = template.clone();
+        row.indicator.kind = kind;
+        row.indicator.value = value;
+        row.indicator.to_ids = to_ids.or(row.indicator.to_ids);
+        rows.push(row);
+    }
+}
+
+/// Returns the types, values and detection flags of the indicators in the `cells` of a row that declares `row_type`.
+fn indicators_of(cells: &[(&Column, &str)], row_type: &str) -> Vec<Indicator> {
+    if let Some(networks) = address_range(cells) {
+        return networks;
+    }
+
+    let extracted = Vec::from_iter(cells.iter().map(|(_, text)| extract(text)));
+    let candidates = || {
+        cells
+            .iter()
+            .zip(&extracted)
+            .filter(|((column, _), _)| column.rank().is_some())
+    };
+    let best_rank = candidates()
+        .filter(|((column, _), it)| {
+            **column == Column::Value || !it.found.is_empty() || !it.rejected.is_empty()
+        })
+        .filter_map(|((column, _), _)| column.rank())
+        .max();
+
+    let mut indicators = Vec::new();
+    for (&(column, text), extraction) in candidates() {
+        let is_best = column.rank() == best_rank;
+        let declared = match column {
+            Column::Typed(kind) => kind.as_str(),
+            Column::Value | Column::Other if is_best => row_type,
+            _ => "",
+        };
+
+        let is_reference = column.rank() == Some(1) || has_word(row_type, &REFERENCE_WORDS);
+        let as_written = Indicator {
+            kind: declared.to_owned(),
+            value: Some(text.to_owned()),
+            ..Indicator::default()
+        };
+        let is_expected = *column == Column::Value
+            || matches!(column, Column::Typed(_))
+            || !extraction.rejected.is_empty();
+        if extraction.found.is_empty()
+            && is_expected
+            && (is_best || best_rank.is_none())
+            && !has_word(row_type, &REFERENCE_WORDS)
+        {
+            indicators.push(as_written.clone());
+        }
+
+        let is_enumerated = text
+            .split([',', ';', ' '])
+            .all(|word| word.is_empty() || is_value(word));
+        for found in &extraction.found {
+            let is_marked = found.is_defanged || matches!(found.observable, Observable::Hash(..));
+            let is_extra_link = *column == Column::Other
+                && !indicators.is_empty()
+                && matches!(found.observable, Observable::Url(_));
+            let is_declared = as_written.has_known_type() && !has_word(declared, &FILE_WORDS);
+            let is_main =
+                is_best && (found.starts_line || is_declared || is_enumerated) && !is_extra_link;
+            let is_meant = if is_reference {
+                is_best && is_marked
+            } else {
+                is_marked || is_main
+            };
+
+            // The comment already shows the values that it mentions.
+            if is_meant || is_best || !is_reference {
+                indicators.push(Indicator {
+                    to_ids: (!is_meant || found.is_fragment).then_some(false),
+                    ..typed(found, &as_written)
+                });
+            }
+        }
+    }
+    indicators
+}
+
+/// Returns the indicator for a value that was found in the cell `as_written`.
+///
+/// The declared type counts only where the content is ambiguous: `run.sh` can be a file, and 32 digits a JA3 hash.
+fn typed(found: &Found, as_written: &Indicator) -> Indicator {
+    let kind = as_written.kind.to_ascii_lowercase();
+    let is_whole_cell = as_written.value.as_ref() == Some(&found.text);
+    let declared = as_written.typed_values().next();
+
+    let keeps_type = match &found.observable {
+        Observable::Domain(_) if has_word(&kind, &FILE_WORDS) => true,
+        _ if kind.contains('|') && declared.is_some() => true,
+        Observable::Hash(..) if kind.contains("serial") || kind.starts_with("ja3") => true,
+        Observable::Hash(..) if matches!(declared, Some(Observable::Hash(..))) => true,
+        _ if !as_written.has_known_type() => {
+            is_whole_cell && patterns::is_indicator(&kind) && !found.is_defanged
+        }
+        value => declared.is_some_and(|declared| declared.value_type() == value.value_type()),
+    };
+    if keeps_type {
+        as_written.clone()
+    } else {
+        found.indicator()
+    }
+}
+
+/// Returns the networks of a row with the first and the last address of a range.
+fn address_range(cells: &[(&Column, &str)]) -> Option<Vec<Indicator>> {
+    // DShield's list has no header. Its third column is the prefix length.
+    let is_dshield = |first: &str, last: &str, bits: &str| {
+        let network = format!("{first}/{bits}").parse::<Ipv4Net>();
+        network.is_ok_and(|network| last.parse() == Ok(network.broadcast()))
+    };
+    let pair = match cells {
+        [first, last, bits, ..] if is_dshield(first.1, last.1, bits.1) => cells,
+        _ => cells
+            .windows(2)
+            .find(|pair| *pair[1].0 == Column::RangeEnd)?,
+    };
+    let networks = Ipv4Subnets::new(pair[0].1.parse().ok()?, pair[1].1.parse().ok()?, 0);
+
+    let indicators = networks.map(|network| Indicator {
+        value: Some(network.to_string()),
+        ..Indicator::default()
+    });
+    Some(Vec::from_iter(indicators)).filter(|all| !all.is_empty())
+}
+
+/// Stores a non-empty `cell` in the field of `row` that its `column` names.
+fn set_cell(row: &mut Row, column: &Column, cell: &str) {
+    let item = &mut row.indicator;
+    match column {
+        Column::Type => item.kind = Vec::from_iter(cell.split_whitespace()).join("-"),
+        Column::Pattern => item.pattern = Some(cell.to_owned()),
+        Column::ToIds => {
+            item.to_ids = Some(matches!(
+                &*cell.to_ascii_lowercase(),
+                "1" | "true" | "yes" | "y"
+            ))
+        }
+        Column::FirstSeen => item.first_seen = timestamps::parse(cell),
+        Column::LastSeen => item.last_seen = timestamps::parse(cell),
+        Column::ValidFrom | Column::ValidUntil if timestamps::parse(cell).is_none() => {
+            row.problem = Some(format!(
+                "validity is not a time such as 2026-01-31T00:00:00Z: {:?}",
+                excerpt(cell)
+            ));
+        }
+        Column::ValidFrom => item.valid_from = timestamps::parse(cell),
+        Column::ValidUntil => item.valid_until = timestamps::parse(cell),
+        Column::Comment => row.set_comment(cell),
+        Column::Tlp => row.label.merge(Label::from_tlp_field(Some(cell))),
+        _ => {}
+    }
+}
+
+fn is_type(cell: &str) -> bool {
+    ValueType::of(cell).is_some() || patterns::is_indicator(cell)
+}
+
+/// Returns whether a heading or type has one of `words`, and none of [`THREAT_WORDS`].
+fn has_word(text: &str, words: &[&str]) -> bool {
+    let text = text.to_ascii_lowercase().replace(['-', '_'], "");
+    let has_any = |words: &[&str]| words.iter().any(|word| text.contains(word));
+    has_any(words) && !has_any(&THREAT_WORDS)
+}
