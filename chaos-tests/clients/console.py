@@ -465,6 +465,18 @@ def indicators_from_paste_to_search(ua, lt):
     ua.find(".indicators tr", "LT: Seen ×1")
     ua.find(".responses tr", "Checking\n1 sighting")
     ua.check_accessibility("the indicator table")
+    lt.find(".indicators tr", "second[.]example\nFalse positive")
+
+    click(ua, '[aria-label="Correct: 10[.]1[.]2[.]3"]')
+    ua.check_accessibility("the correction dialog")
+    ua.find("dialog textarea").send_keys(Keys.CONTROL, "a", Keys.NULL, "google.com")
+    click(ua, "dialog [type=checkbox]")
+    ua.find("dialog button", "Save").click()
+    lt.find(".indicators tr", "google[.]com\nWarninglist")
+
+    click(ua, '[aria-label="Correct: google[.]com"]')
+    ua.find("dialog button", "Remove").click()
+    lt.find(".indicators h2", "3")
 
     # The table loads every page, but renders only one.
     ua.call(
@@ -477,15 +489,16 @@ def indicators_from_paste_to_search(ua, lt):
         },
     )
 
-    ua.find(".indicators .pager", "1–50 of 1,204")
+    ua.find(".indicators .pager", "1–50 of 1,203")
     assert (
         ua.run("return document.querySelectorAll('.indicators tbody tr').length") == 50
     )
 
     ua.find("[name=filter]").send_keys("113[.]7")
-    ua.find(".indicators h2", "1 of 1,204")
+    ua.find(".indicators h2", "1 of 1,203")
     click(ua, '[aria-label="Search: 203[.]0[.]113[.]7"]')
-    ua.find(".lookup tbody tr", "203[.]0[.]113[.]7 UA LT")
+    ua.find(".lookup tbody tr", "Blocked because of UA")
+    ua.find(".lookup tbody tr", "UA LT")
     ua.find("tr[data-id]", "Loader campaign")
 
     ua.call("POST", f"{path}/resolve", {})

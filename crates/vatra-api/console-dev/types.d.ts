@@ -240,6 +240,11 @@ declare global {
     indicators: ConfirmedIndicator[];
   }
 
+  /** An indicator with the node's decisions, once they are known. */
+  type ListedIndicator = Api<'Indicator'> & {
+    listings?: Api<'ValueListing'>[];
+  };
+
   type ConfirmedIndicator = Required<
     Pick<Api<'Indicator'>, 'type' | 'value' | 'to_ids'>
   >;

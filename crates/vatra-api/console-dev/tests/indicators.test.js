@@ -1,6 +1,6 @@
 import assert from 'node:assert/strict';
 import { beforeEach, test } from 'node:test';
-import { addAlert, minutesAgo, signIn } from './fixtures.js';
+import { addAlert, signIn } from './fixtures.js';
 import {
   changesOf,
   confirmPaste,
@@ -16,11 +16,14 @@ import {
   sightingTotals,
   toCsv,
   toList,
-  usageOf,
 } from '../../console/js/alert/indicators.js';
 
 const active = fields => addAlert('a', { status: 'active', ...fields });
-const domain = { type: 'domain', value: 'bad.example' };
+const domain = {
+  type: 'domain',
+  value: 'bad.example',
+  listings: [{ value: 'bad.example' }],
+};
 
 beforeEach(signIn);
 
@@ -37,27 +40,11 @@ test('network values are defanged, and file names are not', () => {
   }
 });
 
-test('only an actionable indicator is for detection', () => {
-  for (const [alert, item, expected] of [
-    [{}, {}, 'detection'],
-    [{}, { to_ids: false }, 'context'],
-    [{ handling: ['pap:amber'] }, {}, 'context'],
-    [{ exercise: { name: 'x' } }, {}, 'exercise'],
-    [{ status: 'cancelled' }, {}, 'ended'],
-    [{ expires: minutesAgo(1) }, {}, 'ended'],
-    [{}, { valid_until: minutesAgo(1) }, 'ended'],
-    [{}, { valid_from: minutesAgo(-1) }, 'pending'],
-  ]) {
-    assert.equal(usageOf(active(alert), item), expected);
-  }
-});
-
 test('the filter accepts defanged text', () => {
   assert.deepEqual(
     filterIndicators(
-      active(),
-      [domain, { ...domain, to_ids: false }],
-      'BAD[.]ex detection',
+      [domain, { ...domain, listings: [{ reason: 'too old' }] }],
+      'BAD[.]ex listed',
     ),
     [domain],
   );
@@ -88,12 +75,16 @@ test('negative, empty and replaced sightings are not positive', () => {
 test('a list has a label, and comments out what must not be blocked', () => {
   const items = [
     domain,
-    { type: 'ipv4-addr', value: '10.1.2.3', to_ids: false },
+    {
+      type: 'ipv4-addr',
+      value: '10.1.2.3',
+      listings: [{ reason: 'private range' }],
+    },
     { type: 'text', value: 'a\nb.example' },
   ];
   assert.equal(
     toList(active(), items),
-    '# TLP:GREEN\nbad.example\n# context: 10.1.2.3\n# text: a b.example\n',
+    '# TLP:GREEN\nbad.example\n# private range: 10.1.2.3\n# unknown: a b.example\n',
   );
 });
 
@@ -103,7 +94,7 @@ test('a CSV cell is quoted and is never a formula', () => {
   ]).split('\r\n');
   assert.equal(
     row,
-    `"filename","'=1+1","","a ""b"";'-2","","","","","true","TLP:GREEN"`,
+    `"filename","'=1+1","","a ""b"";'-2","","","","","false","TLP:GREEN"`,
   );
 });
 

@@ -318,7 +318,7 @@ export function openAlert(main, { id = '', parameters }) {
     areas.update(alert.areas);
     attachments.update(alert, etag, canWrite());
     thread.render(alert);
-    indicators.update(etag);
+    indicators.update(etag, canWrite());
     patch(ownStatus, h('h2', nameOf(ownMember())), ownResponse(alert));
     detailsForm.hidden = readOnlyReason(alert) !== null;
 

@@ -1,13 +1,15 @@
-// The indicator table of the alert page, with filtering, copying, export and sightings.
+// The indicator table of the alert page, with filtering, copying, export, sightings and corrections.
 
 import { readOnlyReason } from '../lib/state.js';
 import { h, patch, srOnly } from '../lib/dom.js';
 import { openSightingDialog } from './dialogs.js';
-import { fetchAll, messageOf } from '../lib/api.js';
+import { openIndicatorDialog } from './indicator-dialog.js';
+import { messageOf, request } from '../lib/api.js';
 import { saveFile } from '../lib/downloads.js';
 import { searchBoard } from '../board/filters.js';
 import { formatNumber, label, t } from '../lib/i18n.js';
 import {
+  defang,
   defangedValue,
   filterIndicators,
   isPositive,
@@ -15,23 +17,51 @@ import {
   sightingTotals,
   toCsv,
   toList,
-  usageOf,
+  dateOf,
+  isListed,
+  listingText,
 } from './indicators.js';
 import { pagedTable } from '../lib/paged-table.js';
+import { now } from '../lib/time.js';
 import { toast } from '../lib/toast.js';
 
+/** Time after which the node's decisions are loaded again, because they also depend on other alerts and on the clock. */
+const LISTINGS_MAX_AGE_MS = 60000;
+
 /**
- * Formats a time with its year, because indicators can be years old.
- * @param {string} time
+ * Loads all indicators of an alert, each with the node's decisions.
+ * @param {string} id
  */
-const dateOf = time => time.slice(0, 16).replace('T', ' ');
+async function fetchIndicators(id) {
+  /** @type {ListedIndicator[]} */
+  const items = [];
+  /** @type {string | undefined} */
+  let cursor;
+
+  do {
+    const { data } = await request('GET', '/alerts/{id}/indicators', {
+      id,
+      query: { limit: 1000, cursor },
+    });
+    const listings = new Map(Object.entries(data.listings));
+    items.push(
+      ...data.items.map(item => ({
+        ...item,
+        listings: listings.get(item.iid),
+      })),
+    );
+    cursor = data.next ?? undefined;
+  } while (cursor);
+
+  return items;
+}
 
 /**
  * Creates the section. `currentAlert()` returns the latest version of the alert.
  * @param {() => Alert} currentAlert
  */
 export function indicatorTable(currentAlert) {
-  /** @type {Api<'Indicator'>[]} */
+  /** @type {ListedIndicator[]} */
   let all = [];
   let shown = all;
   /** @type {ReturnType<typeof sightingTotals>} */
@@ -41,6 +71,9 @@ export function indicatorTable(currentAlert) {
   let version = '';
   let isLoading = false;
   let problem = '';
+  let loadedAt = 0;
+  /** The ETag to send with a correction, or null if the user may not edit the alert. */
+  let editableVersion = /** @type {string | null} */ (null);
 
   const count = h('small');
   const status = h('p', { class: 'notice', role: 'status' });
@@ -71,7 +104,7 @@ export function indicatorTable(currentAlert) {
   const headings = [
     t('indicators.type'),
     t('indicators.value'),
-    t('indicators.usage'),
+    t('indicators.blocklists'),
     t('indicators.observed'),
     t('field.sightings'),
     srOnly(t('indicators.actions')),
@@ -95,12 +128,11 @@ export function indicatorTable(currentAlert) {
   );
 
   /**
-   * @param {Api<'Indicator'>} item
+   * @param {ListedIndicator} item
    * @returns {Child[]}
    */
   function cells(item) {
     const value = defangedValue(item);
-    const usage = usageOf(currentAlert(), item);
 
     /**
      * @param {string} action
@@ -122,7 +154,19 @@ export function indicatorTable(currentAlert) {
       item.type,
       [h('code', value), item.comment && h('small', h('bdi', item.comment))],
       [
-        h(usage === 'detection' ? 'b' : 'span', label('usage', usage)),
+        item.listings?.map((listing, _, all) =>
+          h(
+            'p',
+            h(listing.reason ? 'span' : 'b', listingText(listing)),
+            all.length > 1 && h('small', defang(listing.value ?? '')),
+            listing.until &&
+              !item.valid_until &&
+              h(
+                'small',
+                t('indicators.validUntil', { time: dateOf(listing.until) }),
+              ),
+          ),
+        ) ?? '…',
         item.valid_from &&
           h(
             'small',
@@ -164,11 +208,15 @@ export function indicatorTable(currentAlert) {
           button(t('sighting.report'), () =>
             openSightingDialog(currentAlert(), item),
           ),
+        editableVersion !== null &&
+          button(t('indicators.correct'), () =>
+            openIndicatorDialog(currentAlert(), editableVersion, item),
+          ),
       ),
     ];
   }
 
-  /** @param {Api<'Indicator'>[]} items */
+  /** @param {ListedIndicator[]} items */
   async function copy(items) {
     try {
       await navigator.clipboard.writeText(
@@ -178,9 +226,7 @@ export function indicatorTable(currentAlert) {
       return toast(t('indicators.copyFailed'));
     }
 
-    const others = items.filter(
-      item => usageOf(currentAlert(), item) !== 'detection',
-    ).length;
+    const others = items.filter(item => !isListed(item)).length;
     const sentences = [t('indicators.copied', { count: items.length })];
 
     if (others) {
@@ -205,7 +251,7 @@ export function indicatorTable(currentAlert) {
   function render(isNewList = false) {
     const alert = currentAlert();
     const missing = alert.indicators_total - all.length;
-    shown = filterIndicators(alert, all, filter.value);
+    shown = filterIndicators(all, filter.value);
     sightings = sightingTotals(alert);
     table.setItems(shown, isNewList);
     element.hidden = alert.indicators_total === 0;
@@ -218,7 +264,7 @@ export function indicatorTable(currentAlert) {
     }
 
     if (isLoading) {
-      patch(status, t('indicators.loading'));
+      patch(status, missing > 0 && t('indicators.loading'));
     } else {
       patch(
         status,
@@ -230,29 +276,34 @@ export function indicatorTable(currentAlert) {
   /**
    * Renders the table. Loads all pages if the alert has changed, or if the last attempt did not get every indicator.
    * @param {string | null} etag
+   * @param {boolean} isWriter
    */
-  async function update(etag) {
-    const { id, indicators = [], indicators_total: total } = currentAlert();
-    const wanted = `${etag} ${total}`;
-    if (
-      wanted === version &&
-      (isLoading || (!problem && all.length >= total))
-    ) {
-      return render();
-    }
+  async function update(etag, isWriter) {
+    editableVersion = isWriter ? etag : null;
+
+    const {
+      id,
+      indicators = [],
+      indicators_total: total,
+      responses,
+    } = currentAlert();
+    const reports = Object.values(responses).flatMap(it => it.sightings ?? []);
+    const wanted = `${etag} ${total} ${reports.length}`;
+    const isComplete =
+      !problem && all.length >= total && all.every(item => item.listings);
+    const isFresh = isComplete && now() - loadedAt < LISTINGS_MAX_AGE_MS;
+    if (wanted === version && (isLoading || isFresh)) return render();
 
     version = wanted;
     problem = '';
-    isLoading = indicators.length < total;
+    loadedAt = now();
+    isLoading = total > 0;
     if (!isLoading || !all.length) all = indicators;
     render();
 
     if (!isLoading || !etag) return;
 
-    const result = await fetchAll('/alerts/{id}/indicators', {
-      id,
-      query: { limit: 1000 },
-    }).catch(messageOf);
+    const result = await fetchIndicators(id).catch(messageOf);
     if (version !== wanted) return;
 
     if (typeof result === 'string') {

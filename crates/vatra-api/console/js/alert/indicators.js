@@ -1,12 +1,10 @@
-// Indicators and sightings: defanging, use for detection, filtering and export formats. No DOM access.
+// Indicators and sightings: defanging, listing, filtering and export formats. No DOM access.
 
-import { label } from '../lib/i18n.js';
+import { label, t } from '../lib/i18n.js';
 import { tlpText } from '../lib/icons.js';
-import { now } from '../lib/time.js';
 
 const NETWORK_TYPE = /^(ip|domain|host|ur[il]|link|email)/;
 const EMBEDDED_ADDRESS = /\b[a-z]+:\/\/[^\s'"]+|\b\d{1,3}(\.\d{1,3}){3}\b/gi;
-const NO_AUTOMATION = ['no-automated-action', 'pap:amber', 'pap:red'];
 
 /** @type {(keyof Api<'Indicator'>)[]} */
 const CSV_FIELDS = [
@@ -55,36 +53,37 @@ export function defangedValue(item) {
 }
 
 /**
- * Returns `detection` if an indicator is actionable now, and otherwise the reason why it is not. This mirrors the
- * node's rule in docs/integrations/indicators.md.
- * @param {Alert} alert
- * @param {Api<'Indicator'>} item
+ * Returns whether the node lists every value of an indicator.
+ * @param {ListedIndicator} item
  */
-export function usageOf(alert, item) {
-  if (
-    item.to_ids === false ||
-    alert.handling?.some(rule => NO_AUTOMATION.includes(rule))
-  ) {
-    return 'context';
-  }
-  if (alert.exercise) return 'exercise';
-
-  // A missing bound parses as NaN, and every comparison with NaN is false.
-  const hasExpired = [alert.expires, item.valid_until].some(
-    time => Date.parse(time ?? '') <= now(),
-  );
-  if (alert.status !== 'active' || hasExpired) return 'ended';
-
-  return Date.parse(item.valid_from ?? '') > now() ? 'pending' : 'detection';
-}
+export const isListed = ({ listings }) =>
+  listings?.every(listing => !listing.reason) ?? false;
 
 /**
- * Returns the indicators whose value, type, comment or usage contains each word of `text`, which may be defanged.
- * @param {Alert} alert
- * @param {Api<'Indicator'>[]} items
+ * Translates the node's reason for not listing a value. The name of a warninglist follows a colon.
+ * @param {string} reason
+ */
+export function reasonText(reason) {
+  const [kind, ...name] = reason.split(': ');
+  return [label('exclusion', kind.replaceAll(' ', '-')), ...name].join(': ');
+}
+
+/** @param {Api<'ValueListing'>} listing */
+export const listingText = ({ reason }) =>
+  reason ? reasonText(reason) : t('indicators.listed');
+
+/**
+ * Formats a time with its year, because indicators can be years old.
+ * @param {string} time
+ */
+export const dateOf = time => time.slice(0, 16).replace('T', ' ');
+
+/**
+ * Returns the indicators whose value, type, comment or listing contains each word of `text`, which may be defanged.
+ * @param {ListedIndicator[]} items
  * @param {string} text
  */
-export function filterIndicators(alert, items, text) {
+export function filterIndicators(items, text) {
   /** @param {string} value */
   const fold = value =>
     value.toLowerCase().replace(/[[\]]/g, '').replaceAll('hxxp', 'http');
@@ -98,7 +97,7 @@ export function filterIndicators(alert, items, text) {
         plainValue(item),
         item.type,
         item.comment,
-        label('usage', usageOf(alert, item)),
+        ...(item.listings ?? []).map(listingText),
       ].join(' '),
     );
 
@@ -160,27 +159,29 @@ export function sightingTotals(alert) {
 }
 
 /**
- * Formats one value per line. The list may be loaded into a firewall, so patterns, multi-line values and values that
- * are not actionable become comments.
+ * Formats one value per line. The list may be loaded into a firewall, so what the node does not list becomes a comment.
  * @param {Alert} alert
- * @param {Api<'Indicator'>[]} items
+ * @param {ListedIndicator[]} items
  */
 export function toList(alert, items) {
-  const lines = items.map(item => {
-    const usage = usageOf(alert, item);
-    const text = plainValue(item).replace(/[\n\r\u2028\u2029]+/g, ' ');
-    if (usage === 'detection' && text === item.value) return text;
-    return `# ${usage === 'detection' ? item.type : usage}: ${text}`;
-  });
+  const lines = items.flatMap(item =>
+    (item.listings ?? [{ reason: 'unknown' }]).map(({ value, reason }) => {
+      const text = (value ?? plainValue(item)).replace(
+        /[\n\r\u2028\u2029]+/g,
+        ' ',
+      );
+      return reason ? `# ${reason}: ${text}` : text;
+    }),
+  );
 
   return `${[`# ${tlpText(alert.tlp)}`, ...lines].join('\n')}\n`;
 }
 
 /**
- * Formats a table (RFC 4180) in which `to_ids` is true only for an actionable indicator. A cell that a spreadsheet
+ * Formats a table (RFC 4180) in which `to_ids` is true only for a listed indicator. A cell that a spreadsheet
  * would evaluate as a formula gets a leading apostrophe.
  * @param {Alert} alert
- * @param {Api<'Indicator'>[]} items
+ * @param {ListedIndicator[]} items
  */
 export function toCsv(alert, items) {
   // A spreadsheet that splits at semicolons or tabs ignores the quotes, so a formula can also start after one.
@@ -193,7 +194,7 @@ export function toCsv(alert, items) {
   const rows = items.map(item =>
     [
       ...CSV_FIELDS.map(field => item[field]),
-      usageOf(alert, item) === 'detection',
+      isListed(item),
       tlpText(alert.tlp),
     ].map(cell),
   );

@@ -2,8 +2,8 @@
 
 import { h, patch } from '../lib/dom.js';
 import { formatList, formatNumber, t } from '../lib/i18n.js';
-import { tlpBadge } from '../lib/icons.js';
-import { defang } from '../alert/indicators.js';
+import { tlpBadge, tlpText } from '../lib/icons.js';
+import { dateOf, defang, reasonText } from '../alert/indicators.js';
 import { pagedTable } from '../lib/paged-table.js';
 
 /** Maximum number of unrecognised values that are named. */
@@ -13,7 +13,15 @@ const UNRECOGNISED_MAX = 10;
  * @param {Api<'LookupItem'>} item
  * @returns {Child[]}
  */
-function cells({ value, normalised, reported_by, sighted_by, total, alerts }) {
+function cells({
+  value,
+  normalised,
+  reported_by,
+  sighted_by,
+  blocking,
+  total,
+  alerts,
+}) {
   const negative = alerts
     .flatMap(alert => alert.sightings ?? [])
     .filter(sighting => !sighting.positive);
@@ -40,21 +48,40 @@ function cells({ value, normalised, reported_by, sighted_by, total, alerts }) {
         h('small', t('search.coveredBy', { value: defang(covered_by) })),
       relation === 'within' && h('small', t('search.within')),
     ],
+    blockingCell(blocking),
     reported_by.join(', '),
     [
       sighted_by.length ? h('b', sighted_by.join(', ')) : '–',
       harmless && h('small', t('search.falsePositive', { members: harmless })),
       absent && h('small', t('search.notSeen', { members: absent })),
     ],
-    [
-      formatNumber(total),
-      total === alerts.length && [
-        alerts.every(alert => alert.context_only) &&
-          h('small', t('search.contextOnly')),
-        alerts.every(alert => alert.status !== 'active' || alert.expired) &&
-          h('small', t('search.allEnded')),
-      ],
-    ],
+    formatNumber(total),
+  ];
+}
+
+/**
+ * @param {Api<'LookupItem'>['blocking']} blocking
+ * @returns {Child}
+ */
+function blockingCell(blocking) {
+  if (!blocking) return t('search.blockingUnknown');
+
+  const { blocked, listed_by, until, tlp, reasons } = blocking;
+  if (!blocked) {
+    return [
+      t('search.notBlocked'),
+      reasons.map(reason => h('small', reasonText(reason))),
+    ];
+  }
+
+  return [
+    h('b', t('search.blocked', { members: formatList(listed_by) })),
+    until &&
+      h('small', t('indicators.validUntil', { time: `${dateOf(until)} UTC` })),
+    tlp &&
+      tlp !== 'clear' &&
+      tlp !== 'green' &&
+      h('small', t('search.blockedFor', { label: tlpText(tlp) })),
   ];
 }
 
@@ -64,6 +91,7 @@ export function searchSummary() {
 
   const headings = [
     t('indicators.value'),
+    t('indicators.blocklists'),
     t('search.reportedBy'),
     t('search.sightedBy'),
     t('search.alerts'),

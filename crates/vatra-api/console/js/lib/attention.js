@@ -108,6 +108,10 @@ export function headline(item) {
       return t('attention.question', { member });
     case 'assistance':
       return t('attention.assistance', { member });
+    case 'false_positive':
+      return t('attention.falsePositive', { member });
+    case 'over_budget':
+      return t('attention.overBudget', { member });
     case 'overdue':
       return t('attention.overdue', { member });
     case 'undelivered':
