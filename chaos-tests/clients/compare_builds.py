@@ -7,6 +7,7 @@ clients are those of the comparison with NATS JetStream. `docs/internals/perform
 import argparse
 import contextlib
 import functools
+import http.client
 import pathlib
 import re
 import shutil
@@ -24,6 +25,7 @@ from beside_nats import (
     measure,
     measure_bulk,
     on_fresh,
+    peak_bytes,
     until,
 )
 
@@ -272,7 +274,73 @@ def latency(binary, _args):
 
 
 # Each scenario takes a binary and the options, and returns a function that makes one run and returns its figures.
+def blocklist(binary, args):
+    def listing(number):
+        names = [
+            f"h{index}.n{number * 7919 % 10_000_019}.example" for index in range(4)
+        ]
+        return alert(number, "minor", indicators=[{"value": name} for name in names])
+
+    def request(mesh, method, path, body=None):
+        connection = http.client.HTTPConnection("127.0.0.1", mesh.port + 1)
+        headers = {
+            "Authorization": f"Bearer {mesh.token(0)}",
+            "Content-Type": "application/x-ndjson",
+        }
+        connection.request(method, path, body, headers)
+        return connection.getresponse().read()
+
+    def download(mesh, alerts):
+        """Returns the seconds until the list is complete, and the growth of resident memory in MB."""
+        process = mesh.processes[0]
+        pathlib.Path(f"/proc/{process.pid}/clear_refs").write_text("5")
+        before = peak_bytes(process)
+        begin = time.perf_counter()
+
+        path = "/feeds/indicators/domain.txt"
+        until(
+            "the complete list",
+            lambda: request(mesh, "GET", path).count(b"\n") == 4 * alerts + 1,
+            LOAD_SECONDS,
+        )
+        return time.perf_counter() - begin, (peak_bytes(process) - before) / 1e6
+
+    def after_one_change(mesh):
+        # A build without budgets rejects the setting, and keeps its configuration.
+        with pathlib.Path(mesh.nodes[0], "node.toml").open("a") as config:
+            config.write("\n[blocklists]\nbudget_values = 0\n")
+        subprocess.run(
+            [binary, "node", "reload", "--dir", mesh.nodes[0]], capture_output=True
+        )
+
+        numbers = range(args.blocklist)
+        for first in numbers[::5_000]:
+            body = b"\n".join(map(listing, numbers[first : first + 5_000]))
+            request(mesh, "POST", "/api/v1/alerts/bulk", body)
+        until(
+            "the search index",
+            lambda: (
+                b'"index_behind":true'
+                not in request(mesh, "GET", "/api/v1/alerts?text=absent")
+            ),
+            LOAD_SECONDS,
+        )
+
+        first = download(mesh, args.blocklist)
+        request(mesh, "POST", "/api/v1/alerts/bulk", listing(args.blocklist))
+        second = download(mesh, args.blocklist + 1)
+        return {
+            ("first list", "s"): first[0],
+            ("first list, additional memory", "MB"): first[1],
+            ("list after one change", "s"): second[0],
+            ("list after one change, additional memory", "MB"): second[1],
+        }
+
+    return on_fresh(lambda home: Vatra(binary, home, SITES[:1]), after_one_change)
+
+
 SCENARIOS = {
+    "blocklist": blocklist,
     "bulk": bulk,
     "catch-up": catch_up,
     "publishers": publishers,
@@ -299,6 +367,9 @@ def main():
     )
     parser.add_argument(
         "--bulk", type=int, default=100_000, help="alerts per bulk import"
+    )
+    parser.add_argument(
+        "--blocklist", type=int, default=200_000, help="alerts in the blocklist"
     )
     parser.add_argument(
         "--catch-up",
