@@ -48,6 +48,9 @@ impl Replica {
         let received = entries.len() as u64;
         let received_bytes = entries.iter().map(|entry| entry_bytes(entry)).sum();
         let (entries, pruned) = self.register_logs(peer, logs, entries, effects);
+
+        // A peer sends each statement ahead only once per link, so it must be learnt even if its entry cannot be stored.
+        self.learn_statements(&entries, effects);
         if !self.writes.can_write() {
             // The entries cannot be stored now. They are requested again once writes succeed.
             if let Some(peer) = peer {
@@ -59,7 +62,6 @@ impl Replica {
             return;
         }
 
-        self.learn_statements(&entries, effects);
         let requested = peer
             .and_then(|peer| self.peers.get(&peer)?.requests.get(request?))
             .map(|requested| requested.want);
