@@ -17,8 +17,9 @@ mod unsaved;
 mod urgent;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
-use vatra_model::{LogId, MonoMs, NodeKey};
+use vatra_model::{CheckedEntry, LogId, MonoMs, NodeKey};
 
 use crate::gossip::Beacons;
 use crate::log::Logs;
@@ -51,6 +52,8 @@ pub(crate) struct Fetch {
     pub(crate) repair: Repair,
     pub(crate) refetch: refetch::Refetch,
     unsaved: Unsaved,
+    /// Entries with statements that could not be stored, and their senders. They are ingested before the next entries.
+    pub(crate) held_statements: Vec<(NodeKey, Arc<CheckedEntry>)>,
     pub(crate) dependencies: dependencies::Dependencies,
 }
 

@@ -49,19 +49,25 @@ impl Replica {
         let received_bytes = entries.iter().map(|entry| entry_bytes(entry)).sum();
         let (entries, pruned) = self.register_logs(peer, logs, entries, effects);
 
-        // A peer sends each statement ahead only once per link, so it must be learnt even if its entry cannot be stored.
-        self.learn_statements(&entries, effects);
         if !self.writes.can_write() {
             // The entries cannot be stored now. They are requested again once writes succeed.
             if let Some(peer) = peer {
                 for entry in &entries {
                     self.fetcher()
                         .record_unsaved(peer, entry.header().log, entry.header().seq.0);
+                    self.fetcher().hold_statements(peer, entry);
                 }
             }
             return;
         }
 
+        for (sender, entry) in std::mem::take(&mut self.fetch.held_statements) {
+            let held = [entry];
+            self.learn_statements(&held, effects);
+            self.ingest_entries(now, &held, Ingress::Pushed(sender), None, effects);
+        }
+
+        self.learn_statements(&entries, effects);
         let requested = peer
             .and_then(|peer| self.peers.get(&peer)?.requests.get(request?))
             .map(|requested| requested.want);

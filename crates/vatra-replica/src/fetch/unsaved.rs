@@ -1,9 +1,11 @@
 //! Recovery of unsolicited entries that arrived while the store could not be written.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
+use vatra_model::erasure::Statement;
 use vatra_model::wire::{Want, WantClasses};
-use vatra_model::{LogId, NodeKey, SeqRange};
+use vatra_model::{CheckedEntry, LogId, NodeKey, SeqRange};
 
 use super::Fetcher;
 use crate::input::{Effect, Now};
@@ -13,6 +15,8 @@ use crate::peer::BUDGET_MAX;
 const UNSAVED_MAX: usize = 256;
 /// Maximum number of tracked logs per peer.
 const UNSAVED_PER_PEER_MAX: usize = 16;
+/// Maximum number of entries with statements that wait in memory for the store.
+const HELD_STATEMENTS_MAX: usize = 64;
 
 /// The range of dropped entries for each peer and log.
 pub(super) type Unsaved = BTreeMap<(NodeKey, LogId), SeqRange>;
@@ -33,6 +37,23 @@ impl Fetcher<'_> {
                 .entry((peer, log))
                 .or_insert(SeqRange::new(seq, seq + 1));
             *range = SeqRange::new(range.from.min(seq), range.to.max(seq + 1));
+        }
+    }
+
+    /// Keeps a dropped entry if it has an erasure or pruning statement.
+    ///
+    /// A peer sends a statement ahead only once per link, and the entries that need it are rejected without it. It must
+    /// not take effect yet: other nodes can only learn it from a stored entry.
+    pub(crate) fn hold_statements(&mut self, peer: NodeKey, entry: &Arc<CheckedEntry>) {
+        let has_statement = entry
+            .entry()
+            .changes
+            .iter()
+            .any(|slot| slot.bytes().and_then(Statement::decode).is_some());
+        let held = &mut self.fetch.held_statements;
+        let is_held = held.iter().any(|(_, other)| other.hash() == entry.hash());
+        if has_statement && !is_held && held.len() < HELD_STATEMENTS_MAX {
+            held.push((peer, entry.clone()));
         }
     }
 
