@@ -106,7 +106,7 @@ def round_trip_preserves_documented_fields():
             .replace(federation, "0" * 16)
             .replace(alert[:8], "0" * 8)
         )
-        vatra("alert", "import", "export.json")
+        vatra("alert", "import", "export.json", "--include-community")
 
     copies = []
     for column, document in (

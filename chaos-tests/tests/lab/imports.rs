@@ -79,12 +79,14 @@ fn reimport_updates_alerts_and_preserves_manual_edits() -> anyhow::Result<()> {
             file.as_os_str(),
         ];
         let summary = lab.cli(0).run(arguments)?.expect_code(code)?.json()?;
+        let problems = summary["problems"].as_array().into_iter().flatten();
+        let undecided = problems.filter(|problem| problem["kind"] == "undecided");
         Ok(json!([
             summary["new"],
             summary["updated"],
             summary["unchanged"],
-            summary["rejected"],
-            summary["delisted"]
+            summary["kept"],
+            Vec::from_iter(undecided.map(|problem| &problem["external_id"]))
         ]))
     };
 

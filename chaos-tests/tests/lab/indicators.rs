@@ -151,7 +151,7 @@ fn list_is_identified_by_its_content_unless_imported_by_name() -> Result<()> {
         "# seen today\n203.0.113.9\nbad[.]example\nhxxps://bad[.]example/login\n203.0.113.999\n";
     assert_eq!(
         import(list, "")?,
-        "1 new, 0 updated, 0 unchanged, 1 invalid indicator(s) left out\n"
+        "1 new, 0 updated, 0 unchanged, 1 incomplete\n"
     );
 
     for (content, options, summary) in [

@@ -228,9 +228,10 @@ fn erased_alert_is_withdrawn_after_deletion_and_restart() -> Result<()> {
     );
     assert!(
         misp.events.len() == 2
-            && misp.events[SOURCE]
-                .attributes
+            && misp
+                .events
                 .values()
+                .flat_map(|event| event.attributes.values())
                 .all(|it| it["deleted"] == true)
     );
     assert!(!json!(platform.objects).to_string().contains("secret"));
@@ -339,51 +340,19 @@ fn only_changed_objects_get_a_new_version() -> Result<()> {
 }
 
 #[test]
-fn first_import_keeps_its_source_uuid_and_cannot_take_another() -> Result<()> {
-    let mut lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
-    let import = |node: usize, title: &str, tlp: &str, uuid: &str| {
-        publish(
-            lab.client(node),
-            title,
-            tlp,
-            json!({"external_id": format!("misp:{uuid}")}),
-        )
-    };
-    let manifest = |client: &Client| client.get("/feeds/misp/manifest.json")?.expect_status(200);
-    publish(lab.client(0), "Native", "green", json!({}))?;
+fn imported_event_is_not_exported_under_its_source_uuid() -> Result<()> {
+    let lab = Lab::running(&LabConfig::of(&["UA"]))?;
+    publish(
+        lab.client(0),
+        "Imported",
+        "green",
+        json!({"external_id": format!("misp:{SOURCE}")}),
+    )?;
 
-    let native = manifest(lab.client(0))?
-        .as_object()
-        .and_then(|it| it.keys().next().cloned())
-        .unwrap_or_default();
-    let restricted = SOURCE.replace("7c1f", "8d2e");
-    import(0, "First", "green", SOURCE)?;
-    import(0, "Restricted", "amber", &restricted)?;
-    lab.wait_alert_count(3, SECONDS_MAX)?;
-
-    import(1, "Second", "green", SOURCE)?;
-    import(1, "Hostile", "green", &native)?;
-    import(1, "Open", "green", &restricted)?;
-    lab.wait_alert_count(6, SECONDS_MAX)?;
-    lab.node_mut(0).kill()?;
-    lab.start(0)?;
-
-    for node in [0, 1] {
-        let mut misp = Misp::default();
-        misp.pull(lab.client(node))?;
-        let titles = [SOURCE, &native, &restricted].map(|uuid| misp.events[uuid].info.as_str());
-        assert_eq!(titles, ["First", "Native", "Restricted"]);
-        assert_eq!(misp.events.len(), 6);
-    }
-    // An alert above the clearance has no visible effect, even though its entry is cached.
-    let events = manifest(&reader(&lab, "green")?)?;
-    assert!(
-        events[&restricted]["info"] == "Open" && !events.to_string().contains("Restricted"),
-        "{events}"
-    );
-    let mut source = Misp::with_conditions("/skip_imports_of=UA");
-    source.pull(lab.client(0))?;
-    assert_eq!(source.titles(), BTreeSet::from(["Hostile", "Native"]));
+    let mut misp = Misp::default();
+    misp.pull(lab.client(0))?;
+    assert_eq!(misp.titles(), BTreeSet::from(["Imported"]));
+    assert!(!misp.events.contains_key(SOURCE));
     Ok(())
 }
 

@@ -1,6 +1,9 @@
 //! Sources on real nodes: each protocol, cursors, failures, proxies, untrusted links, failover and review.
 
+mod entrances;
+mod reconciliation;
 pub(crate) mod server;
+mod warnings;
 
 use std::fs;
 use std::path::Path;
@@ -85,6 +88,42 @@ fn reports(lab: &Lab, code: &str) -> Result<bool> {
         .contains(&format!("\"{code}\"")))
 }
 
+/// Imports `content` from a file, and returns the report.
+fn import(lab: &Lab, content: &str, options: &str) -> Result<Value> {
+    let path = lab.dir().join("input");
+    fs::write(&path, content)?;
+
+    let command = format!("alert import {} --json {options}", path.display());
+    lab.cli(0).run(command.split_whitespace())?.json()
+}
+
+/// Returns the sorted titles of the active alerts.
+fn active(lab: &Lab) -> Result<Vec<String>> {
+    let mut titles = Vec::from_iter(
+        lab.client(0)
+            .alerts("status=active")?
+            .iter()
+            .map(|alert| text(alert, "title")),
+    );
+    titles.sort();
+    Ok(titles)
+}
+
+/// Returns the first label of each blocked domain.
+fn blocked(lab: &Lab) -> Result<Vec<String>> {
+    let list = lab.client(0).get("/feeds/indicators/domain.txt")?.text;
+    let names = list
+        .lines()
+        .filter_map(|line| line.strip_suffix(".example"));
+    Ok(names.map(str::to_owned).collect())
+}
+
+fn pending(lab: &Lab) -> Result<Vec<Value>> {
+    let mut all: Vec<Value> = serde_json::from_value(vatra(lab, 0, "inbox list")?)?;
+    all.retain(|submission| submission["state"] == "pending");
+    Ok(all)
+}
+
 fn uuid(number: u64) -> String {
     format!("5bad1dfe-05bc-4c68-a9f3-{number:012}")
 }
@@ -166,10 +205,7 @@ fn catalogue_cursor_survives_restart_and_failures() -> Result<()> {
         "/kev.json",
         sample("cases/kev-v2.json")?.replace("99901", "99902"),
     );
-    assert_eq!(
-        run(&lab, 0, 0)?["problems"][0]["item"],
-        "kev:CVE-2026-99901"
-    );
+    assert_eq!(counts(&run(&lab, 0, 0)?), json!({"new": 1, "withdrawn": 1}));
     assert_eq!(vatra(&lab, 0, "subscription list")?, json!([]));
 
     vatra(&lab, 0, "source remove feed")?;
@@ -241,7 +277,7 @@ fn misp_feed_follows_late_changed_and_broken_events() -> Result<()> {
     serve_feed(&server, &events);
     let restricted = run(&lab, 0, 3)?;
     assert!(
-        text(&restricted["problems"][2], "reason").contains("still active"),
+        text(&restricted["problems"][3], "reason").contains("still active"),
         "{restricted}"
     );
     assert_eq!(
@@ -291,10 +327,10 @@ fn misp_server_is_searched_with_its_key_and_sealed_for_the_audience() -> Result<
             .iter()
             .all(|request| request.authorization.as_deref() == Some(SECRET))
     );
-    assert_eq!(&requests[0].body["published"], &json!(true));
+    assert_eq!(&requests[0].body["metadata"], &json!(true));
     assert_eq!(&requests[0].body["tags"], &json!("energy"));
     run(&lab, 0, 0)?;
-    assert_eq!(server.take_log(), ["200 /events/restSearch"]);
+    assert_eq!(server.take_log(), ["200 /events/restSearch"; 2]);
 
     let token = |options: &str| {
         anyhow::Ok(lab.client(0).with_token(&text(
@@ -378,7 +414,7 @@ fn csaf_provider_is_read_through_a_proxy() -> Result<()> {
         "http://csaf.invalid/b.json",
         sample("cases/csaf.json")?.replace("PSA-2026 01", "PSA-2026-02"),
     );
-    assert_eq!(counts(&run(&lab, 0, 0)?), json!({"new": 1}));
+    assert_eq!(counts(&run(&lab, 0, 0)?), json!({"new": 1, "withdrawn": 1}));
     Ok(())
 }
 
@@ -639,7 +675,10 @@ fn taxii_poll_fails_on_unreadable_references_and_oversized_pages() -> Result<()>
     );
 
     server.respond(&references, 404, "");
-    assert_eq!(counts(&run(&lab, 0, 0)?), json!({"new": 1}));
+    assert_eq!(
+        counts(&run(&lab, 0, 0)?),
+        json!({"new": 1, "incomplete": 1})
+    );
 
     server.put(page, json!({"objects": vec![0; 500_001]}));
     assert!(text(&run(&lab, 0, 1)?["failing"], "reason").contains("more than 500000 objects"));

@@ -61,6 +61,7 @@ json_bodies! {
     required SourceRequest => parse;
     required AcknowledgeBody => parse;
     required ReplayBody => parse;
+    required ImportRequest => parse;
     required ReleaseBody => parse;
     required RejectBody => parse;
     required EraseBody => parse;

@@ -290,6 +290,9 @@ routes! {
         approve: bool,
     } -> SourceStatus => sources::run;
 
+    /// Import the items of a converted document, under the same rules as those of a source
+    POST "/api/v1/imports" WRITE ImportItems { body: ImportRequest } -> ImportReport => sources::import;
+
     /// List the submissions in the inbox
     GET "/api/v1/inbox" WRITE ListSubmissions {} -> Submissions => submissions::list;
 

@@ -177,7 +177,10 @@ declare global {
 
   /** The title and body of an alert in the language to display. */
   interface AlertText
-    extends Pick<Api<'AlertView'>, 'title' | 'body' | 'lang'> {
+    extends Pick<
+      Api<'AlertView'>,
+      'title' | 'event' | 'body' | 'instruction' | 'lang'
+    > {
     isTranslated: boolean;
     /** Whether the text is in none of the user's languages. */
     isForeign: boolean;

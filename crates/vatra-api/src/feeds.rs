@@ -20,7 +20,7 @@ use vatra_api_types::Problem;
 use vatra_formats::export::{Publisher, blocklist, cap, csaf};
 use vatra_model::WallMs;
 use vatra_model::schema::enums::Tlp;
-use vatra_node::read::{Archive, ArchiveEntry, ArchiveQuery, Dating, EventUuids, Realm};
+use vatra_node::read::{Archive, ArchiveEntry, ArchiveQuery, Dating, Realm};
 use vatra_node::wall;
 
 use self::files::FeedFile;
@@ -95,7 +95,7 @@ async fn serve_records(call: Call, request: FeedRequest) -> Result<Response, Pro
     let api = call.api.clone();
     let (request, selected) = blocking(move || {
         api.shared.feeds.misp.expire(wall());
-        let selected = request.select()?;
+        let selected = request.select();
         Ok((request, selected))
     })
     .await?;
@@ -120,12 +120,16 @@ async fn serve_records(call: Call, request: FeedRequest) -> Result<Response, Pro
 
     let renderer = Renderer {
         api: call.api.clone(),
-        cap_path: format!("{}{}/cap", request.root(), request.selection.path),
+        cap_url: format!(
+            "{}{}{}/cap",
+            request.origin,
+            request.root(),
+            request.selection.path
+        ),
         archive: request.archive,
         file: request.file,
         publisher: request.publisher,
         tlp: selected.tlp,
-        uuids: selected.uuids,
         context,
     };
     let body = render(renderer, selected.entries, slot).await?;
@@ -140,6 +144,10 @@ struct FeedRequest {
     selection: Selection,
     /// The start of the requested time window.
     start: WallMs,
+    /// The scheme and host for absolute links. Empty if the file has none.
+    origin: String,
+    /// For MISP, the time since which no validity period has changed an event.
+    period_start: WallMs,
     publisher: Publisher,
 }
 
@@ -147,7 +155,6 @@ struct FeedRequest {
 struct Selected {
     /// Newest first.
     entries: Vec<ArchiveEntry>,
-    uuids: Arc<EventUuids>,
     /// The strictest label among them.
     tlp: Tlp,
 }
@@ -179,8 +186,24 @@ impl FeedRequest {
             publisher.sender.insert_str(0, "exercise.");
         }
 
+        let origin = match file {
+            FeedFile::CapFeed(_) | FeedFile::CsafMetadata => origin_of(call)?,
+            _ => String::new(),
+        };
+        let mut period_start = WallMs(0);
+        if file.is_misp() {
+            period_start = call
+                .api
+                .shared
+                .feeds
+                .misp
+                .period_start(archive.clearance(), wall());
+        }
+
         Ok(FeedRequest {
             file,
+            origin,
+            period_start,
             archive,
             start: selection.window_start(wall()),
             selection,
@@ -201,10 +224,12 @@ impl FeedRequest {
             archive,
             selection,
             start,
+            period_start,
             publisher,
+            ..
         } = self;
         format!(
-            "{file:?} {} {publisher:?} {} {start}",
+            "{file:?} {} {publisher:?} {} {start} {period_start}",
             archive.clearance(),
             selection.path
         )
@@ -216,17 +241,16 @@ impl FeedRequest {
     }
 
     /// Selects the records of the file. Blocks on the disk.
-    fn select(&self) -> Result<Selected, Problem> {
+    fn select(&self) -> Selected {
         let clearance = self.archive.clearance();
         let omits_sealed = self.file.is_misp() && clearance < Tlp::Amber;
-        let uuids = self.event_uuids()?;
 
         let predicate = |entry: &ArchiveEntry| {
             entry.added >= self.start
-                && self.file.includes(entry, &uuids)
+                && self.file.includes(entry)
                 && !(omits_sealed && entry.summary.is_sealed)
         };
-        let mut entries = self.archive.select(&ArchiveQuery {
+        let entries = self.archive.select(&ArchiveQuery {
             kind: self.file.record_kind(),
             filter: self.selection.filter.as_ref(),
             dating: Dating::LastRevision,
@@ -239,37 +263,20 @@ impl FeedRequest {
             },
         });
 
-        // The selection may include an import that has arrived in the meantime.
-        let uuids = self.event_uuids()?;
-        if let Some(member) = self.selection.skip_imports_of {
-            entries.retain(|entry| !uuids.is_imported_by(entry.record, member));
-        }
-
         // A record above the clearance is exported as a placeholder, which is labelled with the clearance.
         let tlp = entries
             .iter()
             .map(|entry| entry.summary.tlp.min(clearance))
             .max()
             .unwrap_or(Tlp::Clear);
-        Ok(Selected {
-            entries,
-            uuids,
-            tlp,
-        })
-    }
-
-    fn event_uuids(&self) -> Result<Arc<EventUuids>, Problem> {
-        if !self.file.is_misp() {
-            return Ok(Arc::default());
-        }
-
-        Ok(self.archive.event_uuids()?)
+        Selected { entries, tlp }
     }
 
     fn etag(&self, selected: &Selected) -> String {
         etag_of(&format!(
-            "{:?} {} {} {} {}",
+            "{:?} {} {} {} {} {}",
             self.publisher,
+            self.period_start,
             self.archive.clearance(),
             self.selection.path,
             newest(&selected.entries),
@@ -303,7 +310,7 @@ async fn render(
         FeedFile::CapFeed(_) => {
             let updated = newest(&entries);
             let last = entries.get(ATOM_ENTRIES_MAX - 1);
-            let next = last.map(|last| format!("{}.{}.atom", renderer.cap_path, last.added.0));
+            let next = last.map(|last| format!("{}.{}.atom", renderer.cap_url, last.added.0));
 
             blocking(move || {
                 let text = renderer.render(entries.into_iter(), usize::MAX)?;
@@ -361,8 +368,8 @@ fn render_in_chunks(renderer: Renderer, entries: Vec<ArchiveEntry>, slot: Reserv
     Body::from_stream(brace("{").chain(chunks).chain(brace("}")))
 }
 
-/// Serves the CSAF provider metadata. Its URLs must be absolute, so they use the request's host.
-fn csaf_metadata(call: &Call, feed: &FeedRequest) -> Result<Response, Problem> {
+/// Returns the scheme and host under which the client has reached this node.
+fn origin_of(call: &Call) -> Result<String, Problem> {
     let request = &call.request;
     let header = |name: &str| {
         request
@@ -386,19 +393,23 @@ fn csaf_metadata(call: &Call, feed: &FeedRequest) -> Result<Response, Problem> {
     } else {
         "http"
     };
+    Ok(format!("{scheme}://{host}"))
+}
+
+fn csaf_metadata(call: &Call, feed: &FeedRequest) -> Result<Response, Problem> {
     let url = format!(
-        "{scheme}://{host}{}/csaf{}/",
+        "{}{}/csaf{}/",
+        feed.origin,
         feed.root(),
         feed.selection.path
     );
-
     let today = WallMs(wall().0 / DAY_MS * DAY_MS);
     let member = call.node().identity().member;
     let body = csaf::provider_metadata(&feed.archive.publisher(), member, &url, today).to_string();
 
     let etag = etag_of(&body);
     let headers = headers(&etag, FeedFile::CsafMetadata.media_type(), Tlp::Clear);
-    if has_etag(request.headers(), &etag) {
+    if has_etag(call.request.headers(), &etag) {
         return Ok((StatusCode::NOT_MODIFIED, headers).into_response());
     }
 

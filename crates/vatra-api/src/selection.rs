@@ -5,15 +5,15 @@
 
 use percent_encoding::percent_decode_str;
 use vatra_api_types::Problem;
+use vatra_model::WallMs;
 use vatra_model::schema::enums::Tlp;
-use vatra_model::{MemberCode, WallMs};
 use vatra_node::read::filter_problem;
 use vatra_stream::Filter;
 
 /// The conditions of the MISP feed. The other feeds lack the last, and TAXII the last two.
 ///
 /// There is none for the status, because a consumer must learn that an alert has ended.
-pub(crate) const MISP_KEYS: &[&str] = &[
+pub(crate) const FEED_KEYS: &[&str] = &[
     "severity",
     "min_severity",
     "sector",
@@ -22,10 +22,8 @@ pub(crate) const MISP_KEYS: &[&str] = &[
     "class",
     "tlp",
     "days",
-    "skip_imports_of",
 ];
-pub(crate) const FEED_KEYS: &[&str] = MISP_KEYS.split_at(8).0;
-pub(crate) const TAXII_KEYS: &[&str] = MISP_KEYS.split_at(7).0;
+pub(crate) const TAXII_KEYS: &[&str] = FEED_KEYS.split_at(7).0;
 
 const HOUR_MS: u64 = 3_600_000;
 
@@ -34,8 +32,6 @@ const HOUR_MS: u64 = 3_600_000;
 pub(crate) struct Selection {
     pub(crate) filter: Option<Filter>,
     days: Option<u16>,
-    /// Omit the MISP events that this member has imported.
-    pub(crate) skip_imports_of: Option<MemberCode>,
     /// The conditions as path segments, each with a leading slash.
     pub(crate) path: String,
 }
@@ -74,10 +70,6 @@ impl Selection {
                 "days" => {
                     let days = value.parse().ok().filter(|days| *days > 0);
                     selection.days = Some(days.ok_or_else(|| invalid("a number from 1 to 65535"))?);
-                }
-                "skip_imports_of" => {
-                    selection.skip_imports_of =
-                        Some(value.parse().map_err(|_| invalid("a member code"))?);
                 }
                 _ => selection
                     .filter
@@ -132,7 +124,7 @@ mod tests {
         let selection = Selection::parse(
             "misp/sector=energy%2Cwater&kind=outage/x",
             &query,
-            MISP_KEYS,
+            FEED_KEYS,
             false,
         )
         .unwrap();
@@ -146,12 +138,7 @@ mod tests {
             WallMs(0)
         );
 
-        for path in [
-            "status=active",
-            "days=0",
-            "sector=moon",
-            "skip_imports_of=UA",
-        ] {
+        for path in ["status=active", "days=0", "sector=moon", "colour=red"] {
             let problem = Selection::parse(path, &[], FEED_KEYS, false).unwrap_err();
             assert_eq!(problem.field.as_deref(), path.split('=').next());
         }

@@ -583,6 +583,9 @@ impl NodeCore {
         }
 
         match op {
+            LocalOp::Upsert { options, .. } if options.only.is_some() => {
+                Err(LocalError::NotFound(record))
+            }
             // A precondition on the version requires an existing record.
             LocalOp::Create {
                 create,

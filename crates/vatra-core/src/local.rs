@@ -83,8 +83,7 @@ pub enum LocalOp {
         /// Parts for the indicators that do not fit in the record.
         parts: Vec<Create>,
         class: Class,
-        /// Whether the source state is partial, in which case omitted values are kept.
-        is_partial: bool,
+        options: UpsertOptions,
     },
     /// Edits an alert's core section.
     PatchAlert {
@@ -188,6 +187,9 @@ pub enum LocalError {
     /// The external ID belongs to a record that the client may not read.
     #[error("external_id belongs to a record that this token cannot access")]
     ExternalIdTaken,
+    /// The alert belongs to the named source or, without a name, was imported from a file or through the API.
+    #[error("the alert with this external id belongs to {}", describe_source(.0.as_deref()))]
+    OtherSource(Option<String>),
     /// The idempotency key was previously used with different content.
     #[error("this Idempotency-Key was already used with different content; nothing was stored")]
     KeyReused,
@@ -293,6 +295,23 @@ impl From<ProjectionError> for LocalError {
 impl From<ReadError> for LocalError {
     fn from(error: ReadError) -> LocalError {
         LocalError::Unreadable(error.to_string())
+    }
+}
+
+/// How a version from a source is merged into an existing alert.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct UpsertOptions {
+    /// Whether the version is partial, in which case omitted values are kept.
+    pub is_partial: bool,
+    /// The fields that the version is about, if not all. It cannot create an alert then.
+    pub only: Option<&'static [&'static str]>,
+    /// Whether the alert may belong to another source.
+    pub takes_over: bool,
+}
+
+impl UpsertOptions {
+    pub(crate) fn covers(self, field: &str) -> bool {
+        self.only.is_none_or(|fields| fields.contains(&field))
     }
 }
 
@@ -470,6 +489,29 @@ pub(crate) fn check_open(alert: &AlertView) -> Result<(), LocalError> {
         return Err(LocalError::Ended(alert.status));
     }
     Ok(())
+}
+
+/// Checks that an import from `source`, which is `None` for a file or a request, may change `alert`.
+///
+/// # Errors
+/// Fails if the alert belongs to another source, unless the import `takes_over`.
+pub fn check_source(
+    alert: &AlertView,
+    source: Option<&str>,
+    takes_over: bool,
+) -> Result<(), LocalError> {
+    if takes_over || alert.source() == source {
+        return Ok(());
+    }
+
+    Err(LocalError::OtherSource(alert.source().map(str::to_owned)))
+}
+
+fn describe_source(name: Option<&str>) -> String {
+    match name {
+        Some(name) => format!("source {name}"),
+        None => "a manual import".to_owned(),
+    }
 }
 
 /// Encodes a change, failing if it exceeds the size limit.

@@ -43,11 +43,10 @@ pub struct ReaddressParams {
 impl ReaddressParams {
     /// Returns the field with which the request widens the disclosure of `alert`, if any.
     fn widening_field(&self, alert: &AlertView) -> Option<&'static str> {
-        let adds_readers = alert.audience.as_ref().is_some_and(|old| {
-            self.audience
-                .as_ref()
-                .is_none_or(|new| new.members().iter().any(|member| !old.contains(*member)))
-        });
+        let adds_readers = alert
+            .audience
+            .as_ref()
+            .is_some_and(|old| old.is_widened_by(self.audience.as_ref()));
         if self.tlp.is_some_and(|tlp| tlp < alert.tlp) {
             Some(TLP)
         } else {

@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use vatra_formats::identity;
 use vatra_model::change::{Create, IdSeed, Tombstone};
 use vatra_model::schema::enums::AlertStatus;
 use vatra_model::view::{AlertView, EndReason, View};
-use vatra_model::{Change, Class, RecordId};
+use vatra_model::{Change, Class, RecordId, RecordKind};
 use vatra_projection::views::tombstones::defeating;
 use vatra_replica::{Effect, Now};
 use vatra_store::Snapshot;
@@ -30,6 +31,16 @@ pub(crate) fn for_pruning(alert: &AlertView) -> Option<Tombstone> {
     is_needed.then(|| Tombstone {
         record: alert.id,
         status: alert.status,
+        erased: None,
+        audience: alert.audience.clone(),
+    })
+}
+
+/// Returns the tombstones that keep the items of an erased alert from returning as part of another alert.
+fn erasure_marks(alert: &AlertView) -> impl Iterator<Item = Tombstone> {
+    identity::items_of(alert).into_iter().map(|item| Tombstone {
+        record: identity::erasure_mark(alert.owner, &item, alert.audience.clone()),
+        status: AlertStatus::Cancelled,
         erased: None,
         audience: alert.audience.clone(),
     })
@@ -61,13 +72,63 @@ impl NodeCore {
 
         let tombstones = self.views().tombstones(snapshot, record, self.me.member)?;
         match defeating(tombstones.iter().map(|(tombstone, _)| tombstone), None) {
-            None => Ok(false),
+            None => {
+                self.check_other_audiences(snapshot, record, create)?;
+                Ok(false)
+            }
             Some(Tombstone {
                 erased: Some(_), ..
             }) => Err(LocalError::Erased(record)),
             Some(_) if create.is_republished() => Ok(true),
             Some(tombstone) => Err(LocalError::Tombstoned(tombstone.status)),
         }
+    }
+
+    /// Checks that the item of `create` was not erased under another ID, and has not ended among fewer readers.
+    ///
+    /// The ID of a record depends on its audience and its writers, so its own tombstone does not cover these cases.
+    fn check_other_audiences(
+        &self,
+        snapshot: &Snapshot,
+        record: RecordId,
+        create: &Create,
+    ) -> Result<(), LocalError> {
+        let IdSeed::External(external_id) = &create.id_seed else {
+            return Ok(());
+        };
+        if create.kind != RecordKind::Alert || crate::local::is_exercise(create) {
+            return Ok(());
+        }
+
+        let member = self.me.member;
+        let views = self.views();
+        if views.is_item_erased(snapshot, member, external_id)? {
+            return Err(LocalError::Erased(record));
+        }
+        if create.is_republished() {
+            return Ok(());
+        }
+
+        for audience in views.origins.keys.own_audiences() {
+            if audience.exercise().is_some() || !audience.is_widened_by(create.audience.as_ref()) {
+                continue;
+            }
+
+            let other =
+                identity::alert_id(member, external_id, create.writers.clone(), Some(audience));
+            let status = match views.view(snapshot, other)? {
+                Some(view) => Some(view.summary().status),
+                None => views
+                    .tombstones(snapshot, other, member)?
+                    .first()
+                    .map(|(tombstone, _)| tombstone.status),
+            };
+            if let Some(status) = status.filter(|status| status.is_terminal()) {
+                return Err(LocalError::Tombstoned(status));
+            }
+        }
+
+        Ok(())
     }
 
     /// Publishes the withdrawal of a record that is being erased and, if it was imported, its tombstone.
@@ -80,6 +141,7 @@ impl NodeCore {
         record: RecordId,
         effects: &mut Vec<Effect>,
     ) {
+        let mut further_marks = Vec::new();
         let publication = self
             .erasure_tombstone(snapshot, record)
             .and_then(|tombstone| {
@@ -95,6 +157,19 @@ impl NodeCore {
                             .map(Change::Withdrawal),
                     );
                 }
+                if let Some(View::Alert(alert)) = views.whole_view(snapshot, record)?
+                    && alert.exercise.is_none()
+                {
+                    let mut marks = erasure_marks(&alert);
+                    changes.extend(
+                        marks
+                            .by_ref()
+                            .take(PUBLICATION_CHANGES)
+                            .map(Change::Tombstone),
+                    );
+                    further_marks.extend(marks);
+                }
+
                 self.publication(now, Class::Priority, changes)
             });
         match publication {
@@ -104,6 +179,8 @@ impl NodeCore {
                 tracing::warn!(%record, %error, "failed to write the withdrawal of an erased record")
             }
         }
+
+        self.queue_tombstones(now, further_marks);
     }
 
     fn erasure_tombstone(

@@ -2,7 +2,7 @@
 
 use vatra_formats::import::merge_partial;
 use vatra_model::change::{Create, ISSUED_AT, IdSeed, Initiator, Op, SERIAL, Value, record_id};
-use vatra_model::limits::CHANGE_OPS_MAX;
+use vatra_model::draft::split_edits;
 use vatra_model::schema::alert_elements::{SourceState, write_element};
 use vatra_model::view::{AlertView, View};
 use vatra_model::{Change, Class, Position, SectionId};
@@ -12,7 +12,10 @@ use vatra_store::{IdRow, Snapshot};
 use crate::NodeCore;
 use crate::calls::Outcome;
 use crate::indicators::{INDICATOR_SETS, IndicatorChanges, is_indicator_op};
-use crate::local::{CallOptions, LocalError, LocalOp, Writes, check_open, check_writer, edit};
+use crate::local::{
+    CallOptions, LocalError, LocalOp, UpsertOptions, Writes, check_open, check_source,
+    check_writer, edit,
+};
 
 /// Number of source states that an alert keeps, in order to recognise a stale version with the same date.
 const SOURCE_STATES_MAX: usize = 32;
@@ -39,13 +42,11 @@ impl NodeCore {
                     create,
                     parts,
                     class,
-                    is_partial,
+                    options,
                 },
                 View::Alert(alert),
             ) => {
-                match self
-                    .update_from_source(snapshot, alert, *create, &parts, class, is_partial)?
-                {
+                match self.update_from_source(snapshot, alert, *create, &parts, class, options)? {
                     Some(writes) => Ok(Outcome::Writes(writes)),
                     None => Ok(Outcome::Unchanged(
                         self.existing_write(snapshot, record, id.latest)?,
@@ -78,11 +79,21 @@ impl NodeCore {
         mut create: Create,
         parts: &[Create],
         class: Class,
-        is_partial: bool,
+        options: UpsertOptions,
     ) -> Result<Option<Writes>, LocalError> {
         let Some(state) = SourceState::in_ops(&create.ops) else {
             return Ok(None);
         };
+        if alert
+            .source_states
+            .iter()
+            .any(|known| known.hash == state.hash)
+            && !is_newer_state(alert, &state)
+        {
+            return Ok(None);
+        }
+
+        check_source(alert, state.source.as_deref(), options.takes_over)?;
         if !is_newer_state(alert, &state) {
             return Ok(None);
         }
@@ -93,14 +104,24 @@ impl NodeCore {
             .views()
             .record(snapshot, alert.id)?
             .ok_or(LocalError::NotFound(alert.id))?;
+        let is_partial = options.is_partial;
         if is_partial {
             merge_partial(&mut create.ops, alert);
         }
         let mut changes = loaded.source_changes(&create.ops, is_partial);
+        changes.ops.retain(|op| options.covers(field_of(op)));
+        changes.kept.retain(|field| options.covers(field));
+        changes.ops.extend(
+            create
+                .ops
+                .iter()
+                .filter(|op| field_of(op) == "status")
+                .cloned(),
+        );
 
         // The indicators of an alert with parts are merged as one list, across all its records.
         let mut indicators = IndicatorChanges::default();
-        if !parts.is_empty() || !alert.parts.is_empty() {
+        if options.covers("indicators") && (!parts.is_empty() || !alert.parts.is_empty()) {
             changes.ops.retain(|op| !is_indicator_op(op));
             changes
                 .kept
@@ -120,15 +141,19 @@ impl NodeCore {
         }
 
         let state_op = source_state_op(alert, state);
-        // Leave room in the change for the new state, the label and the wall-clock time.
-        let spare_ops = CHANGE_OPS_MAX.saturating_sub(changes.ops.len() + 3);
-        changes
-            .ops
-            .extend(old_source_state_removals(alert).take(spare_ops));
-        changes.ops.push(state_op.clone());
+        changes.ops.extend(old_source_state_removals(alert));
+        let mut edits = split_edits(changes.ops);
+        if edits.is_empty() {
+            edits.push(Vec::new());
+        }
+
+        // The state marks an edit as part of the baseline for the next three-way merge.
+        for ops in &mut edits {
+            ops.push(state_op.clone());
+        }
 
         let mut own = Vec::new();
-        for ops in std::iter::once(changes.ops).chain(indicators.core) {
+        for ops in edits.into_iter().chain(indicators.core) {
             let change = Change::Edit(edit(&loaded, self.editor(), SectionId::Core, ops)?);
             own.push(change.with_initiator(Initiator::Import));
         }
@@ -268,4 +293,12 @@ fn with_op(mut change: Change, op: &Op) -> Change {
         }
     }
     change
+}
+
+fn field_of(op: &Op) -> &str {
+    match op {
+        Op::Set { field, .. } => field,
+        Op::Add { set, .. } | Op::Remove { set, .. } => set,
+        Op::Unknown { .. } => "",
+    }
 }

@@ -22,6 +22,7 @@ use sha2::{Digest, Sha256};
 use uuid::Builder;
 pub use uuid::Uuid;
 use vatra_model::schema::alert_elements::Indicator;
+use vatra_model::schema::alert_text::AlertText;
 use vatra_model::schema::enums::{AlertStatus, Sector, Tlp};
 use vatra_model::view::AlertView;
 use vatra_model::{MemberCode, RecordId, WallMs};
@@ -75,6 +76,8 @@ pub struct History {
     pub is_expired: bool,
     /// Whether the record has an audience. The stub of a record does not name it.
     pub is_sealed: bool,
+    /// The time of the export.
+    pub now: WallMs,
 }
 
 impl History {
@@ -155,14 +158,22 @@ impl<'a> Publication<'a> {
         self.alert.status == AlertStatus::Cancelled
     }
 
-    /// Returns the title, prefixed with the status if the alert has ended. The title is the only field that every
-    /// consumer displays.
     fn title(&self) -> String {
+        self.title_of(self.alert.text())
+    }
+
+    /// Returns the title of `text`, marked if it is outdated or the alert has ended. The title is the only field that
+    /// every consumer displays.
+    fn title_of(&self, text: AlertText<'_>) -> String {
+        let mut title = String::new();
         if self.has_ended() {
-            format!("{}: {}", self.status().to_uppercase(), self.alert.title)
-        } else {
-            self.alert.title.clone()
+            title = format!("{}: ", self.status().to_uppercase());
         }
+        if text.is_outdated {
+            title.push_str("[Outdated translation] ");
+        }
+
+        title + text.title
     }
 
     /// Returns the detection flag of `indicator` at `at`.
@@ -206,7 +217,7 @@ impl<'a> Publication<'a> {
     }
 }
 
-/// Returns the UUID of a record, which identifies its STIX report, and its MISP event unless that has a source UUID.
+/// Returns the UUID of a record, which identifies its STIX report and its MISP event.
 pub fn record_uuid(record: RecordId) -> Uuid {
     element_uuid(record, "", "")
 }
@@ -261,6 +272,16 @@ fn strip_empty(mut value: Value) -> Value {
 /// Returns a label as TLP 2.0 writes it, such as `TLP:AMBER+STRICT`.
 pub fn tlp_label(tlp: Tlp) -> String {
     format!("TLP:{}", tlp.as_str().to_uppercase())
+}
+
+/// Returns the TLP 1 label that permits no more than `tlp`. AMBER would permit sharing AMBER+STRICT with clients.
+fn tlp1_label(tlp: Tlp) -> &'static str {
+    match tlp {
+        Tlp::Clear => "WHITE",
+        Tlp::Green => "GREEN",
+        Tlp::Amber => "AMBER",
+        Tlp::AmberStrict | Tlp::Red => "RED",
+    }
 }
 
 /// Returns the first `chars` characters of an RFC 3339 timestamp: 10 for the date, 19 for whole seconds.

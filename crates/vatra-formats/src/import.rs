@@ -44,12 +44,13 @@ pub(crate) mod patterns;
 mod sectors;
 mod stix;
 pub(crate) mod text;
-mod timestamps;
+pub mod timestamps;
 pub mod vcard;
 
 use std::collections::BTreeMap;
 use std::fmt;
 
+use serde::de::IgnoredAny;
 use sha2::{Digest as _, Sha256};
 use thiserror::Error;
 use vatra_model::draft::AlertDraft;
@@ -64,6 +65,8 @@ pub use partial::merge_partial;
 /// Key under which [`Importer::skipped`] counts the items that the importing federation exported itself.
 pub const OWN_ALERT: &str = "alert of this federation";
 
+/// Key that [`Importer::skipped`] has if the document is only the first page of a response.
+pub const FURTHER_PAGES: &str = "further pages of the server";
 /// Maximum size of an input file, in bytes.
 pub const INPUT_BYTES_MAX: usize = 256 * 1024 * 1024;
 
@@ -161,6 +164,10 @@ pub struct ImportDefaults {
     pub audience: Option<Vec<String>>,
     /// Whether to accept MISP events that their source has not published.
     pub include_unpublished: bool,
+    /// Whether to accept MISP events and attributes that are distributed to "this community only".
+    pub include_community: bool,
+    /// Whether the document is a source's current state. A list may then be empty, or fill several alerts.
+    pub is_polled: bool,
     /// Name of the file without its directory. It becomes the title of an alert that has only indicators.
     pub file_name: Option<String>,
     /// Unrecognised markings that the operator has reviewed and that do not restrict sharing: IDs of STIX marking
@@ -182,8 +189,8 @@ pub struct Imported {
     pub source_modified: Option<WallMs>,
     /// The imported content, or the reason why the item was rejected.
     pub result: Result<ImportedItem, ImportProblem>,
-    /// Descriptions of the first 100 indicators that were left out as invalid. [`Importer::skipped`] counts all.
-    pub invalid_indicators: Vec<String>,
+    /// Descriptions of what the draft lacks or has in a shortened form. They can quote the item.
+    pub omissions: Vec<String>,
 }
 
 /// The content of a successfully imported item.
@@ -255,7 +262,9 @@ pub enum ProblemCause {
     /// The item belongs to an exercise.
     Exercise,
     /// The source has not published the item. This is not an error in the file, so callers should skip the item.
-    Unpublished,
+    ///
+    /// Contains the label that it would get, or TLP:RED if its label is not accepted.
+    Unpublished(Tlp),
     /// An earlier item in the file has the same external ID.
     Duplicate,
     /// The item is malformed, lacks a required field, or exceeds a limit.
@@ -305,11 +314,7 @@ pub fn import<'a>(bytes: &'a [u8], format: Format, defaults: &'a ImportDefaults)
             Format::Stix => stix::read(bytes, defaults),
             Format::Csaf => Box::new(csaf::read(bytes, defaults)),
             Format::Cap => Box::new(cap::read(bytes, defaults)),
-            Format::List | Format::Csv => Box::new(list::Reader {
-                bytes: Some(bytes),
-                format,
-                defaults,
-            }),
+            Format::List | Format::Csv => Box::new(list::read(bytes, format, defaults)),
         }
     };
 
@@ -318,6 +323,34 @@ pub fn import<'a>(bytes: &'a [u8], format: Format, defaults: &'a ImportDefaults)
         skipped: BTreeMap::new(),
         seen: BTreeMap::new(),
     }
+}
+
+/// Checks that a document in a JSON format is well-formed, so that a truncated one can be refused as a whole.
+///
+/// The other formats need no such check: XML is parsed before its first item, and lines are independent.
+///
+/// # Errors
+/// The problem gives the line and column, and does not quote the document.
+pub fn check_syntax(bytes: &[u8], format: Format) -> Result<(), ImportProblem> {
+    if !matches!(
+        format,
+        Format::Kev | Format::Misp | Format::Stix | Format::Csaf
+    ) {
+        return Ok(());
+    }
+
+    let bytes = bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(bytes);
+    let mut values = serde_json::Deserializer::from_slice(bytes).into_iter::<IgnoredAny>();
+    let Some(error) = values.find_map(Result::err) else {
+        return Ok(());
+    };
+
+    let detail = format!(
+        "invalid JSON at line {}, column {}",
+        error.line(),
+        error.column()
+    );
+    Err(ImportProblem::new("", detail).with_remedy("download or export the document again"))
 }
 
 /// Adds `number` to the count of skipped objects of type `kind`.
@@ -343,6 +376,19 @@ pub(crate) trait FormatReader {
     /// See [`Importer::catalogue`].
     fn catalogue(&self) -> Option<Catalogue> {
         None
+    }
+}
+
+/// Reader of a format whose items are all converted in advance.
+pub(crate) struct Converted {
+    items: std::vec::IntoIter<Imported>,
+    skipped: BTreeMap<String, usize>,
+}
+
+impl FormatReader for Converted {
+    fn next_item(&mut self, skipped: &mut BTreeMap<String, usize>) -> Option<Imported> {
+        skipped.append(&mut self.skipped);
+        self.items.next()
     }
 }
 
@@ -438,27 +484,24 @@ impl Imported {
             external_id,
             source_modified: at,
             result,
-            invalid_indicators: Vec::new(),
+            omissions: Vec::new(),
         }
     }
 
-    /// Finishes a draft, and reports its invalid indicators in the result and in `skipped`.
+    /// Finishes a draft, and reports its omissions in the result and in `skipped`.
     pub(crate) fn built(
         location: ItemLocation,
         external_id: String,
-        mut builder: Result<builder::DraftBuilder, ImportProblem>,
+        builder: Result<builder::DraftBuilder, ImportProblem>,
         defaults: &ImportDefaults,
         skipped: &mut BTreeMap<String, usize>,
     ) -> Imported {
-        let invalid_indicators = builder
-            .as_mut()
-            .map(|builder| builder.report_invalid(skipped))
-            .unwrap_or_default();
-        let result = builder.and_then(|builder| builder.finish(defaults));
-        let modified = result.as_ref().ok().and_then(|draft| draft.source_modified);
-        Imported {
-            invalid_indicators,
-            ..Imported::new(location, external_id, modified, result)
+        match builder.and_then(|builder| builder.finish(defaults, skipped)) {
+            Ok((draft, omissions)) => Imported {
+                omissions,
+                ..Imported::new(location, external_id, draft.source_modified, Ok(draft))
+            },
+            Err(problem) => Imported::new(location, external_id, None, Err(problem)),
         }
     }
 
@@ -475,7 +518,7 @@ impl Imported {
             external_id,
             source_modified,
             result,
-            invalid_indicators: Vec::new(),
+            omissions: Vec::new(),
         }
     }
 }

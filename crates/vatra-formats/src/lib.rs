@@ -49,10 +49,10 @@
 //! ```
 
 pub mod export;
+pub mod identity;
 pub mod import;
 pub mod indicators;
 pub mod origin;
-pub mod reconciliation;
 pub mod samples;
 
 pub use import::{

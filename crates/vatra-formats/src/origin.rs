@@ -4,7 +4,7 @@
 //! alias or a CAP code. Recognition needs no stored record, so it also works for an alert that is erased, pruned or
 //! sealed for other members.
 
-use crate::export::{Publication, named_uuid};
+use crate::export::Publication;
 
 /// Start of every origin mark. The whole mark is `vatra:origin="<federation>/<member>"`.
 pub(crate) const PREFIX: &str = "vatra:origin=\"";
@@ -51,11 +51,6 @@ impl<'a> Origin<'a> {
     /// Returns whether this is the `importing` federation. If that is unknown, any federation may be.
     pub(crate) fn is_in(self, importing: Option<&str>) -> bool {
         importing.is_none_or(|importing| importing == self.federation)
-    }
-
-    /// Returns the UUID of the member's organisation in MISP.
-    pub(crate) fn organisation_uuid(self) -> String {
-        named_uuid(&[b"identity", self.member.as_bytes()]).to_string()
     }
 }
 

@@ -151,6 +151,12 @@ impl Audience {
         self.0.contains(&member)
     }
 
+    /// Returns whether `new` has a member that this audience does not. `None` is the whole federation.
+    #[must_use]
+    pub fn is_widened_by(&self, new: Option<&Audience>) -> bool {
+        new.is_none_or(|new| new.members().iter().any(|member| !self.contains(*member)))
+    }
+
     /// Returns the hash of the audience, which is an input to record ids.
     ///
     /// The members can be recovered from it by guessing, so it must never be sent unencrypted.

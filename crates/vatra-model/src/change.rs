@@ -137,7 +137,8 @@ impl Initiator {
 
 impl IdSeed {
     /// Returns the initiator of a draft with this id seed: a draft with an external id is an import.
-    pub(crate) fn initiator(&self) -> Initiator {
+    #[must_use]
+    pub fn initiator(&self) -> Initiator {
         match self {
             IdSeed::Nonce(_) => Initiator::Person,
             IdSeed::External(_) => Initiator::Import,

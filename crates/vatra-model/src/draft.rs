@@ -19,6 +19,7 @@ pub use crate::schema::check::DraftError;
 pub use alert::AlertDraft;
 pub use alert_patch::AlertPatch;
 pub use contact::{ContactDraft, ContactPatch};
+pub use ops::split_edits;
 pub use parts::{AlertChanges, AlertCreates, StoredPart};
 pub use patched::{Patched, SetPatch};
 pub use response::{AcknowledgementDraft, CommentDraft, ResponseDraft};

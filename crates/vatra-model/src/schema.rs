@@ -5,6 +5,7 @@
 //! the merge rules are implemented in `vatra-record`.
 
 pub mod alert_elements;
+pub mod alert_text;
 pub mod area;
 pub mod check;
 pub mod contact_elements;
@@ -173,6 +174,7 @@ const ALERT: &[(&str, Rule)] = &[
     ("confidence", LOWEST),
     ("countries", ADD_WINS),
     ("effective", NEWEST),
+    ("event", NEWEST),
     ("expires", LATEST),
     ("files", GROW_ONLY),
     ("handling", ADD_WINS),

@@ -60,9 +60,10 @@ pub(crate) fn service_error(error: LocalError) -> ServiceError {
         LocalError::NotWriter { .. } | LocalError::Observer(_) | LocalError::NotAdmitted(_) => {
             ServiceErrorKind::NotOwner
         }
-        LocalError::Ended(_) | LocalError::NoEffect | LocalError::ExternalIdTaken => {
-            ServiceErrorKind::Conflict
-        }
+        LocalError::Ended(_)
+        | LocalError::NoEffect
+        | LocalError::OtherSource(_)
+        | LocalError::ExternalIdTaken => ServiceErrorKind::Conflict,
         LocalError::Erased(_) | LocalError::Tombstoned(_) => ServiceErrorKind::Gone,
         LocalError::TooManyErased | LocalError::NotSealed => ServiceErrorKind::Conflict,
         LocalError::NoSealingKey => ServiceErrorKind::Unavailable,
@@ -84,6 +85,9 @@ pub(crate) fn service_error(error: LocalError) -> ServiceError {
         LocalError::NotSealed => {
             rejection.with_field("tlp").with_remedy("readdress the alert to the members that may still read it")
         }
+        LocalError::OtherSource(_) => rejection
+            .with_field("external_id")
+            .with_remedy("if this version should replace it, import it with --take-over"),
         LocalError::ExternalIdTaken => rejection.with_field("external_id"),
         LocalError::Erased(_) => rejection.with_field("external_id").with_remedy("publish it without an external id"),
         LocalError::Tombstoned(_) => rejection

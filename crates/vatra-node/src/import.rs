@@ -1,10 +1,19 @@
-//! Import of alerts from outside the federation: sources that the site polls, and the inbox for manual review.
+//! Import of alerts from outside the federation: from files, from sources that the site polls, and through the inbox.
+//!
+//! All three convert their documents with [`admit`], and pass the items to the `pipeline`. `plan` decides what an item
+//! changes (ADR 0105).
 
 mod inbox;
 mod intake;
+mod inventory;
+mod pipeline;
+mod plan;
 mod polling;
 mod report;
+mod source_report;
 mod sources;
 
 pub use self::inbox::Inbox;
+pub use self::pipeline::Imports;
+pub use self::report::{add_left_out, admit};
 pub use self::sources::Sources;

@@ -8,7 +8,7 @@
 //! - [`records`] writes alerts, responses and contacts.
 //! - [`desk`] provides the board, the attention list, the shift report and claims.
 //! - [`delivery`] runs named subscriptions and sinks.
-//! - [`import`] polls sources and keeps the inbox.
+//! - [`import`] imports documents, polls sources and keeps the inbox.
 //! - [`admin`] reports the status and carries out an operator's commands.
 //!
 //! Below them, the private `runtime` module contains the threads that drive the core and exchange frames with peers.

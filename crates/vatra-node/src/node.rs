@@ -23,7 +23,7 @@ use crate::config::{NodeConfig, site_tokens};
 use crate::context::Context;
 use crate::delivery::{Connectors, Subscriptions};
 use crate::desk::Desk;
-use crate::import::{Inbox, Sources};
+use crate::import::{Imports, Inbox, Sources};
 use crate::mesh::MeshView;
 use crate::read::{Catalog, RecordReader};
 use crate::records::Records;
@@ -207,6 +207,7 @@ struct Features {
     records: Arc<Records>,
     desk: Desk,
     subscriptions: Arc<Subscriptions>,
+    imports: Arc<Imports>,
     inbox: Arc<Inbox>,
     sources: Arc<Sources>,
     admin: Arc<Admin>,
@@ -235,10 +236,16 @@ impl NodeHandle {
             desk.clone(),
         ));
 
+        let imports = Arc::new(Imports::new(
+            context.clone(),
+            catalog.clone(),
+            records.clone(),
+        ));
         let inbox = Arc::new(Inbox::new(
             context.clone(),
             catalog.clone(),
             records.clone(),
+            imports.clone(),
         ));
         let sources = Arc::new(Sources::new(
             context.clone(),
@@ -246,6 +253,7 @@ impl NodeHandle {
             records.clone(),
             connectors,
             inbox.clone(),
+            imports.clone(),
         ));
 
         let admin = Arc::new(Admin {
@@ -268,6 +276,7 @@ impl NodeHandle {
             records,
             desk,
             subscriptions,
+            imports,
             inbox,
             sources,
             admin,
@@ -296,6 +305,12 @@ impl NodeHandle {
     #[must_use]
     pub fn subscriptions(&self) -> &Subscriptions {
         &self.0.subscriptions
+    }
+
+    /// Returns the import pipeline.
+    #[must_use]
+    pub fn imports(&self) -> &Imports {
+        &self.0.imports
     }
 
     /// Returns the site's sources.

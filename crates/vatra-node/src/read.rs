@@ -17,6 +17,7 @@ mod event_provider;
 mod events;
 mod grouping;
 mod history;
+mod imported_alerts;
 mod indicators;
 mod lists;
 mod query;
@@ -26,12 +27,11 @@ mod statistics;
 mod visibility;
 mod visible_records;
 
-pub use self::archive::{
-    Archive, ArchiveEntry, ArchiveQuery, Dating, EventUuids, Export, ExportedRecord,
-};
+pub use self::archive::{Archive, ArchiveEntry, ArchiveQuery, Dating, Export, ExportedRecord};
 pub use self::blocklists::{Blocklist, BlocklistChunks, BlocklistSnapshot};
 pub(crate) use self::catalog::Catalog;
 pub use self::events::{EventStream, StreamOptions};
+pub(crate) use self::imported_alerts::ImportScope;
 pub(crate) use self::lists::{PageItem, URGENCY_RANKS, urgency};
 pub use self::query::{
     HistoryQuery, IndicatorsQuery, ListQuery, LookupQuery, Page, ViewJson, filter_problem,

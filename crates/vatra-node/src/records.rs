@@ -5,7 +5,6 @@
 mod alerts;
 mod attachments;
 mod audiences;
-mod cap_chains;
 mod contacts;
 mod erasures;
 mod exercises;
@@ -24,7 +23,6 @@ use vatra_model::schema::enums::Tlp;
 pub use self::alerts::CloseAction;
 pub use self::attachments::File;
 pub use self::contacts::NewContact;
-pub(crate) use self::publication::adds_readers;
 pub use self::publication::{NewAlert, OnExisting};
 use crate::audit::AuditEvent;
 use crate::caller::Caller;

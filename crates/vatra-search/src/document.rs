@@ -18,7 +18,7 @@ use crate::words::normalize;
 
 /// Name of the analyser. It is part of the schema, so raising its number rebuilds existing indexes. Raise it with every
 /// change to the terms of a document.
-pub(crate) const ANALYZER: &str = "vatra-2";
+pub(crate) const ANALYZER: &str = "vatra-3";
 
 pub(crate) const KEY_NAME: &str = "key";
 pub(crate) const VERSION_NAME: &str = "version";
@@ -129,12 +129,15 @@ struct TermUsage {
 /// Returns the texts of `alert` that are found by their words, except those of its indicators.
 fn searchable_texts(alert: &AlertView) -> Vec<&String> {
     let mut texts = vec![&alert.title, &alert.code];
+    texts.extend(&alert.event);
     texts.extend(&alert.body);
     texts.extend(&alert.instruction);
     texts.extend(&alert.serial);
     texts.extend(&alert.external_id);
     for translation in alert.translations.values() {
+        texts.extend(&translation.event);
         texts.extend(&translation.body);
+        texts.extend(&translation.instruction);
         texts.push(&translation.title);
     }
 
@@ -146,6 +149,7 @@ fn searchable_texts(alert: &AlertView) -> Vec<&String> {
     texts.extend(alert.attachments.iter().map(|file| &file.name));
     for area in &alert.areas {
         texts.extend(&area.codes);
+        texts.extend(area.geocodes.values().flatten());
         texts.push(&area.description);
     }
 

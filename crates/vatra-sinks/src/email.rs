@@ -306,11 +306,16 @@ fn compose(message: &Message) -> Content {
         paragraphs.push(format!("Recommended action: {instruction}"));
     }
 
+    let ending = match field("status") {
+        _ if data["expired"] == true => "EXPIRED: ".to_owned(),
+        "active" | "" => String::new(),
+        status => format!("{}: ", status.to_uppercase()),
+    };
     for (lang, translation) in translations {
         let title = translation["title"].as_str().unwrap_or_default();
-        paragraphs.push(format!("Translation ({lang}): {title}"));
-        if let Some(body) = translation["body"].as_str() {
-            paragraphs.push(body.to_owned());
+        paragraphs.push(format!("Translation ({lang}): {ending}{title}"));
+        for part in ["body", "instruction"] {
+            paragraphs.extend(translation[part].as_str().map(str::to_owned));
         }
     }
 

@@ -1,14 +1,14 @@
 //! Conversion of a downloaded document to items, off the runtime's threads.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use serde::de::IgnoredAny;
 use tokio::sync::Semaphore;
-use vatra_formats::import::OWN_ALERT;
+use vatra_formats::identity::fingerprint;
+use vatra_formats::import::{FURTHER_PAGES, check_syntax};
 use vatra_formats::{
-    Catalogue, Format, ImportDefaults, Imported, ItemLocation, ProblemCause, import,
+    Format, ImportDefaults, Imported, ImportedItem, ItemLocation, ProblemCause, import,
 };
-use vatra_model::WallMs;
 
 use crate::error::PollError;
 
@@ -22,12 +22,14 @@ pub struct Document {
     pub name: String,
     /// The items, valid or not, in order.
     pub items: Vec<Imported>,
-    /// Number of alerts in the document that this federation has exported itself. They yield no item.
-    pub returned: usize,
-    /// Present if the document is a complete snapshot of its source.
-    pub catalogue: Option<Catalogue>,
-    /// For a catalogue, the time before which its entries have been part of an earlier poll.
-    pub new_since: Option<WallMs>,
+    /// Number of objects that are part of no item, by type.
+    pub left_out: BTreeMap<String, usize>,
+    /// The value to store with its alerts, for [`Source::recover`](crate::Source::recover).
+    pub mark: Option<String>,
+    /// The version of each item, by the fingerprint of its external ID. It is 0 unless the item is a valid alert.
+    pub(crate) versions: BTreeMap<u64, u64>,
+    /// Whether every item of the document could be identified.
+    pub(crate) is_complete: bool,
 }
 
 impl Document {
@@ -41,9 +43,7 @@ impl Document {
         let name = name.to_owned();
         let defaults = defaults.clone();
         parse_blocking(move || {
-            if format != Format::Cap {
-                serde_json::from_slice::<IgnoredAny>(&bytes)?;
-            }
+            check_syntax(&bytes, format).map_err(PollError::permanent)?;
 
             let mut importer = import(&bytes, format, &defaults);
             let items = Vec::from_iter(&mut importer);
@@ -53,21 +53,34 @@ impl Document {
             if let [only] = &items[..]
                 && let Err(problem) = &only.result
                 && problem.cause == ProblemCause::Invalid
-                && only.external_id.is_empty()
-                && (!is_container || only.location == ItemLocation::File)
+                && (only.location == ItemLocation::File
+                    || (!is_container && only.external_id.is_empty()))
             {
                 return Err(PollError::permanent(format!(
                     "not a valid {format} document: {problem}"
                 )));
             }
 
-            let returned = importer.skipped().get(OWN_ALERT).copied().unwrap_or(0);
+            let left_out = importer.skipped().clone();
+            let is_extract = left_out.contains_key(FURTHER_PAGES)
+                || (format == Format::Kev && importer.catalogue().is_none());
+            let identified =
+                Vec::from_iter(items.iter().filter(|item| !item.external_id.is_empty()));
+
+            // The first of two items with one ID is the valid one.
+            let versions = identified
+                .iter()
+                .rev()
+                .map(|item| (fingerprint(&item.external_id), version_of(item)))
+                .collect();
+            let is_complete = !is_extract && identified.len() == items.len();
             Ok(Document {
                 name,
                 items,
-                returned,
-                catalogue: importer.catalogue(),
-                new_since: None,
+                left_out,
+                mark: None,
+                versions,
+                is_complete,
             })
         })
         .await
@@ -86,4 +99,11 @@ pub(crate) async fn parse_blocking<T: Send + 'static>(
     tokio::task::spawn_blocking(parse)
         .await
         .map_err(|_| PollError::permanent("the parser failed"))?
+}
+
+fn version_of(item: &Imported) -> u64 {
+    match &item.result {
+        Ok(ImportedItem::Alert(draft)) => fingerprint(&draft.source_state().hash),
+        _ => 0,
+    }
 }

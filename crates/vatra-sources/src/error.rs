@@ -46,6 +46,15 @@ impl PollError {
             ..self
         }
     }
+
+    /// Notes that the other documents of the source were read.
+    pub(crate) fn partial(self) -> PollError {
+        PollError {
+            is_partial: true,
+            retry_after: None,
+            ..self
+        }
+    }
 }
 
 /// The message of `serde_json` can quote the document, which may be restricted, so only the location is kept.

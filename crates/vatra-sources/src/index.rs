@@ -4,17 +4,17 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use jiff::fmt::rfc2822::DateTimeParser;
 use serde::Deserialize;
 use serde_json::Value;
 use serde_json::value::RawValue;
 use url::Url;
 use vatra_api_types::{SourceConfig, SourceKind};
+use vatra_formats::identity::fingerprint;
 use vatra_formats::import::cap::feed_links;
+use vatra_formats::import::timestamps;
 use vatra_model::WallMs;
 use vatra_model::schema::enums::Tlp;
 
-use crate::cursor::{Key, UNDATED, fingerprint};
 use crate::error::PollError;
 use crate::fetch::{Response, join};
 
@@ -29,21 +29,25 @@ const INDEXES_MAX: usize = 16;
 
 /// One version of a document that an index lists.
 pub(crate) struct Entry {
-    pub(crate) key: Key,
+    /// Fingerprint of the document's address.
+    pub(crate) id: u64,
+    /// Fingerprint of what the index says about this version.
+    pub(crate) version: u64,
+    pub(crate) time: Option<WallMs>,
+    /// Whether the entry is an unpublished event, which matters only if an earlier version was imported.
+    pub(crate) is_draft: bool,
     /// The document's URL relative to `base` or, for a MISP server, the UUID of the event.
     pub(crate) link: String,
     pub(crate) base: Arc<Url>,
 }
 
 impl Entry {
-    /// Creates an entry whose key changes with its link, time and `version`.
     fn new(base: &Arc<Url>, link: String, time: Option<WallMs>, version: &str) -> Entry {
-        let key = Key(
-            time.map_or(UNDATED, |time| time.0),
-            fingerprint(&format!("{link} {time:?} {version}")),
-        );
         Entry {
-            key,
+            id: fingerprint(&format!("{} {link}", base.path())),
+            version: fingerprint(version),
+            time,
+            is_draft: false,
             link,
             base: base.clone(),
         }
@@ -54,17 +58,13 @@ impl Entry {
         Entry::new(
             base,
             link,
-            time.and_then(feed_time),
+            time.and_then(timestamps::parse),
             time.unwrap_or_default(),
         )
     }
 
-    /// Returns the document's file name.
     pub(crate) fn name(&self) -> &str {
-        let path = self.link.split(['?', '#']).next().unwrap_or_default();
-        path.rsplit('/')
-            .find(|segment| !segment.is_empty())
-            .unwrap_or("document")
+        file_name(&self.link)
     }
 }
 
@@ -73,6 +73,7 @@ struct MispEvent {
     uuid: Option<String>,
     timestamp: Option<Box<RawValue>>,
     publish_timestamp: Option<Box<RawValue>>,
+    published: Option<Box<RawValue>>,
 }
 
 #[derive(Deserialize)]
@@ -115,19 +116,7 @@ fn json_of(value: Option<&RawValue>) -> &str {
 
 /// Parses a Unix time, which MISP writes as a number or as a string.
 fn unix_time(json: &str) -> Option<WallMs> {
-    let seconds: u64 = json.trim_matches('"').parse().ok()?;
-    Some(WallMs(seconds.saturating_mul(1000)))
-}
-
-/// Parses a time in the format of Atom (RFC 3339) or RSS (RFC 822).
-fn feed_time(text: &str) -> Option<WallMs> {
-    if let Some(time) = WallMs::parse(text) {
-        return Some(time);
-    }
-
-    let rss_parser = DateTimeParser::new().relaxed_weekday(true);
-    let time = rss_parser.parse_timestamp(text).ok()?;
-    u64::try_from(time.as_millisecond()).ok().map(WallMs)
+    timestamps::parse(json.trim_matches('"'))
 }
 
 /// Returns the entries of an index, in the order in which it lists them.
@@ -143,7 +132,7 @@ pub(crate) fn entries(config: &SourceConfig, index: &Response) -> Result<Vec<Ent
         }
         SourceKind::Csaf => change_list_entries(&base, bytes),
         SourceKind::Cap => cap_feed_entries(&base, bytes),
-        SourceKind::Taxii | SourceKind::Kev => Ok(Vec::new()),
+        SourceKind::Taxii | SourceKind::Kev | SourceKind::Document => Ok(Vec::new()),
     }
 }
 
@@ -165,8 +154,16 @@ fn misp_search_entries(
         };
 
         let uuid = event.uuid.unwrap_or_default();
-        let version = format!("{edited} {published}");
-        entries.push(Entry::new(base, uuid, unix_time(time), &version));
+        let is_draft = !include_unpublished
+            && matches!(
+                json_of(event.published.as_deref()).trim_matches('"'),
+                "false" | "0"
+            );
+        let version = format!("{edited} {published} {is_draft}");
+        entries.push(Entry {
+            is_draft,
+            ..Entry::new(base, uuid, unix_time(time), &version)
+        });
     }
     Ok(entries)
 }
@@ -180,8 +177,13 @@ fn misp_manifest_entries(base: &Arc<Url>, bytes: &[u8]) -> Result<Vec<Entry>, Po
 
     let mut entries = Vec::new();
     for (uuid, event) in manifest {
-        let time = unix_time(json_of(event.timestamp.as_deref()));
-        entries.push(Entry::new(base, format!("./{uuid}.json"), time, ""));
+        let time = json_of(event.timestamp.as_deref());
+        entries.push(Entry::new(
+            base,
+            format!("./{uuid}.json"),
+            unix_time(time),
+            time,
+        ));
     }
     Ok(entries)
 }
@@ -193,6 +195,25 @@ fn rolie_entries(base: &Arc<Url>, bytes: &[u8]) -> Result<Vec<Entry>, PollError>
         .into_iter()
         .map(|entry| Entry::dated(base, entry.content.src, entry.updated.as_deref()));
     Ok(entries.collect())
+}
+
+/// Returns whether an index is the first page of a ROLIE feed that has more (RFC 5005, section 3).
+pub(crate) fn has_next_page(index: &Response) -> bool {
+    #[derive(Deserialize)]
+    struct Page {
+        feed: Links,
+    }
+    #[derive(Deserialize)]
+    struct Links {
+        link: Vec<Link>,
+    }
+    #[derive(Deserialize)]
+    struct Link {
+        rel: String,
+    }
+
+    serde_json::from_slice::<Page>(&index.body)
+        .is_ok_and(|page| page.feed.link.iter().any(|link| link.rel == "next"))
 }
 
 /// Parses a `changes.csv` (CSAF 2.0, section 7.1.13).
@@ -279,6 +300,14 @@ pub(crate) fn csaf_indexes(
     links.iter().map(|link| join(&metadata.url, link)).collect()
 }
 
+/// Returns the last segment of a link, for diagnostics.
+pub(crate) fn file_name(link: &str) -> &str {
+    let path = link.split(['?', '#']).next().unwrap_or_default();
+    path.rsplit('/')
+        .find(|segment| !segment.is_empty())
+        .unwrap_or("document")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -290,7 +319,10 @@ mod tests {
             "Fri, 20 Nov 2026 08:00:00 GMT",
             "20 Nov 2026 03:00:00 -0500",
         ];
-        assert_eq!(times.map(feed_time), [Some(WallMs(1_795_161_600_000)); 3]);
-        assert_eq!(feed_time("yesterday"), None);
+        assert_eq!(
+            times.map(timestamps::parse),
+            [Some(WallMs(1_795_161_600_000)); 3]
+        );
+        assert_eq!(timestamps::parse("yesterday"), None);
     }
 }

@@ -1,9 +1,9 @@
-//! Polling of external sources: a MISP server or feed, a TAXII 2.1 collection, a CSAF provider, the KEV catalogue or a
-//! CAP feed (ADR 0084).
+//! Polling of external sources: a MISP server or feed, a TAXII 2.1 collection, a CSAF provider, a CAP feed, or a single
+//! document such as a list (ADR 0106).
 //!
-//! A poll downloads what has changed since a [`Cursor`], converts it with `vatra-formats`, and passes the items to a
-//! [`Consumer`]. The cursor covers a document only after the consumer has accepted it, so every item is imported at
-//! least once.
+//! A poll compares the source's listing with an [`Inventory`], downloads what differs, converts it with `vatra-formats`,
+//! and passes the items to a [`Consumer`]. The inventory covers a document only after the consumer has accepted it, so
+//! every item is imported at least once.
 //!
 //! This crate does not decide which node polls, when it does, or where the cursor is saved. That is the caller's
 //! responsibility.
@@ -11,8 +11,8 @@
 //! # Call sequence
 //!
 //! 1. Create a [`Source`] with [`Source::new`], which validates the configuration without connecting.
-//! 2. Call [`Source::poll`] with the saved cursor, or with the default one.
-//! 3. Save the cursor, whether or not the poll has succeeded.
+//! 2. Call [`Source::poll`] with the saved cursor and inventory.
+//! 3. Save both, whether or not the poll has succeeded.
 //!
 //! # Example
 //!
@@ -24,8 +24,8 @@
 //! }));
 //!
 //! // Credentials are never sent in plaintext.
-//! assert!(Source::new(config("http://misp.example")?, None).is_err());
-//! assert!(Source::new(config("https://misp.example")?, None).is_ok());
+//! assert!(Source::new("partner", config("http://misp.example")?, None).is_err());
+//! assert!(Source::new("partner", config("https://misp.example")?, None).is_ok());
 //! # Ok::<(), serde_json::Error>(())
 //! ```
 
@@ -34,10 +34,11 @@ mod document;
 mod error;
 mod fetch;
 mod index;
+mod listing;
 mod poll;
 mod taxii;
 
-pub use cursor::Cursor;
+pub use cursor::{Cursor, Inventory};
 pub use document::Document;
 pub use error::PollError;
-pub use poll::{Consumer, Source};
+pub use poll::{Absence, Consumer, Source};

@@ -1,71 +1,89 @@
-//! One poll of a source.
+//! One poll of a source: comparison of its listing with the inventory.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use serde_json::{Value, json};
 use tokio::time::Instant;
-use url::Url;
 use vatra_api_types::{SourceConfig, SourceKind};
-use vatra_formats::{Format, ImportDefaults, Imported, ImportedItem};
+use vatra_formats::identity::fingerprint;
+use vatra_formats::import::cap::LINKED_MESSAGE;
+use vatra_formats::{Format, ImportDefaults, Imported, ImportedItem, detect};
 use vatra_model::WallMs;
 use vatra_model::draft::DraftError;
 use vatra_model::schema::enums::Tlp;
 
-use crate::cursor::{Cursor, Key, UNDATED, Validator, fingerprint};
-use crate::document::{Document, parse_blocking};
+use crate::cursor::{Cursor, Inventory, Mark};
+use crate::document::Document;
 use crate::error::PollError;
-use crate::fetch::{Fetcher, Options, Response, join};
-use crate::index::{self, ENTRIES_MAX, Entry, LINK_BYTES_MAX};
+use crate::fetch::{Fetcher, Options, join};
+use crate::index::Entry;
+use crate::listing::Listing;
 use crate::taxii;
 
 /// Maximum polling interval: one week.
 const INTERVAL_SECONDS_MAX: u32 = 7 * 24 * 3600;
 /// Number of polls in which a document must be missing or malformed before it is skipped.
 const ATTEMPTS_MAX: u8 = 5;
-/// Number of consecutive temporary errors after which the server is assumed to be down.
-const CONSECUTIVE_ERRORS_MAX: usize = 3;
+/// Time spent on consecutive temporary errors after which the server is assumed to be down.
+const FAILING_TIME_MAX: Duration = Duration::from_secs(30);
+/// Number of consecutive temporary errors with the same effect. The next poll starts with the documents not yet tried.
+const CONSECUTIVE_ERRORS_MAX: usize = 50;
 /// Interval between checkpoints during a long poll.
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(5);
-/// Number of events per page of a MISP search.
-const MISP_PAGE_EVENTS: usize = 500;
+/// The ID of the document at the source's own URL.
+const INLINE: u64 = 0;
 
 /// The recipient of what a poll downloads.
 pub trait Consumer: Send {
     /// Applies the items of a document durably. After an error, the poll ends and the next one offers them again.
     fn apply(&mut self, document: Document) -> impl Future<Output = Result<(), PollError>> + Send;
 
+    /// Handles the items that the source no longer lists. After an error, the next poll offers them again.
+    fn reconcile(&mut self, absence: Absence)
+    -> impl Future<Output = Result<(), PollError>> + Send;
+
     /// Reports that the document `name` is skipped until its source changes it.
     fn skip(&mut self, name: &str, reason: &str);
 
     /// Saves the progress of a long poll.
-    fn checkpoint(&mut self, cursor: &Cursor) -> impl Future<Output = ()> + Send;
+    fn checkpoint(
+        &mut self,
+        cursor: &Cursor,
+        inventory: &Inventory,
+    ) -> impl Future<Output = ()> + Send;
 }
 
-/// The entries of all indexes of a source, oldest first.
-struct Listing {
-    entries: Vec<Entry>,
-    /// The keys of `entries`, sorted.
-    keys: Vec<Key>,
-    validators: BTreeMap<u64, Validator>,
+/// The result of a listing that was read without any failure. Items are named by the [`fingerprint`] of their ID.
+#[derive(Debug)]
+pub struct Absence {
+    /// The items that an earlier listing had, and this one has not.
+    pub absent: BTreeSet<u64>,
+    /// The items that it has.
+    pub listed: BTreeSet<u64>,
+    /// Whether the source drops items that are still valid.
+    pub is_rolling: bool,
 }
 
 /// A validated source, with its connections.
 pub struct Source {
-    config: Arc<SourceConfig>,
+    pub(crate) config: Arc<SourceConfig>,
     defaults: Arc<ImportDefaults>,
-    fetcher: Fetcher,
+    pub(crate) fetcher: Fetcher,
 }
 
 impl Source {
     /// Validates `config` without connecting. Blocks while it reads the system's root certificates.
     ///
-    /// `federation` is as in [`ImportDefaults::federation`].
+    /// `name` identifies the alert of a list. `federation` is as in [`ImportDefaults::federation`].
     ///
     /// # Errors
     /// The error names the invalid field.
-    pub fn new(config: SourceConfig, federation: Option<String>) -> Result<Source, DraftError> {
+    pub fn new(
+        name: &str,
+        config: SourceConfig,
+        federation: Option<String>,
+    ) -> Result<Source, DraftError> {
         check_settings(&config)?;
 
         let defaults = ImportDefaults {
@@ -77,6 +95,9 @@ impl Source {
             include_unpublished: config.include_unpublished,
             accepted_markings: config.accepted_markings.clone(),
             federation,
+            include_community: config.include_community,
+            is_polled: config.kind != SourceKind::Taxii,
+            file_name: Some(name.to_owned()),
             ..ImportDefaults::default()
         };
         Ok(Source {
@@ -86,388 +107,289 @@ impl Source {
         })
     }
 
-    /// Passes everything that has changed since `cursor` to `consumer`, and updates `cursor`. `now` is the current time.
+    /// Adds an alert to a new `inventory`, given the fingerprint of its item and its [`Document::mark`].
+    pub fn recover(&self, inventory: &mut Inventory, item: u64, mark: &str) {
+        if let Some(mark) = Mark::decode(mark)
+            && mark.scope == self.scope()
+        {
+            let known = inventory.documents.entry(mark.link).or_default();
+            known.version = if known.items.is_empty() {
+                mark.version
+            } else {
+                0
+            };
+            known.items.insert(item, 0);
+        }
+    }
+
+    /// Passes everything that has changed to `consumer`, and updates `cursor` and `inventory`.
     ///
     /// # Errors
-    /// Fails if an index or a document cannot be downloaded or is malformed, or if `consumer` fails. `cursor` is valid
-    /// even then: it covers only the documents that were applied or skipped.
+    /// Fails if an index or a document cannot be downloaded or is malformed, or if `consumer` fails. The cursor and the
+    /// inventory are valid even then: they cover only the documents that were applied or skipped.
     pub async fn poll(
         &mut self,
         cursor: &mut Cursor,
+        inventory: &mut Inventory,
         consumer: &mut impl Consumer,
         now: WallMs,
     ) -> Result<(), PollError> {
-        let listing = match self.config.kind {
-            SourceKind::Kev => return self.poll_catalogue(cursor, consumer).await,
-            SourceKind::Taxii => {
-                return taxii::poll(
-                    &mut self.fetcher,
-                    &self.defaults,
-                    self.config.since,
-                    cursor,
-                    consumer,
-                )
-                .await;
-            }
-            SourceKind::Misp => Some(self.search_misp(cursor).await?),
-            SourceKind::MispFeed | SourceKind::Csaf | SourceKind::Cap => {
-                self.read_indexes(cursor, consumer).await?
-            }
-        };
-        let Some(listing) = listing else {
+        if self.config.kind == SourceKind::Taxii {
+            return taxii::poll(
+                &mut self.fetcher,
+                &self.defaults,
+                self.config.since,
+                cursor,
+                consumer,
+            )
+            .await;
+        }
+
+        let Some(mut listing) = self.list(inventory).await? else {
             return Ok(());
         };
+        inventory.validators.clear();
 
-        cursor.validators.clear();
-        let result = self.import_entries(&listing, cursor, consumer, now).await;
-        cursor.compact(&listing.keys, now);
-        if result.is_ok() {
-            cursor.validators = listing.validators;
+        if let Some(bytes) = listing.inline.take() {
+            let format = self.format(&bytes)?;
+            listing.is_rolling |= format == Format::Cap;
+            listing.ids.insert(INLINE);
+            self.import_inline(bytes, format, inventory, consumer, now)
+                .await?;
+        }
+
+        if listing.failure.is_none() {
+            inventory.retain(&listing.ids);
+        }
+        self.import_entries(&listing, cursor, inventory, consumer)
+            .await?;
+        if let Some(error) = listing.failure {
+            return Err(error.partial());
+        }
+
+        if !inventory.departed.is_empty() {
+            let listed = inventory.items();
+            let absent = &inventory.departed - &listed;
+            consumer
+                .reconcile(Absence {
+                    absent,
+                    listed,
+                    is_rolling: listing.is_rolling,
+                })
+                .await?;
+            inventory.departed.clear();
+        }
+
+        inventory.validators = listing.validators;
+        Ok(())
+    }
+
+    /// Returns a short hash of the settings that select the listed items. It is too short to confirm a guessed URL.
+    fn scope(&self) -> u64 {
+        // Only a MISP server applies `since` to its listing.
+        let since = self
+            .config
+            .since
+            .filter(|_| self.config.kind == SourceKind::Misp);
+        fingerprint(&format!(
+            "{} {}",
+            self.config.url,
+            since.unwrap_or_default()
+        )) >> 44
+    }
+
+    fn format(&self, document: &[u8]) -> Result<Format, PollError> {
+        Ok(match self.config.kind {
+            SourceKind::Misp | SourceKind::MispFeed => Format::Misp,
+            SourceKind::Taxii => Format::Stix,
+            SourceKind::Csaf => Format::Csaf,
+            SourceKind::Kev => Format::Kev,
+            SourceKind::Cap => Format::Cap,
+            SourceKind::Document => {
+                // An error page can have an address in it, which must not replace a list.
+                let is_markup = document.trim_ascii_start().starts_with(b"<");
+                detect(document, self.fetcher.url.path())
+                    .filter(|format| !is_markup || *format == Format::Cap)
+                    .ok_or_else(|| PollError::permanent("the document has no supported format"))?
+            }
+        })
+    }
+
+    /// Imports the items of the document at the source's own URL.
+    async fn import_inline(
+        &self,
+        bytes: Vec<u8>,
+        format: Format,
+        inventory: &mut Inventory,
+        consumer: &mut impl Consumer,
+        now: WallMs,
+    ) -> Result<(), PollError> {
+        let mut document = Document::parse("document", bytes, format, &self.defaults).await?;
+        if self.config.kind == SourceKind::Cap {
+            document.left_out.remove(LINKED_MESSAGE);
+        }
+
+        if let Some(since) = self.config.since {
+            document
+                .items
+                .retain(|item| date_of(item, format).is_none_or(|date| date >= since));
+        }
+
+        // A list has no date of its own, and a version that waits for review must not replace a later one.
+        if matches!(format, Format::List | Format::Csv) {
+            for item in &mut document.items {
+                item.source_modified = Some(now);
+            }
+        }
+
+        self.deliver(document, INLINE, 0, inventory, consumer).await
+    }
+
+    /// Passes the changed items of `document` to the consumer, and then records it as `version` of the document `id`.
+    async fn deliver(
+        &self,
+        mut document: Document,
+        id: u64,
+        version: u64,
+        inventory: &mut Inventory,
+        consumer: &mut impl Consumer,
+    ) -> Result<(), PollError> {
+        let mut items = std::mem::take(&mut document.versions);
+        let mark = Mark {
+            scope: self.scope(),
+            link: id,
+            version: if items.len() == 1 { version } else { 0 },
+        };
+        document.mark = Some(mark.encode());
+
+        if let Some(known) = inventory.documents.get(&id) {
+            document.items.retain(|item| {
+                let id = fingerprint(&item.external_id);
+                known
+                    .items
+                    .get(&id)
+                    .is_none_or(|old| *old == 0 || items.get(&id) != Some(old))
+            });
+
+            // An unreadable item may be any of the earlier ones.
+            if !document.is_complete {
+                for (item, version) in &known.items {
+                    items.entry(*item).or_insert(*version);
+                }
+            }
+        }
+
+        consumer.apply(document).await?;
+        inventory.record(id, version, items);
+        Ok(())
+    }
+
+    /// Returns the entries to download, those with the fewest failed attempts first.
+    fn changed_entries<'a>(
+        &self,
+        listing: &'a Listing,
+        epoch: u64,
+        inventory: &Inventory,
+    ) -> Vec<&'a Entry> {
+        let is_wanted = |entry: &&Entry| match inventory.documents.get(&entry.id) {
+            Some(known) => known.version != entry.version ^ epoch,
+            None => !entry.is_draft && (entry.time.is_none() || entry.time >= self.config.since),
+        };
+
+        let mut entries = Vec::from_iter(listing.entries.iter().filter(is_wanted));
+        entries.sort_by_key(|entry| {
+            inventory
+                .documents
+                .get(&entry.id)
+                .map_or(0, |known| known.attempts)
+        });
+        entries
+    }
+
+    /// Imports the changed documents. One that fails does not block the others.
+    async fn import_entries(
+        &mut self,
+        listing: &Listing,
+        cursor: &Cursor,
+        inventory: &mut Inventory,
+        consumer: &mut impl Consumer,
+    ) -> Result<(), PollError> {
+        let mut result = Ok(());
+        let mut saved_at = Instant::now();
+        let mut answered_at = Instant::now();
+        let mut consecutive_errors = 0;
+
+        for entry in self.changed_entries(listing, cursor.epoch, inventory) {
+            if saved_at.elapsed() >= CHECKPOINT_INTERVAL {
+                consumer.checkpoint(cursor, inventory).await;
+                saved_at = Instant::now();
+            }
+
+            let version = entry.version ^ cursor.epoch;
+            let error = match self.read_entry(entry).await {
+                Ok(document) => {
+                    self.deliver(document, entry.id, version, inventory, consumer)
+                        .await?;
+                    answered_at = Instant::now();
+                    consecutive_errors = 0;
+                    continue;
+                }
+                Err(error) => error,
+            };
+
+            let known = inventory.documents.entry(entry.id).or_default();
+            known.attempts = known.attempts.saturating_add(1);
+            known.permanent_errors += u8::from(error.is_permanent);
+
+            // Each document can postpone the source only once, or it would block all later ones.
+            if known.attempts == 1 && error.retry_after.is_some() {
+                return Err(error.about(entry.name()));
+            }
+
+            if known.permanent_errors >= ATTEMPTS_MAX {
+                consumer.skip(entry.name(), &error.reason);
+                let items = known.items.clone();
+                inventory.record(entry.id, version, items);
+                continue;
+            }
+
+            consecutive_errors += usize::from(!error.is_permanent);
+            let is_down = !error.is_permanent
+                && (consecutive_errors >= CONSECUTIVE_ERRORS_MAX
+                    || answered_at.elapsed() >= FAILING_TIME_MAX);
+            result = Err(error.about(entry.name()).partial());
+            if is_down {
+                break;
+            }
         }
 
         result
     }
 
-    async fn poll_catalogue(
-        &mut self,
-        cursor: &mut Cursor,
-        consumer: &mut impl Consumer,
-    ) -> Result<(), PollError> {
-        let response = self
-            .fetch_if_changed(self.fetcher.url.clone(), cursor)
-            .await?;
-        if response.is_unchanged {
-            return Ok(());
-        }
-
-        let validator = response
-            .validator()
-            .map(|validator| (fingerprint(self.fetcher.url.as_str()), validator));
-        let mut document =
-            Document::parse("catalogue", response.body, Format::Kev, &self.defaults).await?;
-        let added = |item: &Imported| match &item.result {
-            Ok(ImportedItem::Alert(draft)) => draft.effective,
-            _ => None,
-        };
-        let newest = document.items.iter().filter_map(added).max();
-
-        if let Some(since) = self.config.since {
-            document
-                .items
-                .retain(|item| added(item).is_none_or(|added| added >= since));
-            document.catalogue = None;
-        }
-
-        document.new_since = cursor.added_after.as_deref().and_then(WallMs::parse);
-        consumer.apply(document).await?;
-        cursor.validators = validator.into_iter().collect();
-        cursor.added_after = newest.map(|newest| newest.to_string());
-        Ok(())
-    }
-
-    async fn fetch_if_changed(&mut self, url: Url, cursor: &Cursor) -> Result<Response, PollError> {
-        let options = Options {
-            validator: cursor.validators.get(&fingerprint(url.as_str())),
-            ..Options::default()
-        };
-        self.fetcher.fetch(url, options).await
-    }
-
-    async fn index_urls(&mut self) -> Result<Vec<Url>, PollError> {
-        let url = self.fetcher.url.clone();
-        let metadata = match self.config.kind {
-            SourceKind::MispFeed => return Ok(vec![self.fetcher.url_of("manifest.json")]),
-            SourceKind::Csaf if url.path() == "/" => self
-                .fetcher
-                .url_of(".well-known/csaf/provider-metadata.json"),
-            SourceKind::Csaf if url.path().ends_with("/provider-metadata.json") => url,
-            SourceKind::Csaf if url.path().ends_with('/') => {
-                return Ok(vec![self.fetcher.url_of("changes.csv")]);
-            }
-            _ => return Ok(vec![url]),
-        };
-
-        let about = |error: PollError| error.about("provider-metadata.json");
-        let metadata = self.fetcher.fetch(metadata, Options::default()).await;
-        let config = self.config.clone();
-        parse_blocking(move || index::csaf_indexes(&config, &metadata?))
-            .await
-            .map_err(about)
-    }
-
-    /// Returns `None` if no index has changed.
-    async fn read_indexes(
-        &mut self,
-        cursor: &Cursor,
-        consumer: &mut impl Consumer,
-    ) -> Result<Option<Listing>, PollError> {
-        let about = |error: PollError| error.about("index");
-        let urls = self.index_urls().await?;
-        let mut changed = self.first_changed(&urls, cursor).await.map_err(about)?;
-        if changed.is_none() {
-            return Ok(None);
-        }
-
-        // The cursor describes the union of the indexes, so the unchanged ones are needed too.
-        let mut entries = Vec::new();
-        let mut validators = BTreeMap::new();
-        for url in urls {
-            let id = fingerprint(url.as_str());
-            let response = match changed.take_if(|(known, _)| *known == url) {
-                Some((_, response)) => response,
-                None => self
-                    .fetcher
-                    .fetch(url, Options::default())
-                    .await
-                    .map_err(about)?,
-            };
-            if let Some(validator) = response.validator() {
-                validators.insert(id, validator);
-            }
-
-            // The entries of a CAP feed can contain their messages instead of linking to them.
-            let feed = (self.config.kind == SourceKind::Cap).then(|| response.body.clone());
-            self.add_entries(response, &mut entries)
-                .await
-                .map_err(about)?;
-            if let Some(feed) = feed {
-                let document = Document::parse("feed", feed, Format::Cap, &self.defaults).await?;
-                consumer.apply(document).await?;
-            }
-        }
-
-        self.listing(entries, validators).await.map(Some)
-    }
-
-    /// Returns the first of `urls` that has changed since `cursor`, with its response.
-    async fn first_changed(
-        &mut self,
-        urls: &[Url],
-        cursor: &Cursor,
-    ) -> Result<Option<(Url, Response)>, PollError> {
-        for url in urls {
-            let response = self.fetch_if_changed(url.clone(), cursor).await?;
-            if !response.is_unchanged {
-                return Ok(Some((url.clone(), response)));
-            }
-        }
-        Ok(None)
-    }
-
-    /// Lists the events of a MISP server without their attributes.
-    async fn search_misp(&mut self, cursor: &Cursor) -> Result<Listing, PollError> {
-        let about = |error: PollError| error.about("search");
-        let mut search = self.misp_search(cursor);
-
-        let mut entries = Vec::new();
-        // `add_entries` bounds the number of pages.
-        for page in 1..=usize::MAX {
-            search["page"] = json!(page);
-            let response = self.rest_search(search.clone()).await.map_err(about)?;
-            self.add_entries(response, &mut entries)
-                .await
-                .map_err(about)?;
-            if entries.len() != page * MISP_PAGE_EVENTS {
-                break;
-            }
-        }
-
-        self.listing(entries, BTreeMap::new()).await
-    }
-
-    /// Builds the search for the events that `cursor` may not cover. The query string of the URL supplies further filters.
-    fn misp_search(&self, cursor: &Cursor) -> Value {
-        let mut filters = BTreeMap::<String, Vec<String>>::new();
-        for (name, value) in self.fetcher.url.query_pairs() {
-            filters
-                .entry(name.into_owned())
-                .or_default()
-                .push(value.into_owned());
-        }
-
-        let mut search = json!({});
-        for (name, values) in filters {
-            search[name] = match &values[..] {
-                [value] => json!(value),
-                _ => json!(values),
-            };
-        }
-
-        search["metadata"] = json!(true);
-        search["limit"] = json!(MISP_PAGE_EVENTS);
-        if !self.config.include_unpublished {
-            search["published"] = json!(true);
-        }
-        if let Some(since) = cursor.earliest().max(self.config.since) {
-            let field = if self.config.include_unpublished {
-                "timestamp"
-            } else {
-                "publish_timestamp"
-            };
-            search[field] = json!(since.0 / 1000);
-        }
-        search
-    }
-
-    async fn rest_search(&mut self, mut search: Value) -> Result<Response, PollError> {
-        let mut url = self.fetcher.url_of("events/restSearch");
-        url.set_query(None);
-
-        search["returnFormat"] = json!("json");
-        let body = search.to_string();
-        let options = Options {
-            accept: Some("application/json"),
-            body: Some(&body),
-            validator: None,
-        };
-        self.fetcher.fetch(url, options).await
-    }
-
-    async fn add_entries(
-        &self,
-        index: Response,
-        entries: &mut Vec<Entry>,
-    ) -> Result<(), PollError> {
-        let config = self.config.clone();
-        entries.extend(parse_blocking(move || index::entries(&config, &index)).await?);
-        if entries.len() > ENTRIES_MAX {
-            return Err(PollError::permanent(format!(
-                "lists more than {ENTRIES_MAX} documents"
-            )));
-        }
-
-        if entries.iter().map(|entry| entry.link.len()).sum::<usize>() > LINK_BYTES_MAX {
-            return Err(PollError::permanent(format!(
-                "its links exceed {} MiB",
-                LINK_BYTES_MAX >> 20
-            )));
-        }
-        Ok(())
-    }
-
-    async fn listing(
-        &self,
-        mut entries: Vec<Entry>,
-        validators: BTreeMap<u64, Validator>,
-    ) -> Result<Listing, PollError> {
-        let since = self.config.since.map_or(0, |since| since.0);
-        parse_blocking(move || {
-            entries.retain(|entry| entry.key.0 >= since);
-
-            // Feeds list their newest entry first, which is the only order that undated entries have.
-            entries.reverse();
-            entries.sort_by_key(|entry| {
-                if entry.key.0 == UNDATED {
-                    Key(UNDATED, 0)
-                } else {
-                    entry.key
-                }
-            });
-            entries.dedup_by_key(|entry| entry.key);
-            let mut keys = Vec::from_iter(entries.iter().map(|entry| entry.key));
-            keys.sort_unstable();
-
-            Ok(Listing {
-                entries,
-                keys,
-                validators,
-            })
-        })
-        .await
-    }
-
-    /// Imports the new entries, and then those that failed in earlier polls. A failed entry does not block the others.
-    async fn import_entries(
-        &mut self,
-        listing: &Listing,
-        cursor: &mut Cursor,
-        consumer: &mut impl Consumer,
-        now: WallMs,
-    ) -> Result<(), PollError> {
-        let new = Vec::from_iter(
-            listing
-                .entries
-                .iter()
-                .filter(|entry| cursor.is_new(entry.key)),
-        );
-        let retries = Vec::from_iter(
-            cursor
-                .retries()
-                .filter_map(|key| listing.entries.iter().find(|it| it.key == key)),
-        );
-
-        let mut failure = None;
-        let mut saved_at = Instant::now();
-        for entries in [new, retries] {
-            let mut consecutive_errors = 0;
-            for entry in entries {
-                if saved_at.elapsed() >= CHECKPOINT_INTERVAL {
-                    cursor.compact(&listing.keys, now);
-                    consumer.checkpoint(cursor).await;
-                    saved_at = Instant::now();
-                }
-
-                let error = match self.read_entry(entry).await {
-                    Ok(document) => {
-                        consumer.apply(document).await?;
-                        cursor.complete(entry.key);
-                        consecutive_errors = 0;
-                        continue;
-                    }
-                    Err(error) => error,
-                };
-
-                let is_first_attempt = cursor.is_new(entry.key);
-                let attempts = cursor.defer(entry.key, error.is_permanent);
-
-                // Each document can postpone the source only once, or it would block all later ones.
-                if is_first_attempt && error.retry_after.is_some() {
-                    return Err(error.about(entry.name()));
-                }
-                if attempts >= Some(ATTEMPTS_MAX) {
-                    consumer.skip(entry.name(), &error.reason);
-                    cursor.complete(entry.key);
-                    continue;
-                }
-
-                consecutive_errors += usize::from(!error.is_permanent);
-                failure = Some(PollError {
-                    is_partial: true,
-                    retry_after: None,
-                    ..error.about(entry.name())
-                });
-
-                if attempts.is_none() || consecutive_errors == CONSECUTIVE_ERRORS_MAX {
-                    break;
-                }
-            }
-        }
-
-        match failure {
-            Some(error) => Err(error),
-            None => Ok(()),
-        }
-    }
-
     async fn read_entry(&mut self, entry: &Entry) -> Result<Document, PollError> {
-        let response = match self.config.kind {
-            // Without a UUID, the search would return every event.
-            SourceKind::Misp if entry.link.is_empty() => {
-                return Err(PollError::permanent("the event has no UUID"));
-            }
-            SourceKind::Misp => self.rest_search(json!({"uuid": entry.link})).await?,
-            _ => {
-                let url = join(&entry.base, &entry.link)?;
-                self.fetcher.fetch(url, Options::default()).await?
-            }
+        let response = if self.config.kind == SourceKind::Misp {
+            self.fetch_event(&entry.link).await?
+        } else {
+            let url = join(&entry.base, &entry.link)?;
+            self.fetcher.fetch(url, Options::default()).await?
         };
 
-        let format = match self.config.kind {
-            SourceKind::Csaf => Format::Csaf,
-            SourceKind::Cap => Format::Cap,
-            _ => Format::Misp,
-        };
-        Document::parse(entry.name(), response.body, format, &self.defaults).await
+        let format = self.format(&response.body)?;
+        let mut document =
+            Document::parse(entry.name(), response.body, format, &self.defaults).await?;
+
+        // Only the listing can say that the item of a listed document is gone.
+        document.is_complete &= !document.items.is_empty();
+        Ok(document)
+    }
+}
+
+/// Returns the time that `since` applies to. All entries of the KEV catalogue have the same modification time.
+fn date_of(item: &Imported, format: Format) -> Option<WallMs> {
+    match &item.result {
+        Ok(ImportedItem::Alert(draft)) if format == Format::Kev => draft.effective,
+        Ok(ImportedItem::Alert(draft)) => item.source_modified.or(draft.source_modified),
+        _ => None,
     }
 }
 

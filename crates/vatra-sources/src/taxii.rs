@@ -13,7 +13,7 @@ use url::Url;
 use vatra_formats::{Format, ImportDefaults};
 use vatra_model::WallMs;
 
-use crate::cursor::Cursor;
+use crate::cursor::{Cursor, Inventory};
 use crate::document::{Document, parse_blocking};
 use crate::error::PollError;
 use crate::fetch::{Fetcher, Options, RESPONSE_BYTES_MAX, Response};
@@ -246,7 +246,7 @@ pub(crate) async fn poll(
                 && let Some(time) = last_added.as_deref().and_then(WallMs::parse)
             {
                 cursor.added_after = Some(WallMs(time.0.saturating_sub(1)).to_string());
-                consumer.checkpoint(cursor).await;
+                consumer.checkpoint(cursor, &Inventory::default()).await;
             }
         }
 

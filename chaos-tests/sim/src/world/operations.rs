@@ -140,7 +140,7 @@ impl World {
                 create,
                 parts,
                 class,
-                is_partial: false,
+                options: Default::default(),
             },
             other => unreachable!("expected a create operation, got {other:?}"),
         }

@@ -5,7 +5,20 @@ Generated from the OpenAPI document by generate_types.py. Do not edit.
 
 from typing import Literal, TypedDict, Union
 
-Action = Literal["acknowledge-by", "report-sightings", "patch", "isolate", "monitor"]
+Action = Literal[
+    "acknowledge-by",
+    "report-sightings",
+    "patch",
+    "isolate",
+    "monitor",
+    "shelter",
+    "evacuate",
+    "prepare",
+    "execute",
+    "avoid",
+    "assess",
+    "none",
+]
 
 
 class _AreaRequired(TypedDict):
@@ -15,6 +28,7 @@ class _AreaRequired(TypedDict):
 class _AreaOptional(TypedDict, total=False):
     circles: list[str]
     codes: list[str]
+    geocodes: dict[str, list[str]]
     polygons: list[str]
 
 
@@ -70,6 +84,7 @@ class _IndicatorOptional(TypedDict, total=False):
     comment: str
     first_seen: str
     last_seen: str
+    modified: str
     pattern: str
     to_ids: bool
     valid_from: str
@@ -255,7 +270,9 @@ class _SourceStateRequired(TypedDict):
 
 
 class _SourceStateOptional(TypedDict, total=False):
+    document: Union[str, None]
     modified_at: Union[str, None]
+    source: Union[str, None]
 
 
 class SourceState(_SourceStateRequired, _SourceStateOptional):
@@ -286,7 +303,10 @@ class _TranslationRequired(TypedDict):
 
 
 class _TranslationOptional(TypedDict, total=False):
+    areas: dict[str, str]
     body: str
+    event: str
+    instruction: str
     outdated: bool
     source: Union[str, None]
 
@@ -333,6 +353,7 @@ class _AlertViewOptional(TypedDict, total=False):
     countries: list[str]
     effective: Union[str, None]
     end_reason: Union[EndReason, None]
+    event: Union[str, None]
     exercise: Union[Exercise, None]
     expires: Union[str, None]
     external_id: Union[str, None]
@@ -534,6 +555,7 @@ class IndicatorDraft(TypedDict, total=False):
     first_seen: str
     iid: str
     last_seen: str
+    modified: str
     pattern: str
     to_ids: bool
     type: str
@@ -562,6 +584,7 @@ _AlertDraftOptional = TypedDict("_AlertDraftOptional", {
     "confidence": Union[int, None],
     "countries": list[str],
     "effective": Union[str, None],
+    "event": Union[str, None],
     "exercise": Union[str, None],
     "expires": Union[str, None],
     "external_id": Union[str, None],
@@ -574,10 +597,10 @@ _AlertDraftOptional = TypedDict("_AlertDraftOptional", {
     "related": list[str],
     "source_modified": Union[str, None],
     "source_partial": bool,
+    "source_status": Union[AlertStatus, None],
     "supersedes": list[str],
     "timeline": list[TimelineEntry],
     "translations": dict[str, Translation],
-    "update_only": bool,
     "urgency": Union[Urgency, None],
     "vulnerabilities": list[str],
     "writers": list[str],
@@ -653,6 +676,7 @@ class _AlertListItemOptional(TypedDict, total=False):
     countries: list[str]
     effective: Union[str, None]
     end_reason: Union[EndReason, None]
+    event: Union[str, None]
     exercise: Union[Exercise, None]
     expired: bool
     expires: Union[str, None]
@@ -748,6 +772,7 @@ class _AlertDetailOptional(TypedDict, total=False):
     countries: list[str]
     effective: Union[str, None]
     end_reason: Union[EndReason, None]
+    event: Union[str, None]
     exercise: Union[Exercise, None]
     expired: bool
     expires: Union[str, None]
@@ -867,6 +892,7 @@ AlertPatch = TypedDict("AlertPatch", {
     "confidence": Union[int, None],
     "countries": CountryChanges,
     "effective": Union[str, None],
+    "event": Union[str, None],
     "expires": Union[str, None],
     "handling": HandlingChanges,
     "indicators": IndicatorDraftChanges,

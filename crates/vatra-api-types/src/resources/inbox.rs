@@ -82,6 +82,8 @@ pub struct Drafts {
     pub changes: Vec<SubmissionTarget>,
     /// Number of STIX objects in its envelope that are not part of any alert, by type.
     pub left_out: BTreeMap<String, usize>,
+    /// What the drafts lack of their STIX objects, or have in a shortened form.
+    pub omissions: Vec<String>,
 }
 
 /// Request to release a submission.

@@ -1,5 +1,6 @@
 //! The configuration and status of sources, which the site polls for alerts.
 
+use std::collections::BTreeMap;
 use std::fmt;
 
 use schemars::JsonSchema;
@@ -8,7 +9,7 @@ use url::Url;
 use vatra_model::schema::enums::{Sector, Tlp};
 use vatra_model::{Class, WallMs};
 
-use crate::{Failure, SinkCreator};
+use crate::{Failure, ImportCounts, NoticeKind, SinkCreator};
 
 /// The protocol of a source.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -24,8 +25,10 @@ pub enum SourceKind {
     Csaf,
     /// CISA's Known Exploited Vulnerabilities catalogue.
     Kev,
-    /// An Atom or RSS feed of CAP messages.
+    /// An Atom or RSS feed of CAP messages, an EDXL envelope, or one message.
     Cap,
+    /// One document in any format that can be imported, such as a list of addresses.
+    Document,
 }
 
 impl SourceKind {
@@ -37,6 +40,7 @@ impl SourceKind {
         SourceKind::Csaf,
         SourceKind::Kev,
         SourceKind::Cap,
+        SourceKind::Document,
     ];
 
     /// Returns the name used in JSON.
@@ -49,6 +53,7 @@ impl SourceKind {
             SourceKind::Csaf => "csaf",
             SourceKind::Kev => "kev",
             SourceKind::Cap => "cap",
+            SourceKind::Document => "document",
         }
     }
 }
@@ -89,6 +94,15 @@ pub struct SourceConfig {
     /// Whether to import MISP events that their source has not published.
     #[serde(default)]
     pub include_unpublished: bool,
+    /// Whether to import MISP events that are distributed to "this community only".
+    #[serde(default)]
+    pub include_community: bool,
+    /// Whether to take over the alerts that another source or a manual import has created for the same items.
+    #[serde(default)]
+    pub take_over: bool,
+    /// Whether the source lists only its recent items, so that the absence of an item withdraws nothing.
+    #[serde(default)]
+    pub rolling: bool,
     /// Sectors for items that specify none.
     #[serde(default)]
     pub sectors: Vec<Sector>,
@@ -120,7 +134,9 @@ impl SourceConfig {
         self.interval_seconds.unwrap_or(match self.kind {
             SourceKind::Cap => 60,
             SourceKind::Misp | SourceKind::Taxii => 300,
-            SourceKind::MispFeed | SourceKind::Csaf | SourceKind::Kev => 3600,
+            SourceKind::MispFeed | SourceKind::Csaf | SourceKind::Kev | SourceKind::Document => {
+                3600
+            }
         })
     }
 }
@@ -136,54 +152,11 @@ pub struct SourceRequest {
     pub replace: bool,
 }
 
-/// The number of items of one poll, by outcome.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct PollCounts {
-    /// Items that became new alerts.
-    pub new: u64,
-    /// Items whose alerts were updated.
-    pub updated: u64,
-    /// Items whose alerts were cancelled.
-    pub withdrawn: u64,
-    /// Items that were downloaded, but whose alerts were up to date.
-    pub unchanged: u64,
-    /// Items that were placed in the inbox.
-    pub submitted: u64,
-    /// Items that are unpublished, came from this federation, or whose alerts have ended or were erased.
-    pub skipped: u64,
-    /// Items that are invalid, or that the source's policy does not admit.
-    pub rejected: u64,
-}
-
-impl fmt::Display for PollCounts {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let PollCounts {
-            new,
-            updated,
-            withdrawn,
-            unchanged,
-            submitted,
-            skipped,
-            rejected,
-        } = *self;
-        write!(f, "{new} new, {updated} updated, {unchanged} unchanged")?;
-
-        let others = [
-            (withdrawn, "withdrawn"),
-            (submitted, "for review"),
-            (skipped, "skipped"),
-            (rejected, "rejected"),
-        ];
-        for (count, outcome) in others.iter().filter(|(count, _)| *count > 0) {
-            write!(f, ", {count} {outcome}")?;
-        }
-        Ok(())
-    }
-}
-
 /// An item that needs a person's attention, but does not stop its source.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct SourceProblem {
+    /// What happened to the item.
+    pub kind: NoticeKind,
     /// The item's external id, or its location. Empty if the source's label exceeds the client's clearance.
     pub item: String,
     /// Description of the problem. Empty under the same condition.
@@ -231,8 +204,11 @@ pub struct SourceStatus {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub next_poll: Option<WallMs>,
     /// Outcome of the last poll, or the progress of a long one.
-    pub last_poll: PollCounts,
-    /// The latest problems with single items, oldest first. At most 10 are kept, each for 7 days.
+    pub last_poll: ImportCounts,
+    /// Number of objects that the last poll left out of its alerts, by type. Empty above the client's clearance.
+    pub left_out: BTreeMap<String, usize>,
+    /// The latest problems with single items, oldest first. They are kept for 7 days, up to about 5 KiB.
+    /// Those that need a decision also wait in the inbox.
     pub problems: Vec<SourceProblem>,
 }
 

@@ -26,7 +26,9 @@ pub(crate) type Version = (WallMs, u64);
 pub(crate) struct IndexEntry {
     version: Version,
     pub(crate) label: Tlp,
-    derived_uuid: Uuid,
+    /// The time at which the entry changes without a revision.
+    pub(crate) next_change: Option<WallMs>,
+    uuid: Uuid,
     manifest: Box<str>,
     hashes: Box<[[u8; 16]]>,
 }
@@ -36,30 +38,25 @@ impl IndexEntry {
         IndexEntry {
             version,
             label,
-            derived_uuid: record_uuid(publication.alert.id),
+            next_change: misp::next_change(publication),
+            uuid: record_uuid(publication.alert.id),
             manifest: misp::manifest_entry(publication).to_string().into(),
             hashes: misp::hashes(publication).into(),
         }
     }
 
-    /// Appends the event's member of the manifest object, after a comma. `kept` is its source UUID, if it keeps one.
-    pub(crate) fn write_manifest(&self, kept: Option<Uuid>, text: &mut String) {
+    /// Appends the event's member of the manifest object, after a comma.
+    pub(crate) fn write_manifest(&self, text: &mut String) {
         let mut buffer = Uuid::encode_buffer();
-        let uuid: &str = kept
-            .unwrap_or(self.derived_uuid)
-            .hyphenated()
-            .encode_lower(&mut buffer);
+        let uuid: &str = self.uuid.hyphenated().encode_lower(&mut buffer);
         text.extend([",\"", uuid, "\":", &self.manifest]);
     }
 
     /// Appends the event's lines of `hashes.csv`.
-    pub(crate) fn write_hashes(&self, kept: Option<Uuid>, text: &mut String) {
+    pub(crate) fn write_hashes(&self, text: &mut String) {
         let mut buffer = Uuid::encode_buffer();
         let mut digits = Uuid::encode_buffer();
-        let uuid: &str = kept
-            .unwrap_or(self.derived_uuid)
-            .hyphenated()
-            .encode_lower(&mut buffer);
+        let uuid: &str = self.uuid.hyphenated().encode_lower(&mut buffer);
         for hash in &self.hashes {
             // An MD5 hash has the size of a UUID, whose encoder does not allocate.
             text.extend([
@@ -87,6 +84,14 @@ struct Entries {
     by_record: HashMap<RecordId, (Arc<IndexEntry>, u64)>,
     bytes: usize,
     hour: u64,
+    periods: HashMap<Tlp, Period>,
+}
+
+/// A period in which no event that was served at one clearance changes without a revision.
+#[derive(Debug)]
+struct Period {
+    start: WallMs,
+    end: WallMs,
 }
 
 impl MispIndex {
@@ -103,6 +108,25 @@ impl MispIndex {
                 .values()
                 .map(|(entry, _)| entry.bytes())
                 .sum();
+        }
+    }
+
+    /// Returns a time that is replaced whenever the validity of a served indicator begins or ends. Entity tags include it.
+    pub(crate) fn period_start(&self, clearance: Tlp, now: WallMs) -> WallMs {
+        let periods = &mut self.0.lock().periods;
+        periods.retain(|_, period| now < period.end);
+
+        let new = Period {
+            start: now,
+            end: WallMs(u64::MAX),
+        };
+        periods.entry(clearance).or_insert(new).start
+    }
+
+    /// Notes that an event that is being served changes at `at`.
+    pub(crate) fn expect_change(&self, clearance: Tlp, at: WallMs) {
+        if let Some(period) = self.0.lock().periods.get_mut(&clearance) {
+            period.end = period.end.min(at);
         }
     }
 
@@ -126,6 +150,7 @@ impl MispIndex {
             by_record,
             bytes,
             hour,
+            ..
         } = &mut *self.0.lock();
         *bytes -= by_record.remove(&record).map_or(0, |(old, _)| old.bytes());
 
@@ -148,9 +173,10 @@ mod tests {
             let manifest = "x".repeat(700).into();
             let hashes = Box::default();
             let entry = IndexEntry {
+                next_change: None,
                 version,
                 label: Tlp::Amber,
-                derived_uuid: Uuid::nil(),
+                uuid: Uuid::nil(),
                 manifest,
                 hashes,
             };

@@ -1,11 +1,12 @@
 //! The files under `/feeds/`: their paths, media types and contents.
 
 use uuid::Uuid;
+use vatra_formats::export::record_uuid;
 use vatra_model::schema::enums::AlertKind;
 use vatra_model::{MemberCode, RecordId, RecordKind, WallMs};
-use vatra_node::read::{ArchiveEntry, EventUuids};
+use vatra_node::read::ArchiveEntry;
 
-use crate::selection::{FEED_KEYS, MISP_KEYS, Selection};
+use crate::selection::{FEED_KEYS, Selection};
 
 /// A file served under `/feeds/`.
 #[derive(Clone, Copy, Debug)]
@@ -90,7 +91,6 @@ impl FeedFile {
     pub(super) fn filter_keys(self) -> &'static [&'static str] {
         match self.record_kind() {
             RecordKind::Contact => &[],
-            _ if self.is_misp() => MISP_KEYS,
             _ => FEED_KEYS,
         }
     }
@@ -110,12 +110,13 @@ impl FeedFile {
         )
     }
 
-    pub(super) fn includes(self, entry: &ArchiveEntry, uuids: &EventUuids) -> bool {
+    pub(super) fn includes(self, entry: &ArchiveEntry) -> bool {
         let is_vulnerability = entry.summary.alert_kind == Some(AlertKind::Vulnerability);
         match self {
             FeedFile::MispManifest | FeedFile::MispHashes => true,
-            FeedFile::MispEvent(uuid) if entry.may_contain(&uuid) => uuids.of(entry.record) == uuid,
-            FeedFile::MispEvent(uuid) => uuids.holder(uuid) == Some(entry.record),
+            FeedFile::MispEvent(uuid) => {
+                entry.may_contain(&uuid) && record_uuid(entry.record) == uuid
+            }
             FeedFile::CsafMetadata => false,
             FeedFile::CapFeed(before) => entry.added < before,
             FeedFile::CapMessage(record) => entry.record == record,

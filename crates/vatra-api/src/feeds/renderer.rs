@@ -4,9 +4,11 @@ use std::sync::Arc;
 
 use vatra_api_types::Problem;
 use vatra_formats::export::{Publisher, cap, csaf, icalendar, misp, vcard};
+use vatra_model::WallMs;
 use vatra_model::schema::enums::{ContactStatus, Tlp};
 use vatra_model::view::ContactView;
-use vatra_node::read::{Archive, ArchiveEntry, EventUuids, Export, ExportedRecord};
+use vatra_node::read::{Archive, ArchiveEntry, Export, ExportedRecord};
+use vatra_node::wall;
 
 use super::files::FeedFile;
 use crate::context::Api;
@@ -18,11 +20,10 @@ pub(super) struct Renderer {
     pub(super) archive: Archive,
     pub(super) file: FeedFile,
     pub(super) publisher: Publisher,
-    /// The path under which CAP messages are linked.
-    pub(super) cap_path: String,
+    /// The absolute URL under which CAP messages are linked.
+    pub(super) cap_url: String,
     /// The label that the response states.
     pub(super) tlp: Tlp,
-    pub(super) uuids: Arc<EventUuids>,
     /// A hash of everything apart from a record that determines its entry in the MISP index.
     pub(super) context: u64,
 }
@@ -92,8 +93,9 @@ impl Renderer {
         let is_shared = !self.archive.is_redacted(entry) && self.archive.is_current(entry);
         if let Some(cached) = cache.get(entry.record, version, self.tlp)
             && is_shared
+            && cached.next_change.is_none_or(|at| wall() < at)
         {
-            if self.write_index(&cached, entry, text) {
+            if self.write_index(&cached, text) {
                 export.include_cached(entry.record, cached.label);
             }
             return Ok(());
@@ -111,22 +113,33 @@ impl Renderer {
             if is_shared {
                 cache.insert(entry.record, built.clone());
             }
-            self.write_index(&built, entry, text)
+            self.write_index(&built, text)
         })?;
 
         Ok(())
     }
 
     /// Returns whether anything was written. An alert without indicators has no hashes.
-    fn write_index(&self, indexed: &IndexEntry, entry: &ArchiveEntry, text: &mut String) -> bool {
+    fn write_index(&self, indexed: &IndexEntry, text: &mut String) -> bool {
+        self.expect_change(indexed.next_change);
+
         let length_before = text.len();
-        let kept = self.uuids.kept(entry.record);
 
         match self.file {
-            FeedFile::MispManifest => indexed.write_manifest(kept, text),
-            _ => indexed.write_hashes(kept, text),
+            FeedFile::MispManifest => indexed.write_manifest(text),
+            _ => indexed.write_hashes(text),
         }
         text.len() > length_before
+    }
+
+    fn expect_change(&self, at: Option<WallMs>) {
+        if let Some(at) = at {
+            self.api
+                .shared
+                .feeds
+                .misp
+                .expect_change(self.archive.clearance(), at);
+        }
     }
 
     /// Appends one record, and returns whether it belongs in the file.
@@ -152,9 +165,10 @@ impl Renderer {
         let alert = exported.alert(&self.publisher);
         Some(match self.file {
             FeedFile::MispEvent(_) => {
-                misp::event(alert?, |record| self.uuids.of(record)).to_string()
+                self.expect_change(misp::next_change(alert?));
+                misp::event(alert?).to_string()
             }
-            FeedFile::CapFeed(_) => cap::entry(alert?, &self.cap_path),
+            FeedFile::CapFeed(_) => cap::entry(alert?, &self.cap_url),
             FeedFile::CapMessage(_) => cap::message(alert?),
             FeedFile::CsafIndex => csaf::path(alert?) + "\n",
             FeedFile::CsafChanges => csaf::changes_csv_line(alert?),

@@ -1,7 +1,7 @@
-//! Handlers for sources.
+//! Handlers for sources and imports.
 
-use vatra_api_types::routes::{ListSources, PutSource, RemoveSource, RunSource};
-use vatra_api_types::{Problem, SourceList, SourceStatus};
+use vatra_api_types::routes::{ImportItems, ListSources, PutSource, RemoveSource, RunSource};
+use vatra_api_types::{ImportReport, Problem, SourceList, SourceStatus};
 use vatra_node::Caller;
 
 use crate::context::Call;
@@ -58,10 +58,21 @@ pub(crate) async fn remove(
     Ok(Reply::json(&redact_for(&call.caller, source)))
 }
 
+pub(crate) async fn import(call: Call, ImportItems { body }: ImportItems) -> Handled<ImportReport> {
+    let _slot = call.api.shared.pools.bulk.acquire(&call.caller, 1)?;
+    let report = call
+        .node()
+        .imports()
+        .import_file(&call.caller, body)
+        .await?;
+    Ok(Reply::json(&report))
+}
+
 /// Removes everything that names an item or its readers if the client's clearance is lower than the source's label.
 fn redact_for(caller: &Caller, mut source: SourceStatus) -> SourceStatus {
     if !caller.is_cleared_for(source.tlp) {
         source.audience = None;
+        source.left_out.clear();
         if let Some(failure) = &mut source.failing {
             failure.reason = "the reason requires a higher clearance".to_owned();
         }

@@ -44,8 +44,7 @@ pub(super) async fn find(
             .find_map(|segment| segment.parse().ok())?,
         _ => return None,
     };
-    let is_misp_event = operation == Operation::Feed;
-    let record = blocking(move || Ok(reader.unchecked_owner_of(uuid, is_misp_event)?))
+    let record = blocking(move || Ok(reader.unchecked_owner_of(uuid)))
         .await
         .ok()??;
 

@@ -119,6 +119,9 @@ impl OwnContent {
             self.left_out.insert("body".to_owned());
         }
         draft
+            .event
+            .take_if(|text| !self.keeps("event", String::new(), Value::Text(text.clone())));
+        draft
             .instruction
             .take_if(|text| !self.keeps("instruction", String::new(), Value::Text(text.clone())));
 

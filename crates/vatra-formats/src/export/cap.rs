@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use vatra_model::WallMs;
+use vatra_model::schema::alert_text::AlertText;
 use vatra_model::schema::area::Area;
 use vatra_model::schema::enums::{Action, AlertStatus, Handling, Tlp};
 use vatra_model::view::AlertView;
@@ -11,6 +12,7 @@ use super::{
     Publication, Publisher, classification, encode_uri, named_uuid, sector_names, timestamp_prefix,
     tlp_label,
 };
+use crate::import::cap::{CATEGORIES, CATEGORY_PREFIX};
 
 const DECLARATION: &str = "<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n";
 /// Maximum number of earlier messages that an update lists in `<references>`.
@@ -38,6 +40,7 @@ fn elements<T: AsRef<str>>(name: &str, texts: impl IntoIterator<Item = T>) -> St
 
 /// Writes one `<valueName>`/`<value>` pair, wrapped in `element`, for each of `values`.
 fn pairs<T: AsRef<str>>(element: &str, name: &str, values: impl IntoIterator<Item = T>) -> String {
+    let name = escape_xml(name);
     let pair = |value: T| {
         format!(
             "<{element}><valueName>{name}</valueName><value>{}</value></{element}>\n",
@@ -114,24 +117,12 @@ pub fn message(publication: Publication<'_>) -> String {
         elements("note", alert.timeline.last().map(|entry| &entry.text)),
         elements("references", references),
         elements("incidents", &alert.serial),
-        info(
-            publication,
-            alert.lang.as_deref(),
-            &publication.title(),
-            alert.body.as_deref(),
-        ),
+        info(publication, alert.text()),
     ];
 
-    for (lang, text) in &alert.translations {
-        // A warning system would broadcast an outdated translation beside the corrected original.
-        if !text.outdated {
-            parts.push(info(
-                publication,
-                Some(lang),
-                &text.title,
-                text.body.as_deref(),
-            ));
-        }
+    // A warning system would broadcast an outdated translation beside the corrected original.
+    for text in alert.translated_texts().filter(|text| !text.is_outdated) {
+        parts.push(info(publication, text));
     }
 
     format!(
@@ -174,22 +165,19 @@ fn restriction(alert: &AlertView) -> Option<String> {
 }
 
 /// Writes the `<info>` block for one language.
-fn info(
-    publication: Publication<'_>,
-    lang: Option<&str>,
-    title: &str,
-    body: Option<&str>,
-) -> String {
+fn info(publication: Publication<'_>, text: AlertText<'_>) -> String {
     let Publication {
         alert,
         history,
         publisher,
     } = publication;
-    let mut categories =
-        BTreeSet::from_iter(alert.sectors.iter().map(|sector| sector_names(*sector).2));
-    if categories.is_empty() {
-        categories.insert("Other");
-    }
+    let [kind] = capitalize(Some(alert.kind.as_str()));
+    let event = text.event.or(alert.event.as_deref()).unwrap_or(&kind);
+    let translation = text.lang.and_then(|lang| alert.translations.get(lang));
+    let areas = alert.areas.iter().map(|area| {
+        let translated = translation.and_then(|text| text.areas.get(&area.description));
+        area_block(area, translated.unwrap_or(&area.description))
+    });
 
     let urgency = if publication.has_ended() {
         Some("past")
@@ -205,24 +193,27 @@ fn info(
         .find_map(|reference| reference.url.as_deref());
 
     let parts = [
-        elements("language", lang),
-        elements("category", categories),
-        elements("event", capitalize(Some(alert.kind.as_str()))),
+        elements("language", text.lang),
+        elements("category", categories(alert)),
+        elements("event", [event]),
         elements("responseType", response_types(publication)),
         elements("urgency", capitalize(urgency)),
         elements("severity", capitalize(Some(alert.severity.as_str()))),
         elements("certainty", capitalize(certainty)),
-        pairs("eventCode", "classification", classification(alert)),
+        event_codes(alert),
         elements("effective", [time(effective)]),
         elements("onset", alert.onset.map(time)),
         elements("expires", alert.expires.map(time)),
         elements("senderName", [publisher.name_of(alert.owner)]),
-        elements("headline", [title]),
-        elements("description", body),
-        elements("instruction", &alert.instruction),
+        elements("headline", [publication.title_of(text)]),
+        elements("description", text.body),
+        elements(
+            "instruction",
+            text.instruction.or(alert.instruction.as_deref()),
+        ),
         elements("web", web.map(encode_uri)),
         parameters(alert),
-        alert.areas.iter().map(area_block).collect(),
+        areas.collect(),
         countries_block(alert),
     ];
     format!("<info>\n{}</info>\n", parts.concat())
@@ -232,7 +223,13 @@ fn response_types(publication: Publication<'_>) -> BTreeSet<&'static str> {
     let alert = publication.alert;
     let response = |action: &Action| match action {
         Action::Monitor => "Monitor",
-        Action::AcknowledgeBy | Action::ReportSightings => "Assess",
+        Action::Shelter => "Shelter",
+        Action::Evacuate => "Evacuate",
+        Action::Prepare => "Prepare",
+        Action::Execute => "Execute",
+        Action::Avoid => "Avoid",
+        Action::NoAction => "None",
+        Action::Assess | Action::AcknowledgeBy | Action::ReportSightings => "Assess",
         Action::Patch | Action::Isolate
             if alert.handling.contains(&Handling::NoAutomatedAction) =>
         {
@@ -273,12 +270,11 @@ fn countries_block(alert: &AlertView) -> String {
             .flat_map(|area| &area.codes)
             .any(|code| code.starts_with(country))
     };
-    let has_shape = alert
-        .areas
-        .iter()
-        .any(|area| !area.polygons.is_empty() || !area.circles.is_empty());
+    let is_local = alert.areas.iter().any(|area| {
+        !area.polygons.is_empty() || !area.circles.is_empty() || !area.geocodes.is_empty()
+    });
     let mut countries = alert.countries.clone();
-    countries.retain(|country| !has_shape && !has_subdivision(country));
+    countries.retain(|country| !is_local && !has_subdivision(country));
     if countries.is_empty() {
         return String::new();
     }
@@ -288,12 +284,16 @@ fn countries_block(alert: &AlertView) -> String {
     format!("<area>\n{description}{codes}</area>\n")
 }
 
-fn area_block(area: &Area) -> String {
+fn area_block(area: &Area, description: &str) -> String {
     let parts = [
-        elements("areaDesc", [&area.description]),
+        elements("areaDesc", [description]),
         elements("polygon", &area.polygons),
         elements("circle", &area.circles),
         pairs("geocode", "ISO 3166-2", &area.codes),
+        area.geocodes
+            .iter()
+            .map(|(scheme, codes)| pairs("geocode", scheme, codes))
+            .collect(),
     ];
     format!("<area>\n{}</area>\n", parts.concat())
 }
@@ -303,6 +303,7 @@ fn area_block(area: &Area) -> String {
 /// Each revision has its own entry ID, because feed readers skip IDs that they have already seen.
 pub fn entry(publication: Publication<'_>, directory: &str) -> String {
     let name = identifier(publication);
+    let directory = escape_xml(directory);
     let publisher = publication.publisher;
     let tlp = publication.alert.tlp;
     let title = publication.title();
@@ -360,12 +361,50 @@ pub fn feed(
     )
 }
 
+/// Returns the categories that the alert names, or else those of its sectors.
+fn categories(alert: &AlertView) -> BTreeSet<&str> {
+    let named = alert
+        .classification
+        .iter()
+        .filter_map(|code| code.strip_prefix(CATEGORY_PREFIX));
+    let mut categories = BTreeSet::from_iter(named.filter(|name| CATEGORIES.contains(name)));
+    if categories.is_empty() {
+        categories.extend(alert.sectors.iter().map(|sector| sector_names(*sector).2));
+    }
+    if categories.is_empty() {
+        categories.insert("Other");
+    }
+
+    categories
+}
+
+/// Writes the `<eventCode>` elements. An imported code, `cap:<scheme>=<value>`, gets its scheme back.
+fn event_codes(alert: &AlertView) -> String {
+    let mut text = String::new();
+    for code in classification(alert) {
+        match code
+            .strip_prefix(CATEGORY_PREFIX)
+            .map(|rest| rest.split_once('='))
+        {
+            Some(Some((scheme, value))) => text += &pairs("eventCode", scheme, [value]),
+            Some(None) => {}
+            None => text += &pairs("eventCode", "classification", [code]),
+        }
+    }
+
+    text
+}
+
 #[cfg(test)]
 mod tests {
     use insta::assert_snapshot;
+    use proptest::prelude::*;
+    use proptest::sample::subsequence;
+    use serde_json::{Value, json};
 
     use super::*;
     use crate::export::fixtures::Fixture;
+    use crate::{Format, ImportDefaults, ImportedItem};
 
     #[test]
     fn messages_match_golden_files() {
@@ -387,5 +426,101 @@ mod tests {
                 &entries
             )
         );
+    }
+
+    /// Imports a message with one warning, and returns the fields that a relay must preserve.
+    fn meaning(xml: &str) -> Value {
+        let defaults = ImportDefaults {
+            federation: Some("another".to_owned()),
+            ..ImportDefaults::default()
+        };
+        let items = Vec::from_iter(
+            crate::import::import(xml.as_bytes(), Format::Cap, &defaults).map(|item| item.result),
+        );
+        let [Ok(ImportedItem::Alert(draft))] = &items[..] else {
+            panic!("{items:?}");
+        };
+
+        let codes = Vec::from_iter(
+            draft
+                .classification
+                .iter()
+                .filter(|code| code.starts_with(CATEGORY_PREFIX)),
+        );
+        json!({
+            "title": draft.title, "event": draft.event, "instruction": draft.instruction,
+            "lang": draft.lang, "translations": draft.translations, "severity": draft.severity,
+            "classification": codes, "actions": draft.actions, "areas": draft.areas,
+        })
+    }
+
+    fn any_area() -> impl Strategy<Value = String> {
+        let shapes = (-80..80, -170..170, 1..500);
+        (
+            shapes,
+            "[A-Z_]{3,8}",
+            "[A-Z0-9]{1,8}",
+            subsequence(vec![0, 1, 2], 0..=3),
+        )
+            .prop_map(|((lat, lon, km), scheme, code, used)| {
+                let ring = format!("{lat},{lon} {lat}.5,{lon} {lat}.25,{lon}.75 {lat},{lon}");
+                let parts = [
+                    elements("polygon", [ring]),
+                    elements("circle", [format!("{lat},{lon} {km}")]),
+                    pairs("geocode", &scheme, [code]),
+                ];
+                used.into_iter()
+                    .map(|index| parts[index].as_str())
+                    .collect()
+            })
+    }
+
+    const RESPONSES: [&str; 7] = [
+        "Shelter", "Evacuate", "Prepare", "Execute", "Avoid", "Monitor", "Assess",
+    ];
+
+    proptest! {
+        #[test]
+        fn relayed_warning_keeps_its_meaning(
+            text in "[A-Za-zА-яąčž][A-Za-zА-я&<']{0,20}",
+            categories in subsequence(CATEGORIES.to_vec(), 1..4),
+            responses in subsequence(RESPONSES.to_vec(), 0..4),
+            languages in subsequence(vec!["de", "en", "es", "fr", "lt", "pl", "uk"], 1..=7),
+            areas in prop::collection::vec(any_area(), 1..6),
+        ) {
+            let mut xml = "<alert xmlns='urn:oasis:names:tc:emergency:cap:1.2'>\
+                <identifier>1</identifier><sender>desk</sender><sent>2026-11-02T01:00:00Z</sent>\
+                <status>Actual</status><msgType>Alert</msgType><scope>Public</scope>".to_owned();
+            for lang in &languages {
+                xml += &format!("<info><language>{lang}</language><severity>Severe</severity>");
+                xml += &elements("category", &categories);
+                xml += &elements("responseType", &responses);
+                for field in ["event", "headline", "description", "instruction"] {
+                    xml += &elements(field, [format!("{text} {field} {lang}")]);
+                }
+                for (number, area) in areas.iter().enumerate() {
+                    xml += &format!("<area><areaDesc>{lang} {number}</areaDesc>{area}</area>");
+                }
+                xml += "</info>";
+            }
+            let imported = meaning(&(xml + "</alert>"));
+
+            let mut fixture = Fixture::active();
+            fixture.alert.tlp = Tlp::Clear;
+            fixture.alert.audience = None;
+            fixture.alert.countries.clear();
+            fixture.alert.handling.clear();
+            let mut view = json!(fixture.alert);
+            for (field, value) in imported.as_object().unwrap() {
+                view[field] = value.clone();
+            }
+            fixture.alert = serde_json::from_value(view).unwrap();
+
+            prop_assert_eq!(fixture.alert.translations.len(), languages.len() - 1);
+            prop_assert_eq!(fixture.alert.classification.len(), categories.len());
+            prop_assert_eq!(fixture.alert.actions.len(), responses.len());
+            prop_assert_eq!(fixture.alert.areas.len(), areas.len());
+            prop_assert_eq!(meaning(&message(fixture.publication())), imported);
+        }
     }
 }

@@ -3,10 +3,12 @@
 //! Uses the base profile, because an alert has no product tree, which the other profiles require.
 
 use serde_json::{Value, json};
-use vatra_model::schema::enums::Tlp;
 use vatra_model::{MemberCode, WallMs};
 
-use super::{Publication, Publisher, encode_uri, is_cve, strip_empty, timestamp_prefix, tlp_label};
+use super::{
+    Publication, Publisher, encode_uri, is_cve, strip_empty, timestamp_prefix, tlp_label,
+    tlp1_label,
+};
 
 /// Returns the document's path in a directory-based distribution, `<year>/<id>.json` (section 7.1.11).
 pub fn path(publication: Publication<'_>) -> String {
@@ -60,13 +62,8 @@ pub fn document(publication: Publication<'_>) -> Value {
         publisher,
     } = publication;
     // CSAF 2.0 supports only TLP 1 labels. The exact label goes into `distribution.text`.
-    let tlp = match alert.tlp {
-        Tlp::Clear => "WHITE",
-        Tlp::Green => "GREEN",
-        Tlp::Amber | Tlp::AmberStrict => "AMBER",
-        Tlp::Red => "RED",
-    };
-    let mut terms = vec![tlp_label(alert.tlp)];
+    let tlp = tlp1_label(alert.tlp);
+    let mut terms = vec![format!("TLP v2.0: {}", tlp_label(alert.tlp))];
     if let Some(audience) = &alert.audience {
         terms.push(format!("only for {audience}"));
     }

@@ -5,29 +5,21 @@ use std::collections::BTreeSet;
 use md5::{Digest, Md5};
 use serde_json::{Value, json};
 use uuid::Uuid;
+use vatra_model::WallMs;
 use vatra_model::schema::ID_CHARS_MAX;
 use vatra_model::schema::alert_elements::{Indicator, Keyed};
 use vatra_model::schema::enums::{Handling, Sector, Severity, Tlp};
 use vatra_model::view::AlertView;
-use vatra_model::{RecordId, WallMs};
 
 use super::inventory::ElementKind;
 use super::{
-    Publication, classification, element_uuid, is_cve, is_reserved_code, named_uuid, sector_names,
-    strip_empty, timestamp_prefix,
+    Publication, classification, element_uuid, is_cve, is_reserved_code, named_uuid, record_uuid,
+    sector_names, strip_empty, timestamp_prefix,
 };
 use crate::import::patterns::{is_indicator, parse_simple_pattern};
 
 /// The distribution of an attribute or report that inherits that of its event.
 const INHERIT: u8 = 5;
-
-/// Returns the UUID of the MISP event from which the alert with this external ID was imported, if it is a whole event.
-pub fn source_uuid(external_id: &str) -> Option<Uuid> {
-    let text = external_id
-        .strip_prefix("misp:")
-        .filter(|text| text.len() == 36)?;
-    text.parse().ok().filter(|uuid: &Uuid| !uuid.is_nil())
-}
 
 /// Returns the event's entry in the feed's `manifest.json`.
 pub fn manifest_entry(publication: Publication<'_>) -> Value {
@@ -44,12 +36,15 @@ pub fn manifest_entry(publication: Publication<'_>) -> Value {
     };
 
     let owner = named_uuid(&[b"identity", alert.owner.as_str().as_bytes()]).to_string();
+    let changed = history
+        .last_revision()
+        .max(passed_bound(publication, &alert.indicators));
     let mut entry = json!({
         "Orgc": {"name": publisher.name_of(alert.owner), "uuid": owner},
         "Tag": Vec::from_iter(tags(publication).iter().map(|name| json!({"name": name}))),
         "info": publication.title(), "date": timestamp_prefix(10, alert.onset.unwrap_or(history.created)),
         "analysis": if publication.has_ended() { 2 } else { 1 }, "threat_level_id": level,
-        "timestamp": history.last_revision().0 / 1000,
+        "timestamp": changed.0 / 1000,
     });
     fit_all(&mut entry);
     entry
@@ -138,8 +133,10 @@ fn tags(publication: Publication<'_>) -> Vec<String> {
         .collect()
 }
 
-/// Returns the contents of the event's file in the feed. `uuid_of` returns the UUID of an alert's event.
-pub fn event(publication: Publication<'_>, uuid_of: impl Fn(RecordId) -> Uuid) -> Value {
+/// Returns the contents of the event's file in the feed.
+///
+/// An imported alert does not keep the UUID of its source, because MISP would overwrite the original with it.
+pub fn event(publication: Publication<'_>) -> Value {
     let alert = publication.alert;
     let mut event = manifest_entry(publication);
 
@@ -148,28 +145,69 @@ pub fn event(publication: Publication<'_>, uuid_of: impl Fn(RecordId) -> Uuid) -
         "uuid": element_uuid(alert.id, "body", "").to_string(), "name": publication.origin().report_name(),
         "content": report_text(publication), "timestamp": event["timestamp"], "distribution": INHERIT,
     }]);
-    event["uuid"] = uuid_of(alert.id).to_string().into();
+    event["uuid"] = record_uuid(alert.id).to_string().into();
     event["published"] = true.into();
     event["publish_timestamp"] = event["timestamp"].clone();
     event["distribution"] = distribution(publication).into();
     event["extends_uuid"] = alert
         .supersedes
         .first()
-        .map(|earlier| uuid_of(*earlier).to_string())
+        .map(|earlier| record_uuid(*earlier).to_string())
         .into();
     event["Tag"] = current_and_former_tags(publication).into();
     event["Attribute"] = attributes(publication).into();
 
-    // The source can update an event with its own UUID, which would give the merged parts the source's distribution.
-    if event["distribution"] == 0 && uuid_of(alert.id) != super::record_uuid(alert.id) {
-        for list in ["Attribute", "EventReport"] {
-            for part in event[list].as_array_mut().into_iter().flatten() {
-                part["distribution"] = 0.into();
+    fit_all(&mut event);
+    let mut event = strip_empty(event);
+
+    // MISP keeps a comment that a later version omits.
+    if let Some(Value::Array(attributes)) = event.get_mut("Attribute") {
+        for attribute in attributes {
+            if attribute.get("comment").is_none() {
+                attribute["comment"] = "".into();
             }
         }
     }
-    fit_all(&mut event);
-    json!({"Event": strip_empty(event)})
+
+    json!({"Event": event})
+}
+
+/// Returns the time at which the event next changes without a revision, because a validity period begins or ends.
+pub fn next_change(publication: Publication<'_>) -> Option<WallMs> {
+    later_bounds(publication, &publication.alert.indicators)
+        .map(takes_effect_at)
+        .filter(|at| *at > publication.history.now)
+        .min()
+}
+
+/// Returns the starts and ends of validity periods that follow the last revision, rounded up to whole seconds.
+fn later_bounds<'a>(
+    publication: Publication<'a>,
+    indicators: impl IntoIterator<Item = &'a Indicator>,
+) -> impl Iterator<Item = WallMs> {
+    let revised = publication.history.time_of(publication.history.last());
+    indicators
+        .into_iter()
+        .flat_map(|item| [item.valid_from, item.valid_until])
+        .flatten()
+        .filter(move |bound| *bound > revised && !publication.has_ended())
+        .map(|bound| WallMs(bound.0.next_multiple_of(1000)))
+}
+
+/// Returns the latest of those bounds that has taken effect, or 0.
+fn passed_bound<'a>(
+    publication: Publication<'a>,
+    indicators: impl IntoIterator<Item = &'a Indicator>,
+) -> WallMs {
+    later_bounds(publication, indicators)
+        .filter(|bound| takes_effect_at(*bound) <= publication.history.now)
+        .max()
+        .unwrap_or_default()
+}
+
+/// A bound is exported once its second is over, so that any later revision has a greater timestamp.
+fn takes_effect_at(bound: WallMs) -> WallMs {
+    bound.plus(1000)
 }
 
 /// Returns the Markdown content of the event's report.
@@ -259,7 +297,8 @@ fn attributes(publication: Publication<'_>) -> Vec<Value> {
             "timestamp": history.revision_time(revision).0 / 1000,
         })
     };
-    let now = history.time_of(history.last());
+    let revised = history.time_of(history.last());
+    let now = revised.max(passed_bound(publication, &alert.indicators));
 
     let mut all = Vec::new();
     let mut present = BTreeSet::new();
@@ -278,7 +317,7 @@ fn attributes(publication: Publication<'_>) -> Vec<Value> {
         let revision =
             history
                 .revision_of(uuid, true)
-                .max(validity_revision(publication, &group, now));
+                .max(validity_revision(publication, &group, revised));
         let (misp_type, value) = attribute_type_and_value(item);
         let mut comment = Vec::new();
         if misp_type == "other" {
@@ -287,6 +326,10 @@ fn attributes(publication: Publication<'_>) -> Vec<Value> {
         comment.extend(item.comment.as_deref());
 
         let mut entry = attribute(uuid, revision, &misp_type, &value);
+        let changed = history
+            .revision_time(revision)
+            .max(passed_bound(publication, group));
+        entry["timestamp"] = (changed.0 / 1000).into();
         entry["to_ids"] = publication.is_actionable(item, now).into();
         entry["comment"] = comment.join(": ").into();
         entry["first_seen"] = json!(item.first_seen);
@@ -398,17 +441,13 @@ mod tests {
     use super::*;
     use crate::export::fixtures::{Fixture, pretty};
     use crate::export::inventory::Element;
-    use crate::export::record_uuid;
 
     #[test]
     fn events_match_golden_files() {
-        assert_snapshot!(
-            "active",
-            pretty(event(Fixture::active().publication(), record_uuid))
-        );
+        assert_snapshot!("active", pretty(event(Fixture::active().publication())));
         assert_snapshot!(
             "cancelled",
-            pretty(event(Fixture::cancelled().publication(), record_uuid))
+            pretty(event(Fixture::cancelled().publication()))
         );
     }
 
@@ -472,7 +511,7 @@ mod tests {
             ..Indicator::default()
         });
 
-        let event = event(fixture.publication(), record_uuid)["Event"].take();
+        let event = event(fixture.publication())["Event"].take();
         assert!(
             event["info"] == "\u{fffd} Пожежа" && !event.to_string().contains('\u{1f525}'),
             "{event}"
@@ -501,24 +540,12 @@ mod tests {
         ] {
             fixture.alert.tlp = tlp;
             fixture.history.is_sealed = is_sealed;
-            let event = event(fixture.publication(), record_uuid)["Event"].take();
+            let event = event(fixture.publication())["Event"].take();
             assert!(
                 event["distribution"] == expected && event["EventReport"][0]["distribution"] == 5,
                 "{event}"
             );
         }
-    }
-
-    #[test]
-    fn sealed_parts_do_not_inherit_the_distribution_of_a_source_event() {
-        let mut fixture = Fixture::active();
-        fixture.history.is_sealed = true;
-        let event = event(fixture.publication(), |_| Uuid::from_u128(1))["Event"].take();
-        assert!(
-            event["Attribute"][0]["distribution"] == 0
-                && event["EventReport"][0]["distribution"] == 0,
-            "{event}"
-        );
     }
 
     #[test]

@@ -308,15 +308,15 @@ fn add_notes(
 /// Returns the fields of the `language-content` object for `report`.
 fn translations(publication: Publication<'_>, report: &Value) -> Value {
     let mut contents = BTreeMap::new();
-    for (lang, text) in &publication.alert.translations {
-        // Consumers keep an object that is omitted, so an outdated translation is marked instead.
-        let mark = if text.outdated {
-            "[Outdated translation] "
-        } else {
-            ""
-        };
-        let name = format!("{mark}{}", text.title);
-        contents.insert(lang, json!({"name": name, "description": text.body}));
+    // Consumers keep an object that is omitted, so an outdated translation is marked instead.
+    for text in publication.alert.translated_texts() {
+        let name = publication.title_of(text);
+        let description =
+            Vec::from_iter(text.body.into_iter().chain(text.instruction)).join("\n\n");
+        contents.insert(
+            text.lang.unwrap_or_default(),
+            json!({"name": name, "description": description}),
+        );
     }
 
     json!({"object_ref": report, "contents": contents})

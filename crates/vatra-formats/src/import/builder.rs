@@ -5,36 +5,40 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use vatra_model::draft::AlertDraft;
+use vatra_model::draft::{AlertDraft, DraftError};
 use vatra_model::limits::EXTERNAL_ID_BYTES_MAX;
 use vatra_model::schema::alert_elements::{
-    Element, Indicator, Keyed, Reference, TimelineEntry, Translation,
+    Element, Indicator, Keyed, Reference, TimelineEntry, Translation, write_element,
 };
+use vatra_model::schema::alert_text::AlertText;
 use vatra_model::schema::area::Area;
 use vatra_model::schema::enums::{
-    Action, AlertKind, Certainty, Handling, Sector, Severity, Tlp, Urgency,
+    Action, AlertKind, AlertStatus, Certainty, Handling, Sector, Severity, Tlp, Urgency,
 };
-use vatra_model::schema::{INDICATORS_TOTAL_MAX, LINE_CHARS_MAX, check};
+use vatra_model::schema::{ELEMENTS_MAX, INDICATORS_TOTAL_MAX, LINE_CHARS_MAX, check};
 use vatra_model::{Class, MemberCode, WallMs};
 
+use super::cap::fit_areas;
+use super::count;
+use crate::identity::is_stix_indicator;
 use crate::import::text::{self, push_paragraph};
 use crate::import::{ImportDefaults, ImportProblem, patterns};
 use crate::origin::Origin;
 
-/// Maximum size of an imported body including its closing notes, in bytes. The whole change is limited to 64 KiB.
-pub(super) const BODY_BYTES_MAX: usize = 28 * 1024;
 /// Size in bytes at which no further closing notes are accepted.
 const NOTES_BYTES_MAX: usize = 4 * 1024;
-/// Maximum size of an imported instruction, in bytes.
-pub(super) const INSTRUCTION_BYTES_MAX: usize = 8 * 1024;
+
 /// Maximum total size of the remarks on indicators, in bytes.
 const REMARKS_BYTES_MAX: usize = 8 * 1024;
 /// Maximum length of one remark, in characters.
 const REMARK_CHARS_MAX: usize = 300;
 /// Maximum size of the text of an imported timeline entry, in bytes.
 const TIMELINE_TEXT_BYTES_MAX: usize = 1024;
-/// Maximum size of a translated body, in bytes.
-const TRANSLATION_BYTES_MAX: usize = 4 * 1024;
+/// Size in bytes to which the areas, and then each text, are reduced before anything more important is cut.
+const AREAS_BYTES_MIN: usize = 24 * 1024;
+const TEXT_BYTES_MIN: usize = 3 * 1024;
+/// Size in bytes of the areas or of one text beyond which a draft cannot fit.
+const FIELD_BYTES_MAX: usize = 60 * 1024;
 /// Maximum number of invalid indicators of one item that are described.
 const INVALID_LISTED_MAX: usize = 100;
 
@@ -46,7 +50,9 @@ const CLASSIFICATION_MAX: usize = 25;
 const ORIGINS_MAX: usize = 4;
 const COUNTRIES_MAX: usize = 20;
 const TIMELINE_MAX: usize = 20;
-const TRANSLATIONS_MAX: usize = 4;
+const TRANSLATIONS_MAX: usize = 40;
+/// Number of values that remain for all lists together.
+const LIST_VALUES_MAX: usize = 232;
 
 /// Builder for the draft of one imported item. Values that are invalid or exceed a limit are dropped, and listed or
 /// counted in the closing notes.
@@ -59,6 +65,7 @@ pub(crate) struct DraftBuilder {
     pub(crate) severity: Severity,
     /// Class that applies unless the operator specifies one.
     pub(crate) class: Class,
+    pub(crate) event: Option<String>,
     pub(crate) body: String,
     pub(crate) instruction: String,
     pub(crate) lang: Option<String>,
@@ -78,14 +85,16 @@ pub(crate) struct DraftBuilder {
     vulnerabilities: BTreeSet<String>,
     indicators: Vec<RankedIndicator>,
     invalid_indicators: usize,
-    /// Descriptions of the first invalid indicators.
-    invalid_listed: Vec<String>,
+    /// Descriptions of what was left out, for the report of the import.
+    omissions: Vec<String>,
     timeline: BTreeMap<String, TimelineEntry>,
+    /// Timeline entries that identify the item, and are therefore never dropped.
+    pub(crate) lineage: Vec<TimelineEntry>,
     translations: BTreeMap<String, Translation>,
     /// Whether the source supplied only part of the item.
     pub(crate) is_partial: bool,
-    /// Whether the federation has exported the item, so that the draft must not create another alert.
-    pub(crate) is_update_only: bool,
+    /// The status with which the item has ended at its source.
+    pub(crate) status: Option<AlertStatus>,
     /// Latest modification time of any source object that belongs to the item.
     pub(crate) modified: Option<WallMs>,
     /// The source's comments on individual indicators, formatted as list items.
@@ -115,6 +124,7 @@ impl DraftBuilder {
             severity,
             class: Class::Bulk,
             title: String::new(),
+            event: None,
             body: String::new(),
             instruction: String::new(),
             lang: None,
@@ -134,11 +144,12 @@ impl DraftBuilder {
             vulnerabilities: BTreeSet::new(),
             indicators: Vec::new(),
             invalid_indicators: 0,
-            invalid_listed: Vec::new(),
+            omissions: Vec::new(),
             timeline: BTreeMap::new(),
+            lineage: Vec::new(),
             translations: BTreeMap::new(),
             is_partial: false,
-            is_update_only: false,
+            status: None,
             modified: None,
             remarks: BTreeSet::new(),
             notes: String::new(),
@@ -165,10 +176,19 @@ impl DraftBuilder {
         }
     }
 
-    /// Appends the note `<count> <text>`, unless `count` is 0.
+    /// Reports an omission in the closing notes and to the operator.
+    pub(crate) fn add_omission(&mut self, sentence: &str) {
+        self.add_note(sentence);
+        if self.omissions.len() < 2 * INVALID_LISTED_MAX {
+            self.omissions
+                .push(text::single_line(sentence, REMARK_CHARS_MAX).text);
+        }
+    }
+
+    /// Reports the omission `<count> <text>`, unless `count` is 0.
     pub(crate) fn add_count_note(&mut self, count: usize, text: &str) {
         if count > 0 {
-            self.add_note(&format!("{count} {text}"));
+            self.add_omission(&format!("{count} {text}"));
         }
     }
 
@@ -197,7 +217,7 @@ impl DraftBuilder {
                 .or(reference.id)
                 .or(reference.source)
                 .unwrap_or_default();
-            return self.add_note(&format!(
+            return self.add_omission(&format!(
                 "A reference is not a valid URL: {}",
                 text::excerpt(&target)
             ));
@@ -210,7 +230,7 @@ impl DraftBuilder {
         let id = id.trim();
         match check::id("", id) {
             Ok(()) => drop(self.vulnerabilities.insert(id.to_owned())),
-            Err(_) => self.add_note(&format!(
+            Err(_) => self.add_omission(&format!(
                 "A vulnerability has an invalid ID: {}",
                 text::excerpt(id)
             )),
@@ -288,18 +308,10 @@ impl DraftBuilder {
     /// Counts an invalid indicator. `problem` is a single line that names the field and its value.
     pub(crate) fn reject_indicator(&mut self, problem: &str) {
         self.invalid_indicators += 1;
-        if self.invalid_listed.len() < INVALID_LISTED_MAX {
-            self.invalid_listed
+        if self.omissions.len() < INVALID_LISTED_MAX {
+            self.omissions
                 .push(format!("skipped an indicator: {problem}"));
         }
-    }
-
-    /// Counts the invalid indicators in `skipped`, and returns the descriptions of the first ones.
-    pub(crate) fn report_invalid(&mut self, skipped: &mut BTreeMap<String, usize>) -> Vec<String> {
-        if self.invalid_indicators > 0 {
-            *skipped.entry("invalid indicator".to_owned()).or_default() += self.invalid_indicators;
-        }
-        std::mem::take(&mut self.invalid_listed)
     }
 
     pub(crate) fn has_indicators(&self) -> bool {
@@ -333,37 +345,47 @@ impl DraftBuilder {
         self.timeline.insert(entry.key(), entry);
     }
 
-    /// Adds a translation of the title and body.
-    pub(crate) fn add_translation(&mut self, lang: &str, title: &str, body: Option<&str>) {
-        let title = text::single_line(title, LINE_CHARS_MAX).text;
-        if check::language("", lang).is_err() || title.is_empty() {
-            return self.add_note(&format!(
+    /// Adds a translation. `areas` has the translated descriptions of areas, by the original ones.
+    pub(crate) fn add_translation(&mut self, text: AlertText<'_>, areas: BTreeMap<String, String>) {
+        let lang = text.lang.unwrap_or_default();
+        let title = text::single_line(text.title, LINE_CHARS_MAX);
+        if check::language("", lang).is_err() || title.text.is_empty() {
+            return self.add_omission(&format!(
                 "A translation into {} was left out.",
                 text::excerpt(lang)
             ));
         }
 
-        let body = body.map(|body| {
-            text::truncate(
-                text::sanitize(body.trim()).into_owned(),
-                TRANSLATION_BYTES_MAX,
-            )
-        });
-        self.translations.insert(
-            lang.to_owned(),
-            Translation {
-                title,
-                body: body.filter(|body| !body.is_empty()),
-                ..Translation::default()
-            },
-        );
+        let mut body = String::new();
+        if !title.is_complete {
+            push_paragraph(&mut body, text.title);
+        }
+        push_paragraph(&mut body, text.body.unwrap_or_default());
+        let mut instruction = String::new();
+        push_paragraph(&mut instruction, text.instruction.unwrap_or_default());
+
+        let translation = Translation {
+            title: title.text,
+            event: text.event.and_then(comment),
+            body: non_empty(body),
+            instruction: non_empty(instruction),
+            areas,
+            ..Translation::default()
+        };
+        self.translations.insert(lang.to_owned(), translation);
     }
 
-    /// Builds the draft.
+    /// Builds the draft, and returns it with its omissions. Counts invalid indicators in `skipped`.
     ///
     /// # Errors
     /// Fails if the item has no title, has an invalid external ID, or cannot be shrunk into a valid `Create` change.
-    pub(crate) fn finish(mut self, defaults: &ImportDefaults) -> Result<AlertDraft, ImportProblem> {
+    pub(crate) fn finish(
+        mut self,
+        defaults: &ImportDefaults,
+        skipped: &mut BTreeMap<String, usize>,
+    ) -> Result<(AlertDraft, Vec<String>), ImportProblem> {
+        count(skipped, "invalid indicator", self.invalid_indicators);
+
         if self.title.is_empty() {
             return Err(ImportProblem::new("title", "is missing"));
         }
@@ -376,7 +398,7 @@ impl DraftBuilder {
             && until < from
         {
             self.expires = None;
-            self.add_note("The source's expiry time precedes its start time and was omitted.");
+            self.add_omission("The source's expiry time precedes its start time and was omitted.");
         }
 
         // These steps add closing notes, so they must run before `shrink_to_fit` assembles the body.
@@ -387,9 +409,8 @@ impl DraftBuilder {
         let mut draft = self.shrink_to_fit(defaults)?;
         draft.indicators = indicators;
         draft.source_partial = self.is_partial;
-        draft.update_only = self.is_update_only;
         draft.source_modified = self.modified;
-        Ok(draft)
+        Ok((draft, self.omissions))
     }
 
     fn append_remarks_to_body(&mut self) {
@@ -429,12 +450,22 @@ impl DraftBuilder {
             .into_iter()
             .map(|ranked| ranked.indicator)
             .filter(|i| ids.insert(i.iid.clone()))
-            .filter(|i| match &i.value {
-                Some(value) => values.insert((i.kind.clone(), value.clone())),
-                None => values.insert((String::new(), i.pattern.clone().unwrap_or_default())),
+            .filter(|i| {
+                let is_new = match &i.value {
+                    Some(value) => values.insert((i.kind.clone(), value.clone())),
+                    None => values.insert((String::new(), i.pattern.clone().unwrap_or_default())),
+                };
+                // STIX indicators with the same value are revoked separately.
+                is_new || is_stix_indicator(&i.iid)
             })
             .collect();
         let total = distinct.len() + self.invalid_indicators;
+        if distinct.len() > INDICATORS_TOTAL_MAX {
+            self.omissions.push(format!(
+                "{} indicators exceed the limit of an alert.",
+                distinct.len() - INDICATORS_TOTAL_MAX
+            ));
+        }
         distinct.truncate(INDICATORS_TOTAL_MAX);
 
         if distinct.len() < total {
@@ -466,7 +497,21 @@ impl DraftBuilder {
         let countries = split_off_excess(&mut self.countries, COUNTRIES_MAX);
         self.note_overflow("Countries", countries);
         let vulnerabilities = split_off_excess(&mut self.vulnerabilities, VULNERABILITIES_MAX);
-        self.note_overflow("Vulnerabilities", vulnerabilities);
+        if !vulnerabilities.is_empty() {
+            // They come first, so that they remain searchable if the body is cut.
+            self.body.insert_str(
+                0,
+                &format!(
+                    "Vulnerabilities beyond those listed: {}.\n\n",
+                    vulnerabilities.join(", ")
+                ),
+            );
+            self.omissions.push(format!(
+                "{} vulnerabilities are named only in the description.",
+                vulnerabilities.len()
+            ));
+        }
+
         let references = split_off_excess_keys(&mut self.references, REFERENCES_MAX);
         self.note_overflow("References", references);
 
@@ -499,61 +544,121 @@ impl DraftBuilder {
         } else {
             String::new()
         };
-        self.add_note(&format!(
+        self.add_omission(&format!(
             "{list_name} beyond those listed: {}{more}.",
             names.join(", ")
         ));
     }
 
-    /// Builds the draft, halving the body, the references and then the areas until everything except the indicators
-    /// fits into one `Create` change.
+    /// Builds the draft with the most generous limits under which everything except the indicators fits into one change.
     fn shrink_to_fit(&mut self, defaults: &ImportDefaults) -> Result<AlertDraft, ImportProblem> {
-        let mut body_bytes_max = BODY_BYTES_MAX;
-        let mut draft = self.without_body(defaults);
+        let mut limits = Limits {
+            areas: FIELD_BYTES_MAX,
+            body: FIELD_BYTES_MAX,
+            instruction: FIELD_BYTES_MAX,
+            references: self.references.len(),
+        };
+        let mut draft = self.without_texts(defaults);
+        let other_values = draft.sectors.len()
+            + draft.countries.len()
+            + draft.classification.len()
+            + draft.handling.len()
+            + draft.vulnerabilities.len()
+            + draft.timeline.len()
+            + draft.actions.len()
+            + self.references.len()
+            + self.translations.len();
+        let areas_max = LIST_VALUES_MAX
+            .saturating_sub(other_values)
+            .clamp(1, ELEMENTS_MAX);
+
+        let mut areas = fit_areas(&self.areas, areas_max, limits.areas);
         loop {
-            draft.body = self.body_with_notes(body_bytes_max);
-            let audience = draft
-                .audience
-                .as_ref()
-                .map(|_| vec![placeholder_member().to_string()]);
-            let trial = AlertDraft {
-                writers: Vec::new(),
-                audience,
-                ..draft.clone()
+            let mut omissions = areas.omissions.clone();
+            draft.areas.clone_from(&areas.areas);
+            self.fill_texts(&mut draft, limits, &mut omissions);
+
+            let Err(error) = check_fit(&draft) else {
+                self.omissions.extend(omissions);
+                return Ok(draft);
             };
 
-            match trial.into_create(placeholder_member(), [0; 16]) {
-                Ok(_) => return Ok(draft),
-                Err(_) if body_bytes_max > NOTES_BYTES_MAX => body_bytes_max /= 2,
-                Err(_) if !draft.references.is_empty() => {
-                    let dropped = draft.references.split_off(draft.references.len() / 2).len();
-                    self.add_count_note(dropped, "references were not imported.");
-                }
-                Err(_) if !draft.areas.is_empty() => {
-                    let dropped = draft.areas.split_off(draft.areas.len() / 2).len();
-                    self.add_count_note(dropped, "more areas are affected; see the source.");
-                }
-                Err(error) => return Err(ImportProblem::new(error.field, error.problem)),
+            let area_bytes = write_element(&draft.areas).len();
+            limits.areas = limits.areas.min(area_bytes);
+            if !limits.reduce() {
+                return Err(ImportProblem::new(error.field, error.problem));
+            }
+            if limits.areas < area_bytes {
+                areas = fit_areas(&self.areas, areas_max, limits.areas);
             }
         }
     }
 
-    fn without_body(&self, defaults: &ImportDefaults) -> AlertDraft {
+    /// Sets the references and the texts in every language, and appends what `limits` cut to `omissions`.
+    fn fill_texts(&self, draft: &mut AlertDraft, limits: Limits, omissions: &mut Vec<String>) {
+        draft.references = self
+            .references
+            .values()
+            .take(limits.references)
+            .cloned()
+            .collect();
+        if limits.references < self.references.len() {
+            omissions.push(format!(
+                "{} references were not imported.",
+                self.references.len() - limits.references
+            ));
+        }
+
+        let mut notes = omissions.clone();
+        notes.push(text::truncate(self.notes.clone(), NOTES_BYTES_MAX / 2));
+
+        let mut cut = |name: &str, text: &str, bytes_max: usize| {
+            if text.len() > bytes_max {
+                omissions.push(format!(
+                    "The {name} was cut from {} to {bytes_max} bytes.",
+                    text.len()
+                ));
+            }
+            text::truncate(text.to_owned(), bytes_max)
+        };
+
+        let mut body = cut("description", &self.body, limits.body);
+        push_paragraph(&mut body, &notes.join("\n"));
+        draft.body = non_empty(body);
+        draft.instruction = non_empty(cut("instruction", &self.instruction, limits.instruction));
+
+        draft.translations.clone_from(&self.translations);
+        for (lang, text) in &mut draft.translations {
+            text.areas
+                .retain(|name, _| draft.areas.iter().any(|area| area.description == *name));
+            if let Some(body) = &mut text.body {
+                *body = cut(&format!("description in {lang}"), body, limits.body);
+            }
+            if let Some(instruction) = &mut text.instruction {
+                *instruction = cut(
+                    &format!("instruction in {lang}"),
+                    instruction,
+                    limits.instruction,
+                );
+            }
+        }
+    }
+
+    fn without_texts(&self, defaults: &ImportDefaults) -> AlertDraft {
         let sectors = match (self.sectors.is_empty(), defaults.sectors.is_empty()) {
             (false, _) => self.sectors.clone(),
             (true, false) => defaults.sectors.iter().copied().collect(),
             (true, true) => BTreeSet::from([Sector::DigitalInfrastructure]),
         };
 
-        let instruction = text::truncate(self.instruction.clone(), INSTRUCTION_BYTES_MAX);
         AlertDraft {
             class: Some(defaults.class.unwrap_or(self.class)),
-            instruction: (!instruction.is_empty()).then_some(instruction),
+            event: self.event.as_deref().and_then(comment),
+            source_status: self.status,
             lang: self
                 .lang
                 .clone()
                 .filter(|tag| check::language("", tag).is_ok()),
-            translations: self.translations.clone(),
             confidence: self.confidence,
             urgency: self.urgency,
             certainty: self.certainty,
@@ -561,12 +666,15 @@ impl DraftBuilder {
             onset: self.onset,
             expires: self.expires,
             countries: self.countries.iter().cloned().collect(),
-            areas: self.areas.clone(),
             classification: self.classification.iter().cloned().collect(),
             handling: self.handling.iter().copied().collect(),
-            references: self.references.values().cloned().collect(),
             vulnerabilities: self.vulnerabilities.iter().cloned().collect(),
-            timeline: self.timeline.values().cloned().collect(),
+            timeline: self
+                .timeline
+                .values()
+                .chain(&self.lineage)
+                .cloned()
+                .collect(),
             actions: self.actions.iter().copied().collect(),
             writers: defaults.writers.clone(),
             audience: defaults.audience.clone(),
@@ -580,16 +688,58 @@ impl DraftBuilder {
             )
         }
     }
+}
 
-    fn body_with_notes(&self, bytes_max: usize) -> Option<String> {
-        let notes = text::truncate(self.notes.clone(), NOTES_BYTES_MAX / 2);
-        let mut body = text::truncate(
-            self.body.clone(),
-            bytes_max - notes.len().min(bytes_max / 2) - 2,
-        );
-        push_paragraph(&mut body, &notes);
-        (!body.is_empty()).then_some(body)
+/// The sizes to which the large fields of a draft are reduced: a count for the references, and bytes for the others.
+#[derive(Clone, Copy)]
+struct Limits {
+    areas: usize,
+    body: usize,
+    instruction: usize,
+    references: usize,
+}
+
+impl Limits {
+    /// Lowers the limit of the least important field. Returns `false` if all are at their minimum.
+    fn reduce(&mut self) -> bool {
+        let lower = |limit: &mut usize, minimum: usize| {
+            let is_above = *limit > minimum;
+            if is_above {
+                *limit = (*limit * 9 / 10).max(minimum);
+            }
+            is_above
+        };
+
+        lower(&mut self.areas, AREAS_BYTES_MIN)
+            || lower(&mut self.body, 4 * TEXT_BYTES_MIN)
+            || lower(&mut self.references, 4)
+            || lower(&mut self.body, TEXT_BYTES_MIN)
+            || lower(&mut self.instruction, TEXT_BYTES_MIN)
+            || lower(&mut self.body, TEXT_BYTES_MIN / 12)
+            || lower(&mut self.areas, AREAS_BYTES_MIN / 12)
+            || lower(&mut self.references, 0)
+            || lower(&mut self.instruction, TEXT_BYTES_MIN / 12)
     }
+}
+
+/// Checks that `draft` fits into one change, together with what the node adds to it.
+fn check_fit(draft: &AlertDraft) -> Result<(), DraftError> {
+    let mut trial = AlertDraft {
+        writers: Vec::new(),
+        audience: draft
+            .audience
+            .as_ref()
+            .map(|_| vec![placeholder_member().to_string()]),
+        // This stands for the source's name, the date, and the references to the parts.
+        source: Some("-".repeat(1024)),
+        ..draft.clone()
+    };
+    trial.bind_translations();
+    trial.into_create(placeholder_member(), [0; 16]).map(drop)
+}
+
+fn non_empty(text: String) -> Option<String> {
+    (!text.is_empty()).then_some(text)
 }
 
 /// Converts the source's text to the comment of an indicator.

@@ -2,122 +2,84 @@
 //!
 //! The input is one message, or any XML document that contains messages, such as an Atom feed.
 //!
-//! Each `Update` or `Cancel` has an identifier of its own and references earlier messages. Such a *chain* is one alert,
-//! whose external ID names the earliest known message. Many senders reference only the latest message, so the alert's
-//! timeline lists all of them, and [`message_ids`] finds the alert that a later message continues.
+//! A message yields one draft for each warning in it. A cancellation or an all-clear is a draft that has ended. The
+//! timeline of a draft names its message and those that it references, from which the node finds the alerts that it
+//! continues: see [`Lineage`].
 
 mod areas;
 mod feed;
+mod fitting;
+mod hull;
 mod info;
+mod lineage;
+mod warnings;
 mod xml;
 
-use std::borrow::Borrow;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use roxmltree::Node;
 use vatra_model::WallMs;
-use vatra_model::schema::alert_elements::TimelineEntry;
-use vatra_model::schema::enums::Tlp;
-use vatra_model::view::AlertView;
+use vatra_model::schema::enums::{AlertKind, AlertStatus, Sector, Severity, Tlp};
 
 pub use self::feed::{FeedLink, feed_links};
+pub(super) use self::fitting::fit_areas;
+pub use self::lineage::{Lineage, Role};
 pub use self::xml::XML_BYTES_MAX;
 use self::xml::{Position, children, text, texts};
-use crate::import::label::Label;
+use crate::import::builder::DraftBuilder;
+use crate::import::label::{Decision, Label};
 use crate::import::text::{excerpt, single_line};
 use crate::import::{
-    FormatReader, ImportDefaults, ImportProblem, Imported, ItemLocation, OWN_ALERT, ProblemCause,
+    Converted, ImportDefaults, ImportProblem, Imported, ItemLocation, OWN_ALERT, ProblemCause,
     count, timestamps,
 };
 use crate::origin;
 
+/// Key under which the messages that a feed only links to are counted as skipped.
+pub const LINKED_MESSAGE: &str = "link to a CAP message";
 /// Start of the XML namespace of every CAP version.
 const NAMESPACE: &str = "urn:oasis:names:tc:emergency:cap:1.";
-/// Start of the timeline entry that records a message. The identifier follows.
-const MESSAGE_ENTRY: &str = "CAP message ";
+/// Start of the classification codes that record a category or an event code.
+pub(crate) const CATEGORY_PREFIX: &str = "cap:";
+/// The values of `<category>`.
+pub(crate) const CATEGORIES: [&str; 12] = [
+    "Geo",
+    "Met",
+    "Safety",
+    "Security",
+    "Rescue",
+    "Fire",
+    "Health",
+    "Env",
+    "Transport",
+    "Infra",
+    "CBRNE",
+    "Other",
+];
 /// Maximum size of a sender or an identifier in bytes, so that both fit into an external ID.
-const NAME_BYTES_MAX: usize = 250;
+const NAME_BYTES_MAX: usize = 245;
 /// Maximum number of references of one message that are followed: the earliest one and the latest ones.
-const REFERENCES_MAX: usize = 19;
+const REFERENCES_MAX: usize = 50;
 /// Maximum length of the reason for a cancellation, in characters.
 const REASON_CHARS_MAX: usize = 200;
-
-/// Returns the external IDs of all CAP messages that a draft or alert records. It is empty for other formats.
-#[must_use]
-pub fn message_ids(
-    external_id: Option<&str>,
-    timeline: &[impl Borrow<TimelineEntry>],
-) -> Vec<String> {
-    let Some(prefix) = external_id.and_then(sender_prefix) else {
-        return Vec::new();
-    };
-    let identifiers = timeline
-        .iter()
-        .filter_map(|entry| entry.borrow().text.strip_prefix(MESSAGE_ENTRY));
-    identifiers
-        .map(|identifier| format!("{prefix}{identifier}"))
-        .collect()
-}
-
-/// Returns the value of the list filter `external_id` that selects every alert to which the item `external_id` of any
-/// format may belong. Check each result with [`is_alert_of`].
-#[must_use]
-pub fn candidate_filter(external_id: &str) -> String {
-    match sender_prefix(external_id) {
-        Some(prefix) => format!("{prefix}*"),
-        None => external_id.to_owned(),
-    }
-}
-
-/// Returns whether `alert` was imported from the item `external_id` of any format, or from a chain that includes it.
-#[must_use]
-pub fn is_alert_of(alert: &AlertView, external_id: &str) -> bool {
-    let own = alert.external_id.as_deref();
-    own == Some(external_id)
-        || message_ids(own, &alert.timeline)
-            .iter()
-            .any(|id| id == external_id)
-}
-
-/// Returns the start of a CAP external ID that names the sender, `cap:<sender>|`.
-fn sender_prefix(external_id: &str) -> Option<&str> {
-    if !external_id.starts_with("cap:") {
-        return None;
-    }
-
-    let end = external_id.find('|')?;
-    Some(&external_id[..=end])
-}
 
 /// Returns whether the first bytes of a file are those of a CAP message or of a feed.
 pub(super) fn is_cap(head: &[u8]) -> bool {
     let (text, ..) = encoding_rs::UTF_8.decode(head);
     text.trim_start().starts_with('<')
-        && [NAMESPACE, "<feed", ":feed", "<rss"]
+        && [NAMESPACE, "EDXLDistribution", "<feed", ":feed", "<rss"]
             .iter()
             .any(|mark| text.contains(mark))
 }
 
-/// Reads all messages of a document, and returns a reader that yields its problems and then one item per chain.
-pub(super) fn read(bytes: &[u8], defaults: &ImportDefaults) -> Reader {
+/// Reads all messages of a document, and returns a reader that yields its problems and then its warnings, oldest first.
+pub(super) fn read(bytes: &[u8], defaults: &ImportDefaults) -> Converted {
     let mut skipped = BTreeMap::new();
     let items = read_document(bytes, defaults, &mut skipped)
         .unwrap_or_else(|problem| vec![Imported::rejected(ItemLocation::File, problem)]);
-    Reader {
+    Converted {
         items: items.into_iter(),
         skipped,
-    }
-}
-
-pub(super) struct Reader {
-    items: std::vec::IntoIter<Imported>,
-    skipped: BTreeMap<String, usize>,
-}
-
-impl FormatReader for Reader {
-    fn next_item(&mut self, skipped: &mut BTreeMap<String, usize>) -> Option<Imported> {
-        skipped.append(&mut self.skipped);
-        self.items.next()
     }
 }
 
@@ -140,7 +102,9 @@ fn read_document(
     let mut messages = Vec::new();
     let mut position = Position::START;
     match feed::links(&document) {
-        Ok(links) => count(skipped, "link to a CAP message", links.len()),
+        Ok(links) => count(skipped, LINKED_MESSAGE, links.len()),
+        // An envelope is empty while nothing is in force.
+        Err(_) if document.root_element().tag_name().name() == "EDXLDistribution" => {}
         Err(problem) if !document.descendants().any(|node| is_message(&node)) => {
             return Err(problem);
         }
@@ -159,11 +123,10 @@ fn read_document(
     }
 
     messages.sort_by_key(|message| (message.sent, message.is_cancel, message.references.len()));
-    items.extend(
-        chains(&messages)
-            .into_iter()
-            .map(|chain| chain.import(defaults, skipped)),
-    );
+    for message in without_replaced(messages, skipped) {
+        items.extend(message.import(defaults, skipped));
+    }
+
     Ok(items)
 }
 
@@ -201,11 +164,12 @@ impl<'a> Message<'a> {
             return Err(invalid("sent", &sent_text, "a date and time"));
         };
 
-        let references = if kind == "Alert" {
+        let mut references = if kind == "Alert" {
             Vec::new()
         } else {
             references(node, sent)
         };
+        references.retain(|(_, other)| *other != identifier);
         if kind == "Cancel" && references.is_empty() {
             return Err(ImportProblem::new(
                 "references",
@@ -226,6 +190,119 @@ impl<'a> Message<'a> {
     /// Returns the external ID of one of the sender's messages.
     fn external_id(&self, identifier: &str) -> String {
         format!("cap:{}|{identifier}", self.sender)
+    }
+
+    /// Converts the message to one item for each of its warnings.
+    fn import(
+        &self,
+        defaults: &ImportDefaults,
+        skipped: &mut BTreeMap<String, usize>,
+    ) -> Vec<Imported> {
+        let location = self.position.location();
+        let decided = info::label(self.node).decide("scope", defaults);
+
+        // A cancellation takes effect even if none of its content may be shared.
+        if self.is_cancel && decided.is_err() {
+            let withdrawal = |(_, identifier): &(_, String)| {
+                Imported::withdrawn(
+                    location,
+                    self.external_id(identifier),
+                    Some(self.sent),
+                    None,
+                )
+            };
+            return self.references.iter().map(withdrawal).collect();
+        }
+
+        let builders =
+            match decided.and_then(|decision| self.builders(&decision, defaults, skipped)) {
+                Ok(builders) => builders,
+                Err(problem) => {
+                    let problem = self.position.locate(problem);
+                    return vec![Imported::new(
+                        location,
+                        self.external_id(&self.identifier),
+                        Some(self.sent),
+                        Err(problem),
+                    )];
+                }
+            };
+
+        let mut items = Vec::new();
+        for (identifier, mut builder) in builders {
+            self.add_lineage(&mut builder, &identifier);
+            items.push(Imported::built(
+                location,
+                self.external_id(&identifier),
+                Ok(builder),
+                defaults,
+                skipped,
+            ));
+        }
+        items
+    }
+
+    /// Returns the identifier and the content of each warning.
+    fn builders(
+        &self,
+        decision: &Decision,
+        defaults: &ImportDefaults,
+        skipped: &mut BTreeMap<String, usize>,
+    ) -> Result<Vec<(String, DraftBuilder)>, ImportProblem> {
+        if self.is_cancel && children(self.node, "info").next().is_none() {
+            let id = self.external_id(&self.identifier);
+            let mut builder =
+                DraftBuilder::new(&id, AlertKind::Incident, Severity::Unknown, decision.tlp);
+            builder.set_title(&format!("Cancellation of a warning by {}", self.sender));
+            builder.sectors.insert(Sector::CivilDefence);
+            builder.is_partial = true;
+            return Ok(vec![(self.identifier.clone(), builder)]);
+        }
+
+        let warnings = warnings::group(self.node, self.is_cancel)?;
+        let mut builders = Vec::new();
+        for (index, warning) in warnings.iter().enumerate() {
+            let identifier = lineage::part_identifier(&self.identifier, index, warnings.len());
+            let builder = info::build(
+                self,
+                warning,
+                &self.external_id(&identifier),
+                decision,
+                defaults,
+                skipped,
+            );
+            builders.push((identifier, builder));
+        }
+        Ok(builders)
+    }
+
+    fn add_lineage(&self, builder: &mut DraftBuilder, identifier: &str) {
+        let role = match builder.status {
+            _ if self.is_cancel => Role::Cancellation,
+            Some(_) => Role::AllClear,
+            None => Role::Warning,
+        };
+
+        builder.modified = Some(self.sent);
+        builder.lineage.push(role.entry(identifier, self.sent));
+        for (at, identifier) in &self.references {
+            let entry = Role::Reference.entry(identifier, self.sent.min(*at));
+            if !builder.lineage.contains(&entry) {
+                builder.lineage.push(entry);
+            }
+        }
+
+        if self.is_cancel {
+            builder.status.get_or_insert(AlertStatus::Cancelled);
+
+            // The note of a restricted message could reach more readers through an earlier, public alert.
+            if let Some(note) = text(self.node, "note")
+                && info::label(self.node) == Label::from_tlp(Some(Tlp::Clear))
+            {
+                let reason = single_line(&note, REASON_CHARS_MAX).text;
+                builder.add_timeline_entry(self.sent.plus(1), Some(&self.sender), &reason);
+            }
+        }
     }
 }
 
@@ -290,7 +367,7 @@ fn invalid(field: &str, value: &str, expected: &str) -> ImportProblem {
 /// Converts a sender or identifier to a part of an external ID. Returns `None` if it is empty or too long.
 fn name(text: &str) -> Option<String> {
     let name = text.replace(
-        |c: char| c.is_whitespace() || c.is_control() || c == '|',
+        |c: char| c.is_whitespace() || c.is_control() || matches!(c, '|' | ','),
         "_",
     );
     (1..=NAME_BYTES_MAX).contains(&name.len()).then_some(name)
@@ -316,101 +393,50 @@ fn references(message: Node<'_, '_>, sent: WallMs) -> Vec<(WallMs, String)> {
             .filter_map(parse),
     );
     all.sort_by_key(|(at, _)| *at);
-    if all.len() > REFERENCES_MAX {
-        all.drain(1..=all.len() - REFERENCES_MAX);
-    }
-
     all
 }
 
-/// The messages about one alert.
-struct Chain<'m, 'a> {
-    external_id: String,
-    /// Time of each known message, by identifier.
-    history: BTreeMap<&'m str, WallMs>,
-    latest: &'m Message<'a>,
-}
+/// Removes the messages that a later one of the document replaces, so that a warning that is already over wakes
+/// nobody. The later message inherits their references. `messages` must be sorted by time.
+fn without_replaced<'a>(
+    mut messages: Vec<Message<'a>>,
+    skipped: &mut BTreeMap<String, usize>,
+) -> Vec<Message<'a>> {
+    let mut references_of = BTreeMap::<String, Vec<(WallMs, String)>>::new();
+    let mut replaced = BTreeSet::new();
 
-/// Groups `messages`, which are sorted by time, into chains.
-fn chains<'m, 'a>(messages: &'m [Message<'a>]) -> Vec<Chain<'m, 'a>> {
-    let mut chains = Vec::<Chain<'m, 'a>>::new();
-    let mut by_id = BTreeMap::<String, usize>::new();
-    for message in messages {
-        let mut linked = Vec::from_iter(
-            message
-                .references
-                .iter()
-                .map(|(at, identifier)| (*at, identifier.as_str())),
+    for message in &mut messages {
+        // An all-clear may leave a warning in force for other areas.
+        let replaces =
+            message.is_cancel || !children(message.node, "info").all(warnings::is_all_clear);
+        let mut references = BTreeSet::from_iter(message.references.iter().cloned());
+        for (_, identifier) in &message.references {
+            let id = message.external_id(identifier);
+            if replaces && let Some(inherited) = references_of.get(&id) {
+                references.extend(inherited.iter().cloned());
+                replaced.insert(id);
+            }
+        }
+
+        message.references = references.into_iter().collect();
+        let excess = message.references.len().saturating_sub(REFERENCES_MAX);
+        if excess > 0 {
+            message.references.drain(1..=excess);
+            count(skipped, "reference to an old CAP message", excess);
+        }
+        references_of.insert(
+            message.external_id(&message.identifier),
+            message.references.clone(),
         );
-        if !message.is_cancel {
-            linked.push((message.sent, message.identifier.as_str()));
-        }
-
-        // A cancellation may end several alerts, so each of its references is followed separately.
-        for group in linked.chunks(if message.is_cancel { 1 } else { linked.len() }) {
-            let ids = Vec::from_iter(
-                group
-                    .iter()
-                    .map(|(_, identifier)| message.external_id(identifier)),
-            );
-            let index = ids
-                .iter()
-                .find_map(|id| by_id.get(id).copied())
-                .unwrap_or(chains.len());
-            if index == chains.len() {
-                chains.push(Chain {
-                    external_id: ids[0].clone(),
-                    history: BTreeMap::new(),
-                    latest: message,
-                });
-            }
-
-            chains[index].latest = message;
-            for (id, &(at, identifier)) in ids.into_iter().zip(group) {
-                by_id.entry(id).or_insert(index);
-                chains[index].history.entry(identifier).or_insert(at);
-            }
-        }
     }
 
-    chains
-}
-
-impl Chain<'_, '_> {
-    /// Converts the latest message, which replaces all earlier ones.
-    fn import(self, defaults: &ImportDefaults, skipped: &mut BTreeMap<String, usize>) -> Imported {
-        let Chain {
-            external_id,
-            history,
-            latest,
-        } = self;
-        let location = latest.position.location();
-        if latest.is_cancel {
-            // The note of a restricted message could reach more readers through an earlier, public alert.
-            let is_public = info::label(latest.node) == Label::from_tlp(Some(Tlp::Clear));
-            let reason = match text(latest.node, "note") {
-                Some(note) if is_public => Some(single_line(&note, REASON_CHARS_MAX).text),
-                _ => None,
-            };
-            return Imported::withdrawn(location, external_id, Some(latest.sent), reason);
-        }
-
-        let builder = match info::build(latest, &external_id, defaults, skipped) {
-            Ok(mut builder) => {
-                for (identifier, at) in history {
-                    builder.add_timeline_entry(
-                        at,
-                        Some(&latest.sender),
-                        &format!("{MESSAGE_ENTRY}{identifier}"),
-                    );
-                }
-                Ok(builder)
-            }
-            Err(problem) => Err(latest.position.locate(problem)),
-        };
-        Imported {
-            source_modified: Some(latest.sent),
-            ..Imported::built(location, external_id, builder, defaults, skipped)
-        }
-    }
+    // Feeds repeat a message for each of its areas.
+    let total = messages.len();
+    messages.retain(|message| replaced.insert(message.external_id(&message.identifier)));
+    count(
+        skipped,
+        "repeated or replaced CAP message",
+        total - messages.len(),
+    );
+    messages
 }

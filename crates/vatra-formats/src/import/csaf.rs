@@ -5,12 +5,14 @@
 //! - The severity is the higher of the publisher's stated severity and the one implied by the highest CVSS score.
 //! - The body contains the notes, a description of each vulnerability, and the affected and fixed products.
 //! - A statement that no product is affected (VEX) says so in its title, and has the severity `minor`.
-//! - Remediations become the instruction, and the revision history becomes the timeline.
+//! - The instruction lists each product with its versions under its remediations, and
+//!   the revision history becomes the timeline.
 //!
 //! A withdrawn document withdraws the alert. `distribution` can be more restrictive than its TLP label: a sharing group
 //! is treated as TLP:AMBER+STRICT.
 
 mod products;
+mod remediations;
 mod vulnerabilities;
 
 use std::collections::BTreeMap;
@@ -25,8 +27,7 @@ use crate::import::json::{Fields, Items};
 use crate::import::label::{self, Label};
 use crate::import::text::{push_paragraph, single_line};
 use crate::import::{
-    FormatReader, ImportDefaults, ImportProblem, Imported, ImportedItem, ItemLocation, OWN_ALERT,
-    count, sectors,
+    FormatReader, ImportDefaults, ImportProblem, Imported, ItemLocation, OWN_ALERT, count, sectors,
 };
 use crate::origin;
 
@@ -85,26 +86,19 @@ impl FormatReader for Reader<'_> {
         let external_id = advisory.external_id.clone();
         let source_modified = advisory.released();
         if let Some(reason) = advisory.withdrawal_reason() {
-            let result = Ok(ImportedItem::Withdrawn {
-                reason: Some(reason),
-            });
-            return Some(Imported {
+            return Some(Imported::withdrawn(
                 location,
                 external_id,
                 source_modified,
-                result,
-                invalid_indicators: Vec::new(),
-            });
+                Some(reason),
+            ));
         }
 
         let builder = advisory.build(self.defaults, skipped);
-        let result = builder.and_then(|builder| builder.finish(self.defaults));
-        Some(Imported::new(
-            location,
-            external_id,
+        Some(Imported {
             source_modified,
-            result,
-        ))
+            ..Imported::built(location, external_id, builder, self.defaults, skipped)
+        })
     }
 }
 
@@ -200,6 +194,10 @@ impl<'a> Advisory<'a> {
             label::parse_tlp_tag(&word).unwrap_or_else(|| label::parse_tlp_colour(&word))
         }));
         if let Some(text) = distribution.text("text") {
+            // CSAF 2.0 has no label for TLP:AMBER+STRICT. This is the notation that CSAF 2.1 specifies for converters.
+            if text.starts_with("TLP v2.0: TLP:AMBER+STRICT") {
+                label.tlp = None;
+            }
             label.merge(Label::from_tlp(label::find_tlp_in_text(&text)));
         }
 
@@ -300,22 +298,14 @@ impl<'a> Advisory<'a> {
         }
     }
 
-    /// Maps `aggregate_severity` to a severity, recognising the terms used by Red Hat, Microsoft, CERT-Bund and others.
     fn stated_severity(&self) -> Severity {
-        let word = self
-            .document
-            .object("aggregate_severity")
-            .text("text")
-            .unwrap_or_default()
-            .to_ascii_lowercase();
-        match word.as_str() {
-            "critical" | "important" | "high" | "kritisch" | "sehr hoch" | "hoch" => {
-                Severity::Severe
-            }
-            "moderate" | "medium" | "mittel" => Severity::Moderate,
-            "low" | "niedrig" => Severity::Minor,
-            other => Severity::find(other).unwrap_or(Severity::Unknown),
-        }
+        rating(
+            &self
+                .document
+                .object("aggregate_severity")
+                .text("text")
+                .unwrap_or_default(),
+        )
     }
 
     /// Appends the summary notes, which form the start of the body.
@@ -433,5 +423,15 @@ fn add_external_reference(builder: &mut DraftBuilder, reference: &Fields<'_>) {
             url: Some(url.into_owned()),
             ..Reference::default()
         });
+    }
+}
+
+/// Maps a qualitative rating to a severity, recognising the terms used by Red Hat, Microsoft, CERT-Bund and others.
+fn rating(word: &str) -> Severity {
+    match word.to_ascii_lowercase().as_str() {
+        "critical" | "important" | "high" | "kritisch" | "sehr hoch" | "hoch" => Severity::Severe,
+        "moderate" | "medium" | "mittel" => Severity::Moderate,
+        "low" | "niedrig" => Severity::Minor,
+        other => Severity::find(other).unwrap_or(Severity::Unknown),
     }
 }

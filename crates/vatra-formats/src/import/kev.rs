@@ -66,7 +66,7 @@ pub(crate) fn read<'a>(bytes: &'a [u8], defaults: &'a ImportDefaults) -> Reader<
 }
 
 impl FormatReader for Reader<'_> {
-    fn next_item(&mut self, _: &mut BTreeMap<String, usize>) -> Option<Imported> {
+    fn next_item(&mut self, skipped: &mut BTreeMap<String, usize>) -> Option<Imported> {
         let Some((index, item)) = self.entries.next() else {
             return self.trailing_problem.take();
         };
@@ -75,8 +75,11 @@ impl FormatReader for Reader<'_> {
         Some(match parse_entry(item) {
             Ok((entry, cve)) => {
                 let external_id = format!("{PREFIX}{cve}");
-                let result = build(&entry, &cve, &external_id).finish(self.defaults);
-                Imported::new(location, external_id, self.released, result)
+                let builder = build(&entry, &cve, &external_id);
+                Imported {
+                    source_modified: self.released,
+                    ..Imported::built(location, external_id, Ok(builder), self.defaults, skipped)
+                }
             }
             Err(problem) => {
                 self.is_complete = false;

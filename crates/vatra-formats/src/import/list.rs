@@ -12,10 +12,12 @@ use vatra_model::schema::INDICATORS_TOTAL_MAX;
 use vatra_model::schema::alert_elements::Indicator;
 use vatra_model::schema::enums::{AlertKind, Severity};
 
+use super::Converted;
+use crate::identity::fingerprint;
 use crate::import::builder::{DraftBuilder, comment};
 use crate::import::label::{self, Label};
 use crate::import::text::{excerpt, single_line};
-use crate::import::{Format, FormatReader, ImportDefaults, ImportProblem, Imported, ItemLocation};
+use crate::import::{Format, ImportDefaults, ImportProblem, Imported, ItemLocation};
 use crate::indicators::{Extraction, extract};
 
 /// Number of leading lines that detection inspects.
@@ -25,49 +27,104 @@ const COMMENTED_LINE_BYTES_MAX: usize = 4_096;
 /// Maximum number of characters of the file name in the external ID.
 const NAME_CHARS_MAX: usize = 120;
 
-/// Reader that yields the single item of a file.
-pub(crate) struct Reader<'a> {
-    pub(crate) bytes: Option<&'a [u8]>,
-    pub(crate) format: Format,
-    pub(crate) defaults: &'a ImportDefaults,
-}
+/// Maximum number of values in a polled list.
+const POLLED_VALUES_MAX: usize = 500_000;
+/// Maximum average number of values per alert of a divided list. It leaves room for an uneven distribution.
+const SHARD_VALUES: usize = 16_000;
 
-impl FormatReader for Reader<'_> {
-    fn next_item(&mut self, skipped: &mut BTreeMap<String, usize>) -> Option<Imported> {
-        let bytes = self.bytes.take()?;
-        let name = single_line(
-            self.defaults.file_name.as_deref().unwrap_or_default(),
-            NAME_CHARS_MAX,
-        )
-        .text;
-        let id = if name.is_empty() {
-            hex::encode(&Sha256::digest(bytes)[..16])
-        } else {
-            name.replace(' ', "%20")
-        };
-        let id = format!("list:{id}");
-        let builder = self.build(&String::from_utf8_lossy(bytes), &id, &name);
-        Some(Imported::built(
-            ItemLocation::File,
-            id,
-            builder,
-            self.defaults,
-            skipped,
-        ))
+/// Converts a list or table to one item. A polled list that exceeds one alert is divided by the hash of its values.
+pub(super) fn read(bytes: &[u8], format: Format, defaults: &ImportDefaults) -> Converted {
+    let name = single_line(
+        defaults.file_name.as_deref().unwrap_or_default(),
+        NAME_CHARS_MAX,
+    )
+    .text;
+    let id = if name.is_empty() {
+        hex::encode(&Sha256::digest(bytes)[..16])
+    } else {
+        name.replace(' ', "%20")
+    };
+    let id = format!("list:{id}");
+
+    let list = List {
+        text: &String::from_utf8_lossy(bytes),
+        name: &name,
+        defaults,
+    };
+    let mut skipped = BTreeMap::new();
+    let items = list
+        .items(format, &id, &mut skipped)
+        .unwrap_or_else(|problem| vec![Imported::new(ItemLocation::File, id, None, Err(problem))]);
+    Converted {
+        items: items.into_iter(),
+        skipped,
     }
 }
 
-impl Reader<'_> {
-    fn build(&self, text: &str, id: &str, name: &str) -> Result<DraftBuilder, ImportProblem> {
-        let rows = match self.format {
-            Format::Csv => table::rows(text)?,
-            _ => list_rows(text)?,
+struct List<'a> {
+    text: &'a str,
+    name: &'a str,
+    defaults: &'a ImportDefaults,
+}
+
+impl List<'_> {
+    fn items(
+        &self,
+        format: Format,
+        id: &str,
+        skipped: &mut BTreeMap<String, usize>,
+    ) -> Result<Vec<Imported>, ImportProblem> {
+        let rows_max = if self.defaults.is_polled {
+            POLLED_VALUES_MAX
+        } else {
+            INDICATORS_TOTAL_MAX
         };
-        if rows.len() > INDICATORS_TOTAL_MAX {
-            return Err(too_many());
+        let rows = match format {
+            Format::Csv => table::rows(self.text, rows_max)?,
+            _ => list_rows(self.text, rows_max)?,
+        };
+        if rows.len() > rows_max {
+            return Err(too_many(rows_max));
         }
 
-        let decision = self.decide_label(text, &rows)?;
+        let decision = self.decide_label(self.text, &rows)?;
+        let count = rows.len().div_ceil(SHARD_VALUES).next_power_of_two();
+        let mut shards = vec![Vec::new(); if self.defaults.is_polled { count } else { 1 }];
+        for row in rows {
+            let index = fingerprint(row.indicator.value.as_deref().unwrap_or_default()) as usize
+                % shards.len();
+            shards[index].push(row);
+        }
+
+        let mut items = Vec::new();
+        for (index, rows) in shards.into_iter().enumerate() {
+            let id = match index {
+                0 => id.to_owned(),
+                _ => format!("{id}#{}", index + 1),
+            };
+            let builder = self.build(rows, &id, &decision);
+            items.push(Imported::built(
+                ItemLocation::File,
+                id,
+                builder,
+                self.defaults,
+                skipped,
+            ));
+        }
+        Ok(items)
+    }
+
+    fn build(
+        &self,
+        rows: Vec<Row>,
+        id: &str,
+        decision: &label::Decision,
+    ) -> Result<DraftBuilder, ImportProblem> {
+        let List {
+            text,
+            name,
+            defaults,
+        } = *self;
         let mut builder = DraftBuilder::new(id, AlertKind::Threat, Severity::Unknown, decision.tlp);
         builder.set_title(if name.is_empty() {
             "List of indicators"
@@ -97,7 +154,8 @@ impl Reader<'_> {
         }
 
         // An empty or garbled download must not remove the indicators of the previous import.
-        if !builder.has_indicators() {
+        let is_emptied = defaults.is_polled && has_only_comments(text);
+        if !builder.has_indicators() && !is_emptied {
             let remedy = "write one indicator per line or cell";
             return Err(
                 ImportProblem::new("", "the file has no valid indicator").with_remedy(remedy)
@@ -136,6 +194,10 @@ impl Reader<'_> {
 
 /// Detects a list or table from its first lines.
 pub(super) fn detect(head: &str) -> Option<Format> {
+    if has_only_comments(head) {
+        return Some(Format::List);
+    }
+
     let lines = Vec::from_iter(
         data_lines(head)
             .take(DETECT_LINES)
@@ -199,6 +261,11 @@ fn data_lines(text: &str) -> impl Iterator<Item = &str> {
         .filter(|line| !line.trim().is_empty() && !is_comment(line))
 }
 
+/// Returns whether `text` is a list without values, as opposed to an empty download.
+fn has_only_comments(text: &str) -> bool {
+    !text.trim().is_empty() && data_lines(text).next().is_none()
+}
+
 /// Splits a line into its data and its comment. The data of a line in a hosts file are its names.
 fn split_comment(line: &str) -> (&str, &str) {
     if is_comment(line) {
@@ -217,15 +284,11 @@ fn split_comment(line: &str) -> (&str, &str) {
 }
 
 /// Extracts the values of a list. The rest of a line becomes the comment of its values.
-fn list_rows(text: &str) -> Result<Vec<Row>, ImportProblem> {
+fn list_rows(text: &str, rows_max: usize) -> Result<Vec<Row>, ImportProblem> {
     let words =
         data_lines(text).flat_map(|line| split_comment(line).0.split([' ', '\t', ',', ';', '|']));
-    if words
-        .filter(|word| is_value(word))
-        .nth(INDICATORS_TOTAL_MAX)
-        .is_some()
-    {
-        return Err(too_many());
+    if words.filter(|word| is_value(word)).nth(rows_max).is_some() {
+        return Err(too_many(rows_max));
     }
 
     let lines = Vec::from_iter(text.lines().map(split_comment));
@@ -269,9 +332,7 @@ fn list_rows(text: &str) -> Result<Vec<Row>, ImportProblem> {
     Ok(rows)
 }
 
-fn too_many() -> ImportProblem {
-    let detail = format!(
-        "the file has more than the maximum of {INDICATORS_TOTAL_MAX} indicators per alert"
-    );
+fn too_many(rows_max: usize) -> ImportProblem {
+    let detail = format!("the file has more than the maximum of {rows_max} indicators");
     ImportProblem::new("", detail).with_remedy("split the file")
 }

@@ -76,10 +76,10 @@ impl FormatReader for Reader<'_> {
                 Err(problem) => return Some(Imported::rejected(location, problem)),
             };
 
-            match returned::without_own_content(event, self.defaults) {
-                Some(event) => return Some(import_event(location, &event, self.defaults, skipped)),
-                None => count(skipped, OWN_ALERT, 1),
+            if !returned::is_own(&event, self.defaults) {
+                return Some(import_event(location, &event, self.defaults, skipped));
             }
+            count(skipped, OWN_ALERT, 1);
         }
     }
 }
@@ -97,11 +97,17 @@ fn import_event(
     };
 
     if !defaults.include_unpublished && event.is_unpublished() {
+        // Attaching a stricter label unpublishes an event, whose earlier version may have been imported.
+        let label = match decide_label(event, &event.tags(), defaults) {
+            Ok((decision, _)) => decision.tlp,
+            Err(problem) if problem.cause == ProblemCause::Unlabelled => Tlp::Clear,
+            Err(_) => Tlp::Red,
+        };
         let problem = ImportProblem::new(
             "published",
             "the event has not been published at its source",
         )
-        .caused_by(ProblemCause::Unpublished)
+        .caused_by(ProblemCause::Unpublished(label))
         .with_remedy(
             "publish the event in MISP, or use --include-unpublished if its author agrees",
         );
@@ -177,26 +183,17 @@ fn build(
         .fields
         .text("info")
         .unwrap_or_else(|| format!("MISP event {uuid}").into());
-    builder.set_title(if event.is_returned {
-        returned::without_status(&title)
-    } else {
-        &title
-    });
-
+    builder.set_title(&title);
     if let Some(note) = &decision.note {
         builder.add_note(note);
     }
     builder.is_partial = event.is_partial();
-    builder.is_update_only = event.is_returned;
     apply_tags(&mut builder, &tags);
 
-    // Each pull of our feed sets these times, so importing them would cause another revision and another pull.
-    if !event.is_returned {
-        builder.effective = event
-            .fields
-            .time("publish_timestamp")
-            .or_else(|| event.fields.time("timestamp"));
-    }
+    builder.effective = event
+        .fields
+        .time("publish_timestamp")
+        .or_else(|| event.fields.time("timestamp"));
     builder.onset = event.fields.time("date");
     add_reports(&mut builder, event, defaults, skipped);
     add_analyst_notes(&mut builder, event, defaults, skipped);
@@ -218,6 +215,8 @@ fn decide_label(
 ) -> Result<(label::Decision, Option<Tlp>), ImportProblem> {
     let mut label = tags.label.clone().without_accepted(defaults);
     label.is_restricted |= has_restricted_distribution(&event.fields);
+    let is_for_community = is_kept_in_community(&event.fields, defaults);
+    label.is_restricted |= is_for_community;
 
     // These restrictions apply to the whole event, but an open label among them does not permit sharing it.
     let mut minimum = attributes::record_label(&event.attributes);
@@ -232,6 +231,13 @@ fn decide_label(
 
     match label.decide("Tag", defaults) {
         Ok(decision) => Ok((decision, open_minimum)),
+        Err(problem) if is_for_community => Err(ImportProblem {
+            field: "distribution".to_owned(),
+            detail: "the event is for \"this community only\"".to_owned(),
+            ..problem.with_remedy(
+                "use --include-community if that community has agreed to sharing with all members",
+            )
+        }),
         Err(problem) if problem.cause == ProblemCause::Unlabelled && event.is_selection => {
             let detail = format!(
                 "{}; attribute search results do not include event tags",
@@ -275,9 +281,7 @@ fn add_reports(
             unreadable += 1;
             continue;
         };
-        if report.is_true("deleted")
-            || (event.is_returned && returned::is_own_report(&report, defaults))
-        {
+        if report.is_true("deleted") {
             continue;
         }
         if !admit(builder, &part_label(&report, defaults, skipped), defaults) {
@@ -391,7 +395,8 @@ fn part_label(
         part.text("comment")
             .and_then(|comment| label::parse_tlp_text(&comment)),
     ));
-    label.is_restricted |= has_restricted_distribution(part);
+    label.is_restricted |=
+        has_restricted_distribution(part) || is_kept_in_community(part, defaults);
     label
 }
 
@@ -425,4 +430,10 @@ fn has_restricted_distribution(part: &Fields<'_>) -> bool {
             Some(1..=3 | 5)
         )
     })
+}
+
+/// Returns whether an event or part is for "this community only" (distribution 1), which MISP does not pass on.
+fn is_kept_in_community(part: &Fields<'_>, defaults: &ImportDefaults) -> bool {
+    let mut levels = part.all("distribution").filter_map(scalar);
+    !defaults.include_community && levels.any(|text| crate::import::json::number(&text) == Some(1))
 }

@@ -9,9 +9,12 @@ use vatra_model::change::{Op, Value};
 use vatra_model::schema::enums::Sector;
 use vatra_model::view::AlertView;
 
-use crate::import::builder::{BODY_BYTES_MAX, INSTRUCTION_BYTES_MAX};
 use crate::import::text::{push_paragraph, truncate};
 
+/// Maximum size of a merged body including its closing notes, in bytes.
+const BODY_BYTES_MAX: usize = 60 * 1024;
+/// Maximum size of a merged instruction, in bytes.
+const INSTRUCTION_BYTES_MAX: usize = 60 * 1024;
 /// Headings of the lists that importers append to a body, in order.
 const HEADINGS: [&str; 3] = [
     "Related objects:",

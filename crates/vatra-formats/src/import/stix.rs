@@ -39,8 +39,8 @@ use crate::import::stix::contents::PartCollector;
 use crate::import::stix::loose::Root;
 use crate::import::text::{excerpt, push_paragraph, single_line};
 use crate::import::{
-    FormatReader, ImportDefaults, ImportProblem, Imported, ItemLocation, OWN_ALERT, ProblemCause,
-    count, label, sectors,
+    FURTHER_PAGES, FormatReader, ImportDefaults, ImportProblem, Imported, ItemLocation, OWN_ALERT,
+    ProblemCause, count, label, sectors,
 };
 
 /// Maximum length of a title derived from a description, in characters.
@@ -78,7 +78,10 @@ pub(crate) fn read<'a>(
         .alerts()
         .into_iter()
         .partition(|index| bundle.objects[*index].is_exported);
-    let alerts = loose::roots(&bundle, &alerts, document.head("id"));
+
+    // A server may give its bundle a new ID for every download.
+    let source_name = defaults.file_name.as_deref().filter(|_| defaults.is_polled);
+    let alerts = loose::roots(&bundle, &alerts, source_name.or(document.head("id")));
     let to_rejected =
         |(item_number, problem)| Imported::rejected(ItemLocation::Item(item_number), problem);
     let unreadable: Vec<Imported> = unreadable.into_iter().map(to_rejected).collect();
@@ -321,7 +324,7 @@ impl Reader<'_> {
         }
 
         if self.has_more_pages {
-            skipped.insert("further pages of the server".to_owned(), 1);
+            skipped.insert(FURTHER_PAGES.to_owned(), 1);
         }
     }
 }

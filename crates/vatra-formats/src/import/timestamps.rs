@@ -1,5 +1,6 @@
 //! Lenient parsing of the timestamp notations that third-party tools produce.
 
+use jiff::fmt::rfc2822::DateTimeParser;
 use vatra_model::WallMs;
 use vatra_model::time::WALL_MS_MAX;
 
@@ -10,13 +11,26 @@ const SECONDS_BELOW: i64 = 100_000_000_000;
 /// Larger Unix times below this value are in milliseconds, and all others are in microseconds.
 const MILLIS_BELOW: i64 = 100_000_000_000_000;
 
-/// Parses an RFC 3339 timestamp, or a Unix time in seconds, milliseconds or microseconds.
+/// Parses an RFC 3339 or RFC 2822 timestamp, or a Unix time in seconds, milliseconds or microseconds.
 ///
 /// Also accepts an offset without a colon (`+0000`), a space as the separator, and missing seconds, time zone (UTC is
 /// assumed) or time of day (midnight is assumed). Returns `None` for 0, which means "not set", and for anything that is
 /// not a time between 1970 and 9999.
-pub(crate) fn parse(text: &str) -> Option<WallMs> {
+#[must_use]
+pub fn parse(text: &str) -> Option<WallMs> {
     let text = text.trim();
+    parse_numeric(text).or_else(|| parse_rfc2822(text))
+}
+
+fn parse_rfc2822(text: &str) -> Option<WallMs> {
+    let time = DateTimeParser::new()
+        .relaxed_weekday(true)
+        .parse_timestamp(text)
+        .ok()?;
+    u64::try_from(time.as_millisecond()).ok().map(WallMs)
+}
+
+fn parse_numeric(text: &str) -> Option<WallMs> {
     if let Some(at) = WallMs::parse(text) {
         return Some(at);
     }

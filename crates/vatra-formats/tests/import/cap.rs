@@ -1,13 +1,15 @@
 //! Tests for the CAP importer.
 
+use std::collections::BTreeSet;
+
 use proptest::prelude::*;
 use proptest::sample::Index;
 use serde_json::json;
-use vatra_formats::import::cap::{FeedLink, XML_BYTES_MAX, feed_links, message_ids};
+use vatra_formats::import::cap::{FeedLink, Lineage, XML_BYTES_MAX, feed_links};
 use vatra_formats::{Format, ImportDefaults, ImportedItem, ProblemCause, detect};
 use vatra_model::Class;
 use vatra_model::draft::AlertDraft;
-use vatra_model::schema::enums::{Severity, Tlp};
+use vatra_model::schema::enums::{AlertStatus, Severity, Tlp};
 
 use crate::{all, drafts, problems, skipped};
 
@@ -58,7 +60,9 @@ fn problem(bytes: &[u8]) -> String {
 fn real_messages_keep_their_areas_languages_and_encoding() {
     let fire = draft(AUSTRALIA);
     let area = json!({"description": "Yerong Creek Structure Fire", "codes": ["AU-NSW"], "circles": ["-35.3888,147.0598 25.0"]});
-    assert_eq!(json!(fire.areas), json!([area]));
+    let mut areas = fire.areas.clone();
+    assert_eq!(std::mem::take(&mut areas[0].geocodes).len(), 2);
+    assert_eq!(json!(areas), json!([area]));
     assert_eq!(json!(fire.countries), json!(["AU"]));
     assert_eq!(fire.tlp, Tlp::Clear);
     assert!(
@@ -67,10 +71,7 @@ fn real_messages_keep_their_areas_languages_and_encoding() {
     );
 
     let storm = draft(CANADA);
-    assert_eq!(
-        storm.external_id.as_deref(),
-        Some("cap:cap@ec.gc.ca|2.49.0.1.124.a3f342a4.2012")
-    );
+    assert_eq!(storm.source_status, Some(AlertStatus::Resolved));
     assert_eq!(storm.title, "All clear: severe thunderstorm watch");
     assert_eq!(storm.lang.as_deref(), Some("en-CA"));
     assert_eq!(
@@ -96,36 +97,29 @@ fn real_messages_keep_their_areas_languages_and_encoding() {
 
 #[test]
 fn messages_of_one_chain_yield_only_the_latest() {
+    let ids = |draft: &AlertDraft| {
+        Vec::from_iter(
+            Lineage::of_draft(draft)
+                .unwrap()
+                .ids()
+                .collect::<BTreeSet<_>>(),
+        )
+    };
     let mut messages = vec![
         message(3, "Update", &[2]),
         message(1, "Alert", &[]),
         message(2, "Update", &[1]),
     ];
     let latest = draft(feed(&messages).as_bytes());
-    assert_eq!(latest.external_id.as_deref(), Some("cap:desk|m1"));
-    assert_eq!(latest.title.as_str(), "Outage 3");
-    assert_eq!(
-        message_ids(latest.external_id.as_deref(), &latest.timeline),
-        ["cap:desk|m1", "cap:desk|m2", "cap:desk|m3"]
-    );
+    assert_eq!(latest.title, "Outage 3");
+    assert_eq!(ids(&latest), ["cap:desk|m1", "cap:desk|m2", "cap:desk|m3"]);
     assert_eq!(latest.severity, Severity::Severe);
     assert_eq!(latest.class, Some(Class::Priority));
 
     messages.extend([message(4, "Alert", &[]), message(5, "Cancel", &[3, 4])]);
-    let items = all(
-        feed(&messages).as_bytes(),
-        Format::Cap,
-        &ImportDefaults::default(),
-    );
-    assert!(
-        items
-            .iter()
-            .all(|item| matches!(item.result, Ok(ImportedItem::Withdrawn { .. })))
-    );
-    assert_eq!(
-        Vec::from_iter(items.iter().map(|item| item.external_id.as_str())),
-        ["cap:desk|m1", "cap:desk|m4"]
-    );
+    let ending = draft(feed(&messages).as_bytes());
+    assert_eq!(ending.source_status, Some(AlertStatus::Cancelled));
+    assert_eq!(ids(&ending).len(), 5);
 }
 
 #[test]
@@ -213,12 +207,9 @@ fn irregular_geometry_is_repaired_or_reported() {
         &format!("{}</info>", String::from_iter((0..300).map(area))),
     );
     let large = draft(file.as_bytes());
-    assert!(
-        !large.areas.is_empty()
-            && large
-                .body
-                .is_some_and(|body| body.contains("more areas are affected"))
-    );
+    assert!(!large.areas.is_empty());
+    let items = all(file.as_bytes(), Format::Cap, &ImportDefaults::default());
+    assert!(items[0].omissions.concat().contains("areas"));
 }
 
 #[test]
@@ -283,7 +274,7 @@ fn index_lists_the_messages_that_it_does_not_contain() {
         skipped(atom, Format::Cap, &ImportDefaults::default()),
         [("link to a CAP message".to_owned(), 1)]
     );
-    assert!(feed_links(CANADA).is_err());
+    assert!(feed_links(CANADA).unwrap().is_empty());
 }
 
 proptest! {

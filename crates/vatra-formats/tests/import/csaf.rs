@@ -43,7 +43,9 @@ fn advisory_becomes_alert() {
     assert_eq!(&draft.actions[..], &[Action::Patch][..]);
     assert_eq!(
         draft.instruction.as_deref(),
-        Some("Update to version 2 https://pumps.example/2\n\nTake it off the internet"),
+        Some(
+            "Fix: Update to version 2 https://pumps.example/2 (for CVE-2026-10001)\nMitigation: Take it off the internet"
+        ),
         "remediations are deduplicated"
     );
 

@@ -128,7 +128,7 @@ fn invalid_values_are_counted_and_named() {
         panic!("expected one item")
     };
 
-    assert!(item.result.is_ok() && item.invalid_indicators[0].contains("203.0.113.999"));
+    assert!(item.result.is_ok() && item.omissions.concat().contains("203.0.113.999"));
     assert_eq!(
         skipped(text, Format::List, &named("a")),
         [("invalid indicator".to_owned(), 2)]

@@ -123,7 +123,10 @@ fn unpublished_events_require_option() {
         .into_iter()
         .chain([CRUTCH.to_vec()])
     {
-        assert_eq!(cause(&file, false), Some(ProblemCause::Unpublished));
+        assert!(matches!(
+            cause(&file, false),
+            Some(ProblemCause::Unpublished(_))
+        ));
         assert_eq!(cause(&file, true), None);
     }
 

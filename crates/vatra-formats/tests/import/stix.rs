@@ -312,6 +312,24 @@ fn all_marking_encodings_determine_tlp() {
 
 #[test]
 fn restricted_and_revoked_parts_are_omitted_and_counted() {
+    // The revocation is an item too, because other alerts may hold the indicator.
+    let read = |objects: Value| {
+        let bundle =
+            json!({"type": "bundle", "id": id("bundle", 0), "objects": objects}).to_string();
+        let defaults = ImportDefaults {
+            unlabelled_tlp: Some(Tlp::Clear),
+            ..ImportDefaults::default()
+        };
+        let mut drafts = Vec::new();
+        for item in all(bundle.as_bytes(), Format::Stix, &defaults) {
+            match item.result.unwrap() {
+                ImportedItem::Alert(draft) => drafts.push(draft),
+                ImportedItem::Withdrawn { .. } => assert_eq!(item.external_id, id("indicator", 4)),
+            }
+        }
+        drafts
+    };
+
     let refs = [
         id("indicator", 2),
         id("indicator", 3),

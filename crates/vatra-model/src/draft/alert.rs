@@ -21,10 +21,11 @@ use crate::schema::alert_elements::{
     Attachment, Indicator, IndicatorDraft, Reference, SourceState, TimelineEntry, Translation,
     write_element,
 };
+use crate::schema::alert_text::AlertText;
 use crate::schema::area::Area;
 use crate::schema::check::{self, CheckResult};
 use crate::schema::enums::{
-    Action, AlertKind, Certainty, Handling, Sector, Severity, Tlp, Urgency,
+    Action, AlertKind, AlertStatus, Certainty, Handling, Sector, Severity, Tlp, Urgency,
 };
 use crate::schema::string_schemas::{Country, Id, Language, Line, Text, Token};
 use crate::schema::{BODY_BYTES_MAX, CONFIDENCE_MAX, ELEMENTS_MAX, INDICATORS_TOTAL_MAX};
@@ -54,6 +55,10 @@ pub struct AlertDraft {
     pub audience: Option<Vec<String>>,
     /// Delivery priority. By default it is derived from `severity`.
     pub class: Option<Class>,
+    /// Name of the hazard, such as `Flash flood` (CAP 1.2, section 3.2.2).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Option<Line>")]
+    pub event: Option<String>,
     /// Description in Markdown.
     #[schemars(with = "Option<Text<BODY_BYTES_MAX>>")]
     pub body: Option<String>,
@@ -146,10 +151,15 @@ pub struct AlertDraft {
     /// items that are absent from this request are kept.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub source_partial: bool,
-    /// Whether the request may only update an alert with this `external_id`. If the member has none, the response is
-    /// 409 with the type `gone`. An import sets this for an item that the federation has already exported.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub update_only: bool,
+    /// Status in the source system, for an alert that has already ended there.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub source_status: Option<AlertStatus>,
+    /// The polled source that has delivered the draft. Only the node sets it.
+    #[serde(skip)]
+    pub source: Option<String>,
+    /// See [`SourceState::document`]. Only the node sets it.
+    #[serde(skip)]
+    pub source_document: Option<String>,
 }
 
 impl AlertDraft {
@@ -170,6 +180,7 @@ impl AlertDraft {
             tlp,
             audience: None,
             class: None,
+            event: None,
             body: None,
             instruction: None,
             lang: None,
@@ -197,7 +208,9 @@ impl AlertDraft {
             external_id: None,
             source_modified: None,
             source_partial: false,
-            update_only: false,
+            source_status: None,
+            source: None,
+            source_document: None,
         }
     }
 
@@ -207,6 +220,7 @@ impl AlertDraft {
         AlertDraft {
             audience: alert.audience.as_ref().map(Audience::codes),
             class: Some(alert.class).filter(|class| *class != alert.severity.class()),
+            event: alert.event,
             body: alert.body,
             exercise: alert.exercise.map(|exercise| exercise.name),
             instruction: alert.instruction,
@@ -296,6 +310,7 @@ impl AlertDraft {
             tlp: Patched::To(draft.tlp),
             status: Patched::Keep,
             class: set_if_some(draft.class),
+            event: set_if_some(draft.event),
             body: set_if_some(draft.body),
             instruction: set_if_some(draft.instruction),
             lang: set_if_some(draft.lang),
@@ -332,23 +347,38 @@ impl AlertDraft {
         self.class.unwrap_or(self.severity.class())
     }
 
-    /// Binds each translation that names no source to the draft's title and body.
+    /// Returns the text in the original language.
+    #[must_use]
+    pub fn text(&self) -> AlertText<'_> {
+        AlertText {
+            lang: self.lang.as_deref(),
+            title: &self.title,
+            event: self.event.as_deref(),
+            body: self.body.as_deref(),
+            instruction: self.instruction.as_deref(),
+            is_outdated: false,
+        }
+    }
+
+    /// Binds each translation that names no source to the draft's text.
     pub fn bind_translations(&mut self) {
+        if self.translations.is_empty() {
+            return;
+        }
+
+        let source = self.text().fingerprint();
         for translation in self.translations.values_mut() {
-            translation
-                .source
-                .get_or_insert_with(|| Translation::source_of(&self.title, self.body.as_deref()));
+            translation.source.get_or_insert_with(|| source.clone());
         }
     }
 
     /// Returns the fingerprint that identifies this version of the alert in its source: a hash of the draft's content.
     #[must_use]
     pub fn source_state(&self) -> SourceState {
-        // Exclude import metadata, so that identical content always has the same hash.
+        // Exclude the date, so that identical content always has the same hash.
         let content = AlertDraft {
             source_modified: None,
-            source_partial: false,
-            update_only: false,
+
             ..self.clone()
         };
         let hash = Sha256::digest(write_element(&content));
@@ -356,6 +386,8 @@ impl AlertDraft {
             hash: hex::encode(&hash[..8]),
             number: 1,
             modified_at: self.source_modified,
+            source: self.source.clone(),
+            document: self.source_document.clone(),
         }
     }
 
@@ -414,6 +446,8 @@ impl AlertDraft {
         ops.enum_value("tlp", Some(self.tlp.as_str()));
         ops.keys("sectors", self.sectors.iter().map(ToString::to_string));
         ops.enum_value("class", self.class.map(Class::as_str));
+        ops.enum_value("status", self.source_status.map(AlertStatus::as_str));
+        ops.text("event", self.event);
         ops.text("body", self.body);
         ops.text("instruction", self.instruction);
         ops.text("lang", self.lang);

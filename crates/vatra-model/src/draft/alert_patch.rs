@@ -15,6 +15,7 @@ use crate::observable::normalize_all;
 use crate::schema::alert_elements::{
     Attachment, Element, Indicator, IndicatorDraft, Reference, TimelineEntry, Translation,
 };
+use crate::schema::alert_text::AlertText;
 use crate::schema::area::Area;
 use crate::schema::check::{self, CheckResult};
 use crate::schema::enums::{
@@ -48,6 +49,10 @@ pub struct AlertPatch {
     /// Delivery priority for this and later changes. `null` restores the default, which is derived from the severity.
     #[serde(skip_serializing_if = "Patched::is_keep")]
     pub class: Patched<Class>,
+    /// Name of the hazard, such as `Flash flood` (CAP 1.2, section 3.2.2).
+    #[serde(skip_serializing_if = "Patched::is_keep")]
+    #[schemars(with = "Option<Line>")]
+    pub event: Patched<String>,
     /// Description in Markdown.
     #[serde(skip_serializing_if = "Patched::is_keep")]
     #[schemars(with = "Option<Text<BODY_BYTES_MAX>>")]
@@ -216,6 +221,7 @@ impl AlertPatch {
         check::optional(&self.instruction.as_new(), |text| {
             check::text("instruction", text, BODY_BYTES_MAX)
         })?;
+        check::optional(&self.event.as_new(), |text| check::line("event", text))?;
         check::optional(&self.lang.as_new(), |text| check::language("lang", text))?;
         self.confidence.as_new().map_or(Ok(()), |c| {
             check::number("confidence", c, &0, &CONFIDENCE_MAX)
@@ -329,15 +335,14 @@ impl AlertPatch {
             check::optional(&self.title.as_new(), |title| rules::real_title(title))?;
         }
 
-        let body = if self.body.is_keep() {
-            view.body.as_ref()
-        } else {
-            self.body.as_new()
+        let text = AlertText {
+            title: self.title.as_new().unwrap_or(&view.title),
+            event: patched_text(&self.event, view.event.as_deref()),
+            body: patched_text(&self.body, view.body.as_deref()),
+            instruction: patched_text(&self.instruction, view.instruction.as_deref()),
+            ..AlertText::default()
         };
-        let translated = Translation::source_of(
-            self.title.as_new().unwrap_or(&view.title),
-            body.map(String::as_str),
-        );
+        let translated = text.fingerprint();
 
         let mut ops = Ops::default();
         ops.patched("title", self.title, Value::Text);
@@ -358,6 +363,7 @@ impl AlertPatch {
         };
         ops.patched("class", class, enum_value);
 
+        ops.patched("event", self.event, Value::Text);
         ops.patched("body", self.body, Value::Text);
         ops.patched("instruction", self.instruction, Value::Text);
         ops.patched("lang", self.lang, Value::Text);
@@ -431,4 +437,12 @@ fn texts_of<T: ToString>(patch: &SetPatch<T>) -> SetPatch<String> {
 
 fn enum_value(value: impl ToString) -> Value {
     Value::Text(value.to_string())
+}
+
+fn patched_text<'a>(patch: &'a Patched<String>, current: Option<&'a str>) -> Option<&'a str> {
+    match patch {
+        Patched::Keep => current,
+        Patched::Clear => None,
+        Patched::To(text) => Some(text),
+    }
 }

@@ -276,6 +276,12 @@ pub(super) fn split_batches(ops: Vec<Op>, count_max: usize) -> Vec<Vec<Op>> {
     batches
 }
 
+/// Splits operations, in order, into edits that leave room for the source state and the wall-clock time.
+#[must_use]
+pub fn split_edits(ops: Vec<Op>) -> Vec<Vec<Op>> {
+    split_batches(ops, OPS_MAX)
+}
+
 pub(super) fn time_value(at: WallMs) -> Value {
     Value::Int(i64::try_from(at.0).unwrap_or(i64::MAX))
 }

@@ -1,6 +1,7 @@
 //! Structured elements of an alert's sets. Changes store them as JSON text, in the same form that drafts and views use.
 
 use std::borrow::Cow;
+use std::collections::BTreeMap;
 
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde::de::{DeserializeOwned, Error as _};
@@ -8,6 +9,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 use sha2::{Digest as _, Sha256};
 
 use crate::change::{Op, Value};
+use crate::schema::alert_text::AlertText;
 use crate::schema::check::{self, CheckResult, DraftError};
 use crate::schema::string_schemas::{Id, Line, Note, Sha256Hex, Text, Url};
 use crate::schema::{BODY_BYTES_MAX, NOTE_BYTES_MAX, PATTERN_BYTES_MAX};
@@ -175,6 +177,10 @@ pub struct Indicator {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(with = "WallMs")]
     pub last_seen: Option<WallMs>,
+    /// Time at which its source last modified the indicator. An import ignores older versions.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "WallMs")]
+    pub modified: Option<WallMs>,
     /// Single-line description, such as the role of the value in an attack.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Line")]
@@ -220,6 +226,7 @@ impl Element for Indicator {
         "to_ids",
         "first_seen",
         "last_seen",
+        "modified",
         "comment",
     ];
 
@@ -334,6 +341,12 @@ pub struct SourceState {
     /// Modification time reported by the source, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub modified_at: Option<WallMs>,
+    /// Name of the polled source that delivered this version. Absent for a file or a request.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub source: Option<String>,
+    /// Opaque fingerprint of the document in which that source delivered it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub document: Option<String>,
 }
 
 impl SourceState {
@@ -352,9 +365,12 @@ impl SourceState {
 }
 
 impl Element for SourceState {
-    const FIELDS: &'static [&'static str] = &["hash", "number", "modified_at"];
+    const FIELDS: &'static [&'static str] =
+        &["hash", "number", "modified_at", "source", "document"];
 
     fn check(&self) -> CheckResult {
+        check::optional(&self.source, |text| check::line("source", text))?;
+        check::optional(&self.document, |text| check::id("document", text))?;
         check::hexadecimal("hash", &self.hash, 16)
     }
 }
@@ -372,34 +388,43 @@ pub struct Translation {
     /// Translated title.
     #[schemars(with = "Line")]
     pub title: String,
+    /// Translated name of the hazard.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Line")]
+    pub event: Option<String>,
     /// Translated body.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Text<BODY_BYTES_MAX>")]
     pub body: Option<String>,
-    /// Fingerprint of the title and body that were translated. If it is omitted, the node uses the current ones.
+    /// Translated instruction.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Text<BODY_BYTES_MAX>")]
+    pub instruction: Option<String>,
+    /// Translated descriptions of areas, by their original description.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    #[schemars(with = "BTreeMap<String, Line>")]
+    pub areas: BTreeMap<String, String>,
+    /// Fingerprint of the text that was translated. If it is omitted, the node uses the current text.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(regex(pattern = "^[0-9a-f]{16}$"))]
     pub source: Option<String>,
-    /// Whether the title or body has changed since it was translated. Ignored in requests.
+    /// Whether the title, event, body or instruction has changed since it was translated. Ignored in requests.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub outdated: bool,
 }
 
 impl Translation {
-    /// Returns the fingerprint of an alert's text, for [`Translation::source`].
+    /// Returns the text of this translation into `lang`.
     #[must_use]
-    pub fn source_of(title: &str, body: Option<&str>) -> String {
-        // A view adds the prefix to the title of an exercise.
-        let title = title
-            .strip_prefix(crate::exercise::TITLE_PREFIX)
-            .unwrap_or(title);
-        hex::encode(
-            &Sha256::new()
-                .chain_update(title)
-                .chain_update("\n")
-                .chain_update(body.unwrap_or_default())
-                .finalize()[..8],
-        )
+    pub fn text<'a>(&'a self, lang: &'a str) -> AlertText<'a> {
+        AlertText {
+            lang: Some(lang),
+            title: &self.title,
+            event: self.event.as_deref(),
+            body: self.body.as_deref(),
+            instruction: self.instruction.as_deref(),
+            is_outdated: self.outdated,
+        }
     }
 
     /// Returns the translation as it is stored, bound to the text with the fingerprint `source` unless it names another.
@@ -413,10 +438,26 @@ impl Translation {
 }
 
 impl Element for Translation {
-    const FIELDS: &'static [&'static str] = &["title", "body", "source", "outdated"];
+    const FIELDS: &'static [&'static str] = &[
+        "title",
+        "event",
+        "body",
+        "instruction",
+        "areas",
+        "source",
+        "outdated",
+    ];
 
     fn check(&self) -> CheckResult {
         check::line("title", &self.title)?;
+        check::optional(&self.event, |text| check::line("event", text))?;
+        check::optional(&self.instruction, |text| {
+            check::text("instruction", text, BODY_BYTES_MAX)
+        })?;
+        for description in self.areas.values() {
+            check::line("areas", description)?;
+        }
+
         check::optional(&self.source, |text| check::hexadecimal("source", text, 16))?;
         check::optional(&self.body, |text| check::text("body", text, BODY_BYTES_MAX))
     }
@@ -475,7 +516,7 @@ mod tests {
         assert_fields::<Indicator>(
             r#"{"iid":"a","type":"b","value":"c","pattern":"d","valid_from":"2026-01-01T00:00:00Z",
                 "valid_until":"2026-01-01T00:00:00Z","to_ids":true,"first_seen":"2026-01-01T00:00:00Z",
-                "last_seen":"2026-01-01T00:00:00Z","comment":"e"}"#,
+                "last_seen":"2026-01-01T00:00:00Z","modified":"2026-01-01T00:00:00Z","comment":"e"}"#,
         );
         assert_fields::<Attachment>(r#"{"sha256":"a","size":1,"mime":"b","name":"c"}"#);
         assert_fields::<TimelineEntry>(r#"{"at":"2026-01-01T00:00:00Z","author":"a","text":"b"}"#);

@@ -2,6 +2,8 @@
 //!
 //! Coordinates stay decimal text, so that all nodes derive identical views and an export repeats the source's digits.
 
+use std::collections::BTreeMap;
+
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -10,8 +12,10 @@ use crate::schema::alert_elements::{Element, Keyed};
 use crate::schema::check::{self, CheckResult, DraftError};
 use crate::schema::string_schemas::Line;
 
-/// Maximum size of one polygon or circle in bytes. A polygon of this size has about 1,500 points.
-pub const SHAPE_BYTES_MAX: usize = 24 * 1024;
+/// Maximum size of one polygon or circle in bytes. A polygon of this size has about 3,000 points.
+pub const SHAPE_BYTES_MAX: usize = 48 * 1024;
+/// Maximum number of polygons of one area.
+pub const POLYGONS_MAX: usize = 1000;
 /// Maximum radius of a circle in kilometres: half the circumference of the Earth.
 const RADIUS_KM_MAX: f64 = 20_040.0;
 
@@ -26,9 +30,13 @@ pub struct Area {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = ELEMENTS_MAX), inner(regex(pattern = "^[A-Z]{2}-[A-Z0-9]{1,3}$")))]
     pub codes: Vec<String>,
+    /// Codes in other schemes, by the name of the scheme, such as `{"EMMA_ID": ["PL803"]}`.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    #[schemars(with = "BTreeMap<Line, Vec<Line>>")]
+    pub geocodes: BTreeMap<String, Vec<String>>,
     /// Polygons, each as four or more `latitude,longitude` points separated by spaces. The last point repeats the first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[schemars(length(max = ELEMENTS_MAX), inner(length(max = SHAPE_BYTES_MAX)))]
+    #[schemars(length(max = POLYGONS_MAX), inner(length(max = SHAPE_BYTES_MAX)))]
     pub polygons: Vec<String>,
     /// Circles, each as `latitude,longitude radius`, with the radius in kilometres.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -37,12 +45,21 @@ pub struct Area {
 }
 
 impl Element for Area {
-    const FIELDS: &'static [&'static str] = &["description", "codes", "polygons", "circles"];
+    const FIELDS: &'static [&'static str] =
+        &["description", "codes", "geocodes", "polygons", "circles"];
 
     fn check(&self) -> CheckResult {
         check::line("description", &self.description)?;
         check::each("codes", &self.codes, |code| check_code(code))?;
-        check::each("polygons", &self.polygons, |polygon| check_polygon(polygon))?;
+        for (scheme, codes) in &self.geocodes {
+            for text in codes.iter().chain([scheme]) {
+                check::line("geocodes", text)?;
+            }
+        }
+
+        check::each_up_to("polygons", &self.polygons, POLYGONS_MAX, |polygon| {
+            check_polygon(polygon)
+        })?;
         check::each("circles", &self.circles, |circle| check_circle(circle))
     }
 }
@@ -114,7 +131,9 @@ fn require(is_valid: bool, text: &str, expected: &str, remedy: &str) -> CheckRes
     ))
 }
 
-fn point(text: &str) -> Option<(f64, f64)> {
+/// Parses `latitude,longitude`. Returns `None` if either is malformed or out of range.
+#[must_use]
+pub fn point(text: &str) -> Option<(f64, f64)> {
     let (latitude, longitude) = text.split_once(',')?;
     let latitude = decimal(latitude)?;
     let longitude = decimal(longitude)?;
@@ -177,7 +196,7 @@ mod tests {
     fn draft_without_areas_does_not_hash_the_field() {
         let text = write_element(&draft(&json!([])).unwrap());
         assert!(
-            !text.contains("areas") && !text.contains("update_only"),
+            !text.contains("areas") && !text.contains("source_status"),
             "{text}"
         );
     }

@@ -298,6 +298,20 @@ string_enum! {
         Isolate = "isolate",
         /// Monitor for related activity.
         Monitor = "monitor",
+        /// Take shelter.
+        Shelter = "shelter",
+        /// Relocate as instructed.
+        Evacuate = "evacuate",
+        /// Make preparations.
+        Prepare = "prepare",
+        /// Carry out a planned activity.
+        Execute = "execute",
+        /// Avoid the hazard.
+        Avoid = "avoid",
+        /// Evaluate the information.
+        Assess = "assess",
+        /// No action is recommended.
+        NoAction = "none",
     }
 }
 

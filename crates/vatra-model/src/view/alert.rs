@@ -17,6 +17,7 @@ use crate::part::{PartName, PartRef, part_id};
 use crate::schema::alert_elements::{
     Attachment, Indicator, Reference, SourceState, TimelineEntry, Translation,
 };
+use crate::schema::alert_text::AlertText;
 use crate::schema::area::Area;
 use crate::schema::enums::{
     Action, Agreement, AlertKind, AlertStatus, Assessment, Assistance, Certainty, Handling, Sector,
@@ -67,6 +68,9 @@ pub struct AlertView {
     pub class: Class,
     /// Single-line headline.
     pub title: String,
+    /// Name of the hazard, such as `Flash flood` (CAP 1.2, section 3.2.2).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub event: Option<String>,
     /// Description in Markdown.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub body: Option<String>,
@@ -197,6 +201,24 @@ impl AlertView {
         version_tag(&self.version)
     }
 
+    /// Returns the text in the original language.
+    #[must_use]
+    pub fn text(&self) -> AlertText<'_> {
+        AlertText {
+            lang: self.lang.as_deref(),
+            title: &self.title,
+            event: self.event.as_deref(),
+            body: self.body.as_deref(),
+            instruction: self.instruction.as_deref(),
+            is_outdated: false,
+        }
+    }
+
+    /// Returns the translations, including outdated ones.
+    pub fn translated_texts(&self) -> impl Iterator<Item = AlertText<'_>> {
+        self.translations.iter().map(|(lang, text)| text.text(lang))
+    }
+
     /// Returns the fingerprint of the instruction, or an empty string if there is none.
     #[must_use]
     pub fn instruction_tag(&self) -> String {
@@ -250,6 +272,25 @@ impl AlertView {
         self.source_states
             .iter()
             .max_by_key(|state| (state.modified_at, state.number, &state.hash))
+    }
+
+    /// Returns the time at which the source modified the newest imported version, if it gave one.
+    #[must_use]
+    pub fn source_modified(&self) -> Option<WallMs> {
+        self.newest_source_state()?.modified_at
+    }
+
+    /// Returns the name of the polled source to which the alert belongs, or `None` if none has delivered it.
+    #[must_use]
+    pub fn source(&self) -> Option<&str> {
+        let polled = self
+            .source_states
+            .iter()
+            .filter(|state| state.source.is_some());
+        polled
+            .max_by_key(|state| (state.number, &state.hash))?
+            .source
+            .as_deref()
     }
 
     /// Returns the parts that are not retired, in the order in which their indicators follow those of the core.

@@ -72,6 +72,8 @@ node_files! {
 
     /// The search index. The directory moves with the store.
     INDEX_DIR = "store.index", Excluded;
+    /// What each source listed when this node last polled it.
+    INVENTORIES_DIR = "inventories", Excluded;
     /// The start counter that detects an outdated store. It must outlive a restore.
     FENCE_FILE = "fence", Excluded;
     /// The erasures and the charter to apply to a restored store. `vatra-store` keeps this file next to the fence.

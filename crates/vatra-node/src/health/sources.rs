@@ -1,6 +1,6 @@
 //! Diagnostic rules for sources. The messages name no item, because every token can read them.
 
-use vatra_api_types::{IssueSeverity, SourceStatus};
+use vatra_api_types::{IssueSeverity, NoticeKind, SourceStatus};
 
 use super::{FindingExt, Findings, finding};
 
@@ -52,7 +52,10 @@ pub(super) fn check(sources: &[SourceStatus], findings: &mut Findings) {
             (None, None) => {}
         }
 
-        if let Some(oldest) = problems.first() {
+        if let Some(oldest) = problems
+            .iter()
+            .find(|problem| problem.kind >= NoticeKind::Kept)
+        {
             let message = format!("source {name} has items that were rejected or need a decision");
             let remedy = "see the items and the reasons with `vatra source list`";
             findings.add(

@@ -17,16 +17,14 @@ use serde_json::Value;
 use tokio::sync::{Mutex, OwnedMutexGuard};
 use vatra_api_types::{Problem, Role, Submission, SubmissionState, WaitingDrafts};
 use vatra_formats::origin::federation_id;
-use vatra_model::draft::AlertDraft;
 use vatra_model::schema::enums::Tlp;
-use vatra_model::view::AlertView;
-use vatra_stream::Filter;
 
 use self::storage::{Entry, InboxStorage};
-use self::submissions::Items;
+pub(super) use self::submissions::Proposal;
+use super::Imports;
 use crate::caller::Caller;
 use crate::context::Context;
-use crate::read::{Catalog, filter_problem};
+use crate::read::Catalog;
 use crate::records::Records;
 
 /// The submissions that wait for review on this node.
@@ -37,6 +35,7 @@ pub struct Inbox {
     context: Arc<Context>,
     catalog: Arc<Catalog>,
     records: Arc<Records>,
+    imports: Arc<Imports>,
     storage: Arc<InboxStorage>,
     /// Held during a submission, release or rejection, so that a submission is not replaced while it is being released.
     turn: Arc<Mutex<()>>,
@@ -47,12 +46,14 @@ impl Inbox {
         context: Arc<Context>,
         catalog: Arc<Catalog>,
         records: Arc<Records>,
+        imports: Arc<Imports>,
     ) -> Inbox {
         let storage = Arc::new(InboxStorage::new(context.config().store.inbox_path()));
         Inbox {
             context,
             catalog,
             records,
+            imports,
             storage,
             turn: Arc::default(),
         }
@@ -124,107 +125,38 @@ impl Inbox {
         found.first().map(|entry| entry.submission.tlp)
     }
 
-    /// Stores the drafts of the source `source`. Fails, and stores nothing, if a draft has no external ID.
+    /// Stores the `proposals` of a source, and removes its other waiting submissions for the `outdated` items, which are
+    /// fingerprints.
     ///
-    /// A draft replaces the waiting one with the same external ID, unless it is older or would lose its indicators. It
-    /// is ignored if it equals the source's last version, also for a week after that was released or rejected. A
-    /// release keeps the draft's class, and its audience unless the reviewer gives another.
-    pub(super) async fn submit_drafts(
+    /// A proposal replaces the waiting one with the same external ID, unless it is older or would lose its indicators. It
+    /// is ignored if it equals the source's last one, also for a week after that was decided.
+    pub(super) async fn propose(
         &self,
         source: &str,
-        drafts: Vec<AlertDraft>,
-    ) -> Result<(), Problem> {
-        let mut items = Items::new();
-        for draft in drafts {
-            let Some(id) = draft.external_id.clone() else {
-                return Err(Problem::field("external_id", "external_id is missing"));
-            };
-            items.insert(id, Some(draft));
-        }
-
-        let turn = self.turn.clone().lock_owned().await;
-        self.submit_items(turn, source, items, BTreeSet::new())
-            .await
-    }
-
-    /// Removes the waiting drafts of `source` that have these external IDs. For each that has an active alert, stores
-    /// its cancellation.
-    pub(super) async fn submit_withdrawals(
-        &self,
-        source: &str,
-        external_ids: Vec<String>,
-    ) -> Result<(), Problem> {
-        let turn = self.turn.clone().lock_owned().await;
-
-        let alerts = self
-            .own_alerts(external_ids.iter().map(String::as_str).collect())
-            .await?;
-        let active = alerts
-            .into_iter()
-            .filter(|alert| !alert.status.is_terminal());
-        let published = active.filter_map(|alert| alert.external_id).collect();
-
-        let items = external_ids.into_iter().map(|id| (id, None)).collect();
-        self.submit_items(turn, source, items, published).await
-    }
-
-    /// Removes the waiting submissions of `source` that have these external IDs.
-    pub(super) async fn discard_drafts(
-        &self,
-        source: &str,
-        external_ids: Vec<String>,
-    ) -> Result<(), Problem> {
-        let items = external_ids.into_iter().map(|id| (id, None)).collect();
-        let turn = self.turn.clone().lock_owned().await;
-        self.submit_items(turn, source, items, BTreeSet::new())
-            .await
-    }
-
-    async fn submit_items(
-        &self,
-        turn: OwnedMutexGuard<()>,
-        source: &str,
-        items: Items,
-        published: BTreeSet<String>,
+        proposals: Vec<Proposal>,
+        outdated: BTreeSet<u64>,
     ) -> Result<(), Problem> {
         let source = source.to_owned();
+        let turn = self.turn.clone().lock_owned().await;
         self.write(turn, move |storage| {
-            submissions::submit_from_source(storage, &source, items, &published)
+            submissions::submit_from_source(storage, &source, proposals, &outdated)
         })
         .await
     }
 
-    /// Returns this member's alerts that have one of the external `ids`, whatever their label.
-    async fn own_alerts(&self, ids: BTreeSet<&str>) -> Result<Vec<AlertView>, Problem> {
-        // Query by the longest common prefix of the sorted IDs, then keep only exact matches.
-        let first = ids.first().copied().unwrap_or_default();
-        let last = ids.last().copied().unwrap_or_default();
-        let common = first
-            .chars()
-            .zip(last.chars())
-            .take_while(|(one, other)| one == other);
-        let pattern: String = common
-            .map(|(character, _)| character)
-            .chain(['*'])
-            .collect();
+    /// Returns the items of `source` whose latest submission has been decided, or none if the inbox is unreadable.
+    pub(super) async fn decided_items(&self, source: &str) -> Vec<String> {
+        let source = source.to_owned();
+        let entries = self
+            .with_storage(move |storage| storage.entries(|it| it.from_source && it.by == source))
+            .await;
 
-        let conditions = [
-            ("external_id", pattern.as_str()),
-            ("owner", self.context.member.as_str()),
-        ];
-        let filter = Filter::parse(conditions).map_err(filter_problem)?;
-        let reader = self.catalog.fully_cleared_reader();
-        let mut alerts = reader
-            .read_unaudited(move |records| records.all_alerts(&filter))
-            .await?;
-
-        alerts.retain(|alert| {
-            alert
-                .external_id
-                .as_deref()
-                .is_some_and(|id| ids.contains(id))
-        });
-        Ok(alerts)
+        let mut states = BTreeMap::new();
+        for Entry { submission, .. } in entries.unwrap_or_default() {
+            states.insert(submission.external_id, submission.state);
+        }
+        states.retain(|_, state| *state != SubmissionState::Pending);
+        states.into_keys().flatten().collect()
     }
 
     /// Returns the ID by which the importer recognises this federation's own exports.

@@ -1,32 +1,35 @@
-//! Application of the items that a poll has downloaded: publication or review, withdrawals, and reports of problems.
+//! The connection between a poll and the pipeline, and the rules for items that a source no longer lists (ADR 0106).
 //!
 //! A problem with one item is reported and does not stop the source. A problem with the node, such as a full disk, fails
-//! the poll, so that the cursor does not pass the item.
+//! the poll, so that the item is offered again.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
-use vatra_api_types::{IfMatch, Problem, ServiceError, ServiceErrorKind, SourceConfig, SourceKind};
-use vatra_formats::import::cap::{candidate_filter, is_alert_of};
-use vatra_formats::{ImportProblem, Imported, ImportedItem, ProblemCause, reconciliation};
-use vatra_model::change::{Create, record_id};
-use vatra_model::draft::AlertDraft;
-use vatra_model::schema::enums::{AlertKind, Sector, Severity, Tlp};
+use vatra_api_types::{
+    ImportItem, ImportReport, ItemContent, NoticeKind, Problem, ServiceError, SourceConfig,
+    SourceKind,
+};
+use vatra_formats::identity::{self, fingerprint};
+use vatra_formats::import::cap::Lineage;
+use vatra_model::schema::enums::Tlp;
 use vatra_model::view::AlertView;
-use vatra_model::{MemberCode, WallMs};
-use vatra_site::{CURSOR_BYTES_MAX, StreamPosition};
-use vatra_sources::{Consumer, Cursor, Document, PollError};
-use vatra_stream::Filter;
+use vatra_site::StreamPosition;
+use vatra_sources::{Absence, Consumer, Cursor, Document, Inventory, PollError};
 
-use super::Sources;
-use super::report::Report;
-use crate::audit::AuditEvent;
+use super::inbox::Proposal;
+use super::pipeline::{Import, Mode, Provenance};
+use super::plan::{ABSENT, Doubt};
+use super::source_report::Report;
+use super::{Sources, add_left_out, admit};
 use crate::caller::Caller;
 use crate::delivery::source_name;
-use crate::records::{CloseAction, NewAlert, OnExisting, adds_readers};
+use crate::read::ImportScope;
 use crate::runtime::clock::wall;
 
-/// Number of drafts that are committed together. Each group waits in the queue for imports, behind other alerts.
-const GROUP_DRAFTS: usize = 50;
+/// Maximum number of alerts that one poll cancels as absent without a review.
+const ABSENT_ALERTS_MAX: usize = 10;
+/// Number of values that a list can lose without a review, even if they are more than half of it.
+const ABSENT_VALUES_MAX: usize = 10;
 
 /// The state of one poll.
 pub(super) struct Intake<'a> {
@@ -35,79 +38,119 @@ pub(super) struct Intake<'a> {
     pub(super) key: &'a str,
     pub(super) generation: u64,
     pub(super) config: &'a SourceConfig,
-    pub(super) caller: Caller,
+    pub(super) caller: &'a Caller,
     pub(super) report: Report,
-}
-
-/// The items of one document, sorted by what must be done with them.
-#[derive(Default)]
-struct SortedItems {
-    drafts: Vec<AlertDraft>,
-    withdrawals: Vec<Withdrawal>,
-    /// The external IDs of the items whose label now exceeds what the source may import.
-    restricted: Vec<String>,
-    /// The external IDs of all items.
-    listed: BTreeSet<String>,
-}
-
-/// An item that its publisher has withdrawn.
-struct Withdrawal {
-    external_id: String,
-    at: Option<WallMs>,
-    reason: Option<String>,
 }
 
 impl Consumer for Intake<'_> {
     async fn apply(&mut self, document: Document) -> Result<(), PollError> {
-        self.report.counts.skipped += document.returned as u64;
-        let SortedItems {
-            mut drafts,
-            withdrawals,
-            restricted,
-            listed,
-        } = self.sort(&document.name, document.items);
+        let provenance = self.provenance(document.mark);
+        let mut import = self.begin(provenance.clone());
+        add_left_out(&mut import.report, &document.left_out);
 
-        if self.config.review && self.config.kind == SourceKind::Kev {
-            self.remove_reviewed(&mut drafts, document.new_since)
-                .await?;
-        }
-        self.import(drafts).await?;
-
-        // A withdrawal may refer to an alert of the same document, so it comes last.
-        self.withdraw(withdrawals).await?;
-        self.report_restricted(restricted).await?;
-
-        if let Some(catalogue) = document.catalogue
-            && !listed.is_empty()
-        {
-            let active = self.active_alerts(catalogue.prefix).await?;
-            for id in reconciliation::delisted(&catalogue, &listed, active) {
-                self.report.add_problem(
-                    &id,
-                    "is no longer in the catalogue, but its alert is still active",
-                    wall(),
-                );
+        let mut items = Vec::new();
+        let mut outdated = BTreeSet::new();
+        for imported in document.items {
+            self.report.clear_problem(&imported.external_id);
+            if let Some(item) = admit(imported, self.config.tlp, &mut import.report) {
+                // An unpublished edit does not take back the published version that waits for review.
+                if !matches!(item.content, ItemContent::Restricted(label) if label <= Tlp::Green) {
+                    outdated.insert(fingerprint(&item.external_id));
+                }
+                items.push(item);
             }
         }
 
-        Ok(())
+        if !self.config.review {
+            self.hold_back_removals(&mut items, &mut import).await?;
+        }
+        let result = import.run(items).await;
+        self.record(&document.name, &import.report);
+        result.map_err(store_error)?;
+
+        self.update_inbox(import, &provenance, outdated).await
+    }
+
+    async fn reconcile(&mut self, absence: Absence) -> Result<(), PollError> {
+        let Absence {
+            mut absent,
+            listed,
+            is_rolling,
+        } = absence;
+        let scope = if is_rolling {
+            ImportScope::Warnings
+        } else {
+            ImportScope::All
+        };
+        let reader = self.sources.catalog.fully_cleared_reader();
+        let holders = reader
+            .holders(absent.clone(), scope)
+            .await
+            .map_err(store_error)?;
+
+        let mut alerts = holders.of(absent.iter().copied());
+        alerts.retain(|alert| {
+            let ids =
+                BTreeSet::from_iter(identity::listed_ids(alert).iter().map(|id| fingerprint(id)));
+            let is_absent = !ids.is_disjoint(&absent) && ids.is_disjoint(&listed);
+            is_absent && !alert.status.is_terminal() && alert.source() == Some(self.name())
+        });
+        if is_rolling {
+            // Leaving such a feed means nothing, but no message will ever end these warnings.
+            alerts.retain(|alert| alert.expires.is_none() && Lineage::of_alert(alert).is_some());
+            absent.clear();
+        }
+
+        let provenance = self.provenance(None);
+        let mut import = self.begin(provenance.clone());
+        if is_rolling || alerts.len() > ABSENT_ALERTS_MAX.min(listed.len()) {
+            for alert in alerts {
+                import.add_doubt(
+                    "listing",
+                    Doubt {
+                        alert,
+                        reason: ABSENT,
+                    },
+                );
+            }
+        } else {
+            let items = alerts
+                .iter()
+                .map(|alert| withdrawal(alert, ABSENT))
+                .collect();
+            import.run(items).await.map_err(store_error)?;
+        }
+
+        self.record("listing", &import.report);
+        self.update_inbox(import, &provenance, absent).await
     }
 
     fn skip(&mut self, name: &str, reason: &str) {
-        self.reject(name, reason);
+        self.report.counts.rejected += 1;
+        self.report
+            .add_problem(NoticeKind::Rejected, name, reason, wall());
     }
 
-    async fn checkpoint(&mut self, cursor: &Cursor) {
+    async fn checkpoint(&mut self, cursor: &Cursor, inventory: &Inventory) {
+        if self.config.kind != SourceKind::Taxii {
+            self.sources
+                .save_inventory(self.name(), cursor, inventory)
+                .await;
+        }
         self.save(cursor).await;
     }
 }
 
-impl Intake<'_> {
+impl<'a> Intake<'a> {
+    pub(super) fn name(&self) -> &'a str {
+        source_name(self.key).unwrap_or(self.key)
+    }
+
     /// Records the cursor and the report in the site's state.
     pub(super) async fn save(&self, cursor: &Cursor) {
         let place = StreamPosition {
             cursor: String::new(),
-            portable: Some(cursor.encode(CURSOR_BYTES_MAX)),
+            portable: Some(serde_json::json!(cursor).to_string()),
             at: wall(),
         };
         self.sources
@@ -117,445 +160,148 @@ impl Intake<'_> {
             .await;
     }
 
-    /// Sorts the items of the document `name`, and reports those that cannot be imported.
-    fn sort(&mut self, name: &str, items: Vec<Imported>) -> SortedItems {
-        let mut sorted = SortedItems::default();
+    fn provenance(&self, document: Option<String>) -> Provenance {
+        Provenance {
+            source: Some(self.name().to_owned()),
+            document,
+            takes_over: self.config.take_over,
+        }
+    }
 
-        for Imported {
-            location,
-            external_id,
-            source_modified,
-            result,
-            ..
-        } in items
+    fn begin(&self, provenance: Provenance) -> Import<'a> {
+        let mode = if self.config.review {
+            Mode::Review
+        } else {
+            Mode::Publish
+        };
+        self.sources.imports.begin(self.caller, provenance, mode)
+    }
+
+    /// Makes the removals from a list wait for review if it has lost most of its values. Its additions apply at once.
+    async fn hold_back_removals(
+        &mut self,
+        items: &mut [ImportItem],
+        import: &mut Import<'_>,
+    ) -> Result<(), PollError> {
+        let mut ids = BTreeSet::new();
+        let mut after = 0;
+        for item in items
+            .iter()
+            .filter(|item| item.external_id.starts_with("list:"))
         {
-            sorted.listed.insert(external_id.clone());
-
-            match result {
-                Ok(ImportedItem::Alert(draft)) if !self.caller.is_cleared_for(draft.tlp) => {
-                    self.reject(
-                        &external_id,
-                        &format!(
-                            "is labelled {}, which exceeds the source's --tlp",
-                            draft.tlp
-                        ),
-                    );
-                    sorted.restricted.push(external_id);
-                }
-                Ok(ImportedItem::Alert(mut draft)) => {
-                    draft.source_modified = source_modified.or(draft.source_modified);
-                    sorted.drafts.push(*draft);
-                }
-                Ok(ImportedItem::Withdrawn { reason }) => {
-                    sorted.withdrawals.push(Withdrawal {
-                        external_id,
-                        at: source_modified,
-                        reason,
-                    });
-                }
-                Err(problem) if problem.cause == ProblemCause::Unpublished => {
-                    self.report.counts.skipped += 1
-                }
-                Err(problem) if external_id.is_empty() => {
-                    self.reject(&format!("{name}, {location}"), &self.describe(&problem));
-                }
-                Err(problem) => {
-                    self.reject(&external_id, &self.describe(&problem));
-                    if reconciliation::is_restricted(&problem) {
-                        sorted.restricted.push(external_id);
-                    }
-                }
+            if let ItemContent::Alert(draft) = &item.content {
+                ids.insert(fingerprint(&item.external_id));
+                after += draft.indicators.len();
             }
         }
 
-        sorted
-    }
+        let reader = self.sources.catalog.fully_cleared_reader();
+        let holders = reader
+            .holders(ids.clone(), ImportScope::All)
+            .await
+            .map_err(store_error)?;
+        let active = holders
+            .of(ids)
+            .into_iter()
+            .filter(|alert| !alert.status.is_terminal());
+        let before: usize = active.map(|alert| alert.indicators.len()).sum();
+        if after * 2 >= before || (after > 0 && before - after <= ABSENT_VALUES_MAX) {
+            return Ok(());
+        }
 
-    /// Publishes the drafts, or submits them for review, except those whose items have ended.
-    async fn import(&mut self, mut drafts: Vec<AlertDraft>) -> Result<(), PollError> {
-        let ended = self.ended_items(&drafts).await?;
-        let count_before = drafts.len();
-        drafts.retain(|draft| !ended.contains(id_of(draft)));
-        self.report.counts.skipped += (count_before - drafts.len()) as u64;
-
-        let mut drafts = drafts.into_iter().peekable();
-        while drafts.peek().is_some() {
-            let group = Vec::from_iter(drafts.by_ref().take(GROUP_DRAFTS));
-            if self.config.review {
-                self.submit(group).await?;
-            } else {
-                self.publish(group).await?;
+        let problem = format!(
+            "has shrunk from {before} to {after} values; decide about the removals in the inbox"
+        );
+        for item in items {
+            import.for_review.push(item.clone());
+            import.report.counts.submitted += 1;
+            self.report
+                .add_problem(NoticeKind::Undecided, &item.external_id, &problem, wall());
+            if let ItemContent::Alert(draft) = &mut item.content {
+                draft.source_partial = true;
             }
         }
 
         Ok(())
     }
 
-    /// Handles the items that their publisher has restricted since they were imported.
-    async fn report_restricted(&mut self, external_ids: Vec<String>) -> Result<(), PollError> {
-        // A waiting draft of a restricted item still has the earlier label.
-        if self.config.review && !external_ids.is_empty() {
-            self.sources
-                .inbox
-                .discard_drafts(self.name(), external_ids.clone())
-                .await
-                .map_err(inbox_error)?;
-        }
-
-        for alert in self.active_alerts_of(external_ids).await? {
-            let id = alert.external_id.as_deref().unwrap_or_default();
-            let reason = reconciliation::still_active(&alert);
-            self.report.add_problem(
-                id,
-                &format!("has been restricted by its source, but {reason}"),
-                wall(),
-            );
-        }
-
-        Ok(())
-    }
-
-    fn reject(&mut self, item: &str, reason: &str) {
-        self.report.counts.rejected += 1;
-        self.report.add_problem(item, reason, wall());
-    }
-
-    /// The report is not encrypted, so it must not quote the values of an item that may be restricted.
-    fn describe(&self, problem: &ImportProblem) -> String {
-        match &problem.remedy {
-            _ if problem.cause == ProblemCause::Invalid && self.config.tlp > Tlp::Green => {
-                format!("{} is invalid", problem.field)
-                    .trim_start()
-                    .to_owned()
-            }
-            Some(remedy) => format!("{problem}; {remedy}"),
-            None => problem.to_string(),
-        }
-    }
-
-    /// Counts an item that the node has refused. Fails if the cause is the node and not the item.
-    fn count_refusal(&mut self, id: &str, error: &ServiceError) -> Result<(), PollError> {
-        match error.kind {
-            ServiceErrorKind::Gone => self.report.counts.skipped += 1,
-            // The alert has been ended in Vatra.
-            ServiceErrorKind::Conflict if error.field.is_none() => self.report.counts.skipped += 1,
-            ServiceErrorKind::Invalid => {
-                let field = error.field.clone().unwrap_or_default();
-                let detail = error.detail.clone();
-                let problem = ImportProblem {
-                    field,
-                    detail,
-                    cause: ProblemCause::Invalid,
-                    remedy: None,
-                };
-                self.reject(id, &self.describe(&problem));
-            }
-            ServiceErrorKind::Conflict
-            | ServiceErrorKind::NotCleared
-            | ServiceErrorKind::NotFound => {
-                self.reject(id, &error.detail);
-            }
-            _ => {
-                return Err(PollError::temporary(format!(
-                    "the node cannot store the alerts: {error}"
-                )));
-            }
-        }
-
-        Ok(())
-    }
-
-    async fn publish(&mut self, drafts: Vec<AlertDraft>) -> Result<(), PollError> {
-        let mut ids = Vec::new();
-        let mut alerts = Vec::new();
-        for mut draft in drafts {
-            if let Err(error) = draft.normalize() {
-                self.count_refusal(id_of(&draft), &error.into())?;
-                continue;
-            }
-
-            ids.push(id_of(&draft).to_owned());
-            alerts.push(NewAlert {
-                draft,
-                nonce: None,
-                on_existing: OnExisting::Update,
+    /// Submits what needs a decision, and removes the other waiting submissions of the `outdated` items.
+    async fn update_inbox(
+        &mut self,
+        import: Import<'_>,
+        provenance: &Provenance,
+        mut outdated: BTreeSet<u64>,
+    ) -> Result<(), PollError> {
+        let mut proposals = Vec::from_iter(
+            import
+                .for_review
+                .into_iter()
+                .map(|item| Proposal::new(item, provenance.clone())),
+        );
+        for Doubt { alert, reason } in import.doubts {
+            self.report.counts.submitted += 1;
+            proposals.push(Proposal {
+                tlp: alert.tlp,
+                ..Proposal::new(withdrawal(&alert, reason), provenance.clone())
             });
         }
 
-        let results = self
-            .sources
-            .records
-            .create_alerts(&self.caller, alerts)
-            .await;
-        for (id, result) in ids.iter().zip(results) {
-            let counts = &mut self.report.counts;
-            match &result {
-                Ok(written) if written.created => counts.new += 1,
-                Ok(written) if written.changed => counts.updated += 1,
-                Ok(_) => counts.unchanged += 1,
-                Err(error) => self.count_refusal(id, error)?,
-            }
-
-            match result.map(|written| written.kept) {
-                Ok(kept) if kept.is_empty() => self.report.clear_problem(id),
-                Ok(kept) => self.report.add_problem(
-                    id,
-                    &format!("kept the local value of {}", kept.join(", ")),
-                    wall(),
-                ),
-                Err(_) => {}
+        for proposal in &proposals {
+            if matches!(proposal.item.content, ItemContent::Alert(_)) {
+                outdated.remove(&fingerprint(&proposal.item.external_id));
             }
         }
-
-        Ok(())
-    }
-
-    /// Removes the entries of the KEV catalogue that have been offered for review before, and have no changed alert.
-    async fn remove_reviewed(
-        &self,
-        drafts: &mut Vec<AlertDraft>,
-        new_since: Option<WallMs>,
-    ) -> Result<(), PollError> {
-        let released = self.active_alerts("kev:").await?.into_iter();
-        let released =
-            BTreeMap::from_iter(released.map(|alert| (alert.external_id, alert.source_states)));
-        drafts.retain(|draft| match released.get(&draft.external_id) {
-            Some(states) => {
-                let hash = draft.source_state().hash;
-                states.iter().all(|state| state.hash != hash)
-            }
-            None => draft.effective >= new_since && !self.was_imported(id_of(draft)),
-        });
-        Ok(())
-    }
-
-    /// Returns the external IDs of the `drafts` that would bring back an item that has ended or was erased.
-    ///
-    /// A tombstone applies to one audience, and replacing a source reads it again. Without this check, a wider `--to`
-    /// would disclose erased items to new readers.
-    async fn ended_items(&self, drafts: &[AlertDraft]) -> Result<BTreeSet<String>, PollError> {
-        let mut names = self.config.audience.clone();
-        let audience = self
-            .sources
-            .records
-            .resolve_audience(&self.caller, &mut names)
-            .map_err(PollError::temporary)?;
-
-        let mut candidates = vec![audience.clone()];
-        for earlier in self.sources.context.origins().keys.own_audiences() {
-            if earlier.exercise().is_none() && adds_readers(&earlier, audience.as_ref()) {
-                candidates.push(Some(earlier));
-            }
-        }
-
-        let member = self.sources.context.member;
-        let catalog = self.sources.catalog.clone();
-        let ids = Vec::from_iter(drafts.iter().map(|draft| id_of(draft).to_owned()));
-        let reader = catalog.fully_cleared_reader();
-        let ended = reader.read_unaudited(move |records| {
-            let mut ended = BTreeSet::new();
-
-            for id in &ids {
-                let Some(mut create) = create_of(member, id) else {
-                    continue;
-                };
-
-                for candidate in &candidates {
-                    create.audience.clone_from(candidate);
-                    let record = record_id(member, &create);
-                    let has_ended = match catalog.unchecked_summary(record) {
-                        // The draft is an update, so it creates nothing.
-                        Some(_) if *candidate == audience => break,
-                        Some(summary) => summary.status.is_terminal(),
-                        None => records.has_tombstone(record, member)?,
-                    };
-
-                    if has_ended {
-                        ended.insert(id.clone());
-                    }
-                }
-            }
-
-            Ok(ended)
-        });
-
-        ended.await.map_err(PollError::temporary)
-    }
-
-    fn name(&self) -> &str {
-        source_name(self.key).unwrap_or(self.key)
-    }
-
-    async fn submit(&mut self, drafts: Vec<AlertDraft>) -> Result<(), PollError> {
-        let count = drafts.len() as u64;
         self.sources
             .inbox
-            .submit_drafts(self.name(), drafts)
+            .propose(self.name(), proposals, outdated)
             .await
-            .map_err(inbox_error)?;
-        self.report.counts.submitted += count;
-        Ok(())
+            .map_err(inbox_error)
     }
 
-    /// Cancels the alerts of withdrawn items, or submits their cancellation for review.
-    async fn withdraw(&mut self, withdrawals: Vec<Withdrawal>) -> Result<(), PollError> {
-        let mut ids = Vec::from_iter(
-            withdrawals
-                .iter()
-                .map(|withdrawal| withdrawal.external_id.clone()),
-        );
-        let active = self.active_alerts_of(ids.clone()).await?;
+    /// Adds the outcome for the document `name` to the source's report.
+    fn record(&mut self, name: &str, outcome: &ImportReport) {
+        self.report.counts.add(outcome.counts);
+        self.report.add_left_out(&outcome.left_out);
 
-        if self.config.review && !ids.is_empty() {
-            self.report.counts.submitted += active.len() as u64;
-            ids.extend(active.into_iter().filter_map(|alert| alert.external_id));
-            return self
-                .sources
-                .inbox
-                .submit_withdrawals(self.name(), ids)
-                .await
-                .map_err(inbox_error);
-        }
-
-        for withdrawal in &withdrawals {
-            let applies = |alert: &&AlertView| {
-                is_alert_of(alert, &withdrawal.external_id)
-                    && reconciliation::is_withdrawn(alert, withdrawal.at)
+        for notice in &outcome.problems {
+            let item = match notice.external_id.as_str() {
+                "" => format!("{name}, {}", notice.location),
+                id => id.to_owned(),
             };
-            let alerts = Vec::from_iter(active.iter().filter(applies));
-            if alerts.is_empty() {
-                self.report.counts.unchanged += 1;
-            }
 
-            for alert in alerts {
-                self.cancel(alert, withdrawal).await?;
-            }
+            // The source's report is not encrypted, so it must not quote an item that may be restricted.
+            let is_withheld = notice.is_quoting && self.config.tlp > Tlp::Green;
+            let reason = match (notice.kind, &notice.remedy) {
+                (NoticeKind::Incomplete, _) if is_withheld => {
+                    "is incomplete; the end of its body says what is missing".to_owned()
+                }
+                _ if is_withheld => {
+                    "is invalid; `vatra alert import --dry-run` on its document says why".to_owned()
+                }
+                (_, Some(remedy)) => format!("{}; {remedy}", notice.problem),
+                (_, None) => notice.problem.clone(),
+            };
+            self.report.add_problem(notice.kind, &item, &reason, wall());
         }
-
-        Ok(())
     }
+}
 
-    async fn cancel(
-        &mut self,
-        alert: &AlertView,
-        withdrawal: &Withdrawal,
-    ) -> Result<(), PollError> {
-        let reason = Some(reconciliation::withdrawal_reason(
-            withdrawal.reason.as_deref(),
-        ));
-        let result = self
-            .sources
-            .records
-            .close_alert(
-                &self.caller,
-                alert.id,
-                CloseAction::Cancel,
-                reason,
-                IfMatch::default(),
-            )
-            .await;
-        if let Err(error) = result {
-            return self.count_refusal(&withdrawal.external_id, &error);
-        }
-
-        self.report.counts.withdrawn += 1;
-        let event = AuditEvent::done(
-            self.caller.actor(),
-            "cancelAlert",
-            vec![alert.id.to_string()],
-        );
-        self.sources.context.audit().record(event);
-        Ok(())
+/// Returns the item that withdraws the current version of `alert`.
+fn withdrawal(alert: &AlertView, reason: &str) -> ImportItem {
+    ImportItem {
+        location: "listing".to_owned(),
+        external_id: identity::item_of(alert).unwrap_or_default().to_owned(),
+        content: ItemContent::Withdrawn {
+            at: alert.source_modified(),
+            reason: Some(reason.to_owned()),
+        },
     }
+}
 
-    /// Returns whether this member has an alert for the item, for any audience. Reads no record.
-    fn was_imported(&self, external_id: &str) -> bool {
-        let member = self.sources.context.member;
-        let Some(mut create) = create_of(member, external_id) else {
-            return false;
-        };
-
-        let audiences = self.sources.context.origins().keys.own_audiences();
-        for audience in audiences.into_iter().map(Some).chain([None]) {
-            create.audience = audience;
-            if self
-                .sources
-                .catalog
-                .unchecked_summary(record_id(member, &create))
-                .is_some()
-            {
-                return true;
-            }
-        }
-
-        false
-    }
-
-    /// Returns this member's active alerts for the items with these external `ids`, including readdressed copies.
-    async fn active_alerts_of(&self, mut ids: Vec<String>) -> Result<Vec<AlertView>, PollError> {
-        // Most such items have never been imported, and the search is expensive. The ID of a CAP message need not be
-        // that of its alert.
-        ids.retain(|id| self.config.kind == SourceKind::Cap || self.was_imported(id));
-        let filters = BTreeSet::from_iter(ids.iter().map(|id| candidate_filter(id)));
-        let (Some(first), Some(last)) = (filters.first(), filters.last()) else {
-            return Ok(Vec::new());
-        };
-
-        let prefix = String::from_iter(
-            first
-                .chars()
-                .zip(last.chars())
-                .map_while(|(a, b)| (a == b).then_some(a))
-                .take(64),
-        );
-        let mut alerts = self.active_alerts(prefix.trim_end_matches('*')).await?;
-        alerts.retain(|alert| ids.iter().any(|id| is_alert_of(alert, id)));
-        Ok(alerts)
-    }
-
-    /// Returns this member's active alerts whose external ID starts with `prefix`, whatever their label.
-    async fn active_alerts(&self, prefix: &str) -> Result<Vec<AlertView>, PollError> {
-        let member = self.sources.context.member;
-        let conditions = [
-            format!("external_id={prefix}*"),
-            format!("owner={member}"),
-            "status=active".to_owned(),
-        ];
-        let filter = Filter::default()
-            .with(&conditions)
-            .map_err(PollError::temporary)?;
-
-        let reader = self.sources.catalog.fully_cleared_reader();
-        reader
-            .read_unaudited(move |records| records.all_alerts(&filter))
-            .await
-            .map_err(PollError::temporary)
-    }
+fn store_error(error: ServiceError) -> PollError {
+    PollError::temporary(format!("the node cannot store the alerts: {error}"))
 }
 
 fn inbox_error(problem: Problem) -> PollError {
     PollError::temporary(format!("failed to submit for review: {}", problem.detail))
-}
-
-fn id_of(draft: &AlertDraft) -> &str {
-    draft.external_id.as_deref().unwrap_or_default()
-}
-
-/// Returns a create from which the ID of an item's alert follows, once its audience is set.
-fn create_of(member: MemberCode, external_id: &str) -> Option<Create> {
-    // Only the owner, the writers, the external ID and the audience determine the ID of a record.
-    let draft = AlertDraft {
-        external_id: Some(external_id.to_owned()),
-        ..AlertDraft::new(
-            AlertKind::Threat,
-            "-".to_owned(),
-            Severity::Unknown,
-            vec![Sector::Energy],
-            Tlp::Clear,
-        )
-    };
-    draft
-        .into_creates(member, [0; 16])
-        .ok()
-        .map(|creates| creates.alert)
 }

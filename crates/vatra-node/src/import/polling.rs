@@ -4,16 +4,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::sleep;
-use vatra_api_types::{PollCounts, SourceConfig};
+use vatra_api_types::{ImportCounts, SourceConfig, SourceKind};
 use vatra_formats::origin::federation_id;
-use vatra_sources::{Cursor, PollError, Source};
+use vatra_sources::{Cursor, Inventory, PollError, Source};
 
 use super::Sources;
 use super::intake::Intake;
-use super::report::{RETRY_AFTER_MAX, Report};
+use super::source_report::{RETRY_AFTER_MAX, Report};
 use crate::audit::AuditEvent;
 use crate::caller::Caller;
 use crate::delivery::source_name;
+use crate::read::ImportScope;
 use crate::runtime::clock::wall;
 
 impl Sources {
@@ -35,9 +36,12 @@ impl Sources {
             let Some(source) = self.connectors.in_generation(&key, generation) else {
                 return;
             };
-            let mut cursor = Cursor::decode(source.place.portable.as_deref().unwrap_or_default());
+            let saved = source.place.portable.as_deref().unwrap_or_default();
+            let mut cursor: Cursor = serde_json::from_str(saved).unwrap_or_default();
             let mut report = Report::of(&source);
-            report.counts = PollCounts::default();
+            report.counts = ImportCounts::default();
+            report.left_out.clear();
+            report.remove_decided(&self.inbox.decided_items(name).await);
 
             let caller = Caller::of_source(name, config.tlp);
             let mut intake = Intake {
@@ -45,7 +49,7 @@ impl Sources {
                 key: &key,
                 generation,
                 config: &config,
-                caller,
+                caller: &caller,
                 report,
             };
             let result = self.poll_once(&mut cursor, &mut intake).await;
@@ -66,19 +70,40 @@ impl Sources {
         // If a member of the audience has left the federation, the source must fail instead of rejecting every item.
         let mut audience = intake.config.audience.clone();
         self.records
-            .resolve_audience(&intake.caller, &mut audience)
+            .resolve_audience(intake.caller, &mut audience)
             .map_err(PollError::temporary)?;
 
+        let name = intake.name().to_owned();
         let config = intake.config.clone();
         let federation =
             federation_id(&hex::encode(self.context.trust().charter().founding_hash()));
         let source =
-            tokio::task::spawn_blocking(move || Source::new(config, Some(federation))).await;
+            tokio::task::spawn_blocking(move || Source::new(&name, config, Some(federation))).await;
         let mut source = source
             .map_err(PollError::temporary)?
             .map_err(PollError::temporary)?;
 
-        source.poll(cursor, intake, wall()).await
+        let saved = match intake.config.kind {
+            // A collection reports its changes, and has no listing.
+            SourceKind::Taxii => Inventory::default(),
+            kind => {
+                let scope = if kind == SourceKind::Cap {
+                    ImportScope::Warnings
+                } else {
+                    ImportScope::All
+                };
+                self.load_inventory(intake.name(), &source, scope, cursor)
+                    .await?
+            }
+        };
+
+        let mut inventory = saved.clone();
+        let result = source.poll(cursor, &mut inventory, intake, wall()).await;
+        if inventory != saved {
+            self.save_inventory(intake.name(), cursor, &inventory).await;
+        }
+
+        result
     }
 
     /// Logs a change between failure and success, and audits a poll that has written anything.

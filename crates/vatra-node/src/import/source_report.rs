@@ -1,21 +1,26 @@
 //! The outcome of a source's polls and the time of its next one, stored with its cursor in the site's state.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use vatra_api_types::{Failure, PollCounts, SourceProblem};
+use vatra_api_types::{Failure, ImportCounts, NoticeKind, SourceProblem};
 use vatra_model::WallMs;
 use vatra_site::Subscription;
 use vatra_sources::PollError;
 
 /// Maximum number of problems with single items.
 const PROBLEMS_MAX: usize = 10;
+/// Maximum number of types of objects that are counted separately.
+const LEFT_OUT_TYPES_MAX: usize = 8;
+/// Maximum length of such a type, in bytes.
+const TYPE_BYTES_MAX: usize = 40;
 /// Time for which such a problem is reported, in milliseconds.
 const PROBLEM_RETENTION_MS: u64 = 7 * 24 * 3_600_000;
 /// Maximum length of the name of an item, in bytes.
 const ITEM_BYTES_MAX: usize = 120;
 /// Maximum length of a reason, in bytes.
-const REASON_BYTES_MAX: usize = 320;
+const REASON_BYTES_MAX: usize = 280;
 /// Delay after the first failure, unless the polling interval is shorter. It doubles with each further failure.
 const BACKOFF_MIN: Duration = Duration::from_secs(30);
 /// Maximum delay after a failure, unless the polling interval is longer.
@@ -33,7 +38,8 @@ pub(super) struct Report {
     failures: u32,
     pub(super) last_success: Option<WallMs>,
     pub(super) next_poll: Option<WallMs>,
-    pub(super) counts: PollCounts,
+    pub(super) counts: ImportCounts,
+    pub(super) left_out: BTreeMap<String, usize>,
     pub(super) problems: Vec<SourceProblem>,
 }
 
@@ -59,14 +65,46 @@ impl Report {
         serde_json::json!(self).to_string()
     }
 
-    /// Records a problem with `item`, in place of an earlier one.
-    pub(super) fn add_problem(&mut self, item: &str, reason: &str, at: WallMs) {
-        self.clear_problem(item);
+    /// Records a problem with `item`, in place of an earlier one of its kind. If the list is full, the oldest of the least
+    /// important problems is removed.
+    pub(super) fn add_problem(&mut self, kind: NoticeKind, item: &str, reason: &str, at: WallMs) {
         let item = excerpt(item, ITEM_BYTES_MAX);
         let reason = excerpt(reason, REASON_BYTES_MAX);
-        self.problems.push(SourceProblem { item, reason, at });
         self.problems
-            .drain(..self.problems.len().saturating_sub(PROBLEMS_MAX));
+            .retain(|problem| problem.item != item || problem.kind != kind);
+        self.problems.push(SourceProblem {
+            kind,
+            item,
+            reason,
+            at,
+        });
+
+        if self.problems.len() > PROBLEMS_MAX
+            && let Some(least) =
+                (0..self.problems.len()).min_by_key(|index| self.problems[*index].kind)
+        {
+            self.problems.remove(least);
+        }
+    }
+
+    pub(super) fn add_left_out(&mut self, counts: &BTreeMap<String, usize>) {
+        for (kind, count) in counts {
+            let mut kind = excerpt(kind, TYPE_BYTES_MAX);
+            if self.left_out.len() >= LEFT_OUT_TYPES_MAX && !self.left_out.contains_key(&kind) {
+                "other".clone_into(&mut kind);
+            }
+            *self.left_out.entry(kind).or_default() += count;
+        }
+    }
+
+    /// Removes the requests for a decision about `items`.
+    pub(super) fn remove_decided(&mut self, items: &[String]) {
+        self.problems.retain(|problem| {
+            problem.kind != NoticeKind::Undecided
+                || items
+                    .iter()
+                    .all(|item| excerpt(item, ITEM_BYTES_MAX) != problem.item)
+        });
     }
 
     pub(super) fn clear_problem(&mut self, item: &str) {
@@ -154,7 +192,13 @@ mod tests {
         let mut report = Report::default();
         let text = "\"\\\nї".repeat(1_000);
         for number in 0..100 {
-            report.add_problem(&format!("{number}{text}"), &text, WallMs(0));
+            report.add_left_out(&BTreeMap::from([(format!("{number}{text}"), 1_000_000)]));
+            report.add_problem(
+                NoticeKind::Incomplete,
+                &format!("{number}{text}"),
+                &text,
+                WallMs(0),
+            );
         }
 
         report.finish(

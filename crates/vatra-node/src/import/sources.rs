@@ -10,8 +10,8 @@ use vatra_api_types::{
 use vatra_site::{Deliverer, StreamPosition, Subscription};
 use vatra_sources::Source;
 
-use super::Inbox;
-use super::report::Report;
+use super::source_report::Report;
+use super::{Imports, Inbox};
 use crate::audit::AuditEvent;
 use crate::caller::Caller;
 use crate::context::Context;
@@ -31,6 +31,7 @@ pub struct Sources {
     pub(super) records: Arc<Records>,
     pub(super) connectors: Arc<Connectors>,
     pub(super) inbox: Arc<Inbox>,
+    pub(super) imports: Arc<Imports>,
 }
 
 impl Sources {
@@ -40,6 +41,7 @@ impl Sources {
         records: Arc<Records>,
         connectors: Arc<Connectors>,
         inbox: Arc<Inbox>,
+        imports: Arc<Imports>,
     ) -> Sources {
         Sources {
             context,
@@ -47,6 +49,7 @@ impl Sources {
             records,
             connectors,
             inbox,
+            imports,
         }
     }
 
@@ -83,7 +86,8 @@ impl Sources {
         self.records
             .resolve_audience(caller, &mut config.audience)?;
         let checked = config.clone();
-        tokio::task::spawn_blocking(move || Source::new(checked, None))
+        let checked_name = name.clone();
+        tokio::task::spawn_blocking(move || Source::new(&checked_name, checked, None))
             .await
             .map_err(|_| shutdown_error())??;
 
@@ -217,6 +221,9 @@ impl Sources {
         };
 
         let source = self.connectors.update(&key, remove).await?;
+
+        // Only a node that has polled the source has this file.
+        let _ = tokio::fs::remove_file(self.inventory_path(&name)).await;
         self.describe(&key, &source)
     }
 
@@ -289,6 +296,7 @@ impl Sources {
             last_success: report.last_success,
             next_poll: report.next_poll,
             last_poll: report.counts,
+            left_out: report.left_out,
             problems: report.problems,
         })
     }
@@ -310,8 +318,15 @@ impl Sources {
         if let Some(members) = &config.audience {
             subjects.push(format!("to={}", members.join(",")));
         }
-        if config.review {
-            subjects.push("review".to_owned());
+        let options = [
+            (config.review, "review"),
+            (config.include_community, "include-community"),
+            (config.take_over, "take-over"),
+        ];
+        for (is_set, option) in options {
+            if is_set {
+                subjects.push(option.to_owned());
+            }
         }
         for marking in &config.accepted_markings {
             subjects.push(format!("accept={marking}"));

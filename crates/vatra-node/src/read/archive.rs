@@ -4,12 +4,10 @@
 //! exported as a placeholder without content.
 
 mod export;
-mod misp_uuids;
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use vatra_api_types::{Problem, ServiceError};
+use vatra_api_types::Problem;
 use vatra_formats::export::{Publisher, RECORD_PREFIX_BYTES, Uuid};
 use vatra_formats::origin::federation_id;
 use vatra_model::schema::enums::Tlp;
@@ -19,15 +17,13 @@ use vatra_projection::listing::{ListRow, Listing, Revision};
 use vatra_stream::Filter;
 
 pub use self::export::{Export, ExportedRecord};
-pub use self::misp_uuids::EventUuids;
-pub(super) use self::misp_uuids::ImportedEvents;
 use super::reader::RecordReader;
 use super::visibility::{Realm, Scope};
 use crate::runtime::clock::wall;
 
 /// One caller's records in one realm, ordered by the time of their last change on this node. Cheap to clone.
 ///
-/// [`Archive::select`], [`Archive::event_uuids`] and exports block, and must not run on an async worker thread.
+/// [`Archive::select`] and exports block, and must not run on an async worker thread.
 #[derive(Clone)]
 pub struct Archive {
     reader: RecordReader,
@@ -104,31 +100,20 @@ impl RecordReader {
     }
 
     /// Returns the record above the caller's clearance to which an exported object belongs, so that the refusal can be
-    /// audited. `is_misp_event` also considers the UUIDs that imported events keep. Blocks on the disk.
-    ///
-    /// # Errors
-    /// Fails if the store cannot be read.
-    pub fn unchecked_owner_of(
-        &self,
-        uuid: Uuid,
-        is_misp_event: bool,
-    ) -> Result<Option<RecordId>, ServiceError> {
+    /// audited. Scans all records.
+    #[must_use]
+    pub fn unchecked_owner_of(&self, uuid: Uuid) -> Option<RecordId> {
         let everything = self.catalog.fully_cleared_reader();
-        let mut import = None;
-        if is_misp_event {
-            import = misp_uuids::assign(&everything)?.holder(uuid);
-        }
-
         let records = everything.records();
         let listing = records.lock_listing();
+
         let is_hidden_owner = |row: &&ListRow| {
             row.summary.record_kind != RecordKind::Part
                 && records.scope.has_shown_row(row)
                 && !self.caller.is_cleared_for(row.summary.tlp)
-                && (is_derived_from(&uuid, row.record) || import == Some(row.record))
+                && is_derived_from(&uuid, row.record)
         };
-
-        Ok(listing.all().find(is_hidden_owner).map(|row| row.record))
+        listing.all().find(is_hidden_owner).map(|row| row.record)
     }
 }
 
@@ -177,7 +162,11 @@ impl Archive {
     /// Returns a number that changes whenever a selection or an export may have changed.
     #[must_use]
     pub fn generation(&self) -> u64 {
-        generation(&self.reader)
+        let records = self.reader.records();
+
+        // A correction of the clock starts a new generation.
+        drop(records.current_listing());
+        records.listing_changes.load(Ordering::Acquire)
     }
 
     /// Lists the records that the caller sees, or may previously have seen, in order of last change.
@@ -244,22 +233,6 @@ impl Archive {
             _ => row.added == entry.added,
         }
     }
-
-    /// Returns the UUIDs of the events in the caller's MISP feed.
-    ///
-    /// # Errors
-    /// Fails if the store cannot be read.
-    pub fn event_uuids(&self) -> Result<Arc<EventUuids>, ServiceError> {
-        misp_uuids::assign(&self.reader)
-    }
-}
-
-fn generation(reader: &RecordReader) -> u64 {
-    let records = reader.records();
-
-    // A correction of the clock starts a new generation.
-    drop(records.current_listing());
-    records.listing_changes.load(Ordering::Acquire)
 }
 
 fn is_derived_from(uuid: &Uuid, record: RecordId) -> bool {

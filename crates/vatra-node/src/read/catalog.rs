@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 
-use parking_lot::Mutex;
 use vatra_api_types::{Role, ServiceError};
 use vatra_core::StreamPoint;
 use vatra_model::schema::enums::Tlp;
@@ -13,9 +12,9 @@ use vatra_model::{Audience, LogId, Position, RecordId, WallMs};
 use vatra_store::PAGE_ROWS_MAX;
 use vatra_stream::{Hub, HubConfig, HubStats, Origin};
 
-use super::archive::ImportedEvents;
 use super::blocklist_index::BlocklistIndex;
 use super::event_provider::NodeEvents;
+use super::imported_alerts::ImportIndex;
 use super::reader::RecordReader;
 use crate::audit::{Disclosure, Reads, is_restricted};
 use crate::caller::Caller;
@@ -29,7 +28,7 @@ pub(crate) struct Catalog {
     pub(super) driver: Arc<DriverHandle>,
     pub(super) hub: Hub,
     pub(crate) blocklists: BlocklistIndex,
-    pub(super) imported_events: Mutex<ImportedEvents>,
+    pub(super) imports: ImportIndex,
 }
 
 impl Catalog {
@@ -51,7 +50,7 @@ impl Catalog {
             context,
             driver,
             hub,
-            imported_events: Mutex::default(),
+            imports: ImportIndex::default(),
         }
     }
 

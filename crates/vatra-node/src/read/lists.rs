@@ -3,11 +3,10 @@
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use vatra_model::view::{AlertView, Summary};
+use vatra_model::view::Summary;
 use vatra_model::{Class, Position, RecordKind};
 use vatra_projection::listing::ListRow;
 use vatra_projection::views::ListItem;
-use vatra_stream::Filter;
 
 use super::grouping::SeenItems;
 use super::query::{ListQuery, Page, ViewJson};
@@ -57,26 +56,6 @@ impl VisibleRecords<'_> {
 
         page.is_index_behind = found.is_some_and(|found| found.is_index_behind);
         Ok(page)
-    }
-
-    /// Returns all alerts that match `filter`. The result has no size limit.
-    pub(crate) fn all_alerts(&self, filter: &Filter) -> anyhow::Result<Vec<AlertView>> {
-        let mut query = ListQuery::first_page(filter.clone());
-        let mut alerts = Vec::new();
-
-        loop {
-            let page = self.list(RecordKind::Alert, &query)?;
-            for item in &page.items {
-                if let Ok(alert) = serde_json::from_slice(&item.view.json) {
-                    alerts.push(alert);
-                }
-            }
-
-            if page.next.is_none() {
-                return Ok(alerts);
-            }
-            query.before = page.next;
-        }
     }
 }
 

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use vatra_api_types::limits::PAGE_ITEMS_MAX;
 use vatra_api_types::{IndicatorCursor, Problem, Since};
 use vatra_model::schema::enums::Tlp;
 use vatra_model::view::Summary;
@@ -68,22 +67,6 @@ pub struct ListQuery {
 }
 
 impl ListQuery {
-    /// Creates the query for the first and largest page of the records that match `filter`, without a total.
-    pub(super) fn first_page(filter: Filter) -> ListQuery {
-        ListQuery {
-            filter,
-            id: None,
-            indicator: None,
-            since: None,
-            before: None,
-            limit: PAGE_ITEMS_MAX,
-            is_grouped: false,
-            is_by_urgency: false,
-            bytes_max: usize::MAX,
-            wants_total: false,
-        }
-    }
-
     /// Returns whether a record matches the query, judging only by its ID and summary.
     pub(super) fn matches_summary(&self, record: RecordId, summary: &Summary) -> bool {
         self.id.is_none_or(|id| id.matches(record)) && self.filter.matches_summary(summary)

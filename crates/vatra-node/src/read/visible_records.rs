@@ -12,7 +12,7 @@ use vatra_model::erasure::ChangeRef;
 use vatra_model::file::StoredFile;
 use vatra_model::schema::enums::Tlp;
 use vatra_model::view::{AlertView, View};
-use vatra_model::{KeyId, LogId, MemberCode, Position, RecordId, RecordKind, Seq, WallMs};
+use vatra_model::{KeyId, LogId, Position, RecordId, RecordKind, Seq, WallMs};
 use vatra_projection::listing::{ListRow, Listing};
 use vatra_projection::views::{DecodedEntry, ListItem, RecordEntry, Views};
 use vatra_store::{ReadError, Snapshot};
@@ -296,14 +296,6 @@ impl<'a> VisibleRecords<'a> {
             Some(View::Part(part)) => Ok(Some(part.content.unwrap_or_default())),
             _ => Ok(None),
         }
-    }
-
-    /// Returns whether `owner` has left a tombstone for a record that has been erased or pruned.
-    pub(crate) fn has_tombstone(&self, id: RecordId, owner: MemberCode) -> anyhow::Result<bool> {
-        Ok(!self
-            .views
-            .tombstones(&*self.snapshot()?, id, owner)?
-            .is_empty())
     }
 
     pub(super) fn snapshot(&self) -> Result<Rc<Snapshot>, ReadError> {

@@ -3,20 +3,23 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use vatra_api_types::{ExerciseStatus, IfMatch, ServiceError, ServiceErrorKind, WriteResult};
-use vatra_core::local::LocalOp;
+use vatra_core::local::{LocalOp, UpsertOptions};
 use vatra_model::change::{Create, IdSeed, Initiator, record_id};
 use vatra_model::draft::{AlertCreates, AlertDraft};
 use vatra_model::schema::enums::Tlp;
 use vatra_model::{Audience, MemberCode, RecordId, RecordKind};
 
-use super::cap_chains::Chains;
 use super::labels::LabelAudit;
 use super::{Records, check_clearance, nonce};
 use crate::audit::{AuditClass, AuditEvent};
 use crate::caller::Caller;
 use crate::context::Queue;
 use crate::errors::shutdown_error;
+use crate::runtime::clock::wall;
 use crate::runtime::mailbox::{Producer, Urgency};
+
+/// How far the date of an imported version may be ahead of the node's clock. It allows for any wrong time zone.
+const SOURCE_DATE_AHEAD_MAX_MS: u64 = 24 * 3_600_000;
 
 /// Request to create an alert.
 #[derive(Clone, Debug)]
@@ -38,6 +41,13 @@ pub enum OnExisting {
     Keep,
     /// Applies the changes made at the alert's source, preserving local edits.
     Update,
+    /// Like `Update`, with the options of the import pipeline.
+    Import {
+        /// The fields to update, if not all. The alert must exist then.
+        only: Option<&'static [&'static str]>,
+        /// Whether the alert may belong to another source.
+        takes_over: bool,
+    },
     /// Like `Keep`, but also creates an imported alert that has ended and has been pruned.
     Republish,
 }
@@ -50,7 +60,6 @@ pub(super) struct CallCache {
     labels: BTreeMap<RecordId, Tlp>,
     /// The audiences that this member has written to.
     audiences: Option<BTreeSet<Audience>>,
-    chains: Chains,
 }
 
 impl Records {
@@ -143,18 +152,11 @@ impl Records {
         self.join_exercise(caller, &mut alert.draft, &mut cache.exercises)
             .await?;
         self.resolve_audience(caller, &mut alert.draft.audience)?;
-        self.continue_cap_chain(caller, &mut alert.draft, &mut cache.chains)
-            .await?;
+        check_source_date(&alert.draft)?;
 
         let member = self.context.member;
         let tlp = alert.draft.tlp;
-        let is_update_only = alert.draft.update_only;
         let op = create_op(member, alert)?;
-
-        if is_update_only && self.catalog.unchecked_summary(op.record(member)).is_none() {
-            let detail = "this member has no alert with this external id, and the request may only update one";
-            return Err(ServiceError::new(ServiceErrorKind::Gone, detail).with_field("update_only"));
-        }
 
         let mut label_audit = None;
         if let LocalOp::Upsert { .. } = op {
@@ -239,7 +241,7 @@ impl Records {
                 continue;
             }
 
-            if adds_readers(audience, create.audience.as_ref()) || tlp < summary.tlp {
+            if audience.is_widened_by(create.audience.as_ref()) || tlp < summary.tlp {
                 self.context.audit().record(AuditEvent::label_change(
                     caller,
                     record,
@@ -255,9 +257,23 @@ impl Records {
     }
 }
 
-/// Returns whether the audience `new` has a member that `old` does not. `None` is the whole federation.
-pub(crate) fn adds_readers(old: &Audience, new: Option<&Audience>) -> bool {
-    new.is_none_or(|new| new.members().iter().any(|member| !old.contains(*member)))
+/// Rejects a version from the future, which would make the alert ignore all genuine updates until then.
+fn check_source_date(draft: &AlertDraft) -> Result<(), ServiceError> {
+    let dates = draft
+        .indicators
+        .iter()
+        .map(|indicator| indicator.modified)
+        .chain([draft.source_modified]);
+    match dates.flatten().max() {
+        Some(date) if date > wall().plus(SOURCE_DATE_AHEAD_MAX_MS) => {
+            let detail =
+                format!("source_modified is {date}, which is more than a day in the future");
+            Err(ServiceError::new(ServiceErrorKind::Invalid, detail)
+                .with_field("source_modified")
+                .with_remedy("correct the date at the source, or the clock of this node"))
+        }
+        _ => Ok(()),
+    }
 }
 
 fn widening_error(
@@ -291,7 +307,15 @@ fn widening_error(
 fn create_op(member: MemberCode, mut alert: NewAlert) -> Result<LocalOp, ServiceError> {
     alert.draft.bind_translations();
     let class = alert.draft.class();
-    let is_partial = alert.draft.source_partial;
+    let mut options = UpsertOptions {
+        is_partial: alert.draft.source_partial,
+        ..UpsertOptions::default()
+    };
+    if let OnExisting::Import { only, takes_over } = alert.on_existing {
+        options.only = only;
+        options.takes_over = takes_over;
+    }
+
     let AlertCreates {
         alert: create,
         parts,
@@ -311,11 +335,11 @@ fn create_op(member: MemberCode, mut alert: NewAlert) -> Result<LocalOp, Service
             parts,
             class,
         },
-        OnExisting::Update => LocalOp::Upsert {
+        OnExisting::Update | OnExisting::Import { .. } => LocalOp::Upsert {
             create,
             parts,
             class,
-            is_partial,
+            options,
         },
     })
 }

@@ -65,14 +65,7 @@ impl Projector {
                 known.elements.extend(received.elements);
                 known
             }
-            None => Residue {
-                first: round
-                    .snapshot
-                    .id(record)?
-                    .filter(|_| is_present)
-                    .map_or(round.next, |id| id.created),
-                ..received
-            },
+            None => received,
         };
         let row = residue.row_for(entry);
         round.bytes += row.len();

@@ -2,13 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use vatra_formats::export::Uuid;
 use vatra_formats::export::inventory::{Element, ElementKind, Inventory, Part, Replay, Salt};
-use vatra_formats::export::{Uuid, misp};
 use vatra_model::change::Withdrawal;
 use vatra_model::part::{PartName, part_id};
 use vatra_model::schema::enums::Tlp;
-use vatra_model::view::{AlertView, ItemTag, SUMMARY_BYTES, Summary, View};
-use vatra_model::{Change, IdSeed, Position, RecordId, RecordKind, SectionId, WallMs};
+use vatra_model::view::{AlertView, SUMMARY_BYTES, Summary, View};
+use vatra_model::{Change, Position, RecordId, RecordKind, SectionId, WallMs};
 use vatra_store::{ReadError, Snapshot, StreamRow};
 use vatra_stream::EventType;
 
@@ -20,7 +20,7 @@ use crate::sealed::seal_document;
 /// Key prefix of the index rows that store residues. The record ID follows.
 const RESIDUE_PREFIX: &[u8] = b"residue/";
 /// First byte of a residue that is not encrypted.
-const RESIDUE_FORMAT: u8 = 3;
+const RESIDUE_FORMAT: u8 = 4;
 /// Maximum number of elements in a residue, which is five times what an alert can have at once. The most recently
 /// changed ones are kept.
 const RESIDUE_ELEMENTS_MAX: usize = 100_000;
@@ -53,8 +53,6 @@ pub struct RevisionRow {
 /// What a node keeps of an erased alert in order to withdraw it from consumers. It has none of the alert's content.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Residue {
-    /// The position of the alert's first create.
-    pub first: Position,
     /// The position of the last change that the residue covers.
     pub last: Position,
     /// The creation time of the exported objects.
@@ -63,8 +61,6 @@ pub struct Residue {
     pub next_revision: WallMs,
     /// The filterable fields that the record was created with, which include its least restrictive label.
     pub summary: Option<Summary>,
-    /// The UUID of the MISP event from which the alert was imported.
-    pub source: Option<Uuid>,
     /// The exported elements. Only their kinds and labels are stored.
     pub elements: BTreeMap<Uuid, Element>,
 }
@@ -85,20 +81,14 @@ impl Residue {
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut bytes = vec![RESIDUE_FORMAT];
         bytes.extend(
-            [
-                self.first.0,
-                self.last.0,
-                self.created.0,
-                self.next_revision.0,
-            ]
-            .map(u64::to_be_bytes)
-            .concat(),
+            [self.last.0, self.created.0, self.next_revision.0]
+                .map(u64::to_be_bytes)
+                .concat(),
         );
         bytes.extend(
             self.summary
                 .map_or([u8::MAX; SUMMARY_BYTES], |summary| summary.to_bytes()),
         );
-        bytes.extend(self.source.unwrap_or_default().into_bytes());
 
         let mut elements = Vec::from_iter(&self.elements);
         elements.sort_by_key(|(_, element)| (element.is_held, element.revision));
@@ -116,11 +106,10 @@ impl Residue {
     pub(crate) fn decode(bytes: &[u8]) -> Option<Residue> {
         let (numbers, rest) = bytes
             .strip_prefix(&[RESIDUE_FORMAT])?
-            .split_first_chunk::<32>()?;
-        let [first, last, created, next_revision] =
+            .split_first_chunk::<24>()?;
+        let [last, created, next_revision] =
             std::array::from_fn(|index| u64::from_be_bytes(numbers.as_chunks().0[index]));
-        let (summary, rest) = rest.split_first_chunk()?;
-        let (source, elements) = rest.split_first_chunk()?;
+        let (summary, elements) = rest.split_first_chunk()?;
         let element = |&[uuid @ .., kind, label]: &[u8; 18]| {
             let kind = *ElementKind::ALL.get(usize::from(kind))?;
             let label = *Tlp::ALL.get(usize::from(label))?;
@@ -136,12 +125,10 @@ impl Residue {
         };
 
         Some(Residue {
-            first: Position(first),
             last: Position(last),
             created: WallMs(created),
             next_revision: WallMs(next_revision),
             summary: Summary::from_bytes(summary),
-            source: Some(Uuid::from_bytes(*source)).filter(|uuid| !uuid.is_nil()),
             elements: elements
                 .as_chunks()
                 .0
@@ -342,37 +329,6 @@ impl Views {
         Ok(replay.finish(clearance))
     }
 
-    /// Returns the UUID of the MISP event from which `record` was imported, and the position at which it first arrived.
-    ///
-    /// # Errors
-    /// Fails if the store or the record's create cannot be read.
-    pub fn source_event(
-        &self,
-        snapshot: &Snapshot,
-        record: RecordId,
-    ) -> Result<Option<(Position, Uuid)>> {
-        if let Some(residue) = self.residue(snapshot, record)? {
-            return Ok(residue.source.map(|uuid| (residue.first, uuid)));
-        }
-        let Some(id) = snapshot.id(record)?.filter(|id| id.created > Position(0)) else {
-            return Ok(None);
-        };
-
-        let row = stream_row(snapshot, id.created)?;
-        let Change::Create(create) = self
-            .entry(snapshot, row.log, row.seq)?
-            .change(row.change_index)?
-        else {
-            return Ok(None);
-        };
-
-        let IdSeed::External(external_id) = &create.id_seed else {
-            return Ok(None);
-        };
-
-        Ok(misp::source_uuid(external_id).map(|uuid| (id.created, uuid)))
-    }
-
     /// Returns the residue of `record`, or `None` if it was never erased or the row is unreadable.
     ///
     /// # Errors
@@ -395,7 +351,6 @@ impl Views {
             return Ok(None);
         };
         residue.last = Position(retraction.position.0 - 1);
-        residue.first = residue.first.min(residue.last);
 
         let row = residue.encode();
         Ok(match retraction.key {
@@ -422,7 +377,6 @@ impl Views {
         };
 
         // Positions mean nothing on another node.
-        residue.first = Position(0);
         residue.last = Position(0);
 
         let mut elements = std::mem::take(&mut residue.elements)
@@ -489,9 +443,7 @@ impl Views {
         let mut residue = match earlier {
             Some(earlier) => earlier,
             None => Residue {
-                first: content.create.position,
                 created: content.created(view.as_ref()),
-                source: self.source_event(snapshot, alert)?.map(|(_, uuid)| uuid),
                 ..Residue::default()
             },
         };
@@ -516,7 +468,7 @@ impl Views {
             .map(|summary| Summary {
                 text_hash: 0,
                 ack_hash: 0,
-                item: residue.source.map(|_| ItemTag([1; 8])),
+                item: None,
                 ..summary
             });
 
@@ -545,12 +497,10 @@ mod tests {
         };
 
         let mut residue = Residue {
-            first: Position(1),
             last: Position(2),
             created: WallMs(3),
             next_revision: WallMs(4),
             summary: None,
-            source: Some(Uuid::from_u128(5)),
             elements: (0..=RESIDUE_ELEMENTS_MAX).map(element).collect(),
         };
         let decoded = Residue::decode(&residue.encode());

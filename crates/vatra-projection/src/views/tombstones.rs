@@ -6,6 +6,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use vatra_formats::identity::erasure_mark;
 use vatra_model::change::Tombstone;
 use vatra_model::schema::enums::AlertStatus;
 use vatra_model::view::{EndReason, View};
@@ -124,6 +125,36 @@ impl Views {
         }
 
         Ok(tombstones)
+    }
+
+    /// Returns whether `owner`, which must be this node's member, has erased an alert that held the imported `item`.
+    ///
+    /// # Errors
+    /// Fails if the store cannot be read.
+    pub fn is_item_erased(
+        &self,
+        snapshot: &Snapshot,
+        owner: MemberCode,
+        item: &str,
+    ) -> Result<bool> {
+        if !self.may_have_tombstones.load(Ordering::Acquire) {
+            return Ok(false);
+        }
+
+        let audiences = self
+            .origins
+            .keys
+            .own_audiences()
+            .into_iter()
+            .filter(|audience| audience.exercise().is_none());
+        for audience in audiences.map(Some).chain([None]) {
+            let mark = erasure_mark(owner, item, audience);
+            if !self.tombstones(snapshot, mark, owner)?.is_empty() {
+                return Ok(true);
+            }
+        }
+
+        Ok(false)
     }
 
     /// Returns the local time at which the latest tombstone that `owner` has written for `record` arrived.

@@ -99,13 +99,13 @@ pub(super) fn add_response(
     view.responses.insert(member, response);
 }
 
-/// Marks the translations that were made from an earlier title or body.
+/// Marks the translations that were made from an earlier text.
 fn mark_outdated_translations(view: &mut AlertView) {
     if view.translations.is_empty() {
         return;
     }
 
-    let current = Translation::source_of(&view.title, view.body.as_deref());
+    let current = view.text().fingerprint();
     for translation in view.translations.values_mut() {
         translation.outdated = translation
             .source
@@ -146,6 +146,7 @@ fn default_view(header: &ViewHeader<'_>) -> AlertView {
         cancel_disputed: header.core.merged_status.disputed,
         class: Class::Routine,
         title: String::new(),
+        event: None,
         body: None,
         instruction: None,
         lang: None,
@@ -200,6 +201,7 @@ fn read_register(view: &mut AlertView, merger: &mut Merger, group: &[Cell<'_>]) 
         }
         "serial" => view.serial = merger.newest(group, line, as_text),
         "title" => view.title = merger.newest(group, line, as_text).unwrap_or_default(),
+        "event" => view.event = merger.newest(group, line, as_text),
         "body" => view.body = merger.newest(group, long_text::<BODY_BYTES_MAX>, as_text),
         "instruction" => {
             view.instruction = merger.newest(group, long_text::<BODY_BYTES_MAX>, as_text)

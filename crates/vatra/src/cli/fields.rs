@@ -43,10 +43,13 @@ pub(crate) struct AlertFields {
     /// Recommended action in Markdown.
     #[arg(long, value_name = "TEXT")]
     instruction: Option<String>,
-    /// Language of the title and body as a BCP 47 tag, such as uk.
+    /// Name of the hazard, such as "Flash flood".
+    #[arg(long)]
+    event: Option<String>,
+    /// Language of the text as a BCP 47 tag, such as uk.
     #[arg(long, value_name = "LANG")]
     lang: Option<String>,
-    /// Translation: LANG=TITLE, or LANG={"title":..,"body":..}.
+    /// Translation: LANG=TITLE, or LANG={"title":..,"body":..,"instruction":..}.
     #[arg(long = "translation", value_name = "LANG=TITLE", value_parser = input::pair)]
     translations: Vec<(String, Value)>,
     /// Urgency of the required action, as defined by CAP.
@@ -130,6 +133,7 @@ impl AlertFields {
             ("title", json!(self.title)),
             ("body", json!(self.body)),
             ("instruction", json!(self.instruction)),
+            ("event", json!(self.event)),
             ("lang", json!(self.lang)),
             ("kind", json!(self.kind)),
             ("severity", json!(self.severity)),

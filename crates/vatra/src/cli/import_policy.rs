@@ -22,6 +22,12 @@ pub(crate) struct ImportPolicy {
     /// Also import MISP events that their source has not published. Without this option, they are skipped.
     #[arg(long)]
     pub(crate) include_unpublished: bool,
+    /// Also import what MISP distributes to "this community only". Use it only if all recipients belong to that community.
+    #[arg(long)]
+    pub(crate) include_community: bool,
+    /// Also change alerts that another source or a manual import has created.
+    #[arg(long)]
+    pub(crate) take_over: bool,
     /// Sectors for items that specify none (comma-separated).
     #[arg(long = "sector", value_name = "SECTOR", value_delimiter = ',',
           value_parser = enum_parser(Sector::ALL, Sector::as_str))]

@@ -9,7 +9,7 @@ use vatra_api_types::routes::{
     ListSubmissions, ReadSubmission, RejectSubmission, ReleaseSubmission,
 };
 use vatra_api_types::{
-    Drafts, RejectBody, ReleaseBody, Submission, SubmissionId, SubmissionTarget,
+    Drafts, RejectBody, ReleaseBody, Submission, SubmissionId, SubmissionState, SubmissionTarget,
 };
 use vatra_model::schema::enums::Tlp;
 
@@ -54,8 +54,11 @@ pub(crate) struct IdArgs {
 #[derive(Debug, Args)]
 pub(crate) struct Selection {
     /// Submission IDs, or unique prefixes of them. They are decided in order, up to the first failure.
-    #[arg(value_name = "ID", required = true)]
+    #[arg(value_name = "ID", required_unless_present = "from")]
     ids: Vec<String>,
+    /// Select all pending submissions of this source or token instead.
+    #[arg(long, value_name = "NAME", conflicts_with = "ids")]
+    from: Option<String>,
 }
 
 pub(crate) fn run(command: InboxCommand, api: &Api, out: &mut Printer) -> anyhow::Result<Exit> {
@@ -107,7 +110,19 @@ pub(crate) fn run(command: InboxCommand, api: &Api, out: &mut Printer) -> anyhow
 
 impl Selection {
     fn find(&self, items: &[Submission]) -> anyhow::Result<Vec<SubmissionId>> {
-        self.ids.iter().map(|id| find(id, items)).collect()
+        let Some(name) = &self.from else {
+            return self.ids.iter().map(|id| find(id, items)).collect();
+        };
+
+        let pending = items
+            .iter()
+            .filter(|item| item.by == *name && item.state == SubmissionState::Pending);
+        let ids = Vec::from_iter(pending.map(|item| SubmissionId(item.id.clone())));
+        if ids.is_empty() {
+            bail!("{name} has no pending submissions; see `vatra inbox list`");
+        }
+
+        Ok(ids)
     }
 }
 
@@ -163,7 +178,7 @@ fn show(drafts: &Drafts, out: &mut Printer) -> io::Result<()> {
         out.line(&print::sanitize(&line))?;
     }
 
-    let rest = json!({"cancels": drafts.withdrawn, "not mapped": drafts.left_out});
+    let rest = json!({"cancels": drafts.withdrawn, "not mapped": drafts.left_out, "notes": drafts.omissions});
     for draft in drafts.drafts.iter().chain([&rest]) {
         let rows = Vec::from_iter(
             print::fields(draft, ", ")

@@ -277,6 +277,14 @@ pub(crate) fn truncate(text: &str, chars_max: usize) -> String {
     truncated
 }
 
+/// Writes a note that lists `counts` after `heading`, unless there are none.
+pub(crate) fn counts(heading: &str, counts: &BTreeMap<String, usize>) {
+    let parts = Vec::from_iter(counts.iter().map(|(what, count)| format!("{count} {what}")));
+    if !parts.is_empty() {
+        note(&format!("{heading}: {}", parts.join(", ")));
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -53,7 +53,7 @@ pub(crate) struct AddArgs {
     kind: SourceKind,
     /// Name, unique among the site's sources.
     name: String,
-    /// URL of the MISP server, the feed, the TAXII collection, the CSAF provider or the catalogue.
+    /// URL of the MISP server, the feed, the TAXII collection, the CSAF provider or the document.
     #[arg(long)]
     url: String,
     /// File with the credentials: a MISP API key, user:password or a bearer token.
@@ -84,6 +84,9 @@ pub(crate) struct AddArgs {
     /// Place the items in the inbox for review instead of publishing them.
     #[arg(long)]
     review: bool,
+    /// The source drops items that are still valid, so their absence withdraws nothing (implied for cap).
+    #[arg(long)]
+    rolling: bool,
     /// Replace the source with this name, and read it again from its start.
     #[arg(long)]
     replace: bool,
@@ -154,6 +157,9 @@ fn request(args: AddArgs) -> anyhow::Result<PutSource> {
         sectors: args.policy.sectors,
         class: args.policy.class,
         review: args.review,
+        rolling: args.rolling,
+        include_community: args.policy.include_community,
+        take_over: args.policy.take_over,
     };
 
     Ok(PutSource {
@@ -191,6 +197,7 @@ fn poll(name: String, approve: bool, api: &Api, out: &mut Printer) -> anyhow::Re
     for text in problems(&source) {
         print::warning(&text);
     }
+    print::counts("not mapped to any alert", &source.left_out);
 
     Ok(match failure(&source) {
         Some(_) => Exit::Failure,

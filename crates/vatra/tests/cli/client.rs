@@ -79,27 +79,23 @@ fn assert_body(body: &[u8], expected: &Value) {
     assert_eq!(sent, *expected);
 }
 
-/// Responds to a bulk request. Lines titled `bad` are rejected, and lines titled `old` already exist.
-fn bulk(body: &[u8]) -> FakeResponse {
-    let mut lines = String::new();
-    for (index, line) in body
-        .split(|byte| *byte == b'\n')
-        .filter(|line| !line.is_empty())
-        .enumerate()
-    {
-        let alert: Value = serde_json::from_slice(line).expect("request line is valid JSON");
-        let result = match alert["title"].as_str() {
-            Some("bad") => {
-                json!({"line": index + 1, "problem": vatra_api_types::Problem::field("title", "is bad")})
-            }
-            title => {
-                json!({"line": index + 1, "id": "00".repeat(16), "created": title != Some("old")})
-            }
-        };
-        lines.push_str(&format!("{result}\n"));
-    }
+/// Responds to an import. The title `old` is unchanged, `bad` is rejected, and any other is new.
+fn import_report(body: &[u8]) -> FakeResponse {
+    let request: Value = serde_json::from_slice(body).unwrap();
+    let items = request["items"].as_array().unwrap();
+    let titled = |title: &'static str| {
+        items
+            .iter()
+            .filter(move |item| item["content"]["alert"]["title"] == title)
+    };
+    let problems = Vec::from_iter(titled("bad").map(|item| json!({"kind": "rejected", "location": item["location"], "external_id": "", "problem": "title: is bad"})));
+    let unchanged = titled("old").count();
 
-    FakeResponse::text(200, lines)
+    let report = json!({
+        "new": items.len() - unchanged - problems.len(), "unchanged": unchanged,
+        "rejected": problems.len(), "left_out": {}, "problems": problems,
+    });
+    FakeResponse::json(200, &report)
 }
 
 fn line(title: &str) -> String {
@@ -221,7 +217,7 @@ fn import_exit_code_reflects_rejected_items() {
     ];
     for (lines, code, summary) in cases {
         fs::write(&path, lines.join("\n")).unwrap();
-        let node = FakeNode::start(|request| bulk(&request.body));
+        let node = FakeNode::start(|request| import_report(&request.body));
         let output = vatra(&node, &["alert", "import", path.to_str().unwrap()]);
         assert_eq!(output.status.code(), Some(code), "{}", stderr(&output));
         assert_eq!(stdout(&output).as_str(), summary, "{}", stderr(&output));
@@ -233,7 +229,7 @@ fn import_exit_code_reflects_rejected_items() {
     )
     .unwrap();
 
-    let node = FakeNode::start(|request| bulk(&request.body));
+    let node = FakeNode::start(|request| import_report(&request.body));
     let errors = stderr(&vatra(&node, &["alert", "import", path.to_str().unwrap()]));
     assert!(
         errors.contains("error: line 2: ") && errors.contains("error: line 3: title: is bad"),
@@ -250,7 +246,7 @@ fn large_import_is_split_into_batches() {
         .collect();
     fs::write(&path, lines.join("\n")).unwrap();
 
-    let node = FakeNode::start(|request| bulk(&request.body));
+    let node = FakeNode::start(|request| import_report(&request.body));
     let output = vatra(
         &node,
         &["alert", "import", path.to_str().unwrap(), "--json"],
@@ -262,28 +258,38 @@ fn large_import_is_split_into_batches() {
     let sizes: Vec<usize> = node
         .requests()
         .iter()
-        .map(|request| request.body.iter().filter(|byte| **byte == b'\n').count())
+        .map(|request| {
+            String::from_utf8_lossy(&request.body)
+                .matches("\"location\"")
+                .count()
+        })
         .collect();
-    assert_eq!(sizes, [1000, 1000, 500]);
+    assert_eq!(sizes, [2000, 500]);
 }
 
 #[test]
 fn interrupted_import_exits_with_4() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("alerts.ndjson");
-    fs::write(&path, [line("a"), line("b")].join("\n")).unwrap();
-
-    let node = FakeNode::start(|_| {
-        FakeResponse::truncated(&format!(
-            "{}\n",
-            json!({"line": 1, "id": "00".repeat(16), "created": true})
-        ))
+    let lines = Vec::from_iter((0..=2000).map(|number| line(&format!("alert {number}"))));
+    fs::write(&path, lines.join("\n")).unwrap();
+    let node = FakeNode::start(|request| {
+        if request.body.len() > 10_000 {
+            import_report(&request.body)
+        } else {
+            FakeResponse::truncated("{")
+        }
     });
+
     let output = vatra(&node, &["alert", "import", path.to_str().unwrap()]);
     assert_eq!(output.status.code(), Some(4), "{}", stderr(&output));
-    assert!(stdout(&output).starts_with("1 new"), "{}", stdout(&output));
     assert!(
-        stderr(&output).contains("alerts imported so far: 1"),
+        stdout(&output).starts_with("2000 new"),
+        "{}",
+        stdout(&output)
+    );
+    assert!(
+        stderr(&output).contains("alerts imported so far: 2000"),
         "{}",
         stderr(&output)
     );

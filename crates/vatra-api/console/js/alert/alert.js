@@ -285,15 +285,22 @@ export function openAlert(main, { id = '', parameters }) {
 
     patch(
       content,
-      alert.instruction &&
+      text.event &&
+        text.event !== text.title &&
+        h('p', `${t('field.event')}: `, h('b', h('bdi', text.event))),
+      text.instruction &&
         h(
           'section',
           { class: 'todo' },
           h('h2', t('field.instruction')),
           h(
             'div',
-            { class: 'markdown', lang: alert.lang },
-            markdown(alert.instruction),
+            {
+              class: 'markdown',
+              lang:
+                text.instruction === alert.instruction ? alert.lang : text.lang,
+            },
+            markdown(text.instruction),
           ),
         ),
       alert.merged?.body &&

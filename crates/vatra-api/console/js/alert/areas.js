@@ -106,6 +106,9 @@ function areaItem(area) {
       'div',
       h('p', h('b', h('bdi', description))),
       h('p', codes.join(', ')),
+      Object.entries(area.geocodes ?? {}).map(([scheme, values]) =>
+        h('p', `${scheme}: ${values.join(', ')}`),
+      ),
       polygons.length + circles.length > 0 &&
         h(
           'details',

@@ -179,7 +179,7 @@ function draftContent(draft) {
 }
 
 /** @param {Api<'Drafts'>} content */
-function effects({ changes, withdrawn, left_out: leftOut }) {
+function effects({ changes, withdrawn, omissions, left_out: leftOut }) {
   const omitted = Object.entries(leftOut).map(
     ([type, count]) => `${type} (${count})`,
   );
@@ -211,6 +211,7 @@ function effects({ changes, withdrawn, left_out: leftOut }) {
     'div',
     { class: 'notice' },
     changes.map(change),
+    omissions.map(text => h('p', { lang: 'en' }, text)),
     withdrawn.length > 0 &&
       h('p', t('inbox.withdraws', { ids: formatList(withdrawn) })),
     omitted.length > 0 &&

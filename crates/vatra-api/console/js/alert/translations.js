@@ -32,6 +32,7 @@ export const outdatedNotice = ({ outdated }) =>
         { class: 'markdown', lang: outdated.lang },
         h('p', h('b', outdated.title)),
         markdown(outdated.body ?? ''),
+        markdown(outdated.instruction ?? ''),
       ),
     ),
   );
@@ -68,6 +69,8 @@ export function openTranslationDialog(alert, etag) {
 
   const title = h('input', { name: 'title', required: true, maxlength: 256 });
   const body = h('textarea', { name: 'body', rows: 7 });
+  const hazard = h('input', { name: 'event', maxlength: 256 });
+  const instruction = h('textarea', { name: 'instruction', rows: 3 });
   const status = h('p', { class: 'stale', role: 'status' });
   const problem = errorLine();
   const remove = h(
@@ -84,10 +87,13 @@ export function openTranslationDialog(alert, etag) {
     // Keep what the user has written when only the language is corrected.
     const isEdited =
       title.value !== (loaded?.title ?? '') ||
-      body.value !== (loaded?.body ?? '');
+      body.value !== (loaded?.body ?? '') ||
+      instruction.value !== (loaded?.instruction ?? '');
     if (!isEdited) {
       title.value = next?.title ?? '';
       body.value = next?.body ?? '';
+      hazard.value = next?.event ?? '';
+      instruction.value = next?.instruction ?? '';
       loaded = next;
     }
 
@@ -114,7 +120,13 @@ export function openTranslationDialog(alert, etag) {
   const onsubmit = event => {
     event.preventDefault();
     setChildren(problem);
-    send({ title: title.value, body: body.value || undefined });
+    send({
+      title: title.value,
+      event: (alert.event && hazard.value) || undefined,
+      body: body.value || undefined,
+      instruction: (alert.instruction && instruction.value) || undefined,
+      areas: translations.get(language.value.trim())?.areas,
+    });
   };
 
   /**
@@ -135,6 +147,7 @@ export function openTranslationDialog(alert, etag) {
         { class: 'original markdown', lang: alert.lang, tabindex: 0 },
         h('p', h('b', alert.title)),
         markdown(alert.body ?? ''),
+        markdown(alert.instruction ?? ''),
       ),
       !alert.lang && line(t('translation.sourceLanguage'), source),
       line(t('translation.language'), language),
@@ -144,7 +157,9 @@ export function openTranslationDialog(alert, etag) {
         tags.map(value => h('option', { value }, languageName(value))),
       ),
       line(t('field.title'), title),
+      alert.event && line(t('field.event'), hazard),
       line(t('field.body'), body),
+      alert.instruction && line(t('field.instruction'), instruction),
       status,
       problem,
       h(

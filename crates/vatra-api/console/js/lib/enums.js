@@ -88,6 +88,13 @@ export const ACTIONS = [
   'patch',
   'isolate',
   'monitor',
+  'shelter',
+  'evacuate',
+  'prepare',
+  'execute',
+  'avoid',
+  'assess',
+  'none',
 ];
 
 /** @type {Api<'Outlook'>[]} */

@@ -13,11 +13,26 @@ export function languageName(tag) {
 
 /**
  * Returns the text to display. An outdated translation never replaces the original, because it may say the opposite.
- * @param {Pick<Api<'AlertView'>, 'title' | 'body' | 'lang' | 'translations'>} alert
+ * @param {Pick<Api<'AlertView'>, 'title' | 'event' | 'body' | 'instruction' | 'lang' | 'translations'>} alert
  * @returns {AlertText}
  */
-export function textOf({ title, body, lang, translations = {} }) {
-  const original = { title, body, lang, isTranslated: false, isForeign: false };
+export function textOf({
+  title,
+  event,
+  body,
+  instruction,
+  lang,
+  translations = {},
+}) {
+  const original = {
+    title,
+    event,
+    body,
+    instruction,
+    lang,
+    isTranslated: false,
+    isForeign: false,
+  };
   if (!lang) return original;
 
   for (const preferred of preferredLanguages()) {
@@ -40,7 +55,9 @@ export function textOf({ title, body, lang, translations = {} }) {
 
     return {
       title: translation.title,
+      event: translation.event ?? event,
       body: translation.body ?? body,
+      instruction: translation.instruction ?? instruction,
       lang: tag,
       isTranslated: true,
       isForeign: false,

@@ -8,7 +8,9 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::info::Info;
 use prometheus_client::registry::Registry;
-use vatra_api_types::{NamedSubscription, Reachability, ReplicationLag, SourceStatus, Status};
+use vatra_api_types::{
+    NamedSubscription, NoticeKind, Reachability, ReplicationLag, SourceStatus, Status,
+};
 
 /// Builds a registry with the current state of the site's sinks.
 pub(crate) fn sink_metrics(subscriptions: Vec<NamedSubscription>) -> Registry {
@@ -68,7 +70,12 @@ pub(crate) fn source_metrics(sources: Vec<SourceStatus>) -> Registry {
     register(
         "problems",
         "Recent items that were rejected or need a decision",
-        |it| it.problems.len() as u64,
+        |it| {
+            it.problems
+                .iter()
+                .filter(|problem| problem.kind >= NoticeKind::Kept)
+                .count() as u64
+        },
     );
     register(
         "last_success_timestamp_seconds",

@@ -13,7 +13,7 @@ use vatra_model::{RecordId, WallMs};
 
 use super::selection::Item;
 use super::{Format, Reason, Selection, key};
-use crate::export::tlp_label;
+use crate::export::{tlp_label, tlp1_label};
 
 /// Maximum length of the name under which a resolver loads the policy zone, without a trailing dot.
 pub const RPZ_ZONE_NAME_BYTES_MAX: usize = 32;
@@ -354,14 +354,8 @@ fn write_intelmq(out: &mut String, item: &Item<'_>, title: &str) {
         _ => "source.ip",
     };
 
-    // IntelMQ knows only TLP 1. AMBER would allow more than AMBER+STRICT does.
-    let tlp = match source.tlp {
-        Tlp::Clear => "WHITE",
-        Tlp::Green => "GREEN",
-        Tlp::Amber => "AMBER",
-        Tlp::AmberStrict | Tlp::Red => "RED",
-    };
-
+    // IntelMQ knows only TLP 1.
+    let tlp = tlp1_label(source.tlp);
     let event = json!({
         field: value,
         "tlp": tlp,

@@ -1,87 +1,143 @@
-//! Mapping of the `area` blocks of a CAP message to affected areas and countries.
+//! Mapping of the `area` blocks of a warning to affected areas and countries.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use roxmltree::Node;
-use vatra_model::schema::area::{Area, check_circle, check_code, check_polygon};
-use vatra_model::schema::{ELEMENTS_MAX, LINE_CHARS_MAX, check};
+use vatra_model::schema::area::{Area, check_circle, check_code, point};
+use vatra_model::schema::{LINE_CHARS_MAX, check};
 
-use super::xml::{content, text};
-use crate::import::builder::DraftBuilder;
+use super::warnings::Warning;
+use super::xml::{children, content, text};
+use crate::import::builder::{DraftBuilder, comment};
 use crate::import::count;
-use crate::import::text::single_line;
+use crate::import::text::{push_paragraph, single_line};
 
-/// Maximum number of areas. They share the 256 values of a change with all other fields.
-const AREAS_MAX: usize = 150;
-/// Maximum total size of the polygons and circles, in bytes.
-const SHAPES_BYTES_MAX: usize = 28 * 1024;
-
-/// Adds the areas of `infos` to the draft. Blocks with the same description become one area.
+/// Adds the areas of `warning` to the draft, whatever their size. Blocks with the same description become one area.
 pub(super) fn read(
     builder: &mut DraftBuilder,
-    infos: &[Node<'_, '_>],
+    warning: &Warning<'_>,
     skipped: &mut BTreeMap<String, usize>,
 ) {
     let mut collector = Collector::default();
-    for info in infos {
-        let mut current = None;
-        for child in info.children() {
-            let is_area = child.tag_name().name() == "area";
-            if is_area {
-                current = Some(description(child));
-            }
+    for (description, part) in parts(&warning.infos) {
+        collector.add(&description, part, skipped);
+    }
 
-            // Some libraries write the geometry after the end of its `area`.
-            let Some(description) = &current else {
-                continue;
-            };
-            if is_area {
-                for part in child.children() {
-                    collector.add(description, part, skipped);
-                }
+    // A translation may have geometry that the original lacks.
+    let known = BTreeSet::from_iter(
+        parts(&warning.infos)
+            .into_iter()
+            .map(|(_, part)| value_of(part)),
+    );
+    for infos in warning.translations.values() {
+        for (description, part) in parts(infos) {
+            if !known.contains(&value_of(part)) {
+                collector.add(&description, part, skipped);
             }
-            collector.add(description, child, skipped);
         }
     }
 
     // Vatra exports the affected countries as an area of this name.
     let countries = Vec::from_iter(collector.countries);
-    let listed = Area {
-        description: countries.join(", "),
-        ..Area::default()
-    };
-    collector.areas.retain(|_, area| *area != listed);
+    collector.areas.retain(|name, area| {
+        *name != countries.join(", ") || !area.polygons.is_empty() || !area.circles.is_empty()
+    });
     for country in &countries {
         builder.add_country(country);
     }
 
+    for name in blocks(&warning.infos).filter_map(|area| text(area, "areaDesc")) {
+        if !single_line(&name, LINE_CHARS_MAX).is_complete {
+            push_paragraph(&mut builder.body, &format!("Area: {name}"));
+        }
+    }
+
     builder.add_count_note(
-        collector.dropped,
-        "polygons, circles or codes were invalid or too large; see the source.",
+        collector.invalid,
+        "polygons, circles or codes were invalid; see the source.",
     );
-    builder.add_count_note(
-        collector.areas.len().saturating_sub(AREAS_MAX),
-        "more areas are affected; see the source.",
-    );
-    builder.areas = collector.areas.into_values().take(AREAS_MAX).collect();
+    builder.areas = collector.areas.into_values().collect();
+}
+
+/// Returns the descriptions in `translated` by those in `original`, as far as they differ.
+pub(super) fn translated_names(
+    original: &[Node<'_, '_>],
+    translated: &[Node<'_, '_>],
+) -> BTreeMap<String, String> {
+    // Each language may sort its areas differently, so they are paired by their geometry first.
+    let sorted = |infos: &[Node<'_, '_>]| {
+        let mut areas = Vec::from_iter(blocks(infos).map(|area| {
+            (
+                BTreeSet::from_iter(area.children().filter_map(value_of)),
+                description(area),
+            )
+        }));
+        areas.sort_by(|a, b| a.0.cmp(&b.0));
+        areas
+    };
+    let original = sorted(original);
+    let translated = sorted(translated);
+    if original.len() != translated.len() {
+        return BTreeMap::new();
+    }
+
+    let pairs = original.into_iter().zip(translated);
+    pairs
+        .filter(|(from, to)| from.0 == to.0 && from.1 != to.1)
+        .map(|(from, to)| (from.1, to.1))
+        .collect()
+}
+
+fn blocks<'a, 'i>(infos: &[Node<'a, 'i>]) -> impl Iterator<Item = Node<'a, 'i>> {
+    infos.iter().flat_map(|info| children(*info, "area"))
+}
+
+/// Returns each `area` element and the elements that belong to it, with its description.
+fn parts<'a, 'i>(infos: &[Node<'a, 'i>]) -> Vec<(String, Node<'a, 'i>)> {
+    let mut parts = Vec::new();
+    for info in infos {
+        let mut current = None;
+        for child in info.children().filter(Node::is_element) {
+            if child.tag_name().name() == "area" {
+                let name = current.insert(description(child));
+                parts.extend(
+                    child
+                        .children()
+                        .filter(Node::is_element)
+                        .map(|part| (name.clone(), part)),
+                );
+            }
+
+            // Some libraries write the geometry after the end of its `area`.
+            parts.extend(current.clone().map(|name| (name, child)));
+        }
+    }
+
+    parts
 }
 
 fn description(area: Node<'_, '_>) -> String {
-    let written = text(area, "areaDesc").unwrap_or_default();
-    let line = single_line(&written, LINE_CHARS_MAX).text;
-    if line.is_empty() {
-        "Unnamed area".to_owned()
-    } else {
-        line
-    }
+    comment(&text(area, "areaDesc").unwrap_or_default())
+        .unwrap_or_else(|| "Unnamed area".to_owned())
+}
+
+/// Returns the value of a polygon, circle or geocode, with single spaces.
+fn value_of(part: Node<'_, '_>) -> Option<String> {
+    let value = match part.tag_name().name() {
+        "polygon" | "circle" => content(part)?,
+        "geocode" => text(part, "value")?,
+        _ => return None,
+    };
+    Some(Vec::from_iter(value.split_whitespace()).join(" "))
 }
 
 #[derive(Default)]
 struct Collector {
     areas: BTreeMap<String, Area>,
     countries: BTreeSet<String>,
-    shape_bytes: usize,
-    dropped: usize,
+    /// The description, scheme and value of everything that has been added.
+    seen: BTreeSet<[String; 3]>,
+    invalid: usize,
 }
 
 impl Collector {
@@ -93,11 +149,8 @@ impl Collector {
         skipped: &mut BTreeMap<String, usize>,
     ) {
         let name = part.tag_name().name();
-        if !matches!(name, "area" | "polygon" | "circle" | "geocode") {
-            if matches!(name, "altitude" | "ceiling") {
-                count(skipped, name, 1);
-            }
-            return;
+        if matches!(name, "altitude" | "ceiling") {
+            count(skipped, name, 1);
         }
 
         let new = || Area {
@@ -105,67 +158,59 @@ impl Collector {
             ..Area::default()
         };
         let area = self.areas.entry(description.to_owned()).or_insert_with(new);
-        let (list, value, is_valid) = match (name, content(part)) {
-            ("polygon", Some(points)) => {
-                let polygon = closed_polygon(&points);
-                let is_valid = check_polygon(&polygon).is_ok();
-                (&mut area.polygons, polygon, is_valid)
-            }
-            ("circle", Some(circle)) => {
-                let circle = Vec::from_iter(circle.split_whitespace()).join(" ");
-                let is_valid = check_circle(&circle).is_ok();
-                (&mut area.circles, circle, is_valid)
-            }
-            ("geocode", _) => {
-                let Some(code) = iso_code(part) else {
-                    return count(skipped, "geocode", 1);
-                };
-                self.countries.insert(code[..2].to_owned());
-                if is_country(&code) {
-                    return;
-                }
-                (&mut area.codes, code, true)
-            }
-            _ => return,
-        };
-
-        if list.contains(&value) {
+        let scheme = text(part, "valueName").unwrap_or_default();
+        let Some(value) = value_of(part) else { return };
+        if !self
+            .seen
+            .insert([description.to_owned(), scheme.clone(), value.clone()])
+        {
             return;
         }
 
-        let bytes = if name == "geocode" { 0 } else { value.len() };
-        if is_valid && list.len() < ELEMENTS_MAX && self.shape_bytes + bytes <= SHAPES_BYTES_MAX {
-            self.shape_bytes += bytes;
-            list.push(value);
-        } else {
-            self.dropped += 1;
+        match name {
+            "polygon" => match closed_polygon(&value) {
+                Some(polygon) => area.polygons.push(polygon),
+                None => self.invalid += 1,
+            },
+            "circle" if check_circle(&value).is_ok() => area.circles.push(value),
+            "geocode"
+                if check::line("", &scheme)
+                    .and(check::line("", &value))
+                    .is_ok() =>
+            {
+                if let Some(code) = iso_code(&scheme, &value) {
+                    self.countries.insert(code[..2].to_owned());
+                    if code.len() > 2 && !area.codes.contains(&code) {
+                        area.codes.push(code);
+                    }
+                }
+
+                // The export writes `codes` under this name.
+                if scheme != "ISO 3166-2" || !area.codes.contains(&value) {
+                    area.geocodes.entry(scheme).or_default().push(value);
+                }
+            }
+            _ => self.invalid += 1,
         }
     }
 }
 
-/// Returns the value of a `geocode` element if it is the ISO 3166 code of a country or of a subdivision.
-fn iso_code(geocode: Node<'_, '_>) -> Option<String> {
-    let scheme = text(geocode, "valueName")
-        .unwrap_or_default()
-        .to_ascii_lowercase();
-    let code = text(geocode, "value")
-        .unwrap_or_default()
-        .to_ascii_uppercase();
-
-    let is_iso = scheme.contains("3166") || scheme.contains("iso.org");
-    let is_valid = is_country(&code) || check_code(&code).is_ok();
-    if is_iso && is_valid { Some(code) } else { None }
+/// Returns a geocode in upper case if it is the ISO 3166 code of a country or of a subdivision.
+fn iso_code(scheme: &str, value: &str) -> Option<String> {
+    let code = value.to_ascii_uppercase();
+    let is_iso = scheme.contains("3166") || scheme.to_ascii_lowercase().contains("iso.org");
+    let is_valid = check::country("", &code).is_ok() || check_code(&code).is_ok();
+    (is_iso && is_valid).then_some(code)
 }
 
-fn is_country(code: &str) -> bool {
-    check::country("", code).is_ok()
-}
-
-/// Separates the points of a polygon by single spaces, and repeats the first point at the end if the source does not.
-fn closed_polygon(text: &str) -> String {
-    let mut points = Vec::from_iter(text.split_whitespace());
+/// Repeats the first point at the end if the source does not. Returns `None` if the polygon is invalid.
+fn closed_polygon(text: &str) -> Option<String> {
+    let text = text.replace(", ", ",");
+    let mut points = Vec::from_iter(text.split(' '));
     if points.first() != points.last() {
         points.push(points[0]);
     }
-    points.join(" ")
+
+    let is_valid = points.len() >= 4 && points.iter().all(|text| point(text).is_some());
+    is_valid.then(|| points.join(" "))
 }

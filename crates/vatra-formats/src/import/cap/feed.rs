@@ -15,17 +15,22 @@ pub struct FeedLink {
     pub updated: Option<String>,
 }
 
-/// Returns the links of a feed, in its order.
+/// Returns the links of a feed, in its order. Any other document has none.
 ///
 /// An entry that contains its message has no link here, because [`import`](crate::import()) reads the message from the
 /// feed itself.
 ///
 /// # Errors
-/// Fails with the line and column if the document is not a feed, is malformed, has a DTD or exceeds a limit such as
+/// Fails with the line and column if the document is malformed, has a DTD or exceeds a limit such as
 /// [`XML_BYTES_MAX`](super::XML_BYTES_MAX).
 pub fn feed_links(bytes: &[u8]) -> Result<Vec<FeedLink>, ImportProblem> {
     let source = xml::decode(bytes)?;
-    links(&xml::parse(&source)?)
+    let document = xml::parse(&source)?;
+    if matches!(document.root_element().tag_name().name(), "feed" | "rss") {
+        links(&document)
+    } else {
+        Ok(Vec::new())
+    }
 }
 
 pub(super) fn links(document: &Document<'_>) -> Result<Vec<FeedLink>, ImportProblem> {

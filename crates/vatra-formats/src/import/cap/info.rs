@@ -1,26 +1,24 @@
-//! Mapping of the scope and the `info` blocks of a CAP message to a draft.
-//!
-//! The blocks in the language of the first one form the alert, and those in each other language form a translation.
-//! Several blocks in one language describe different areas or periods. The most severe one gives the title.
+//! Mapping of the scope of a CAP message, and of the `info` blocks of one of its warnings, to a draft.
 
-use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use roxmltree::Node;
 use vatra_model::Class;
 use vatra_model::schema::alert_elements::Reference;
-use vatra_model::schema::enums::{AlertKind, Certainty, Handling, Sector, Severity, Tlp, Urgency};
+use vatra_model::schema::alert_text::AlertText;
+use vatra_model::schema::enums::{
+    Action, AlertKind, AlertStatus, Certainty, Handling, Sector, Severity, Tlp, Urgency,
+};
 
+use super::warnings::{Warning, is_all_clear};
 use super::xml::{children, text, texts};
-use super::{Message, areas};
+use super::{CATEGORY_PREFIX, Message, areas};
 use crate::import::builder::DraftBuilder;
-use crate::import::label::{self, Label};
+use crate::import::label::{self, Decision, Label};
 use crate::import::text::push_paragraph;
-use crate::import::{ImportDefaults, ImportProblem, count, timestamps};
+use crate::import::{ImportDefaults, count, timestamps};
 use crate::origin::Origin;
 
-/// Maximum number of `info` blocks in one message.
-const INFOS_MAX: usize = 1000;
 /// Children of `info` that the importer reads.
 const KNOWN_ELEMENTS: &str = "language category event responseType urgency severity certainty audience eventCode \
     effective onset expires senderName headline description instruction web contact parameter resource area polygon \
@@ -52,28 +50,16 @@ pub(super) fn label(message: Node<'_, '_>) -> Label {
     label
 }
 
-/// Builds the draft for an `Alert` or `Update` message.
+/// Builds the draft for one warning of a message.
 pub(super) fn build(
     message: &Message<'_>,
+    warning: &Warning<'_>,
     external_id: &str,
+    decision: &Decision,
     defaults: &ImportDefaults,
     skipped: &mut BTreeMap<String, usize>,
-) -> Result<DraftBuilder, ImportProblem> {
-    let decision = label(message.node).decide("scope", defaults)?;
-    let all = Vec::from_iter(children(message.node, "info"));
-    if all.is_empty() || all.len() > INFOS_MAX {
-        return Err(ImportProblem::new(
-            "info",
-            format!(
-                "occurs {} times, but must occur 1 to {INFOS_MAX}",
-                all.len()
-            ),
-        ));
-    }
-
-    let mut by_language = group_by_language(&all, skipped);
-    let lang = language(all[0]);
-    let infos = by_language.remove(&lang).unwrap_or_default();
+) -> DraftBuilder {
+    let infos = &warning.infos;
     let main = infos[0];
     let categories = BTreeSet::from_iter(infos.iter().flat_map(|info| texts(*info, "category")));
     let is_outage = categories.contains("Infra") || categories.contains("Transport");
@@ -83,77 +69,61 @@ pub(super) fn build(
         AlertKind::Incident
     };
 
-    let highest = all
-        .iter()
-        .map(|info| severity(*info))
-        .max()
-        .unwrap_or(Severity::Unknown);
-    let mut builder = DraftBuilder::new(external_id, kind, highest, decision.tlp);
-    let is_over = infos
-        .iter()
-        .all(|info| texts(*info, "responseType").any(|response| response == "AllClear"));
-    builder.set_title(&if is_over {
-        format!("All clear: {}", headline(main))
-    } else {
-        headline(main)
-    });
-
+    let mut builder = DraftBuilder::new(external_id, kind, severity(main), decision.tlp);
+    builder.set_title(&headline(main));
+    builder.event = text(main, "event");
+    builder.status = is_all_clear(main).then_some(AlertStatus::Resolved);
     if let Some(note) = &decision.note {
         builder.add_note(note);
     }
 
     // A warning is urgent, but a storm yields hundreds, so none enters the flash lane by default.
-    if highest >= Severity::Severe {
+    if builder.severity >= Severity::Severe {
         builder.class = Class::Priority;
     }
 
-    add_body(&mut builder, message, &infos);
-    add_instruction(&mut builder, &infos);
-    for (lang, infos) in &by_language {
-        let mut body = description(infos);
-        push_paragraph(&mut body, &distinct(infos, "instruction").join("\n\n"));
-        builder.add_translation(lang, &headline(infos[0]), Some(&body));
+    add_body(&mut builder, message, infos);
+    push_paragraph(&mut builder.instruction, &paragraphs(infos, "instruction"));
+    for response in distinct(infos, "responseType") {
+        builder
+            .actions
+            .extend(Action::find(&response.to_ascii_lowercase()));
     }
 
-    builder.lang = Some(lang);
+    builder.lang = Some(warning.lang.clone());
     builder.urgency = word(main, "urgency").and_then(|word| Urgency::find(&word));
     // CAP 1.0 had the value "Very Likely", which later versions treat as "Likely".
     builder.certainty =
         word(main, "certainty").and_then(|word| Certainty::find(word.trim_start_matches("very ")));
-    add_times(&mut builder, message, &infos);
-    add_codes(&mut builder, message, &infos, skipped);
+    add_times(&mut builder, message, infos);
+    add_codes(&mut builder, message, infos, skipped);
     add_sectors(&mut builder, &categories, defaults);
-    areas::read(&mut builder, &infos, skipped);
+    areas::read(&mut builder, warning, skipped);
+    add_translations(&mut builder, warning);
     let sender = text(main, "senderName").unwrap_or_else(|| message.sender.clone());
     builder.add_note(&format!(
         "Imported from CAP message {} of {sender}.",
         message.identifier
     ));
-    Ok(builder)
+    builder
 }
 
-/// Groups `infos` by language, most severe first, and counts their unknown elements in `skipped`.
-fn group_by_language<'a, 'i>(
-    infos: &[Node<'a, 'i>],
-    skipped: &mut BTreeMap<String, usize>,
-) -> BTreeMap<String, Vec<Node<'a, 'i>>> {
-    let mut by_language = BTreeMap::<String, Vec<Node<'_, '_>>>::new();
-    for info in infos {
-        by_language.entry(language(*info)).or_default().push(*info);
+fn add_translations(builder: &mut DraftBuilder, warning: &Warning<'_>) {
+    for (lang, infos) in &warning.translations {
+        let event = text(infos[0], "event");
+        let body = description(infos);
+        let instruction = paragraphs(infos, "instruction");
 
-        let names = info
-            .children()
-            .filter(Node::is_element)
-            .map(|child| child.tag_name().name());
-        let unknown = names.filter(|name| !KNOWN_ELEMENTS.split(' ').any(|known| known == *name));
-        count(skipped, "unknown element", unknown.count());
+        let translated = AlertText {
+            lang: Some(lang),
+            title: &headline(infos[0]),
+            event: event.as_deref(),
+            body: Some(&body),
+            instruction: Some(&instruction),
+            is_outdated: false,
+        };
+        builder.add_translation(translated, areas::translated_names(&warning.infos, infos));
     }
-
-    for group in by_language.values_mut() {
-        group.sort_by_key(|info| Reverse(severity(*info)));
-    }
-
-    by_language
 }
 
 fn add_body(builder: &mut DraftBuilder, message: &Message<'_>, infos: &[Node<'_, '_>]) {
@@ -166,24 +136,6 @@ fn add_body(builder: &mut DraftBuilder, message: &Message<'_>, infos: &[Node<'_,
 
     let note = text(message.node, "note").unwrap_or_default();
     push_paragraph(&mut builder.body, &note);
-}
-
-fn add_instruction(builder: &mut DraftBuilder, infos: &[Node<'_, '_>]) {
-    let instructions = distinct(infos, "instruction");
-    push_paragraph(&mut builder.instruction, &instructions.join("\n\n"));
-
-    let mut responses = distinct(infos, "responseType");
-    responses.retain(|response| !matches!(response.as_str(), "None" | "AllClear"));
-    if !responses.is_empty() {
-        push_paragraph(
-            &mut builder.instruction,
-            &format!("Recommended response: {}.", responses.join(", ")),
-        );
-    }
-}
-
-fn language(info: Node<'_, '_>) -> String {
-    text(info, "language").unwrap_or_else(|| "en-US".to_owned())
 }
 
 fn word(info: Node<'_, '_>, name: &str) -> Option<String> {
@@ -212,33 +164,22 @@ fn distinct(infos: &[Node<'_, '_>], name: &str) -> Vec<String> {
         .collect()
 }
 
-/// Returns the descriptions of the blocks in one language. If there are several, each names the areas that it is for.
+/// Returns the descriptions of the blocks in one language, after the headlines that did not become the title.
 fn description(infos: &[Node<'_, '_>]) -> String {
     let mut body = String::new();
-    for info in infos {
-        if infos.len() > 1 {
-            let areas =
-                Vec::from_iter(children(*info, "area").filter_map(|area| text(area, "areaDesc")));
-            let scope = if areas.is_empty() {
-                String::new()
-            } else {
-                format!(": {}", areas.join("; "))
-            };
-            push_paragraph(
-                &mut body,
-                &format!("{} ({}){scope}", headline(*info), severity(*info)),
-            );
-        }
-
-        // Senders indent their text along with the XML, which Markdown would show as code.
-        let description = text(*info, "description").unwrap_or_default();
-        push_paragraph(
-            &mut body,
-            &Vec::from_iter(description.lines().map(str::trim)).join("\n"),
-        );
+    for further in distinct(infos, "headline").iter().skip(1) {
+        push_paragraph(&mut body, further);
     }
 
+    push_paragraph(&mut body, &paragraphs(infos, "description"));
     body
+}
+
+/// Joins the distinct contents of the element `name`.
+fn paragraphs(infos: &[Node<'_, '_>], name: &str) -> String {
+    // Senders indent their text along with the XML, which Markdown would show as code.
+    let joined = distinct(infos, name).join("\n\n");
+    Vec::from_iter(joined.lines().map(str::trim)).join("\n")
 }
 
 /// Sets the period that covers all blocks.
@@ -261,7 +202,6 @@ fn add_times(builder: &mut DraftBuilder, message: &Message<'_>, infos: &[Node<'_
         (Some(at), Some(expires)) => Some(at.min(expires)),
         _ => effective,
     };
-    builder.modified = Some(message.sent);
 }
 
 /// Adds the handling codes, event codes, references and the parameters that Vatra's own export defines.
@@ -286,7 +226,7 @@ fn add_codes(
             if name == "classification" {
                 builder.add_classification(&value);
             } else {
-                builder.add_classification(&format!("{name}:{value}"));
+                builder.add_classification(&format!("{CATEGORY_PREFIX}{name}={value}"));
             }
         }
         for (name, value) in pairs("parameter") {
@@ -298,6 +238,13 @@ fn add_codes(
                 _ => count(skipped, "parameter", 1),
             }
         }
+
+        let names = info
+            .children()
+            .filter(Node::is_element)
+            .map(|child| child.tag_name().name());
+        let unknown = names.filter(|name| !KNOWN_ELEMENTS.split(' ').any(|known| known == *name));
+        count(skipped, "unknown element", unknown.count());
 
         add_references(builder, info, skipped);
     }
@@ -336,7 +283,7 @@ fn add_sectors(
     defaults: &ImportDefaults,
 ) {
     for category in categories {
-        builder.add_classification(&format!("cap:{category}"));
+        builder.add_classification(&format!("{CATEGORY_PREFIX}{category}"));
     }
 
     if builder.sectors.is_empty() && defaults.sectors.is_empty() {

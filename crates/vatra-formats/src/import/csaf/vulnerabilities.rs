@@ -3,25 +3,24 @@
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 
-use vatra_model::schema::enums::{Action, Severity};
+use vatra_model::schema::enums::Severity;
 
+use super::{rating, remediations};
 use crate::import::builder::DraftBuilder;
 use crate::import::csaf::add_external_reference;
 use crate::import::csaf::products::Products;
 use crate::import::json::{Fields, texts};
 use crate::import::text::{push_paragraph, single_line};
 
-/// Maximum number of product names in one list.
-const PRODUCTS_NAMED_MAX: usize = 40;
-/// Maximum length of a product name, in characters.
-const PRODUCT_CHARS_MAX: usize = 160;
-/// Maximum length of the description of one vulnerability, in characters.
-const NOTE_CHARS_MAX: usize = 800;
+/// Maximum size in bytes of the names in a list that repeats the products of the instruction.
+const REPEATED_BYTES_MAX: usize = 4 * 1024;
 
 /// Product IDs grouped by status, merged across all vulnerabilities.
 #[derive(Default)]
 struct Statuses<'a> {
     affected: BTreeSet<Cow<'a, str>>,
+    first_affected: BTreeSet<Cow<'a, str>>,
+    last_affected: BTreeSet<Cow<'a, str>>,
     fixed: BTreeSet<Cow<'a, str>>,
     under_investigation: BTreeSet<Cow<'a, str>>,
     not_affected: BTreeSet<Cow<'a, str>>,
@@ -36,7 +35,6 @@ pub(super) fn read(
     add_product_lists(builder, vulnerabilities, products);
 
     let mut highest = None;
-    let mut remedies = BTreeSet::new();
     for vulnerability in vulnerabilities {
         let id = vulnerability_id(vulnerability);
         let score = highest_score(vulnerability);
@@ -53,13 +51,16 @@ pub(super) fn read(
         }
         let name = id.as_deref().unwrap_or("A vulnerability");
         describe(builder, vulnerability, name, score);
-        add_remediations(builder, vulnerability, &mut remedies);
         for reference in vulnerability.objects("references") {
             add_external_reference(builder, &reference);
         }
 
         if !affects_nothing(vulnerability) {
             highest = highest.max(score);
+            for metric in vulnerability.objects("metrics") {
+                let word = metric.object("content").text("qualitative_severity_rating");
+                builder.severity = builder.severity.max(rating(&word.unwrap_or_default()));
+            }
         }
     }
 
@@ -68,7 +69,7 @@ pub(super) fn read(
     }
 }
 
-/// Lists the products by their status across all `vulnerabilities`.
+/// Lists the products under their remediations, and by their status across all `vulnerabilities`.
 fn add_product_lists(
     builder: &mut DraftBuilder,
     vulnerabilities: &[Fields<'_>],
@@ -79,18 +80,50 @@ fn add_product_lists(
         statuses.add(vulnerability);
     }
 
-    add_product_list(builder, "Affected products", &statuses.affected, products);
-    add_product_list(builder, "Fixed in", &statuses.fixed, products);
+    let names = |ids: &BTreeSet<Cow<'_, str>>| {
+        BTreeSet::from_iter(ids.iter().map(|id| products.name(id).to_owned()))
+    };
+    let remedied = remediations::read(builder, vulnerabilities, products);
+    let affected = names(&statuses.affected);
+
+    let repeated = &affected & &remedied;
+    if repeated.iter().map(String::len).sum::<usize>() > REPEATED_BYTES_MAX {
+        push_paragraph(
+            &mut builder.body,
+            &format!(
+                "The instruction lists {} affected products.",
+                repeated.len()
+            ),
+        );
+        add_product_list(
+            builder,
+            "Affected products without a remediation",
+            &(&affected - &remedied),
+        );
+    } else {
+        add_product_list(builder, "Affected products", &affected);
+    }
+
+    add_product_list(builder, "First affected", &names(&statuses.first_affected));
+    add_product_list(builder, "Last affected", &names(&statuses.last_affected));
+    add_product_list(builder, "Fixed in", &names(&statuses.fixed));
     add_product_list(
         builder,
         "Under investigation",
-        &statuses.under_investigation,
-        products,
+        &names(&statuses.under_investigation),
     );
+    if vulnerabilities
+        .iter()
+        .all(|it| it.get("product_status").is_none())
+    {
+        add_product_list(builder, "Products", &(&products.all() - &remedied));
+    }
 
     // The lists cover all vulnerabilities, so a product is unaffected only if no other list has it.
     let others = [
         &statuses.affected,
+        &statuses.first_affected,
+        &statuses.last_affected,
         &statuses.fixed,
         &statuses.under_investigation,
     ];
@@ -100,7 +133,7 @@ fn add_product_lists(
         .filter(|id| others.iter().all(|other| !other.contains(*id)))
         .cloned()
         .collect();
-    add_product_list(builder, "Not affected", &not_affected, products);
+    add_product_list(builder, "Not affected", &names(&not_affected));
 }
 
 /// Returns whether the only status that a vulnerability gives to any product is "not affected".
@@ -113,7 +146,7 @@ pub(super) fn affects_nothing(vulnerability: &Fields<'_>) -> bool {
 }
 
 /// Returns the vulnerability's CVE ID, or else its first other ID.
-fn vulnerability_id(vulnerability: &Fields<'_>) -> Option<String> {
+pub(super) fn vulnerability_id(vulnerability: &Fields<'_>) -> Option<String> {
     let other = || {
         vulnerability
             .objects("ids")
@@ -181,6 +214,18 @@ fn describe(builder: &mut DraftBuilder, vulnerability: &Fields<'_>, id: &str, sc
         ));
     }
 
+    let exploitations = vulnerability.objects("first_known_exploitation_dates");
+    if let Some(first) = exploitations
+        .iter()
+        .filter_map(|it| it.time("exploitation_date"))
+        .min()
+    {
+        parts.push(format!(
+            "Known to be exploited since {:.10}.",
+            first.to_string()
+        ));
+    }
+
     if let Some(score) = score {
         parts.push(format!("CVSS {}.{}.", score / 10, score % 10));
     }
@@ -201,37 +246,8 @@ fn describe(builder: &mut DraftBuilder, vulnerability: &Fields<'_>, id: &str, sc
         }
     }
     if !parts.is_empty() {
-        let text = single_line(&parts.join(" "), NOTE_CHARS_MAX).text;
+        let text = single_line(&parts.join(" "), usize::MAX).text;
         push_paragraph(&mut builder.body, &format!("{id}: {text}"));
-    }
-}
-
-/// Appends each remediation and its URL to the instruction, skipping texts that are already in `seen`.
-fn add_remediations(
-    builder: &mut DraftBuilder,
-    vulnerability: &Fields<'_>,
-    seen: &mut BTreeSet<String>,
-) {
-    for remediation in vulnerability.objects("remediations") {
-        let category = remediation.text("category").unwrap_or_default();
-        let details = remediation.text("details").unwrap_or_default();
-        let url = remediation
-            .text("url")
-            .filter(|url| !details.contains(&**url))
-            .unwrap_or_default();
-
-        if matches!(&*category, "vendor_fix" | "optional_patch") {
-            builder.actions.insert(Action::Patch);
-        }
-
-        let text = match &*category {
-            "no_fix_planned" => format!("No fix is planned: {details} {url}"),
-            "none_available" => format!("No fix is available: {details} {url}"),
-            _ => format!("{details} {url}"),
-        };
-        if seen.insert(text.clone()) {
-            push_paragraph(&mut builder.instruction, &text);
-        }
     }
 }
 
@@ -239,9 +255,11 @@ impl<'a> Statuses<'a> {
     fn add(&mut self, vulnerability: &Fields<'a>) {
         for (status, ids) in vulnerability.object("product_status").iter() {
             let list = match status {
-                "known_affected" | "first_affected" | "last_affected" => &mut self.affected,
+                "known_affected" => &mut self.affected,
+                "first_affected" => &mut self.first_affected,
+                "last_affected" => &mut self.last_affected,
                 "fixed" | "first_fixed" | "recommended" => &mut self.fixed,
-                "under_investigation" => &mut self.under_investigation,
+                "under_investigation" | "unknown" => &mut self.under_investigation,
                 "known_not_affected" => &mut self.not_affected,
                 _ => continue,
             };
@@ -250,31 +268,15 @@ impl<'a> Statuses<'a> {
     }
 }
 
-fn add_product_list(
-    builder: &mut DraftBuilder,
-    heading: &str,
-    ids: &BTreeSet<Cow<'_, str>>,
-    products: &Products,
-) {
-    if ids.is_empty() {
+fn add_product_list(builder: &mut DraftBuilder, heading: &str, names: &BTreeSet<String>) {
+    if names.is_empty() {
         return;
     }
 
-    let names: BTreeSet<&str> = ids.iter().map(|id| products.name(id)).collect();
     let mut text = format!("{heading}:\n");
-    for name in names.iter().take(PRODUCTS_NAMED_MAX) {
-        text.push_str(&format!(
-            "\n- {}",
-            single_line(name, PRODUCT_CHARS_MAX).text
-        ));
+    for name in names {
+        text.push_str("\n- ");
+        text.push_str(name);
     }
-
-    if names.len() > PRODUCTS_NAMED_MAX {
-        text.push_str(&format!(
-            "\n- and {} more",
-            names.len() - PRODUCTS_NAMED_MAX
-        ));
-    }
-
     push_paragraph(&mut builder.body, &text);
 }

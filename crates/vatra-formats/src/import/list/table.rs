@@ -3,7 +3,6 @@
 use csv::StringRecord;
 use ipnet::{Ipv4Net, Ipv4Subnets};
 use vatra_model::observable::{Observable, ValueType};
-use vatra_model::schema::INDICATORS_TOTAL_MAX;
 use vatra_model::schema::alert_elements::Indicator;
 
 use super::{Row, data_lines, is_value};
@@ -131,7 +130,7 @@ pub(super) fn is_table(lines: &[&str]) -> bool {
 }
 
 /// Reads the rows of a table, stopping once there are too many.
-pub(super) fn rows(text: &str) -> Result<Vec<Row>, ImportProblem> {
+pub(super) fn rows(text: &str, rows_max: usize) -> Result<Vec<Row>, ImportProblem> {
     let Some(first) = data_lines(text).next() else {
         return Ok(Vec::new());
     };
@@ -174,7 +173,7 @@ pub(super) fn rows(text: &str) -> Result<Vec<Row>, ImportProblem> {
         let record =
             record.map_err(|error| ImportProblem::new("", format!("invalid CSV: {error}")))?;
         add_rows(&columns, &record, &mut rows);
-        if rows.len() > INDICATORS_TOTAL_MAX {
+        if rows.len() > rows_max {
             break;
         }
     }

@@ -9,7 +9,6 @@ use vatra_model::WallMs;
 use crate::import::json::{Fields, elements, parse_object};
 use crate::import::misp::tags::Tags;
 use crate::import::{ImportProblem, ItemLocation};
-use crate::origin::Origin;
 
 /// Maximum number of nested wrappers that are unwrapped.
 const WRAPPERS_MAX: usize = 8;
@@ -41,10 +40,6 @@ pub(super) struct Event<'a> {
     pub(super) excess: usize,
     /// Whether this is a selection of search results and not the complete event.
     pub(super) is_selection: bool,
-    /// Whether MISP has merged an export of the importing federation into the event.
-    pub(super) is_returned: bool,
-    /// The origin marks that this export added.
-    pub(super) own_marks: Vec<String>,
 }
 
 /// Unwraps the items of a file and groups them into entries, in order of first appearance.
@@ -153,8 +148,6 @@ impl<'a> Entry<'a> {
                     objects,
                     excess,
                     is_selection: false,
-                    is_returned: false,
-                    own_marks: Vec::new(),
                 })
             }
             Entry::Selection(Selection {
@@ -168,8 +161,6 @@ impl<'a> Entry<'a> {
                     objects,
                     excess: 0,
                     is_selection: true,
-                    is_returned: false,
-                    own_marks: Vec::new(),
                 }),
                 _ => {
                     let count = attributes.len() + objects.len();
@@ -198,13 +189,6 @@ impl Event<'_> {
             {
                 tags.add_inherited(&part);
             }
-        }
-
-        if self.is_returned {
-            let is_foreign =
-                |tag: &String| Origin::from_mark(tag).is_some() && !self.own_marks.contains(tag);
-            tags.classification
-                .retain(|tag| !tag.starts_with("vatra:") || is_foreign(tag));
         }
 
         tags

@@ -340,7 +340,10 @@ impl<'a> Bundle<'a> {
             .values()
             .copied()
             .filter(|index| {
-                self.is_container(*index)
+                // Other alerts than that of its report may hold a revoked indicator.
+                let object = &self.objects[*index];
+                (object.is_revoked && object.kind == "indicator")
+                    || self.is_container(*index)
                     || (self.is_uncontained(*index) && self.is_standalone(*index))
             })
             .map(|index| (!self.is_container(index), index))

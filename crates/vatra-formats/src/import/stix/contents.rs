@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use vatra_model::schema::alert_elements::{Indicator, Reference};
+use vatra_model::schema::alert_text::AlertText;
 
 use crate::export::stix::indicators::WITHDRAWN_SUFFIX;
 use crate::import::builder::{DraftBuilder, comment};
@@ -368,8 +369,14 @@ impl<'c, 'a> PartCollector<'c, 'a> {
         for (lang, texts) in contents.iter() {
             let texts = parse_object(texts).unwrap_or_default();
             if let Some(name) = texts.text("name") {
-                self.builder
-                    .add_translation(lang, &name, texts.text("description").as_deref());
+                let body = texts.text("description");
+                let text = AlertText {
+                    lang: Some(lang),
+                    title: &name,
+                    body: body.as_deref(),
+                    ..AlertText::default()
+                };
+                self.builder.add_translation(text, BTreeMap::new());
             }
         }
     }
@@ -529,6 +536,7 @@ pub(super) fn add_indicator(builder: &mut DraftBuilder, object: &Fields<'_>, id:
         valid_until: object.time("valid_until"),
         first_seen: seen("first_seen"),
         last_seen: seen("last_seen"),
+        modified: object.time("modified"),
         comment: comment(&remark),
         to_ids,
     });

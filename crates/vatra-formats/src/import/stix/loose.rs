@@ -71,7 +71,10 @@ pub(super) fn roots(bundle: &Bundle<'_>, alerts: &[usize], bundle_id: Option<&st
 /// Returns the markings by which an indicator is grouped, or `None` if the object at `index` is imported on its own.
 fn group_markings(bundle: &Bundle<'_>, index: usize) -> Option<String> {
     let object = &bundle.objects[index];
-    if object.kind != "indicator" || !is_stix_id(&object.id) {
+    if object.kind != "indicator"
+        || (object.is_revoked && !bundle.is_uncontained(index))
+        || !is_stix_id(&object.id)
+    {
         return None;
     }
 

@@ -2,31 +2,23 @@
 
 use serde_json::json;
 use vatra_api_types::{
-    Drafts, IfMatch, Problem, ReleaseBody, ServiceError, ServiceErrorKind, Submission,
-    SubmissionId, SubmissionState, WriteResult,
+    Drafts, ImportReport, ItemContent, Problem, ReleaseBody, ServiceError, ServiceErrorKind,
+    Submission, SubmissionId, SubmissionState,
 };
 use vatra_formats::export::Uuid;
 use vatra_model::audience::check_addressable;
 use vatra_model::draft::AlertDraft;
 use vatra_model::schema::enums::Tlp;
-use vatra_model::view::AlertView;
 
 use super::Inbox;
 use super::storage::InboxStorage;
-use super::submissions::{Parsed, read_items};
+use super::submissions::{Parsed, Proposal, read_items};
 use super::targets::Targets;
 use crate::audit::{AuditEvent, is_restricted};
 use crate::caller::Caller;
-use crate::records::{CloseAction, NewAlert, OnExisting};
+use crate::import::pipeline::Mode;
+use crate::import::plan::{Plan, Step};
 use crate::runtime::clock::wall;
-
-/// The writes of a release, all of which have been authorised.
-struct Release<'a> {
-    alerts: Vec<NewAlert>,
-    withdrawn: Vec<&'a AlertView>,
-    /// The strictest label of the drafts and of the alerts that they update.
-    label: Tlp,
-}
 
 impl Inbox {
     /// Lists the submissions within the caller's clearance, oldest first.
@@ -41,21 +33,36 @@ impl Inbox {
         let submission = self.pending(caller, id).await?;
         self.audit_reads(caller, "readSubmission", std::slice::from_ref(&submission));
 
-        let content = self.content(&submission, Some(Tlp::Green)).await?;
-        let targets = Targets::find(self, caller, &submission, &content).await?;
+        let (proposal, report) = self.content(&submission, Some(Tlp::Green)).await?;
+        let targets = Targets::find(self, caller, &submission, &proposal.item).await?;
 
         let mut drafts = Drafts {
-            left_out: content.left_out,
+            left_out: report.left_out,
+            omissions: report
+                .problems
+                .into_iter()
+                .map(|notice| notice.problem)
+                .collect(),
             ..Drafts::default()
         };
-        for (external_id, draft) in content.items {
-            drafts
-                .changes
-                .extend(targets.preview(&external_id, draft.as_ref().map(|draft| draft.tlp)));
-            match draft {
-                Some(draft) => drafts.drafts.push(json!(draft)),
-                None => drafts.withdrawn.push(external_id),
+        match proposal.draft() {
+            Some(draft) => drafts.drafts.push(json!(draft)),
+            None => drafts.withdrawn.push(proposal.item.external_id.clone()),
+        }
+
+        let import = self
+            .imports
+            .begin(caller, proposal.provenance, Mode::Review);
+        match import.preview(proposal.item).await {
+            Ok(plan) => {
+                drafts
+                    .changes
+                    .extend(plan.steps.iter().flat_map(|step| targets.preview(step)));
+                drafts.omissions.extend(plan.omission);
             }
+            Err(error) => drafts
+                .omissions
+                .push(format!("cannot be released: {}", error.detail)),
         }
 
         let changed = drafts.changes.iter().map(|target| (target.id, target.tlp));
@@ -76,45 +83,37 @@ impl Inbox {
     ) -> Result<Submission, Problem> {
         let _turn = self.turn.lock().await;
         let mut submission = self.pending(caller, id).await?;
-        let content = self.content(&submission, request.unlabelled_tlp).await?;
-        let targets = Targets::find(self, caller, &submission, &content).await?;
+        let (
+            Proposal {
+                mut item,
+                provenance,
+                ..
+            },
+            _,
+        ) = self.content(&submission, request.unlabelled_tlp).await?;
+        if let ItemContent::Alert(draft) = &mut item.content {
+            draft.audience = request.audience.or(draft.audience.take());
+            if draft.audience.is_none() && is_restricted(draft.tlp) {
+                let detail = "the draft is restricted or has no label, so it needs an audience";
+                let remedy = "specify the recipients with --to, or label an unlabelled draft with --unlabelled-tlp";
+                return Err(Problem::field("audience", detail).with_remedy(remedy));
+            }
+        }
 
-        let release = self
-            .authorise(caller, &submission, &targets, content, request.audience)
-            .await?;
-        if release.alerts.is_empty() && release.withdrawn.is_empty() {
+        let targets = Targets::find(self, caller, &submission, &item).await?;
+        let import = self.imports.begin(caller, provenance, Mode::Publish);
+        let plan = import.plan(vec![item]).await?.remove(0)?;
+        let label = self.authorise(caller, &submission, &targets, &plan).await?;
+        if plan.steps.is_empty() && targets.is_empty() {
             let detail = "submission only withdraws alerts that were never released";
             return Err(ServiceError::new(ServiceErrorKind::Conflict, detail)
                 .with_remedy("reject it")
                 .into());
         }
 
-        submission.tlp = release.label;
-        let mut writes: Vec<WriteResult> = Vec::new();
-        for alert in release
-            .withdrawn
-            .into_iter()
-            .filter(|alert| !alert.status.is_terminal())
-        {
-            let reason = Some("Withdrawn by its source".to_owned());
-            let written = self
-                .records
-                .close_alert(
-                    caller,
-                    alert.id,
-                    CloseAction::Cancel,
-                    reason,
-                    IfMatch::default(),
-                )
-                .await?;
+        let mut writes = import.execute(vec![plan.steps]).await.remove(0)?;
 
-            writes.push(written);
-            submission.tlp = submission.tlp.max(alert.tlp);
-        }
-        for result in self.records.create_alerts(caller, release.alerts).await {
-            writes.push(result?);
-        }
-
+        submission.tlp = submission.tlp.max(label);
         submission.alerts = writes.iter().map(|written| written.id).collect();
         writes.retain(|written| !written.kept.is_empty());
         submission.kept = writes
@@ -147,50 +146,31 @@ impl Inbox {
             .await
     }
 
-    async fn authorise<'a>(
+    /// Checks that the reviewer and the submitter may make the writes of `plan`, and returns their strictest label.
+    async fn authorise(
         &self,
         reviewer: &Caller,
         submission: &Submission,
-        targets: &'a Targets,
-        content: Parsed,
-        audience: Option<Vec<String>>,
-    ) -> Result<Release<'a>, Problem> {
-        let mut release = Release {
-            alerts: Vec::new(),
-            withdrawn: Vec::new(),
-            label: submission.tlp,
-        };
-
-        for (external_id, draft) in content.items {
-            let Some(mut draft) = draft else {
-                release.withdrawn.extend(targets.to_cancel(&external_id)?);
+        targets: &Targets,
+        plan: &Plan,
+    ) -> Result<Tlp, ServiceError> {
+        let mut label = targets.check_plan(plan)?;
+        for step in &plan.steps {
+            let Step::Publish(draft) = step else {
                 continue;
             };
 
-            draft.audience = audience.clone().or(draft.audience);
-            if draft.audience.is_none() && is_restricted(draft.tlp) {
-                return Err(Problem::field("audience", "the draft is restricted or has no label, so it needs an audience")
-                    .with_remedy("specify the recipients with --to, or label an unlabelled draft with --unlabelled-tlp"));
+            let external_id = draft.external_id.as_deref().unwrap_or_default();
+            let authorised = self
+                .authorise_draft(reviewer, submission, targets, external_id, draft)
+                .await;
+            if authorised.is_err() {
+                targets.audit_refusal(self.context.audit(), external_id, draft.tlp);
             }
-
-            match self
-                .authorise_draft(reviewer, submission, targets, &external_id, &draft)
-                .await
-            {
-                Ok(label) => release.label = release.label.max(label),
-                Err(error) => {
-                    targets.audit_refusal(self.context.audit(), &external_id, draft.tlp);
-                    return Err(error.into());
-                }
-            }
-            release.alerts.push(NewAlert {
-                draft,
-                nonce: None,
-                on_existing: OnExisting::Update,
-            });
+            label = label.max(authorised?);
         }
 
-        Ok(release)
+        Ok(label)
     }
 
     /// Checks that the reviewer and the submitter may publish `draft`, and returns the label that its alert would have.
@@ -224,11 +204,16 @@ impl Inbox {
         &self,
         submission: &Submission,
         unlabelled_tlp: Option<Tlp>,
-    ) -> Result<Parsed, Problem> {
+    ) -> Result<(Proposal, ImportReport), Problem> {
         let federation = self.federation();
         let submission = submission.clone();
         self.with_storage(move |storage| {
-            read_items(storage, &submission, &federation, unlabelled_tlp)
+            let Parsed { mut items, report } =
+                read_items(storage, &submission, &federation, unlabelled_tlp)?;
+            let proposal = items.pop().ok_or_else(|| {
+                Problem::fault("the stored draft is missing").with_remedy("reject it")
+            })?;
+            Ok((proposal, report))
         })
         .await
     }

@@ -41,8 +41,6 @@ pub(super) struct Entry {
     pub(super) has_indicators: bool,
     #[serde(default)]
     pub(super) is_partial: bool,
-    #[serde(default)]
-    pub(super) is_update_only: bool,
 }
 
 impl Entry {
@@ -185,8 +183,7 @@ impl InboxStorage {
         let is_superseded = |old: &&Entry| {
             new.get(&old.submission.external_id).is_some_and(|new| {
                 let is_older = new.modified.is_some() && new.modified < old.modified;
-                let needs_old = (new.is_partial && old.has_indicators)
-                    || (new.is_update_only && !old.is_update_only);
+                let needs_old = new.is_partial && old.has_indicators;
                 new.has_submitter_of(old) && !is_older && !needs_old
             })
         };

@@ -2,11 +2,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
-use vatra_api_types::{Problem, Role, Submission, SubmissionState};
+use vatra_api_types::{
+    ImportItem, ImportReport, ItemContent, Problem, Role, Submission, SubmissionState,
+};
 use vatra_formats::export::named_uuid;
-use vatra_formats::{Format, ImportDefaults, Imported, ImportedItem, import};
+use vatra_formats::identity::fingerprint;
+use vatra_formats::{Format, ImportDefaults, import};
 use vatra_model::WallMs;
 use vatra_model::draft::AlertDraft;
 use vatra_model::schema::enums::Tlp;
@@ -15,18 +19,72 @@ use vatra_model::view::WallUs;
 use super::collection::{CollectedDraft, Group, Request};
 use super::storage::{Entry, InboxStorage};
 use crate::caller::Caller;
+use crate::import::pipeline::Provenance;
+use crate::import::{add_left_out, admit};
 use crate::runtime::clock::wall;
 
 /// Maximum number of alerts in one TAXII request.
 const DRAFTS_MAX: usize = 1_000;
 
-/// Drafts by external id. `None` withdraws the alert with that id.
-pub(super) type Items = BTreeMap<String, Option<AlertDraft>>;
+/// Number of proposals of a source that share a file.
+const ENVELOPE_PROPOSALS: usize = 50;
 
-/// The items of an envelope, and the number of its objects that are part of none, by type.
+/// The content of one submission.
+#[derive(Clone, Serialize, Deserialize)]
+pub(in crate::import) struct Proposal {
+    pub(in crate::import) item: ImportItem,
+    pub(in crate::import) provenance: Provenance,
+    /// The clearance that a reviewer needs.
+    pub(in crate::import) tlp: Tlp,
+}
+
+impl Proposal {
+    pub(in crate::import) fn new(item: ImportItem, provenance: Provenance) -> Proposal {
+        let tlp = match &item.content {
+            ItemContent::Alert(draft) => draft.tlp,
+            _ => Tlp::Green,
+        };
+        Proposal {
+            item,
+            provenance,
+            tlp,
+        }
+    }
+
+    /// Returns the draft, or `None` for a withdrawal.
+    pub(super) fn draft(&self) -> Option<&AlertDraft> {
+        match &self.item.content {
+            ItemContent::Alert(draft) => Some(draft),
+            _ => None,
+        }
+    }
+
+    fn title(&self) -> String {
+        match &self.item.content {
+            ItemContent::Alert(draft) => match draft.source_status {
+                Some(status) => format!("({status}) {}", draft.title),
+                None => draft.title.clone(),
+            },
+            ItemContent::Withdrawn {
+                reason: Some(reason),
+                ..
+            } => format!("A withdrawal: {reason:.80}"),
+            _ => "A withdrawal".to_owned(),
+        }
+    }
+
+    fn digest(&self) -> String {
+        match self.draft() {
+            Some(draft) => draft.source_state().hash,
+            None => named_uuid(&[json!(self.item.content).to_string().as_bytes()]).to_string(),
+        }
+    }
+}
+
+/// The items of an envelope, and what they lack.
 pub(super) struct Parsed {
-    pub(super) items: Vec<(String, Option<AlertDraft>)>,
-    pub(super) left_out: BTreeMap<String, usize>,
+    pub(super) items: Vec<Proposal>,
+    pub(super) report: ImportReport,
 }
 
 /// Parses an envelope into drafts without an audience, or only into the one with the external id `only`.
@@ -48,33 +106,30 @@ fn parse_envelope(
     };
     let mut importer = import(envelope, Format::Stix, &defaults);
     let mut items = Vec::new();
-    for Imported {
-        location,
-        external_id,
-        result,
-        ..
-    } in &mut importer
-    {
-        if only.is_some_and(|only| only != external_id) {
+    let mut report = ImportReport::default();
+    for imported in &mut importer {
+        if only.is_some_and(|only| only != imported.external_id) {
             continue;
         }
+        if let Err(problem) = &imported.result {
+            let remedy = problem
+                .remedy
+                .as_deref()
+                .unwrap_or("correct the object and submit it again");
+            return Err(
+                Problem::field("objects", format!("{}: {problem}", imported.location))
+                    .with_remedy(remedy),
+            );
+        }
 
-        let draft = match result {
-            // The draft is reviewed, so its class follows from its severity instead of being `bulk`.
-            Ok(ImportedItem::Alert(draft)) => Some(AlertDraft {
-                audience: None,
-                class: None,
-                ..*draft
-            }),
-            Ok(ImportedItem::Withdrawn { .. }) => None,
-            Err(problem) => {
-                let error = Problem::field("objects", format!("{location}: {problem}"));
-                let remedy = problem
-                    .remedy
-                    .unwrap_or("correct the object and submit it again".to_owned());
-                return Err(error.with_remedy(remedy));
-            }
+        let Some(mut item) = admit(imported, Tlp::Red, &mut report) else {
+            continue;
         };
+        if let ItemContent::Alert(draft) = &mut item.content {
+            draft.audience = None;
+            // The draft is reviewed, so its class follows from its severity instead of being `bulk`.
+            draft.class = None;
+        }
 
         if items.len() == DRAFTS_MAX {
             return Err(Problem::field(
@@ -84,13 +139,11 @@ fn parse_envelope(
             .with_remedy("send them in several requests"));
         }
 
-        items.push((external_id, draft));
+        items.push(Proposal::new(item, Provenance::default()));
     }
 
-    Ok(Parsed {
-        items,
-        left_out: importer.skipped().clone(),
-    })
+    add_left_out(&mut report, importer.skipped());
+    Ok(Parsed { items, report })
 }
 
 /// Reads the content of a pending submission. `unlabelled_tlp` applies to STIX objects without a label.
@@ -108,16 +161,13 @@ pub(super) fn read_items(
 
     let read = || {
         let all: BTreeMap<String, &RawValue> = serde_json::from_slice(&envelope).ok()?;
-        Some(vec![(
-            only?.to_owned(),
-            serde_json::from_str(all.get(only?)?.get()).ok()?,
-        )])
+        Some(vec![serde_json::from_str(all.get(only?)?.get()).ok()?])
     };
     let items = read()
         .ok_or_else(|| Problem::fault("the stored draft is corrupt").with_remedy("reject it"))?;
     Ok(Parsed {
         items,
-        left_out: BTreeMap::new(),
+        report: ImportReport::default(),
     })
 }
 
@@ -126,27 +176,25 @@ fn entries<'a>(
     request: &str,
     submitter: &Caller,
     bytes: usize,
-    items: impl Iterator<Item = (&'a String, &'a Option<AlertDraft>)>,
+    items: impl Iterator<Item = &'a Proposal>,
 ) -> Vec<Entry> {
     let at = wall();
-    let entry = |(index, (external_id, draft)): (usize, (&String, &Option<AlertDraft>))| Entry {
+    let entry = |(index, proposal): (usize, &Proposal)| Entry {
         submission: Submission {
             id: match index {
                 0 => request.to_owned(),
-                _ => named_uuid(&[request.as_bytes(), external_id.as_bytes()]).to_string(),
+                _ => named_uuid(&[request.as_bytes(), proposal.item.external_id.as_bytes()])
+                    .to_string(),
             },
             by: submitter.name().to_owned(),
-            from_source: false,
+            from_source: proposal.provenance.source.is_some(),
             clearance: submitter.clearance(),
             may_address: submitter.may_address().map(<[_]>::to_vec),
             at,
             bytes,
-            external_id: Some(external_id.clone()),
-            tlp: draft.as_ref().map_or(Tlp::Green, |draft| draft.tlp),
-            title: draft
-                .as_ref()
-                .map_or("A withdrawal", |draft| &draft.title)
-                .to_owned(),
+            external_id: Some(proposal.item.external_id.clone()),
+            tlp: proposal.tlp,
+            title: proposal.title(),
             drafts: 1,
             state: SubmissionState::Pending,
             decided_at: None,
@@ -154,19 +202,14 @@ fn entries<'a>(
             alerts: Vec::new(),
             kept: BTreeMap::new(),
         },
-        digest: digest(draft.as_ref()),
-        modified: draft.as_ref().and_then(|draft| draft.source_modified),
-        has_indicators: draft
-            .as_ref()
+        digest: proposal.digest(),
+        modified: proposal.draft().and_then(|draft| draft.source_modified),
+        has_indicators: proposal
+            .draft()
             .is_some_and(|draft| !draft.indicators.is_empty()),
-        is_partial: draft.as_ref().is_some_and(|draft| draft.source_partial),
-        is_update_only: draft.as_ref().is_some_and(|draft| draft.update_only),
+        is_partial: proposal.draft().is_some_and(|draft| draft.source_partial),
     };
     items.enumerate().map(entry).collect()
-}
-
-fn digest(draft: Option<&AlertDraft>) -> String {
-    named_uuid(&[&serde_json::to_vec(&draft).unwrap_or_default()]).to_string()
 }
 
 /// Stores the drafts of a TAXII request, together with related objects that the token sent before, and returns the
@@ -203,19 +246,12 @@ pub(super) fn submit(
     let envelope = combined.as_ref().map_or(body, String::as_bytes);
     let id = hash(envelope);
     let items = parse_envelope(envelope, federation, Some(Tlp::Green), None)?.items;
-    let new = entries(
-        &id,
-        caller,
-        envelope.len(),
-        items
-            .iter()
-            .map(|(external_id, draft)| (external_id, draft)),
-    );
+    let new = entries(&id, caller, envelope.len(), items.iter());
 
     let drafts = new
         .iter()
         .zip(&items)
-        .map(|(entry, (_, draft))| CollectedDraft::new(entry, draft.as_ref()));
+        .map(|(entry, proposal)| CollectedDraft::new(entry, proposal.draft()));
     let absorbed = group.replace_drafts(drafts.collect());
     if storage.request(&id)?.is_empty() {
         let superseded = storage.superseded_by(&new)?;
@@ -234,55 +270,53 @@ pub(super) fn submit(
     Ok(status)
 }
 
-/// Stores the items of a source, except those that it has last submitted with the same content.
-///
-/// `published` has the external ids of the member's active alerts. Any other withdrawal only removes a waiting draft.
+/// See [`Inbox::propose`](super::Inbox::propose).
 pub(super) fn submit_from_source(
     storage: &InboxStorage,
     source: &str,
-    mut items: Items,
-    published: &BTreeSet<String>,
+    proposals: Vec<Proposal>,
+    outdated: &BTreeSet<u64>,
 ) -> Result<(), Problem> {
-    let mut latest = BTreeMap::new();
+    let mut proposals = BTreeMap::from_iter(
+        proposals
+            .into_iter()
+            .map(|it| (it.item.external_id.clone(), it)),
+    );
+
+    let mut seen = BTreeSet::new();
     let mut obsolete = BTreeSet::new();
-    let is_moot =
-        |id: &String, draft: &Option<AlertDraft>| draft.is_none() && !published.contains(id);
     for Entry {
         submission, digest, ..
-    } in storage.entries(|it| it.from_source && it.by == source)?
+    } in storage
+        .entries(|it| it.from_source && it.by == source)?
+        .into_iter()
+        .rev()
     {
-        let Some(external_id) = submission.external_id else {
-            continue;
-        };
-
-        if items
-            .get(&external_id)
-            .is_some_and(|draft| is_moot(&external_id, draft))
-        {
+        let id = submission.external_id.unwrap_or_default();
+        let is_latest = seen.insert(id.clone());
+        if is_latest && proposals.get(&id).is_some_and(|it| it.digest() == digest) {
+            proposals.remove(&id);
+        } else if outdated.contains(&fingerprint(&id)) {
             obsolete.insert(submission.id);
         }
-
-        latest.insert(external_id, digest);
     }
-
-    items
-        .retain(|id, draft| !is_moot(id, draft) && latest.get(id) != Some(&digest(draft.as_ref())));
-    let envelope = serde_json::to_vec(&items).map_err(|error| Problem::fault(error.to_string()))?;
-    let request = named_uuid(&[source.as_bytes(), &wall().0.to_be_bytes(), &envelope]).to_string();
+    storage.add("", Vec::new(), &[], &[], &obsolete)?;
 
     // Only an administrator can configure a source, so only the reviewer's permissions limit its release.
-    let mut new = entries(
-        &request,
-        &Caller::new(source, Role::Admin, Tlp::Red),
-        envelope.len(),
-        items.iter(),
-    );
-    for entry in new.iter_mut() {
-        entry.submission.from_source = true;
+    let submitter = Caller::new(source, Role::Admin, Tlp::Red);
+    for group in Vec::from_iter(&proposals).chunks(ENVELOPE_PROPOSALS) {
+        let group = BTreeMap::from_iter(group.iter().copied());
+        let envelope =
+            serde_json::to_vec(&group).map_err(|error| Problem::fault(error.to_string()))?;
+        let request =
+            named_uuid(&[source.as_bytes(), &wall().0.to_be_bytes(), &envelope]).to_string();
+
+        let new = entries(&request, &submitter, envelope.len(), group.into_values());
+        let superseded = storage.superseded_by(&new)?;
+        storage.add(&request, new, &envelope, b"[]", &superseded)?;
     }
 
-    obsolete.extend(storage.superseded_by(&new)?);
-    storage.add(&request, new, &envelope, b"[]", &obsolete)
+    Ok(())
 }
 
 /// Returns the status resource of one of the TAXII requests of the token `by`.

@@ -1,6 +1,12 @@
 //! The existing alerts that a submission would change, and the permission to change them.
 
-use vatra_api_types::{Problem, ServiceError, ServiceErrorKind, Submission, SubmissionTarget};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use vatra_api_types::{
+    ImportItem, Problem, ServiceError, ServiceErrorKind, Submission, SubmissionTarget,
+};
+use vatra_formats::identity::fingerprint;
 use vatra_model::audience::check_addressable;
 use vatra_model::draft::DraftError;
 use vatra_model::schema::enums::Tlp;
@@ -9,14 +15,15 @@ use vatra_model::{Audience, MemberCode};
 
 use super::Inbox;
 use super::storage::InboxStorage;
-use super::submissions::Parsed;
 use crate::audit::{AuditEvent, AuditWriter};
 use crate::caller::Caller;
 use crate::errors::forbidden_field;
+use crate::import::plan::{Plan, Step, related_items};
+use crate::read::ImportScope;
 
-/// This member's alerts that have the external ids of a submission, whatever their label.
+/// This member's alerts that hold the items of a submission, whatever their label.
 pub(super) struct Targets {
-    alerts: Vec<AlertView>,
+    alerts: Vec<Arc<AlertView>>,
     member: MemberCode,
     reviewer: Caller,
     submission: Submission,
@@ -29,15 +36,19 @@ impl Targets {
         inbox: &Inbox,
         reviewer: &Caller,
         submission: &Submission,
-        content: &Parsed,
+        item: &ImportItem,
     ) -> Result<Targets, Problem> {
         let mut earlier = inbox.with_storage(InboxStorage::list).await?;
         earlier.retain(|other| {
             other.by == submission.by && other.from_source == submission.from_source
         });
 
-        let external_ids = content.items.iter().map(|(id, _)| id.as_str()).collect();
-        let alerts = inbox.own_alerts(external_ids).await?;
+        let related = BTreeSet::from_iter(related_items(item).iter().map(|id| fingerprint(id)));
+        let reader = inbox.catalog.fully_cleared_reader();
+        let alerts = reader
+            .holders(related.clone(), ImportScope::of(&item.external_id))
+            .await?
+            .of(related);
 
         Ok(Targets {
             alerts,
@@ -51,31 +62,37 @@ impl Targets {
     fn with_id(&self, external_id: &str) -> impl Iterator<Item = &AlertView> {
         self.alerts
             .iter()
+            .map(Arc::as_ref)
             .filter(move |alert| alert.external_id.as_deref() == Some(external_id))
     }
 
-    /// Describes the alerts within the reviewer's clearance that an item would change. `draft_tlp` is `None` for a
-    /// withdrawal.
-    pub(super) fn preview(
-        &self,
-        external_id: &str,
-        draft_tlp: Option<Tlp>,
-    ) -> Vec<SubmissionTarget> {
-        let is_affected = |alert: &AlertView| {
-            draft_tlp.map_or(!alert.status.is_terminal(), |_| is_updatable(alert))
-        };
-        let readable = self
-            .with_id(external_id)
-            .filter(|alert| self.reviewer.is_cleared_for(alert.tlp));
-        let describe = |alert: &AlertView| SubmissionTarget {
-            action: if draft_tlp.is_some() {
-                "update"
-            } else {
-                "cancel"
+    /// Describes the alerts within the reviewer's clearance that `step` would change.
+    pub(super) fn preview(&self, step: &Step) -> Vec<SubmissionTarget> {
+        let (mut alerts, draft) = match step {
+            Step::Publish(draft) => {
+                let versions = self.with_id(draft.external_id.as_deref().unwrap_or_default());
+                (
+                    Vec::from_iter(versions.filter(|alert| is_updatable(alert))),
+                    Some(draft),
+                )
             }
-            .into(),
+            Step::Amend { alert, draft, .. } => (vec![&**alert], Some(draft)),
+            Step::Cancel { alert, .. } => (vec![&**alert], None),
+        };
+        alerts.retain(|alert| self.reviewer.is_cleared_for(alert.tlp));
+
+        let draft_tlp = draft
+            .filter(|draft| draft.source_status.is_none())
+            .map(|draft| draft.tlp);
+        let action = if draft_tlp.is_some() {
+            "update"
+        } else {
+            "cancel"
+        };
+        let describe = |alert: &AlertView| SubmissionTarget {
+            action: action.into(),
             id: alert.id,
-            external_id: external_id.to_owned(),
+            external_id: alert.external_id.clone().unwrap_or_default(),
             title: alert.title.clone(),
             status: alert.status,
             tlp: alert.tlp,
@@ -83,22 +100,24 @@ impl Targets {
             audience: alert.audience.clone(),
             refusal: self.check(alert).err().map(|error| error.detail),
         };
-
-        readable
-            .filter(|alert| is_affected(alert))
-            .map(describe)
-            .collect()
+        alerts.into_iter().map(describe).collect()
     }
 
-    /// Returns the alerts that a withdrawal applies to. Fails unless all active ones may be changed.
-    pub(super) fn to_cancel(&self, external_id: &str) -> Result<Vec<&AlertView>, ServiceError> {
-        for alert in self.with_id(external_id) {
-            if !alert.status.is_terminal() {
+    /// Checks that the alerts that `plan` amends or cancels may be changed, and returns their strictest label.
+    pub(super) fn check_plan(&self, plan: &Plan) -> Result<Tlp, ServiceError> {
+        let mut label = Tlp::Clear;
+        for step in &plan.steps {
+            if let Step::Amend { alert, .. } | Step::Cancel { alert, .. } = step {
                 self.check(alert)?;
+                label = label.max(alert.tlp);
             }
         }
 
-        Ok(self.with_id(external_id).collect())
+        Ok(label)
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.alerts.is_empty()
     }
 
     /// Returns the alert that a draft for `audience` would update, or `None` if it would create one.

@@ -15,6 +15,7 @@ use super::{Archive, ArchiveEntry};
 use crate::audit::is_restricted;
 use crate::errors::{disk_error, store_read_error};
 use crate::read::visible_records::VisibleRecords;
+use crate::runtime::clock::wall;
 
 /// A record loaded for export.
 pub struct ExportedRecord {
@@ -253,6 +254,7 @@ impl StoredRecord<'_> {
             revisions: self.revision_times(&rows, residue.as_ref()),
             is_expired: entry.summary.is_expired && self.content.is_some(),
             is_sealed: entry.summary.is_sealed,
+            now: wall(),
             ..History::default()
         };
 

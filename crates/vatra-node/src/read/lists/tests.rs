@@ -2,7 +2,9 @@ use std::cell::RefCell;
 use std::sync::atomic::AtomicU64;
 
 use parking_lot::RwLock;
+use vatra_api_types::limits::PAGE_ITEMS_MAX;
 use vatra_api_types::{Role, Since};
+use vatra_stream::Filter;
 
 use vatra_model::schema::enums::Tlp;
 use vatra_model::{Change, WallMs};
@@ -72,7 +74,7 @@ fn query(text: Option<&str>, limit: usize) -> ListQuery {
     ListQuery {
         limit,
         wants_total: true,
-        ..ListQuery::first_page(filter)
+        ..first_page(filter)
     }
 }
 
@@ -92,6 +94,23 @@ fn read_all_pages(
             Some(next) => query.before = Some(next),
             None => return (sizes, totals),
         }
+    }
+}
+
+/// Creates the query for the first and largest page of the records that match `filter`, without a total.
+
+fn first_page(filter: Filter) -> ListQuery {
+    ListQuery {
+        filter,
+        id: None,
+        indicator: None,
+        since: None,
+        before: None,
+        limit: PAGE_ITEMS_MAX,
+        is_grouped: false,
+        is_by_urgency: false,
+        bytes_max: usize::MAX,
+        wants_total: false,
     }
 }
 

@@ -4,28 +4,25 @@
 //! invalid, the valid items are imported and the others are reported by position on standard error.
 
 mod batch;
-mod reconciliation;
 mod tally;
 
-use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
+use std::sync::mpsc::{Receiver, sync_channel};
 use std::time::Duration;
 
 use anyhow::Context;
 use clap::Args;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use sha2::{Digest as _, Sha256};
-use vatra_api_types::routes::ReadCharter;
-use vatra_formats::export::blocklist;
+use vatra_api_types::routes::{ImportItems, ReadCharter};
+use vatra_api_types::{ImportRequest, ItemContent};
 use vatra_formats::import::{
-    DETECT_HEAD_BYTES, Format, INPUT_BYTES_MAX, ImportDefaults, ImportedItem, Importer,
-    ProblemCause, detect, import,
+    DETECT_HEAD_BYTES, Format, INPUT_BYTES_MAX, ImportDefaults, check_syntax, detect, import,
 };
 use vatra_formats::origin::federation_id;
 use vatra_model::MemberCode;
 
-use self::batch::{Batch, ItemRef};
-use self::reconciliation::ImportedAlerts;
+use self::batch::Batch;
 use self::tally::Tally;
 use crate::cli::api::Api;
 use crate::cli::audience::To;
@@ -35,8 +32,6 @@ use crate::cli::input;
 use crate::cli::print::{self, Printer};
 use crate::cli::target::Target;
 
-/// Maximum number of items rejected for their TLP label that are checked for an earlier, still active alert.
-const RESTRICTED_MAX: usize = 1000;
 /// Interval at which the progress bar is redrawn while idle.
 const TICK: Duration = Duration::from_millis(200);
 
@@ -107,6 +102,9 @@ fn import_file(
         );
     };
 
+    check_syntax(&bytes, format)
+        .with_context(|| format!("{} is malformed, so nothing was imported", file.display()))?;
+
     let may_be_export = matches!(
         format,
         Format::Misp | Format::Stix | Format::Csaf | Format::Cap
@@ -129,6 +127,8 @@ fn import_file(
         writers: args.writers.clone(),
         audience: args.to.audience.clone(),
         include_unpublished: args.policy.include_unpublished,
+        include_community: args.policy.include_community,
+        is_polled: false,
         file_name: file
             .file_name()
             .filter(|name| *name != "-")
@@ -136,121 +136,65 @@ fn import_file(
     };
     let bar = progress_bar(|| import(&bytes, format, &defaults).count());
     let mut tally = Tally::new(bar.clone());
-    let mut importer = import(&bytes, format, &defaults);
 
     // Unrelated lists often share a name such as `iocs.txt`, and must not replace each other.
     let is_by_content = matches!(format, Format::List | Format::Csv) && !args.by_name;
     let content_id =
         is_by_content.then(|| format!("list:{}", hex::encode(&Sha256::digest(&bytes)[..16])));
-    let sent = send_all(&mut importer, content_id.as_deref(), api, &mut tally);
-    tally.add_unmapped(importer.skipped().clone());
+
+    // The next batch is converted while the node stores the previous one.
+    let (sender, batches) = sync_channel(1);
+    let sent = std::thread::scope(|scope| {
+        scope.spawn(move || {
+            batch::convert(
+                import(&bytes, format, &defaults),
+                content_id.as_deref(),
+                &sender,
+            )
+        });
+        send_all(batches, api, args.policy.take_over, &mut tally)
+    });
+
     bar.finish_and_clear();
     Ok((tally, sent))
 }
 
-/// Sends all items in batches, then applies the source's withdrawals.
-///
-/// `content_id` replaces the external ID of a file that is one item. `api` is `None` in a dry run, where every valid
-/// item counts as new.
+/// Sends the batches in order. `api` is `None` in a dry run, where every valid alert counts as new.
 fn send_all(
-    importer: &mut Importer<'_>,
-    content_id: Option<&str>,
+    batches: Receiver<Box<Batch>>,
     api: Option<&Api>,
+    take_over: bool,
     tally: &mut Tally,
 ) -> anyhow::Result<()> {
-    let mut batch = Batch::default();
-    let mut withdrawn = Vec::new();
-    let mut restricted = Vec::new();
-    let mut seen_ids = BTreeSet::new();
-    let default_policy = blocklist::Policy::default();
-
-    for item in importer.by_ref() {
-        tally.bar.inc(1);
-        let item_ref = ItemRef {
-            location: item.location,
-            external_id: content_id.map_or(item.external_id, str::to_owned),
-        };
-        for problem in &item.invalid_indicators {
-            tally.warn(
-                &item_ref,
-                problem,
-                "correct the invalid indicators at the source, then import the file again",
-            );
-        }
-
-        match item.result {
-            Ok(ImportedItem::Alert(mut draft)) => {
-                seen_ids.insert(item_ref.external_id.clone());
-                if let Some(content_id) = content_id {
-                    draft.external_id = Some(content_id.to_owned());
-                }
-                draft.source_modified = item.source_modified.or(draft.source_modified);
-                for reason in default_policy.preview(&draft, input::now()) {
-                    *tally.not_blocked.entry(reason.to_string()).or_default() += 1;
-                }
-
-                let line =
-                    serde_json::to_vec(&draft).context("failed to serialise alert as JSON")?;
-                if !batch.has_capacity_for(&line) {
-                    flush(&mut batch, api, tally)?;
-                }
-                batch.push(item_ref, &line);
-            }
-            Ok(ImportedItem::Withdrawn { reason }) => {
-                withdrawn.push((item_ref, item.source_modified, reason))
-            }
-            Err(problem) if problem.cause == ProblemCause::Unpublished => {
-                tally.skip_unpublished(problem.remedy)
-            }
-            Err(problem) => {
-                let is_restricted = vatra_formats::reconciliation::is_restricted(&problem);
-                tally.reject(&item_ref, &problem.to_string(), problem.remedy);
-                if is_restricted
-                    && !item_ref.external_id.is_empty()
-                    && restricted.len() < RESTRICTED_MAX
-                {
-                    restricted.push(item_ref);
+    for mut batch in batches {
+        if api.is_none() {
+            for item in batch.items.drain(..) {
+                match item.content {
+                    ItemContent::Alert(_) => batch.report.counts.new += 1,
+                    ItemContent::Withdrawn { .. } => batch.report.counts.withdrawn += 1,
+                    _ => {}
                 }
             }
         }
+
+        tally.add(batch.report);
+        for (reason, count) in batch.not_blocked {
+            *tally.not_blocked.entry(reason).or_default() += count;
+        }
+
+        if let Some(api) = api
+            && !batch.items.is_empty()
+        {
+            let body = ImportRequest {
+                items: batch.items,
+                take_over,
+            };
+            tally.add(api.call(ImportItems { body })?);
+        }
+        tally.bar.inc(batch.read);
     }
 
-    // Flush before applying withdrawals: a withdrawal may refer to an alert in the last batch.
-    flush(&mut batch, api, tally)?;
-    let Some(api) = api else { return Ok(()) };
-    if withdrawn.is_empty() && restricted.is_empty() && importer.catalogue().is_none() {
-        return Ok(());
-    }
-
-    let imported = ImportedAlerts::new(api)?;
-    for (item_ref, at, reason) in withdrawn {
-        imported.withdraw(&item_ref, at, reason.as_deref(), tally)?;
-    }
-
-    for item_ref in restricted {
-        imported.warn_if_still_active(&item_ref, tally)?;
-    }
-
-    if let Some(catalogue) = importer.catalogue()
-        && !seen_ids.is_empty()
-    {
-        tally.delisted = imported.delisted(&catalogue, &seen_ids)?;
-    }
     Ok(())
-}
-
-fn flush(batch: &mut Batch, api: Option<&Api>, tally: &mut Tally) -> anyhow::Result<()> {
-    let batch = std::mem::take(batch);
-    let Some(api) = api else {
-        tally.new += batch.len();
-        return Ok(());
-    };
-
-    if batch.len() == 0 {
-        Ok(())
-    } else {
-        batch.send(api, |item, outcome| tally.record(item, outcome))
-    }
 }
 
 /// Returns a progress bar, which is hidden unless standard error is a terminal.

@@ -78,6 +78,7 @@ fn to_csv(items: &[Indicator], label: &str) -> String {
             .to_owned();
     for item in items {
         let Indicator {
+            modified: _,
             iid,
             kind,
             value,

@@ -78,7 +78,7 @@ fn print_header(alert: &Stored<AlertView>, out: &mut Printer) -> io::Result<()> 
 
     let identity = named!(alert: id, code, owner);
     let details = named!(
-        alert: kind, severity, tlp, audience, serial, class, sectors, countries, urgency, certainty, confidence,
+        alert: kind, event, severity, tlp, audience, serial, class, sectors, countries, urgency, certainty, confidence,
         effective, onset, expires, issued_at, modified_at, classification, handling, vulnerabilities, actions
     );
     let header = identity
@@ -102,7 +102,9 @@ fn print_translations(alert: &AlertView, out: &mut Printer) -> io::Result<()> {
             ""
         };
         let mut parts = vec![&text.title];
+        parts.extend(&text.event);
         parts.extend(&text.body);
+        parts.extend(&text.instruction);
         format!("{lang}{mark}: {}", flat(&parts))
     });
     print_list("translations", translations, out)

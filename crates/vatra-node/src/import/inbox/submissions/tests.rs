@@ -78,10 +78,7 @@ impl Inbox {
             format!(
                 "{}: {}",
                 submission.title,
-                items[0]
-                    .1
-                    .as_ref()
-                    .map_or(0, |draft| draft.indicators.len())
+                items[0].draft().map_or(0, |draft| draft.indicators.len())
             )
         };
         let mut drafts = Vec::from_iter(pending.map(describe));
@@ -232,16 +229,30 @@ fn source_replaces_and_withdraws_its_waiting_drafts() {
         )
     };
 
-    let published = BTreeSet::from(["published".to_owned()]);
-    let send = |id: &str, title: Option<&str>| {
-        submit_from_source(
-            &inbox.0,
-            "kev",
-            Items::from([(id.to_owned(), title.map(draft))]),
-            &published,
+    let proposal = |id: &str, title: Option<&str>| {
+        let content = match title {
+            Some(title) => ItemContent::Alert(Box::new(draft(title))),
+            None => ItemContent::Withdrawn {
+                at: None,
+                reason: None,
+            },
+        };
+        let item = ImportItem {
+            location: String::new(),
+            external_id: id.to_owned(),
+            content,
+        };
+        Proposal::new(
+            item,
+            Provenance {
+                source: Some("kev".to_owned()),
+                ..Provenance::default()
+            },
         )
-        .unwrap();
     };
+    let submit = |proposals, outdated| submit_from_source(&inbox.0, "kev", proposals, &outdated);
+    let send = |id, title| submit(vec![proposal(id, title)], BTreeSet::new()).unwrap();
+
     send("rejected", Some("Rejected"));
     inbox.reject_all();
 
@@ -254,11 +265,11 @@ fn source_replaces_and_withdraws_its_waiting_drafts() {
     ] {
         send(id, Some(title));
     }
-    send("b", None);
+    submit(Vec::new(), BTreeSet::from([fingerprint("b")])).unwrap();
     send("published", None);
     assert_eq!(inbox.drafts(), ["A withdrawal: 0", "New: 0"]);
 
-    let flood = (0..PENDING_MAX - 1).map(|number| (number.to_string(), Some(draft("Flood"))));
-    assert!(submit_from_source(&inbox.0, "kev", flood.collect(), &published).is_err());
-    assert_eq!(inbox.drafts().len(), 2);
+    let flood = (0..PENDING_MAX - 1).map(|number| proposal(&number.to_string(), Some("Flood")));
+    assert!(submit(flood.collect(), BTreeSet::new()).is_err());
+    assert!(inbox.0.list().unwrap().len() <= PENDING_MAX);
 }

@@ -1,0 +1,123 @@
+//! Items that leave a source, return to it, or arrive from another one.
+
+use super::*;
+
+fn events(numbers: impl IntoIterator<Item = u64>) -> Vec<Value> {
+    numbers
+        .into_iter()
+        .map(|number| event(number, 1_700_000_000, &["tlp:green"]))
+        .collect()
+}
+
+#[test]
+fn absent_item_is_withdrawn_only_after_a_complete_poll_and_can_return() -> Result<()> {
+    let lab = lab()?;
+    let server = Server::start()?;
+    serve_feed(&server, &events([1, 2]));
+    add(&lab, "misp-feed", &server.url, "")?;
+
+    serve_feed(&server, &events([2, 3]));
+    server.respond(&format!("/{}.json", uuid(3)), 500, "");
+    run(&lab, 0, 1)?;
+    assert_eq!(active(&lab)?, ["Event 1", "Event 2"]);
+
+    // A node that takes over has no inventory either.
+    fs::remove_dir_all(lab.node(0).dir().join("inventories"))?;
+    serve_feed(&server, &events([2, 3]));
+    assert_eq!(counts(&run(&lab, 0, 0)?), json!({"new": 1, "withdrawn": 1}));
+    assert_eq!(active(&lab)?, ["Event 2", "Event 3"]);
+
+    serve_feed(&server, &events([1, 2, 3]));
+    assert_eq!(counts(&run(&lab, 0, 0)?), json!({"new": 1}));
+    assert_eq!(active(&lab)?.len(), 3);
+    Ok(())
+}
+
+#[test]
+fn mass_withdrawal_waits_for_review() -> Result<()> {
+    let lab = lab()?;
+    let server = Server::start()?;
+    serve_feed(&server, &events(1..=5));
+    add(&lab, "misp-feed", &server.url, "")?;
+
+    serve_feed(&server, &events([1]));
+    assert_eq!(counts(&run(&lab, 0, 0)?), json!({"submitted": 4}));
+    assert_eq!(active(&lab)?.len(), 5);
+
+    serve_feed(&server, &events([1, 2]));
+    run(&lab, 0, 0)?;
+    assert_eq!(pending(&lab)?.len(), 3);
+
+    lab.cli(0)
+        .run(["inbox", "release", "--from", "feed"])?
+        .expect_code(0)?;
+    assert_eq!(active(&lab)?, ["Event 1", "Event 2"]);
+    assert_eq!(run(&lab, 0, 0)?["problems"], json!([]));
+    Ok(())
+}
+
+#[test]
+fn blocklist_follows_a_polled_list() -> Result<()> {
+    let lab = lab()?;
+    let server = Server::start()?;
+    let serve = |names: &str| {
+        server.put(
+            "/list.txt",
+            String::from_iter(names.chars().map(|name| format!("{name}.example\n"))),
+        )
+    };
+    serve("ab");
+    add(
+        &lab,
+        "document",
+        &format!("{}/list.txt", server.url),
+        "--unlabelled-tlp clear",
+    )?;
+
+    for (served, expected) in [
+        ("bc", "bc"),
+        ("ab", "ab"),
+        ("abcdefghijklm", "abcdefghijklm"),
+        ("z", "abcdefghijklmz"),
+    ] {
+        serve(served);
+        run(&lab, 0, 0)?;
+        assert_eq!(blocked(&lab)?.concat(), expected);
+    }
+
+    vatra(&lab, 0, "inbox release --from feed")?;
+    server.put("/list.txt", "<html>Blocked by proxy.example</html>");
+    run(&lab, 0, 1)?;
+    assert_eq!(blocked(&lab)?, ["z"]);
+    Ok(())
+}
+
+#[test]
+fn alert_belongs_to_its_source() -> Result<()> {
+    let lab = lab()?;
+    let server = Server::start()?;
+    serve_feed(&server, &events([1]));
+    add(&lab, "misp-feed", &server.url, "")?;
+
+    let other = event(1, 1_700_000_009, &["tlp:green"])
+        .to_string()
+        .replace("Event 1", "Other");
+    assert_eq!(import(&lab, &other, "")?["rejected"], 1);
+    assert_eq!(active(&lab)?, ["Event 1"]);
+    assert_eq!(import(&lab, &other, "--take-over")?["updated"], 1);
+    Ok(())
+}
+
+#[test]
+fn community_only_event_needs_an_option() -> Result<()> {
+    let lab = lab()?;
+    let mut event = event(1, 1_700_000_000, &["tlp:green"]);
+    event["Event"]["distribution"] = json!("1");
+
+    assert_eq!(import(&lab, &event.to_string(), "")?["new"], 0);
+    assert_eq!(
+        import(&lab, &event.to_string(), "--include-community")?["new"],
+        1
+    );
+    Ok(())
+}

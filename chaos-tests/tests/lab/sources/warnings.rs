@@ -1,0 +1,135 @@
+//! CAP messages that split, join, clear and cancel warnings, in every order of arrival.
+
+use super::*;
+
+/// Returns the message that `spec` describes as `<number> <kind> <areas> <references>`, with one character for each
+/// area and reference. It is sent at the hour of its number, and its headline is that number.
+fn message(sender: &str, spec: &str) -> String {
+    let mut words = spec.split(' ');
+    let [number, kind, areas, references] =
+        std::array::from_fn(|_| words.next().unwrap_or_default());
+    let references = String::from_iter(
+        references
+            .chars()
+            .map(|other| format!("{sender},{other},2026-11-02T0{other}:00:00Z ")),
+    );
+    let areas = String::from_iter(
+        areas
+            .chars()
+            .map(|name| format!("<area><areaDesc>{name}</areaDesc></area>")),
+    );
+
+    let (kind, response) = match kind {
+        "AllClear" => ("Update", kind),
+        _ => (kind, "Evacuate"),
+    };
+    let mut info = format!(
+        "<info><category>Met</category><event>Flood</event><responseType>{response}</responseType>\
+         <severity>Extreme</severity><headline>{number}</headline>{areas}</info>"
+    );
+    if kind == "Cancel" {
+        info.clear();
+    }
+
+    format!(
+        "<alert xmlns='urn:oasis:names:tc:emergency:cap:1.2'><identifier>{number}</identifier>\
+         <sender>{sender}</sender><sent>2026-11-02T0{number}:00:00Z</sent><status>Actual</status>\
+         <msgType>{kind}</msgType><scope>Public</scope><references>{references}</references>{info}</alert>"
+    )
+}
+
+/// Describes the active warnings of `sender` as `<area><headline>`.
+fn in_force(lab: &Lab, sender: &str) -> Result<String> {
+    let mut warnings = Vec::new();
+    for alert in lab
+        .client(0)
+        .alerts(&format!("status=active&external_id=cap:{sender}*"))?
+    {
+        for area in alert["areas"].as_array().into_iter().flatten() {
+            warnings.push(text(area, "description") + &text(&alert, "title"));
+        }
+    }
+
+    warnings.sort();
+    Ok(warnings.join(" "))
+}
+
+#[test]
+fn warnings_in_force_do_not_depend_on_the_order_of_arrival() -> Result<()> {
+    let lab = lab()?;
+    let table = [
+        ("chain", ["1 Alert A", "2 Update A 1", "3 Update A 2"], "A3"),
+        ("star", ["1 Alert A", "2 Update A 1", "3 Update A 1"], "A3"),
+        (
+            "split",
+            ["1 Alert AB", "2 Update A 1", "3 Update B 1"],
+            "A2 B3",
+        ),
+        (
+            "join",
+            ["1 Alert A", "2 Alert B", "3 Update AB 12"],
+            "A3 B3",
+        ),
+        ("cancel", ["1 Alert A", "2 Update A 1", "3 Cancel - 2"], ""),
+        (
+            "clear",
+            ["1 Alert A", "2 Update AB 1", "3 AllClear AB 2"],
+            "",
+        ),
+        (
+            "partial",
+            ["1 Alert A", "2 Update AB 1", "3 AllClear A 2"],
+            "B2",
+        ),
+        (
+            "stepwise",
+            ["1 Alert ABC", "2 AllClear A 1", "3 AllClear B 1"],
+            "C1",
+        ),
+    ];
+
+    let mut failures = Vec::new();
+    for (name, messages, expected) in table {
+        for order in ["012", "021", "102", "120", "201", "210"] {
+            let sender = format!("{name}-{order}");
+
+            // The second round shows that no message applies twice.
+            for round in 1..=2 {
+                for index in order.bytes() {
+                    import(
+                        &lab,
+                        &message(&sender, messages[usize::from(index - b'0')]),
+                        "",
+                    )?;
+                }
+
+                let found = in_force(&lab, &sender)?;
+                if found != expected {
+                    failures.push(format!("{sender}, round {round}: {found}"));
+                }
+            }
+        }
+    }
+
+    assert!(failures.is_empty(), "{failures:#?}");
+    Ok(())
+}
+
+#[test]
+fn warning_without_expiry_that_leaves_its_feed_needs_a_decision() -> Result<()> {
+    let lab = lab()?;
+    let server = Server::start()?;
+    server.put("/now.xml", message("desk", "1 Alert A"));
+    add(&lab, "cap", &format!("{}/now.xml", server.url), "")?;
+
+    for (spec, waiting) in [("2 Update A 1", 0), ("3 Alert B", 1)] {
+        server.put("/now.xml", message("desk", spec));
+        run(&lab, 0, 0)?;
+        assert_eq!(pending(&lab)?.len(), waiting);
+    }
+    assert_eq!(in_force(&lab, "desk")?, "A2 B3");
+
+    vatra(&lab, 0, "inbox release --from feed")?;
+    assert_eq!(in_force(&lab, "desk")?, "B3");
+    Ok(())
+}

@@ -1,0 +1,110 @@
+//! The identities of imported items, and the alerts that they map to (ADR 0105).
+//!
+//! An item is named by its external ID. Some alerts hold several items: the messages of a CAP warning, or a group of
+//! STIX indicators.
+
+use std::collections::BTreeSet;
+
+use sha2::{Digest as _, Sha256};
+use vatra_model::change::{Create, IdSeed, record_id};
+use vatra_model::schema::alert_elements::Indicator;
+use vatra_model::view::AlertView;
+use vatra_model::{Audience, MemberCode, RecordId, RecordKind};
+
+use crate::import::cap::Lineage;
+
+/// Suffix of the external ID of an alert whose item has returned to its source after it was withdrawn as absent.
+pub const RELISTED_SUFFIX: &str = "#relisted";
+
+/// Returns a 64-bit hash of an item's ID or of a link, for indexes that must not hold the text.
+#[must_use]
+pub fn fingerprint(text: &str) -> u64 {
+    Sha256::digest(text)[..8]
+        .iter()
+        .fold(0, |hash, byte| (hash << 8) | u64::from(*byte))
+}
+
+/// Returns the ID of the item from which `alert` was created, or `None` if it was not imported.
+#[must_use]
+pub fn item_of(alert: &AlertView) -> Option<&str> {
+    Some(
+        alert
+            .external_id
+            .as_deref()?
+            .trim_end_matches(RELISTED_SUFFIX),
+    )
+}
+
+/// Returns the IDs of all items that make up `alert`, which must include the indicators of its parts.
+#[must_use]
+pub fn items_of(alert: &AlertView) -> BTreeSet<String> {
+    let Some(item) = item_of(alert) else {
+        return BTreeSet::new();
+    };
+
+    let mut items = BTreeSet::from([item.to_owned()]);
+    if let Some(lineage) = Lineage::of_alert(alert) {
+        items.extend(lineage.ids());
+    }
+    if is_loose(item) {
+        items.extend(stix_ids(&alert.indicators));
+    }
+
+    items
+}
+
+/// Returns the IDs of those `indicators` that were imported from STIX.
+pub fn stix_ids(indicators: &[Indicator]) -> impl Iterator<Item = String> {
+    indicators
+        .iter()
+        .map(|indicator| &indicator.iid)
+        .filter(|id| is_stix_indicator(id))
+        .cloned()
+}
+
+/// Returns the IDs under which a source has listed the versions of `alert`, oldest first.
+#[must_use]
+pub fn listed_ids(alert: &AlertView) -> Vec<String> {
+    match Lineage::of_alert(alert) {
+        Some(lineage) => lineage.applied_ids().collect(),
+        None => Vec::from_iter(item_of(alert).map(str::to_owned)),
+    }
+}
+
+/// Returns whether `id` is the ID of a STIX indicator.
+#[must_use]
+pub fn is_stix_indicator(id: &str) -> bool {
+    id.starts_with("indicator--")
+}
+
+/// Returns whether the item `external_id` consists of STIX indicators that belong to no report.
+#[must_use]
+pub fn is_loose(external_id: &str) -> bool {
+    is_stix_indicator(external_id) || external_id.starts_with("indicators:")
+}
+
+/// Returns the ID of the alert that `owner` creates for an item. `writers` must be sorted.
+#[must_use]
+pub fn alert_id(
+    owner: MemberCode,
+    external_id: &str,
+    writers: Vec<MemberCode>,
+    audience: Option<Audience>,
+) -> RecordId {
+    let id_seed = IdSeed::External(external_id.to_owned());
+    let create = Create {
+        kind: RecordKind::Alert,
+        writers,
+        initiator: id_seed.initiator(),
+        id_seed,
+        ops: Vec::new(),
+        audience,
+    };
+    record_id(owner, &create)
+}
+
+/// Returns the ID of the tombstone that marks `item` as erased. No record has it, because every record has a writer.
+#[must_use]
+pub fn erasure_mark(owner: MemberCode, item: &str, audience: Option<Audience>) -> RecordId {
+    alert_id(owner, item, Vec::new(), audience)
+}

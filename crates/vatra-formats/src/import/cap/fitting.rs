@@ -1,0 +1,137 @@
+//! Reduction of a warning's areas to the size of an alert. Detail goes first, and coverage only as a last resort.
+
+use vatra_model::schema::alert_elements::write_element;
+use vatra_model::schema::area::{Area, POLYGONS_MAX, SHAPE_BYTES_MAX};
+use vatra_model::schema::{ELEMENTS_MAX, LINE_CHARS_MAX};
+
+use super::hull;
+use crate::import::text::single_line;
+
+/// Areas that fit into given limits.
+pub(in crate::import) struct FittedAreas {
+    pub(in crate::import) areas: Vec<Area>,
+    /// Sentences that say how they differ from the source's.
+    pub(in crate::import) omissions: Vec<String>,
+}
+
+/// Reduces `all` to at most `count_max` areas, which must be positive, and about `bytes_max` bytes of JSON.
+pub(in crate::import) fn fit_areas(
+    all: &[Area],
+    count_max: usize,
+    bytes_max: usize,
+) -> FittedAreas {
+    let mut omissions = Vec::new();
+    let reserved_bytes = polygon_bytes(all).min(bytes_max / 2);
+
+    let mut group_size = all.len().div_ceil(count_max).max(1);
+    let mut areas = Vec::from_iter(all.chunks(group_size).map(combine));
+    while areas.len() > 1 && other_bytes(&mut areas) + reserved_bytes > bytes_max {
+        group_size *= 2;
+        areas = all.chunks(group_size).map(combine).collect();
+    }
+    if group_size > 1 {
+        omissions.push(format!(
+            "{} areas were combined into {}, whose names may be shortened.",
+            all.len(),
+            areas.len()
+        ));
+    }
+
+    let dropped = drop_codes(&mut areas, bytes_max - reserved_bytes);
+    if dropped > 0 {
+        omissions.push(format!(
+            "{dropped} more geocodes or circles are affected; see the source."
+        ));
+    }
+
+    let available = bytes_max
+        .saturating_sub(other_bytes(&mut areas))
+        .min(SHAPE_BYTES_MAX);
+    let fits = |areas: &[Area]| {
+        polygon_bytes(areas) <= available
+            && areas.iter().all(|area| area.polygons.len() <= POLYGONS_MAX)
+    };
+    if !fits(&areas) {
+        hull::simplify(
+            areas
+                .iter_mut()
+                .flat_map(|area| &mut area.polygons)
+                .collect(),
+            available,
+        );
+        if fits(&areas) {
+            omissions
+                .push("The polygons were simplified, and enclose those of the source.".to_owned());
+        } else {
+            for area in &mut areas {
+                area.polygons = Vec::from_iter(hull::bounding_box(&area.polygons));
+            }
+            omissions
+                .push("The polygons were replaced by rectangles that enclose them.".to_owned());
+        }
+    }
+
+    FittedAreas { areas, omissions }
+}
+
+fn combine(areas: &[Area]) -> Area {
+    let names = Vec::from_iter(areas.iter().map(|area| area.description.as_str()));
+    let mut union = Area {
+        description: single_line(&names.join("; "), LINE_CHARS_MAX).text,
+        ..Area::default()
+    };
+
+    for area in areas.iter().cloned() {
+        union.codes.extend(area.codes);
+        union.polygons.extend(area.polygons);
+        union.circles.extend(area.circles);
+        for (scheme, codes) in area.geocodes {
+            union.geocodes.entry(scheme).or_default().extend(codes);
+        }
+    }
+
+    union
+}
+
+/// Shortens the lists of codes and circles until they fit into `bytes_max`. Returns the number of values removed.
+fn drop_codes(areas: &mut [Area], bytes_max: usize) -> usize {
+    let mut dropped = 0;
+    let mut length_max = bytes_max;
+    loop {
+        for area in &mut *areas {
+            for list in [&mut area.codes, &mut area.circles] {
+                dropped += list
+                    .drain(list.len().min(length_max).min(ELEMENTS_MAX)..)
+                    .len();
+            }
+            for list in area.geocodes.values_mut() {
+                dropped += list.drain(list.len().min(length_max)..).len();
+            }
+            area.geocodes.retain(|_, list| !list.is_empty());
+        }
+
+        if length_max == 0 || other_bytes(areas) <= bytes_max {
+            return dropped;
+        }
+        length_max = length_max * 4 / 5;
+    }
+}
+
+fn polygon_bytes(areas: &[Area]) -> usize {
+    areas
+        .iter()
+        .flat_map(|area| &area.polygons)
+        .map(String::len)
+        .sum()
+}
+
+/// Returns the size of `areas` without their polygons.
+fn other_bytes(areas: &mut [Area]) -> usize {
+    let mut bytes = 0;
+    for area in areas {
+        let polygons = std::mem::take(&mut area.polygons);
+        bytes += write_element(area).len();
+        area.polygons = polygons;
+    }
+    bytes
+}

@@ -1,0 +1,245 @@
+//! The CAP messages that make up an alert, as its timeline records them (ADR 0107).
+//!
+//! The timeline is replicated and only grows, so any node of the member can tell which alerts a message continues.
+
+use std::collections::BTreeSet;
+
+use vatra_model::WallMs;
+use vatra_model::draft::AlertDraft;
+use vatra_model::schema::alert_elements::TimelineEntry;
+use vatra_model::view::AlertView;
+
+/// What a message is to an alert.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Role {
+    /// It has issued or updated the warning.
+    Warning,
+    /// It has ended the warning for some or all areas.
+    AllClear,
+    /// It has cancelled the warning.
+    Cancellation,
+    /// It continues the warning in another alert.
+    Successor,
+    /// One of the other messages references it.
+    Reference,
+}
+
+impl Role {
+    const ALL: [Role; 5] = [
+        Role::Warning,
+        Role::AllClear,
+        Role::Cancellation,
+        Role::Successor,
+        Role::Reference,
+    ];
+
+    /// Returns the timeline entry that records the message `identifier`, which was sent at `at`, in this role.
+    #[must_use]
+    pub fn entry(self, identifier: &str, at: WallMs) -> TimelineEntry {
+        TimelineEntry {
+            at,
+            author: None,
+            text: format!("{}{identifier}", self.prefix()),
+        }
+    }
+
+    fn prefix(self) -> &'static str {
+        match self {
+            Role::Warning => "CAP message ",
+            Role::AllClear => "CAP all-clear ",
+            Role::Cancellation => "CAP cancellation ",
+            Role::Successor => "Replaced by CAP message ",
+            Role::Reference => "Refers to CAP message ",
+        }
+    }
+}
+
+/// The messages of a draft or an alert. All have the same sender.
+#[derive(Clone, Debug)]
+pub struct Lineage<'a> {
+    /// The start of the external IDs, `cap:<sender>`.
+    sender: &'a str,
+    /// The identifier in the external ID.
+    first: &'a str,
+    /// The time of the message that gave the current content.
+    pub sent: WallMs,
+    messages: Vec<Message<'a>>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Message<'a> {
+    role: Role,
+    /// The identifier, followed by `,<number>/<count>` if the message has several warnings.
+    part: &'a str,
+    at: WallMs,
+}
+
+impl<'a> Message<'a> {
+    fn parse(entry: &'a TimelineEntry) -> Option<Message<'a>> {
+        Role::ALL.into_iter().find_map(|role| {
+            let part = entry.text.strip_prefix(role.prefix())?;
+            Some(Message {
+                role,
+                part,
+                at: entry.at,
+            })
+        })
+    }
+
+    fn identifier(&self) -> &'a str {
+        self.part.split(',').next().unwrap_or(self.part)
+    }
+
+    fn is_applied(&self) -> bool {
+        !matches!(self.role, Role::Reference | Role::Successor)
+    }
+}
+
+impl<'a> Lineage<'a> {
+    /// Returns the lineage of a draft, or `None` if it is not a CAP message.
+    #[must_use]
+    pub fn of_draft(draft: &'a AlertDraft) -> Option<Lineage<'a>> {
+        Lineage::new(
+            draft.external_id.as_deref()?,
+            draft.source_modified?,
+            draft.timeline.iter(),
+        )
+    }
+
+    /// Returns the lineage of an alert, or `None` if it was not imported from CAP.
+    #[must_use]
+    pub fn of_alert(alert: &'a AlertView) -> Option<Lineage<'a>> {
+        Lineage::new(
+            alert.external_id.as_deref()?,
+            alert.source_modified()?,
+            alert.timeline.iter().map(|entry| &**entry),
+        )
+    }
+
+    fn new(
+        external_id: &'a str,
+        sent: WallMs,
+        timeline: impl Iterator<Item = &'a TimelineEntry>,
+    ) -> Option<Lineage<'a>> {
+        let (sender, first) = external_id
+            .split_once('|')
+            .filter(|_| external_id.starts_with("cap:"))?;
+        let messages = timeline.filter_map(Message::parse).collect();
+        Some(Lineage {
+            sender,
+            first,
+            sent,
+            messages,
+        })
+    }
+
+    /// Returns the external IDs of all messages.
+    pub fn ids(&self) -> impl Iterator<Item = String> {
+        self.messages
+            .iter()
+            .map(|message| format!("{}|{}", self.sender, message.identifier()))
+    }
+
+    /// Returns the identifier of the message that started the alert. For a draft, that is its own message.
+    #[must_use]
+    pub fn first(&self) -> &'a str {
+        self.first
+    }
+
+    /// Returns the role in which the message `part` was applied, if it was.
+    #[must_use]
+    pub fn role_of(&self, part: &str) -> Option<Role> {
+        let found = self
+            .messages
+            .iter()
+            .find(|message| message.is_applied() && message.part == part)?;
+        Some(found.role)
+    }
+
+    /// Returns whether the first message has other warnings than this one.
+    #[must_use]
+    pub fn has_several_parts(&self) -> bool {
+        self.first.contains(',')
+    }
+
+    /// Returns whether further warnings of the first message follow this one.
+    #[must_use]
+    pub fn has_more_parts(&self) -> bool {
+        let numbers = self
+            .first
+            .split_once(',')
+            .and_then(|(_, part)| part.split_once('/'));
+        numbers.is_some_and(|(number, count)| number != count)
+    }
+
+    /// Returns whether the latest message has ended the warning, or has continued it in another alert.
+    #[must_use]
+    pub fn is_ended_by_sender(&self) -> bool {
+        let ends = |message: &Message<'_>| {
+            message.at == self.sent && !matches!(message.role, Role::Warning | Role::Reference)
+        };
+        self.messages.iter().any(ends)
+    }
+
+    /// Returns whether this references a message that is current in `earlier`.
+    #[must_use]
+    pub fn references(&self, earlier: &Lineage<'_>) -> bool {
+        let current = earlier.current();
+        self.past()
+            .any(|message| current.contains(message.identifier()))
+    }
+
+    /// Returns whether this was sent later than `earlier`, and continues a message that `earlier` has continued too.
+    #[must_use]
+    pub fn is_later_sibling_of(&self, earlier: &Lineage<'_>) -> bool {
+        let latest = self.past().map(|message| message.at).max();
+        let parents = self.past().filter(|message| Some(message.at) == latest);
+        let parents = BTreeSet::from_iter(parents.map(Message::identifier));
+
+        self.sent > earlier.sent
+            && earlier
+                .messages
+                .iter()
+                .any(|message| parents.contains(message.identifier()))
+    }
+
+    /// Returns whether this lineage has all messages that `other` replaces.
+    #[must_use]
+    pub fn has_references_of(&self, other: &Lineage<'_>) -> bool {
+        let known = BTreeSet::from_iter(self.messages.iter().map(Message::identifier));
+        other
+            .past()
+            .all(|message| known.contains(message.identifier()))
+    }
+
+    /// Returns the external IDs of the drafts that were applied, in the order of the timeline.
+    pub fn applied_ids(&self) -> impl Iterator<Item = String> {
+        let applied = self.messages.iter().filter(|message| message.is_applied());
+        applied.map(|message| format!("{}|{}", self.sender, message.part))
+    }
+
+    /// Returns the messages that a later one has replaced.
+    fn past(&self) -> impl Iterator<Item = &Message<'a>> {
+        self.messages
+            .iter()
+            .filter(|message| message.role == Role::Reference || message.at < self.sent)
+    }
+
+    /// Returns the identifiers of the latest warning and of the all-clears since then.
+    fn current(&self) -> BTreeSet<&'a str> {
+        let applied = self.messages.iter().filter(|message| message.is_applied());
+        let mut current = BTreeSet::from_iter(applied.map(Message::identifier));
+        for message in self.past() {
+            current.remove(message.identifier());
+        }
+        current
+    }
+}
+
+/// Returns the identifier of the warning `index` of a message that has `count`. CAP forbids commas in identifiers.
+pub(super) fn part_identifier(identifier: &str, index: usize, count: usize) -> String {
+    match count {
+        1 => identifier.to_owned(),
+        _ => format!("{identifier},{}/{count}", index + 1),
+    }
+}

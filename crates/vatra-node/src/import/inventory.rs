@@ -1,0 +1,91 @@
+//! The file in which the polling node keeps the inventory of a source (ADR 0106).
+//!
+//! The file is a cache. Without it, the inventory is rebuilt from the source's alerts.
+
+use std::path::PathBuf;
+
+use vatra_formats::identity::{self, fingerprint};
+use vatra_model::view::AlertView;
+use vatra_sources::{Cursor, Inventory, PollError, Source};
+use vatra_store::{create_private_dir, replace_file};
+
+use super::Sources;
+use crate::config::layout::INVENTORIES_DIR;
+use crate::read::ImportScope;
+use crate::runtime::clock::wall;
+
+impl Sources {
+    /// Returns the inventory that `cursor` names. If this node does not have it, rebuilds one and names that.
+    pub(super) async fn load_inventory(
+        &self,
+        name: &str,
+        source: &Source,
+        scope: ImportScope,
+        cursor: &mut Cursor,
+    ) -> Result<Inventory, PollError> {
+        // A restored store has another ID, and may lack alerts that the inventory covers.
+        let store = self.context.store_id.to_string();
+        let bytes = tokio::fs::read(self.inventory_path(name))
+            .await
+            .unwrap_or_default();
+        if let Ok((id, inventory)) = serde_json::from_slice::<(String, Inventory)>(&bytes)
+            && id == cursor.inventory
+            && id.starts_with(&store)
+        {
+            return Ok(inventory);
+        }
+
+        let owner = name.to_owned();
+        let marked_item = move |alert: &AlertView| {
+            if alert.source() != Some(&owner) {
+                return None;
+            }
+
+            let marked = alert
+                .source_states
+                .iter()
+                .filter(|state| state.document.is_some());
+            let mark = marked.max_by_key(|state| state.number)?.document.clone()?;
+            Some((fingerprint(identity::listed_ids(alert).last()?), mark))
+        };
+        let reader = self.catalog.fully_cleared_reader();
+        let items = reader
+            .scan_imported(scope, marked_item)
+            .await
+            .map_err(PollError::temporary)?;
+
+        let mut inventory = Inventory::default();
+        for (item, mark) in items {
+            source.recover(&mut inventory, item, &mark);
+        }
+
+        cursor.inventory = format!("{store}.{}", wall().0);
+        if cursor.epoch == 0 {
+            cursor.epoch = fingerprint(&cursor.inventory);
+        }
+        self.save_inventory(name, cursor, &inventory).await;
+        Ok(inventory)
+    }
+
+    /// Replaces the file. After a failure, documents are downloaded again, but none is lost.
+    pub(super) async fn save_inventory(&self, name: &str, cursor: &Cursor, inventory: &Inventory) {
+        let path = self.inventory_path(name);
+        let bytes = serde_json::to_vec(&(&cursor.inventory, inventory));
+        let write = move || {
+            create_private_dir(&path.with_file_name(""))?;
+            replace_file(&path, &bytes?)
+        };
+
+        if let Ok(Err(error)) = tokio::task::spawn_blocking(write).await {
+            tracing::warn!(%error, "failed to save the inventory of a source");
+        }
+    }
+
+    pub(super) fn inventory_path(&self, name: &str) -> PathBuf {
+        self.context
+            .config()
+            .dir
+            .join(INVENTORIES_DIR)
+            .join(format!("{name}.json"))
+    }
+}

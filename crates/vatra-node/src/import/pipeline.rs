@@ -1,0 +1,545 @@
+//! The import pipeline: plans the items of a document, writes them, and reports each outcome (ADR 0105).
+//!
+//! Unrelated items form a wave, which needs one lookup and shares its commits.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+
+use futures::{StreamExt as _, stream};
+use serde::{Deserialize, Serialize};
+use vatra_api_types::limits::{BULK_GROUP_BYTES_MAX, BULK_GROUP_LINES, BULK_GROUPS_IN_FLIGHT};
+use vatra_api_types::{
+    IfMatch, ImportItem, ImportReport, ImportRequest, ItemContent, NoticeKind, Role, ServiceError,
+    WriteResult,
+};
+use vatra_formats::identity::{self, RELISTED_SUFFIX, fingerprint};
+use vatra_model::draft::AlertDraft;
+use vatra_model::schema::enums::Tlp;
+use vatra_model::view::AlertView;
+use vatra_model::{Audience, RecordId, WallMs};
+
+use super::plan::{Doubt, INDICATORS, Plan, Planner, Step, related_items};
+use super::report::ItemName;
+use crate::audit::{AuditEvent, is_restricted};
+use crate::caller::Caller;
+use crate::context::Context;
+use crate::read::{Catalog, ImportScope, RecordReader};
+use crate::records::{CloseAction, NewAlert, OnExisting, Records};
+
+/// Maximum number of items in a wave.
+const WAVE_ITEMS_MAX: usize = 5000;
+
+const CANCEL_REMEDY: &str = "review the alert, and withdraw it with `vatra alert cancel`; copies that others have already read cannot be recalled";
+
+/// The import pipeline of a node.
+pub struct Imports {
+    context: Arc<Context>,
+    catalog: Arc<Catalog>,
+    records: Arc<Records>,
+}
+
+/// Where items come from. The default is a file or a TAXII client.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(super) struct Provenance {
+    /// The name of the polled source.
+    pub(super) source: Option<String>,
+    /// The mark of the listed document that contains the items.
+    pub(super) document: Option<String>,
+    /// Whether the items may change the alerts of other sources.
+    pub(super) takes_over: bool,
+}
+
+/// What is done with the items that would change something.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Mode {
+    Publish,
+    /// They are collected in [`Import::for_review`].
+    Review,
+}
+
+/// One run of the pipeline.
+pub(super) struct Import<'a> {
+    imports: &'a Imports,
+    caller: &'a Caller,
+    /// Finds the alerts that the items relate to.
+    reader: RecordReader,
+    provenance: Provenance,
+    mode: Mode,
+    pub(super) report: ImportReport,
+    pub(super) for_review: Vec<ImportItem>,
+    pub(super) doubts: Vec<Doubt>,
+}
+
+/// The result of the writes of one plan.
+pub(super) type Written = Result<Vec<WriteResult>, ServiceError>;
+
+impl Imports {
+    pub(crate) fn new(
+        context: Arc<Context>,
+        catalog: Arc<Catalog>,
+        records: Arc<Records>,
+    ) -> Imports {
+        Imports {
+            context,
+            catalog,
+            records,
+        }
+    }
+
+    /// Imports items that a client has read from a file, in order. Returns when they are on disk.
+    ///
+    /// A refused item is named in the report. Fails only if the node cannot read or write; some items may then have been
+    /// imported, and repeating the request is safe.
+    pub async fn import_file(
+        &self,
+        caller: &Caller,
+        request: ImportRequest,
+    ) -> Result<ImportReport, ServiceError> {
+        let provenance = Provenance {
+            takes_over: request.take_over,
+            ..Provenance::default()
+        };
+
+        // The report must not reveal an alert that the client cannot read.
+        let mut import = Import {
+            reader: self.catalog.reader(caller),
+            ..self.begin(caller, provenance, Mode::Publish)
+        };
+        import.run(request.items).await?;
+        Ok(import.report)
+    }
+
+    pub(super) fn begin<'a>(
+        &'a self,
+        caller: &'a Caller,
+        provenance: Provenance,
+        mode: Mode,
+    ) -> Import<'a> {
+        Import {
+            imports: self,
+            caller,
+            reader: self.catalog.fully_cleared_reader(),
+            provenance,
+            mode,
+            report: ImportReport::default(),
+            for_review: Vec::new(),
+            doubts: Vec::new(),
+        }
+    }
+}
+
+impl Import<'_> {
+    /// Imports `items` in order. Fails if the cause of a refusal is the node and not the item.
+    pub(super) async fn run(&mut self, items: Vec<ImportItem>) -> Result<(), ServiceError> {
+        let mut wave: Vec<ImportItem> = Vec::new();
+        let mut wave_items = BTreeSet::new();
+        for mut item in items {
+            if let ItemContent::Catalogue { released, listed } = item.content {
+                self.report_delisted(item.external_id, released, listed)
+                    .await?;
+                continue;
+            }
+            if let ItemContent::Alert(draft) = &mut item.content {
+                draft.external_id = Some(item.external_id.clone());
+            }
+
+            // Messages without a common reference can still belong to one warning.
+            let related = related_items(&item);
+            if is_warning(&item)
+                || wave.len() == WAVE_ITEMS_MAX
+                || !wave_items.is_disjoint(&related)
+            {
+                self.run_wave(std::mem::take(&mut wave)).await?;
+                wave_items.clear();
+            }
+
+            wave.push(item);
+            wave_items.extend(related);
+        }
+
+        self.run_wave(wave).await
+    }
+
+    /// Plans each of `items`, which must not depend on each other. Changes nothing.
+    pub(super) async fn plan(
+        &self,
+        mut items: Vec<ImportItem>,
+    ) -> Result<Vec<Result<Plan, ServiceError>>, ServiceError> {
+        let mut prepared = Vec::new();
+        let mut wanted = BTreeSet::new();
+        for item in &mut items {
+            let audience = self.prepare(item);
+            let mut related = related_items(item);
+            if !audience.as_ref().is_ok_and(|audience| {
+                related.len() > 1 || self.needs_lookup(item, audience.as_ref())
+            }) {
+                related.clear();
+            }
+
+            prepared.push((
+                audience,
+                Vec::from_iter(related.iter().map(|id| fingerprint(id))),
+            ));
+            wanted.extend(related);
+        }
+
+        let scope = if items.iter().all(is_warning) {
+            ImportScope::Warnings
+        } else {
+            ImportScope::All
+        };
+        let fingerprints = prepared
+            .iter()
+            .flat_map(|(_, related)| related)
+            .copied()
+            .collect();
+        let holders = self.reader.holders(fingerprints, scope).await?;
+        let erased = self.reader.erased_items(wanted).await?;
+
+        let plans = items
+            .into_iter()
+            .zip(prepared)
+            .map(|(item, (audience, related))| {
+                let planner = Planner {
+                    provenance: &self.provenance,
+                    holders: holders.of(related),
+                    erased: &erased,
+                    audience: audience?,
+                };
+                planner.plan(&item.external_id, item.content)
+            });
+        Ok(plans.collect())
+    }
+
+    /// Plans an item that may still lack the audience that its label requires.
+    pub(super) async fn preview(&self, mut item: ImportItem) -> Result<Plan, ServiceError> {
+        if let ItemContent::Alert(draft) = &mut item.content
+            && is_restricted(draft.tlp)
+        {
+            draft
+                .audience
+                .get_or_insert_with(|| vec!["@all".to_owned()]);
+        }
+
+        // The reviewer's own permissions are checked on release.
+        let caller = Caller::new(self.caller.name(), Role::Admin, Tlp::Red);
+        let import = self
+            .imports
+            .begin(&caller, self.provenance.clone(), Mode::Review);
+        import.plan(vec![item]).await?.remove(0)
+    }
+
+    /// Makes the writes of several plans: first the first step of each, then the second, and so on.
+    pub(super) async fn execute(&self, plans: Vec<Vec<Step>>) -> Vec<Written> {
+        let mut plans = Vec::from_iter(plans.into_iter().map(VecDeque::from));
+        let mut results: Vec<Written> = vec![Ok(Vec::new()); plans.len()];
+        while plans.iter().any(|steps| !steps.is_empty()) {
+            let round = Vec::from_iter(
+                plans
+                    .iter_mut()
+                    .enumerate()
+                    .filter_map(|(plan, steps)| Some((plan, steps.pop_front()?))),
+            );
+            for (plan, result) in self.execute_round(round).await {
+                match (result, &mut results[plan]) {
+                    (Ok(written), Ok(earlier)) => earlier.push(written),
+                    (result, outcome) => {
+                        *outcome = result.map(|written| vec![written]);
+                        plans[plan].clear();
+                    }
+                }
+            }
+        }
+
+        results
+    }
+
+    /// Reports that a person must decide about an alert.
+    pub(super) fn add_doubt(&mut self, location: &str, doubt: Doubt) {
+        let Doubt { alert, reason } = &doubt;
+        let name = ItemName {
+            location: location.to_owned(),
+            external_id: identity::item_of(alert).unwrap_or_default().to_owned(),
+        };
+        let label = alert.tlp.as_str().to_uppercase();
+        let problem = format!(
+            "{}, but an earlier version is still active as TLP:{label}: {}",
+            reason.to_lowercase(),
+            alert.id
+        );
+        let remedy = match self.provenance.source {
+            Some(_) => "decide in the inbox",
+            None => CANCEL_REMEDY,
+        };
+
+        self.report
+            .problems
+            .push(name.notice(NoticeKind::Undecided, problem, Some(remedy)));
+        self.doubts.push(doubt);
+    }
+
+    async fn run_wave(&mut self, items: Vec<ImportItem>) -> Result<(), ServiceError> {
+        let mut names = Vec::new();
+        for item in &items {
+            let name = ItemName {
+                location: item.location.clone(),
+                external_id: item.external_id.clone(),
+            };
+            let is_counted = matches!(item.content, ItemContent::Restricted(_));
+            let for_review = (self.mode == Mode::Review).then(|| item.clone());
+            names.push((name, is_counted, for_review));
+        }
+
+        let mut executed = Vec::new();
+        let mut steps = Vec::new();
+        for ((name, is_counted, for_review), plan) in names.into_iter().zip(self.plan(items).await?)
+        {
+            let plan = match plan {
+                Ok(plan) => plan,
+                Err(error) => {
+                    name.report_refusal(error, &mut self.report)?;
+                    continue;
+                }
+            };
+
+            for doubt in plan.doubts {
+                self.add_doubt(&name.location, doubt);
+            }
+            if let Some(omission) = plan.omission {
+                self.report.counts.incomplete += 1;
+                self.report
+                    .problems
+                    .push(name.notice(NoticeKind::Incomplete, omission, None));
+            }
+
+            if plan.steps.is_empty() {
+                self.report.counts.unchanged += u64::from(!is_counted);
+            } else if let Some(item) = for_review {
+                self.report.counts.submitted += 1;
+                self.for_review.push(item);
+            } else {
+                executed.push((name, plan.is_withdrawal));
+                steps.push(plan.steps);
+            }
+        }
+
+        let mut result = Ok(());
+        for ((name, is_withdrawal), written) in executed.into_iter().zip(self.execute(steps).await)
+        {
+            match written {
+                Ok(written) => {
+                    self.count(&written, is_withdrawal);
+                    name.report_kept(&written, &mut self.report);
+                }
+                Err(error) => result = result.and(name.report_refusal(error, &mut self.report)),
+            }
+        }
+
+        result
+    }
+
+    fn count(&mut self, written: &[WriteResult], is_withdrawal: bool) {
+        let counts = &mut self.report.counts;
+        if !written.iter().any(|it| it.changed) {
+            counts.unchanged += 1;
+        } else if is_withdrawal && written.iter().any(|it| it.changed && !it.created) {
+            counts.withdrawn += 1;
+        } else if written.iter().any(|it| it.created) {
+            counts.new += 1;
+        } else {
+            counts.updated += 1;
+        }
+    }
+
+    /// Validates the draft of `item`, and returns its audience.
+    fn prepare(&self, item: &mut ImportItem) -> Result<Option<Audience>, ServiceError> {
+        let ItemContent::Alert(draft) = &mut item.content else {
+            return Ok(None);
+        };
+
+        draft.normalize()?;
+        draft.check()?;
+        draft.bind_translations();
+        self.imports
+            .records
+            .resolve_audience(self.caller, &mut draft.audience)
+    }
+
+    /// Returns whether the plan for an item without relatives can be anything else than to publish it.
+    fn needs_lookup(&self, item: &ImportItem, audience: Option<&Audience>) -> bool {
+        let is_plain = matches!(item.content, ItemContent::Alert(_))
+            && !is_warning(item)
+            && !identity::is_loose(&item.external_id);
+        if !is_plain || self.mode == Mode::Review {
+            return true;
+        }
+        if self.provenance.source.is_none() {
+            return false;
+        }
+
+        // The item may have returned after an absence.
+        let member = self.imports.context.member;
+        let summary = |id: &str| {
+            self.imports.catalog.unchecked_summary(identity::alert_id(
+                member,
+                id,
+                vec![member],
+                audience.cloned(),
+            ))
+        };
+        match summary(&item.external_id) {
+            Some(summary) => summary.status.is_terminal(),
+            None => summary(&format!("{}{RELISTED_SUFFIX}", item.external_id)).is_some(),
+        }
+    }
+
+    /// Executes one step of each of several plans, which are identified by their indexes.
+    async fn execute_round(
+        &self,
+        steps: Vec<(usize, Step)>,
+    ) -> Vec<(usize, Result<WriteResult, ServiceError>)> {
+        let mut results = Vec::new();
+        let mut alerts: Vec<NewAlert> = Vec::new();
+        let mut alert_of_plan = Vec::new();
+        let mut amended = BTreeMap::new();
+        for (plan, step) in steps {
+            let mut index = alerts.len();
+            match step {
+                Step::Cancel { alert, reason } => {
+                    results.push((plan, self.cancel(alert.id, reason).await));
+                    continue;
+                }
+                Step::Publish(draft) => alerts.push(self.new_alert(*draft, None)),
+                Step::Amend {
+                    alert,
+                    draft,
+                    fields,
+                } => {
+                    // A thousand revocations of the indicators of one alert are one write.
+                    if fields == INDICATORS {
+                        index = *amended.entry(alert.id).or_insert(index);
+                    }
+                    match alerts.get_mut(index) {
+                        Some(earlier) => earlier.draft.indicators.extend(draft.indicators),
+                        None => alerts.push(self.new_alert(*draft, Some(fields))),
+                    }
+                }
+            }
+            alert_of_plan.push((plan, index));
+        }
+
+        let written = stream::iter(into_groups(alerts))
+            .map(|group| self.imports.records.create_alerts(self.caller, group))
+            .buffered(BULK_GROUPS_IN_FLIGHT)
+            .concat()
+            .await;
+        for (plan, index) in alert_of_plan {
+            results.push((plan, written[index].clone()));
+        }
+
+        results
+    }
+
+    fn new_alert(&self, mut draft: AlertDraft, only: Option<&'static [&'static str]>) -> NewAlert {
+        draft.source.clone_from(&self.provenance.source);
+        draft.source_document.clone_from(&self.provenance.document);
+        NewAlert {
+            draft,
+            nonce: None,
+            on_existing: OnExisting::Import {
+                only,
+                takes_over: self.provenance.takes_over,
+            },
+        }
+    }
+
+    async fn cancel(&self, alert: RecordId, reason: String) -> Result<WriteResult, ServiceError> {
+        let Imports {
+            context, records, ..
+        } = self.imports;
+        let written = records
+            .close_alert(
+                self.caller,
+                alert,
+                CloseAction::Cancel,
+                Some(reason),
+                IfMatch::default(),
+            )
+            .await?;
+
+        context.audit().record(AuditEvent::done(
+            self.caller.actor(),
+            "cancelAlert",
+            vec![alert.to_string()],
+        ));
+        Ok(written)
+    }
+
+    /// Names the active alerts that a catalogue no longer lists. A file may be an extract, so none is cancelled.
+    async fn report_delisted(
+        &mut self,
+        prefix: String,
+        released: Option<WallMs>,
+        listed: Vec<String>,
+    ) -> Result<(), ServiceError> {
+        let listed = BTreeSet::from_iter(listed);
+        let delisted_item = move |alert: &AlertView| {
+            let item = identity::item_of(alert)?;
+            let is_delisted = item.starts_with(&prefix)
+                && !listed.contains(item)
+                && alert.source_modified() <= released;
+            is_delisted.then(|| item.to_owned())
+        };
+
+        for external_id in BTreeSet::from_iter(
+            self.reader
+                .scan_imported(ImportScope::All, delisted_item)
+                .await?,
+        ) {
+            let name = ItemName {
+                location: "file".to_owned(),
+                external_id,
+            };
+            self.report.problems.push(name.notice(
+                NoticeKind::Undecided,
+                "no longer in the catalogue but still active",
+                Some(CANCEL_REMEDY),
+            ));
+        }
+
+        Ok(())
+    }
+}
+
+fn is_warning(item: &ImportItem) -> bool {
+    ImportScope::of(&item.external_id) == ImportScope::Warnings
+}
+
+/// Splits `alerts` into the groups that are committed together. An urgent alert waits for at most one group.
+fn into_groups(alerts: Vec<NewAlert>) -> Vec<Vec<NewAlert>> {
+    let mut groups: Vec<Vec<NewAlert>> = Vec::new();
+    let mut bytes = 0;
+    for alert in alerts {
+        let AlertDraft {
+            body,
+            instruction,
+            indicators,
+            ..
+        } = &alert.draft;
+        let texts: usize = body.iter().chain(instruction).map(String::len).sum();
+        let estimate = texts + size_of_val(indicators.as_slice());
+
+        match groups.last_mut() {
+            Some(group) if group.len() < BULK_GROUP_LINES && bytes < BULK_GROUP_BYTES_MAX => {
+                group.push(alert);
+                bytes += estimate;
+            }
+            _ => {
+                groups.push(vec![alert]);
+                bytes = estimate;
+            }
+        }
+    }
+
+    groups
+}

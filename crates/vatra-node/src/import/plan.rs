@@ -1,0 +1,285 @@
+//! The decision what an imported item changes, given the alerts that hold it or its relatives (ADR 0105).
+//!
+//! This module does no I/O. The core checks every write again, and merges it with local edits.
+
+mod areas;
+mod indicators;
+mod warnings;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use vatra_api_types::{ImportItem, ItemContent, ServiceError, ServiceErrorKind};
+use vatra_core::local::{LocalError, check_source};
+use vatra_formats::identity::{self, RELISTED_SUFFIX, item_of};
+use vatra_formats::import::cap::Lineage;
+use vatra_model::draft::AlertDraft;
+use vatra_model::schema::enums::{AlertStatus, Tlp};
+use vatra_model::view::AlertView;
+use vatra_model::{Audience, WallMs};
+
+pub(super) use self::indicators::INDICATORS;
+use super::pipeline::Provenance;
+use crate::errors::service_error;
+
+/// The reason in the timeline of an alert that was cancelled because its source no longer lists it.
+pub(super) const ABSENT: &str = "No longer listed by its source";
+/// Maximum length of the reason for a withdrawal, in characters.
+const REASON_CHARS_MAX: usize = 200;
+
+/// What the import of one item does.
+#[derive(Default)]
+pub(super) struct Plan {
+    /// The writes, in order. Each is made only if the earlier ones have succeeded.
+    pub(super) steps: Vec<Step>,
+    /// Whether the item ends something instead of announcing it.
+    pub(super) is_withdrawal: bool,
+    /// The alerts that stay active until a person decides.
+    pub(super) doubts: Vec<Doubt>,
+    /// What is deliberately left out of the item.
+    pub(super) omission: Option<String>,
+}
+
+/// One write.
+pub(super) enum Step {
+    /// Creates the alert of a draft, or updates it if it exists.
+    Publish(Box<AlertDraft>),
+    /// Takes the status and the `fields` of an existing alert from a draft.
+    Amend {
+        alert: Arc<AlertView>,
+        draft: Box<AlertDraft>,
+        fields: &'static [&'static str],
+    },
+    Cancel {
+        alert: Arc<AlertView>,
+        reason: String,
+    },
+}
+
+/// An active alert that should perhaps be cancelled.
+pub(super) struct Doubt {
+    pub(super) alert: Arc<AlertView>,
+    pub(super) reason: &'static str,
+}
+
+/// Returns the IDs of the items whose alerts can affect the plan for `item`, including its own.
+pub(super) fn related_items(item: &ImportItem) -> BTreeSet<String> {
+    let mut items = BTreeSet::from([item.external_id.clone()]);
+    if let ItemContent::Alert(draft) = &item.content {
+        items.extend(identity::stix_ids(&draft.indicators));
+        if let Some(lineage) = Lineage::of_draft(draft) {
+            items.extend(lineage.ids());
+        }
+    }
+
+    items
+}
+
+/// What the node knows about an item.
+pub(super) struct Planner<'a> {
+    pub(super) provenance: &'a Provenance,
+    /// The alerts that hold one of its [`related_items`].
+    pub(super) holders: Vec<Arc<AlertView>>,
+    /// At least those of its related items that were erased.
+    pub(super) erased: &'a BTreeSet<String>,
+    /// The audience of its draft.
+    pub(super) audience: Option<Audience>,
+}
+
+impl Planner<'_> {
+    /// Plans the import of the item `id`. Fails with the reason if it is not imported.
+    pub(super) fn plan(&self, id: &str, content: ItemContent) -> Result<Plan, ServiceError> {
+        match content {
+            ItemContent::Alert(draft) => match Lineage::of_draft(&draft) {
+                Some(lineage) => self.plan_message(&draft, &lineage),
+                None => self.plan_version(id, *draft),
+            },
+            ItemContent::Withdrawn { at, reason } => {
+                self.plan_withdrawal(id, at, reason.as_deref())
+            }
+            ItemContent::Restricted(label) => Ok(self.plan_restriction(label)),
+            ItemContent::Catalogue { .. } => Ok(Plan::default()),
+        }
+    }
+
+    fn plan_version(&self, id: &str, mut draft: AlertDraft) -> Result<Plan, ServiceError> {
+        if self.erased.contains(id) {
+            return Err(erased_error());
+        }
+
+        // The core would refuse this too, but a reviewer should not be asked.
+        let has_own_alert = self
+            .holders
+            .iter()
+            .any(|alert| alert.audience == self.audience);
+        for alert in &self.holders {
+            let is_narrower = alert
+                .audience
+                .as_ref()
+                .is_some_and(|old| old.is_widened_by(self.audience.as_ref()));
+            if is_narrower
+                && !has_own_alert
+                && alert.status.is_terminal()
+                && item_of(alert) == Some(id)
+            {
+                return Err(service_error(LocalError::Tombstoned(alert.status)));
+            }
+        }
+
+        let mut plan = Plan::default();
+        let is_needed = self.plan_indicators(id, &mut draft, &mut plan)?;
+        if !is_needed {
+            return Ok(plan);
+        }
+
+        let versions = self
+            .own_holders()
+            .filter(|alert| item_of(alert) == Some(id) && alert.audience == self.audience);
+        if self.provenance.source.is_some()
+            && let Some(latest) = versions.max_by_key(|alert| &alert.external_id)
+        {
+            draft.external_id.clone_from(&latest.external_id);
+            if was_absent(latest) {
+                // An ended alert stays ended, so the item gets a new one.
+                draft
+                    .external_id
+                    .get_or_insert_default()
+                    .push_str(RELISTED_SUFFIX);
+            } else if latest
+                .newest_source_state()
+                .is_some_and(|state| state.hash == draft.source_state().hash)
+            {
+                return Ok(plan);
+            } else if latest.status.is_terminal() {
+                return Err(service_error(LocalError::Ended(latest.status)));
+            }
+        }
+
+        plan.steps.insert(0, Step::Publish(Box::new(draft)));
+        Ok(plan)
+    }
+
+    fn plan_withdrawal(
+        &self,
+        id: &str,
+        at: Option<WallMs>,
+        reason: Option<&str>,
+    ) -> Result<Plan, ServiceError> {
+        let reason = String::from_iter(
+            reason
+                .unwrap_or("Withdrawn by its source")
+                .chars()
+                .take(REASON_CHARS_MAX),
+        );
+        let reason = Vec::from_iter(reason.split_whitespace()).join(" ");
+
+        let active = self
+            .holders
+            .iter()
+            .filter(|alert| !alert.status.is_terminal());
+        let (mut withdrawn, others): (Vec<_>, Vec<_>) =
+            active.partition(|alert| item_of(alert) == Some(id));
+        let mut plan = Plan {
+            is_withdrawal: true,
+            ..Plan::default()
+        };
+        if identity::is_stix_indicator(id) {
+            // An indicator that has left a document as an item may be part of another item now.
+            let revoked = others
+                .into_iter()
+                .filter(|alert| reason != ABSENT && self.check_source(alert).is_ok());
+            plan.steps
+                .extend(revoked.filter_map(|alert| indicators::revocation(alert, id, at)));
+        } else if withdrawn.is_empty() && reason != ABSENT {
+            // The ID is that of a later message of a warning.
+            withdrawn = others;
+        }
+
+        let mut refusal = None;
+        for alert in withdrawn {
+            if at.is_some() && alert.source_modified() > at {
+                continue;
+            }
+
+            match self.check_source(alert) {
+                Ok(()) => plan.steps.push(Step::Cancel {
+                    alert: alert.clone(),
+                    reason: reason.clone(),
+                }),
+                Err(error) => refusal = Some(error),
+            }
+        }
+
+        match refusal {
+            Some(error) if plan.steps.is_empty() => Err(service_error(error)),
+            _ => Ok(plan),
+        }
+    }
+
+    fn plan_restriction(&self, label: Tlp) -> Plan {
+        let wider = self
+            .own_holders()
+            .filter(|alert| !alert.status.is_terminal() && alert.tlp < label);
+        let doubts = wider.map(|alert| Doubt {
+            alert: alert.clone(),
+            reason: "Restricted by its source",
+        });
+        Plan {
+            doubts: doubts.collect(),
+            ..Plan::default()
+        }
+    }
+
+    /// Returns the holders that this import may change.
+    fn own_holders(&self) -> impl Iterator<Item = &Arc<AlertView>> {
+        self.holders
+            .iter()
+            .filter(|alert| self.check_source(alert).is_ok())
+    }
+
+    fn check_source(&self, alert: &AlertView) -> Result<(), LocalError> {
+        check_source(
+            alert,
+            self.provenance.source.as_deref(),
+            self.provenance.takes_over,
+        )
+    }
+
+    /// Returns whether all readers of `alert` may read the content of `draft`.
+    fn may_disclose(&self, draft: &AlertDraft, alert: &AlertView) -> bool {
+        let adds_readers = self
+            .audience
+            .as_ref()
+            .is_some_and(|audience| audience.is_widened_by(alert.audience.as_ref()));
+        draft.tlp <= alert.tlp && !adds_readers
+    }
+}
+
+/// Returns a draft that addresses `alert` and has only the required fields, for a [`Step::Amend`].
+fn amendment(alert: &AlertView) -> Box<AlertDraft> {
+    Box::new(AlertDraft {
+        audience: alert.audience.as_ref().map(Audience::codes),
+        class: Some(alert.class),
+        writers: alert.writers.clone(),
+        external_id: alert.external_id.clone(),
+        source_modified: alert.source_modified(),
+        ..AlertDraft::new(
+            alert.kind,
+            alert.title.clone(),
+            alert.severity,
+            alert.sectors.clone(),
+            alert.tlp,
+        )
+    })
+}
+
+/// Returns whether `alert` was cancelled only because its source no longer listed it.
+fn was_absent(alert: &AlertView) -> bool {
+    alert.status == AlertStatus::Cancelled
+        && alert.timeline.iter().any(|entry| entry.text == ABSENT)
+}
+
+fn erased_error() -> ServiceError {
+    ServiceError::new(ServiceErrorKind::Gone, "an alert with this item was erased")
+        .with_field("external_id")
+}

@@ -1,0 +1,159 @@
+//! Updates and revocations of STIX indicators, which apply to every alert that holds the indicator's ID.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use vatra_api_types::ServiceError;
+use vatra_formats::identity::{is_loose, is_stix_indicator, item_of};
+use vatra_model::WallMs;
+use vatra_model::draft::AlertDraft;
+use vatra_model::schema::alert_elements::Indicator;
+use vatra_model::view::AlertView;
+
+use super::{Doubt, Plan, Planner, Step, amendment, erased_error};
+
+/// The fields of an amendment that replaces some indicators. Several such amendments can be combined.
+pub(in crate::import) const INDICATORS: &[&str] = &["indicators"];
+
+impl Planner<'_> {
+    /// Plans the updates of the other alerts that hold indicators of `draft`, and removes the loose indicators that need
+    /// no further alert. Returns whether the draft must still be published.
+    pub(super) fn plan_indicators(
+        &self,
+        id: &str,
+        draft: &mut AlertDraft,
+        plan: &mut Plan,
+    ) -> Result<bool, ServiceError> {
+        let count = draft.indicators.len();
+        draft
+            .indicators
+            .retain(|indicator| !self.erased.contains(&indicator.iid));
+        if draft.indicators.len() < count {
+            if draft.indicators.is_empty() && is_loose(id) {
+                return Err(erased_error());
+            }
+            plan.omission = Some(format!(
+                "{} erased indicator(s) left out",
+                count - draft.indicators.len()
+            ));
+        }
+
+        // A polled document has the current version of all its items, and those that it lacks are withdrawn.
+        if self.provenance.document.is_some() {
+            return Ok(true);
+        }
+
+        let (same, others): (Vec<_>, Vec<_>) = self
+            .own_holders()
+            .partition(|alert| item_of(alert) == Some(id));
+        let mut held_elsewhere = BTreeSet::new();
+        for alert in others {
+            let is_active = !alert.status.is_terminal();
+            if is_active {
+                self.plan_updates(draft, alert, plan);
+            }
+
+            let stands_for_them = is_active || item_of(alert).is_some_and(is_loose);
+            if stands_for_them && alert.audience == self.audience && self.may_disclose(draft, alert)
+            {
+                held_elsewhere.extend(by_id(alert).into_keys());
+            }
+        }
+
+        for alert in same.iter().filter(|alert| alert.audience == self.audience) {
+            let stored = by_id(alert);
+            held_elsewhere.retain(|id| !stored.contains_key(id));
+            for indicator in &mut draft.indicators {
+                // A new version of a report can repeat an indicator that has been revoked since.
+                if let Some(stored) = stored.get(indicator.iid.as_str())
+                    && stored.modified > indicator.modified
+                {
+                    indicator.clone_from(stored);
+                }
+            }
+        }
+
+        if !is_loose(id) || held_elsewhere.is_empty() {
+            return Ok(true);
+        }
+
+        draft
+            .indicators
+            .retain(|indicator| !held_elsewhere.contains(indicator.iid.as_str()));
+        Ok(!draft.indicators.is_empty() || !same.is_empty())
+    }
+
+    /// Plans to replace those indicators of `alert` of which `draft` has a later version.
+    fn plan_updates(&self, draft: &AlertDraft, alert: &Arc<AlertView>, plan: &mut Plan) {
+        let stored = by_id(alert);
+        let is_newer = |new: &&Indicator| {
+            stored
+                .get(new.iid.as_str())
+                .is_some_and(|old| new.modified > old.modified)
+        };
+        let updated = Vec::from_iter(draft.indicators.iter().filter(is_newer).cloned());
+        if updated.is_empty() {
+            return;
+        }
+
+        if self.may_disclose(draft, alert) {
+            plan.steps.push(replacement(alert, updated));
+        } else {
+            plan.doubts.push(Doubt {
+                alert: alert.clone(),
+                reason: "An indicator has a newer version that is more restricted",
+            });
+        }
+    }
+}
+
+/// Returns the step that revokes the indicator `id` of `alert` as of `at`, unless that changes nothing.
+///
+/// The indicator stays in the alert with the time of its revocation, so that an older version cannot return.
+pub(super) fn revocation(alert: &Arc<AlertView>, id: &str, at: Option<WallMs>) -> Option<Step> {
+    let stored = alert
+        .indicators
+        .iter()
+        .find(|indicator| indicator.iid == id)?;
+    let revoked = Indicator {
+        to_ids: Some(false),
+        modified: at.or(stored.modified),
+        ..stored.clone()
+    };
+    if revoked == *stored || revoked.modified < stored.modified {
+        return None;
+    }
+
+    Some(replacement(alert, vec![revoked]))
+}
+
+fn replacement(alert: &Arc<AlertView>, indicators: Vec<Indicator>) -> Step {
+    let mut draft = amendment(alert);
+    let mut fields = INDICATORS;
+    match &indicators[..] {
+        // The alert of a single indicator expires with it.
+        [only] if item_of(alert) == Some(&only.iid) => {
+            draft.expires = only.valid_until;
+            draft.source_modified = only.modified.max(draft.source_modified);
+            fields = &["indicators", "expires"];
+        }
+        _ => draft.source_partial = true,
+    }
+
+    draft.indicators = indicators;
+    Step::Amend {
+        alert: alert.clone(),
+        draft,
+        fields,
+    }
+}
+
+fn by_id(alert: &AlertView) -> BTreeMap<&str, &Indicator> {
+    let from_stix = alert
+        .indicators
+        .iter()
+        .filter(|indicator| is_stix_indicator(&indicator.iid));
+    from_stix
+        .map(|indicator| (indicator.iid.as_str(), indicator))
+        .collect()
+}

@@ -1,0 +1,299 @@
+//! Application of CAP messages, which can update, split, join and end warnings, and arrive in any order (ADR 0107).
+
+use std::sync::Arc;
+
+use vatra_api_types::{ServiceError, ServiceErrorKind};
+use vatra_formats::import::cap::{Lineage, Role};
+use vatra_model::draft::AlertDraft;
+use vatra_model::schema::enums::AlertStatus;
+use vatra_model::view::AlertView;
+
+use super::{Doubt, Plan, Planner, Step, amendment, areas, erased_error, was_absent};
+
+/// An alert that shares a message with the one that is being imported.
+struct Relative<'a> {
+    alert: &'a Arc<AlertView>,
+    lineage: Lineage<'a>,
+    has_same_event: bool,
+    overlaps: bool,
+}
+
+impl Relative<'_> {
+    fn is_active(&self) -> bool {
+        !self.alert.status.is_terminal()
+    }
+
+    fn has_applied(&self, message: &Lineage<'_>) -> bool {
+        self.lineage.role_of(message.first()).is_some()
+    }
+
+    fn precedes(&self, message: &Lineage<'_>) -> bool {
+        !self.has_applied(message)
+            && self.lineage.sent <= message.sent
+            && self.is_continued(&self.lineage, message)
+    }
+
+    fn follows(&self, message: &Lineage<'_>) -> bool {
+        !self.has_applied(message) && self.is_continued(message, &self.lineage)
+    }
+
+    /// Some senders always reference the first message. Two such updates are versions of one warning if they are about
+    /// the same event and place, and otherwise the result of a split.
+    fn is_continued(&self, earlier: &Lineage<'_>, later: &Lineage<'_>) -> bool {
+        later.references(earlier)
+            || (later.is_later_sibling_of(earlier) && self.has_same_event && self.overlaps)
+    }
+
+    /// Returns whether the alert has ended for another reason than a local decision.
+    fn is_over(&self) -> bool {
+        !self.is_active() && (self.lineage.is_ended_by_sender() || was_absent(self.alert))
+    }
+
+    /// Returns `draft` as a new version of this alert.
+    fn continue_with(&self, draft: AlertDraft) -> AlertDraft {
+        let writers = match self.alert.writers.len() {
+            1 => Vec::new(),
+            _ => self.alert.writers.clone(),
+        };
+        AlertDraft {
+            external_id: self.alert.external_id.clone(),
+            writers,
+            ..draft
+        }
+    }
+}
+
+impl Planner<'_> {
+    pub(super) fn plan_message(
+        &self,
+        draft: &AlertDraft,
+        message: &Lineage<'_>,
+    ) -> Result<Plan, ServiceError> {
+        let mut relatives = Vec::new();
+        for alert in self.own_holders() {
+            let Some(lineage) = Lineage::of_alert(alert) else {
+                continue;
+            };
+            let has_same_event =
+                alert.event == draft.event || alert.event.is_none() || draft.event.is_none();
+            let overlaps = areas::overlap(&alert.areas, &draft.areas);
+            relatives.push(Relative {
+                alert,
+                lineage,
+                has_same_event,
+                overlaps,
+            });
+        }
+
+        match draft.source_status {
+            None => self.plan_warning(draft.clone(), message, &relatives),
+            Some(_) => self.plan_ending(draft, message, &relatives),
+        }
+    }
+
+    fn plan_warning(
+        &self,
+        mut draft: AlertDraft,
+        message: &Lineage<'_>,
+        relatives: &[Relative<'_>],
+    ) -> Result<Plan, ServiceError> {
+        let mut plan = Plan::default();
+        let mut replaced = Vec::from_iter(
+            relatives
+                .iter()
+                .filter(|it| it.precedes(message) && !it.is_over()),
+        );
+        let is_applied = relatives.iter().any(|it| it.has_applied(message));
+
+        if !is_applied && let Some(later) = overtaken_by(&mut draft, message, relatives) {
+            // The message is stored only if it is the link between a later one and an earlier one that may yet arrive.
+            if replaced.is_empty() {
+                if later.lineage.has_references_of(message) || self.is_erased(message) {
+                    return Err(ServiceError::new(
+                        ServiceErrorKind::Gone,
+                        "a later message has replaced or ended this warning",
+                    ));
+                }
+
+                draft.source_status = Some(AlertStatus::Superseded);
+                draft
+                    .timeline
+                    .push(Role::Successor.entry(later.lineage.first(), message.sent));
+                plan.steps.push(Step::Publish(Box::new(draft)));
+            }
+            plan.is_withdrawal = true;
+        } else {
+            let candidates = relatives.iter().filter(|it| it.has_applied(message));
+            let predecessors = replaced
+                .iter()
+                .copied()
+                .filter(|it| it.has_same_event || !message.has_more_parts());
+            let continued = candidates.chain(predecessors).max_by_key(|it| {
+                (
+                    it.has_applied(message),
+                    it.alert.audience == self.audience,
+                    it.has_same_event,
+                    it.overlaps,
+                    it.is_active(),
+                )
+            });
+
+            match continued {
+                Some(it)
+                    if it.has_applied(message)
+                        && relatives.iter().any(|other| other.follows(message)) => {}
+                Some(it) => {
+                    replaced.retain(|other| {
+                        other.alert.id != it.alert.id || it.alert.audience != self.audience
+                    });
+                    plan.steps
+                        .push(Step::Publish(Box::new(it.continue_with(draft))));
+                }
+                None if self.is_erased(message) => return Err(erased_error()),
+                None => plan.steps.push(Step::Publish(Box::new(draft))),
+            }
+        }
+
+        // A later warning of the same message may continue the others.
+        if !message.has_more_parts() {
+            for relative in replaced.into_iter().filter(|it| it.is_active()) {
+                let mut draft = amendment(relative.alert);
+                draft.source_status = Some(AlertStatus::Superseded);
+                draft.source_modified = Some(message.sent);
+                draft
+                    .timeline
+                    .push(Role::Successor.entry(message.first(), message.sent));
+                plan.steps.push(Step::Amend {
+                    alert: relative.alert.clone(),
+                    draft,
+                    fields: &["timeline"],
+                });
+            }
+        }
+
+        Ok(plan)
+    }
+
+    /// Plans a cancellation or an all-clear.
+    fn plan_ending(
+        &self,
+        draft: &AlertDraft,
+        message: &Lineage<'_>,
+        relatives: &[Relative<'_>],
+    ) -> Result<Plan, ServiceError> {
+        let mut plan = Plan {
+            is_withdrawal: true,
+            ..Plan::default()
+        };
+        let mut ended = Vec::from_iter(relatives.iter().filter(|it| it.precedes(message)));
+        let is_applied = relatives.iter().any(|it| it.has_applied(message));
+        let mut needs_own_alert =
+            !ended.iter().any(|it| it.is_active()) && ended.iter().all(|it| it.is_over());
+
+        // The end of one hazard says nothing about the others of the same bulletin.
+        let is_all_clear = message.role_of(message.first()) == Some(Role::AllClear);
+        if is_all_clear
+            && (message.has_several_parts() || relatives.iter().any(|it| it.has_same_event))
+        {
+            ended.retain(|it| it.has_same_event);
+        }
+        let overlaps = ended.iter().any(|it| it.overlaps);
+        ended.retain(|it| it.is_active());
+
+        for relative in &ended {
+            let alert = relative.alert.clone();
+            if is_all_clear && !relative.overlaps {
+                if !overlaps && !is_applied && !message.has_more_parts() {
+                    needs_own_alert = true;
+                    plan.doubts.push(Doubt {
+                        alert,
+                        reason: "An all-clear names other areas than this warning",
+                    });
+                }
+                continue;
+            }
+
+            let mut change = amendment(&alert);
+
+            if is_all_clear {
+                change.areas = areas::subtract(&alert.areas, &draft.areas);
+            }
+
+            let replaces_text = ended.len() == 1
+                && !draft.areas.is_empty()
+                && alert.audience == self.audience
+                && self.may_disclose(draft, &alert);
+            if !change.areas.is_empty() {
+                // The warning stays current, so it keeps its date.
+                change
+                    .timeline
+                    .push(Role::AllClear.entry(message.first(), message.sent));
+                needs_own_alert = true;
+                plan.steps.push(Step::Amend {
+                    alert,
+                    draft: change,
+                    fields: &["timeline", "areas"],
+                });
+            } else if replaces_text {
+                // The end of a warning must travel as fast as the warning.
+                let version = AlertDraft {
+                    class: Some(alert.class),
+                    ..relative.continue_with(draft.clone())
+                };
+                plan.steps.push(Step::Publish(Box::new(version)));
+            } else {
+                change.source_status = draft.source_status;
+                change.source_modified = Some(message.sent);
+                change.timeline.clone_from(&draft.timeline);
+                plan.steps.push(Step::Amend {
+                    alert,
+                    draft: change,
+                    fields: &["timeline"],
+                });
+            }
+        }
+
+        // An alert of its own tells the cleared areas, and ends a warning that arrives later.
+        if needs_own_alert && !is_applied {
+            if !self.is_erased(message) {
+                plan.steps.push(Step::Publish(Box::new(draft.clone())));
+            } else if plan.steps.is_empty() {
+                return Err(erased_error());
+            }
+        }
+
+        Ok(plan)
+    }
+
+    fn is_erased(&self, message: &Lineage<'_>) -> bool {
+        message.ids().any(|id| self.erased.contains(&id))
+    }
+}
+
+/// Returns the alert of a later message that leaves nothing of the warning `draft`. Otherwise, removes the areas that
+/// later messages have cleared.
+fn overtaken_by<'a>(
+    draft: &mut AlertDraft,
+    message: &Lineage<'_>,
+    relatives: &'a [Relative<'a>],
+) -> Option<&'a Relative<'a>> {
+    for later in relatives.iter().filter(|it| it.follows(message)) {
+        if later.lineage.role_of(later.lineage.first()) != Some(Role::AllClear) {
+            return Some(later);
+        }
+        if !later.has_same_event && message.has_several_parts() {
+            continue;
+        }
+
+        let remaining = areas::subtract(&draft.areas, &later.alert.areas);
+        if remaining.is_empty() {
+            return Some(later);
+        }
+        draft.areas = remaining;
+        draft
+            .timeline
+            .push(Role::AllClear.entry(later.lineage.first(), later.lineage.sent));
+    }
+
+    None
+}

@@ -1,0 +1,226 @@
+//! Lookup of this member's alerts by the imported items that they hold (ADR 0105).
+//!
+//! The index is in memory and holds only fingerprints. It is built by the first import that needs it, and each lookup
+//! adds the alerts that have changed since the previous one.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use vatra_api_types::ServiceError;
+use vatra_formats::identity::{self, fingerprint};
+use vatra_model::schema::enums::AlertKind;
+use vatra_model::view::{AlertView, View};
+use vatra_model::{MemberCode, Position, RecordId};
+use vatra_projection::listing::ListRow;
+
+use super::reader::RecordReader;
+use super::visible_records::VisibleRecords;
+
+/// The index. Warnings have their own partition, so that none waits until a large catalogue has been indexed.
+#[derive(Default)]
+pub(super) struct ImportIndex {
+    warnings: Mutex<Partition>,
+    others: Mutex<Partition>,
+}
+
+/// The alerts that a lookup considers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ImportScope {
+    /// Those of the kinds that a CAP message can have.
+    Warnings,
+    All,
+}
+
+impl ImportScope {
+    /// Returns the scope that has the holders of the item `external_id`.
+    pub(crate) fn of(external_id: &str) -> ImportScope {
+        if external_id.starts_with("cap:") {
+            ImportScope::Warnings
+        } else {
+            ImportScope::All
+        }
+    }
+}
+
+/// The alerts that hold or have held each item, by its fingerprint. They include the indicators of their parts.
+#[derive(Default)]
+pub(crate) struct Holders(BTreeMap<u64, Vec<Arc<AlertView>>>);
+
+impl Holders {
+    /// Returns the distinct holders of `items`.
+    pub(crate) fn of(&self, items: impl IntoIterator<Item = u64>) -> Vec<Arc<AlertView>> {
+        let found = items
+            .into_iter()
+            .filter_map(|item| self.0.get(&item))
+            .flatten();
+        let distinct = BTreeMap::from_iter(found.map(|alert| (alert.id, alert)));
+        distinct.into_values().cloned().collect()
+    }
+}
+
+impl RecordReader {
+    /// Finds the alerts of this member that hold one of `items`, which are fingerprints. The read is not audited.
+    pub(crate) async fn holders(
+        &self,
+        items: BTreeSet<u64>,
+        scope: ImportScope,
+    ) -> Result<Holders, ServiceError> {
+        if items.is_empty() {
+            return Ok(Holders::default());
+        }
+
+        let catalog = self.catalog.clone();
+        self.read_unaudited(move |records| {
+            let mut partitions = vec![(&catalog.imports.warnings, true)];
+            if scope == ImportScope::All {
+                partitions.push((&catalog.imports.others, false));
+            }
+
+            let mut found = BTreeMap::<RecordId, Vec<u64>>::new();
+            for (partition, has_warnings) in partitions {
+                let mut partition = partition.lock();
+                partition.refresh(records, |row| {
+                    is_imported(row, catalog.context.member) && is_warning(row) == has_warnings
+                })?;
+                for item in &items {
+                    for record in partition.holders_of(*item) {
+                        found.entry(record).or_default().push(*item);
+                    }
+                }
+            }
+
+            let mut holders = Holders::default();
+            for (record, items) in found {
+                let Some(alert) = load(records, record)?.filter(|alert| records.shows(alert.tlp))
+                else {
+                    continue;
+                };
+                for item in items {
+                    holders.0.entry(item).or_default().push(alert.clone());
+                }
+            }
+
+            Ok(holders)
+        })
+        .await
+    }
+
+    /// Returns those of `items` that an erased alert of this member has held.
+    pub(crate) async fn erased_items(
+        &self,
+        items: BTreeSet<String>,
+    ) -> Result<BTreeSet<String>, ServiceError> {
+        if items.is_empty() {
+            return Ok(items);
+        }
+
+        let member = self.catalog.context.member;
+        self.read_unaudited(move |records| {
+            let snapshot = records.snapshot()?;
+            let mut erased = BTreeSet::new();
+            for item in &items {
+                if records.views.is_item_erased(&snapshot, member, item)? {
+                    erased.insert(item.clone());
+                }
+            }
+
+            Ok(erased)
+        })
+        .await
+    }
+
+    /// Applies `select` to each active alert that this member has imported. Reads all of them, without an audit.
+    pub(crate) async fn scan_imported<T: Send + 'static>(
+        &self,
+        scope: ImportScope,
+        select: impl Fn(&AlertView) -> Option<T> + Send + 'static,
+    ) -> Result<Vec<T>, ServiceError> {
+        let member = self.catalog.context.member;
+        self.read_unaudited(move |records| {
+            let active = records.newest(usize::MAX, |row| {
+                is_imported(row, member)
+                    && !row.summary.status.is_terminal()
+                    && (scope == ImportScope::All || is_warning(row))
+            });
+
+            let mut selected = Vec::new();
+            for record in active {
+                selected.extend(load(records, record)?.and_then(|alert| select(&alert)));
+            }
+
+            Ok(selected)
+        })
+        .await
+    }
+}
+
+#[derive(Default)]
+struct Partition {
+    /// Pairs of an item's fingerprint and an alert that has held the item.
+    entries: BTreeSet<(u64, RecordId)>,
+    /// The position of the latest change that is indexed.
+    indexed: Position,
+    /// The number of entries after the last removal of pruned alerts.
+    compacted_len: usize,
+}
+
+impl Partition {
+    /// Indexes the changed alerts that belong to the partition, whatever their label.
+    fn refresh(
+        &mut self,
+        records: &VisibleRecords<'_>,
+        belongs: impl Fn(&ListRow) -> bool,
+    ) -> anyhow::Result<()> {
+        let listing = records.lock_listing();
+        let changed = listing
+            .all()
+            .filter(|row| row.latest > self.indexed && belongs(row));
+        let changed = BTreeSet::from_iter(changed.map(|row| (row.latest, row.record)));
+        if self.entries.len() > 2 * self.compacted_len {
+            self.entries
+                .retain(|(_, record)| listing.get_any(*record).is_some());
+            self.compacted_len = self.entries.len();
+        }
+        drop(listing);
+
+        for (latest, record) in changed {
+            if let Some(alert) = load(records, record)? {
+                let mut items = identity::items_of(&alert);
+                items.extend(identity::listed_ids(&alert));
+                items.extend(identity::stix_ids(&alert.indicators));
+                self.entries
+                    .extend(items.iter().map(|item| (fingerprint(item), record)));
+            }
+            self.indexed = latest;
+        }
+
+        Ok(())
+    }
+
+    fn holders_of(&self, item: u64) -> impl Iterator<Item = RecordId> {
+        let following = self.entries.range((item, RecordId(Default::default()))..);
+        following.map_while(move |(other, record)| (*other == item).then_some(*record))
+    }
+}
+
+fn is_imported(row: &ListRow, member: MemberCode) -> bool {
+    row.summary.item.is_some() && row.summary.owner == member
+}
+
+fn is_warning(row: &ListRow) -> bool {
+    matches!(
+        row.summary.alert_kind,
+        Some(AlertKind::Incident | AlertKind::Outage)
+    )
+}
+
+/// Loads an alert regardless of its label.
+fn load(records: &VisibleRecords<'_>, record: RecordId) -> anyhow::Result<Option<Arc<AlertView>>> {
+    match records.views.whole_view(&*records.snapshot()?, record) {
+        Ok(Some(View::Alert(alert))) => Ok(Some(alert.into())),
+        Err(error) if error.is_io() => Err(error.into()),
+        // One corrupt record must not stop every import.
+        _ => Ok(None),
+    }
+}
