@@ -388,22 +388,15 @@ fn client_builder(tls: ClientConfig, proxy: ProxyPolicy) -> ClientBuilder {
 ///
 /// The source's own CA replaces the system's roots for the configured origin, and is added to them for other origins.
 fn tls_configs(config: &SourceConfig) -> Result<(ClientConfig, ClientConfig), DraftError> {
-    let private = Roots::from_pem(config.ca.as_deref().unwrap_or_default().as_bytes());
-    if config.ca.is_some() && private.is_empty() {
-        return Err(DraftError::new(
-            "ca",
-            "contains no usable certificate",
-            "provide a CA certificate in PEM format",
-        ));
-    }
-    let mut all = private.clone();
-    all.add_system();
-
-    let own_roots = if private.is_empty() { &all } else { &private };
-    let own = match &config.certificate {
-        Some(pem) => tls::client_config_with_certificate(own_roots, pem.as_bytes())?,
-        None => tls::client_config(own_roots),
+    let settings = tls::ServerSettings {
+        ca: config.ca.as_deref(),
+        pin: None,
+        certificate: config.certificate.as_deref(),
     };
+    let own = settings.client_config()?;
+
+    let mut all = Roots::from_pem(config.ca.as_deref().unwrap_or_default().as_bytes());
+    all.add_system();
     Ok((own, tls::client_config(&all)))
 }
 
