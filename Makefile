@@ -30,7 +30,7 @@ TOOL_PACKAGES := python3-venv $(if $(shell command -v npm),,npm)
 BROWSER_PACKAGES := chromium chromium-driver
 # `make test TEST_PACKAGES=` installs none of these, and skips the tests that need a missing one.
 TEST_PACKAGES := $(CHAOS_PACKAGES) $(TOOL_PACKAGES) $(BROWSER_PACKAGES) \
-  openssl rsyslog rsyslog-gnutls tinyproxy-bin nginx unbound strace age zstd
+  openssl rsyslog rsyslog-gnutls tinyproxy-bin nginx unbound strace age zstd curl
 RUST_MIN := $(shell sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)
 
 # Installs the build dependencies and the optional packages $(1), after listing those that are missing.
@@ -95,6 +95,7 @@ test-tools: ## Install the third-party programs that the tests run.
 
 client-tools:
 	@$(SCRIPTS)/install-tools.sh clients $(TOOLS)/clients
+	@$(SCRIPTS)/install-tools.sh ntfy $(TOOLS)/clients
 
 console-tools:
 	@$(call setup,$(TOOL_PACKAGES))

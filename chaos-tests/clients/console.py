@@ -223,7 +223,7 @@ def forbidden_label_changes_are_not_offered(ua, lt):
     lt.run(set_me, me)
 
 
-def quiet_hours_suppress_only_non_flash_alerts(ua, lt):
+def quiet_hours_never_suppress_urgent_items(ua, lt):
     ua.go("#/board")
     ua.find("tr[data-id]")
 
@@ -232,8 +232,9 @@ def quiet_hours_suppress_only_non_flash_alerts(ua, lt):
         window.Notification = class { static permission = 'granted'; constructor(title, { body }) { shown.push(body); } };""")
     ua.find("header button", "larm").click()
 
-    for kind in ("items that need attention", "routine alerts"):
-        ua.find("dialog label.check", f"a notification for {kind}").click()
+    ua.find(
+        "dialog label.check", "a notification for items that need attention"
+    ).click()
 
     def set_quiet_hours(first, last):
         """Sets the quiet hours. Both arguments are offsets from now, in hours."""
@@ -249,7 +250,7 @@ def quiet_hours_suppress_only_non_flash_alerts(ua, lt):
         )
 
     def notified_titles(*titles):
-        for title, severity in zip(titles, ("minor", "severe")):
+        for title, severity in zip(titles, ("moderate", "severe")):
             lt.publish(title, severity=severity)
 
         # Notifications arrive in order, so the last one implies that all have been processed.
@@ -265,7 +266,7 @@ def quiet_hours_suppress_only_non_flash_alerts(ua, lt):
     set_quiet_hours(2, 3)
     assert notified_titles("Slow web", "Port closed") == ["Slow web", "Port closed"]
 
-    raised = lt.publish("Slow radio", severity="minor")
+    raised = lt.publish("Slow radio", severity="moderate")
     ua.until("the first notification", lambda: "Slow radio" in ua.run("return shown"))
 
     lt.call("PATCH", f"/alerts/{raised}", {"severity": "extreme"})
@@ -741,7 +742,7 @@ try:
 
     shared = drill_and_conflict(ua, lt)
     concurrent_edit_keeps_the_draft(ua, lt, shared)
-    quiet_hours_suppress_only_non_flash_alerts(ua, lt)
+    quiet_hours_never_suppress_urgent_items(ua, lt)
     many_tabs_do_not_exhaust_connections(ua, lt)
     sealed_alert_shows_its_recipients(ua, lt)
     forbidden_label_changes_are_not_offered(ua, lt)

@@ -44,7 +44,7 @@ ENUM_GROUPS = {
     "URGENCIES": "urgency",
 }
 
-# Capitalised literals that are not translated: key names, HTTP headers and a browser API.
+# Capitalised literals that are not translated: key names, HTTP headers, GeoJSON types and a browser API.
 UNTRANSLATED = {
     "Ctrl Enter",
     "Enter",
@@ -55,6 +55,9 @@ UNTRANSLATED = {
     "Content-Type",
     "Idempotency-Key",
     "If-Match",
+    "Feature",
+    "FeatureCollection",
+    "MultiPolygon",
     "Notification",
 }
 

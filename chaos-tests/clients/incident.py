@@ -6,7 +6,6 @@ The nodes must belong to the members UA and LT and be linked, and LT must have i
 success.
 """
 
-import base64
 import json
 import re
 import sys
@@ -208,6 +207,7 @@ def feeds_do_not_bury_the_incident(alert):
     check_view(lt, "the feeds")
 
     lt.click(".attention button", "Acknowledge")
+    lt.click("[data-kind=uncovered] button", "Clear")
     lt.find(".attention", "Nothing needs attention")
     lt.go(f"#/alert/{alert}")
     lt.find(".indicators tr", "203[.]0[.]113[.]7")
@@ -280,9 +280,9 @@ def correction_across_the_partition(alert):
     lt.find(".todo", "open")
 
     ua.call("POST", "/links/heal")
-    lt.find("[data-kind=instruction_changed] del", "open")
-    lt.find("[data-kind=instruction_changed] ins", "closed")
-    expect_notification(lt, "Instructions changed")
+    lt.find("[data-kind=changed] del", "open")
+    lt.find("[data-kind=changed] ins", "closed")
+    expect_notification(lt, "Changed: Instructions")
     ua.gone("[data-kind=undelivered]")
     ua.find(".thread li", "Vilnius alone")
     lt.find(".thread li", "Kyiv alone")
@@ -291,7 +291,7 @@ def correction_across_the_partition(alert):
     assert ua.run(thread) == lt.run(thread)
 
     check_view(lt, "an alert with a diff, comments and a file")
-    lt.click("[data-kind=instruction_changed] button", "Acknowledge")
+    lt.click("[data-kind=changed] button", "Acknowledge")
     lt.gone(".attention li")
 
 
@@ -373,7 +373,7 @@ def actions_apply_only_to_selected_rows():
     lt.find("#toast", "done for 1 of 1 alert")
 
 
-def handover_fits_two_sheets():
+def handover_is_complete():
     words = "Gateways in three regions are unreachable. " * 5
     alerts = publish_all(
         ua, [{"title": f"{number} {words}".strip()} for number in range(60)]
@@ -396,22 +396,20 @@ def handover_fits_two_sheets():
 
     lt.submit(1, "Phishing domain")
     lt.go("#/handover")
-    lt.run(
-        "arguments[0].value = arguments[1]",
-        lt.find(".notes textarea"),
-        "Call Kyiv.\n" * 50,
-    )
-    lt.find(".notes textarea").send_keys("Done.")
-    lt.find(".handover .hint", "more")
+    lt.find(".notes textarea").send_keys("Call Kyiv.")
+    lt.click(".notes button", "Add note")
+    lt.find("main li", "Call Kyiv.")
+    lt.browser.refresh()
+    lt.find("main li", "Call Kyiv.")
     lt.find(".handover .waiting", "1 draft is waiting")
     lt.find(".handover .feeds", "active alerts were imported")
     assert "Catalogue" not in lt.find(".handover").text
 
-    pdf = base64.b64decode(
-        lt.command("Page.printToPDF", preferCSSPageSize=True)["data"]
-    )
-    pages = len(re.findall(rb"/Type /Page\b", pdf))
-    assert pages == 2, f"the handover has {pages} pages"
+    lt.command("Emulation.setEmulatedMedia", media="print")
+    printed = lt.find(".handover").text
+    lt.command("Emulation.setEmulatedMedia", media="")
+    for number in range(60):
+        assert len(re.findall(rf"\b{number} Gateways", printed)) == 1, number
 
     check_view(lt, "the handover")
 
@@ -465,7 +463,7 @@ with tempfile.TemporaryDirectory() as directory:
         cancellation_across_the_partition()
         outdated_translation_and_removed_file()
         actions_apply_only_to_selected_rows()
-        handover_fits_two_sheets()
+        handover_is_complete()
         ukrainian_on_a_phone(incident)
 
         for desk in (ua, lt):

@@ -136,7 +136,12 @@ def main(desk, provider):
     assert "sso:taras" in vatra("token", "list")
 
     desk.go("#/handover")
-    desk.find("main textarea").send_keys("Notes of Taras")
+    note = desk.find("main textarea")
+    assert not note.is_displayed(), "a subscriber cannot add notes"
+    desk.run(
+        "arguments[0].value = 'Notes of Taras'; arguments[0].dispatchEvent(new Event('input'))",
+        note,
+    )
     vatra("token", "remove", "sso:taras", "--site")
     desk.find(".problem", "session has ended")
     assert send("/api/v1/me", session)[0] == 401

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Installs one set of pinned tools into DIRECTORY. Run by `make client-tools`, `console-tools` and `python-tools`.
 #
-# Usage: install-tools.sh clients|console|python DIRECTORY
+# Usage: install-tools.sh clients|ntfy|console|python DIRECTORY
 #
 # DIRECTORY/installed records the pinned versions. Nothing is installed while they are unchanged.
 set -euo pipefail
@@ -33,6 +33,31 @@ install_clients() {
   rm -rf "$directory"
   echo "failed to install the test clients: they require python3 with venv (Debian: python3-venv), PyPI and npm" >&2
   test -z "${CI:-}"
+}
+
+# The ntfy server for the paging tests, from conda-forge, because Debian 12 has no package.
+install_ntfy() {
+  local package=ntfy-2.21.0-h280c20c_0
+  local sha256=c88c565cafd9e4b8071235e84c0bd3b2eef76eb709e036fb71cc5ffc5a8f2b85
+  if [[ -e $directory/$package || $(uname -sm) != "Linux x86_64" ]]; then
+    return
+  fi
+
+  echo "installing $package from conda-forge into $directory"
+  local download
+  download=$(mktemp -d)
+  mkdir -p "$directory"
+  if curl -fsSL -o "$download/archive" "https://conda.anaconda.org/conda-forge/linux-64/$package.conda" &&
+    sha256sum --quiet -c <<<"$sha256  $download/archive" &&
+    python3 -m zipfile -e "$download/archive" "$download" &&
+    tar --zstd -xf "$download/pkg-$package.tar.zst" -C "$directory" bin/ntfy; then
+    touch "$directory/$package"
+  else
+    echo "failed to install ntfy: it requires curl, python3 and zstd" >&2
+  fi
+
+  rm -rf "$download"
+  test -e "$directory/$package" || test -z "${CI:-}"
 }
 
 install_console() {

@@ -3,6 +3,7 @@
 import hashlib
 import json
 import pathlib
+import urllib.parse
 
 import feedparser
 import pymisp
@@ -45,7 +46,9 @@ def cap_message(alert):
     assert not feed.bozo and feed.version == "atom10", feed
 
     [link] = [
-        entry.links[0].href for entry in feed.entries if alert in entry.links[0].href
+        urllib.parse.urlsplit(entry.links[0].href).path
+        for entry in feed.entries
+        if alert in entry.links[0].href
     ]
     xml = send("GET", link).content
     XSD.assertValid(etree.fromstring(xml))

@@ -467,9 +467,7 @@ def mail():
             message = email.message_from_bytes(
                 envelope.content, policy=email.policy.default
             )
-            (attention if "<attention." in message["Message-ID"] else messages).append(
-                message
-            )
+            (attention if "pager" in message["From"] else messages).append(message)
             return "250 OK"
 
     relay = Controller(
@@ -504,7 +502,7 @@ def mail():
     )
     until("the first email", lambda: messages)
 
-    call("PATCH", f"/alerts/{severe}", {"body": "Fixed a typo."})
+    call("PATCH", f"/alerts/{severe}", {"body": "Fixed a typo.", "minor": True})
     call("PATCH", f"/alerts/{slow}", {"severity": "extreme"})
     until("escalation", lambda: len(messages) > 1)
 
@@ -534,27 +532,40 @@ def mail():
         "the edit has outdated the translation"
     )
 
-    # LT has never connected, so the notification asks the desk to call it.
+    call("PATCH", f"/alerts/{slow}", {"instruction": "Go."})
     until(
-        "the attention item",
-        lambda: any(
-            "LT does not know that the alert is cancelled" in it.get_content()
-            for it in attention
-        ),
+        "the new instruction",
+        lambda: any("action: Go." in it.get_content() for it in messages),
     )
 
-    hidden = call(
-        "GET",
-        f"/alerts/{publish('MARKER', severity='severe', tlp='green', audience=['LT'])}",
-    )["code"]
+    # LT has never connected, so the pages ask the desk to call it.
+    hidden = publish(
+        "MARKER", severity="severe", tlp="green", audience=["LT"], sectors=["water"]
+    )
+    code = call("GET", f"/alerts/{hidden}")["code"]
+    publish("Block evil.example", severity="severe", sectors=["water"])
+    add(
+        "email",
+        "pager",
+        f"starttls://localhost:{relay.port}",
+        "--from",
+        "pager@cert.example",
+        "--to",
+        "duty@cert.example",
+        "--attention",
+        "all",
+        "--filter",
+        "sector=water",
+    )
     until(
-        "the sealed item", lambda: any(hidden in it.get_content() for it in attention)
+        "the sealed item",
+        lambda: any(
+            f"{code} UA: Not delivered to LT" in it["Subject"] for it in attention
+        ),
     )
     assert not any(
         "MARKER" in str(it["Subject"]) + it.get_content() for it in attention
     )
-
-    publish("Block evil.example", severity="severe")
     until(
         "the defanged item",
         lambda: any("evil[.]example" in it.get_content() for it in attention),

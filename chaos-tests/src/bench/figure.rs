@@ -156,6 +156,8 @@ pub enum Figure {
     IndicatorByValue,
     /// Relative latency of the duty report.
     Duty,
+    /// Relative latency of the attention list.
+    Attention,
     /// Relative latency of a TAXII type filter that matches nothing.
     TaxiiNoMatch,
     /// Relative latency of a lookup of 10,000 values, of which half match.
@@ -694,7 +696,8 @@ impl Figure {
             Figure::IndicatorByValue => {
                 ("search", "indicator by value", "x", Some(AtMost(5.0)), None)
             }
-            Figure::Duty => ("search", "duty report", "x", Some(AtMost(50.0)), None),
+            Figure::Duty => ("search", "duty report", "x", Some(AtMost(10.0)), None),
+            Figure::Attention => ("search", "attention list", "x", Some(AtMost(10.0)), None),
             Figure::TaxiiNoMatch => (
                 "search",
                 "TAXII filter that matches nothing",

@@ -252,6 +252,7 @@ fn measure_reads(lab: &Lab, alerts: u64) -> anyhow::Result<Vec<(Figure, f64)>> {
         (Figure::RareWord, word_ms / unit_ms),
         (Figure::IndicatorByValue, indicator_ms / unit_ms),
         (Figure::Duty, get_ms("/api/v1/duty")? / unit_ms),
+        (Figure::Attention, get_ms("/api/v1/attention")? / unit_ms),
         (
             Figure::TaxiiNoMatch,
             get_ms("/api/ops/collections/alerts/objects/?match[type]=malware")? / unit_ms,

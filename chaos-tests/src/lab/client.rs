@@ -84,7 +84,9 @@ pub struct LinkUp {
 }
 
 impl Client {
-    pub(super) fn new(address: SocketAddr, token: &str) -> Client {
+    /// Creates a client for the server at `address`.
+    #[must_use]
+    pub fn new(address: SocketAddr, token: &str) -> Client {
         Client::with_timeout(address, token, REQUEST_SECONDS_MAX)
     }
 

@@ -1,5 +1,7 @@
 //! The attention list, comment threads and related alerts on real nodes.
 
+mod paging;
+
 use std::fs;
 
 use anyhow::Result;
@@ -76,7 +78,7 @@ fn every_change_after_an_acknowledgement_is_listed_until_cleared() -> Result<()>
     wait_for(&lab, lt, &[])?;
 
     ua.update(&id, &json!({"instruction": "Keep the link open."}))?;
-    let first = wait_for(&lab, lt, &["instruction_changed"])?.remove(0);
+    let first = wait_for(&lab, lt, &["changed"])?.remove(0);
     let diff = [
         ("same", "Keep the link "),
         ("removed", "closed."),
@@ -86,21 +88,18 @@ fn every_change_after_an_acknowledgement_is_listed_until_cleared() -> Result<()>
         first["diff"],
         json!(diff.map(|(change, text)| json!({"change": change, "text": text})))
     );
-    assert_eq!(
-        vatra(&lab, LT, "duty")?["changed_since_answer"][0]["id"],
-        id
-    );
+    assert_eq!(vatra(&lab, LT, "duty")?["incidents"][0]["id"], id);
 
     // Clearing an item must not clear a later change that its reader has not seen.
     ua.update(
         &id,
         &json!({"instruction": "Keep the breaker open.", "severity": "extreme"}),
     )?;
-    wait_for(&lab, lt, &["severity_raised", "instruction_changed"])?;
+    lab.wait_converged(&[UA, LT], SECONDS_MAX)?;
     clear(lt, &first)?;
-    let open = wait_for(&lab, lt, &["severity_raised", "instruction_changed"])?;
+    let open = wait_for(&lab, lt, &["changed"])?;
     assert_eq!(&open[0]["previous_severity"], &json!("severe"));
-    assert_eq!(&open[1]["diff"][1]["text"], &json!("link"));
+    assert_eq!(&open[0]["diff"][1]["text"], &json!("link"));
     vatra(&lab, LT, &format!("duty clear {id}"))?;
     wait_for(&lab, lt, &[])?;
 
@@ -114,7 +113,7 @@ fn every_change_after_an_acknowledgement_is_listed_until_cleared() -> Result<()>
         lab.cli(UA)
             .run(["duty", "handover"])?
             .stdout
-            .contains("LT requests assistance: [AMBER] Grid\n  > Need the")
+            .contains("LT requests assistance: Need the")
     );
     vatra(&lab, UA, "quarantine add LT --since 1h")?;
     wait_for(&lab, ua, &[])?;
@@ -182,15 +181,12 @@ fn repeated_restored_and_unseen_changes_are_not_lost() -> Result<()> {
     }
 
     lab.wait_converged(&[UA, LT], SECONDS_MAX)?;
-    assert_eq!(
-        wait_for(&lab, lt, &["severity_raised", "instruction_changed"])?[1]["diff"][0]["text"],
-        "C"
-    );
+    assert_eq!(wait_for(&lab, lt, &["changed"])?[0]["diff"][0]["text"], "C");
     vatra(&lab, LT, &format!("duty clear {id}"))?;
 
     // A co-writer's change creates an attention item for the owner, but not for the co-writer.
     lt.update(&id, &json!({"instruction": "D"}))?;
-    clear(ua, &wait_for(&lab, ua, &["instruction_changed"])?[0])?;
+    clear(ua, &wait_for(&lab, ua, &["changed"])?[0])?;
     wait_for(&lab, lt, &[])?;
     for _ in 0..2 {
         lt.respond(&id, &json!({"assistance": "requested"}))?;
@@ -205,8 +201,8 @@ fn repeated_restored_and_unseen_changes_are_not_lost() -> Result<()> {
     ua.post(&format!("{path}/cancel"), &json!({}))?
         .expect_status(200)?;
     ua.heal()?;
-    clear(lt, &wait_for(&lab, lt, &["reopened"])?[0])?;
-    wait_for(&lab, ua, &["reopened"])?;
+    clear(lt, &wait_for(&lab, lt, &["conflict"])?[0])?;
+    wait_for(&lab, ua, &["changed", "conflict"])?;
     ua.post(&format!("{path}/cancel"), &json!({}))?
         .expect_status(200)?;
     wait_for(&lab, lt, &["ended"]).map(drop)
@@ -222,7 +218,7 @@ fn item_that_is_cleared_on_one_node_is_cleared_for_the_site() -> Result<()> {
     wait_for(&lab, lab.client(1), &[])?;
     lab.client(size)
         .update(&id, &json!({"instruction": "Isolate."}))?;
-    wait_for(&lab, lab.client(1), &["instruction_changed"]).map(drop)
+    wait_for(&lab, lab.client(1), &["changed"]).map(drop)
 }
 
 #[test]
@@ -268,7 +264,7 @@ fn silent_and_partitioned_members_are_listed_with_their_number() -> Result<()> {
     );
     let duty = vatra(&lab, UA, "duty")?;
     assert_eq!(
-        (&duty["not_reached"][0]["missing"], &duty["new"]),
+        (&duty["not_reached"][0]["missing"], &duty["notes"]),
         (&json!(["LT"]), &json!([]))
     );
     ua.heal()?;
@@ -306,7 +302,7 @@ fn feeds_do_not_bury_an_incident() -> Result<()> {
         )
     };
     assert_eq!(
-        ids(&vatra(&lab, UA, "duty")?["unanswered"]),
+        ids(&vatra(&lab, UA, "duty")?["incidents"]),
         [incident.clone(), routine.clone()]
     );
 
@@ -535,4 +531,208 @@ fn contacts_are_imported_once_and_found_by_role() -> Result<()> {
     assert_eq!(&found["total"], &json!(1));
     assert_eq!(&found["items"][0]["name"], &json!("Desk"));
     Ok(())
+}
+
+#[test]
+fn acknowledgement_covers_content_but_survives_a_minor_correction() -> Result<()> {
+    let lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
+    let ua = lab.client(UA);
+    let lt = lab.client(LT);
+    let id = ua.publish(&alert("Grid", "green"))?.id;
+    wait_for(&lab, lt, &["new"])?;
+
+    let table: [(Value, &[&str]); 8] = [
+        (json!({"title": "Grid down"}), &["changed"]),
+        (json!({"body": "Details"}), &["changed"]),
+        (json!({"instruction": "Open."}), &["changed"]),
+        (json!({"areas": [{"description": "North"}]}), &["changed"]),
+        (json!({"severity": "extreme"}), &["changed"]),
+        (
+            json!({"title": "Grid is down", "minor": true}),
+            &["corrected"],
+        ),
+        (json!({"severity": "severe"}), &[]),
+        (json!({"sectors": ["water"]}), &[]),
+    ];
+    for (patch, kinds) in table {
+        acknowledge(lt, &id)?;
+        lab.wait_converged(&[UA, LT], SECONDS_MAX)?;
+        ua.update(&id, &patch)?;
+        lab.wait_converged(&[UA, LT], SECONDS_MAX)?;
+
+        let is_material = kinds == ["changed"];
+        assert!(
+            wait_for(&lab, lt, kinds)?
+                .iter()
+                .all(|item| item["urgent"] == is_material),
+            "{patch}"
+        );
+        assert_eq!(
+            items(ua, "board")?[0]["members"]["LT"]["mark"] != "acknowledged",
+            is_material,
+            "{patch}"
+        );
+        assert_eq!(
+            items(ua, "alerts?awaiting=LT")?.len(),
+            usize::from(is_material),
+            "{patch}"
+        );
+    }
+    assert!(
+        ua.update(&id, &json!({"instruction": "Close.", "minor": true}))
+            .is_err()
+    );
+
+    vatra(&lab, UA, &format!("erase {id} --reason mistake"))?;
+    assert_eq!(wait_for(&lab, lt, &["removed"])?[0]["title"], "");
+    vatra(&lab, LT, "duty clear")?;
+    wait_for(&lab, lt, &[]).map(drop)
+}
+
+#[test]
+fn flood_hides_no_other_member_and_urgency_ignores_the_class() -> Result<()> {
+    let lab = Lab::running(&LabConfig::of(&["UA", "LT", "PL"]))?;
+    for (title, fields) in [
+        ("Evacuate", json!({"class": "bulk", "urgency": "immediate"})),
+        ("Next week", json!({"urgency": "future"})),
+        (
+            "Catalogue",
+            json!({"class": "bulk", "urgency": "immediate", "kind": "vulnerability"}),
+        ),
+    ] {
+        lab.client(LT)
+            .publish(&with(alert(title, "green"), fields))?;
+    }
+
+    let flood = with(alert("Flood", "green"), json!({"severity": "extreme"}));
+    lab.client(2)
+        .bulk(format!("{flood}\n").repeat(300).into_bytes())?;
+    lab.wait_alert_count(303, SECONDS_MAX)?;
+
+    let mut listed = items(lab.client(UA), "attention")?;
+    listed.retain(|item| item["owner"] == "LT");
+    assert_eq!(
+        json!(Vec::from_iter(
+            listed.iter().map(|item| [&item["title"], &item["urgent"]])
+        )),
+        json!([["Evacuate", true], ["Next week", false]])
+    );
+    Ok(())
+}
+
+#[test]
+fn acknowledged_alert_returns_when_it_becomes_urgent_spreads_or_is_called_off() -> Result<()> {
+    let lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
+    let ua = lab.client(UA);
+    let lt = lab.client(LT);
+    let draft = with(alert("Flood", "green"), json!({"urgency": "future"}));
+    let id = ua.publish(&draft)?.id;
+    assert_eq!(wait_for(&lab, lt, &["new"])?[0]["urgent"], false);
+
+    for (field, patch) in [
+        ("urgency", json!({"urgency": "immediate"})),
+        ("countries", json!({"countries": ["PL", "LT"]})),
+        (
+            "instruction",
+            json!({"instruction": "Return.", "urgency": "past"}),
+        ),
+    ] {
+        acknowledge(lt, &id)?;
+        wait_for(&lab, lt, &[])?;
+        ua.update(&id, &patch)?;
+
+        let item = wait_for(&lab, lt, &["changed"])?.remove(0);
+        assert_eq!(item["fields"], json!([field]));
+        assert_eq!(item["urgent"], true, "{field}");
+    }
+
+    Ok(())
+}
+
+#[test]
+fn handover_has_old_incidents_and_the_notes_of_all_own_desks() -> Result<()> {
+    let SiteLab { lab, size, .. } = SiteLab::start(2)?;
+    let id = lab.client(size).publish(&alert("Wiper", "green"))?.id;
+    wait_for(&lab, lab.client(0), &["new"])?;
+    acknowledge(lab.client(0), &id)?;
+    let note = text(
+        &vatra(
+            &lab,
+            0,
+            &format!("duty note Voicemail --alert {id} --not-reached LT"),
+        )?,
+        "id",
+    );
+
+    let handover = |node| {
+        anyhow::Ok(
+            lab.cli(node)
+                .run(["duty", "handover", "--since", "0s"])?
+                .stdout,
+        )
+    };
+    lab.wait_until(SECONDS_MAX, "the note", || {
+        Ok(handover(1)?.contains("did not reach LT: Voicemail"))
+    })?;
+    assert_eq!(handover(1)?.matches("Wiper").count(), 1);
+    assert!(!lab.client(size).has_alert(&note)?);
+    for path in [
+        "/api/v1/alerts",
+        "/feeds/cap.atom",
+        "/feeds/misp/manifest.json",
+    ] {
+        assert!(!lab.client(1).get(path)?.text.contains("Note by"), "{path}");
+    }
+
+    Ok(())
+}
+
+#[test]
+fn roster_follows_cards_and_drops_ended_shifts() -> Result<()> {
+    let lab = Lab::running(&LabConfig::of(&["UA"]))?;
+    let ua = lab.client(UA);
+    let path = lab.dir().join("desk.vcf");
+    for (number, result) in [
+        ("0100", "added"),
+        ("0199 x12", "updated"),
+        ("0199 ext. 12", "exists"),
+    ] {
+        fs::write(
+            &path,
+            format!(
+                "BEGIN:VCARD\r\nVERSION:3.0\r\nUID:1\r\nFN:Desk\r\nTEL:+4822555{number}\r\nEND:VCARD\r\n"
+            ),
+        )?;
+        assert_eq!(
+            vatra(&lab, UA, &format!("contact import {}", path.display()))?["items"][0]["result"],
+            result
+        );
+    }
+
+    let call = items(ua, "on-call")?.remove(0);
+    assert_eq!(
+        call["phones"],
+        json!([{"number": "+48225550199", "comment": "ext. 12"}])
+    );
+
+    let desk = format!("/api/v1/contacts/{}", text(&call, "contact"));
+    let person = text(
+        &vatra(&lab, UA, "contact add --name Ada --phone +48225550111")?,
+        "id",
+    );
+    for (id, year) in [("past", 2021), ("current", 2099)] {
+        let shift = json!({"id": id, "person": person, "from": "2020-01-01T00:00:00Z", "to": format!("{year}-01-01T00:00:00Z")});
+        ua.json(Method::PATCH, &desk, &json!({"shifts": {"add": [shift]}}))?
+            .expect_status(200)?;
+    }
+    assert!(!ua.get(&desk)?.text.contains("past"));
+    assert_eq!(
+        items(ua, "on-call")?[0]["phones"][0]["number"],
+        "+48225550111"
+    );
+    wait_for(&lab, ua, &[])?;
+
+    vatra(&lab, UA, &format!("contact remove {person}"))?;
+    assert_eq!(items(ua, "on-call")?[0]["people"], json!([]));
+    wait_for(&lab, ua, &["uncovered"]).map(drop)
 }

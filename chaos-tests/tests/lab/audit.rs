@@ -334,7 +334,7 @@ fn shift_report_logs_contacts_by_their_own_labels() -> Result<()> {
 
     lab.wait_until(SECONDS_MAX, "the shift", || {
         let report = reader.get("/api/v1/duty")?.expect_status(200)?;
-        Ok(report["on_call"][0]["person"] == "Officer on shift")
+        Ok(report["on_call"][0]["people"][0]["name"] == "Officer on shift")
     })?;
 
     let logged = |record: &str| list(&lab, &format!("--actor reader --record {record}"));

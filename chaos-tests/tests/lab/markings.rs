@@ -70,7 +70,7 @@ fn duty_summary_and_handover_carry_strictest_label() -> Result<()> {
     assert_eq!(
         [
             &duty["tlp"],
-            &duty["new"][0]["tlp"],
+            &duty["incidents"][0]["tlp"],
             &duty["on_call"][0]["tlp"]
         ],
         ["red", "red", "amber"]

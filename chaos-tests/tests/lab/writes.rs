@@ -183,7 +183,7 @@ fn cli_accepts_id_prefixes_and_reference_codes() -> anyhow::Result<()> {
         }
 
         run(&["alert", "update", &id[..8], "--severity", "severe"])?;
-        run(&["alert", "respond", &code, "--seen"])?;
+        run(&["alert", "respond", &code, "--note", "read"])?;
         run(&["alert", "reach", &code])?;
         run(&["alert", "resolve", &code])?;
         assert_eq!(client.alert(id)?["status"], "resolved");

@@ -62,6 +62,8 @@ json_bodies! {
     required AcknowledgeBody => parse;
     required ReplayBody => parse;
     required ImportRequest => parse;
+    required NoteBody => parse;
+    required RotaBody => parse;
     required ReleaseBody => parse;
     required RejectBody => parse;
     required EraseBody => parse;

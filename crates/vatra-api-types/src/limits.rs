@@ -32,10 +32,10 @@ pub const PARAMETERS_MAX: usize = 48;
 pub const PAGE_ITEMS_DEFAULT: usize = 100;
 /// Maximum number of items per page.
 pub const PAGE_ITEMS_MAX: usize = 1000;
-/// Maximum number of alerts in each list of a duty report.
-pub const DUTY_ALERTS_MAX: usize = 500;
-/// Maximum number of items of one kind in the attention list.
-pub const ATTENTION_KIND_ITEMS_MAX: usize = 200;
+/// Maximum number of one member's alerts in a duty report. Those that have responses are counted separately.
+pub const DUTY_ALERTS_MAX: usize = 100;
+/// Maximum number of attention items of one kind about one member. Urgent ones are counted separately.
+pub const ATTENTION_KIND_ITEMS_MAX: usize = 50;
 /// Maximum number of values in one indicator lookup.
 pub const LOOKUP_VALUES_MAX: usize = 10_000;
 /// Maximum number of alerts that a lookup lists for one value.

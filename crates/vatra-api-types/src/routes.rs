@@ -142,7 +142,7 @@ routes! {
     /// Find the alerts that list any of up to 10,000 indicator values, and the members that sighted them
     POST "/api/v1/indicators/lookup" READ LookUpIndicators { filters: Filters, body: LookupBody }
         -> LookupResult => indicators::look_up, describe: |spec| {
-        let needs_view = ["text", "external_id", "awaiting", "exercise"];
+        let needs_view = ["text", "external_id", "place", "awaiting", "exercise"];
         spec.parameters.retain(|parameter| needs_view.iter().all(|name| parameter["name"] != *name));
     };
 
@@ -166,6 +166,9 @@ routes! {
     /// Update fields of a contact
     PATCH "/api/v1/contacts/{id}" WRITE UpdateContact { id: RecordId, if_match: IfMatch, body: ContactPatch }
         -> WriteResult => contacts::update;
+
+    /// Import a rota from iCalendar as the shifts of a contact
+    POST "/api/v1/contacts/{id}/shifts" WRITE ImportRota { id: RecordId, body: RotaBody } -> Rota => contacts::import_rota;
 
     /// Remove a contact from the roster
     DELETE "/api/v1/contacts/{id}" WRITE RemoveContact { id: RecordId, if_match: IfMatch } -> WriteResult => contacts::remove;
@@ -191,7 +194,16 @@ routes! {
     POST "/api/v1/alerts/{id}/attention/clear" WRITE ClearAttention { id: RecordId, body: ClearBody }
         -> WriteResult => incidents::clear;
 
-    /// Get the shift report: new, undelivered and unacknowledged alerts, and on-call contacts
+    /// Clear attention items about this site or about a removed alert
+    POST "/api/v1/attention/clear" WRITE ClearSiteAttention { body: ClearBody } -> WriteResult => incidents::clear_site;
+
+    /// List who is on call at each member
+    GET "/api/v1/on-call" READ ReadOnCall {} -> OnCallList => desk::on_call;
+
+    /// Store a note or the outcome of a call for this member's own desks
+    POST "/api/v1/duty/notes" WRITE AddNote { body: NoteBody } -> WriteResult => desk::add_note;
+
+    /// Get the shift report: open incidents, notes and on-call contacts
     GET "/api/v1/duty" READ ReadDuty {
         /// Start of the period in which alerts count as new. Defaults to 12 hours ago
         since: Option<WallMs>,
@@ -257,6 +269,9 @@ routes! {
     /// Acknowledge events up to a cursor
     POST "/api/v1/subscriptions/{name}/acknowledge" READ AcknowledgeStream { name: SubscriptionName, body: AcknowledgeBody }
         -> NamedSubscription => subscriptions::acknowledge;
+
+    /// Send a test page through a sink to the people on shift
+    POST "/api/v1/subscriptions/{name}/test" OPERATE TestSink { name: SubscriptionName } -> TestPages => subscriptions::test;
 
     /// Pause delivery, keeping the cursor
     POST "/api/v1/subscriptions/{name}/pause" OPERATE PauseSubscription { name: SubscriptionName }

@@ -160,8 +160,6 @@ declare global {
     keys: string[];
     /** Round-trip time of the fastest direct link, in milliseconds. */
     rtt: number | null;
-    /** Measured or estimated round-trip time, in milliseconds. */
-    distance: number;
     cost: string | null;
     transports: Api<'LinkTransport'>[];
     relays: Peer[];
@@ -226,7 +224,9 @@ declare global {
       | 'expires'
       | 'audience'
     > &
-    Choice<'severity' | 'tlp' | 'urgency' | 'certainty' | 'exercise'>;
+    Choice<'severity' | 'tlp' | 'urgency' | 'certainty' | 'exercise'> & {
+      subdivisions: string[];
+    };
 
   interface Draft {
     /** The alert that is being edited, if any. */

@@ -167,6 +167,10 @@ impl FeedRequest {
         let mut query = call.query()?;
         let keys = file.filter_keys();
         let mut selection = Selection::parse(path, &query.take_all(keys), keys, is_exercise)?;
+        if matches!(file, FeedFile::Shifts(_)) {
+            // The router has used it to authenticate the request.
+            query.take::<String>("token")?;
+        }
         query.finish()?;
 
         // MISP redistributes fetched events regardless of their markings, so cap the clearance at AMBER. By issuing an

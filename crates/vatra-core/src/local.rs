@@ -408,7 +408,8 @@ impl LocalOp {
                 ops.extend(desk_ops);
                 (SectionId::Response(member), Class::Priority, ops)
             }
-            (LocalOp::PatchContact { patch, .. }, View::Contact(contact)) => {
+            (LocalOp::PatchContact { mut patch, .. }, View::Contact(contact)) => {
+                patch.drop_ended_shifts(contact, now);
                 check_writer(member, &contact.writers)?;
                 check_label(view, patch.tlp.as_new())?;
                 (

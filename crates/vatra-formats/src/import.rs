@@ -33,6 +33,7 @@ mod builder;
 pub mod cap;
 mod csaf;
 mod detect;
+pub mod icalendar;
 mod json;
 mod kev;
 mod label;

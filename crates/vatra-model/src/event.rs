@@ -1,7 +1,7 @@
 //! The types of stream events, and the names of the conditions by which subscribers filter them.
 
 /// Names of the supported filter conditions.
-pub const FILTER_KEYS: [&str; 14] = [
+pub const FILTER_KEYS: [&str; 15] = [
     "severity",
     "min_severity",
     "sector",
@@ -13,6 +13,7 @@ pub const FILTER_KEYS: [&str; 14] = [
     "record",
     "text",
     "external_id",
+    "place",
     "awaiting",
     "realm",
     "exercise",

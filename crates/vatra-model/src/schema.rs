@@ -172,6 +172,7 @@ const ALERT: &[(&str, Rule)] = &[
     ("class", HIGHEST),
     ("classification", ADD_WINS),
     ("confidence", LOWEST),
+    ("correction", NEWEST),
     ("countries", ADD_WINS),
     ("effective", NEWEST),
     ("event", NEWEST),
@@ -188,6 +189,7 @@ const ALERT: &[(&str, Rule)] = &[
     ("parts", ADD_WINS),
     ("references", ADD_WINS),
     ("related", ADD_WINS),
+    ("revision", HIGHEST),
     ("sectors", ADD_WINS),
     ("serial", NEWEST),
     ("severity", HIGHEST),
@@ -225,7 +227,6 @@ const RESPONSE: &[(&str, Rule)] = &[
     ("modified_at", NEWEST),
     ("note", NEWEST),
     ("received_at", LOWEST),
-    ("seen_at", LATEST),
     ("sightings", GROW_ONLY),
 ];
 

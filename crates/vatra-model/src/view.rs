@@ -5,6 +5,7 @@
 //! is used by both the API and the digest.
 
 mod alert;
+mod attention;
 mod contact;
 mod digest;
 mod part;
@@ -13,6 +14,7 @@ mod standing;
 mod summary;
 
 pub use alert::{AlertView, Contents, ResponseView};
+pub use attention::{AttentionLevel, MATERIAL_FIELDS};
 pub use contact::ContactView;
 pub use digest::{Digest, ParseDigestError};
 pub use part::PartView;

@@ -39,7 +39,8 @@ use vatra_formats::export::blocklist;
 use vatra_model::certificate::{NodeCertificate, SignedCertificate};
 use vatra_model::charter::{CHARTER_BYTES_MAX, Charter};
 use vatra_model::schema::enums::Tlp;
-use vatra_model::{Class, MemberCode, NodeKey, WallMs};
+use vatra_model::view::AttentionLevel;
+use vatra_model::{MemberCode, NodeKey, WallMs};
 use vatra_site::SiteState;
 use vatra_stream::HubConfig;
 use vatra_transport::DialAddress;
@@ -268,19 +269,19 @@ impl PeerConfig {
 /// Settings of the `[attention]` section.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AttentionConfig {
-    /// Time in which other members should acknowledge our flash alerts, in seconds.
+    /// Time in which other members should acknowledge our urgent alerts, in seconds.
     pub flash_deadline_s: u32,
-    /// Time in which other members should acknowledge our priority alerts, in seconds.
+    /// Time in which other members should acknowledge our other announced alerts, in seconds.
     pub priority_deadline_s: u32,
 }
 
 impl AttentionConfig {
-    /// Returns the acknowledgement deadline for alerts of `class` in milliseconds, if they have one.
-    pub fn deadline_ms(&self, class: Class) -> Option<u64> {
-        let seconds = match class {
-            Class::Flash => self.flash_deadline_s,
-            Class::Priority => self.priority_deadline_s,
-            Class::Routine | Class::Bulk => return None,
+    /// Returns the acknowledgement deadline for alerts of `level` in milliseconds, if they have one.
+    pub fn deadline_ms(&self, level: AttentionLevel) -> Option<u64> {
+        let seconds = match level {
+            AttentionLevel::Urgent => self.flash_deadline_s,
+            AttentionLevel::Normal => self.priority_deadline_s,
+            AttentionLevel::None => return None,
         };
         Some(u64::from(seconds) * 1000)
     }

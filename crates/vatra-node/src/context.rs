@@ -140,10 +140,6 @@ impl Context {
         *self.driver.durable.borrow()
     }
 
-    pub(crate) fn position_changes(&self) -> watch::Receiver<Position> {
-        self.driver.durable.subscribe()
-    }
-
     /// Returns the state of replication and of the store. Fails instead of waiting for a stalled disk.
     pub(crate) async fn replica_status(&self) -> Result<(ReplicaStatus, Health), ServiceError> {
         let mut response = self

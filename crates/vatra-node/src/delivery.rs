@@ -1,8 +1,8 @@
 //! Delivery of events to named subscriptions and sinks, whose settings and cursors the site replicates.
 
-mod attention_mail;
 mod audit_sinks;
 mod connectors;
+mod paging;
 mod scheduler;
 mod sink_changes;
 mod sinks;
@@ -27,7 +27,7 @@ pub struct Subscriptions {
     context: Arc<Context>,
     catalog: Arc<Catalog>,
     connectors: Arc<Connectors>,
-    /// The source of the attention items that e-mail sinks send.
+    /// The source of the attention items that sinks send.
     desk: Desk,
     /// Local progress of the named subscriptions.
     cursors: PortableCursors,

@@ -5,18 +5,24 @@ mod board;
 mod claims;
 mod duty;
 mod federation;
+mod index;
+mod notes;
 mod roster;
+mod rota;
 mod threads;
+
+use parking_lot::Mutex;
 
 use std::sync::Arc;
 
-use self::attention::AttentionCache;
 pub use self::claims::ClaimRequest;
+use self::index::DeskIndex;
 pub use self::roster::Roster;
 pub(crate) use self::roster::own_contacts;
 use crate::context::Context;
 use crate::mesh::MeshView;
 use crate::read::Catalog;
+use crate::records::Records;
 
 /// Overviews of the federation and its alerts, within the scope of a caller. Cheap to clone.
 ///
@@ -26,16 +32,23 @@ pub struct Desk {
     context: Arc<Context>,
     catalog: Arc<Catalog>,
     mesh: MeshView,
-    attention: Arc<AttentionCache>,
+    records: Arc<Records>,
+    index: Arc<Mutex<DeskIndex>>,
 }
 
 impl Desk {
-    pub(crate) fn new(context: Arc<Context>, catalog: Arc<Catalog>, mesh: MeshView) -> Desk {
+    pub(crate) fn new(
+        context: Arc<Context>,
+        catalog: Arc<Catalog>,
+        records: Arc<Records>,
+        mesh: MeshView,
+    ) -> Desk {
         Desk {
             context,
             catalog,
             mesh,
-            attention: Arc::default(),
+            records,
+            index: Arc::default(),
         }
     }
 }

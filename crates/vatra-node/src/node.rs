@@ -226,7 +226,12 @@ impl NodeHandle {
         let mesh = MeshView::new(context.clone(), runtime.mesh.clone());
 
         let records = Arc::new(Records::new(context.clone(), catalog.clone(), mesh.clone()));
-        let desk = Desk::new(context.clone(), catalog.clone(), mesh.clone());
+        let desk = Desk::new(
+            context.clone(),
+            catalog.clone(),
+            records.clone(),
+            mesh.clone(),
+        );
 
         let connectors = Arc::new(Connectors::new(context.clone()));
         let subscriptions = Arc::new(Subscriptions::new(

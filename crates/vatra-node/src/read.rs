@@ -32,7 +32,7 @@ pub use self::blocklists::{Blocklist, BlocklistChunks, BlocklistSnapshot};
 pub(crate) use self::catalog::Catalog;
 pub use self::events::{EventStream, StreamOptions};
 pub(crate) use self::imported_alerts::ImportScope;
-pub(crate) use self::lists::{PageItem, URGENCY_RANKS, urgency};
+pub(crate) use self::lists::PageItem;
 pub use self::query::{
     HistoryQuery, IndicatorsQuery, ListQuery, LookupQuery, Page, ViewJson, filter_problem,
 };

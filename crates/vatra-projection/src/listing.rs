@@ -2,6 +2,7 @@
 //!
 //! The index is rebuilt from the stream rows at startup, so that commits do not have to write filter indexes.
 
+mod journal;
 mod timeline;
 
 use std::collections::BTreeSet;
@@ -15,6 +16,8 @@ use vatra_model::{LogId, Position, RecordId, RecordKind, WallMs};
 use vatra_store::{PAGE_ROWS_MAX, Snapshot, StreamRow};
 use vatra_stream::EventType;
 
+use self::journal::Journal;
+pub use self::journal::JournalMark;
 use self::timeline::Timeline;
 pub use self::timeline::{ClockBounds, Corrections};
 use crate::Result;
@@ -93,6 +96,7 @@ pub struct Listing {
     timeline: Timeline,
     /// See [`ClockBounds::served`]. Readers raise it while they hold only a shared reference.
     served_ms: AtomicU64,
+    journal: Journal,
 }
 
 impl Listing {
@@ -314,6 +318,22 @@ impl Listing {
         self.slots.insert_unique(hash_of(&slot), slot, hash_of);
     }
 
+    /// Returns the creation positions of the records that have changed since `mark`, and advances it.
+    ///
+    /// Returns `None` if too many have, or if `mark` is new or from another listing. Any record may have changed then.
+    pub fn changed_since(&self, mark: &mut JournalMark) -> Option<Vec<Position>> {
+        self.journal.since(mark)
+    }
+
+    /// Like [`Listing::created_at`], but also returns a hidden row.
+    pub fn any_created_at(&self, position: Position) -> Option<&ListRow> {
+        let slot = self
+            .rows
+            .binary_search_by_key(&position, |row| row.created)
+            .ok()?;
+        Some(&self.rows[slot]).filter(|row| !row.is_pruned)
+    }
+
     /// Returns all rows that are not pruned, including hidden rows.
     pub fn all(&self) -> impl Iterator<Item = &ListRow> {
         self.rows.iter().filter(|row| !row.is_pruned)
@@ -344,6 +364,7 @@ impl Listing {
 
         let slot = found.remove().0 as usize;
         self.rows[slot].is_hidden = true;
+        self.journal.push(self.rows[slot].created);
         self.rows[slot].is_pruned = true;
         self.revisions.remove(record);
         if self.rows[slot].summary.record_kind == RecordKind::Contact {
@@ -378,6 +399,7 @@ impl Listing {
         match self.slot(&record) {
             Some(slot) => {
                 let row = &mut self.rows[slot];
+                self.journal.push(row.created);
                 let previous = row.as_revision();
                 row.modified = added.max(row.modified.plus(1));
                 row.added = added;
@@ -406,6 +428,7 @@ impl Listing {
             }
             None => {
                 let created = position;
+                self.journal.push(created);
                 let latest = position;
                 let latest_at = at;
                 let is_hidden = false;
@@ -449,6 +472,7 @@ impl Listing {
     pub fn hide(&mut self, record: &RecordId) {
         if let Some(slot) = self.slot(record) {
             self.rows[slot].is_hidden = true;
+            self.journal.push(self.rows[slot].created);
         }
     }
 

@@ -15,6 +15,7 @@ pub(crate) fn checked_url(config: &SinkConfig) -> Result<Url, DraftError> {
     }
 
     let url = parse_url(config)?;
+    crate::paging::check_policy(config)?;
     if needs_tls(config, &url) && !is_encrypted(&url) {
         return Err(DraftError::new(
             "url",

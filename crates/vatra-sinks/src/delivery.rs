@@ -8,11 +8,10 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use serde::{Deserialize, Serialize};
-use sha2::{Digest as _, Sha256};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 pub use vatra_api_types::Failure;
-use vatra_api_types::{AttentionItem, SinkPreset};
+use vatra_api_types::SinkPreset;
 use vatra_model::draft::DraftError;
 use vatra_model::pacing::Backoff;
 use vatra_model::schema::enums::Tlp;
@@ -21,8 +20,8 @@ use vatra_stream::{EncodedEvent, EventType, Item, StreamError, Subscription};
 
 use crate::config::{SinkConfig, SinkKind};
 use crate::connect::Endpoint;
-use crate::email::{Email, compose_attention};
-use crate::message::{Message, SendError, SizeLimits};
+use crate::email::Email;
+use crate::message::{Envelope, Message, SendError, SizeLimits};
 use crate::nats::Nats;
 use crate::syslog;
 use crate::webhook::Webhook;
@@ -48,6 +47,7 @@ const REASON_CHARS_MAX: usize = 100;
 
 /// The error state of a sink.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
 pub struct Report {
     /// The failure that is currently blocking delivery, if any.
     pub failing: Option<Failure>,
@@ -233,34 +233,41 @@ impl Sink {
         }
     }
 
-    /// Sends attention items in one message. Does nothing unless this is an e-mail sink and there are items.
-    ///
-    /// # Errors
-    /// Returns the reason if the message should be retried. A message that the relay rejects permanently is dropped.
-    pub async fn send_attention(&mut self, items: &[AttentionItem]) -> Result<(), String> {
-        let (Transport::Email(email), Some(first)) = (&mut self.transport, items.first()) else {
-            return Ok(());
-        };
+    /// Makes one attempt to send an attention event. `disclosed` is the alert of which it has any content.
+    pub(crate) async fn send_page(
+        &mut self,
+        page: &Envelope,
+        disclosed: Option<(RecordId, Tlp)>,
+    ) -> Result<(), String> {
         if !(self.is_permitted)() {
             return Err("the sink may no longer deliver".to_owned());
         }
-
-        for item in items {
-            (self.on_sent)(item.alert, item.tlp);
+        if let Some((alert, label)) = disclosed {
+            (self.on_sent)(alert, label);
         }
 
-        // The same items get the same message id on every node, so that a mailbox can discard a duplicate.
-        let keys: String = items
-            .iter()
-            .map(|item| format!("{} {}\n", item.alert, item.key))
-            .collect();
-        let id = format!("attention.{}", hex::encode(&Sha256::digest(keys)[..16]));
-        let thread = first.alert.to_string();
-        let content = compose_attention(items, self.whole);
-        match timeout(SEND_TIMEOUT, email.send_text(&id, &thread, content)).await {
-            Ok(Err(SendError::Unavailable(reason))) => Err(reason),
-            Ok(_) => Ok(()),
-            Err(elapsed) => Err(elapsed.to_string()),
+        self.attempt(&[page]).await
+    }
+
+    /// Makes one attempt to send events that are not about a record. Only syslog takes more than the first.
+    async fn attempt(&mut self, batch: &[&Envelope]) -> Result<(), String> {
+        let Some(first) = batch.first() else {
+            return Ok(());
+        };
+
+        let sent = async {
+            match &mut self.transport {
+                Transport::Webhook(webhook) => webhook.send(first).await,
+                Transport::Syslog(endpoint) => syslog::send(endpoint, &self.node, batch).await,
+                Transport::Nats(nats) => nats.send(first).await,
+                Transport::Email(email) => email.send_page(first).await,
+            }
+        };
+        match timeout(SEND_TIMEOUT, sent).await {
+            Ok(Ok(())) => Ok(()),
+            Ok(Err(SendError::Unavailable(reason) | SendError::Rejected(reason))) => Err(reason),
+            Ok(Err(SendError::Gone)) => Err("HTTP 410 Gone".to_owned()),
+            Err(_) => Err(format!("no response within {} s", SEND_TIMEOUT.as_secs())),
         }
     }
 

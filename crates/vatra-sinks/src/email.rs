@@ -9,17 +9,12 @@ use lettre::transport::smtp::client::{
 };
 use lettre::{AsyncSmtpTransport, AsyncTransport, Tokio1Executor};
 use url::Url;
-use vatra_api_types::AttentionItem;
 use vatra_egress::address::host;
 use vatra_model::draft::DraftError;
-use vatra_model::schema::enums::Tlp;
 
 use crate::config::SinkConfig;
 use crate::defang::defang;
 use crate::message::{Message, SendError};
-
-/// Maximum number of attention items that one message describes.
-const ATTENTION_ITEMS_MAX: usize = 50;
 
 pub(crate) struct Email {
     relay: AsyncSmtpTransport<Tokio1Executor>,
@@ -32,7 +27,7 @@ pub(crate) struct Email {
 }
 
 /// The text of an e-mail, before it is defanged.
-pub(crate) struct Content {
+struct Content {
     subject: String,
     body: String,
 }
@@ -69,15 +64,35 @@ impl Email {
 
         let name = parts.join(".");
         let thread = message.attribute("subject");
-        self.send_text(&name, thread, compose(message)).await
+        self.send_text(&name, thread, compose(message), None).await
+    }
+
+    /// Sends an attention event to its addressee, or to all recipients if it has none.
+    pub(crate) async fn send_page(
+        &mut self,
+        page: &crate::message::Envelope,
+    ) -> Result<(), SendError> {
+        let field = |name| page.field(name).unwrap_or_default().to_owned();
+        let content = Content {
+            subject: field("headline"),
+            body: field("message") + "\n",
+        };
+        self.send_text(
+            page.attribute("id"),
+            page.attribute("subject"),
+            content,
+            page.field("address"),
+        )
+        .await
     }
 
     /// Sends a subject and body, both defanged, under the id `name`, in the thread of the record `thread`.
-    pub(crate) async fn send_text(
+    async fn send_text(
         &mut self,
         name: &str,
         thread: &str,
         content: Content,
+        only: Option<&str>,
     ) -> Result<(), SendError> {
         let mail = self.format(name, thread, &content)?;
         if self.sending != name {
@@ -88,7 +103,9 @@ impl Email {
         let mut rejected = None;
         let mut failed = None;
         for (index, to) in self.to.iter().enumerate() {
-            if self.accepted.contains(&index) {
+            if self.accepted.contains(&index)
+                || only.is_some_and(|address| address != AsRef::<str>::as_ref(&to.email))
+            {
                 continue;
             }
 
@@ -189,74 +206,6 @@ fn tls(config: &SinkConfig, url: &Url) -> Result<TlsParameters, lettre::transpor
     }
 
     tls.build()
-}
-
-/// Returns the subject and body for one or more attention items.
-///
-/// The content of a restricted alert is included only if `whole` is set, and never in the subject.
-pub(crate) fn compose_attention(items: &[AttentionItem], whole: bool) -> Content {
-    let mut paragraphs: Vec<String> = items
-        .iter()
-        .take(ATTENTION_ITEMS_MAX)
-        .map(|item| describe(item, whole))
-        .collect();
-
-    let subject = match items {
-        [only] if is_open(only) => format!("{}: {}", summarise(only), only.title),
-        [only] => summarise(only),
-        _ => {
-            let strictest = items.iter().map(|item| item.tlp).max();
-            let label = label(strictest.unwrap_or(Tlp::Clear));
-            let heading = format!("{label} {} items need attention", items.len());
-            paragraphs.insert(0, heading.clone());
-            paragraphs.push("To list all open items, run: vatra duty".to_owned());
-            heading
-        }
-    };
-
-    Content {
-        subject,
-        body: paragraphs.join("\n\n") + "\n",
-    }
-}
-
-fn label(tlp: Tlp) -> String {
-    format!("TLP:{}", tlp.as_str().to_uppercase())
-}
-
-fn is_open(item: &AttentionItem) -> bool {
-    !item.sealed && item.tlp <= Tlp::Green
-}
-
-/// Returns one line about `item` that has none of the alert's content.
-fn summarise(item: &AttentionItem) -> String {
-    format!(
-        "{} {}: {} {}",
-        label(item.tlp),
-        item.headline(),
-        item.owner,
-        item.code
-    )
-}
-
-fn describe(item: &AttentionItem, whole: bool) -> String {
-    let mut lines = Vec::new();
-    if is_open(item) || whole {
-        lines.push(format!("{}: {}", summarise(item), item.title));
-        // Quote the text, so that it cannot imitate another item.
-        lines.extend(item.detail().lines().map(|line| format!("> {line}")));
-    } else {
-        lines.push(summarise(item));
-        if item.phone.is_some() {
-            lines.push(item.detail());
-        }
-    }
-
-    lines.push(format!(
-        "For full details, run: vatra alert show {}",
-        item.alert
-    ));
-    lines.join("\n")
 }
 
 /// Returns the subject and body of the e-mail. TLP 2.0 requires the label at the start of both.

@@ -15,6 +15,7 @@
 //! 4. Watch the [`Progress`] channel. Save its position and [`Report`] to resume after a restart.
 //!
 //! A sink with [`SinkConfig::audit`] has no subscription. The caller passes it lines with [`Sink::send_audit_lines`].
+//! One with [`SinkConfig::attention`] has none either, and is driven by a [`Pager`].
 //!
 //! # Example
 //!
@@ -46,6 +47,7 @@ mod delivery;
 mod email;
 mod message;
 mod nats;
+mod paging;
 mod proxy;
 mod syslog;
 mod template;
@@ -54,3 +56,5 @@ mod webhook;
 pub use allowlist::check_destinations;
 pub use config::{SinkConfig, SinkKind};
 pub use delivery::{DEAD_LETTERS_MAX, Failure, Progress, Report, Sink, SinkStopReason};
+
+pub use paging::{DeskState, Pager, PagerReport};

@@ -46,7 +46,7 @@ pub(crate) struct Message {
     pub(crate) record: RecordId,
     pub(crate) encoded: Arc<EncodedEvent>,
     pub(crate) envelope: Envelope,
-    /// Whether a person should be notified, because the record is new, has become more severe, or has ended.
+    /// Whether a person should be notified, because the record is new, has changed materially, or has ended.
     pub(crate) is_notable: bool,
 }
 
@@ -203,6 +203,10 @@ impl Envelope {
     /// Returns the label, state, owner and code of the record, such as `TLP:GREEN SEVERE UA 108M-SBXH`. It has no free
     /// text.
     pub(crate) fn headline(&self) -> String {
+        if let Some(headline) = self.field("headline") {
+            return headline.to_owned();
+        }
+
         let field = |name| self.field(name).unwrap_or_default();
         let mut state = match (self.action(), self.field("status")) {
             (_, Some(status)) if status != "active" => status.to_owned(),

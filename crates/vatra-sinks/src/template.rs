@@ -26,6 +26,28 @@ const SLACK: &str = r#"{"text": {{ headline ~ ": " ~ (data.title or data.name or
 
 const SPLUNK_HEC: &str = r#"{"time": {{ time }}, "host": {{ node }}, "source": "vatra", "sourcetype": "_json", "event": {{ event }} }"#;
 
+const SLACK_PAGE: &str = r#"{"text": {{ data.message|chat }} }"#;
+
+/// A message for ntfy's JSON interface. Priority 5 can override "do not disturb", and 2 is silent.
+const NTFY: &str = r#"{
+    "topic": {{ data.address }},
+    "title": {{ headline }},
+    "message": {{ data.message }},
+    "priority": {{ 2 if data.action == "closed" else 5 if data.urgent else 3 }}
+}"#;
+
+/// An event for the PagerDuty Events API v2.
+const PAGERDUTY: &str = r#"{
+    "routing_key": {{ data.address }},
+    "dedup_key": {{ event.subject }},
+    "event_action": {{ "resolve" if data.action == "closed" else "trigger" }},
+    "payload": {
+        "summary": {{ data.message }},
+        "source": {{ node }},
+        "severity": {{ "critical" if data.urgent else "warning" }}
+    }
+}"#;
+
 pub(crate) struct Template {
     environment: Environment<'static>,
     node: String,
@@ -51,7 +73,10 @@ impl Template {
     /// Compiles the sink's template or preset, if it has one, and tries it on an event with few fields.
     pub(crate) fn new(config: &SinkConfig, node: &str) -> Result<Option<Template>, DraftError> {
         let source = match (config.preset, &config.template) {
+            (Some(SinkPreset::Slack), _) if config.attention.is_some() => SLACK_PAGE,
             (Some(SinkPreset::Slack), _) => SLACK,
+            (Some(SinkPreset::Ntfy), _) => NTFY,
+            (Some(SinkPreset::Pagerduty), _) => PAGERDUTY,
             (Some(SinkPreset::SplunkHec), _) => SPLUNK_HEC,
             (None, Some(source)) => source,
             (None, None) => return Ok(None),

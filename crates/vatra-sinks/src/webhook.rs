@@ -11,6 +11,7 @@ use hyper::{HeaderMap, Request, StatusCode};
 use hyper_util::rt::TokioIo;
 use sha2::Sha256;
 use url::Position;
+use vatra_api_types::SinkPreset;
 use vatra_egress::address::{host, is_public};
 use vatra_egress::proxy::ProxyVariables;
 use vatra_model::draft::DraftError;
@@ -147,10 +148,22 @@ pub(crate) struct Webhook {
 impl Webhook {
     pub(crate) fn new(
         config: &SinkConfig,
-        endpoint: Endpoint,
+        mut endpoint: Endpoint,
         node: &str,
     ) -> Result<Webhook, DraftError> {
-        let keys: Option<Vec<Key>> = config.secrets.iter().map(|text| Key::parse(text)).collect();
+        // ntfy accepts JSON only at its root, with the topic in the body.
+        if config.preset == Some(SinkPreset::Ntfy)
+            && let Ok(mut path) = endpoint.url.path_segments_mut()
+        {
+            path.pop().push("");
+        }
+
+        // The secret of PagerDuty is a routing key, which signs nothing.
+        let secrets = config
+            .secrets
+            .iter()
+            .filter(|_| config.preset != Some(SinkPreset::Pagerduty));
+        let keys: Option<Vec<Key>> = secrets.map(|text| Key::parse(text)).collect();
         let Some(keys) = keys else {
             return Err(DraftError::new(
                 "secrets",

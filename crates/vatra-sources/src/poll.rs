@@ -235,8 +235,8 @@ impl Source {
                 .retain(|item| date_of(item, format).is_none_or(|date| date >= since));
         }
 
-        // A list has no date of its own, and a version that waits for review must not replace a later one.
-        if matches!(format, Format::List | Format::Csv) {
+        // A list has no date of its own, and that of a STIX item goes back when its newest part leaves.
+        if matches!(format, Format::List | Format::Csv | Format::Stix) {
             for item in &mut document.items {
                 item.source_modified = Some(now);
             }

@@ -97,6 +97,8 @@ mod tests {
             is_expired: false,
             text_hash: 0,
             ack_hash: 0,
+            content_hash: 0,
+            attention: vatra_model::view::AttentionLevel::None,
             contents: Default::default(),
             is_sealed: false,
             is_exercise: false,

@@ -5,6 +5,7 @@
 //! it. The doubt therefore follows from the replicated change alone.
 
 use vatra_model::change::Op;
+use vatra_model::view::MATERIAL_FIELDS;
 
 /// A set of the mutable fields that filters and clearances depend on.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -41,9 +42,9 @@ impl Doubt {
                 "class" => Doubt::CLASS.0 | Doubt::AWAITING.0,
                 "sectors" => Doubt::SECTORS.0,
                 "tlp" => Doubt::LABEL.0,
-                "acknowledged" => Doubt::AWAITING.0,
-                "title" | "body" | "instruction" | "vulnerabilities" | "name" | "agency"
-                | "team" | "role" | "note" => Doubt::TEXT.0,
+                "acknowledged" | "revision" | "urgency" => Doubt::AWAITING.0,
+                field if MATERIAL_FIELDS.contains(&field) => Doubt::TEXT.0 | Doubt::AWAITING.0,
+                "vulnerabilities" | "name" | "agency" | "team" | "role" | "note" => Doubt::TEXT.0,
                 _ => 0,
             };
         }

@@ -236,7 +236,12 @@ impl EncodedEvent {
         let Some(now) = &self.summary else {
             return true;
         };
-        let is_escalated = |then: &Summary| then.severity < now.severity || then.class > now.class;
+        let is_escalated = |then: &Summary| {
+            then.severity < now.severity
+                || then.content_hash != now.content_hash
+                || then.attention < now.attention
+                || then.class > now.class
+        };
         let is_wider = |then: &Summary| then.tlp > now.tlp || now.sectors & !then.sectors != 0;
         self.earlier()
             .any(|then| is_escalated(then) || is_wider(then) || then.status != now.status)
@@ -459,6 +464,8 @@ mod tests {
             is_expired: false,
             text_hash: 0,
             ack_hash: 0,
+            content_hash: 0,
+            attention: vatra_model::view::AttentionLevel::None,
             contents: Default::default(),
             is_sealed: false,
             is_exercise: false,

@@ -66,7 +66,7 @@ impl FilterError {
 /// A conjunction of conditions on records.
 ///
 /// Exercise records match only if the filter has a `realm` or `exercise` condition that selects them. The empty filter
-/// matches all other records.
+/// matches all other records, except desk notes, which need a `kind` condition.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Filter {
     conditions: Vec<Condition>,
@@ -91,12 +91,14 @@ enum Condition {
     Text(String),
     /// An exact external ID, or a prefix followed by `*`.
     ExternalId(String),
-    /// Matches active alerts that at least one of these members has not acknowledged at their current severity.
-    /// Bulk alerts need no acknowledgement.
+    /// Matches active alerts that at least one of these members has not acknowledged in their current content.
+    /// Items of feeds need no acknowledgement unless they are urgent.
     Awaiting(Vec<MemberCode>),
     /// Bit 0 selects real operations and bit 1 selects exercises.
     Realm(u32),
     Exercise(Exercise),
+    /// Countries and ISO 3166-2 subdivisions.
+    Place(Vec<String>),
 }
 
 impl Condition {
@@ -105,6 +107,7 @@ impl Condition {
             self,
             Condition::Exercise(_)
                 | Condition::Text(_)
+                | Condition::Place(_)
                 | Condition::ExternalId(_)
                 | Condition::Awaiting(_)
         )
@@ -127,7 +130,7 @@ impl Condition {
             Condition::Status(_) => fields.has(Doubt::STATUS),
             Condition::Class(_) => fields.has(Doubt::CLASS),
             Condition::Tlp(_) => fields.has(Doubt::LABEL),
-            Condition::Text(_) => fields.has(Doubt::TEXT),
+            Condition::Place(_) | Condition::Text(_) => fields.has(Doubt::TEXT),
             Condition::Awaiting(_) => fields.has(Doubt::AWAITING) || fields.has(Doubt::STATUS),
             Condition::Owner(_)
             | Condition::Kind(_)
@@ -149,6 +152,7 @@ impl Condition {
             Condition::Tlp(_) => "tlp",
             Condition::Record(_) => "record",
             Condition::Text(_) => "text",
+            Condition::Place(_) => "place",
             Condition::ExternalId(_) => "external_id",
             Condition::Awaiting(_) => "awaiting",
             Condition::Realm(_) => "realm",
@@ -288,6 +292,14 @@ impl Filter {
         self.summary_meets(summary, |_| true)
     }
 
+    /// Returns whether the filter selects the realm of a record: real operations or exercises.
+    #[must_use]
+    pub fn matches_realm(&self, summary: &Summary) -> bool {
+        self.summary_meets(summary, |it| {
+            matches!(it, Condition::Realm(_) | Condition::Exercise(_))
+        })
+    }
+
     /// Returns whether a record meets the conditions on fields that never change. Without a `view`, those that need one
     /// count as met.
     pub(crate) fn can_ever_match(&self, summary: &Summary, view: Option<&[u8]>) -> bool {
@@ -315,6 +327,10 @@ impl Filter {
             return false;
         }
 
+        if summary.alert_kind == Some(AlertKind::Note) && !self.has("kind") {
+            return false;
+        }
+
         let is_alert = summary.record_kind == RecordKind::Alert;
         let mut selected = self.conditions.iter().filter(|it| is_selected(it));
         selected.all(|condition| match condition {
@@ -335,12 +351,12 @@ impl Filter {
             Condition::Class(accepted) => summary
                 .class
                 .is_some_and(|class| accepted & bit(class as u8) != 0),
-            Condition::Text(_) | Condition::ExternalId(_) => true,
+            Condition::Place(_) | Condition::Text(_) | Condition::ExternalId(_) => true,
             Condition::Awaiting(_) => {
                 is_alert
                     && summary.status == AlertStatus::Active
                     && !summary.is_expired
-                    && summary.class != Some(Class::Bulk)
+                    && !summary.is_feed_item()
             }
         })
     }
@@ -374,6 +390,7 @@ impl Filter {
 
         selected.all(|condition| match condition {
             Condition::Exercise(wanted) => fields.exercise.as_ref() == Some(wanted),
+            Condition::Place(wanted) => wanted.iter().any(|place| fields.may_affect(place)),
             Condition::Text(wanted) => fields.contains_text(wanted),
             Condition::ExternalId(wanted) => fields.has_external_id(wanted),
             Condition::Awaiting(members) => members
@@ -427,6 +444,16 @@ struct ViewFields<'a> {
     vulnerabilities: Vec<Cow<'a, str>>,
     #[serde(default)]
     responses: BTreeMap<MemberCode, ResponseFields>,
+    #[serde(default)]
+    countries: Vec<String>,
+    #[serde(default)]
+    areas: Vec<AreaFields>,
+}
+
+#[derive(Deserialize)]
+struct AreaFields {
+    #[serde(default)]
+    codes: Vec<String>,
 }
 
 /// The fields of a member's response that show whether its acknowledgement is current.
@@ -438,6 +465,31 @@ struct ResponseFields {
 }
 
 impl ViewFields<'_> {
+    /// Returns `false` only if the record is known to concern other places than this country or subdivision.
+    fn may_affect(&self, place: &str) -> bool {
+        let country = place.split('-').next().unwrap_or(place);
+        let codes = self.areas.iter().flat_map(|area| &area.codes);
+        let subdivisions = Vec::from_iter(codes.filter(|code| code.starts_with(country)));
+        if subdivisions
+            .iter()
+            .any(|code| *code == place || place == country)
+        {
+            return true;
+        }
+
+        // An area without a code can be anywhere in the listed countries.
+        let is_vague = self.areas.is_empty() || self.areas.iter().any(|area| area.codes.is_empty());
+        if self.countries.is_empty() {
+            return is_vague;
+        }
+
+        let is_listed = self
+            .countries
+            .iter()
+            .any(|code| code == country || code == "EU");
+        is_listed && (is_vague || subdivisions.is_empty())
+    }
+
     fn has_external_id(&self, wanted: &str) -> bool {
         self.external_id
             .as_deref()
@@ -494,6 +546,12 @@ fn parse_condition(field: &'static str, value: &str) -> Result<Condition, Filter
         "sector" => Condition::Sector(parse_bit_set::<Sector>(field, value, |word| word as u8)?),
         "owner" => Condition::Owner(parse_members(field, value)?),
         "awaiting" => Condition::Awaiting(parse_members(field, value)?),
+        "place" => Condition::Place(
+            value
+                .split(',')
+                .map(parse_place)
+                .collect::<Result<_, _>>()?,
+        ),
         "external_id" => Condition::ExternalId(value.to_owned()),
         "kind" => Condition::Kind(parse_bit_set::<AlertKind>(field, value, |word| word as u8)?),
         "status" => Condition::Status(parse_statuses(value)?),
@@ -519,6 +577,26 @@ fn parse_condition(field: &'static str, value: &str) -> Result<Condition, Filter
             }
         })?),
         _ => Condition::Text(value.to_lowercase()),
+    })
+}
+
+fn parse_place(text: &str) -> Result<String, FilterError> {
+    let (country, subdivision) = text.split_once('-').unwrap_or((text, "0"));
+    let is_country = country.len() == 2 && country.bytes().all(|byte| byte.is_ascii_uppercase());
+    let is_subdivision = (1..=3).contains(&subdivision.len())
+        && subdivision
+            .bytes()
+            .all(|byte| byte.is_ascii_uppercase() || byte.is_ascii_digit());
+    if is_country && is_subdivision {
+        return Ok(text.to_owned());
+    }
+
+    Err(FilterError::BadValue {
+        field: "place",
+        reason: format!(
+            "must be a code such as UA or UA-63, not {:?}",
+            excerpt(text)
+        ),
     })
 }
 

@@ -9,12 +9,12 @@ use parking_lot::Mutex;
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 
-pub(super) struct Request {
+pub(crate) struct Request {
     /// The path, or the absolute URL of a request to a proxy. For a MISP search, it is followed by `#` and the UUID.
-    pub(super) target: String,
-    pub(super) authorization: Option<String>,
-    pub(super) body: Value,
-    pub(super) status: u16,
+    pub(crate) target: String,
+    pub(crate) authorization: Option<String>,
+    pub(crate) body: Value,
+    pub(crate) status: u16,
 }
 
 #[derive(Default)]
@@ -50,19 +50,19 @@ impl Server {
     }
 
     /// Sets the response for `target`. The body of a redirect is its location.
-    pub(super) fn respond(&self, target: &str, status: u16, body: &str) {
+    pub(crate) fn respond(&self, target: &str, status: u16, body: &str) {
         self.state
             .lock()
             .files
             .insert(target.to_owned(), (status, body.to_owned()));
     }
 
-    pub(super) fn take_requests(&self) -> Vec<Request> {
+    pub(crate) fn take_requests(&self) -> Vec<Request> {
         std::mem::take(&mut self.state.lock().requests)
     }
 
     /// Removes the requests so far, and returns the status and target of each.
-    pub(super) fn take_log(&self) -> Vec<String> {
+    pub(crate) fn take_log(&self) -> Vec<String> {
         self.take_requests()
             .iter()
             .map(|request| format!("{} {}", request.status, request.target))

@@ -133,3 +133,26 @@ fn warning_without_expiry_that_leaves_its_feed_needs_a_decision() -> Result<()> 
     assert_eq!(in_force(&lab, "desk")?, "B3");
     Ok(())
 }
+
+#[test]
+fn local_decision_holds_for_the_whole_chain_unless_the_warning_spreads() -> Result<()> {
+    let lab = lab()?;
+    for (sender, command, spread) in [("erased", "erase", ""), ("ended", "alert resolve", "A5 B5")]
+    {
+        import(&lab, &message(sender, "1 Alert A"), "")?;
+        let id = text(&lab.client(0).alerts("status=active")?[0], "id");
+        vatra(&lab, 0, &format!("{command} {id} --reason mistake"))?;
+
+        for spec in ["2 Update A 1", "3 Update A 2", "4 Update A 3"] {
+            assert_eq!(
+                import(&lab, &message(sender, spec), "")?["skipped"],
+                1,
+                "{sender}: {spec}"
+            );
+        }
+        import(&lab, &message(sender, "5 Update AB 4"), "")?;
+        assert_eq!(in_force(&lab, sender)?, spread);
+    }
+
+    Ok(())
+}

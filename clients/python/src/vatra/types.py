@@ -6,7 +6,6 @@ Generated from the OpenAPI document by generate_types.py. Do not edit.
 from typing import Literal, TypedDict, Union
 
 Action = Literal[
-    "acknowledge-by",
     "report-sightings",
     "patch",
     "isolate",
@@ -104,6 +103,7 @@ AlertKind = Literal[
     "campaign",
     "advisory",
     "request",
+    "note",
 ]
 
 
@@ -142,17 +142,12 @@ Agreement = Literal["strongly-disagree", "disagree", "neutral", "agree", "strong
 Severity = Literal["unknown", "minor", "moderate", "severe", "extreme"]
 
 
-class _AnsweredRequired(TypedDict):
+class Answered(TypedDict):
+    content: str
+    revision: int
     severity: Severity
+    urgent: bool
     version: str
-
-
-class _AnsweredOptional(TypedDict, total=False):
-    instruction: str
-
-
-class Answered(_AnsweredRequired, _AnsweredOptional):
-    pass
 
 
 Assessment = Literal["unknown", "not-affected", "investigating", "affected", "contained", "recovered"]
@@ -256,7 +251,6 @@ class _ResponseViewOptional(TypedDict, total=False):
     note: Union[str, None]
     outdated: bool
     received_at: Union[str, None]
-    seen_at: Union[str, None]
     sightings: list[Sighting]
 
 
@@ -350,6 +344,7 @@ class _AlertViewOptional(TypedDict, total=False):
     classification: list[str]
     confidence: Union[int, None]
     conflicts: dict[str, list[Scalar]]
+    correction: Union[str, None]
     countries: list[str]
     effective: Union[str, None]
     end_reason: Union[EndReason, None]
@@ -368,6 +363,7 @@ class _AlertViewOptional(TypedDict, total=False):
     references: list[Reference]
     related: list[str]
     responses: dict[str, ResponseView]
+    revision: int
     serial: Union[str, None]
     source_states: list[SourceState]
     supersedes: list[str]
@@ -673,6 +669,7 @@ class _AlertListItemOptional(TypedDict, total=False):
     classification: list[str]
     confidence: Union[int, None]
     conflicts: dict[str, list[Scalar]]
+    correction: Union[str, None]
     countries: list[str]
     effective: Union[str, None]
     end_reason: Union[EndReason, None]
@@ -692,6 +689,7 @@ class _AlertListItemOptional(TypedDict, total=False):
     references: list[Reference]
     related: list[str]
     responses: dict[str, ResponseView]
+    revision: int
     same_item: list[SameItem]
     serial: Union[str, None]
     source_states: list[SourceState]
@@ -769,6 +767,7 @@ class _AlertDetailOptional(TypedDict, total=False):
     confidence: Union[int, None]
     conflict_writers: dict[str, list[ConflictingValue]]
     conflicts: dict[str, list[Scalar]]
+    correction: Union[str, None]
     countries: list[str]
     effective: Union[str, None]
     end_reason: Union[EndReason, None]
@@ -788,6 +787,7 @@ class _AlertDetailOptional(TypedDict, total=False):
     references: list[Reference]
     related: list[str]
     responses: dict[str, ResponseView]
+    revision: int
     serial: Union[str, None]
     source_states: list[SourceState]
     supersedes: list[str]
@@ -898,6 +898,7 @@ AlertPatch = TypedDict("AlertPatch", {
     "indicators": IndicatorDraftChanges,
     "instruction": Union[str, None],
     "lang": Union[str, None],
+    "minor": bool,
     "onset": Union[str, None],
     "references": ReferenceChanges,
     "related": RecordIdChanges,
@@ -948,7 +949,6 @@ class ResponseDraft(TypedDict, total=False):
     contact: Union[str, None]
     impact: Union[Impact, None]
     note: Union[str, None]
-    seen_at: Union[str, None]
     sightings: list[Sighting]
 
 
@@ -1066,6 +1066,7 @@ ListParameters = TypedDict("ListParameters", {
     "limit": int,
     "min_severity": Severity,
     "owner": str,
+    "place": str,
     "realm": str,
     "record": str,
     "sector": str,
@@ -1088,6 +1089,7 @@ StreamParameters = TypedDict("StreamParameters", {
     "max_ack_pending": int,
     "min_severity": Severity,
     "owner": str,
+    "place": str,
     "realm": str,
     "record": str,
     "sector": str,

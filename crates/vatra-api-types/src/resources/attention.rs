@@ -4,14 +4,14 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use vatra_model::schema::ELEMENTS_MAX;
 use vatra_model::schema::enums::{AlertStatus, Severity, Tlp};
-use vatra_model::{Class, MemberCode, RecordId, WallMs};
+use vatra_model::{MemberCode, RecordId, WallMs};
 
 /// The open attention items of this member.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 pub struct Attention {
-    /// The items, ordered by the class, severity and recency of their alerts.
+    /// The items, urgent ones first, and then by the severity and recency of their alerts.
     pub items: Vec<AttentionItem>,
-    /// Whether there may be more items. At most 200 of each kind are listed.
+    /// Whether there may be more items. At most 50 of each kind are listed for each member.
     pub truncated: bool,
     /// The drafts in this node's inbox that the client may review. Absent if there are none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -35,35 +35,45 @@ pub struct WaitingDrafts {
 )]
 #[serde(rename_all = "snake_case")]
 pub enum AttentionKind {
-    /// Another member published a flash or priority alert, or a request.
+    /// Another member published an alert that needs an acknowledgement, or one of our sources an urgent one.
     New,
-    /// The severity of an alert was raised after we acknowledged or cleared it.
-    SeverityRaised,
-    /// The instruction of an alert was changed after we acknowledged or cleared it.
-    InstructionChanged,
+    /// An alert has had a material change after we acknowledged or cleared it.
+    Changed,
+    /// The owner has made a minor correction. The item is silent.
+    Corrected,
     /// An alert that we acknowledged or cleared was cancelled, resolved or superseded.
     Ended,
     /// An alert that had ended is active again, or its ending is disputed.
     Reopened,
+    /// An alert that we responded to was erased, retracted or quarantined. The item has none of its content.
+    Removed,
+    /// Concurrent edits of an alert that we may edit contradict each other.
+    Conflict,
     /// `member` addressed a comment to us.
     Question,
     /// `member` requests assistance.
     Assistance,
     /// `member` has not acknowledged our alert in time.
     Overdue,
-    /// `member` is unreachable and does not have the current version of our alert.
+    /// `member` does not have the current version of our alert, or our request to it.
     Undelivered,
     /// `member` reports indicators of our alert as false positives.
     FalsePositive,
     /// `member` has exceeded its blocklist budget at this node. This is its newest alert with withheld values.
     OverBudget,
+    /// This node reaches no other member.
+    Isolated,
+    /// Our roster has a period without a shift in the next three days, which starts at `at`.
+    Uncovered,
+    /// The sink that `title` names cannot deliver its pages.
+    PageFailed,
 }
 
 /// One item of the attention list.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct AttentionItem {
-    /// Id of the alert.
-    pub alert: RecordId,
+    /// Id of the alert. Null for an item about this site, whose `code` is the name of the node.
+    pub alert: Option<RecordId>,
     /// Identifies the item within its alert. Send it to clear the item. It changes when there is something new to read.
     pub key: String,
     /// The reason for the item.
@@ -74,8 +84,11 @@ pub struct AttentionItem {
     pub code: String,
     /// Member that owns the alert.
     pub owner: MemberCode,
-    /// Class of the alert.
-    pub class: Class,
+    /// Whether the item sounds the alarm and pages the person on call, until someone reacts.
+    pub urgent: bool,
+    /// Whether the alert belongs to an exercise. Only a sink with a filter for exercises gets such items.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub exercise: bool,
     /// Severity of the alert.
     pub severity: Severity,
     /// Status of the alert.
@@ -89,13 +102,17 @@ pub struct AttentionItem {
     /// The member that asks, or that must be called.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub member: Option<MemberCode>,
-    /// The question, the request, the current instruction or the reason for the ending. Long text is truncated.
+    /// The question, the request, the current instruction, the reason for the ending or the note on `phone`.
+    /// Long text is truncated.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub text: Option<String>,
     /// The severity before it was raised.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub previous_severity: Option<Severity>,
-    /// Word diff from the instruction that we last saw to the current one.
+    /// The fields that have changed or conflict, most important first, or `request` for an undelivered request.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub fields: Vec<String>,
+    /// Word diff of the first of `fields`, from the text that we last saw to the current one.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub diff: Vec<DiffSpan>,
     /// The first number on which to call `member`.
@@ -125,6 +142,53 @@ pub struct ClearBody {
 }
 
 impl AttentionItem {
+    /// Creates an item of `owner` that has no alert and no text.
+    #[must_use]
+    pub fn new(kind: AttentionKind, key: String, owner: MemberCode, at: WallMs) -> AttentionItem {
+        AttentionItem {
+            alert: None,
+            key,
+            kind,
+            at,
+            code: String::new(),
+            owner,
+            urgent: false,
+            exercise: false,
+            severity: Severity::Unknown,
+            status: AlertStatus::Active,
+            tlp: Tlp::Green,
+            sealed: false,
+            title: String::new(),
+            member: None,
+            text: None,
+            previous_severity: None,
+            fields: Vec::new(),
+            diff: Vec::new(),
+            phone: None,
+        }
+    }
+
+    /// Returns the part of the key that stays the same when the item changes.
+    #[must_use]
+    pub fn topic(&self) -> &str {
+        self.key.split('=').next().unwrap_or_default()
+    }
+
+    /// Returns the member whose writes cause the item, and which could therefore cause a flood of them.
+    #[must_use]
+    pub fn origin(&self) -> MemberCode {
+        match self.kind {
+            AttentionKind::Overdue | AttentionKind::Undelivered => self.owner,
+            _ => self.member.unwrap_or(self.owner),
+        }
+    }
+
+    /// Returns whether the item has an alert that can be read. Other items are cleared without naming one.
+    #[must_use]
+    pub fn has_content(&self) -> bool {
+        self.alert.is_some() && self.kind != AttentionKind::Removed
+    }
+
     /// Describes the item in a few English words, which contain no text of the alert.
     #[must_use]
     pub fn headline(&self) -> String {
@@ -135,8 +199,20 @@ impl AttentionItem {
                 format!("New {severity} alert, since {}", self.status)
             }
             AttentionKind::New => format!("New {severity} alert"),
-            AttentionKind::SeverityRaised => format!("Severity raised to {severity}"),
-            AttentionKind::InstructionChanged => "Instruction changed".to_owned(),
+            AttentionKind::Changed if self.previous_severity.is_some() => {
+                format!("Severity raised to {severity}")
+            }
+            AttentionKind::Changed => format!("Changed {}", self.fields.join(", "))
+                .trim_end()
+                .to_owned(),
+            AttentionKind::Corrected => "Minor correction".to_owned(),
+            AttentionKind::Removed => {
+                "An alert that we responded to was erased or retracted".to_owned()
+            }
+            AttentionKind::Conflict => format!("Conflicting edits of {}", self.fields.join(", ")),
+            AttentionKind::Isolated => "No other member is reachable".to_owned(),
+            AttentionKind::Uncovered => "A shift is not covered".to_owned(),
+            AttentionKind::PageFailed => "Pages are not being delivered".to_owned(),
             AttentionKind::Ended => format!("Alert {}", self.status),
             AttentionKind::Reopened => "Alert is active despite its ending".to_owned(),
             AttentionKind::Question => format!("Message from {member}"),
@@ -144,6 +220,9 @@ impl AttentionItem {
             AttentionKind::FalsePositive => format!("{member} reports a false positive"),
             AttentionKind::OverBudget => format!("{member} has exceeded its blocklist budget"),
             AttentionKind::Overdue => format!("{member} has not acknowledged"),
+            AttentionKind::Undelivered if !self.fields.is_empty() => {
+                format!("Our request has not reached {member}")
+            }
             AttentionKind::Undelivered if self.status.is_terminal() => {
                 format!("{member} does not know that the alert is {}", self.status)
             }
@@ -160,7 +239,9 @@ impl AttentionItem {
             DiffSpan::Added(text) => format!("{{+{text}+}}"),
         };
         match &self.phone {
-            Some(phone) => format!("Call {phone}"),
+            Some(phone) => format!("Call {phone} {}", self.text.as_deref().unwrap_or_default())
+                .trim_end()
+                .to_owned(),
             None if self.diff.is_empty() => self.text.clone().unwrap_or_default(),
             None => self.diff.iter().map(span).collect(),
         }

@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use vatra_model::schema::contact_elements::Phone;
-use vatra_model::schema::enums::{Assessment, Severity, Tlp};
+use vatra_model::schema::contact_elements::{Phone, Shift};
+use vatra_model::schema::enums::{Assessment, Severity, ShiftDuty, Tlp};
+use vatra_model::schema::string_schemas::Note;
 use vatra_model::{Audience, MemberCode, NodeKey, RecordId, WallMs};
 
 use crate::{Attention, Claim};
@@ -81,9 +82,7 @@ pub enum AlertProgress {
     Missing,
     /// At least one node of the member has the alert.
     Received,
-    /// A user at the member has opened the alert.
-    Seen,
-    /// The member has acknowledged the alert at its current severity.
+    /// The member has acknowledged the alert since its last material change.
     Acknowledged,
 }
 
@@ -163,14 +162,15 @@ pub struct DutyReport {
     pub at: WallMs,
     /// Start of the period in which alerts count as new.
     pub since: WallMs,
-    /// Alerts received since `since`, ordered by class and then by severity.
-    pub new: Vec<DutyAlert>,
-    /// Active alerts that have not reached every member, and endings that have not reached an unreachable member.
+    /// One entry for each alert that is active or has an attention item, however old, most severe first. Items of feeds
+    /// are listed only if they are urgent, assigned or have responses.
+    pub incidents: Vec<DutyAlert>,
+    /// Whether there are more such alerts.
+    pub truncated: bool,
+    /// Those of `incidents` about which another member must be called.
     pub not_reached: Vec<DutyAlert>,
-    /// Other members' alerts that this member has not acknowledged. Bulk alerts need no acknowledgement.
-    pub unanswered: Vec<DutyAlert>,
-    /// Alerts whose severity was raised, or whose instruction was changed, after this member acknowledged them.
-    pub changed_since_answer: Vec<DutyAlert>,
+    /// The notes on `incidents`, and all other notes since `since`, oldest first.
+    pub notes: Vec<DeskNote>,
     /// The attention list.
     pub attention: Attention,
     /// On-call contact of each member.
@@ -186,8 +186,11 @@ pub struct DutyAlert {
     pub code: String,
     /// Member that owns the alert.
     pub owner: MemberCode,
-    /// Class of the alert. `bulk` marks an import.
-    pub class: vatra_model::Class,
+    /// Whether we have yet to acknowledge its current content.
+    pub unacknowledged: bool,
+    /// Our assessment of how we are affected.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub assessment: Option<Assessment>,
     /// Status of the alert.
     pub status: vatra_model::schema::enums::AlertStatus,
     /// Alert severity.
@@ -216,8 +219,10 @@ pub struct OnCall {
     pub tlp: Option<Tlp>,
     /// Contact name.
     pub name: Option<String>,
-    /// Person on shift, if specified.
-    pub person: Option<String>,
+    /// The people on shift, primary first.
+    pub people: Vec<OnShift>,
+    /// The first period in the next three days that no shift covers. Null if the member has no shifts at all.
+    pub gap: Option<Period>,
     /// Telephone numbers, in the order in which to try them.
     pub phones: Vec<Phone>,
     /// The contact's local time, such as `04:12`, if it has a time zone.
@@ -226,4 +231,100 @@ pub struct OnCall {
     pub as_of: Option<WallMs>,
     /// Whether the member is unreachable over the mesh and must be notified by telephone.
     pub unreachable: bool,
+}
+
+/// A person who is on shift.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct OnShift {
+    /// Name of the person.
+    pub name: String,
+    /// Whether the person is the primary or the backup.
+    pub duty: ShiftDuty,
+    /// End of the shift.
+    pub until: WallMs,
+    /// The person's own numbers, in the order in which to try them.
+    pub phones: Vec<Phone>,
+    /// The person's e-mail addresses.
+    pub emails: Vec<String>,
+}
+
+/// A period of time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Period {
+    /// Start of the period.
+    pub from: WallMs,
+    /// End of the period. Null if it has none.
+    pub to: Option<WallMs>,
+}
+
+/// Who is on call at each member.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct OnCallList {
+    /// One entry for each member, including this one.
+    pub items: Vec<OnCall>,
+}
+
+/// A note for this member's own desks. No other member can read it.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct NoteBody {
+    /// Text of the note.
+    #[schemars(with = "Note")]
+    pub text: String,
+    /// The alert that it is about. The note gets its label. Any other note is TLP:AMBER, or has the clearance of its
+    /// author if that is lower.
+    pub alert: Option<RecordId>,
+    /// The telephone call that it records.
+    pub call: Option<CallOutcome>,
+}
+
+/// The outcome of a telephone call.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct CallOutcome {
+    /// The member that was called.
+    pub member: MemberCode,
+    /// Whether somebody answered.
+    pub reached: bool,
+}
+
+/// A stored note.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct DeskNote {
+    /// Id of the note, with which it can be erased.
+    pub id: RecordId,
+    /// Time at which it was written.
+    pub at: WallMs,
+    /// Name of the token or user that wrote it.
+    pub by: String,
+    /// TLP label of the note.
+    pub tlp: Tlp,
+    /// Text of the note.
+    pub text: String,
+    /// The alert that it is about.
+    pub alert: Option<RecordId>,
+    /// The telephone call that it records.
+    pub call: Option<CallOutcome>,
+}
+
+/// A rota to import.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct RotaBody {
+    /// An iCalendar file (RFC 5545). Each event is a shift of the person that its summary names.
+    pub text: String,
+    /// Whether to return the result without storing it.
+    #[serde(default)]
+    pub dry_run: bool,
+}
+
+/// The result of importing a rota.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct Rota {
+    /// The current and future shifts of the file, which replace those of the previous import.
+    pub shifts: Vec<Shift>,
+    /// The periods from now on that none of the contact's shifts covers. The last one has no end.
+    pub gaps: Vec<Period>,
+    /// What was left out, and the people who are not in the roster.
+    pub warnings: Vec<String>,
 }

@@ -6,7 +6,7 @@ use std::fmt;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use url::Url;
-use vatra_model::schema::enums::Tlp;
+use vatra_model::schema::enums::{ShiftDuty, Tlp};
 use vatra_model::{RecordId, WallMs};
 
 /// The protocol that a sink uses.
@@ -42,6 +42,10 @@ pub enum SinkPreset {
     Slack,
     /// The whole event, for Splunk's HTTP Event Collector.
     SplunkHec,
+    /// Pages through ntfy. The last segment of the URL is the default topic.
+    Ntfy,
+    /// Pages through the PagerDuty Events API v2. The secret is the default routing key.
+    Pagerduty,
 }
 
 /// The destination and delivery options of a sink.
@@ -101,6 +105,45 @@ pub struct SinkConfig {
     /// Built-in template for the body of a webhook.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub preset: Option<SinkPreset>,
+    /// If present, the sink receives the events of attention items instead of those of records.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub attention: Option<PagingPolicy>,
+}
+
+/// Which attention items a sink receives, and how urgent ones are escalated.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct PagingPolicy {
+    /// Whether the sink also receives the items that are not urgent. They are never escalated.
+    #[serde(default)]
+    pub all: bool,
+    /// Seconds after which the backup is paged, and then both people again, until someone reacts.
+    #[schemars(range(min = 1, max = 86_400))]
+    pub escalate_seconds: u32,
+    /// The address of each person, by their name in the roster, or else by `primary` or `backup`. An address is an ntfy
+    /// topic, a PagerDuty routing key, one of the sink's e-mail recipients, or any text for a template.
+    #[serde(default)]
+    pub recipients: BTreeMap<String, String>,
+}
+
+/// The result of a test page.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct TestPages {
+    /// One entry for each address of the people on shift, or one for the sink's default address.
+    pub items: Vec<TestPage>,
+}
+
+/// One test page.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct TestPage {
+    /// The duty for which the page was sent.
+    pub duty: ShiftDuty,
+    /// The person on shift, if the sink may know the name.
+    pub person: Option<String>,
+    /// Whether the page went to the default address, because the sink has none for the person or the duty.
+    pub default_address: bool,
+    /// The reason why the receiver did not accept the page.
+    pub error: Option<String>,
 }
 
 impl fmt::Debug for SinkConfig {

@@ -1,8 +1,7 @@
 import assert from 'node:assert/strict';
 import { beforeEach, test } from 'node:test';
 import { NOW, addAlert, minutesAgo, signIn } from './fixtures.js';
-import state from '../../console/js/lib/state.js';
-import { addedItems, escalatedItems } from '../../console/js/lib/attention.js';
+import { addedItems } from '../../console/js/lib/attention.js';
 import { setChanges } from '../../console/js/roster/contact-dialogs.js';
 import {
   boardHash,
@@ -10,7 +9,6 @@ import {
   matches,
   readFilters,
 } from '../../console/js/board/filters.js';
-import { allocateRows } from '../../console/js/roster/handover.js';
 import { throttled } from '../../console/js/lib/throttle.js';
 import { FILE_BYTES_MAX, fileProblem } from '../../console/js/alert/uploads.js';
 
@@ -18,7 +16,7 @@ const item = (alert, fields) => ({
   alert,
   key: 'new=a',
   kind: 'new',
-  class: 'flash',
+  urgent: true,
   severity: 'extreme',
   status: 'active',
   at: minutesAgo(10),
@@ -28,25 +26,6 @@ const item = (alert, fields) => ({
 const alertsOf = items => items.map(({ alert }) => alert);
 
 beforeEach(signIn);
-
-test('an unacknowledged extreme alert is escalated after ten minutes', () => {
-  const others = [
-    { at: minutesAgo(9) },
-    { severity: 'severe' },
-    { status: 'cancelled' },
-    { kind: 'question' },
-  ];
-
-  state.attention = {
-    items: [
-      item('new'),
-      item('raised', { kind: 'severity_raised' }),
-      ...others.map(fields => item('other', fields)),
-    ],
-  };
-
-  assert.deepEqual(alertsOf(escalatedItems()), ['new', 'raised']);
-});
 
 test('an item is news if its key is, unless it only moved into a truncated list', () => {
   const items = [item('same'), item('changed')];
@@ -88,14 +67,6 @@ test('filters round-trip through the URL, and invalid values are ignored', () =>
     ),
     [true, false, false],
   );
-});
-
-test('the lists of the handover share its lines', () => {
-  assert.deepEqual(
-    allocateRows([Array(50).fill(3), [], [1], Array(50).fill(1)], 14),
-    [3, 0, 1, 4],
-  );
-  assert.deepEqual(allocateRows([[1, 1], []], 14), [2, 0]);
 });
 
 test('an edit sends only the shifts that changed', () => {

@@ -6,7 +6,6 @@ import state, {
   isUnacknowledged,
   mayAddress,
   members,
-  onDuty,
   progressOf,
   readOnlyReason,
 } from '../../console/js/lib/state.js';
@@ -21,7 +20,7 @@ test('members are ordered with our own first and observers last', () => {
   assert.deepEqual(members(), ['UA', 'LT', 'PL', 'EE']);
 });
 
-test('the board orders real alerts first, then by class, then by severity', () => {
+test('the board orders real alerts first, feeds last, then by severity', () => {
   addAlert('exercise', { severity: 'extreme', exercise: { name: 'x' } });
   addAlert('feed', { severity: 'extreme', class: 'bulk' });
   addAlert('severe');
@@ -35,18 +34,8 @@ test('the board orders real alerts first, then by class, then by severity', () =
   ]);
 });
 
-test('an import needs no acknowledgement, and a changed instruction needs another', () => {
+test('an import needs no acknowledgement', () => {
   assert.equal(isUnacknowledged(addAlert('feed', { class: 'bulk' })), false);
-
-  state.attention = {
-    items: [{ alert: 'changed', kind: 'instruction_changed' }],
-  };
-  assert.equal(
-    isUnacknowledged(
-      addAlert('changed', { responses: { UA: { acknowledged } } }),
-    ),
-    true,
-  );
 });
 
 test('a raised severity needs a new acknowledgement', () => {
@@ -77,7 +66,7 @@ test('an outdated acknowledgement does not hide an undelivered change', () => {
   );
   assert.equal(
     progressOf({ ...alert, members: { PL: { mark: 'received' } } }, 'PL').mark,
-    'seen',
+    'received',
   );
 });
 
@@ -90,58 +79,6 @@ test('a restricted token cannot address other members or the federation', () => 
   ]);
   assert.equal(readOnlyReason(), null);
   assert.notEqual(readOnlyReason(addAlert('open')), null);
-});
-
-test('the duty contact is the one on shift, with the strictest label of its people', () => {
-  const shift = { from: minutesAgo(60), to: minutesAgo(-60) };
-  const desk = {
-    owner: 'LT',
-    tlp: 'green',
-    phones: [{ number: '+1' }, { number: '+2', usage: 'emergency' }],
-  };
-
-  state.contacts = new Map(
-    Object.entries({
-      expired: {
-        ...desk,
-        role: 'duty-officer',
-        valid_until: minutesAgo(1),
-        shifts: [{ ...shift, person: 'Former' }],
-      },
-      idle: { ...desk, role: 'duty-officer' },
-      staffed: {
-        ...desk,
-        role: 'technical',
-        shifts: [
-          { ...shift, person: 'jonas', duty: 'backup' },
-          { ...shift, person: 'Rasa', duty: 'backup' },
-          { ...shift, person: 'ona' },
-        ],
-      },
-      ona: {
-        name: 'Ona',
-        tlp: 'amber',
-        phones: [{ number: '+4', usage: 'fax' }, { number: '+3' }],
-      },
-      jonas: {
-        name: 'Jonas',
-        tlp: 'green',
-        phones: [{ number: '+5' }, { number: '+1' }],
-      },
-    }),
-  );
-
-  const { people, phones, number, tlp } = onDuty('LT');
-  assert.deepEqual(
-    people.map(person => person.name),
-    ['Ona', 'Jonas', 'Rasa'],
-  );
-  assert.deepEqual([number, tlp], ['+3', 'amber']);
-  assert.deepEqual(
-    phones.map(phone => phone.number),
-    ['+3', '+2', '+1', '+5', '+4'],
-  );
-  assert.equal(onDuty('PL').number, null);
 });
 
 test('a relayed peer is placed behind its relay', () => {

@@ -5,7 +5,7 @@ import { label, t } from '../../console/js/lib/i18n.js';
 import { shortcutOf } from '../../console/js/lib/keyboard.js';
 import { textOf } from '../../console/js/lib/language.js';
 import { parseBlocks } from '../../console/js/lib/markdown.js';
-import { dialString, firstGap } from '../../console/js/lib/phones.js';
+import { dialString } from '../../console/js/lib/phones.js';
 import { externalTitle } from '../../console/js/lib/marking.js';
 import {
   formatDuration,
@@ -57,6 +57,8 @@ test('the first preferred language is shown, with the original body as a fallbac
 
   assert.deepEqual(textOf(alert), {
     title: 'Gedimas',
+    event: undefined,
+    instruction: undefined,
     body: 'Text',
     lang: 'lt',
     isTranslated: true,
@@ -71,10 +73,10 @@ test('an enum value from a newer node is shown as words', () => {
 });
 
 test('a time has a weekday or a date unless it is today', () => {
-  assert.equal(formatTime(minutesAgo(5)), '11:55');
-  assert.match(formatTime(minutesAgo(1440)), /^Tue.* 12:00$/);
-  assert.match(formatTime(minutesAgo(7 * 1440)), /^25 Feb.* 12:00$/);
-  assert.match(formatTime('2021-08-03T09:30:00Z'), /^3 Aug 2021.* 09:30$/);
+  assert.equal(formatTime(minutesAgo(5)), '11:55 UTC');
+  assert.match(formatTime(minutesAgo(1440)), /^Tue.* 12:00 UTC$/);
+  assert.match(formatTime(minutesAgo(7 * 1440)), /^25 Feb.* 12:00 UTC$/);
+  assert.match(formatTime('2021-08-03T09:30:00Z'), /^3 Aug 2021.* 09:30 UTC$/);
   assert.equal(formatDuration(245 * 60000), '4 h 05');
 });
 
@@ -149,23 +151,4 @@ test('a number is dialled without separators or a national prefix, but with its 
     ),
     ['+37055550100', '+442079460000', '+15550100,12#'],
   );
-});
-
-test('a coverage gap is the first period without a shift', () => {
-  const at = hours => NOW + hours * 3600000;
-
-  const gap = (...shifts) =>
-    firstGap(
-      shifts.map(([from, to]) => ({
-        from: minutesAgo(-60 * from),
-        to: minutesAgo(-60 * to),
-      })),
-      NOW,
-      at(24),
-    );
-
-  assert.equal(gap([8, 30], [-4, 8], [1, 2], [40, 50]), null);
-  assert.deepEqual(gap([-4, 8], [10, 30]), { from: at(8), to: at(10) });
-  assert.deepEqual(gap([-4, 8]), { from: at(8), to: null });
-  assert.deepEqual(gap([-9, -1], [2, 30]), { from: NOW, to: at(2) });
 });

@@ -1,27 +1,26 @@
 // Alarms: a sound and desktop notifications for the items of the attention list, and for a lost connection.
 
-import state, { ownMember } from './lib/state.js';
+import state from './lib/state.js';
 import { h, setChildren } from './lib/dom.js';
 import {
-  ESCALATION_MS,
+  pageOf,
   attentionItems,
   draftCount,
-  escalatedItems,
   headline,
   identityOf,
   itemText,
   waitingDrafts,
 } from './lib/attention.js';
 import { errorLine, openDialog } from './lib/dialog.js';
-import { label, rich, t } from './lib/i18n.js';
+import { rich, t } from './lib/i18n.js';
 import { tlpText } from './lib/icons.js';
-import { textOf } from './lib/language.js';
 import { externalTitle } from './lib/marking.js';
 import { getPreference, setPreference } from './lib/preferences.js';
 import { pad } from './lib/time.js';
 
 const TONE_HZ = 880;
 const TONE_S = 0.35;
+const TONES = 4;
 /** Maximum number of notifications for one update. One more counts the remaining items. */
 const NOTIFICATIONS_MAX = 3;
 
@@ -49,7 +48,16 @@ async function resumeAudio() {
 function playTone() {
   if (audio?.state !== 'running') return;
 
-  const start = audio.currentTime;
+  for (let index = 0; index < TONES; index += 1) {
+    beep(audio, audio.currentTime + 1.5 * TONE_S * index);
+  }
+}
+
+/**
+ * @param {AudioContext} audio
+ * @param {number} start
+ */
+function beep(audio, start) {
   const tone = audio.createOscillator();
   const volume = audio.createGain();
   tone.frequency.value = TONE_HZ;
@@ -96,21 +104,23 @@ function isQuiet() {
 }
 
 /** @param {AttentionItem} item */
-const isFlash = item => item.class === 'flash';
+const isUrgent = item => item.urgent;
 
 /**
  * @param {AttentionItem[]} items
  * @param {boolean} [isReminder]
  */
 function announceItems(items, isReminder = false) {
-  if (items.some(isFlash)) playTone();
-  const due = items.filter(item => isFlash(item) || !isQuiet());
+  if (items.some(isUrgent)) playTone();
+  const due = items.filter(
+    item => isUrgent(item) || (item.kind !== 'corrected' && !isQuiet()),
+  );
   for (const item of due.slice(0, NOTIFICATIONS_MAX)) {
-    notify(`${tlpText(item.tlp)} ${headline(item)}`, `#/alert/${item.alert}`, {
+    notify(`${tlpText(item.tlp)} ${headline(item)}`, pageOf(item), {
       body: externalTitle(item, itemText(item)),
       tag: identityOf(item),
       renotify: isReminder,
-      requireInteraction: isFlash(item),
+      requireInteraction: isUrgent(item),
     });
   }
 
@@ -118,34 +128,11 @@ function announceItems(items, isReminder = false) {
 }
 
 /**
- * Announces routine alerts, which are not on the attention list. A request is announced by its item.
- * @param {Changes} changes
- */
-function announceRoutine({ alerts, arrived }) {
-  const routine = [...arrived]
-    .flatMap(id => alerts.get(id) ?? [])
-    .filter(alert => alert.class === 'routine' && alert.kind !== 'request')
-    .filter(alert => alert.owner !== ownMember() && !alert.exercise);
-
-  for (const alert of routine.slice(0, NOTIFICATIONS_MAX)) {
-    const title = t('attention.new', {
-      member: alert.owner,
-      severity: label('severity', alert.severity),
-    });
-    const body = externalTitle(alert, textOf(alert));
-    notify(`${tlpText(alert.tlp)} ${title}`, `#/alert/${alert.id}`, {
-      body,
-      tag: alert.id,
-    });
-  }
-}
-
-/**
  * Raises the enabled alarms. The items that are already open when the page loads share one notification.
  * @param {Changes} changes
  */
 export function raiseAlarms(changes) {
-  if (changes.isFirstAttention && attentionItems().some(isFlash)) {
+  if (changes.isFirstAttention && attentionItems().some(isUrgent)) {
     playTone();
     notifyCount(attentionItems().length);
   }
@@ -158,31 +145,17 @@ export function raiseAlarms(changes) {
       { tag: 'inbox' },
     );
   }
-
-  if (changes.arrived.size && isOn('rest') && !isQuiet()) {
-    announceRoutine(changes);
-  }
 }
 
-let remindedAt = 0;
-/** The escalated items at the last reminder. */
-let reminded = new Set();
 let wasDisconnected = false;
-let disconnectReportedAt = 0;
 
 /** Raises an alarm if the connection is down in two consecutive checks, since no alert can arrive in that state. */
 function reportDisconnect() {
   const isDisconnected = Boolean(
     state.offlineSince || state.streamError || state.attentionError,
   );
-  if (!isDisconnected) disconnectReportedAt = 0;
 
-  if (
-    isDisconnected &&
-    wasDisconnected &&
-    Date.now() - disconnectReportedAt >= ESCALATION_MS
-  ) {
-    disconnectReportedAt = Date.now();
+  if (isDisconnected && wasDisconnected) {
     playTone();
 
     notify(
@@ -209,16 +182,10 @@ export function reportSignedOut() {
   });
 }
 
-/** Repeats the alarms for escalated items and for a lost connection, once per `ESCALATION_MS`. */
+/** Repeats the alarms for urgent items and for a lost connection. The caller decides how often. */
 export function remind() {
   reportDisconnect();
-
-  const items = escalatedItems();
-  const isRepeat = Date.now() - remindedAt >= ESCALATION_MS;
-  const due = items.filter(item => isRepeat || !reminded.has(identityOf(item)));
-  reminded = new Set(items.map(identityOf));
-  if (isRepeat && due.length) remindedAt = Date.now();
-  announceItems(due, true);
+  announceItems(attentionItems().filter(isUrgent), true);
 }
 
 /**
@@ -305,7 +272,7 @@ export function openAlarmSettings(onChange) {
     h('h2', { id: 'alarms-title' }, t('alarms.title')),
     option('tone', t('alarms.sound'), previewTone),
     option('notify', t('alarms.notify'), requestPermission),
-    option('rest', t('alarms.notifyOther')),
+
     h(
       'p',
       { class: 'quiet-hours' },

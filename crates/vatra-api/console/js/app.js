@@ -1,5 +1,6 @@
 // The application shell: sign-in, header, keyboard shortcuts and routing.
 
+import { refreshAttention, refreshOnCall } from './lib/live-updates.js';
 import state, { currentUser, hasRole, subscribe } from './lib/state.js';
 import { h, kbd, required, setChildren, svg } from './lib/dom.js';
 import {
@@ -491,6 +492,8 @@ setInterval(() => {
   if (state.me) {
     renderStatusBar();
     remind();
+    refreshAttention();
+    refreshOnCall();
     view?.tick?.();
   }
 }, 30000);

@@ -9,15 +9,9 @@ import state, {
   onDuty,
   otherMembers,
   ownContacts,
-  ownMember,
 } from './lib/state.js';
 import { h, patch, required, separated } from './lib/dom.js';
-import {
-  attentionItems,
-  callsTo,
-  escalatedItems,
-  headline,
-} from './lib/attention.js';
+import { attentionItems, callsTo, pageOf, headline } from './lib/attention.js';
 import { IS_REVIEWED, formatList, rich, t } from './lib/i18n.js';
 import { formatAgo, formatSeconds, formatTime } from './lib/time.js';
 
@@ -39,19 +33,18 @@ const item = (kind, href, ...messages) =>
 
 function attention() {
   const items = attentionItems();
-  const [escalated] = escalatedItems();
-  const first = escalated ?? items.at(0);
+
+  const first = items.at(0);
   if (!first) return null;
 
   return item(
     first.severity,
-    `#/alert/${first.alert}`,
+    pageOf(first),
     rich('statusBar.attention', {
       headline: headline(first),
       ago: formatAgo(first.at),
     }),
     items.length > 1 && t('statusBar.moreAlerts', { count: items.length - 1 }),
-    escalated && escalation(),
   );
 }
 
@@ -71,19 +64,6 @@ function failingIntegrations() {
     count > 0 &&
     item('late', '#/integrations', t('statusBar.integrations', { count }))
   );
-}
-
-/** Names the second person on our own shift, with a phone number. */
-function escalation() {
-  const { people, number } = onDuty(ownMember());
-  const next = people.at(1);
-  if (!next) return rich('statusBar.escalateToBackup');
-
-  return rich('statusBar.escalate', {
-    contact: [next.name, next.phones.at(0)?.number ?? number]
-      .filter(Boolean)
-      .join(', '),
-  });
 }
 
 const quarantines = () =>

@@ -529,16 +529,20 @@ pub(crate) fn basic_as_bearer(headers: &mut HeaderMap) -> Option<()> {
     Some(())
 }
 
-/// Copies the `token` parameter of a blocklist request into a bearer header, unless the request has credentials already.
+/// Copies the `token` parameter of a request for a blocklist or a calendar into a bearer header, unless the request has credentials already.
 ///
-/// Resolvers and firewalls often fetch a URL without any way to add a header. Returns `None` if nothing was changed.
+/// Resolvers, firewalls and calendar programs often fetch a URL without any way to add a header. Returns `None` if nothing was changed.
 pub(crate) fn parameter_as_bearer(uri: &Uri, headers: &mut HeaderMap) -> Option<()> {
-    let is_blocklist = ["/feeds/indicators/", "/feeds/exercise/indicators/"]
-        .iter()
-        .any(|it| uri.path().starts_with(it));
+    let accepts_token = [
+        "/feeds/shifts",
+        "/feeds/indicators/",
+        "/feeds/exercise/indicators/",
+    ]
+    .iter()
+    .any(|it| uri.path().starts_with(it));
     let query = uri
         .query()
-        .filter(|_| is_blocklist && !headers.contains_key(AUTHORIZATION))?;
+        .filter(|_| accepts_token && !headers.contains_key(AUTHORIZATION))?;
     let token: String = Query::parse(query).ok()?.take("token").ok()??;
     headers.insert(AUTHORIZATION, format!("Bearer {token}").parse().ok()?);
     Some(())

@@ -2,11 +2,11 @@
 
 use serde_json::json;
 use vatra_api_types::routes::{
-    CreateContact, ExtractContacts, ListContacts, ReadContact, ReadRoster, RemoveContact,
-    UpdateContact,
+    CreateContact, ExtractContacts, ImportRota, ListContacts, ReadContact, ReadRoster,
+    RemoveContact, UpdateContact,
 };
 use vatra_api_types::{
-    ExtractedContacts, ListParameters, PageResponse, Problem, RosterPage, Stored, WriteResult,
+    ExtractedContacts, ListParameters, PageResponse, Problem, RosterPage, Rota, Stored, WriteResult,
 };
 use vatra_formats::import::vcard::{self, Cards};
 use vatra_model::RecordKind;
@@ -118,4 +118,14 @@ fn contact_query(call: &Call, parameters: ListParameters) -> Result<ListQuery, P
             .map_err(filter_problem)?;
     }
     Ok(query)
+}
+
+pub(crate) async fn import_rota(call: Call, ImportRota { id, body }: ImportRota) -> Handled<Rota> {
+    let _slot = call.api.shared.pools.searches.acquire(&call.caller, 1)?;
+    let rota = call
+        .node()
+        .desk()
+        .import_rota(&call.caller, id, body)
+        .await?;
+    Ok(Reply::json(&rota))
 }

@@ -1,9 +1,12 @@
 //! Handlers for the duty desk: client identity, charter, audiences, alert board, mesh topology and shift report.
 
 use vatra_api_types::limits::PAGE_BYTES_MAX;
-use vatra_api_types::routes::{ListAudiences, ReadBoard, ReadCharter, ReadDuty, ReadMe, ReadMesh};
+use vatra_api_types::routes::{
+    AddNote, ListAudiences, ReadBoard, ReadCharter, ReadDuty, ReadMe, ReadMesh, ReadOnCall,
+};
 use vatra_api_types::{
-    Audiences, BoardAlert, CharterStatus, DutyReport, Me, MeshStatus, PageResponse,
+    Audiences, BoardAlert, CharterStatus, DutyReport, Me, MeshStatus, OnCallList, PageResponse,
+    WriteResult,
 };
 use vatra_node::read::filter_problem;
 
@@ -66,4 +69,14 @@ pub(crate) async fn duty(call: Call, ReadDuty { since }: ReadDuty) -> Handled<Du
     let mut report = call.node().desk().duty_report(&call.caller, since).await?;
     report.attention.inbox = call.node().inbox().waiting(&call.caller).await;
     Ok(Reply::json(&report))
+}
+
+pub(crate) async fn on_call(call: Call, _: ReadOnCall) -> Handled<OnCallList> {
+    let items = call.node().desk().on_call(&call.caller).await?;
+    Ok(Reply::json(&OnCallList { items }))
+}
+
+pub(crate) async fn add_note(call: Call, AddNote { body }: AddNote) -> Handled<WriteResult> {
+    let written = call.node().desk().add_note(&call.caller, body).await?;
+    Ok(Reply::json(&written))
 }

@@ -6,8 +6,8 @@ use axum::http::header::{
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use sha2::{Digest as _, Sha256};
 use vatra_api_types::routes::{
-    AddComment, ClearAttention, DownloadAttachment, ListAttachments, ListComments,
-    ListRelatedAlerts, ReadAttention, UploadAttachment,
+    AddComment, ClearAttention, ClearSiteAttention, DownloadAttachment, ListAttachments,
+    ListComments, ListRelatedAlerts, ReadAttention, UploadAttachment,
 };
 use vatra_api_types::{
     Attachments, Attention, CommentBody, Comments, IfMatch, Problem, Raw, RelatedAlerts,
@@ -171,4 +171,16 @@ pub(crate) async fn download(
         .with_header(CONTENT_DISPOSITION, disposition)
         .with_header(X_CONTENT_TYPE_OPTIONS, "nosniff")
         .with_header(CONTENT_SECURITY_POLICY, "sandbox; default-src 'none'"))
+}
+
+pub(crate) async fn clear_site(
+    call: Call,
+    ClearSiteAttention { body }: ClearSiteAttention,
+) -> Handled<WriteResult> {
+    let written = call
+        .node()
+        .desk()
+        .clear_site_items(&call.caller, body.keys)
+        .await?;
+    Ok(Reply::json(&written))
 }

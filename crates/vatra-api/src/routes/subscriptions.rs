@@ -2,10 +2,10 @@
 
 use vatra_api_types::routes::{
     AcknowledgeStream, DiscardDeadLetters, ListSubscriptions, PauseSubscription, PutSubscription,
-    RemoveSubscription, ReplaySubscription, ResumeSubscription,
+    RemoveSubscription, ReplaySubscription, ResumeSubscription, TestSink,
 };
 use vatra_api_types::{
-    NamedSubscription, Problem, Role, SinkKind, SubscriptionList, SubscriptionName,
+    NamedSubscription, Problem, Role, SinkKind, SubscriptionList, SubscriptionName, TestPages,
 };
 use vatra_model::RecordId;
 use vatra_model::schema::enums::Tlp;
@@ -70,7 +70,7 @@ pub(crate) async fn put(
 
         // Build the sink only to validate its configuration.
         Sink::new(sink, "")?;
-        if sink.kind == SinkKind::Email && request.filter.is_empty() {
+        if sink.kind == SinkKind::Email && sink.attention.is_none() && request.filter.is_empty() {
             request.filter.push("class=flash".to_owned());
         }
     }
@@ -177,4 +177,13 @@ fn redact_for(caller: &Caller, mut subscription: NamedSubscription) -> NamedSubs
             .collect();
     }
     subscription
+}
+
+pub(crate) async fn test(call: Call, TestSink { name }: TestSink) -> Handled<TestPages> {
+    let items = call
+        .node()
+        .subscriptions()
+        .test_page(&call.caller, &name.0)
+        .await?;
+    Ok(Reply::json(&TestPages { items }))
 }

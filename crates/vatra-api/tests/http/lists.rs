@@ -169,7 +169,7 @@ fn alert_view_history_and_reach_are_served() {
     assert_eq!(first["items"].as_array().unwrap().len(), 3);
     assert_eq!(&first["total"], &json!(4));
     assert_eq!(
-        first["items"][1]["ops"][0],
+        first["items"][1]["ops"][1],
         json!({"op": "set", "field": "title", "value": "Two"})
     );
 

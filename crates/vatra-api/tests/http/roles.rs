@@ -100,8 +100,10 @@ fn every_route_requires_its_minimum_role() {
                     assert_eq!(status, expected, "{context}");
                     assert_eq!(header("www-authenticate"), status == 401, "{context}");
                 }
-                // This server has no identity provider.
-                None if route.path == "/login/oidc" => assert_eq!(status, 404, "{context}"),
+                // This server has no identity provider and no sink.
+                None if route.path == "/login/oidc" || route.path.ends_with("/test") => {
+                    assert_eq!(status, 404, "{context}")
+                }
                 // The request passed authorisation, but may still fail because it has no body or conflicts with an
                 // earlier request.
                 None => assert!(matches!(status, 200 | 415 | 422 | 400 | 409), "{context}"),

@@ -229,7 +229,7 @@ fn response_types(publication: Publication<'_>) -> BTreeSet<&'static str> {
         Action::Execute => "Execute",
         Action::Avoid => "Avoid",
         Action::NoAction => "None",
-        Action::Assess | Action::AcknowledgeBy | Action::ReportSightings => "Assess",
+        Action::Assess | Action::ReportSightings => "Assess",
         Action::Patch | Action::Isolate
             if alert.handling.contains(&Handling::NoAutomatedAction) =>
         {

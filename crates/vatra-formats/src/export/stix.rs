@@ -359,7 +359,9 @@ fn report(publication: Publication<'_>, refs: Vec<Value>, context: &[&Indicator]
     let kind = match alert.kind {
         AlertKind::Incident | AlertKind::Outage => "incident",
         AlertKind::Vulnerability | AlertKind::Campaign => alert.kind.as_str(),
-        AlertKind::Threat | AlertKind::Advisory | AlertKind::Request => "threat-report",
+        AlertKind::Threat | AlertKind::Advisory | AlertKind::Request | AlertKind::Note => {
+            "threat-report"
+        }
     };
 
     // Repeat the TLP as a label, for consumers that support only TLP 1 markings.
@@ -418,7 +420,7 @@ pub fn responses(publication: Publication<'_>) -> Vec<Object> {
         objects.set_author(publisher, *member);
         let step = match (&response.acknowledged, response.outdated) {
             (Some(_), false) => "acknowledged",
-            (Some(_), true) => "acknowledged before the severity was raised",
+            (Some(_), true) => "acknowledged an earlier version",
             (None, _) => "responded",
         };
         let summary = match response.assessment {

@@ -176,13 +176,16 @@ impl<'a> Message<'a> {
                 "names no message to cancel as sender,identifier,sent",
             ));
         }
+        // A cancellation that consists of all-clears applies only to their areas.
+        let is_all_clear = children(node, "info").next().is_some()
+            && children(node, "info").all(warnings::is_all_clear);
         Ok(Some(Message {
             node,
             position,
             sender,
             identifier,
             sent,
-            is_cancel: kind == "Cancel",
+            is_cancel: kind == "Cancel" && !is_all_clear,
             references,
         }))
     }
@@ -214,19 +217,26 @@ impl<'a> Message<'a> {
             return self.references.iter().map(withdrawal).collect();
         }
 
-        let builders =
-            match decided.and_then(|decision| self.builders(&decision, defaults, skipped)) {
-                Ok(builders) => builders,
-                Err(problem) => {
-                    let problem = self.position.locate(problem);
-                    return vec![Imported::new(
-                        location,
-                        self.external_id(&self.identifier),
-                        Some(self.sent),
-                        Err(problem),
-                    )];
-                }
-            };
+        let builders = match decided
+            .and_then(|decision| self.builders(&decision, defaults, skipped))
+        {
+            Ok(builders) => builders,
+            Err(problem) => {
+                // A restricted follow-up is reported for the warning that it leaves in force.
+                let followed = self
+                    .references
+                    .last()
+                    .filter(|_| problem.cause == ProblemCause::TooStrict);
+                let identifier = followed.map_or(&self.identifier, |(_, identifier)| identifier);
+                let problem = self.position.locate(problem);
+                return vec![Imported::new(
+                    location,
+                    self.external_id(identifier),
+                    Some(self.sent),
+                    Err(problem),
+                )];
+            }
+        };
 
         let mut items = Vec::new();
         for (identifier, mut builder) in builders {

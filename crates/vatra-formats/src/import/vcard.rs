@@ -175,7 +175,7 @@ fn add_details(
 
     for phone in entries(card, VCardProperty::Tel).filter_map(phone_of) {
         add("a number", &|draft| {
-            push_new(&mut draft.phones, phone.clone())
+            push_phone(&mut draft.phones, phone.clone())
         });
     }
 
@@ -251,14 +251,54 @@ fn push_new<T: Keyed>(items: &mut Vec<T>, item: T) {
     }
 }
 
+/// Separates an extension, in the notation of RFC 3966 or as free text such as `x12`, `ext. 4` or `доб. 7`.
+fn split_extension(text: &str) -> (&str, Option<&str>) {
+    const WORDS: [&str; 10] = [
+        "x",
+        "ext",
+        "extn",
+        "extension",
+        "w",
+        "wew",
+        "vid",
+        "вн",
+        "доб",
+        "дод",
+    ];
+
+    let (number, rest) = text.split_at(text.find(char::is_alphabetic).unwrap_or(text.len()));
+    let (word, digits) = rest.split_at(
+        rest.find(|c: char| !c.is_alphabetic())
+            .unwrap_or(rest.len()),
+    );
+    if !WORDS.contains(&word.to_lowercase().as_str()) {
+        return (text, None);
+    }
+
+    (
+        number.trim_end_matches([' ', ';', ',', '(']),
+        Some(digits.trim_matches([' ', '.', ':', '=', ')'])),
+    )
+}
+
+/// Adds a number. The extensions of one switchboard share an entry.
+fn push_phone(phones: &mut Vec<Phone>, phone: Phone) {
+    match phones.iter_mut().find(|other| other.key() == phone.key()) {
+        Some(other) if other.comment != phone.comment => {
+            other.comment = Some(
+                Vec::from_iter(other.comment.take().into_iter().chain(phone.comment)).join(", "),
+            )
+        }
+        Some(_) => {}
+        None => phones.push(phone),
+    }
+}
+
 fn phone_of(entry: &VCardEntry) -> Option<Phone> {
     let text = texts(entry).next().filter(|text| !text.is_empty())?;
     let plain: String = text.chars().filter_map(plain_character).collect();
     let dialled = plain.strip_prefix("tel:").unwrap_or(&plain);
-    let (number, extension) = match dialled.split_once(";ext=") {
-        Some((number, extension)) => (number, Some(extension)),
-        None => (dialled, None),
-    };
+    let (number, extension) = split_extension(dialled);
 
     Some(Phone {
         number: number.to_owned(),

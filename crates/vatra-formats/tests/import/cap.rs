@@ -65,14 +65,11 @@ fn real_messages_keep_their_areas_languages_and_encoding() {
     assert_eq!(json!(areas), json!([area]));
     assert_eq!(json!(fire.countries), json!(["AU"]));
     assert_eq!(fire.tlp, Tlp::Clear);
-    assert!(
-        fire.instruction
-            .is_some_and(|text| text.contains("Evacuate"))
-    );
+    assert!(json!(fire.actions).to_string().contains("evacuate"));
 
     let storm = draft(CANADA);
     assert_eq!(storm.source_status, Some(AlertStatus::Resolved));
-    assert_eq!(storm.title, "All clear: severe thunderstorm watch");
+    assert_eq!(storm.title, "severe thunderstorm watch");
     assert_eq!(storm.lang.as_deref(), Some("en-CA"));
     assert_eq!(
         json!(Vec::from_iter(storm.translations.keys())),

@@ -309,6 +309,7 @@ impl AlertDraft {
             severity: Patched::To(draft.severity),
             tlp: Patched::To(draft.tlp),
             status: Patched::Keep,
+            minor: false,
             class: set_if_some(draft.class),
             event: set_if_some(draft.event),
             body: set_if_some(draft.body),

@@ -140,6 +140,10 @@ pub struct AlertPatch {
     #[serde(skip_serializing_if = "SetPatch::is_keep")]
     #[schemars(with = "ListOrChange<Action, 0, ELEMENTS_MAX>")]
     pub actions: SetPatch<Action>,
+    /// Marks a change of the title or the body as a minor correction, which keeps acknowledgements valid. Only the owner
+    /// can do so.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub minor: bool,
 }
 
 /// Fields that cannot be patched, each with the remedy to report.
@@ -238,6 +242,71 @@ impl AlertPatch {
         }
 
         self.check_lists()
+    }
+
+    /// Returns the operation that marks the patch as a material change or a minor correction, if it is either.
+    fn revision_ops(
+        &self,
+        member: MemberCode,
+        view: &AlertView,
+        text: &AlertText<'_>,
+    ) -> Result<Ops, DraftError> {
+        let changes_areas = self
+            .areas
+            .added()
+            .iter()
+            .any(|area| !view.areas.contains(area))
+            || match &self.areas {
+                SetPatch::Keep => false,
+                SetPatch::Exactly(areas) => areas.len() != view.areas.len(),
+                SetPatch::Change { remove, .. } => view
+                    .areas
+                    .iter()
+                    .any(|area| remove.contains(&area.description)),
+            };
+        let changes_countries = self
+            .countries
+            .added()
+            .iter()
+            .any(|code| !view.countries.contains(code))
+            || view.countries.iter().any(|code| match &self.countries {
+                SetPatch::Keep => false,
+                SetPatch::Exactly(codes) => !codes.contains(code),
+                SetPatch::Change { remove, .. } => remove.contains(code),
+            });
+
+        let changes_orders = changes_areas
+            || changes_countries
+            || text.instruction != view.instruction.as_deref()
+            || self.severity.as_new() > Some(&view.severity);
+        let changes_wording = text.title != view.title || text.body != view.body.as_deref();
+
+        if self.minor && member != view.owner {
+            return Err(DraftError::new(
+                "minor",
+                "can be set only by the owner of the alert",
+                "remove it",
+            ));
+        }
+        if self.minor && changes_orders {
+            return Err(DraftError::new(
+                "minor",
+                "cannot cover the instruction, the areas, the countries or a higher severity",
+                "remove it",
+            ));
+        }
+
+        let mut ops = Ops::default();
+        if changes_wording && self.minor {
+            ops.text(
+                "correction",
+                Some(view.correction_to(text.title, text.body)),
+            );
+        } else if changes_wording || changes_orders {
+            ops.set("revision", Value::Int(view.revision.wrapping_add(1).into()));
+        }
+
+        Ok(ops)
     }
 
     fn check_lists(&self) -> CheckResult {
@@ -344,7 +413,7 @@ impl AlertPatch {
         };
         let translated = text.fingerprint();
 
-        let mut ops = Ops::default();
+        let mut ops = self.revision_ops(member, view, &text)?;
         ops.patched("title", self.title, Value::Text);
         ops.patched("severity", self.severity.clone(), enum_value);
         ops.patched("tlp", self.tlp, enum_value);

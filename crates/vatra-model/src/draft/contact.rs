@@ -11,7 +11,7 @@ use crate::draft::ops::{Ops, time_value};
 use crate::draft::patched::set_if_some;
 use crate::draft::{DraftError, Patched, SetPatch, json, rules};
 use crate::ids::MemberCode;
-use crate::limits::{EXTERNAL_ID_BYTES_MAX, MEMBERS_MAX};
+use crate::limits::{CHANGE_OPS_MAX, EXTERNAL_ID_BYTES_MAX, MEMBERS_MAX};
 use crate::schema::alert_elements::{Element, write_element};
 use crate::schema::check::{self, CheckResult};
 use crate::schema::contact_elements::{Chat, ContactKey, Email, Phone, Shift, WeekHours};
@@ -340,6 +340,23 @@ const IMMUTABLE_FIELDS: &[(&str, &str)] = &[
 ];
 
 impl ContactPatch {
+    /// Makes a patch that adds or removes shifts also remove those of `view` that have ended before `now`.
+    pub fn drop_ended_shifts(&mut self, view: &ContactView, now: WallMs) {
+        let SetPatch::Change { add, remove } = &mut self.shifts else {
+            return;
+        };
+
+        // The rest of a change is left for the other fields.
+        let room = (CHANGE_OPS_MAX - 32).saturating_sub(add.len() + remove.len());
+        let is_named = |id: &String| remove.contains(id) || add.iter().any(|shift| shift.id == *id);
+        let ended = view
+            .shifts
+            .iter()
+            .filter(|shift| shift.to <= now && !is_named(&shift.id));
+        let ended = Vec::from_iter(ended.take(room).map(|shift| shift.id.clone()));
+        remove.extend(ended);
+    }
+
     /// Parses and validates a JSON patch.
     ///
     /// # Errors

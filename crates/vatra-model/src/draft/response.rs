@@ -5,16 +5,14 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
 use crate::change::{Op, Value};
-use crate::draft::ops::{Ops, time_value};
+use crate::draft::ops::Ops;
 use crate::draft::{DraftError, Patched, SetPatch, json};
 use crate::ids::MemberCode;
 use crate::limits::SECTION_BYTES_MAX;
 use crate::schema::alert_elements::{Element, write_element};
 use crate::schema::check::{self, CheckResult};
 use crate::schema::enums::{Agreement, Assessment, Assistance};
-use crate::schema::response_elements::{
-    Acknowledgement, Advisory, Answered, Comment, Impact, Sighting,
-};
+use crate::schema::response_elements::{Acknowledgement, Advisory, Comment, Impact, Sighting};
 use crate::schema::string_schemas::{Line, ListOrChange, Note};
 use crate::schema::{COMMENTS_MAX, ELEMENTS_MAX, NOTE_BYTES_MAX, SIGHTINGS_MAX};
 use crate::time::WallMs;
@@ -34,9 +32,6 @@ pub struct ResponseDraft {
     /// The topic and value of attention items to clear. See [`ResponseDraft::clearing`].
     #[serde(skip)]
     pub cleared: Vec<(String, String)>,
-    /// Time at which a person first saw the alert.
-    #[serde(skip_serializing_if = "Patched::is_keep")]
-    pub seen_at: Patched<WallMs>,
     /// Acknowledgement of the alert.
     #[serde(skip_serializing_if = "Patched::is_keep")]
     pub acknowledged: Patched<AcknowledgementDraft>,
@@ -157,11 +152,9 @@ impl ResponseDraft {
             ops.element("cleared", topic.clone(), value);
         }
 
-        // An acknowledgement covers the current severity and instruction, so it replaces what was cleared earlier.
-        for topic in ["severity", "instruction"] {
-            if self.acknowledged.as_new().is_some() && cleared(topic).is_some() {
-                ops.remove("cleared", topic.to_owned());
-            }
+        // An acknowledgement covers the current content, so it replaces what was cleared earlier.
+        if self.acknowledged.as_new().is_some() && cleared("changed").is_some() {
+            ops.remove("cleared", "changed".to_owned());
         }
 
         if let Some(comment) = self.new_comment(alert, member, now)? {
@@ -294,11 +287,8 @@ impl ResponseDraft {
             .get(&member)
             .and_then(|response| response.answered.as_ref());
         let acknowledges = self.acknowledged.as_new().is_some();
-        let answered = Answered {
-            severity: alert.severity,
-            version: alert.version_tag(),
-            instruction: alert.instruction_tag(),
-        };
+        let answered = alert.coverage();
+
         if self.received_at.is_some()
             || recorded == Some(&answered)
             || (recorded.is_some() && !acknowledges)
@@ -314,8 +304,7 @@ impl ResponseDraft {
 
     /// Converts the draft to the operations of an edit of this member's response section.
     ///
-    /// `view` is the existing response, if any. `now` is the default time of an acknowledgement. Acknowledging an alert
-    /// also marks it as seen.
+    /// `view` is the existing response, if any. `now` is the default time of an acknowledgement.
     ///
     /// # Errors
     /// Returns an error if a set has duplicate elements, there are too many sightings, or the draft does not fit in one
@@ -328,14 +317,6 @@ impl ResponseDraft {
                 .filter(|_| view.is_none_or(|view| view.received_at.is_none())),
         );
 
-        let seen = view.and_then(|view| view.seen_at);
-        if let (Patched::To(acknowledged), Patched::Keep, None) =
-            (&self.acknowledged, &self.seen_at, seen)
-        {
-            ops.time("seen_at", Some(acknowledged.at.unwrap_or(now)));
-        }
-
-        ops.patched("seen_at", self.seen_at, time_value);
         ops.patched("acknowledged", self.acknowledged, |draft| {
             let acknowledged = Acknowledgement {
                 by: draft.by,

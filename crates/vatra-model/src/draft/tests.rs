@@ -285,15 +285,11 @@ fn drafts_and_patches_round_trip_through_json() {
 }
 
 #[test]
-fn acknowledgement_defaults_to_now_and_sets_seen_at() {
+fn acknowledgement_defaults_to_now() {
     let draft =
         ResponseDraft::from_json(br#"{"acknowledged":{"by":"duty"},"note":null}"#).expect("valid");
     let ops = draft.into_ops(WallMs(1000), None).expect("fits");
     let expected = [
-        Op::Set {
-            field: "seen_at".into(),
-            value: Value::Int(1000),
-        },
         Op::Set {
             field: "acknowledged".into(),
             value: Value::Text(r#"{"by":"duty","at":"1970-01-01T00:00:01.000Z"}"#.into()),

@@ -520,9 +520,12 @@ mod tests {
         );
         assert_fields::<Attachment>(r#"{"sha256":"a","size":1,"mime":"b","name":"c"}"#);
         assert_fields::<TimelineEntry>(r#"{"at":"2026-01-01T00:00:00Z","author":"a","text":"b"}"#);
-        assert_fields::<Translation>(r#"{"title":"a","body":"b","source":"c","outdated":true}"#);
+        assert_fields::<Translation>(
+            r#"{"event":"e","instruction":"i","areas":{"a":"b"},
+                "title":"a","body":"b","source":"c","outdated":true}"#,
+        );
         assert_fields::<SourceState>(
-            r#"{"hash":"a","number":1,"modified_at":"2026-01-01T00:00:00Z"}"#,
+            r#"{"hash":"a","number":1,"source":"b","document":"c","modified_at":"2026-01-01T00:00:00Z"}"#,
         );
     }
 }

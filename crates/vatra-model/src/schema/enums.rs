@@ -132,6 +132,8 @@ string_enum! {
         Advisory = "advisory",
         /// A request to other members.
         Request = "request",
+        /// A note that a member keeps for its own desks. Only a filter on `kind` selects it.
+        Note = "note",
     }
 }
 
@@ -288,8 +290,6 @@ string_enum! {
 string_enum! {
     /// Action that the publisher requests from recipients.
     Action {
-        /// Acknowledge by the deadline given in the text.
-        AcknowledgeBy = "acknowledge-by",
         /// Report sightings.
         ReportSightings = "report-sightings",
         /// Apply patches.

@@ -38,13 +38,17 @@ pub struct Answered {
     pub severity: Severity,
     /// Version tag of the alert at that time, as in its `ETag`.
     pub version: String,
-    /// Identifies the instruction of the alert at that time. Absent if it had none.
-    #[serde(default, skip_serializing_if = "String::is_empty")]
-    pub instruction: String,
+    /// Number of material edits of the alert at that time.
+    pub revision: u32,
+    /// Hash of its title, body, instruction, areas and countries at that time.
+    pub content: String,
+    /// Whether it was urgent at that time.
+    pub urgent: bool,
 }
 
 impl Element for Answered {
-    const FIELDS: &'static [&'static str] = &["severity", "version", "instruction"];
+    const FIELDS: &'static [&'static str] =
+        &["severity", "version", "revision", "content", "urgent"];
 
     fn check(&self) -> CheckResult {
         check::hexadecimal("version", &self.version, 16)

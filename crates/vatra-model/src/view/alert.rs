@@ -5,7 +5,6 @@ use std::ops::Range;
 
 use schemars::{JsonSchema, Schema};
 use serde::{Deserialize, Serialize};
-use sha2::{Digest as _, Sha256};
 
 use super::{MergedFields, Shared};
 use crate::audience::Audience;
@@ -161,6 +160,12 @@ pub struct AlertView {
     /// Versions of the alert that were imported from its source.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub source_states: Vec<SourceState>,
+    /// Number of material edits by people. It keeps an acknowledgement outdated if a change is undone.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub revision: u32,
+    /// Hashes of the title and body after and before the owner's minor corrections, 16 hexadecimal digits each.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub correction: Option<String>,
     /// Creation time according to the publisher's clock.
     pub issued_at: WallMs,
     /// Time of the last change to the core section, by its author's clock. It is informational and can decrease.
@@ -217,21 +222,6 @@ impl AlertView {
     /// Returns the translations, including outdated ones.
     pub fn translated_texts(&self) -> impl Iterator<Item = AlertText<'_>> {
         self.translations.iter().map(|(lang, text)| text.text(lang))
-    }
-
-    /// Returns the fingerprint of the instruction, or an empty string if there is none.
-    #[must_use]
-    pub fn instruction_tag(&self) -> String {
-        self.instruction
-            .as_deref()
-            .map(AlertView::tag_of)
-            .unwrap_or_default()
-    }
-
-    /// Returns the fingerprint of an instruction's text: 16 hexadecimal digits.
-    #[must_use]
-    pub fn tag_of(instruction: &str) -> String {
-        hex::encode(&Sha256::digest(instruction)[..8])
     }
 
     /// Returns the uploads that hold the content of `attachment`. There is none if the alert only describes the file.
@@ -451,16 +441,14 @@ pub struct ResponseView {
     /// Time at which the first of the member's nodes stored the alert. Reported only in exercises.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub received_at: Option<WallMs>,
-    /// Time at which a person at the member saw the alert.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub seen_at: Option<WallMs>,
     /// Acknowledgement of the alert.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub acknowledged: Option<Acknowledgement>,
     /// Version of the alert that the member last responded to.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub answered: Option<Answered>,
-    /// Whether the severity has been raised since the response, so that the alert must be acknowledged again.
+    /// Whether the alert has had a material change since this response: a higher severity, or another title, body,
+    /// instruction or area.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub outdated: bool,
     /// Whether and how the member is affected.
@@ -527,4 +515,8 @@ impl ResponseView {
 /// Adds the `record` tag to the schema of an alert.
 fn add_alert_record(schema: &mut Schema) {
     add_record_tag(schema, "alert");
+}
+
+fn is_zero<T: Default + PartialEq>(number: &T) -> bool {
+    *number == T::default()
 }

@@ -9,12 +9,9 @@ use super::MergedFields;
 use crate::audience::Audience;
 use crate::ids::{ChangeId, MemberCode, RecordId};
 use crate::schema::contact_elements::{Chat, ContactKey, Email, Phone, Shift, WeekHours};
-use crate::schema::enums::{ContactRole, ContactStatus, Party, ShiftDuty, Tlp};
+use crate::schema::enums::{ContactRole, ContactStatus, Party, Tlp};
 use crate::time::WallMs;
 use crate::view::{Conflicts, EndReason, OwnerStatus, WallUs, add_record_tag};
-
-/// Period for which on-call coverage is checked: three days.
-const COVERAGE_MS: u64 = 3 * 24 * 3_600_000;
 
 /// A roster contact, as seen by all its readers. Lists are sorted by key.
 // Field order determines the canonical JSON, and therefore the digest.
@@ -141,40 +138,6 @@ pub struct ContactView {
 }
 
 impl ContactView {
-    /// Returns the first period in the three days after `now` that no shift of one member's `contacts` covers.
-    ///
-    /// Returns `None` if they have no shifts at all.
-    pub fn first_gap<'a>(
-        contacts: impl Iterator<Item = &'a ContactView>,
-        now: WallMs,
-    ) -> Option<std::ops::Range<WallMs>> {
-        let mut shifts = Vec::from_iter(contacts.flat_map(|it| &it.shifts));
-        let horizon = now.plus(COVERAGE_MS);
-        shifts.sort_by_key(|shift| shift.from);
-
-        let mut covered = now;
-        for shift in &shifts {
-            if shift.from > covered {
-                return (covered < horizon).then_some(covered..shift.from.min(horizon));
-            }
-            covered = covered.max(shift.to);
-        }
-
-        (covered < horizon && !shifts.is_empty()).then_some(covered..horizon)
-    }
-
-    /// Returns all shifts that include `now`, with primary shifts first. Overlapping shifts are all returned.
-    #[must_use]
-    pub fn on_call_at(&self, now: WallMs) -> Vec<&Shift> {
-        let mut shifts: Vec<&Shift> = self
-            .shifts
-            .iter()
-            .filter(|s| s.from <= now && now < s.to)
-            .collect();
-        shifts.sort_by_key(|shift| shift.duty.unwrap_or(ShiftDuty::Primary));
-        shifts
-    }
-
     /// Returns whether the contact is active and within its validity period at `now`.
     #[must_use]
     pub fn valid_at(&self, now: WallMs) -> bool {

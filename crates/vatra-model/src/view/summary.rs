@@ -4,6 +4,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 
 use sha2::{Digest as _, Sha256};
 
+use super::AttentionLevel;
 use crate::Audience;
 use crate::change::RecordKind;
 use crate::class::Class;
@@ -13,9 +14,10 @@ use crate::view::{AlertView, ContactView, Contents, PartView, View};
 
 /// The fields of a view that are stored in an index row.
 ///
-/// The encoding is, in order: `record kind << 4 | tlp`, `alert kind << 4 | severity`, `has responses << 7 | status << 4 | flags`, `exercise
-/// << 7 | contents << 3 | class + 1` (0 if there is no class), `sectors u32 LE`, `owner [8]`, `item [8]`, `text_hash u32 LE` and
-/// `ack_hash u32 LE`.
+/// The encoding is, in order: `attention << 5 | record kind << 3 | tlp`, `alert kind << 4 | severity`, `has responses << 7 | status << 4 | flags`, `exercise
+/// << 7 | contents << 3 | class + 1` (0 if there is no class), `sectors u32 LE`, `owner [8]`, `item [8]`, `text_hash u24 LE`,
+/// `ack_hash u24 LE` and `content_hash u16 LE`. The highest bit of the first byte is zero, because storage uses it to mark
+/// a masked summary.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Summary {
     /// Type of the record.
@@ -49,10 +51,14 @@ pub struct Summary {
     /// Whether the record is active but past its expiry time. The node sets this, because views do not depend on a
     /// clock.
     pub is_expired: bool,
-    /// Hash of the searchable text and the owner's status, which only the full view contains. Used to detect changes.
+    /// Hash of the searchable text, the places and the owner's status, which only the full view contains. Used to detect changes.
     pub text_hash: u32,
     /// Hash of the set of members whose acknowledgement of the alert is up to date.
     pub ack_hash: u32,
+    /// Hash that changes with the material content of an alert.
+    pub content_hash: u16,
+    /// The attention that an alert demands.
+    pub attention: AttentionLevel,
 }
 
 /// Short hash that groups the alerts of one member about the same item.
@@ -113,6 +119,12 @@ impl Summary {
         }
     }
 
+    /// Returns whether the record is an item of a feed that needs no acknowledgement.
+    #[must_use]
+    pub fn is_feed_item(&self) -> bool {
+        self.class == Some(Class::Bulk) && self.attention == AttentionLevel::None
+    }
+
     fn of_alert(alert: &AlertView) -> Summary {
         Summary {
             record_kind: RecordKind::Alert,
@@ -135,12 +147,18 @@ impl Summary {
             text_hash: hash_of((
                 (&alert.external_id, &alert.title, &alert.body),
                 (
+                    &alert.countries,
+                    Vec::from_iter(alert.areas.iter().map(|area| &area.codes)),
+                ),
+                (
                     &alert.instruction,
                     &alert.vulnerabilities,
                     alert.owner_status,
                 ),
             )),
             ack_hash: hash_of(acknowledging_members(alert)),
+            content_hash: (hash_of((alert.revision, alert.content_tag())) & 0xffff) as u16,
+            attention: alert.attention_level(),
             is_sealed: alert.audience.is_some(),
         }
     }
@@ -171,6 +189,8 @@ impl Summary {
                 contact.owner_status,
             )),
             ack_hash: 0,
+            content_hash: 0,
+            attention: AttentionLevel::None,
             is_sealed: contact.audience.is_some(),
             is_exercise: contact
                 .audience
@@ -198,6 +218,8 @@ impl Summary {
             is_expired: false,
             text_hash: 0,
             ack_hash: 0,
+            content_hash: 0,
+            attention: AttentionLevel::None,
             is_sealed: part.audience.is_some(),
             is_exercise: part
                 .audience
@@ -211,7 +233,7 @@ impl Summary {
     #[must_use]
     pub fn to_bytes(&self) -> [u8; SUMMARY_BYTES] {
         let mut bytes = [0; SUMMARY_BYTES];
-        bytes[0] = ((self.record_kind as u8) << 4) | self.tlp as u8;
+        bytes[0] = ((self.attention as u8) << 5) | ((self.record_kind as u8) << 3) | self.tlp as u8;
         bytes[1] =
             (self.alert_kind.map_or(NO_ALERT_KIND, |kind| kind as u8) << 4) | self.severity as u8;
 
@@ -256,8 +278,9 @@ impl Summary {
         bytes[4..8].copy_from_slice(&self.sectors.to_le_bytes());
         bytes[8..16].copy_from_slice(&self.owner.padded());
         bytes[16..24].copy_from_slice(&self.item.map_or([0; 8], |item| item.0));
-        bytes[24..28].copy_from_slice(&self.text_hash.to_le_bytes());
-        bytes[28..].copy_from_slice(&self.ack_hash.to_le_bytes());
+        bytes[24..27].copy_from_slice(&self.text_hash.to_le_bytes()[..3]);
+        bytes[27..30].copy_from_slice(&self.ack_hash.to_le_bytes()[..3]);
+        bytes[30..].copy_from_slice(&self.content_hash.to_le_bytes());
         bytes
     }
 
@@ -267,7 +290,7 @@ impl Summary {
         let at = |index: u8| usize::from(index);
         let (head, rest) = bytes.split_first_chunk::<16>()?;
         let (item, hashes) = rest.split_first_chunk::<8>()?;
-        let (text_hash, ack_hash) = hashes.split_first_chunk()?;
+        let [t0, t1, t2, a0, a1, a2, c0, c1] = *hashes.first_chunk()?;
         let [
             kind_tlp,
             alert_severity,
@@ -300,8 +323,14 @@ impl Summary {
                 has_annotations,
                 has_responses,
             },
-            record_kind: RecordKind::from_u8(kind_tlp >> 4)?,
-            tlp: *Tlp::ALL.get(at(kind_tlp & 15))?,
+            record_kind: RecordKind::from_u8((kind_tlp >> 3) & 3)?,
+            attention: *[
+                AttentionLevel::None,
+                AttentionLevel::Normal,
+                AttentionLevel::Urgent,
+            ]
+            .get(at(kind_tlp >> 5))?,
+            tlp: *Tlp::ALL.get(at(kind_tlp & 7))?,
             alert_kind,
             severity: *Severity::ALL.get(at(alert_severity & 15))?,
             status: *AlertStatus::ALL.get(at((status_flags & !FLAG_RESPONSES) >> 4))?,
@@ -316,8 +345,9 @@ impl Summary {
                 .ok()?,
             item: Some(*item).filter(|tag| *tag != [0; 8]).map(ItemTag),
             is_expired: status_flags & FLAG_EXPIRED != 0,
-            text_hash: u32::from_le_bytes(*text_hash),
-            ack_hash: u32::from_le_bytes(ack_hash.try_into().ok()?),
+            text_hash: u32::from_le_bytes([t0, t1, t2, 0]),
+            ack_hash: u32::from_le_bytes([a0, a1, a2, 0]),
+            content_hash: u16::from_le_bytes([c0, c1]),
             is_sealed: status_flags & FLAG_SEALED != 0,
         })
     }
@@ -331,15 +361,15 @@ fn acknowledging_members(alert: &AlertView) -> Vec<MemberCode> {
     acknowledged.map(|(member, _)| *member).collect()
 }
 
-/// Hashes a value with the standard library's default hasher.
+/// Hashes a value to 24 bits with the standard library's default hasher.
 ///
 /// The result may differ between versions. A filter then treats unchanged text as changed, which at worst sends a
 /// subscriber a redundant event.
 fn hash_of(value: impl Hash) -> u32 {
     let mut hasher = DefaultHasher::new();
     value.hash(&mut hasher);
-    let [a, b, c, d, ..] = hasher.finish().to_le_bytes();
-    u32::from_le_bytes([a, b, c, d])
+    let [a, b, c, ..] = hasher.finish().to_le_bytes();
+    u32::from_le_bytes([a, b, c, 0])
 }
 
 #[cfg(test)]
@@ -369,12 +399,15 @@ mod tests {
             owner: "NATO".parse().expect("valid member code"),
             item: Some(ItemTag([9; 8])),
             is_expired: true,
-            text_hash: 0x0102_0304,
-            ack_hash: 0x0506_0708,
+            text_hash: 0x0002_0304,
+            ack_hash: 0x0005_0607,
+            content_hash: 0x0809,
+            attention: AttentionLevel::Urgent,
             is_sealed: false,
             is_exercise: false,
         };
         assert_eq!(Summary::from_bytes(&summary.to_bytes()), Some(summary));
+        assert!(summary.to_bytes()[0] < 0x80);
 
         let contact = Summary {
             record_kind: RecordKind::Contact,
@@ -390,6 +423,7 @@ mod tests {
         fn arbitrary_bytes_round_trip_or_are_rejected(bytes in any::<[u8; SUMMARY_BYTES]>()) {
             if let Some(summary) = Summary::from_bytes(&bytes) {
                 prop_assert_eq!(Summary::from_bytes(&summary.to_bytes()), Some(summary));
+                prop_assert!(summary.to_bytes()[0] < 0x80, "it would be taken for a masked one");
             }
         }
     }

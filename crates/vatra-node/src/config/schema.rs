@@ -377,10 +377,10 @@ pub(super) struct RawLimits {
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub(super) struct RawAttention {
-    /// Seconds after which a member that has not acknowledged one of our flash alerts is listed.
+    /// Seconds after which a member that has not acknowledged one of our urgent alerts is listed.
     #[cfg_attr(test, schemars(with = "Option<u32>", transform = FLASH_DEADLINE.annotate()))]
     pub flash_deadline_s: Option<Spanned<toml::Value>>,
-    /// Seconds after which a member that has not acknowledged one of our priority alerts is listed.
+    /// Seconds after which a member that has not acknowledged one of our other announced alerts is listed.
     #[cfg_attr(test, schemars(with = "Option<u32>", transform = PRIORITY_DEADLINE.annotate()))]
     pub priority_deadline_s: Option<Spanned<toml::Value>>,
 }

@@ -1,6 +1,5 @@
 //! The task of one sink: it delivers events and checkpoints its progress in the site's replicated state.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -8,7 +7,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 use vatra_model::Position;
-use vatra_sinks::{Progress, Sink, SinkConfig, SinkKind, SinkStopReason};
+use vatra_sinks::{Progress, Sink, SinkConfig, SinkStopReason};
 use vatra_site::Subscription;
 use vatra_stream::{Cursor, Filter, ResumePoint, Start};
 
@@ -81,7 +80,6 @@ impl Subscriptions {
 
         tokio::select! {
             biased;
-            never = task.mail_attention() => match never {},
             () = task.checkpoint_progress() => {}
             () = task.deliver(start, position) => {}
         }
@@ -131,6 +129,17 @@ impl SinkTask<'_> {
 
     async fn deliver_from(&self, start: &Start) -> anyhow::Result<SinkStopReason> {
         let sink = self.guarded_sink()?;
+        if self.config.attention.is_some() {
+            let paging = self.subscriptions.run_pager(
+                self.name,
+                self.generation,
+                sink,
+                self.config,
+                self.filter()?,
+            );
+            match paging.await {}
+        }
+
         let mut events = self.reader.subscribe_sink(start, self.filter()?);
         if self.subscriptions.context.site().has_siblings() {
             events = events.after_failover();
@@ -138,20 +147,6 @@ impl SinkTask<'_> {
 
         let Err(reason) = sink.deliver(events, &self.progress).await;
         Ok(reason)
-    }
-
-    async fn mail_attention(&self) -> Infallible {
-        if self.config.kind == SinkKind::Email
-            && let Ok(sink) = self.guarded_sink()
-            && let Ok(filter) = self.filter()
-        {
-            return self
-                .subscriptions
-                .mail_attention(&self.reader, sink, filter)
-                .await;
-        }
-
-        std::future::pending().await
     }
 
     /// Builds a sink that audits the restricted records that it sends, and stops as soon as it may no longer deliver.

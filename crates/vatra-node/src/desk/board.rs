@@ -73,11 +73,6 @@ fn progress(frontiers: &MemberFrontiers, alert: &ListItem) -> BTreeMap<MemberCod
             Some(response) if response.is_acknowledged && !response.is_outdated => {
                 AlertProgress::Acknowledged
             }
-            // The member responded to a less severe version and has not received the update.
-            Some(response) if response.is_outdated && lacking.contains(&member) => {
-                AlertProgress::Missing
-            }
-            Some(response) if response.is_seen || response.is_acknowledged => AlertProgress::Seen,
             _ if lacking.contains(&member) => AlertProgress::Missing,
             _ => AlertProgress::Received,
         };

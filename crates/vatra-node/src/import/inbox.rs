@@ -16,12 +16,14 @@ use bytes::Bytes;
 use serde_json::Value;
 use tokio::sync::{Mutex, OwnedMutexGuard};
 use vatra_api_types::{Problem, Role, Submission, SubmissionState, WaitingDrafts};
+use vatra_formats::identity::stix_ids;
 use vatra_formats::origin::federation_id;
 use vatra_model::schema::enums::Tlp;
 
 use self::storage::{Entry, InboxStorage};
 pub(super) use self::submissions::Proposal;
 use super::Imports;
+use super::plan::ABSENT;
 use crate::caller::Caller;
 use crate::context::Context;
 use crate::read::Catalog;
@@ -140,6 +142,49 @@ impl Inbox {
         let turn = self.turn.clone().lock_owned().await;
         self.write(turn, move |storage| {
             submissions::submit_from_source(storage, &source, proposals, &outdated)
+        })
+        .await
+    }
+
+    /// Removes the waiting cancellations of `source` for absent items.
+    pub(super) async fn discard_absences(&self, source: &str) -> Result<(), Problem> {
+        let source = source.to_owned();
+        let turn = self.turn.clone().lock_owned().await;
+        self.write(turn, move |storage| {
+            let absences = storage
+                .entries(|it| it.from_source && it.by == source && it.title.ends_with(ABSENT))?;
+            storage.remove(
+                &absences
+                    .into_iter()
+                    .map(|entry| entry.submission.id)
+                    .collect(),
+            )
+        })
+        .await
+    }
+
+    /// Returns the IDs of the STIX indicators that are parts of the waiting drafts of `source`.
+    pub(super) async fn waiting_indicators(
+        &self,
+        source: &str,
+    ) -> Result<BTreeSet<String>, Problem> {
+        let source = source.to_owned();
+        self.with_storage(move |storage| {
+            let mut ids = BTreeSet::new();
+            for entry in storage.entries(|it| {
+                it.from_source && it.by == source && it.state == SubmissionState::Pending
+            })? {
+                for proposal in submissions::read_items(storage, &entry.submission, "", None)?.items
+                {
+                    let parts = proposal
+                        .draft()
+                        .into_iter()
+                        .flat_map(|draft| stix_ids(&draft.indicators));
+                    ids.extend(parts.filter(|id| *id != proposal.item.external_id));
+                }
+            }
+
+            Ok(ids)
         })
         .await
     }

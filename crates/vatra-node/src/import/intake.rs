@@ -68,6 +68,19 @@ impl Consumer for Intake<'_> {
         self.record(&document.name, &import.report);
         result.map_err(store_error)?;
 
+        if !import.unmatched.is_empty() {
+            let waiting = self
+                .sources
+                .inbox
+                .waiting_indicators(self.name())
+                .await
+                .map_err(inbox_error)?;
+            import
+                .unmatched
+                .retain(|item| waiting.contains(&item.external_id));
+            import.for_review.append(&mut import.unmatched);
+        }
+
         self.update_inbox(import, &provenance, outdated).await
     }
 

@@ -54,6 +54,12 @@ impl Sources {
             .await
             .map_err(PollError::temporary)?;
 
+        // Their items may have returned while another node polled. The others are found absent again.
+        self.inbox
+            .discard_absences(name)
+            .await
+            .map_err(|problem| PollError::temporary(&problem.detail))?;
+
         let mut inventory = Inventory::default();
         for (item, mark) in items {
             source.recover(&mut inventory, item, &mark);

@@ -67,6 +67,8 @@ pub(super) struct Import<'a> {
     mode: Mode,
     pub(super) report: ImportReport,
     pub(super) for_review: Vec<ImportItem>,
+    /// In a review, the revocations that change no alert. They may concern a draft that is still waiting.
+    pub(super) unmatched: Vec<ImportItem>,
     pub(super) doubts: Vec<Doubt>,
 }
 
@@ -123,6 +125,7 @@ impl Imports {
             mode,
             report: ImportReport::default(),
             for_review: Vec::new(),
+            unmatched: Vec::new(),
             doubts: Vec::new(),
         }
     }
@@ -201,6 +204,7 @@ impl Import<'_> {
             .zip(prepared)
             .map(|(item, (audience, related))| {
                 let planner = Planner {
+                    member: self.imports.context.member,
                     provenance: &self.provenance,
                     holders: holders.of(related),
                     erased: &erased,
@@ -302,6 +306,23 @@ impl Import<'_> {
                 }
             };
 
+            if let Some(link) = plan.link {
+                // If this fails, the report still names the message, and only its successors go unrecognised.
+                self.execute(vec![vec![Step::Publish(link)]]).await;
+            }
+            if plan.is_readdressed {
+                let problem = "concerns an alert that was readdressed, and whose copy does not follow the source";
+                self.report.problems.push(name.notice(
+                    NoticeKind::Undecided,
+                    problem,
+                    Some("update or cancel the copy by hand"),
+                ));
+            }
+            if let Some(error) = plan.refusal {
+                name.report_refusal(error, &mut self.report)?;
+                continue;
+            }
+
             for doubt in plan.doubts {
                 self.add_doubt(&name.location, doubt);
             }
@@ -314,6 +335,9 @@ impl Import<'_> {
 
             if plan.steps.is_empty() {
                 self.report.counts.unchanged += u64::from(!is_counted);
+                self.unmatched.extend(for_review.filter(|item| {
+                    plan.is_withdrawal && identity::is_stix_indicator(&item.external_id)
+                }));
             } else if let Some(item) = for_review {
                 self.report.counts.submitted += 1;
                 self.for_review.push(item);

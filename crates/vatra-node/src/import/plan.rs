@@ -16,7 +16,7 @@ use vatra_formats::import::cap::Lineage;
 use vatra_model::draft::AlertDraft;
 use vatra_model::schema::enums::{AlertStatus, Tlp};
 use vatra_model::view::AlertView;
-use vatra_model::{Audience, WallMs};
+use vatra_model::{Audience, MemberCode, WallMs};
 
 pub(super) use self::indicators::INDICATORS;
 use super::pipeline::Provenance;
@@ -38,6 +38,12 @@ pub(super) struct Plan {
     pub(super) doubts: Vec<Doubt>,
     /// What is deliberately left out of the item.
     pub(super) omission: Option<String>,
+    /// Why the item is skipped although the plan has other effects.
+    pub(super) refusal: Option<ServiceError>,
+    /// A private record of a skipped CAP message, through which its successors are recognised. It needs no review.
+    pub(super) link: Option<Box<AlertDraft>>,
+    /// Whether the item concerns an alert that a readdressed copy has replaced.
+    pub(super) is_readdressed: bool,
 }
 
 /// One write.
@@ -77,6 +83,7 @@ pub(super) fn related_items(item: &ImportItem) -> BTreeSet<String> {
 
 /// What the node knows about an item.
 pub(super) struct Planner<'a> {
+    pub(super) member: MemberCode,
     pub(super) provenance: &'a Provenance,
     /// The alerts that hold one of its [`related_items`].
     pub(super) holders: Vec<Arc<AlertView>>,
@@ -181,6 +188,7 @@ impl Planner<'_> {
             active.partition(|alert| item_of(alert) == Some(id));
         let mut plan = Plan {
             is_withdrawal: true,
+            is_readdressed: self.own_holders().any(|alert| is_readdressed(alert)),
             ..Plan::default()
         };
         if identity::is_stix_indicator(id) {
@@ -277,6 +285,11 @@ fn amendment(alert: &AlertView) -> Box<AlertDraft> {
 fn was_absent(alert: &AlertView) -> bool {
     alert.status == AlertStatus::Cancelled
         && alert.timeline.iter().any(|entry| entry.text == ABSENT)
+}
+
+fn is_readdressed(alert: &AlertView) -> bool {
+    alert.status == AlertStatus::Superseded
+        && Lineage::of_alert(alert).is_none_or(|it| !it.is_ended_by_sender())
 }
 
 fn erased_error() -> ServiceError {

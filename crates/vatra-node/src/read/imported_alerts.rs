@@ -211,7 +211,7 @@ fn is_imported(row: &ListRow, member: MemberCode) -> bool {
 fn is_warning(row: &ListRow) -> bool {
     matches!(
         row.summary.alert_kind,
-        Some(AlertKind::Incident | AlertKind::Outage)
+        Some(AlertKind::Incident | AlertKind::Outage | AlertKind::Note)
     )
 }
 

@@ -16,7 +16,7 @@ use super::visible_records::VisibleRecords;
 /// time of a search with few matches.
 const VIEWS_READ_MAX: usize = 50_000;
 /// Upper bound of [`urgency`].
-pub(crate) const URGENCY_RANKS: usize = 32;
+const URGENCY_RANKS: usize = 16;
 /// Number of low bits that the creation position has in the sort key of a list that is ordered by urgency.
 const POSITION_BITS: u32 = 52;
 
@@ -59,10 +59,10 @@ impl VisibleRecords<'_> {
     }
 }
 
-/// Returns a rank that is higher for a more urgent class, and within a class for a higher severity.
-pub(crate) fn urgency(summary: &Summary) -> usize {
-    let class = summary.class.unwrap_or(Class::Bulk);
-    (Class::Bulk as usize - class as usize) * 8 + summary.severity as usize
+/// Returns the rank of a record on the board: by severity, with the items of feeds last.
+pub(super) fn urgency(summary: &Summary) -> usize {
+    let is_feed = summary.class.is_none_or(|class| class == Class::Bulk);
+    usize::from(!is_feed) * 8 + summary.severity as usize
 }
 
 /// The evaluation of one query.

@@ -10,7 +10,7 @@
 
 use vatra_api_types::Problem;
 
-use vatra_model::schema::enums::Tlp;
+use vatra_model::schema::enums::{AlertKind, Tlp};
 use vatra_projection::listing::ListRow;
 
 use crate::caller::Caller;
@@ -87,7 +87,9 @@ impl Realm {
         Err(Problem::forbidden(format!("token {:?} {detail}", caller.name())).with_remedy(remedy))
     }
 
+    /// Returns whether the feeds of this realm have the record. Desk notes are in none.
     pub(super) fn contains(self, row: &ListRow) -> bool {
         row.summary.is_exercise == self.is_exercise()
+            && row.summary.alert_kind != Some(AlertKind::Note)
     }
 }

@@ -12,8 +12,8 @@ use vatra_model::erasure::ChangeRef;
 use vatra_model::file::StoredFile;
 use vatra_model::schema::enums::Tlp;
 use vatra_model::view::{AlertView, View};
-use vatra_model::{KeyId, LogId, Position, RecordId, RecordKind, Seq, WallMs};
-use vatra_projection::listing::{ListRow, Listing};
+use vatra_model::{KeyId, LogId, MemberCode, Position, RecordId, RecordKind, Seq, WallMs};
+use vatra_projection::listing::{JournalMark, ListRow, Listing};
 use vatra_projection::views::{DecodedEntry, ListItem, RecordEntry, Views};
 use vatra_store::{ReadError, Snapshot};
 
@@ -203,10 +203,50 @@ impl<'a> VisibleRecords<'a> {
         }
     }
 
-    /// Removes the keys of `cache` whose records no longer exist, whoever may see them.
-    pub(crate) fn evict_removed<T>(&self, cache: &mut std::collections::HashMap<RecordId, T>) {
-        let listing = self.lock_listing();
-        cache.retain(|record, _| listing.get(*record).is_some());
+    /// Returns the creation positions of the records that have changed since `mark`: see [`Listing::changed_since`].
+    pub(crate) fn changed_since(&self, mark: &mut JournalMark) -> Option<Vec<Position>> {
+        self.lock_listing().changed_since(mark)
+    }
+
+    /// Returns a row even if it is hidden or above the clearance, for an index that all callers share.
+    pub(crate) fn unchecked_row(&self, created: Position) -> Option<ListRow> {
+        self.listing.read().any_created_at(created).copied()
+    }
+
+    /// Visits all rows like [`VisibleRecords::unchecked_row`], oldest first.
+    pub(crate) fn unchecked_scan(&self, mut visit: impl FnMut(&ListRow)) {
+        let mut after = Position(0);
+        loop {
+            let rows = Vec::from_iter(
+                self.lock_listing()
+                    .all_after(after)
+                    .take(ROWS_PER_LOCK)
+                    .copied(),
+            );
+            let Some(last) = rows.last() else {
+                return;
+            };
+
+            after = last.created;
+            rows.iter().for_each(&mut visit);
+        }
+    }
+
+    /// Returns whether `member` may have changed a record that is now hidden. In doubt, it has.
+    pub(crate) fn may_have_changed(&self, record: RecordId, member: MemberCode) -> bool {
+        let changes = self
+            .snapshot()
+            .ok()
+            .and_then(|snapshot| self.views.changes_of(&snapshot, record).ok())
+            .unwrap_or_default();
+        changes.is_empty()
+            || changes
+                .iter()
+                .any(|(entry, _)| entry.origin.member == member)
+    }
+
+    pub(crate) fn clearance(&self) -> Tlp {
+        self.scope.clearance()
     }
 
     /// Returns the time at which this node stored the record of `row`.

@@ -3,8 +3,9 @@
 use vatra_api_types::{IfMatch, ServiceError, WriteResult};
 use vatra_core::local::LocalOp;
 use vatra_model::RecordId;
-use vatra_model::draft::{ContactDraft, ContactPatch};
-use vatra_model::schema::enums::Tlp;
+use vatra_model::draft::{ContactDraft, ContactPatch, Patched, SetPatch};
+use vatra_model::schema::enums::{ContactStatus, Tlp};
+use vatra_model::view::{ContactView, View};
 
 use super::publication::CallCache;
 use super::{Records, check_clearance, nonce};
@@ -20,7 +21,7 @@ pub struct NewContact {
 }
 
 impl Records {
-    /// Adds a contact to this member's roster.
+    /// Adds a contact to this member's roster. A vCard that was imported before updates its contact.
     pub async fn create_contact(
         &self,
         caller: &Caller,
@@ -30,6 +31,12 @@ impl Records {
         check_clearance(caller, tlp)?;
         self.resolve_audience(caller, &mut contact.draft.audience)?;
 
+        let from_card = contact
+            .draft
+            .external_id
+            .as_ref()
+            .is_some_and(|id| id.starts_with("vcard:"));
+        let card = from_card.then(|| contact.draft.clone());
         let class = contact.draft.class();
         let create = contact
             .draft
@@ -41,7 +48,24 @@ impl Records {
             parts: Vec::new(),
             class,
         };
-        self.submit(caller, op, IfMatch::default()).await
+        let written = self.submit(caller, op, IfMatch::default()).await?;
+        let Some(card) = card.filter(|_| !written.created) else {
+            return Ok(written);
+        };
+
+        let id = written.id;
+        match self
+            .catalog
+            .reader(caller)
+            .read_unaudited(move |records| Ok(records.view(id)?))
+            .await?
+        {
+            Some(View::Contact(stored)) if stored.status == ContactStatus::Active => {
+                self.update_contact(caller, id, card_patch(card, &stored), IfMatch::default())
+                    .await
+            }
+            _ => Ok(written),
+        }
     }
 
     /// Updates fields of a contact.
@@ -72,5 +96,33 @@ impl Records {
             patch: Box::new(ContactPatch::left()),
         };
         self.submit(caller, op, if_match).await
+    }
+}
+
+/// Returns the patch that gives a contact the name, numbers and addresses of its `card`, and the card's other values.
+fn card_patch(card: ContactDraft, stored: &ContactView) -> ContactPatch {
+    fn changed<T: PartialEq>(new: Option<T>, old: Option<&T>) -> Patched<T> {
+        match new {
+            Some(value) if Some(&value) != old => Patched::To(value),
+            _ => Patched::Keep,
+        }
+    }
+
+    ContactPatch {
+        name: changed(Some(card.name), Some(&stored.name)),
+        role: changed(card.role, stored.role.as_ref()),
+        agency: changed(card.agency, stored.agency.as_ref()),
+        team: changed(card.team, stored.team.as_ref()),
+        tz: changed(card.tz, stored.tz.as_ref()),
+        note: changed(card.note, stored.note.as_ref()),
+        tlp: changed(card.tlp.max(Some(stored.tlp)), Some(&stored.tlp)),
+        phones: SetPatch::Exactly(card.phones),
+        emails: SetPatch::Exactly(card.emails),
+        languages: if card.languages.is_empty() {
+            SetPatch::Keep
+        } else {
+            SetPatch::Exactly(card.languages)
+        },
+        ..ContactPatch::default()
     }
 }

@@ -6,7 +6,7 @@ use vatra_api_types::{ExerciseStatus, IfMatch, ServiceError, ServiceErrorKind, W
 use vatra_core::local::{LocalOp, UpsertOptions};
 use vatra_model::change::{Create, IdSeed, Initiator, record_id};
 use vatra_model::draft::{AlertCreates, AlertDraft};
-use vatra_model::schema::enums::Tlp;
+use vatra_model::schema::enums::{AlertKind, Tlp};
 use vatra_model::{Audience, MemberCode, RecordId, RecordKind};
 
 use super::labels::LabelAudit;
@@ -151,7 +151,14 @@ impl Records {
     ) -> Result<(LocalOp, Option<LabelAudit<'_>>), ServiceError> {
         self.join_exercise(caller, &mut alert.draft, &mut cache.exercises)
             .await?;
-        self.resolve_audience(caller, &mut alert.draft.audience)?;
+        let audience = self.resolve_audience(caller, &mut alert.draft.audience)?;
+        if alert.draft.kind == AlertKind::Note && audience.is_none_or(|it| it.members().len() > 1) {
+            let detail = "a note can have no other reader than this member";
+            return Err(ServiceError::new(ServiceErrorKind::Invalid, detail)
+                .with_field("kind")
+                .with_remedy("use another kind, or `vatra duty note`"));
+        }
+
         check_source_date(&alert.draft)?;
 
         let member = self.context.member;

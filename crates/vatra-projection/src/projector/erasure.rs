@@ -735,6 +735,7 @@ impl RebuiltRecord {
             Summary::from_bytes(&projector.views.origins.unmasked(*first).summary).map(|summary| {
                 Summary {
                     text_hash: 0,
+                    content_hash: 0,
                     ..summary
                 }
             });
@@ -788,6 +789,7 @@ impl RebuiltRecord {
         }
 
         summary.text_hash = 0;
+        summary.content_hash = 0;
         emit_removal_notice(round, entry, first, summary, created)
     }
 }

@@ -468,6 +468,7 @@ impl Views {
             .map(|summary| Summary {
                 text_hash: 0,
                 ack_hash: 0,
+                content_hash: 0,
                 item: None,
                 ..summary
             });

@@ -30,8 +30,6 @@ pub struct ListItem {
     pub version: String,
     /// The title, if the record is an alert.
     pub title: String,
-    /// The tag of the instruction, if the record is an alert that has one.
-    pub instruction: String,
     /// The local time at which this node first stored the record.
     pub received_at: Option<WallMs>,
     /// The members that may read the record, or `None` for the whole federation.
@@ -44,14 +42,10 @@ pub struct ListItem {
 
 /// The fields of a member's response that determine the alert's reach.
 pub struct ResponseStatus {
-    /// Whether the member has seen the alert.
-    pub is_seen: bool,
     /// Whether the member has acknowledged the alert.
     pub is_acknowledged: bool,
-    /// Whether the alert's severity was raised after the acknowledgement.
+    /// Whether the alert has had a material change since the acknowledgement.
     pub is_outdated: bool,
-    /// The tag of the instruction to which the member responded.
-    pub instruction: Option<String>,
     /// The version tag of the alert to which the member responded.
     pub version: Option<String>,
     /// The member's assessment of how it is affected.
@@ -154,13 +148,8 @@ impl ListItem {
 impl From<&ResponseView> for ResponseStatus {
     fn from(response: &ResponseView) -> ResponseStatus {
         ResponseStatus {
-            is_seen: response.seen_at.is_some(),
             is_acknowledged: response.acknowledged.is_some(),
             is_outdated: response.outdated,
-            instruction: response
-                .answered
-                .as_ref()
-                .map(|answered| answered.instruction.clone()),
             version: response
                 .answered
                 .as_ref()
@@ -230,10 +219,7 @@ impl Views {
                 .as_alert()
                 .map(|alert| alert.title.clone())
                 .unwrap_or_default(),
-            instruction: view
-                .as_alert()
-                .map(|alert| alert.instruction_tag())
-                .unwrap_or_default(),
+
             received_at,
             audience: view.audience().cloned(),
             responses: statuses,

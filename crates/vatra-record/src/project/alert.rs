@@ -93,7 +93,7 @@ pub(super) fn add_response(
     response.outdated = response
         .answered
         .as_ref()
-        .is_some_and(|answered| answered.severity < view.severity);
+        .is_some_and(|answered| view.has_changed_since(answered));
 
     view.newer_than_node |= projected.is_newer;
     view.responses.insert(member, response);
@@ -177,6 +177,8 @@ fn default_view(header: &ViewHeader<'_>) -> AlertView {
         related: Vec::new(),
         actions: Vec::new(),
         source_states: Vec::new(),
+        revision: 0,
+        correction: None,
         issued_at: header.issued_at,
         modified_at: header.modified_at,
         version: Vec::new(),
@@ -226,6 +228,13 @@ fn read_register(view: &mut AlertView, merger: &mut Merger, group: &[Cell<'_>]) 
         "expires" => view.expires = merger.highest(group, time, as_text, |at| *at),
         // The status is merged in the causal graph. Only check here that this version knows the values.
         "status" => merger.is_newer |= !group.iter().all(|cell| is_status(cell.value)),
+        // Nobody can resolve a conflict in these two, so none is reported.
+        "correction" => view.correction = Merger::default().newest(group, line, as_text),
+        "revision" => {
+            view.revision = Merger::default()
+                .highest(group, counter, as_text, |count| *count)
+                .unwrap_or(0)
+        }
         "issued_at" | "modified_at" => {}
         _ => merger.is_newer = true,
     }
@@ -369,5 +378,12 @@ fn is_status(value: &Value) -> bool {
         Value::Null => true,
         Value::Text(text) => AlertStatus::find(text).is_some(),
         Value::Bool(_) | Value::Int(_) => false,
+    }
+}
+
+fn counter(_: &mut Merger, value: &Value) -> Option<u32> {
+    match value {
+        Value::Int(number) => u32::try_from(*number).ok(),
+        _ => None,
     }
 }

@@ -44,7 +44,6 @@ fn read(view: &mut ResponseView, merger: &mut Merger, group: &[Cell<'_>]) {
             view.received_at =
                 Merger::default().highest(group, time, as_text, |at| std::cmp::Reverse(*at))
         }
-        ("seen_at", None) => view.seen_at = merger.highest(group, time, as_text, |at| *at),
         ("acknowledged", None) => {
             let show = |value: &Acknowledgement| Scalar::Text(write_element(value));
             let key = |value: &Acknowledgement| (value.at, value.by.clone());
@@ -52,8 +51,8 @@ fn read(view: &mut ResponseView, merger: &mut Merger, group: &[Cell<'_>]) {
         }
         ("answered", None) => {
             let show = |value: &Answered| Scalar::Text(write_element(value));
-            // Of two concurrent responses by one member, keep the one that was given to the higher alert severity.
-            let key = |value: &Answered| value.severity;
+            // Of two concurrent responses by one member, keep the one that was given to the later version.
+            let key = |value: &Answered| (value.revision, value.severity, value.urgent);
             view.answered = merger.highest(group, structured::<Answered>, show, key);
         }
         ("modified_at", None) => {}

@@ -67,7 +67,7 @@ fn op() -> impl Strategy<Value = Op> {
     let response_ops = prop_oneof![
         prop_oneof![Just("affected"), Just("contained")].prop_map(|value| set("assessment", value)),
         (0_u8..3).prop_map(|n| add_json("sightings", "s", &format!(r#"{{"id":"s","count":{n}}}"#))),
-        (0_i64..3).prop_map(|ms| set_int("seen_at", ms)),
+        (0_i64..3).prop_map(|ms| set_int("received_at", ms)),
         Just(set("note", "n")),
     ];
     prop_oneof![4 => enum_values, 2 => numbers, 4 => sets, 1 => strange, 3 => response_ops]

@@ -305,27 +305,15 @@ fn latest_acknowledgement_wins() {
 
     let view = alert_of(&[
         create(1, 0, alert_ops()),
-        respond(
-            2,
-            "PL",
-            2,
-            &[],
-            vec![ack("first", 10), set_int("seen_at", 500)],
-        ),
-        respond(
-            3,
-            "PL",
-            1,
-            &[],
-            vec![ack("second", 20), set_int("seen_at", 400)],
-        ),
+        respond(2, "PL", 2, &[], vec![ack("first", 10)]),
+        respond(3, "PL", 1, &[], vec![ack("second", 20)]),
     ]);
     let merged = &view.responses[&member("PL")];
     assert_eq!(
         merged.acknowledged.as_ref().map(|ack| ack.by.as_str()),
         Some("second")
     );
-    assert_eq!(merged.seen_at, Some(WallMs(500)));
+
     assert_eq!(merged.version, [id(2), id(3)]);
 }
 

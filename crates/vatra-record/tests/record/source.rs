@@ -69,7 +69,8 @@ fn conflicting_local_edits_are_kept_and_reported() {
 
 #[test]
 fn acknowledgement_is_outdated_after_severity_increase() {
-    let answered = r#"{"severity":"minor","version":"0123456789abcdef"}"#;
+    let first = [create(1, 0, source_ops(vec![set("severity", "minor")]))];
+    let answered = &serde_json::to_string(&alert(&built(&first)).coverage()).unwrap();
     let ops = vec![
         set(
             "acknowledged",

@@ -1,12 +1,10 @@
 //! Delivery of audit log lines as CloudEvents, through the same transports as records.
 
 use serde_json::{Value, json};
-use tokio::time::timeout;
 use vatra_stream::Origin;
 
-use super::{SEND_TIMEOUT, Sink, Transport};
-use crate::message::{Envelope, SendError};
-use crate::syslog;
+use super::{Sink, Transport};
+use crate::message::Envelope;
 
 impl Sink {
     /// Makes one attempt to send the first of `lines`, or all of them over syslog, and returns how many the receiver
@@ -33,27 +31,9 @@ impl Sink {
             .map(|line| envelope(origin, &self.node, line))
             .collect();
         let batch: Vec<&Envelope> = envelopes.iter().collect();
-        let Some(first) = envelopes.first() else {
-            return Ok(0);
-        };
 
-        let sent = async {
-            match &mut self.transport {
-                Transport::Webhook(webhook) => webhook.send(first).await,
-                Transport::Syslog(endpoint) => syslog::send(endpoint, &self.node, &batch).await,
-                Transport::Nats(nats) => nats.send(first).await,
-                Transport::Email(_) => Err(SendError::Rejected(
-                    "e-mail cannot carry the audit log".to_owned(),
-                )),
-            }
-        };
-
-        match timeout(SEND_TIMEOUT, sent).await {
-            Ok(Ok(())) => Ok(count),
-            Ok(Err(SendError::Unavailable(reason) | SendError::Rejected(reason))) => Err(reason),
-            Ok(Err(SendError::Gone)) => Err("HTTP 410 Gone".to_owned()),
-            Err(_) => Err(format!("no response within {} s", SEND_TIMEOUT.as_secs())),
-        }
+        self.attempt(&batch).await?;
+        Ok(batch.len())
     }
 }
 

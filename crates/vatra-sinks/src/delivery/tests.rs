@@ -70,6 +70,8 @@ fn event(number: u64) -> StoredEvent {
             is_expired: false,
             text_hash: 0,
             ack_hash: 0,
+            content_hash: 0,
+            attention: vatra_model::view::AttentionLevel::None,
             contents: Default::default(),
             is_sealed: false,
             is_exercise: false,

@@ -20,6 +20,8 @@ fn alert() -> Summary {
         is_expired: false,
         text_hash: 0,
         ack_hash: 0,
+        content_hash: 0,
+        attention: vatra_model::view::AttentionLevel::None,
         contents: Default::default(),
         is_sealed: false,
         is_exercise: false,
@@ -220,4 +222,33 @@ fn earlier_match_is_assumed_only_for_changed_fields() {
         may_have_matched("class", "flash") && !may_have_matched("class", "bulk"),
         "uses the earlier class"
     );
+}
+
+#[test]
+fn place_excludes_only_what_is_known_to_be_elsewhere() {
+    let table = [
+        ("{}", "UA UA-63 UA-30 LT"),
+        (r#"{"areas": [{}]}"#, "UA UA-63 UA-30 LT"),
+        (r#"{"countries": ["UA"]}"#, "UA UA-63 UA-30"),
+        (r#"{"areas": [{"codes": ["UA-63"]}]}"#, "UA UA-63"),
+        (
+            r#"{"countries": ["LT", "UA"], "areas": [{"codes": ["UA-63"]}]}"#,
+            "UA UA-63 LT",
+        ),
+        (
+            r#"{"countries": ["UA"], "areas": [{"codes": ["UA-63"]}, {}]}"#,
+            "UA UA-63 UA-30",
+        ),
+    ];
+
+    for (view, expected) in table {
+        let mut places = vec!["UA", "UA-63", "UA-30", "LT"];
+        places.retain(|place| {
+            Filter::parse([("place", *place)])
+                .unwrap()
+                .matches_view(view.as_bytes())
+        });
+        assert_eq!(places.join(" "), expected, "{view}");
+    }
+    assert!(Filter::parse([("place", "Kharkiv")]).is_err());
 }

@@ -84,6 +84,8 @@ fn stored(position: u64, severity: Severity) -> StoredEvent {
             is_expired: false,
             text_hash: 0,
             ack_hash: 0,
+            content_hash: 0,
+            attention: vatra_model::view::AttentionLevel::None,
             contents: Default::default(),
             is_sealed: false,
             is_exercise: false,

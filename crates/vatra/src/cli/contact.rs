@@ -2,20 +2,19 @@
 
 mod fields;
 
-use std::collections::BTreeSet;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 use vatra_api_types::limits::BODY_BYTES_MAX;
 use vatra_api_types::routes::{
-    CreateContact, ExtractContacts, ListContacts, ReadContact, ReadRoster, RemoveContact,
-    UpdateContact,
+    CreateContact, ExtractContacts, ImportRota, ListContacts, ReadContact, ReadOnCall, ReadRoster,
+    RemoveContact, UpdateContact,
 };
 use vatra_api_types::{
-    Filters, IdempotencyKey, IfMatch, ListParameters, PageLimit, PageResponse, Stored, VcardBody,
-    WriteResult,
+    Filters, IdempotencyKey, IfMatch, ListParameters, PageLimit, PageResponse, Period, RotaBody,
+    Stored, VcardBody, WriteResult,
 };
 use vatra_model::draft::{ContactDraft, ContactPatch};
 use vatra_model::schema::contact_elements::ContactKey;
@@ -43,8 +42,10 @@ const LIST_ITEMS_MAX: usize = 100_000;
 pub(crate) enum ContactCommand {
     /// Add a contact to this member's roster.
     Add(AddArgs),
-    /// Add the contacts in a vCard file to this member's roster. Cards that were imported before are left unchanged.
+    /// Add the contacts in a vCard file to this member's roster. A card that was imported before updates its contact.
     Import(ImportArgs),
+    /// Replace the imported shifts of a contact with the events of an iCalendar file.
+    ImportRota(RotaArgs),
     /// List the contacts of all members or of one member.
     List(ListArgs),
     /// Show a contact.
@@ -79,6 +80,17 @@ pub(crate) struct ImportArgs {
     #[command(flatten)]
     to: To,
     /// List the contacts without adding them.
+    #[arg(long)]
+    dry_run: bool,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct RotaArgs {
+    /// ID or reference code of the contact that holds the shifts, usually the duty desk.
+    id: RecordPrefix,
+    /// iCalendar file, or `-` for standard input. The summary of an event names the person, and may say `backup`.
+    file: PathBuf,
+    /// List the shifts and the gaps without storing anything.
     #[arg(long)]
     dry_run: bool,
 }
@@ -128,6 +140,7 @@ pub(crate) fn run(
     match command {
         ContactCommand::Add(args) => add(&args, target, out),
         ContactCommand::Import(args) => import(&args, target, out),
+        ContactCommand::ImportRota(args) => import_rota(&args, target, out),
         ContactCommand::List(args) => list(&args, target, out),
         ContactCommand::Show(args) => show(args.id, target, out),
         ContactCommand::Update(args) => update(&args, target, out),
@@ -166,13 +179,7 @@ fn add(args: &AddArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exi
 }
 
 fn import(args: &ImportArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
-    let bytes = input::read_bounded(&args.file, BODY_BYTES_MAX as u64)?;
-    let text = String::from_utf8(bytes).map_err(|_| {
-        usage(format!(
-            "{} is not in UTF-8; convert it, for example with iconv",
-            args.file.display()
-        ))
-    })?;
+    let text = read_text(&args.file)?;
     let api = target.connect()?;
     let found = api.call(ExtractContacts {
         body: VcardBody { text },
@@ -195,7 +202,13 @@ fn import(args: &ImportArgs, target: &Target, out: &mut Printer) -> anyhow::Resu
             ("not added", None)
         } else {
             let written = api.call(CreateContact { key: None, body })?;
-            let result = if written.created { "added" } else { "exists" };
+            let result = if written.created {
+                "added"
+            } else if written.changed {
+                "updated"
+            } else {
+                "exists"
+            };
             (result, Some(written.id))
         };
         results.push(json!({"result": result, "name": name, "phones": phones, "id": id}));
@@ -262,35 +275,80 @@ fn list(args: &ListArgs, target: &Target, out: &mut Printer) -> anyhow::Result<E
         page.items.iter().map(row).collect(),
     )?;
 
-    // A search omits contacts whose shifts may close a gap.
-    if args.text.is_none() {
-        print_gaps(&page.items, out)?;
+    for call in api.call(ReadOnCall {})?.items {
+        if let Some(gap) = call.gap
+            && page
+                .items
+                .iter()
+                .any(|contact| contact.owner == call.member)
+        {
+            out.line(&format!("{}: {}", call.member, describe_gap(gap)))?;
+        }
     }
 
     print::note(&format!("{} contacts", page.items.len()));
     Ok(Exit::Success)
 }
 
-/// Prints the first period that no shift covers, for each member among the owners of `contacts`.
-fn print_gaps(contacts: &[Stored<ContactView>], out: &mut Printer) -> anyhow::Result<()> {
-    let members: BTreeSet<MemberCode> = contacts.iter().map(|contact| contact.owner).collect();
-    for member in members {
-        let roster = contacts
-            .iter()
-            .map(|contact| &contact.view)
-            .filter(|contact| contact.owner == member);
-        let Some(gap) = ContactView::first_gap(roster, input::now()) else {
-            continue;
-        };
+fn describe_gap(gap: Period) -> String {
+    let from = short_minutes(gap.from);
+    match gap.to {
+        Some(to) => format!("no shift covers {from} to {} UTC", short_minutes(to)),
+        None => format!("no shift covers the time from {from} UTC"),
+    }
+}
 
-        out.line(&format!(
-            "{member}: no shift covers {} to {} UTC",
-            short_minutes(gap.start),
-            short_minutes(gap.end)
-        ))?;
+fn import_rota(args: &RotaArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
+    let body = RotaBody {
+        text: read_text(&args.file)?,
+        dry_run: args.dry_run,
+    };
+    let api = target.connect()?;
+    let rota = api.call(ImportRota {
+        id: api.contact_id(args.id)?,
+        body,
+    })?;
+    if out.is_json() {
+        out.json(&rota)?;
+        return Ok(Exit::Success);
     }
 
-    Ok(())
+    let rows = rota.shifts.iter().map(|shift| {
+        vec![
+            short_minutes(shift.from),
+            short_minutes(shift.to),
+            print::flat(&shift.duty),
+            shift.person.clone(),
+        ]
+    });
+    out.table(
+        &["from (UTC)", "to (UTC)", "duty", "person"],
+        rows.collect(),
+    )?;
+    for gap in rota.gaps {
+        out.line(&describe_gap(gap))?;
+    }
+    for warning in &rota.warnings {
+        print::warning(&print::sanitize(warning));
+    }
+
+    let outcome = if args.dry_run {
+        "found; dry run, nothing was stored"
+    } else {
+        "stored"
+    };
+    print::note(&format!("{} shifts {outcome}", rota.shifts.len()));
+    Ok(Exit::Success)
+}
+
+fn read_text(path: &Path) -> anyhow::Result<String> {
+    let bytes = input::read_bounded(path, BODY_BYTES_MAX as u64)?;
+    String::from_utf8(bytes).map_err(|_| {
+        usage(format!(
+            "{} is not in UTF-8; convert it, for example with iconv",
+            path.display()
+        ))
+    })
 }
 
 /// Returns whether a contact's public key has expired according to the local clock.

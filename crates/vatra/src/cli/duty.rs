@@ -3,13 +3,15 @@
 use std::fmt::Write as _;
 
 use clap::{Args, Subcommand};
-use vatra_api_types::limits::DUTY_ALERTS_MAX;
-use vatra_api_types::routes::{ClearAttention, ReadAttention, ReadDuty};
+use vatra_api_types::routes::{
+    AddNote, ClearAttention, ClearSiteAttention, ReadAttention, ReadDuty,
+};
 use vatra_api_types::{
-    Attention, AttentionItem, ClearBody, DutyAlert, DutyReport, OnCall, WaitingDrafts,
+    Attention, AttentionItem, AttentionKind, CallOutcome, ClearBody, DeskNote, DutyAlert,
+    DutyReport, NoteBody, OnCall, WaitingDrafts,
 };
 use vatra_formats::export::tlp_label;
-use vatra_model::{Class, RecordPrefix, WallMs};
+use vatra_model::{MemberCode, RecordPrefix, WallMs};
 
 use super::alert::short_minutes;
 use super::exit::Exit;
@@ -18,19 +20,14 @@ use super::print::{self, Printer, truncate};
 use super::status::format_time;
 use super::target::Target;
 use super::tlp::{self, labelled};
+use crate::cli::api::Api;
 
-/// Maximum number of rows per table. Further alerts are only counted.
-const LINES_MAX: usize = 12;
-/// Maximum number of alerts per section of the handover, so that it stays short enough to read.
-const HANDOVER_LINES_MAX: usize = 25;
+/// Maximum number of rows per list in the terminal. The handover has all of them.
+const LINES_MAX: usize = 25;
 /// Maximum length of the detail of an attention item, in characters.
 const DETAIL_CHARS: usize = 400;
 /// Width of the title column in characters.
 const TITLE_CHARS: usize = 46;
-/// Width of the title column in the table that also lists undelivered members.
-const TITLE_CHARS_NARROW: usize = 32;
-/// Width of the assignee column in characters.
-const CLAIMANT_CHARS: usize = 14;
 
 #[derive(Debug, Args)]
 #[command(args_conflicts_with_subcommands = false)]
@@ -46,79 +43,43 @@ pub(crate) struct DutyArgs {
 pub(crate) enum DutyCommand {
     /// Print the summary as Markdown for a shift handover.
     Handover,
+    /// Store a note, or the outcome of a call, for this member's own desks.
+    Note(NoteArgs),
     /// Clear the attention items of an alert, for everyone at this member.
     Clear {
-        /// Alert ID, its first 8 or more digits, or the alert's reference code.
-        id: RecordPrefix,
+        /// Alert ID, its first 8 or more digits, or the alert's reference code. Omit it for the items about this site
+        /// and about removed alerts.
+        id: Option<RecordPrefix>,
         /// Clear only the item with this key, as listed by `vatra duty --json`.
         #[arg(long = "key", value_name = "KEY")]
         keys: Vec<String>,
     },
 }
 
-/// One list of alerts in the summary.
-struct Section<'a> {
-    heading: &'static str,
-    /// The alerts, without imported ones.
-    alerts: Vec<&'a DutyAlert>,
-    /// The number of alerts, and of the imported ones that are only counted.
-    count: Option<String>,
-    /// Whether the table has a column for the members that lack each alert.
-    shows_missing: bool,
-}
-
-fn section<'a>(heading: &'static str, all: &'a [DutyAlert]) -> Section<'a> {
-    let (imported, alerts): (Vec<_>, Vec<_>) =
-        all.iter().partition(|alert| alert.class == Class::Bulk);
-
-    // A list at the API's limit may be truncated.
-    let more = if all.len() < DUTY_ALERTS_MAX {
-        ""
-    } else {
-        " or more"
-    };
-    let count = match (alerts.len(), imported.len()) {
-        (0, 0) => None,
-        (alerts, 0) => Some(format!("{alerts}{more}")),
-        (alerts, imported) => Some(format!("{alerts}, and {imported}{more} from feeds")),
-    };
-
-    Section {
-        heading,
-        alerts,
-        count,
-        shows_missing: false,
-    }
-}
-
-fn sections(duty: &DutyReport) -> [Section<'_>; 4] {
-    let not_reached = section(
-        "Not delivered to all members (notify by telephone)",
-        &duty.not_reached,
-    );
-    [
-        section("Awaiting our response", &duty.unanswered),
-        section("Changed since acknowledgement", &duty.changed_since_answer),
-        Section {
-            shows_missing: true,
-            ..not_reached
-        },
-        section("New", &duty.new),
-    ]
+#[derive(Debug, Args)]
+pub(crate) struct NoteArgs {
+    /// Text of the note.
+    text: String,
+    /// ID or reference code of the alert that it is about.
+    #[arg(long, value_name = "ID")]
+    alert: Option<RecordPrefix>,
+    /// The note records a call that this member answered.
+    #[arg(long, value_name = "MEMBER")]
+    reached: Option<MemberCode>,
+    /// The note records a call that this member did not answer.
+    #[arg(long, value_name = "MEMBER", conflicts_with = "reached")]
+    not_reached: Option<MemberCode>,
 }
 
 pub(crate) fn run(args: &DutyArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
-    if let Some(DutyCommand::Clear { id, keys }) = &args.command {
-        return clear(*id, keys, target, out);
-    }
-
-    let duty = target.connect()?.call(ReadDuty { since: args.since })?;
-    if out.is_json() {
-        out.json(&duty)?;
-    } else if args.command.is_some() {
-        out.raw(handover(&duty).as_bytes())?;
-    } else {
-        show(&duty, out)?;
+    let api = target.connect()?;
+    let report = || api.call(ReadDuty { since: args.since });
+    match &args.command {
+        Some(DutyCommand::Clear { id, keys }) => clear(*id, keys, &api, out)?,
+        Some(DutyCommand::Note(note)) => add_note(note, &api, out)?,
+        _ if out.is_json() => out.json(&report()?)?,
+        Some(DutyCommand::Handover) => out.raw(handover(&report()?).as_bytes())?,
+        None => show(&report()?, out)?,
     }
 
     Ok(Exit::Success)
@@ -126,43 +87,102 @@ pub(crate) fn run(args: &DutyArgs, target: &Target, out: &mut Printer) -> anyhow
 
 /// Clears the items and prints them, because one may have appeared since the operator read the list.
 fn clear(
-    id: RecordPrefix,
+    id: Option<RecordPrefix>,
     keys: &[String],
-    target: &Target,
+    api: &Api,
     out: &mut Printer,
-) -> anyhow::Result<Exit> {
-    let api = target.connect()?;
-    let id = api.alert_id(id)?;
+) -> anyhow::Result<()> {
+    let id = id.map(|id| api.alert_id(id)).transpose()?;
     let mut attention = api.call(ReadAttention {})?;
     attention.inbox.clear();
-    attention
-        .items
-        .retain(|item| item.alert == id && (keys.is_empty() || keys.contains(&item.key)));
+    attention.items.retain(|item| {
+        item.alert.filter(|_| item.has_content()) == id
+            && (keys.is_empty() || keys.contains(&item.key))
+    });
     anyhow::ensure!(
         !attention.items.is_empty(),
-        "alert {id} has no such open item; run `vatra duty` to list them"
+        "there is no such open item; run `vatra duty` to list them"
     );
 
-    let keys = attention
-        .items
-        .iter()
-        .map(|item| item.key.clone())
-        .collect();
-    api.call(ClearAttention {
-        id,
-        body: ClearBody { keys },
-    })?;
+    let body = ClearBody {
+        keys: attention
+            .items
+            .iter()
+            .map(|item| item.key.clone())
+            .collect(),
+    };
+    match id {
+        Some(id) => api.call(ClearAttention { id, body })?,
+        None => api.call(ClearSiteAttention { body })?,
+    };
 
     if out.is_json() {
-        out.json(&attention)?;
-    } else {
-        out.line(&print::bold("Cleared"))?;
-        for item in attention.items.iter() {
-            show_item(item, out)?;
-        }
+        return Ok(out.json(&attention)?);
     }
 
-    Ok(Exit::Success)
+    out.line(&print::bold("Cleared"))?;
+    for item in &attention.items {
+        show_item(item, out)?;
+    }
+
+    Ok(())
+}
+
+fn add_note(args: &NoteArgs, api: &Api, out: &mut Printer) -> anyhow::Result<()> {
+    let body = NoteBody {
+        text: args.text.clone(),
+        alert: args.alert.map(|id| api.alert_id(id)).transpose()?,
+        call: args.reached.or(args.not_reached).map(|member| CallOutcome {
+            member,
+            reached: args.reached.is_some(),
+        }),
+    };
+    let written = api.call(AddNote { body })?;
+    Ok(out.json_or_line(&written, &format!("stored note {}", written.id))?)
+}
+
+/// Describes where we stand with an incident.
+fn remarks(alert: &DutyAlert, duty: &DutyReport) -> Vec<String> {
+    let mut remarks = Vec::new();
+    if alert.received_at >= duty.since {
+        remarks.push("new".to_owned());
+    }
+    if alert.unacknowledged {
+        remarks.push("unacknowledged".to_owned());
+    }
+    remarks.extend(alert.assessment.map(|assessment| assessment.to_string()));
+    if !alert.missing.is_empty() {
+        remarks.push(format!("not delivered to {}", print::flat(&alert.missing)));
+    }
+    remarks.extend(
+        alert
+            .claim
+            .as_ref()
+            .map(|claim| format!("assigned to {}", claim.by)),
+    );
+
+    remarks
+}
+
+fn incidents_heading(duty: &DutyReport) -> String {
+    match duty.incidents.len() {
+        0 => "Open incidents: none".to_owned(),
+        count if duty.truncated => format!("Open incidents: {count} or more"),
+        count => format!("Open incidents: {count}"),
+    }
+}
+
+fn note_line(note: &DeskNote) -> String {
+    let call = match note.call {
+        Some(CallOutcome {
+            member,
+            reached: true,
+        }) => format!(", reached {member}"),
+        Some(CallOutcome { member, .. }) => format!(", did not reach {member}"),
+        None => String::new(),
+    };
+    let text = Vec::from_iter(note.text.split_whitespace()).join(" ");
+    format!("{} UTC, {}{call}: {text}", short_minutes(note.at), note.by)
 }
 
 fn inbox_line(waiting: &WaitingDrafts) -> String {
@@ -220,15 +240,42 @@ fn show_item(item: &AttentionItem, out: &mut Printer) -> std::io::Result<()> {
 
 fn show(duty: &DutyReport, out: &mut Printer) -> anyhow::Result<()> {
     out.line(&tlp::heading(duty.tlp))?;
-    out.line(&format!("since {}", format_time(duty.since)))?;
+    out.line(&format!(
+        "since {}; times are in UTC",
+        format_time(duty.since)
+    ))?;
     show_attention(&duty.attention, out)?;
 
-    let sections = sections(duty);
-    for section in &sections {
-        show_section(section, out)?;
+    out.line(&format!("\n{}", print::bold(&incidents_heading(duty))))?;
+    let row = |alert: &DutyAlert| {
+        vec![
+            state(alert).to_owned(),
+            alert.owner.to_string(),
+            short_minutes(alert.received_at),
+            alert.code.clone(),
+            truncate(&labelled(alert.tlp, &alert.title), TITLE_CHARS),
+            remarks(alert, duty).join("; "),
+        ]
+    };
+    if !duty.incidents.is_empty() {
+        out.table(
+            &["severity", "owner", "received", "code", "title", "state"],
+            duty.incidents.iter().take(LINES_MAX).map(row).collect(),
+        )?;
     }
-    if sections.iter().all(|section| section.count.is_none()) {
-        out.line("no new alerts, none awaiting a response, and all active alerts delivered")?;
+    if duty.incidents.len() > LINES_MAX {
+        out.line(&format!(
+            "and {} more; see `vatra duty handover`",
+            duty.incidents.len() - LINES_MAX
+        ))?;
+    }
+
+    if !duty.notes.is_empty() {
+        out.line(&format!("\n{}", print::bold("Notes")))?;
+    }
+    for note in &duty.notes {
+        let code = note.alert.map(|alert| alert.code()).unwrap_or_default();
+        out.line(&format!("{code:9}  {}", print::sanitize(&note_line(note))))?;
     }
 
     show_on_call(&duty.on_call, out)
@@ -237,10 +284,10 @@ fn show(duty: &DutyReport, out: &mut Printer) -> anyhow::Result<()> {
 fn show_attention(attention: &Attention, out: &mut Printer) -> anyhow::Result<()> {
     out.line(&format!("\n{}", print::bold(&attention_heading(attention))))?;
 
-    for item in attention.items.iter().take(HANDOVER_LINES_MAX) {
+    for item in attention.items.iter().take(LINES_MAX) {
         show_item(item, out)?;
     }
-    let more = attention.items.len().saturating_sub(HANDOVER_LINES_MAX);
+    let more = attention.items.len().saturating_sub(LINES_MAX);
     if more > 0 {
         out.line(&format!("and {more} more; use --json to list all"))?;
     }
@@ -252,68 +299,6 @@ fn show_attention(attention: &Attention, out: &mut Printer) -> anyhow::Result<()
     Ok(())
 }
 
-/// Prints the heading and the table of a section, or nothing if it has no count.
-fn show_section(section: &Section<'_>, out: &mut Printer) -> anyhow::Result<()> {
-    let Section {
-        heading,
-        alerts,
-        count,
-        shows_missing,
-    } = section;
-    let Some(count) = count else { return Ok(()) };
-
-    out.line("")?;
-    out.line(&print::bold(&format!("{heading}: {count}")))?;
-    if alerts.is_empty() {
-        return Ok(());
-    }
-
-    let mut headings = vec!["severity", "owner", "received", "code", "title"];
-    if *shows_missing {
-        headings.push("not delivered to");
-    }
-    headings.push("assigned to");
-    let rows = alerts
-        .iter()
-        .take(LINES_MAX)
-        .map(|alert| alert_row(alert, *shows_missing));
-    out.table(&headings, rows.collect())?;
-
-    if alerts.len() > LINES_MAX {
-        out.line(&format!(
-            "and {} more; use --json to list all",
-            alerts.len() - LINES_MAX
-        ))?;
-    }
-
-    Ok(())
-}
-
-fn alert_row(alert: &DutyAlert, shows_missing: bool) -> Vec<String> {
-    let title_chars = if shows_missing {
-        TITLE_CHARS_NARROW
-    } else {
-        TITLE_CHARS
-    };
-    let claimant = match &alert.claim {
-        Some(claim) => truncate(&claim.by, CLAIMANT_CHARS),
-        None => String::new(),
-    };
-
-    let mut row = vec![
-        state(alert).to_owned(),
-        alert.owner.to_string(),
-        short_minutes(alert.received_at),
-        alert.code.clone(),
-        truncate(&labelled(alert.tlp, &alert.title), title_chars),
-    ];
-    if shows_missing {
-        row.push(print::flat(&alert.missing));
-    }
-    row.push(claimant);
-    row
-}
-
 fn show_on_call(on_call: &[OnCall], out: &mut Printer) -> anyhow::Result<()> {
     out.line("")?;
     out.line(&print::bold("On call now"))?;
@@ -321,7 +306,7 @@ fn show_on_call(on_call: &[OnCall], out: &mut Printer) -> anyhow::Result<()> {
     let row = |call: &OnCall| {
         vec![
             call.member.to_string(),
-            phone_number(call).to_owned(),
+            phone_number(call),
             call.local_time.as_deref().unwrap_or("-").to_owned(),
             labelled_contact(call, &contact_name(call)),
             call.as_of.map_or_else(|| "-".to_owned(), format_time),
@@ -344,15 +329,19 @@ fn state(alert: &DutyAlert) -> &str {
     }
 }
 
-fn phone_number(call: &OnCall) -> &str {
-    call.phones
-        .first()
-        .map_or("no number", |phone| &phone.number)
+fn phone_number(call: &OnCall) -> String {
+    let Some(phone) = call.phones.first() else {
+        return "no number".to_owned();
+    };
+    match &phone.comment {
+        Some(comment) => format!("{} ({})", phone.number, escape_markdown(comment)),
+        None => phone.number.clone(),
+    }
 }
 
 fn contact_name(call: &OnCall) -> String {
     let name = call.name.as_deref().unwrap_or("-");
-    match &call.person {
+    match call.people.first().map(|person| &person.name) {
         Some(person) => format!("{person} ({name})"),
         None => name.to_owned(),
     }
@@ -372,69 +361,75 @@ fn handover(duty: &DutyReport) -> String {
     let since = format_time(duty.since);
     let mut page = format!("# {label} Shift handover, {at} UTC\n\nSince {since} UTC.\n");
 
-    write_attention(&mut page, &duty.attention);
-    for section in sections(duty) {
-        write_section(&mut page, &section);
+    for item in duty
+        .attention
+        .items
+        .iter()
+        .filter(|item| !item.has_content())
+    {
+        let _ = write!(page, "\n**{}** {}\n", item.code, item_line(item));
+    }
+    for waiting in &duty.attention.inbox {
+        let _ = write!(page, "\n{}\n", escape_markdown(&inbox_line(waiting)));
+    }
+
+    let _ = write!(page, "\n## {}\n\n", incidents_heading(duty));
+    for alert in &duty.incidents {
+        write_incident(&mut page, alert, duty);
     }
     write_on_call(&mut page, &duty.on_call);
 
-    let _ = write!(page, "\n## Notes\n\n\n\n{label}\n");
+    page.push_str("\n## Notes\n\n");
+    for note in duty.notes.iter().filter(|note| {
+        duty.incidents
+            .iter()
+            .all(|alert| Some(alert.id) != note.alert)
+    }) {
+        let code = note
+            .alert
+            .map(|alert| alert.code() + " ")
+            .unwrap_or_default();
+        let _ = writeln!(page, "- {code}{}", escape_markdown(&note_line(note)));
+    }
+
+    let _ = write!(page, "\n{label}\n");
     page
 }
 
-fn write_attention(page: &mut String, attention: &Attention) {
-    let _ = write!(page, "\n## {}\n\n", attention_heading(attention));
-
-    for item in attention.items.iter().take(HANDOVER_LINES_MAX) {
-        let _ = writeln!(
-            page,
-            "- {} {}: {}",
-            item.code,
-            item.headline(),
-            labelled(item.tlp, &escape_markdown(&item.title))
-        );
-
-        let detail = detail_line(item);
-        if !detail.is_empty() {
-            let _ = writeln!(page, "  > {}", escape_markdown(&detail));
-        }
-    }
-    write_omitted(page, attention.items.len());
-
-    for waiting in &attention.inbox {
-        let _ = writeln!(page, "- {}", escape_markdown(&inbox_line(waiting)));
+fn item_line(item: &AttentionItem) -> String {
+    match detail_line(item).as_str() {
+        "" => item.headline(),
+        detail => format!("{}: {}", item.headline(), escape_markdown(detail)),
     }
 }
 
-fn write_section(page: &mut String, section: &Section<'_>) {
-    let count = section.count.as_deref().unwrap_or("none");
-    let _ = write!(page, "\n## {}: {count}\n\n", section.heading);
+fn write_incident(page: &mut String, alert: &DutyAlert, duty: &DutyReport) {
+    let mut parts = vec![labelled(alert.tlp, &escape_markdown(&alert.title))];
+    parts.extend(
+        remarks(alert, duty)
+            .iter()
+            .map(|remark| escape_markdown(remark)),
+    );
+    let _ = writeln!(
+        page,
+        "- {} {} of {}: {}",
+        alert.code,
+        state(alert),
+        alert.owner,
+        parts.join("; ")
+    );
 
-    for alert in section.alerts.iter().take(HANDOVER_LINES_MAX) {
-        let title = labelled(alert.tlp, &escape_markdown(&alert.title));
-        let _ = write!(
-            page,
-            "- {} {} of {}: {title}",
-            alert.code,
-            state(alert),
-            alert.owner
-        );
-
-        if !alert.missing.is_empty() {
-            let _ = write!(page, "; not delivered to {}", print::flat(&alert.missing));
+    for item in &duty.attention.items {
+        if item.alert == Some(alert.id) && item.kind != AttentionKind::New {
+            let _ = writeln!(page, "  - {}", item_line(item));
         }
-        if let Some(claim) = &alert.claim {
-            let _ = write!(page, "; assigned to {}", escape_markdown(&claim.by));
-        }
-        page.push('\n');
     }
-    write_omitted(page, section.alerts.len());
-}
-
-/// Ends a list of `total` items with the number of those that it omits, if any.
-fn write_omitted(page: &mut String, total: usize) {
-    if total > HANDOVER_LINES_MAX {
-        let _ = writeln!(page, "- and {} more", total - HANDOVER_LINES_MAX);
+    for note in duty
+        .notes
+        .iter()
+        .filter(|note| note.alert == Some(alert.id))
+    {
+        let _ = writeln!(page, "  - {}", escape_markdown(&note_line(note)));
     }
 }
 
@@ -495,15 +490,15 @@ mod tests {
     fn handover_lists_undelivered_members_and_phone_numbers() {
         let at = "2026-12-20T06:00:00Z";
         let alert = json!({
-            "id": "ab".repeat(16), "tlp": "green", "received_at": at, "class": "priority", "status": "active",
+            "id": "ab".repeat(16), "tlp": "green", "received_at": at, "unacknowledged": false, "status": "active",
             "code": "108M-SBXH", "severity": "severe", "owner": "UA", "title": "Substation\u{7} tripped", "missing": ["PL"],
             "claim": {"by": "Olena", "node": "ua-1", "since": at, "until": at, "token": 1},
         });
         let duty = json!({
             "tlp": "green", "at": at, "since": "2026-12-19T22:00:00Z", "not_reached": [alert],
-            "new": [], "unanswered": [], "changed_since_answer": [], "attention": {"items": [], "truncated": false},
+            "incidents": [alert], "truncated": false, "notes": [], "attention": {"items": [], "truncated": false},
             "on_call": [{"member": "PL", "phones": [{"number": "+48 22 000 000"}], "name": "Duty desk",
-                "local_time": "07:00", "unreachable": true}],
+                "people": [], "local_time": "07:00", "unreachable": true}],
         });
 
         let page = handover(&serde_json::from_value(duty).unwrap());

@@ -104,7 +104,7 @@ pub(crate) struct AlertFields {
     /// Full IDs of related alerts.
     #[arg(long, value_name = "ID", value_delimiter = ',')]
     related: Vec<RecordId>,
-    /// Requested actions, such as acknowledge-by,patch.
+    /// Requested actions, such as isolate,patch.
     #[arg(long = "action", value_name = "ACTION", value_delimiter = ',',
           value_parser = enum_parser(Action::ALL, Action::as_str))]
     actions: Vec<Action>,

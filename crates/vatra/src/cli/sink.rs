@@ -1,11 +1,14 @@
 //! `vatra sink`: manages sinks, which are subscriptions that the site pushes to an external system.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use anyhow::Context;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Args, Subcommand};
-use vatra_api_types::{SinkConfig, SinkKind, SinkPreset};
+use vatra_api_types::routes::TestSink;
+use vatra_api_types::{PagingPolicy, SinkConfig, SinkKind, SinkPreset, SubscriptionName, TestPage};
 use vatra_model::schema::enums::Tlp;
 
 use super::api::Api;
@@ -14,6 +17,7 @@ use super::fields::enum_parser;
 use super::input::read_bounded;
 use super::print::Printer;
 use super::subscription::{self, ManageCommand, NewSubscription};
+use crate::cli::exit::usage;
 
 /// Maximum size in bytes of a secret or certificate file.
 const FILE_BYTES_MAX: u64 = 64 * 1024;
@@ -22,6 +26,11 @@ const FILE_BYTES_MAX: u64 = 64 * 1024;
 pub(crate) enum SinkCommand {
     /// Add a sink. The site stores its settings in encrypted form, and one of the site's nodes delivers the events.
     Add(Box<AddArgs>),
+    /// Send a test page to the people on shift.
+    Test {
+        /// Name of the sink.
+        name: String,
+    },
     #[command(flatten)]
     Manage(ManageCommand),
 }
@@ -91,6 +100,15 @@ pub(crate) struct AddArgs {
     /// Forward the audit log of every node of the site instead of records. Implies --tlp red.
     #[arg(long)]
     audit: bool,
+    /// Send attention items instead of records, and escalate urgent ones (default for ntfy and pagerduty: urgent).
+    #[arg(long, value_name = "ITEMS", value_parser = ["urgent", "all"], default_value_ifs([("preset", "ntfy", "urgent"), ("preset", "pagerduty", "urgent")]))]
+    attention: Option<String>,
+    /// Attention: time after which the backup is paged, and then both people again (default: 5m).
+    #[arg(long = "escalate-after", value_name = "DURATION", value_parser = humantime::parse_duration)]
+    escalate_seconds: Option<Duration>,
+    /// Attention: file with one `NAME = ADDRESS` per line. NAME is a person of the roster, `primary` or `backup`.
+    #[arg(long = "recipients-file", value_name = "FILE")]
+    recipients: Option<PathBuf>,
 }
 
 fn kind_parser() -> impl TypedValueParser<Value = SinkKind> {
@@ -105,13 +123,14 @@ fn kind_parser() -> impl TypedValueParser<Value = SinkKind> {
 }
 
 fn preset_parser() -> impl TypedValueParser<Value = SinkPreset> {
-    PossibleValuesParser::new(["slack", "mattermost", "splunk-hec"])
+    PossibleValuesParser::new(["slack", "mattermost", "splunk-hec", "ntfy", "pagerduty"])
         .try_map(|name| serde_json::from_value::<SinkPreset>(name.into()))
 }
 
 pub(crate) fn run(command: SinkCommand, api: &Api, out: &mut Printer) -> anyhow::Result<Exit> {
     let args = match command {
         SinkCommand::Add(args) => *args,
+        SinkCommand::Test { name } => return test(name, api, out),
         SinkCommand::Manage(command) => return subscription::manage(command, api, out),
     };
 
@@ -126,6 +145,23 @@ pub(crate) fn run(command: SinkCommand, api: &Api, out: &mut Printer) -> anyhow:
         .map(read)
         .transpose()?
         .unwrap_or_default();
+    let recipients = args.recipients.as_ref().map(read).transpose()?;
+    let attention = match args.attention {
+        Some(items) => Some(PagingPolicy {
+            all: items == "all",
+            escalate_seconds: args.escalate_seconds.map_or(300, |time| {
+                u32::try_from(time.as_secs()).unwrap_or(u32::MAX)
+            }),
+            recipients: parse_recipients(&recipients.unwrap_or_default())?,
+        }),
+        None if recipients.is_some() || args.escalate_seconds.is_some() => {
+            return Err(usage(
+                "--escalate-after and --recipients-file require --attention",
+            ));
+        }
+        None => None,
+    };
+
     let sink = SinkConfig {
         kind: args.kind,
         url: args.url,
@@ -153,6 +189,63 @@ pub(crate) fn run(command: SinkCommand, api: &Api, out: &mut Printer) -> anyhow:
         proxy: args.proxy,
         template: args.template_file.as_ref().map(read).transpose()?,
         preset: args.preset,
+        attention,
     };
     subscription::add(args.new, None, Some(sink), api, out)
+}
+
+fn parse_recipients(text: &str) -> anyhow::Result<BTreeMap<String, String>> {
+    let mut recipients = BTreeMap::new();
+    for (number, line) in (1..).zip(text.lines().map(str::trim)) {
+        if line.is_empty() || line.starts_with('#') {
+            continue;
+        }
+
+        let (name, address) = line.split_once('=').ok_or_else(|| {
+            usage(format!(
+                "--recipients-file: line {number} is not of the form NAME = ADDRESS"
+            ))
+        })?;
+        recipients.insert(name.trim().to_owned(), address.trim().to_owned());
+    }
+
+    Ok(recipients)
+}
+
+fn test(name: String, api: &Api, out: &mut Printer) -> anyhow::Result<Exit> {
+    let pages = api
+        .call(TestSink {
+            name: SubscriptionName(name),
+        })?
+        .items;
+    if out.is_json() {
+        out.json(&pages)?;
+    } else {
+        let row = |page: &TestPage| {
+            let address = if page.default_address {
+                "default"
+            } else {
+                "own"
+            };
+            [
+                page.duty.as_str(),
+                page.person.as_deref().unwrap_or("-"),
+                address,
+                page.error.as_deref().unwrap_or("accepted"),
+            ]
+            .map(str::to_owned)
+            .to_vec()
+        };
+        out.table(
+            &["duty", "person", "address", "result"],
+            pages.iter().map(row).collect(),
+        )?;
+    }
+
+    let has_failed = pages.iter().any(|page| page.error.is_some());
+    Ok(if has_failed {
+        Exit::Failure
+    } else {
+        Exit::Success
+    })
 }

@@ -81,8 +81,8 @@ fn assert_body(body: &[u8], expected: &Value) {
 
 /// Responds to an import. The title `old` is unchanged, `bad` is rejected, and any other is new.
 fn import_report(body: &[u8]) -> FakeResponse {
-    let request: Value = serde_json::from_slice(body).unwrap();
-    let items = request["items"].as_array().unwrap();
+    let request: Value = serde_json::from_slice(body).expect("request is valid JSON");
+    let items = request["items"].as_array().expect("request has items");
     let titled = |title: &'static str| {
         items
             .iter()

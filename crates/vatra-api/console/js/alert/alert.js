@@ -315,14 +315,18 @@ export function openAlert(main, { id = '', parameters }) {
       text.body &&
         h(
           'section',
-          { class: 'prose markdown', lang: text.lang },
-          markdown(text.body),
+          h('h2', t('field.body')),
+          h(
+            'div',
+            { class: 'prose markdown', lang: text.lang },
+            markdown(text.body),
+          ),
         ),
       responseTable(alert, reach, memberOrder),
     );
 
     attention.render();
-    areas.update(alert.areas);
+    areas.update(alert);
     attachments.update(alert, etag, canWrite());
     thread.render(alert);
     indicators.update(etag, canWrite());

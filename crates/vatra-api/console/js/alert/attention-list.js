@@ -1,16 +1,18 @@
 // The attention list with its actions, on the board and on the page of an alert.
 
+import { SEVERITIES } from '../lib/enums.js';
 import state, {
   ACKNOWLEDGEABLE_KINDS,
-  byUrgency,
   isObserver,
   ownMember,
   readOnlyReason,
 } from '../lib/state.js';
-import { h, patch } from '../lib/dom.js';
+import { required, h, patch } from '../lib/dom.js';
 import { acknowledgement, respondIfUnchanged } from './dialogs.js';
 import { messageOf, request } from '../lib/api.js';
 import {
+  hasContent,
+  pageOf,
   attentionItems,
   headline,
   identityOf,
@@ -32,11 +34,24 @@ const ALERTS_STEP = 20;
  * Clears items of one alert for the whole member. An item that has changed since it was read stays in the list.
  * @param {AttentionItem[]} items
  */
-export const clearItems = items =>
-  request('POST', '/alerts/{id}/attention/clear', {
-    id: items[0].alert,
-    body: { keys: items.map(item => item.key) },
-  });
+export function clearItems(items) {
+  const [{ alert: id }] = items;
+  const body = { keys: items.map(item => item.key) };
+
+  return id && hasContent(items[0])
+    ? request('POST', '/alerts/{id}/attention/clear', { id, body })
+    : request('POST', '/attention/clear', { body });
+}
+
+/** @param {AttentionItem} item */
+const groupOf = ({ alert, key }) => alert ?? key;
+
+/** @type {Record<string, string>} */
+const SITE_PAGES = {
+  isolated: '#/mesh',
+  uncovered: '#/roster',
+  page_failed: '#/integrations',
+};
 
 /**
  * Renders the items of one alert.
@@ -83,7 +98,7 @@ function itemList(items, container, onReply) {
 
   /** @param {AttentionItem} item */
   const acknowledge = item => {
-    const shown = new Set(itemsOf(item.alert).map(identityOf));
+    const shown = new Set(itemsOf(required(item.alert)).map(identityOf));
 
     const isAsShown = async () => {
       const { data } = await request('GET', '/attention');
@@ -93,7 +108,7 @@ function itemList(items, container, onReply) {
     };
 
     const writing = respondIfUnchanged(
-      item.alert,
+      required(item.alert),
       acknowledgement(),
       isAsShown,
     );
@@ -205,7 +220,7 @@ export function attentionPanel() {
 
   /** @param {AttentionItem[]} items */
   function group(items) {
-    const [{ alert: id, severity, owner, tlp, sealed }] = items;
+    const [{ alert: id, kind, code, severity, owner, tlp, sealed }] = items;
     const text = itemText(items[0]);
 
     /** @param {string} member */
@@ -218,13 +233,13 @@ export function attentionPanel() {
       { class: severity, 'data-alert': id },
       h(
         'h3',
-        severityIcon(severity),
+        id && severityIcon(severity),
         h(
           'a',
-          { href: `#/alert/${id}` },
+          { href: SITE_PAGES[kind] ?? pageOf(items[0]) },
           h('small', owner),
           ' ',
-          h('bdi', { lang: text.lang }, text.title),
+          h('bdi', { lang: text.lang }, text.title || code),
         ),
       ),
       (text.outdated || sealed) &&
@@ -239,9 +254,12 @@ export function attentionPanel() {
     // Among equally urgent alerts, new ones come last. The board lists them too, but not a question or a diff.
     const sorted = items.toSorted(
       (a, b) =>
-        byUrgency(a, b) || Number(a.kind === 'new') - Number(b.kind === 'new'),
+        Number(b.urgent) - Number(a.urgent) ||
+        Number(hasContent(a)) - Number(hasContent(b)) ||
+        SEVERITIES.indexOf(a.severity) - SEVERITIES.indexOf(b.severity) ||
+        Number(a.kind === 'new') - Number(b.kind === 'new'),
     );
-    const ids = [...new Set(sorted.map(item => item.alert))];
+    const ids = [...new Set(sorted.map(groupOf))];
 
     // New alerts go last while the user points at the list, so that they cannot move a button under the pointer.
     order = isPointerInside
@@ -281,7 +299,12 @@ export function attentionPanel() {
             state.attention ? t('attention.empty') : t('common.loading'),
           ),
       ),
-      h('div', order.slice(0, limit).map(itemsOf).map(group)),
+      h(
+        'div',
+        order
+          .slice(0, limit)
+          .map(id => group(items.filter(item => groupOf(item) === id))),
+      ),
       order.length > limit &&
         h(
           'button',

@@ -52,7 +52,7 @@ export async function respondIfUnchanged(id, fields, isAsShown) {
  * @param {Api<'ResponseDraft'>} fields
  */
 export function sendResponse(shown, fields) {
-  const { id, severity, status, instruction } = shown;
+  const { id, version } = shown;
   if (!fields.acknowledged) {
     return request('PUT', '/alerts/{id}/response', { id, body: fields });
   }
@@ -61,10 +61,7 @@ export function sendResponse(shown, fields) {
   return respondIfUnchanged(
     id,
     fields,
-    current =>
-      current.severity === severity &&
-      current.status === status &&
-      current.instruction === instruction,
+    current => current.version.join() === version.join(),
   );
 }
 

@@ -18,6 +18,7 @@ const FIELDS = {
   urgency: null,
   certainty: null,
   countries: [],
+  subdivisions: [],
   vulnerabilities: [],
   related: [],
   lang: '',
@@ -38,17 +39,32 @@ const storageKey = id => `draft.${id ?? 'new'}`;
 const isSame = (a, b) => JSON.stringify(a) === JSON.stringify(b);
 
 /**
+ * A subdivision is an area that is named by its code. The form leaves all other areas alone.
+ * @param {string} code
+ */
+const areaOf = code => ({ description: code, codes: [code] });
+
+/**
+ * @param {Api<'AlertView'>} alert
+ * @param {keyof FormValues} field
+ */
+function fieldOf(alert, field) {
+  if (field === 'exercise') return alert.exercise?.name;
+  if (field !== 'subdivisions') return alert[field];
+
+  return alert.areas
+    ?.filter(area => area.codes?.join() === area.description)
+    .map(area => area.description);
+}
+
+/**
  * Converts an alert to form values.
  * @param {Api<'AlertView'>} alert
  */
 const valuesOf = alert =>
   /** @type {FormValues} */ (
     Object.fromEntries(
-      FIELD_NAMES.map(field => [
-        field,
-        (field === 'exercise' ? alert.exercise?.name : alert[field]) ??
-          FIELDS[field],
-      ]),
+      FIELD_NAMES.map(field => [field, fieldOf(alert, field) ?? FIELDS[field]]),
     )
   );
 
@@ -110,14 +126,24 @@ export const discardDraft = id => removeItem(storageKey(id));
 /**
  * Returns the changed fields as a merge patch, in which `null` clears a field.
  * @param {Draft} draft
- * @returns {Pick<Api<'AlertPatch'>, Exclude<keyof FormValues, 'kind' | 'audience' | 'exercise'> | 'indicators'>}
+ * @returns {Pick<Api<'AlertPatch'>, Exclude<keyof FormValues, 'kind' | 'audience' | 'exercise' | 'subdivisions'> | 'indicators' | 'areas'>}
  */
 export const changesOf = ({ base, values, indicators }) => ({
   ...Object.fromEntries(
-    FIELD_NAMES.filter(field => !isSame(values[field], base[field])).map(
-      field => [field, values[field] === '' ? null : values[field]],
-    ),
+    FIELD_NAMES.filter(
+      field => field !== 'subdivisions' && !isSame(values[field], base[field]),
+    ).map(field => [field, values[field] === '' ? null : values[field]]),
   ),
+  ...(!isSame(values.subdivisions, base.subdivisions) && {
+    areas: {
+      add: values.subdivisions
+        .filter(code => !base.subdivisions.includes(code))
+        .map(areaOf),
+      remove: base.subdivisions.filter(
+        code => !values.subdivisions.includes(code),
+      ),
+    },
+  }),
   ...(indicators.length > 0 && { indicators: { add: indicators } }),
 });
 
@@ -168,7 +194,8 @@ export const newKey = () =>
  * @param {Draft} draft
  */
 export function publishRequest(draft) {
-  const filled = Object.entries(draft.values).filter(
+  const { subdivisions, ...values } = draft.values;
+  const filled = Object.entries(values).filter(
     ([, value]) => value !== null && value.length > 0,
   );
 
@@ -177,6 +204,7 @@ export function publishRequest(draft) {
     /** @type {Partial<FormValues>} */ (Object.fromEntries(filled))
   );
   if (draft.indicators.length) body.indicators = draft.indicators;
+  if (subdivisions.length) body.areas = subdivisions.map(areaOf);
   if (body.exercise) delete body.audience;
 
   if (!isSame(body, draft.sent)) {

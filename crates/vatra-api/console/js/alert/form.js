@@ -57,7 +57,6 @@ import { draftFiles, upload } from './uploads.js';
 const OPTIONAL_FIELDS = [
   'urgency',
   'certainty',
-  'countries',
   'vulnerabilities',
   'related',
   'lang',
@@ -214,6 +213,16 @@ function renderForm(main, draft, onDiscard, onConflict) {
   });
 
   const banner = h('div');
+  const minor = h('input', { type: 'checkbox', name: 'minor' });
+  const minorRow =
+    id &&
+    h(
+      'div',
+      { class: 'line', 'data-field': 'minor' },
+      h('span'),
+      h('div', h('label', { class: 'check' }, minor, t('form.minor'))),
+    );
+
   const audienceRow =
     !id &&
     checkboxes('audience', t('field.audience'), audienceOptions(), String);
@@ -281,8 +290,21 @@ function renderForm(main, draft, onDiscard, onConflict) {
       audienceRow,
       radios('kind', t('field.kind'), KINDS, VALUE_LABELS.kind, Boolean(id)),
       checkboxes('sectors', t('field.sectors'), SECTORS, VALUE_LABELS.sectors),
+      list(
+        'countries',
+        t('field.countries'),
+        t('form.countriesExample'),
+        code => code.toUpperCase(),
+      ),
+      list(
+        'subdivisions',
+        t('field.subdivisions'),
+        t('form.subdivisionsExample'),
+        code => code.toUpperCase(),
+      ),
       textArea('instruction', t('field.instruction'), 2),
       textArea('body', t('field.body'), 9),
+      minorRow,
       indicators,
       !id && draftFilesField(),
       checkboxes('actions', t('field.actions'), ACTIONS, VALUE_LABELS.actions),
@@ -297,12 +319,7 @@ function renderForm(main, draft, onDiscard, onConflict) {
           CERTAINTIES,
           VALUE_LABELS.certainty,
         ),
-        list(
-          'countries',
-          t('field.countries'),
-          t('form.countriesExample'),
-          code => code.toUpperCase(),
-        ),
+
         vulnerabilities,
         list('related', t('field.related'), t('form.relatedExample')),
         text('lang', t('field.lang'), {
@@ -446,7 +463,7 @@ function renderForm(main, draft, onDiscard, onConflict) {
   async function update(id) {
     return request('PATCH', '/alerts/{id}', {
       id,
-      body: changesOf(draft),
+      body: { ...changesOf(draft), minor: minor.checked || undefined },
       headers: { 'If-Match': draft.etag },
     });
   }

@@ -141,7 +141,7 @@ function draftContent(draft) {
   );
   const areas = areasSection();
   table.setItems(indicators);
-  areas.update(draft.areas);
+  areas.update({ areas: draft.areas, code: 'draft', tlp: draft.tlp });
 
   return [
     h(

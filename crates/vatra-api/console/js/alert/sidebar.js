@@ -181,6 +181,7 @@ const writtenValue = op =>
 /** @param {(string | undefined)[]} fields */
 const fieldLabels = fields =>
   [...new Set(fields)]
+    .filter(field => field !== 'revision')
     .map(field => (field ? label('field', field) : t('history.unknownField')))
     .join(', ');
 
@@ -233,9 +234,7 @@ function describeChange({ member, section, action, ops }) {
   }
   if (values.acknowledged) return rich('history.acknowledged', { member });
 
-  const entered = fields.filter(
-    field => field !== 'seen_at' && field !== 'answered',
-  );
+  const entered = fields.filter(field => field !== 'answered');
   if (!entered.length) return rich('history.viewed', { member });
   if (entered.every(field => field === 'cleared')) {
     return rich('history.cleared', { member });
@@ -409,7 +408,7 @@ export function detailsSection(alert) {
         t('field.handling'),
         joined(alert.handling, value => label('handling', value)),
       ),
-      detail(t('field.class'), label('class', alert.class)),
+
       detail(t('field.classification'), joined(alert.classification)),
       detail(
         t('field.received_at'),

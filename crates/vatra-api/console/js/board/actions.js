@@ -15,7 +15,6 @@ import { confirmAction } from '../lib/dialog.js';
 import { formatNumber, t } from '../lib/i18n.js';
 import { statusLabel } from '../lib/icons.js';
 import { textOf } from '../lib/language.js';
-import { now } from '../lib/time.js';
 import { toast } from '../lib/toast.js';
 
 /**
@@ -71,16 +70,6 @@ const ACTIONS = [
         ...(needsAcknowledgement(alert) && acknowledgement()),
         assessment: 'not-affected',
       }),
-  },
-  {
-    name: t('selection.markViewed'),
-    appliesTo: alert => {
-      const { seen_at: seenAt, acknowledged } =
-        alert.responses[ownMember()] ?? {};
-      return isOthers(alert) && !seenAt && !acknowledged;
-    },
-    prepare: alert => () =>
-      sendResponse(alert, { seen_at: new Date(now()).toISOString() }),
   },
   {
     name: t('selection.clearAttention'),

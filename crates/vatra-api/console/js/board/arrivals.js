@@ -29,7 +29,7 @@ export function renderArrivals(button, alerts) {
 }
 
 /**
- * Announces the most urgent new alert to screen readers. A flash alert interrupts the current speech.
+ * Announces the most urgent new alert to screen readers. An extreme alert interrupts the current speech.
  * @param {Changes} changes
  */
 export function announceArrivals(changes) {
@@ -51,5 +51,8 @@ export function announceArrivals(changes) {
   if (more.length)
     sentences.push(t('board.announceMore', { count: more.length }));
 
-  announce(sentences.join(' '), first.class === 'flash' && !first.exercise);
+  announce(
+    sentences.join(' '),
+    first.severity === 'extreme' && !first.exercise,
+  );
 }

@@ -43,13 +43,17 @@ const PERIOD_HOURS = {
   '30d': 30 * 24,
 };
 
+const PLACE = '[A-Z]{2}(-[A-Z0-9]{1,3})?';
+/** The pattern of a list of countries and subdivisions. */
+export const PLACES = `${PLACE}(,${PLACE})*`;
+
 /** Returns the valid values of each filter. */
 export const filterOptions = () => ({
   view: ['feeds', 'ended'],
   show: Object.keys(RESPONSE_FILTERS),
   severity: SEVERITIES.slice(0, -1),
   kind: KINDS,
-  class: CLASSES,
+  place: /** @type {string[]} */ ([]),
   tlp: TLP_LEVELS,
   status: STATUSES,
   since: Object.keys(PERIOD_HOURS),
@@ -64,7 +68,7 @@ const NONE = {
   show: '',
   severity: '',
   kind: '',
-  class: '',
+  place: '',
   tlp: '',
   status: '',
   since: '',
@@ -109,6 +113,9 @@ export function readFilters(parameters) {
     filters[name] =
       options[name].find(value => value === parameters.get(name)) ?? '';
   }
+
+  const place = parameters.get('place') ?? '';
+  if (new RegExp(`^${PLACES}$`).test(place)) filters.place = place;
 }
 
 /**
@@ -123,8 +130,6 @@ export function searchBoard(text) {
 
 /** @returns {string[]} */
 function listedClasses() {
-  if (filters.class) return [filters.class];
-
   // A search covers all views.
   return CLASSES.filter(
     name => isSearching() || (name === 'bulk') === (filters.view === 'feeds'),
@@ -160,6 +165,7 @@ export function boardQuery() {
     status: listedStatuses().join(),
     min_severity: SEVERITIES.find(value => value === filters.severity),
     kind: filters.kind || undefined,
+    place: filters.place || undefined,
     tlp: filters.tlp || undefined,
     since: filters.since || undefined,
     sector: filters.sector || undefined,
@@ -182,7 +188,7 @@ export const asOfNow = query => ({
 });
 
 /**
- * Applies the view and the filters, except for the period and the search text.
+ * Applies the view and the filters, except for the period, the place and the search text.
  * @param {Alert} alert
  */
 export function matches(alert) {

@@ -107,8 +107,7 @@ function connectionNote(member, isNarrow) {
 export function groupKey(alert) {
   if (alert.exercise && !isSearching()) return alert.exercise.name;
 
-  const rank =
-    statusOf(alert) === 'active' ? [alert.class, alert.severity] : 'ended';
+  const rank = statusOf(alert) === 'active' ? alert.severity : 'ended';
   return [alert.exercise?.name, rank].join();
 }
 
@@ -128,11 +127,7 @@ export function groupHeading(alert, colspan) {
   } else if (hasEnded) {
     title = h('span', t('search.ended'));
   } else {
-    title = [
-      severityIcon(severity),
-      h('span', label('severity', severity)),
-      h('i', label('class', alert.class)),
-    ];
+    title = [severityIcon(severity), h('span', label('severity', severity))];
   }
 
   return h(

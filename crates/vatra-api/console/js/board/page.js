@@ -62,7 +62,8 @@ export function boardPage(onLoad) {
    * @param {Changes} changes
    */
   function apply(changes) {
-    const showsArrivals = !filters.view && !position.starts.length;
+    const showsArrivals =
+      !filters.place && !filters.view && !position.starts.length;
     const arrived = [];
     let isRelevant = false;
 

@@ -53,7 +53,7 @@ function statusCell(alert, member) {
   const prompt = () =>
     readOnlyReason(alert)
       ? h('span', { class: 'unacknowledged' }, statusIcon(status))
-      : h('kbd', { class: 'ack', 'aria-hidden': 'true' }, 'a');
+      : h('button', { class: 'ack', tabindex: -1 }, t('alert.acknowledge'));
 
   const description = [
     statusLabel(status),
@@ -75,7 +75,7 @@ function statusCell(alert, member) {
  */
 const isAnswer = ({
   acknowledged,
-  seen_at: seenAt,
+
   assessment,
   assistance,
   impact,
@@ -84,7 +84,6 @@ const isAnswer = ({
 }) =>
   Boolean(
     acknowledged ||
-      seenAt ||
       assessment ||
       assistance ||
       impact ||
@@ -159,7 +158,7 @@ function tags(alert, text) {
     alert.cancel_disputed &&
       h('b', { class: 'tag warn' }, t('tag.statusConflict')),
     alert.responses[ownMember()]?.outdated &&
-      h('b', { class: 'tag warn' }, t('tag.severityRaised')),
+      h('b', { class: 'tag warn' }, t('tag.changed')),
     !['green', 'clear'].includes(alert.tlp) &&
       h('b', { class: 'tag' }, tlpText(alert.tlp)),
     alert.audience && sealedBadge(alert.audience),
@@ -350,7 +349,7 @@ export function describeCell(alert, code) {
         time: formatTime(response.acknowledged.at),
         name: response.acknowledged.by,
       }),
-    response?.outdated && t('tag.severityRaised'),
+    response?.outdated && t('tag.changed'),
     response?.impact?.text,
     response?.note,
     assistanceLabel({ assistance: response?.assistance }),

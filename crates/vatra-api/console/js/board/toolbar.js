@@ -3,7 +3,13 @@
 import { exercises, nameOf, readOnlyReason } from '../lib/state.js';
 import { h, kbd, patch } from '../lib/dom.js';
 import { VALUE_LABELS } from '../lib/fields.js';
-import { filterCount, filterOptions, filters, isSearching } from './filters.js';
+import {
+  PLACES,
+  filterCount,
+  filterOptions,
+  filters,
+  isSearching,
+} from './filters.js';
 import { formatNumber, label, t } from '../lib/i18n.js';
 
 const VIEWS = [
@@ -21,7 +27,6 @@ const MENUS = [
     value => t('filter.atLeast', { severity: label('severity', value) }),
   ],
   ['kind', t('field.kind'), VALUE_LABELS.kind],
-  ['class', t('filter.class'), VALUE_LABELS.class],
   ['tlp', t('field.tlp'), VALUE_LABELS.tlp],
   ['status', t('field.status'), VALUE_LABELS.status],
   ['since', t('filter.changed'), value => label('period', value)],
@@ -58,6 +63,21 @@ export function boardToolbar(arrivals, onChange, onReset) {
     ),
   );
 
+  const place = h('input', {
+    name: 'place',
+    size: 16,
+    pattern: PLACES,
+    placeholder: t('filter.place'),
+    'aria-label': t('filter.place'),
+    onchange: event => {
+      event.target.value = event.target.value.toUpperCase().replaceAll(' ', '');
+      if (!event.target.reportValidity()) return;
+
+      filters.place = event.target.value;
+      onChange();
+    },
+  });
+
   const reset = h(
     'button',
     { class: 'quiet', onclick: () => onReset(filters.view) },
@@ -71,6 +91,7 @@ export function boardToolbar(arrivals, onChange, onReset) {
       'aria-label': t('filter.label'),
     },
     menus,
+    place,
     reset,
   );
 
@@ -126,6 +147,7 @@ export function boardToolbar(arrivals, onChange, onReset) {
         t('filter.label'),
         filterCount() > 0 && h('i', formatNumber(filterCount())),
       );
+      if (document.activeElement !== place) place.value = filters.place;
       reset.hidden = filterCount() === 0;
       publish.hidden = readOnlyReason() !== null;
     },

@@ -1,14 +1,10 @@
 // Queries on the node's attention list, and the text of its items. The node alone decides what needs attention.
 
-import state, { ACKNOWLEDGEABLE_KINDS } from './state.js';
-import { h, srOnly } from './dom.js';
+import state from './state.js';
+import { separated, h, srOnly } from './dom.js';
 import { label, rich, t } from './i18n.js';
 import { textOf } from './language.js';
 import { phoneLink } from './phones.js';
-import { now } from './time.js';
-
-/** An extreme alert that stays unacknowledged for this long is escalated to the next person on the shift. */
-export const ESCALATION_MS = 10 * 60000;
 
 /** Returns the open items, most urgent first. The list is empty until it has loaded. */
 export const attentionItems = () => state.attention?.items ?? [];
@@ -58,23 +54,26 @@ export function addedItems(previous, next, previousAt) {
   );
 }
 
-/** Returns the items of active extreme alerts that have awaited an acknowledgement for `ESCALATION_MS` or longer. */
-export const escalatedItems = () =>
-  attentionItems().filter(
-    item =>
-      ACKNOWLEDGEABLE_KINDS.includes(item.kind) &&
-      item.class === 'flash' &&
-      item.severity === 'extreme' &&
-      item.status === 'active' &&
-      now() - Date.parse(item.at) >= ESCALATION_MS,
-  );
+/**
+ * Returns whether an item has an alert that can be opened.
+ * @param {AttentionItem} item
+ */
+export const hasContent = ({ alert, kind }) =>
+  Boolean(alert) && kind !== 'removed';
+
+/**
+ * Returns the page on which to act on an item.
+ * @param {AttentionItem} item
+ */
+export const pageOf = item =>
+  hasContent(item) ? `#/alert/${item.alert}` : '#/board';
 
 /**
  * Returns the title of an item's alert. It is translated only if the console has loaded that version of the alert.
  * @param {AttentionItem} item
  */
 export function itemText({ alert, title }) {
-  const loaded = state.alerts.get(alert);
+  const loaded = state.alerts.get(alert ?? '');
   return textOf(loaded?.title === title ? loaded : { title });
 }
 
@@ -87,19 +86,33 @@ export function headline(item) {
   const severity = label('severity', item.severity);
   const status = label('alertStatus', item.status);
   const isActive = item.status === 'active';
+  const fields = () =>
+    (item.fields ?? []).map(field => label('field', field)).join(', ');
 
   switch (item.kind) {
     case 'new':
       return isActive
         ? t('attention.new', { member, severity })
         : t('attention.newButEnded', { member, status });
-    case 'severity_raised':
-      return t('attention.severityRaised', {
-        previous: label('severity', item.previous_severity),
-        severity,
-      });
-    case 'instruction_changed':
-      return t('attention.instructionChanged');
+    case 'changed':
+      return item.previous_severity
+        ? t('attention.severityRaised', {
+            previous: label('severity', item.previous_severity),
+            severity,
+          })
+        : t('attention.changed', { fields: fields() });
+    case 'corrected':
+      return t('attention.corrected');
+    case 'conflict':
+      return t('attention.conflict', { fields: fields() });
+    case 'removed':
+      return t('attention.alertRemoved');
+    case 'isolated':
+      return t('attention.isolated');
+    case 'uncovered':
+      return t('attention.uncovered');
+    case 'page_failed':
+      return t('attention.pageFailed');
     case 'ended':
       return t('alert.inactive', { status });
     case 'reopened':
@@ -115,6 +128,10 @@ export function headline(item) {
     case 'overdue':
       return t('attention.overdue', { member });
     case 'undelivered':
+      if (item.fields?.length) {
+        return t('attention.requestUndelivered', { member });
+      }
+
       return isActive
         ? t('attention.undelivered', { member })
         : t('attention.endingUndelivered', { member, status });
@@ -140,7 +157,9 @@ function diffSpan({ change, text }) {
  */
 export function itemDetail({ kind, diff, text, phone }) {
   if (phone) {
-    return rich('attention.call', { number: phoneLink(phone, 'link') });
+    return rich('attention.call', {
+      number: separated(' ', phoneLink(phone, 'link'), text),
+    });
   }
   if (kind === 'overdue' || kind === 'undelivered') return t('member.noPhone');
   if (diff?.length) return h('bdi', diff.map(diffSpan));

@@ -83,7 +83,6 @@ export const CERTAINTIES = [
 
 /** @type {Api<'Action'>[]} */
 export const ACTIONS = [
-  'acknowledge-by',
   'report-sightings',
   'patch',
   'isolate',

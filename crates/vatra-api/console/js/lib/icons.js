@@ -93,7 +93,6 @@ const path = d => svg('path', { d });
 const STATUS_SHAPES = {
   missing: () => [svg('circle', { cx: 8, cy: 8, r: 5.5, class: 'dash' })],
   received: () => [ring()],
-  seen: () => [ring(), svg('circle', { cx: 8, cy: 8, r: 2.4, class: 'solid' })],
   acknowledged: () => [ring(), path('M5.4 8.2l1.9 1.9 3.4-3.9')],
   published: () => [svg('circle', { cx: 8, cy: 8, r: 4, class: 'solid' })],
   investigating: () => [

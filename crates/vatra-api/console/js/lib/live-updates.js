@@ -106,6 +106,7 @@ export function stop() {
   state.boardOrder = [];
   state.contacts = new Map();
   state.attention = null;
+  state.onCall = [];
   state.attentionError = null;
   state.exercises = null;
 }
@@ -260,15 +261,8 @@ async function loadAttention() {
 
   if (!hadError && JSON.stringify(previous) === JSON.stringify(outcome)) return;
 
-  // Only a changed instruction affects the row of an alert.
-  const rows = [...(previous?.items ?? []), ...outcome.items].filter(
-    item => item.kind === 'instruction_changed',
-  );
   emit(changes => {
-    changes.attention = new Set([
-      ...(changes.attention ?? []),
-      ...rows.map(item => item.alert),
-    ]);
+    changes.attention ??= new Set();
     changes.addedItems.push(...added);
     changes.hasNewDrafts ||= Boolean(hasNewDrafts);
     changes.isFirstAttention ||= !previous;
@@ -301,12 +295,36 @@ const refreshExercises = throttled(
   { pauseMs: RETRY_MS, factor: 4 },
 );
 
+async function loadOnCall() {
+  const session = running;
+  if (!session) return;
+
+  const { items } = (await request('GET', '/on-call')).data;
+  if (
+    session !== running ||
+    JSON.stringify(items) === JSON.stringify(state.onCall)
+  )
+    return;
+
+  state.onCall = items;
+  emit(changes => {
+    changes.isContacts = true;
+  });
+}
+
+/** Asks the node who is on call. After a failure, the previous answer stays. */
+export const refreshOnCall = throttled(() => loadOnCall().catch(() => {}), {
+  pauseMs: 200,
+  factor: 4,
+});
+
 /** @param {AbortSignal} signal */
 async function loadContacts(signal) {
   const contacts = await fetchAll('/contacts', { query: { status: 'active' } });
   if (signal.aborted) return;
 
   state.contacts = new Map(contacts.map(contact => [contact.id, contact]));
+  await loadOnCall();
   emit(changes => {
     changes.isContacts = true;
   });
@@ -372,7 +390,7 @@ function applyAlert(id, type, data, receivedAt) {
 
   if (type.startsWith('vatra.exercise.')) {
     if (!alert || alert.external_id === 'exercise') refreshExercises();
-  } else if (!(isCreated && alert?.class === 'bulk')) {
+  } else {
     refreshAttention();
   }
 
@@ -392,6 +410,8 @@ function applyContact(id, data) {
   } else {
     state.contacts.delete(id);
   }
+
+  refreshOnCall();
 
   // Items contain the number to call.
   refreshAttention();

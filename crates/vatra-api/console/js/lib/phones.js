@@ -1,4 +1,4 @@
-// Phone numbers and on-call coverage.
+// Phone numbers.
 
 import { h } from './dom.js';
 
@@ -24,25 +24,3 @@ export const phoneLink = (number, className) =>
     },
     number,
   );
-
-/**
- * Returns the first period between `start` and `end` that no shift covers, or null. Times are in milliseconds since
- * the Unix epoch. `to` is null if no shift follows the gap.
- * @param {{ from: string, to: string }[]} shifts
- * @param {number} start
- * @param {number} end
- */
-export function firstGap(shifts, start, end) {
-  const periods = shifts
-    .map(({ from, to }) => [Date.parse(from), Date.parse(to)])
-    .sort(([a], [b]) => a - b);
-  let coveredUntil = start;
-  for (const [from, to] of periods) {
-    if (from > coveredUntil) {
-      return coveredUntil < end ? { from: coveredUntil, to: from } : null;
-    }
-    coveredUntil = Math.max(coveredUntil, to);
-  }
-
-  return coveredUntil < end ? { from: coveredUntil, to: null } : null;
-}

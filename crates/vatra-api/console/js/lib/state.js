@@ -1,31 +1,17 @@
 // Client-side state, the queries that views run on it, and change notification. live-updates.js keeps it current.
 
 import { required } from './dom.js';
-import { CLASSES, ROLES, SEVERITIES, strictestTlp } from './enums.js';
+import { ROLES, SEVERITIES } from './enums.js';
 import { t } from './i18n.js';
 import { DAY_MS, formatTime, now } from './time.js';
 
-/** Contact roles and phone types, in the order in which to call them. */
-const ROLE_CALL_ORDER = [
-  'duty-officer',
-  'crisis',
-  'head',
-  'liaison',
-  'technical',
-];
-
-const PHONE_CALL_ORDER = ['emergency', 'voice', 'mobile', 'satellite'];
 /** Maximum number of alerts in `state.alerts`. */
 const CACHED_ALERTS_MAX = 500;
 /** A contact must be verified again after this time. `vatra doctor` uses the same interval. */
 const VERIFICATION_INTERVAL_MS = 182 * DAY_MS;
 
 /** The kinds of attention item that an acknowledgement removes. */
-export const ACKNOWLEDGEABLE_KINDS = [
-  'new',
-  'severity_raised',
-  'instruction_changed',
-];
+export const ACKNOWLEDGEABLE_KINDS = ['new', 'changed'];
 
 const state = {
   me: /** @type {Api<'Me'> | null} */ (null),
@@ -47,6 +33,8 @@ const state = {
   /** The running exercises, or null until they have loaded. */
   exercises: /** @type {Api<'ExerciseStatus'>[] | null} */ (null),
   contacts: /** @type {Map<string, Contact>} */ (new Map()),
+  /** Who is on call at each member, as the node has computed it. */
+  onCall: /** @type {Api<'OnCall'>[]} */ ([]),
   /** Assignments at this site, by alert ID. */
   claims: /** @type {Map<string, Api<'ClaimedAlert'>>} */ (new Map()),
 };
@@ -240,31 +228,18 @@ export function progressOf(
   }
 
   const response = responses[member];
-  if (response?.outdated) {
-    // A member that acknowledged a lower severity may not have received the change yet.
-    if (mark !== 'missing') mark = 'seen';
-  } else if (response?.acknowledged) {
-    mark = 'acknowledged';
-  } else if (response?.seen_at) {
-    mark = 'seen';
-  }
+  if (response?.acknowledged && !response.outdated) mark = 'acknowledged';
 
   return { mark, assessment: response?.assessment ?? null };
 }
 
 /**
- * Returns true if we have not acknowledged an alert, or if the node reports a change since we did.
+ * Returns true if we have not acknowledged the current content of an alert.
  * @param {Alert} alert
  */
-export function needsAcknowledgement({ id, responses }) {
+export function needsAcknowledgement({ responses }) {
   const response = responses[ownMember()];
-  if (!response?.acknowledged || response.outdated) return true;
-
-  return Boolean(
-    state.attention?.items.some(
-      item => item.alert === id && item.kind === 'instruction_changed',
-    ),
-  );
+  return !response?.acknowledged || Boolean(response.outdated);
 }
 
 /**
@@ -277,13 +252,13 @@ export const isUnacknowledged = alert =>
   needsAcknowledgement(alert);
 
 /**
- * Compares alerts in board order: real before exercise, then by class, then by severity.
+ * Compares alerts in board order: real before exercise, feeds last, then by severity.
  * @param {Pick<Alert, 'exercise' | 'class' | 'severity'>} a
  * @param {Pick<Alert, 'exercise' | 'class' | 'severity'>} b
  */
 export const byUrgency = (a, b) =>
   (a.exercise?.name ?? '').localeCompare(b.exercise?.name ?? '') ||
-  CLASSES.indexOf(a.class) - CLASSES.indexOf(b.class) ||
+  Number(a.class === 'bulk') - Number(b.class === 'bulk') ||
   SEVERITIES.indexOf(a.severity) - SEVERITIES.indexOf(b.severity);
 
 /** Returns the node's issues that concern sinks, subscriptions and sources. */
@@ -306,75 +281,27 @@ export const needsVerification = contact =>
   VERIFICATION_INTERVAL_MS;
 
 /**
- * Returns a member's current duty contact, the people on shift, all their phone numbers in calling order, and the
- * strictest TLP label of these.
+ * Returns whom to call at a member, with the contact and the owner of each number looked up.
  * @param {string} member
  */
 export function onDuty(member) {
-  const at = now();
+  const call = state.onCall.find(item => item.member === member);
+  const people = call?.people ?? [];
+  const phones = (call?.phones ?? []).map(phone => ({
+    ...phone,
+    person: people.find(person =>
+      person.phones.some(own => own.number === phone.number),
+    )?.name,
+  }));
 
-  // A missing bound parses as NaN, and every comparison with NaN is false.
-  /** @param {Contact} contact */
-  const isValid = ({ valid_from: from, valid_until: until }) =>
-    !(Date.parse(from ?? '') > at || Date.parse(until ?? '') <= at);
-
-  /** @param {Contact | undefined} item */
-  const currentShifts = item =>
-    (item?.shifts ?? []).filter(
-      shift => Date.parse(shift.from) <= at && at < Date.parse(shift.to),
-    );
-
-  /** @param {Contact} item */
-  const rank = item =>
-    (currentShifts(item).length ? 0 : 10) +
-    (ROLE_CALL_ORDER.indexOf(item.role ?? '') + 1 ||
-      ROLE_CALL_ORDER.length + 1);
-
-  const contact = [...state.contacts.values()]
-    .filter(
-      item => item.owner === member && item.phones?.length && isValid(item),
-    )
-    .sort((a, b) => rank(a) - rank(b))
-    .at(0);
-
-  /** @param {Api<'Phone'>} phone */
-  const phoneRank = phone =>
-    PHONE_CALL_ORDER.indexOf(phone.usage ?? 'voice') + 1 ||
-    PHONE_CALL_ORDER.length + 1;
-
-  /**
-   * @param {Contact | undefined} item
-   * @param {string} [person]
-   */
-  const phonesOf = (item, person) =>
-    [...(item?.phones ?? [])]
-      .sort((a, b) => phoneRank(a) - phoneRank(b))
-      .map(phone => ({ ...phone, person }));
-
-  const people = currentShifts(contact)
-    .sort((a, b) => Number(a.duty === 'backup') - Number(b.duty === 'backup'))
-    .map(({ person, to }) => {
-      const entry = state.contacts.get(person);
-      return {
-        name: entry?.name ?? person,
-        tlp: entry?.tlp,
-        to,
-        phones: phonesOf(entry, entry?.name),
-      };
-    });
-
-  const [first, ...others] = people.map(person => person.phones);
-
-  // Calling order: the person on shift, the desk, the backups, then all fax numbers.
-  const phones = [...(first ?? []), ...phonesOf(contact), ...others.flat()]
-    .filter(
-      (phone, index, all) =>
-        all.findIndex(other => other.number === phone.number) === index,
-    )
-    .sort((a, b) => Number(a.usage === 'fax') - Number(b.usage === 'fax'));
-
-  const tlp = strictestTlp([contact, ...people].map(item => item?.tlp));
-  return { contact, people, phones, tlp, number: phones.at(0)?.number ?? null };
+  return {
+    contact: state.contacts.get(call?.contact ?? ''),
+    people,
+    phones,
+    gap: call?.gap,
+    tlp: call?.tlp,
+    number: phones.at(0)?.number ?? null,
+  };
 }
 
 // Changes are batched. After a render, the next one is delayed by as long as that render took, so that a burst of a

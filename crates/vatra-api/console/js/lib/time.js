@@ -22,7 +22,7 @@ export function setClock(time) {
 export const pad = number => String(number).padStart(2, '0');
 
 /**
- * Formats a time as `14:02`. Adds the weekday if it is not today, the date if it is six or more days away, and the
+ * Formats a time as `14:02 UTC`. Adds the weekday if it is not today, the date if it is six or more days away, and the
  * year if it is not the current one.
  * @param {string | number | Date | null | undefined} timestamp
  */
@@ -31,7 +31,9 @@ export function formatTime(timestamp) {
 
   const at = new Date(timestamp);
   const today = new Date(now());
-  const time = `${pad(at.getUTCHours())}:${pad(at.getUTCMinutes())}`;
+  const time = t('time.utc', {
+    time: `${pad(at.getUTCHours())}:${pad(at.getUTCMinutes())}`,
+  });
 
   const isToday =
     at.toISOString().slice(0, 10) === today.toISOString().slice(0, 10);

@@ -106,8 +106,6 @@ export const MESSAGES = {
     other: '{count} problems with sinks or sources',
   },
   'statusBar.moreAlerts': '{count} more',
-  'statusBar.escalate': 'Overdue: call <b>{contact}</b>',
-  'statusBar.escalateToBackup': 'Overdue: call <b>the backup duty officer</b>',
   'statusBar.drill':
     '<b>DRILL</b> Disconnected from {members} until {time}: {reason}',
   'statusBar.drillAll':
@@ -152,13 +150,12 @@ export const MESSAGES = {
 
   // Alarms and desktop notifications
   'alarms.title': 'Alarm settings for this browser',
-  'alarms.sound': 'Play a sound for flash alerts',
-  'alarms.notifyOther': 'Also show a notification for routine alerts',
-  'alarms.quietHours': 'Only flash alerts from {start} to {end}',
+  'alarms.sound': 'Play a sound for urgent items',
+  'alarms.quietHours': 'Only urgent items from {start} to {end}, local time',
   'alarms.quietStart': 'Start of quiet hours',
   'alarms.quietEnd': 'End of quiet hours',
   'alarms.hint':
-    'Extreme and severe alerts are flash alerts. Keep this page open to receive alarms.',
+    'The node decides what is urgent. The alarm repeats until someone reacts. Keep this page open, or set up paging.',
   'alarms.blocked':
     'Notifications are blocked. Allow them for this site in your browser settings.',
   'alarms.notify': 'Show a notification for items that need attention',
@@ -207,7 +204,7 @@ export const MESSAGES = {
   'tag.formerMember': 'Former member',
   'tag.merged': 'Merged text',
   'tag.statusConflict': 'Status conflict',
-  'tag.severityRaised': 'Severity raised',
+  'tag.changed': 'Changed since acknowledgement',
   'tag.language': 'Language: {language}',
   'tag.sealed': 'Encrypted for',
   'tag.outdatedTranslation': 'Translation out of date',
@@ -216,7 +213,7 @@ export const MESSAGES = {
   'filter.label': 'Filters',
   'filter.unacknowledged': 'Unacknowledged',
   'filter.response': 'Response',
-  'filter.class': 'Class',
+  'filter.place': 'Place, as UA-63',
   'filter.changed': 'Changed',
   'filter.sector': 'Sector',
   'filter.atLeast': 'At least: {severity}',
@@ -296,7 +293,7 @@ export const MESSAGES = {
   'response.keep': 'Keep current response',
   'response.acknowledgedBy': 'Acknowledged at {time} by {name}',
   'response.previouslyAcknowledged': 'Acknowledged at {time} by {name}.',
-  'response.outdated': 'The severity was raised after your last response.',
+  'response.outdated': 'The alert has changed since your last response.',
   'response.hint':
     'Your response is signed and sent to all recipients. Press {key} to close.',
   'response.changed':
@@ -504,6 +501,9 @@ export const MESSAGES = {
   'form.exercise': 'EXERCISE {name}',
   'form.exerciseBanner': '<b>EXERCISE</b> {name} (not real)',
   'form.expiresUtc': 'Expires (UTC)',
+  'form.subdivisionsExample': 'UA-63, LT-VL',
+  'form.minor':
+    'Minor correction of the title or description: acknowledgements stay valid',
   'form.countriesExample': 'PL, LT',
   'form.vulnerabilitiesExample': 'CVE-2026-1234',
   'form.languageExample': 'en, uk, pl',
@@ -598,7 +598,6 @@ export const MESSAGES = {
   'mesh.relayed': 'Relayed',
   'mesh.relayedVia': 'Via {members}',
   'mesh.duringDrill': '{state} (drill)',
-  'mesh.neverSeen': 'Never seen',
   'mesh.unknown': 'Unknown',
   'mesh.version': 'Version',
   'mesh.queued': 'queued',
@@ -607,13 +606,6 @@ export const MESSAGES = {
   'mesh.noProblems': 'No problems found.',
   'mesh.remediesHidden':
     'You need the Operator role to see the recommended actions.',
-  'map.label':
-    'Map of members by round-trip time from this node. The table contains the same data.',
-  'map.direct': 'Direct',
-  'map.metered': 'Metered',
-  'map.relayed': 'Relayed',
-  'map.down': 'Down',
-  'map.rings': 'Rings: round-trip time',
   'drill.title': 'Drill: disconnect this node',
   'drill.members': 'Members to disconnect from',
   'drill.duration': 'Duration',
@@ -707,7 +699,15 @@ export const MESSAGES = {
   'attention.newButEnded':
     'New alert from {member}, no longer active: {status}',
   'attention.severityRaised': 'Severity raised from {previous} to {severity}',
-  'attention.instructionChanged': 'Instructions changed',
+  'attention.changed': 'Changed: {fields}',
+  'attention.corrected': 'Minor correction',
+  'attention.conflict': 'Conflicting edits: {fields}',
+  'attention.alertRemoved':
+    'An alert that we responded to was erased or retracted',
+  'attention.isolated': 'No other member is reachable',
+  'attention.uncovered': 'A shift is not covered',
+  'attention.pageFailed': 'Pages are not being delivered',
+  'attention.requestUndelivered': 'Our request has not reached {member}',
   'attention.reopened': 'Active despite its ending',
   'attention.question': 'Message from {member}',
   'attention.assistance': '{member} requests assistance',
@@ -733,7 +733,6 @@ export const MESSAGES = {
   'selection.row': 'Select alert {code}',
   'selection.none': 'Deselect',
   'selection.count': '{count} selected',
-  'selection.markViewed': 'Mark as viewed',
   'selection.clearAttention': 'Clear attention items',
   'selection.withdraw': 'Withdraw',
   'selection.resolveTitle':
@@ -802,21 +801,23 @@ export const MESSAGES = {
   'handover.heading': 'Shift handover',
   'handover.period': '{node}, {from} to {to} UTC',
   'handover.shift': 'Length of the shift',
-  'handover.awaiting': 'Awaiting our response',
-  'handover.changed': 'Changed since we acknowledged',
-  'handover.undelivered': 'Not delivered to all members',
   'handover.new': 'New in this shift',
   'handover.onCall': 'On call now',
-  'handover.more': 'and {count} more',
-  'handover.atLeastMore': 'and at least {count} more',
   'handover.feeds': {
     one: 'Feeds: {count} active alert was imported or updated in this shift.',
     other:
       'Feeds: {count} active alerts were imported or updated in this shift.',
   },
+  'handover.incidents': 'Open incidents',
+  'handover.reached': 'Reached {member} by phone',
+  'handover.notReached': 'No answer from {member}',
+  'handover.noAlert': 'General note',
+  'handover.call': 'Outcome of a call',
+  'handover.noCall': 'No call',
+  'handover.addNote': 'Add note',
   'handover.notes': 'Notes',
   'handover.notesHint':
-    'The notes are printed with this page. They are stored only in this tab.',
+    'All desks of our member can read the notes. No other member can.',
   'handover.failed': 'Could not update the handover. {reason}',
 
   // Contacts and shifts
@@ -866,6 +867,10 @@ export const MESSAGES = {
   'contacts.fileTooLarge':
     'The file is {size}, and the limit is {limit}. Split it.',
   'contacts.noCards': 'The file has no usable contacts.',
+  'rota.import': 'Import rota',
+  'rota.file': 'iCalendar file',
+  'rota.hint':
+    'The title of an event names the person, and may say “backup”. The events replace the imported shifts of {name}.',
   'contacts.known': 'Already in the roster',
   'contacts.importHint': 'A card that has a stricter label keeps it.',
   'contacts.importSubmit': {
@@ -878,7 +883,9 @@ export const MESSAGES = {
   },
 
   // Affected areas
-  'areas.outline': 'Outline of {name}',
+  'areas.plot': 'Plot of the areas by latitude and longitude',
+  'areas.scale': '{km} km',
+  'areas.download': 'Download GeoJSON',
   'areas.coordinates': 'Coordinates (latitude, longitude)',
   'areas.polygon': 'Polygon: {points}',
   'areas.circle': 'Circle: {radius} km around {centre}',
@@ -997,6 +1004,8 @@ export const MESSAGES = {
   'field.id': 'Record ID',
   'field.impact': 'Impact',
   'field.indicators': 'Indicators',
+  'field.subdivisions': 'Regions',
+  'field.correction': 'Minor correction',
   'field.event': 'Hazard',
   'field.instruction': 'Instructions',
   'field.kind': 'Type',
@@ -1038,6 +1047,7 @@ export const MESSAGES = {
   'kind.vulnerability': 'Vulnerability',
   'kind.campaign': 'Campaign',
   'kind.advisory': 'Advisory',
+  'kind.note': 'Desk note',
   'kind.request': 'Request',
 
   'sector.energy': 'Energy',
@@ -1075,7 +1085,6 @@ export const MESSAGES = {
   'certainty.unlikely': 'Unlikely',
   'certainty.unknown': 'Unknown',
 
-  'action.acknowledge-by': 'Acknowledge by deadline',
   'action.report-sightings': 'Report sightings',
   'action.patch': 'Patch',
   'action.isolate': 'Isolate',
@@ -1110,7 +1119,6 @@ export const MESSAGES = {
 
   'memberStatus.missing': 'Not delivered',
   'memberStatus.received': 'Delivered',
-  'memberStatus.seen': 'Viewed',
   'memberStatus.acknowledged': 'Acknowledged',
   'memberStatus.published': 'Publisher',
   'memberStatus.outside': 'Not a recipient',

@@ -110,9 +110,6 @@ export const MESSAGES = {
     other: '{count} проблеми з приймачами або джерелами',
   },
   'statusBar.moreAlerts': 'ще {count}',
-  'statusBar.escalate': 'Прострочено, зателефонуйте: <b>{contact}</b>',
-  'statusBar.escalateToBackup':
-    'Прострочено: зателефонуйте <b>резервному черговому</b>',
   'statusBar.drill':
     '<b>ТРЕНУВАННЯ</b> Від’єднано від {members} до {time}: {reason}',
   'statusBar.drillAll':
@@ -168,13 +165,13 @@ export const MESSAGES = {
 
   // Alarms and desktop notifications
   'alarms.title': 'Налаштування сигналів у цьому браузері',
-  'alarms.sound': 'Звуковий сигнал для екстрених оповіщень',
-  'alarms.notifyOther': 'Також сповіщати про звичайні оповіщення',
-  'alarms.quietHours': 'Лише екстрені з {start} до {end}',
+  'alarms.sound': 'Звуковий сигнал для термінових подій',
+  'alarms.quietHours':
+    'Лише термінові події з {start} до {end} за місцевим часом',
   'alarms.quietStart': 'Початок тихих годин',
   'alarms.quietEnd': 'Кінець тихих годин',
   'alarms.hint':
-    'Оповіщення критичного й високого рівнів є екстреними. Щоб отримувати сигнали, не закривайте цю сторінку.',
+    'Терміновість визначає вузол. Сигнал повторюється, доки хтось не відреагує. Тримайте цю сторінку відкритою або налаштуйте виклики черговому.',
   'alarms.blocked':
     'Сповіщення заблоковано. Дозвольте їх для цього сайту в налаштуваннях браузера.',
   'alarms.notify': 'Сповіщати про все, що потребує уваги',
@@ -227,7 +224,7 @@ export const MESSAGES = {
   'tag.formerMember': 'Колишній учасник',
   'tag.merged': 'Об’єднаний текст',
   'tag.statusConflict': 'Конфлікт стану',
-  'tag.severityRaised': 'Рівень підвищено',
+  'tag.changed': 'Змінено після підтвердження',
   'tag.language': 'Мова: {language}',
   'tag.sealed': 'Зашифровано для',
   'tag.outdatedTranslation': 'Переклад застарів',
@@ -246,7 +243,7 @@ export const MESSAGES = {
   'filter.label': 'Фільтри',
   'filter.unacknowledged': 'Не підтверджено',
   'filter.response': 'Відповідь',
-  'filter.class': 'Клас',
+  'filter.place': 'Місце, як UA-63',
   'filter.changed': 'Змінено',
   'filter.sector': 'Сектор',
   'filter.atLeast': 'Щонайменше: {severity}',
@@ -325,7 +322,7 @@ export const MESSAGES = {
   'response.keep': 'Залишити поточну відповідь',
   'response.acknowledgedBy': 'Підтверджено: {time}, {name}',
   'response.previouslyAcknowledged': 'Підтверджено: {time}, {name}.',
-  'response.outdated': 'Після вашої останньої відповіді рівень підвищено.',
+  'response.outdated': 'Після вашої останньої відповіді оповіщення змінилося.',
   'response.hint':
     'Вашу відповідь буде підписано й надіслано всім отримувачам. Щоб закрити, натисніть {key}.',
   'response.changed':
@@ -557,6 +554,9 @@ export const MESSAGES = {
   'form.exercise': 'НАВЧАННЯ {name}',
   'form.exerciseBanner': '<b>НАВЧАННЯ</b> {name} (не справжнє)',
   'form.expiresUtc': 'Діє до (UTC)',
+  'form.subdivisionsExample': 'UA-63, LT-VL',
+  'form.minor':
+    'Незначне виправлення заголовка чи опису: підтвердження залишаються чинними',
   'form.countriesExample': 'PL, LT',
   'form.vulnerabilitiesExample': 'CVE-2026-1234',
   'form.languageExample': 'uk, en, pl',
@@ -661,7 +661,6 @@ export const MESSAGES = {
   'mesh.relayed': 'Через посередника',
   'mesh.relayedVia': 'Через {members}',
   'mesh.duringDrill': '{state} (тренування)',
-  'mesh.neverSeen': 'Зв’язку не було',
   'mesh.unknown': 'Невідомо',
   'mesh.version': 'Версія',
   'mesh.queued': 'у черзі',
@@ -670,13 +669,6 @@ export const MESSAGES = {
   'mesh.noProblems': 'Проблем не виявлено.',
   'mesh.remediesHidden':
     'Щоб бачити рекомендовані дії, потрібна роль «Оператор».',
-  'map.label':
-    'Мапа учасників за затримкою від цього вузла. Таблиця містить ті самі дані.',
-  'map.direct': 'Пряме',
-  'map.metered': 'Лімітне',
-  'map.relayed': 'Через посередника',
-  'map.down': 'Розірване',
-  'map.rings': 'Кола: затримка',
   'drill.title': 'Тренування: від’єднати цей вузол',
   'drill.members': 'Учасники, від яких від’єднатися',
   'drill.duration': 'Тривалість',
@@ -787,7 +779,15 @@ export const MESSAGES = {
   'attention.newButEnded':
     'Нове оповіщення від {member}, вже не активне: {status}',
   'attention.severityRaised': 'Рівень підвищено: {previous} → {severity}',
-  'attention.instructionChanged': 'Вказівки змінено',
+  'attention.changed': 'Змінено: {fields}',
+  'attention.corrected': 'Незначне виправлення',
+  'attention.conflict': 'Суперечливі зміни: {fields}',
+  'attention.alertRemoved':
+    'Оповіщення, на яке ми відповіли, стерто або анульовано',
+  'attention.isolated': 'Немає зв’язку з жодним іншим учасником',
+  'attention.uncovered': 'На зміну нікого не призначено',
+  'attention.pageFailed': 'Виклики черговому не доставляються',
+  'attention.requestUndelivered': 'Наш запит не доставлено до {member}',
   'attention.reopened': 'Активне попри завершення',
   'attention.question': 'Повідомлення від {member}',
   'attention.assistance': '{member} просить допомоги',
@@ -814,7 +814,6 @@ export const MESSAGES = {
   'selection.row': 'Вибрати оповіщення {code}',
   'selection.none': 'Скасувати вибір',
   'selection.count': 'Вибрано: {count}',
-  'selection.markViewed': 'Позначити переглянутими',
   'selection.clearAttention': 'Позначити опрацьованими',
   'selection.withdraw': 'Відкликати',
   'selection.resolveTitle': 'Завершити ці оповіщення, бо ситуацію вичерпано?',
@@ -887,13 +886,8 @@ export const MESSAGES = {
   'handover.heading': 'Передача зміни',
   'handover.period': '{node}, з {from} до {to} UTC',
   'handover.shift': 'Тривалість зміни',
-  'handover.awaiting': 'Очікують на нашу відповідь',
-  'handover.changed': 'Змінено після нашого підтвердження',
-  'handover.undelivered': 'Доставлено не всім учасникам',
   'handover.new': 'Нові за цю зміну',
   'handover.onCall': 'Зараз чергують',
-  'handover.more': 'і ще {count}',
-  'handover.atLeastMore': 'і ще щонайменше {count}',
   'handover.feeds': {
     one: 'Стрічки: за зміну імпортовано або оновлено {count} активне оповіщення.',
     few: 'Стрічки: за зміну імпортовано або оновлено {count} активні оповіщення.',
@@ -901,9 +895,16 @@ export const MESSAGES = {
     other:
       'Стрічки: за зміну імпортовано або оновлено {count} активні оповіщення.',
   },
+  'handover.incidents': 'Відкриті інциденти',
+  'handover.reached': 'Додзвонилися до {member}',
+  'handover.notReached': '{member} не відповідає',
+  'handover.noAlert': 'Загальна нотатка',
+  'handover.call': 'Результат дзвінка',
+  'handover.noCall': 'Без дзвінка',
+  'handover.addNote': 'Додати нотатку',
   'handover.notes': 'Нотатки',
   'handover.notesHint':
-    'Нотатки друкуються разом зі сторінкою. Вони зберігаються лише в цій вкладці.',
+    'Нотатки бачать усі чергові нашого учасника. Інші учасники їх не бачать.',
   'handover.failed': 'Не вдалося оновити звіт. {reason}',
 
   // Contacts and shifts
@@ -960,6 +961,10 @@ export const MESSAGES = {
   'contacts.fileTooLarge':
     'Розмір файлу становить {size}, а дозволено {limit}. Розділіть його.',
   'contacts.noCards': 'У файлі немає придатних контактів.',
+  'rota.import': 'Імпорт графіка',
+  'rota.file': 'Файл iCalendar',
+  'rota.hint':
+    'Назва події містить ім’я особи і, за потреби, слово «резерв». Події замінять імпортовані зміни контакту {name}.',
   'contacts.known': 'Уже є в списку',
   'contacts.importHint': 'Картка із суворішою міткою зберігає її.',
   'contacts.importSubmit': {
@@ -976,7 +981,9 @@ export const MESSAGES = {
   },
 
   // Affected areas
-  'areas.outline': 'Контур: {name}',
+  'areas.plot': 'Схема територій за широтою та довготою',
+  'areas.scale': '{km} км',
+  'areas.download': 'Завантажити GeoJSON',
   'areas.coordinates': 'Координати (широта, довгота)',
   'areas.polygon': 'Багатокутник: {points}',
   'areas.circle': 'Коло: {radius} км навколо {centre}',
@@ -1100,6 +1107,8 @@ export const MESSAGES = {
   'field.id': 'ID запису',
   'field.impact': 'Вплив',
   'field.indicators': 'Індикатори',
+  'field.subdivisions': 'Регіони',
+  'field.correction': 'Незначне виправлення',
   'field.event': 'Небезпека',
   'field.instruction': 'Вказівки',
   'field.kind': 'Тип',
@@ -1141,6 +1150,7 @@ export const MESSAGES = {
   'kind.vulnerability': 'Вразливість',
   'kind.campaign': 'Кампанія',
   'kind.advisory': 'Рекомендація',
+  'kind.note': 'Нотатка чергового',
   'kind.request': 'Запит',
 
   'sector.energy': 'Енергетика',
@@ -1178,7 +1188,6 @@ export const MESSAGES = {
   'certainty.unlikely': 'Малоймовірно',
   'certainty.unknown': 'Невідомо',
 
-  'action.acknowledge-by': 'Підтвердити до вказаного часу',
   'action.report-sightings': 'Повідомляти про виявлення',
   'action.patch': 'Встановити оновлення',
   'action.isolate': 'Ізолювати',
@@ -1213,7 +1222,6 @@ export const MESSAGES = {
 
   'memberStatus.missing': 'Не доставлено',
   'memberStatus.received': 'Доставлено',
-  'memberStatus.seen': 'Переглянуто',
   'memberStatus.acknowledged': 'Підтверджено',
   'memberStatus.published': 'Видавець',
   'memberStatus.outside': 'Не отримувач',

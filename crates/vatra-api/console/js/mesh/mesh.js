@@ -1,12 +1,11 @@
 // The mesh view, from this node's perspective: round-trip times, replication backlogs, problems and drills.
 
 import state, { hasRole, isUnreachable, otherMembers } from '../lib/state.js';
-import { closestTo, h, inlineCode, patch, setChildren } from '../lib/dom.js';
+import { h, inlineCode, patch, setChildren } from '../lib/dom.js';
 import { request } from '../lib/api.js';
 import { drillControls } from './drill.js';
 import { formatList, formatNumber, label, rich, t } from '../lib/i18n.js';
 import { peersOf } from './peers.js';
-import { radar, radarLegend } from './radar.js';
 import { formatAgo, formatSeconds, formatTime } from '../lib/time.js';
 
 const COLUMNS = [
@@ -203,20 +202,17 @@ function issues(findings) {
  * @returns {View}
  */
 export function openMesh(main) {
-  const map = h('div');
   const report = h('div');
   const drill = drillControls();
   let isClosed = false;
 
-  const left = h(
+  const page = h(
     'div',
+    { class: 'mesh' },
     h('h1', { class: 'sr' }, t('mesh.title')),
-    map,
-    radarLegend(),
+    report,
     drill.element,
   );
-
-  const page = h('div', { class: 'mesh' }, left, report);
   setChildren(main, page);
 
   async function load() {
@@ -231,39 +227,13 @@ export function openMesh(main) {
     const [mesh, doctor] = await requests.catch(() => []);
     if (isClosed || !mesh) return;
 
-    const topology = peersOf(mesh.data);
-    patch(map, radar(topology));
-
     patch(
       report,
       summary(),
-      table(topology.peers),
+      table(peersOf(mesh.data)),
       issues(doctor ? doctor.data.findings : state.status.issues),
     );
   }
-
-  /**
-   * Highlights a peer and its links on the map and in the table.
-   * @param {string | undefined} id
-   */
-  function highlight(id) {
-    map.firstElementChild?.classList.toggle('lit', id !== undefined);
-    for (const item of page.querySelectorAll('[data-peer], [data-ends]')) {
-      const ids = (
-        item.getAttribute('data-peer') ??
-        item.getAttribute('data-ends') ??
-        ''
-      ).split(' ');
-      item.classList.toggle(
-        'on',
-        ids.some(other => other === id),
-      );
-    }
-  }
-
-  page.addEventListener('pointerover', event =>
-    highlight(closestTo(event, '[data-peer]')?.dataset.peer),
-  );
 
   load();
   return {

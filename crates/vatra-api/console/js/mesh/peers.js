@@ -8,9 +8,6 @@ import state, {
   ownMember,
 } from '../lib/state.js';
 
-/** The round-trip time used to position a peer whose real value is unknown. */
-const DEFAULT_RTT_MS = 100;
-
 /** @param {(number | null)[]} values */
 function minimum(values) {
   const known = values.filter(value => value !== null);
@@ -18,7 +15,7 @@ function minimum(values) {
 }
 
 /**
- * Converts a response from `/mesh` to `peers` and `remoteLinks` (the links between peers).
+ * Converts a response from `/mesh` to a list of peers.
  * A member's round-trip time and backlog are the minimum over its nodes.
  * @param {Api<'MeshStatus'>} mesh
  */
@@ -70,7 +67,6 @@ export function peersOf(mesh) {
       rtt,
       transports: [...new Set(up.flatMap(link => link.transport ?? []))].sort(),
       relays: [],
-      distance: rtt ?? DEFAULT_RTT_MS,
       cost: ownLink?.cost ?? null,
       missingEntries: minimum(
         mesh.nodes
@@ -89,13 +85,13 @@ export function peersOf(mesh) {
    * @param {Peer} b
    */
   const pair = (a, b) => [a.id, b.id].sort().join(' ');
-  /** @type {Map<string, Api<'MeshLink'> & { ends: [Peer, Peer] }>} */
-  const remoteLinks = new Map();
+  /** @type {Set<string>} */
+  const remoteLinks = new Set();
   for (const link of mesh.links) {
     const a = peerOf.get(link.from);
     const b = peerOf.get(link.to);
     if (a && b && a !== b) {
-      remoteLinks.set(pair(a, b), { ...link, ends: [a, b] });
+      remoteLinks.add(pair(a, b));
     }
   }
 
@@ -103,24 +99,19 @@ export function peersOf(mesh) {
    * @param {Peer} a
    * @param {Peer} b
    */
-  const linkOf = (a, b) => remoteLinks.get(pair(a, b));
+  const areLinked = (a, b) => remoteLinks.has(pair(a, b));
 
   // Breadth-first search for the relays of each peer that has no direct link to this node.
   let reached = peers.filter(peer => peer.isUp);
   let rest = peers.filter(peer => !peer.isUp && !peer.isUnreachable);
   while (reached.length) {
     for (const peer of rest) {
-      peer.relays = reached.filter(relay => linkOf(peer, relay));
-      if (peer.relays.length) {
-        peer.distance =
-          peer.relays[0].distance +
-          (linkOf(peer, peer.relays[0])?.rtt_ms ?? DEFAULT_RTT_MS);
-      }
+      peer.relays = reached.filter(relay => areLinked(peer, relay));
     }
 
     reached = rest.filter(peer => peer.relays.length);
     rest = rest.filter(peer => !peer.relays.length);
   }
 
-  return { peers, remoteLinks: [...remoteLinks.values()] };
+  return peers;
 }

@@ -570,7 +570,11 @@ export function openImportDialog() {
       cards = drafts.map(draft => ({
         draft,
         key: newKey(),
-        isSelected: !isKnown(draft.name),
+        isSelected:
+          !isKnown(draft.name) ||
+          ownContacts().some(
+            contact => contact.external_id === draft.external_id,
+          ),
       }));
       setChildren(
         warnings,

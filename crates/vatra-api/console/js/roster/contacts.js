@@ -1,5 +1,6 @@
 // The lists of contacts below the roster: our own with their actions, and those of other members that match a search.
 
+import { openRotaDialog } from './rota-dialog.js';
 import state, {
   needsVerification,
   ownContacts,
@@ -134,6 +135,7 @@ function actions(contact) {
   return [
     button(t('contacts.verify'), verify),
     button(t('alert.edit'), edit),
+    button(t('rota.import'), () => openRotaDialog(contact)),
     button(t('common.remove'), remove),
   ];
 }
@@ -193,13 +195,14 @@ function row(contact) {
     ),
     h(
       'p',
-      phones.map(({ number, usage }) =>
+      phones.map(({ number, usage, comment }) =>
         h(
           'span',
           { class: 'channel' },
           h('small', label('phoneUsage', usage ?? 'voice')),
           ' ',
           usage === 'fax' ? number : phoneLink(number, 'link'),
+          comment && h('small', ' ', comment),
         ),
       ),
     ),

@@ -1,58 +1,71 @@
-// The shift handover. It omits rows as needed to fit on two printed A4 sheets, and says how many.
+// The shift handover: one row for each open incident, the desk's notes, and whom to call.
 
-import state, { nameOf } from '../lib/state.js';
+import state, { hasRole, otherMembers, nameOf } from '../lib/state.js';
 import { h, patch, separated, setChildren } from '../lib/dom.js';
 import { messageOf, request } from '../lib/api.js';
-import { draftCount, headline, itemDetail } from '../lib/attention.js';
+import {
+  hasContent,
+  draftCount,
+  headline,
+  itemDetail,
+} from '../lib/attention.js';
 import { formatNumber, label, t } from '../lib/i18n.js';
-import { restriction, severityIcon } from '../lib/icons.js';
+import { statusLabel, restriction, severityIcon } from '../lib/icons.js';
 import { phoneLink } from '../lib/phones.js';
 import { loadItem, saveItem } from '../lib/session-storage.js';
 import { throttled } from '../lib/throttle.js';
 import { HOUR_MS, formatDateTime, formatTime, now } from '../lib/time.js';
 
-// These limits and the print rules in style.css determine the length of the printout.
-/** Number of printed lines that the lists of alerts share. */
-const LINES_MAX = 54;
-/** An attention item with a diff, a text or a number takes up to this many lines. */
-const ITEM_LINES = 3;
-/** The summary of the inbox takes one line and a margin. */
-const INBOX_LINES = 2;
-const MEMBERS_MAX = 20;
-const NOTES_CHARS_MAX = 600;
-const NOTES_LINES_MAX = 6;
-/** The node's limit for each list of the report. */
-const REPORT_ALERTS_MAX = 500;
 const SHIFT_HOURS = [8, 12, 24, 72];
 const DEFAULT_HOURS = 12;
 
-/**
- * Returns how many rows of each list fit in `budget` lines. The lists take turns, so that none displaces the others.
- * @param {number[][]} lists The number of lines of each row.
- * @param {number} budget
- */
-export function allocateRows(lists, budget) {
-  const counts = lists.map(() => 0);
-  let left = budget;
-  for (let turn = 0; turn < budget; turn += 1) {
-    for (const [index, rows] of lists.entries()) {
-      if (counts[index] !== turn || !(rows[turn] <= left)) continue;
-      left -= rows[turn];
-      counts[index] += 1;
-    }
-  }
-
-  return counts;
-}
-
-/**
- * @param {Pick<AttentionItem, 'code' | 'owner' | 'severity' | 'status' | 'tlp' | 'title'>} alert
- * @param {string} id
- * @param {Child} note
- * @param {Child} [detail]
- */
-const row = ({ code, owner, severity, tlp, title }, id, note, detail) =>
+/** @param {AttentionItem} item */
+const itemLine = item =>
   h(
+    'p',
+    { class: 'detail', 'data-label': item.tlp },
+    separated(' · ', h('b', headline(item)), itemDetail(item)),
+  );
+
+/** @param {Api<'CallOutcome'>} call */
+const callLabel = ({ member, reached }) =>
+  reached
+    ? t('handover.reached', { member })
+    : t('handover.notReached', { member });
+
+/** @param {Api<'DeskNote'>} note */
+const noteLine = ({ at, by, call, text, tlp }) =>
+  h(
+    'p',
+    { class: 'detail', 'data-label': tlp },
+    separated(
+      ' · ',
+      h('small', formatTime(at), ' ', by),
+      call && h('b', callLabel(call)),
+      h('bdi', text),
+    ),
+  );
+
+/**
+ * @param {Api<'DutyAlert'>} alert
+ * @param {Api<'DutyReport'>} report
+ */
+function incidentRow(alert, { attention, notes, since }) {
+  const { id, code, owner, severity, status, tlp, title, claim, missing } =
+    alert;
+  const remarks = separated(
+    ' · ',
+    formatTime(alert.received_at),
+    alert.received_at >= since && t('handover.new'),
+    status !== 'active' && label('alertStatus', status),
+    alert.unacknowledged && h('b', t('filter.unacknowledged')),
+    alert.assessment && statusLabel(alert.assessment),
+    claim && t('tag.assigned', { name: claim.by }),
+    missing.length > 0 &&
+      t('attention.undelivered', { member: missing.join(' ') }),
+  );
+
+  return h(
     'li',
     { 'data-label': tlp },
     h(
@@ -68,102 +81,132 @@ const row = ({ code, owner, severity, tlp, title }, id, note, detail) =>
         restriction({ tlp }),
         h('bdi', title),
       ),
-      h('span', note),
+      h('span', remarks),
     ),
-    detail && h('p', { class: 'detail' }, detail),
-  );
-
-/**
- * @param {string} title
- * @param {number} total
- * @param {Child[]} rows
- * @param {boolean} [isTruncated] Whether the node has more than `total`.
- */
-function section(title, total, rows, isTruncated = false) {
-  const count = total - rows.length;
-  return h(
-    'section',
-    h('h2', title, h('i', formatNumber(total), isTruncated && '+')),
-    h('ul', rows),
-    count > 0 &&
-      h(
-        'p',
-        { class: 'hint' },
-        isTruncated
-          ? t('handover.atLeastMore', { count })
-          : t('handover.more', { count }),
-      ),
+    attention.items
+      .filter(item => item.alert === id && item.kind !== 'new')
+      .map(itemLine),
+    notes.filter(note => note.alert === id).map(noteLine),
   );
 }
 
+/**
+ * Creates the form for a note or the outcome of a call.
+ * @param {() => void} onSaved
+ */
+function noteForm(onSaved) {
+  const calls = otherMembers().flatMap(member =>
+    [true, false].map(reached => ({ member, reached })),
+  );
+  const text = h(
+    'textarea',
+    {
+      rows: 3,
+      required: true,
+      'aria-labelledby': 'notes-title',
+      oninput: event => saveItem('handover', event.target.value),
+    },
+    /** @type {string | null} */ (loadItem('handover')),
+  );
+  const alert = h(
+    'select',
+    { name: 'alert', 'aria-label': t('board.alert') },
+    h('option', { value: '' }, t('handover.noAlert')),
+  );
+  const call = h(
+    'select',
+    { name: 'call', 'aria-label': t('handover.call') },
+    h('option', t('handover.noCall')),
+    calls.map(outcome => h('option', callLabel(outcome))),
+  );
+  const problem = h('p', { class: 'problem', role: 'alert' });
+
+  /** @param {Event} event */
+  async function onsubmit(event) {
+    event.preventDefault();
+    patch(problem);
+
+    try {
+      await request('POST', '/duty/notes', {
+        body: {
+          text: text.value,
+          alert: alert.value || undefined,
+          call: calls[call.selectedIndex - 1],
+        },
+      });
+      text.value = '';
+      call.selectedIndex = 0;
+      saveItem('handover', '');
+      onSaved();
+    } catch (error) {
+      patch(problem, messageOf(error));
+    }
+  }
+
+  /**
+   * Adds the incidents that the menu lacks. None is removed, so that a selection cannot change unnoticed.
+   * @param {Api<'DutyAlert'>[]} incidents
+   */
+  function offer(incidents) {
+    const known = new Set([...alert.options].map(option => option.value));
+    for (const { id, code, owner } of incidents) {
+      if (!known.has(id)) {
+        alert.append(h('option', { value: id }, `${code} ${owner}`));
+      }
+    }
+  }
+
+  const element = h(
+    'form',
+    { onsubmit, hidden: !hasRole('contributor') },
+    text,
+    h(
+      'p',
+      { class: 'buttons' },
+      alert,
+      call,
+      h('button', t('handover.addNote')),
+    ),
+    problem,
+    h('p', { class: 'hint' }, t('handover.notesHint')),
+  );
+  return { element, offer };
+}
+
+/**
+ * @param {string} title
+ * @param {Child[]} rows
+ * @param {boolean} [isTruncated] Whether the node has more.
+ */
+const section = (title, rows, isTruncated = false) =>
+  h(
+    'section',
+    h('h2', title, h('i', formatNumber(rows.length), isTruncated && '+')),
+    h('ul', rows),
+  );
+
 /** @param {Api<'DutyReport'>} report */
 function alertSections(report) {
-  // New alerts are also in the lists below, so they must not displace a question or a cancellation.
-  const items = report.attention.items.toSorted(
-    (a, b) => Number(a.kind === 'new') - Number(b.kind === 'new'),
-  );
-
-  /** @param {Api<'DutyAlert'>} alert */
-  const received = ({ received_at: at, claim }) =>
-    separated(
-      ' · ',
-      formatTime(at),
-      claim && t('tag.assigned', { name: claim.by }),
-    );
-
-  /** @param {Api<'DutyAlert'>} alert */
-  const missing = alert =>
-    separated(
-      ' · ',
-      alert.status !== 'active' && label('alertStatus', alert.status),
-      alert.missing.join(' '),
-    );
-
-  /** @param {Api<'DutyAlert'>[]} alerts */
-  const withoutFeeds = alerts => alerts.filter(alert => alert.class !== 'bulk');
-  const { inbox = [] } = report.attention;
-
-  const lists = [
-    {
-      title: t('handover.awaiting'),
-      alerts: report.unanswered,
-      note: received,
-    },
-    {
-      title: t('handover.changed'),
-      alerts: report.changed_since_answer,
-      note: received,
-    },
-    {
-      title: t('handover.undelivered'),
-      alerts: withoutFeeds(report.not_reached),
-      note: missing,
-    },
-    {
-      title: t('handover.new'),
-      alerts: withoutFeeds(report.new),
-      note: received,
-    },
-  ];
-
-  const [itemCount, ...counts] = allocateRows(
-    [
-      items.map(item => (itemDetail(item) ? ITEM_LINES : 1)),
-      ...lists.map(({ alerts }) => alerts.map(() => 1)),
-    ],
-    LINES_MAX - (inbox.length ? INBOX_LINES : 0),
-  );
+  const { items, inbox = [] } = report.attention;
 
   return [
-    section(
-      t('attention.title'),
-      items.length,
+    h(
+      'div',
+      { class: 'notice' },
       items
-        .slice(0, itemCount)
+        .filter(item => !hasContent(item))
         .map(item =>
-          row(item, item.alert, h('b', headline(item)), itemDetail(item)),
+          h(
+            'p',
+            { 'data-label': item.tlp },
+            separated(
+              ' · ',
+              h('b', headline(item)),
+              item.title || item.code,
+              formatTime(item.at),
+            ),
+          ),
         ),
-      report.attention.truncated,
     ),
     inbox.length > 0 &&
       h(
@@ -181,15 +224,10 @@ function alertSections(report) {
           ),
         ),
       ),
-    lists.map(({ title, alerts, note }, index) =>
-      section(
-        title,
-        alerts.length,
-        alerts
-          .slice(0, counts[index])
-          .map(alert => row(alert, alert.id, note(alert))),
-        alerts.length >= REPORT_ALERTS_MAX,
-      ),
+    section(
+      t('handover.incidents'),
+      report.incidents.map(alert => incidentRow(alert, report)),
+      report.truncated,
     ),
   ];
 }
@@ -197,7 +235,14 @@ function alertSections(report) {
 /** @param {Api<'OnCall'>[]} contacts */
 function onCallSection(contacts) {
   /** @param {Api<'OnCall'>} contact */
-  const entry = ({ member, tlp, name, person, phones, unreachable }) =>
+  const entry = ({
+    member,
+    tlp,
+    name,
+    people: [person],
+    phones,
+    unreachable,
+  }) =>
     h(
       'li',
       { 'data-label': tlp },
@@ -207,19 +252,23 @@ function onCallSection(contacts) {
         phones.length
           ? phoneLink(phones[0].number, 'link')
           : t('member.noPhone'),
+        phones[0]?.comment,
         unreachable && h('b', t('member.unreachable')),
-        (person ?? name) && [restriction({ tlp }), h('bdi', person ?? name)],
+        (person ?? name) && [
+          restriction({ tlp }),
+          h('bdi', person?.name ?? name),
+        ],
       ),
     );
 
-  const listed = contacts
-    .toSorted((a, b) => Number(b.unreachable) - Number(a.unreachable))
-    .slice(0, MEMBERS_MAX);
+  const listed = contacts.toSorted(
+    (a, b) => Number(b.unreachable) - Number(a.unreachable),
+  );
 
   return h(
     'div',
     { class: 'on-call' },
-    section(t('handover.onCall'), contacts.length, listed.map(entry)),
+    section(t('handover.onCall'), listed.map(entry)),
   );
 }
 
@@ -237,18 +286,8 @@ export function openHandover(main, { parameters }) {
   const period = h('p', { class: 'period' });
   const problem = h('p', { class: 'problem', role: 'alert' });
   const content = h('div', h('p', { class: 'hint' }, t('common.loading')));
-  const printedNotes = h('p', { class: 'printed-notes' });
-
-  const notes = h(
-    'textarea',
-    {
-      rows: 5,
-      maxlength: NOTES_CHARS_MAX,
-      'aria-labelledby': 'notes-title',
-      oninput: saveNotes,
-    },
-    /** @type {string | null} */ (loadItem('handover')),
-  );
+  const notes = h('div');
+  const form = noteForm(load);
 
   const shift = h(
     'select',
@@ -289,23 +328,11 @@ export function openHandover(main, { parameters }) {
       { class: 'notes' },
       h('h2', { id: 'notes-title' }, t('handover.notes')),
       notes,
-      h('p', { class: 'hint' }, t('handover.notesHint')),
-      printedNotes,
+      form.element,
     ),
   );
 
   setChildren(main, page);
-
-  function saveNotes() {
-    saveItem('handover', notes.value);
-
-    // Further lines are joined, so that the notes cannot add a page.
-    const lines = notes.value.split('\n').filter(line => line.trim());
-    printedNotes.textContent = [
-      ...lines.splice(0, NOTES_LINES_MAX - 1),
-      lines.join(' / '),
-    ].join('\n');
-  }
 
   async function load() {
     if (isClosed) return;
@@ -317,6 +344,13 @@ export function openHandover(main, { parameters }) {
         request('GET', '/board', { query: { since, class: 'bulk', limit: 1 } }),
       ]);
       hasFailed = false;
+      form.offer(report.incidents);
+      patch(
+        notes,
+        report.notes
+          .filter(note => report.incidents.every(({ id }) => id !== note.alert))
+          .map(noteLine),
+      );
 
       const from = formatDateTime(report.since);
       const to = formatDateTime(report.at);
@@ -346,9 +380,8 @@ export function openHandover(main, { parameters }) {
     }
   }
 
-  // The report is expensive on a large store.
   const refresh = throttled(load, { pauseMs: 2000, factor: 20 });
-  saveNotes();
+
   refresh();
 
   return {

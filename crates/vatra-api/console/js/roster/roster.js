@@ -17,18 +17,10 @@ import { contactLists, matchesContact, verificationLabel } from './contacts.js';
 import { label, rich, t } from '../lib/i18n.js';
 import { outdatedTag, restriction } from '../lib/icons.js';
 import { languageName } from '../lib/language.js';
-import { dialString, firstGap, phoneLink } from '../lib/phones.js';
-import {
-  DAY_MS,
-  formatDateTime,
-  formatTime,
-  localTime,
-  now,
-} from '../lib/time.js';
+import { dialString, phoneLink } from '../lib/phones.js';
+import { formatDateTime, formatTime, localTime, now } from '../lib/time.js';
 import { toast } from '../lib/toast.js';
 
-/** A gap in on-call coverage is shown if it starts within this time. */
-const GAP_NOTICE_MS = 3 * DAY_MS;
 /** Maximum number of undelivered alerts listed per member. */
 const LISTED_ALERTS_MAX = 4;
 /** If more members than this are unreachable, only those with undelivered alerts get a callout. */
@@ -77,18 +69,13 @@ function localTimeCell({ tz }) {
 /**
  * Warns of the next period in which none of a member's contacts has a shift. A member without shifts gets no warning.
  * The warning is not printed, because it may derive from contacts with a stricter label than the row.
- * @param {Contact} contact
+ * @param {Duty} duty
  */
-function gapNotice({ owner }) {
-  const shifts = [...state.contacts.values()]
-    .filter(item => item.owner === owner)
-    .flatMap(item => item.shifts ?? []);
-  const start = now();
-  const gap =
-    shifts.length > 0 && firstGap(shifts, start, start + GAP_NOTICE_MS);
+function gapNotice({ gap }) {
   if (!gap) return null;
 
-  const from = gap.from === start ? t('time.now') : formatTime(gap.from);
+  const from =
+    Date.parse(gap.from) <= now() ? t('time.now') : formatTime(gap.from);
   const to = formatTime(gap.to);
 
   return h(
@@ -105,7 +92,7 @@ function gapNotice({ owner }) {
 function shiftCell(contact, { people: [first, second] }) {
   if (!first) return [h('b', contact.name), h('small', t('roster.noShift'))];
 
-  const time = formatTime(first.to);
+  const time = formatTime(first.until);
   return [
     h('b', first.name),
     h(
@@ -154,11 +141,11 @@ function channelsCell(contact, { phones }) {
   );
 
   return [
-    phones.slice(1).map(({ person, usage, number }) => {
+    phones.slice(1).map(({ person, usage, number, comment }) => {
       const kind = label('phoneUsage', usage ?? 'voice');
       return channel(
         person ? t('roster.phoneOf', { person, kind }) : kind,
-        usage === 'fax' ? number : phoneLink(number),
+        separated(' ', usage === 'fax' ? number : phoneLink(number), comment),
       );
     }),
     chats.map(chat =>
@@ -218,12 +205,7 @@ function row(member) {
     contact
       ? [
           h('td', { class: 'local-time' }, localTimeCell(contact)),
-          h(
-            'td',
-            restriction(duty),
-            shiftCell(contact, duty),
-            gapNotice(contact),
-          ),
+          h('td', restriction(duty), shiftCell(contact, duty), gapNotice(duty)),
           h('td', { class: 'phone' }, phoneCell(member, duty)),
           h('td', { class: 'channels' }, channelsCell(contact, duty)),
           h('td', (contact.languages ?? []).map(languageName).join(', ')),

@@ -9,8 +9,10 @@ use std::collections::BinaryHeap;
 
 use vatra_model::schema::area::point;
 
-/// Number of remaining vertices from which steps are checked for self-intersection, which takes linear time each.
-const CHECKED_VERTICES_MAX: usize = 6_000;
+/// Number of vertices on each side of a step that are checked for self-intersection.
+const CHECKED_VERTICES_MAX: usize = 3_000;
+/// The same while many vertices remain. The steps are then tiny, and a check of all would take quadratic time.
+const NEARBY_VERTICES: usize = 200;
 
 /// Latitude and longitude in degrees.
 type Point = (f64, f64);
@@ -136,7 +138,12 @@ impl Rings {
             let Some(step) = self.step(index).filter(|step| step.cost() == cost) else {
                 continue;
             };
-            if count <= CHECKED_VERTICES_MAX && self.is_obstructed(index, &step) {
+            let reach = if count <= 2 * CHECKED_VERTICES_MAX {
+                CHECKED_VERTICES_MAX
+            } else {
+                NEARBY_VERTICES
+            };
+            if self.is_obstructed(index, &step, reach) {
                 continue;
             }
 
@@ -191,15 +198,21 @@ impl Rings {
         })
     }
 
-    /// Returns whether `step` would make its ring cross itself.
-    fn is_obstructed(&self, index: usize, step: &Step) -> bool {
-        let mut other = self.vertices[index].next;
-        while other != index {
-            if step.covers(self.vertices[other].at) {
+    /// Returns whether `step` would make its ring cross itself within `reach` vertices.
+    fn is_obstructed(&self, index: usize, step: &Step, reach: usize) -> bool {
+        let mut ahead = index;
+        let mut behind = index;
+        for _ in 0..reach {
+            ahead = self.vertices[ahead].next;
+            behind = self.vertices[behind].previous;
+            if step.covers(self.vertices[ahead].at) || step.covers(self.vertices[behind].at) {
                 return true;
             }
-            other = self.vertices[other].next;
+            if ahead == behind || self.vertices[ahead].next == behind {
+                break;
+            }
         }
+
         false
     }
 }

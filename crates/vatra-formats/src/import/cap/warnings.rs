@@ -143,6 +143,7 @@ pub(super) fn group<'a>(
                 (
                     block.codes != other.codes,
                     block.times != other.times,
+                    block.area_names != other.area_names,
                     block.rank != other.rank,
                 )
             })

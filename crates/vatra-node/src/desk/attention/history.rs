@@ -1,16 +1,19 @@
 //! The writes to an alert that the attention rules need. A view shows neither who wrote a value nor that it was restored.
 
 use vatra_model::change::{Op, Value};
-use vatra_model::view::AlertView;
-use vatra_model::{Change, MemberCode, SectionId, WallMs};
+use vatra_model::schema::enums::Severity;
+use vatra_model::view::{AlertView, MATERIAL_FIELDS};
+use vatra_model::{Change, LogId, MemberCode, SectionId, Seq, WallMs};
 
 use crate::read::VisibleRecords;
 
-const FIELDS: [&str; 7] = [
-    "instruction",
+/// The fields that are read in addition to the material ones.
+const FIELDS: [&str; 8] = [
     "severity",
+    "urgency",
+    "revision",
+    "correction",
     "status",
-    "class",
     "assistance",
     "assistance_text",
     "acknowledged",
@@ -24,9 +27,11 @@ pub(super) struct Write {
     pub(super) id: String,
     pub(super) member: MemberCode,
     pub(super) at: WallMs,
-    /// The name of the field, or `cleared:TOPIC`.
+    /// The name of the field, `cleared:TOPIC` or `comments:ID`.
     pub(super) field: String,
     pub(super) text: Option<String>,
+    pub(super) log: LogId,
+    pub(super) seq: Seq,
 }
 
 /// Writes in the order of their hybrid logical timestamps, which is the same on every node.
@@ -57,18 +62,29 @@ impl History {
 
             for op in ops {
                 let (field, value) = match op {
-                    Op::Set { field, value } if FIELDS.contains(&field.as_str()) => (field, value),
-                    Op::Add { set, key, value } if set == "cleared" => {
-                        (format!("cleared:{key}"), value)
+                    Op::Set { field, value }
+                        if FIELDS.contains(&field.as_str())
+                            || MATERIAL_FIELDS.contains(&field.as_str()) =>
+                    {
+                        (field, value)
+                    }
+                    Op::Add { set, key, .. } if set == "cleared" || set == "comments" => {
+                        (format!("{set}:{key}"), Value::Null)
+                    }
+                    // The order stands for the value, so that every such change differs from the previous one.
+                    Op::Add { set, .. } | Op::Remove { set, .. }
+                        if MATERIAL_FIELDS.contains(&set.as_str()) =>
+                    {
+                        (set, Value::Text(order.to_string()))
                     }
                     _ => continue,
                 };
-
-                let text = if let Value::Text(text) = value {
-                    Some(text)
-                } else {
-                    None
+                let text = match value {
+                    Value::Text(text) => Some(text),
+                    Value::Int(number) => Some(number.to_string()),
+                    _ => None,
                 };
+
                 writes.push(Write {
                     order,
                     id: entry.change_id(index).short(),
@@ -76,6 +92,8 @@ impl History {
                     at,
                     field,
                     text,
+                    log: entry.entry.header.log,
+                    seq: entry.entry.header.seq,
                 });
             }
         }
@@ -92,6 +110,59 @@ impl History {
         let mut writes = Vec::from_iter(writes);
         writes.dedup_by(|later, earlier| later.text == earlier.text);
         writes
+    }
+
+    /// Returns the writes of the material fields and the rises in severity or urgency, oldest first. Minor
+    /// corrections are omitted.
+    pub(super) fn material_changes(&self) -> Vec<&Write> {
+        let corrections = self.changes("correction", None);
+        let mut writes = Vec::from_iter(
+            MATERIAL_FIELDS
+                .iter()
+                .flat_map(|field| self.changes(field, None)),
+        );
+        writes.retain(|write| corrections.iter().all(|minor| minor.order != write.order));
+
+        let severity = |write: &Write| write.text.as_deref().and_then(Severity::find);
+        for pair in self.changes("severity", None).windows(2) {
+            if severity(pair[1]) > severity(pair[0]) {
+                writes.push(pair[1]);
+            }
+        }
+
+        let can_wait = |write: &Write| matches!(write.text.as_deref(), Some("future" | "past"));
+        for pair in self.changes("urgency", None).windows(2) {
+            if can_wait(pair[0]) && !can_wait(pair[1]) {
+                writes.push(pair[1]);
+            }
+        }
+
+        writes.sort_by_key(|write| write.order);
+        writes
+    }
+
+    /// Returns the text that `field` had before the write `order`. If that is `current` again, returns the text that it
+    /// had last in between, on which someone may have acted.
+    pub(super) fn text_before(
+        &self,
+        field: &str,
+        order: usize,
+        current: Option<&str>,
+    ) -> Option<&str> {
+        let writes = self.changes(field, None);
+        let before = writes
+            .iter()
+            .rfind(|write| write.order < order)
+            .and_then(|write| write.text.as_deref());
+        if before != current {
+            return before;
+        }
+
+        writes
+            .iter()
+            .rfind(|write| write.text.as_deref() != current)?
+            .text
+            .as_deref()
     }
 
     /// Returns the last write by `member` to one of `fields`.

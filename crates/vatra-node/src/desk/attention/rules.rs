@@ -4,28 +4,24 @@
 //! item returns only when its value changes.
 
 use std::cell::LazyCell;
-use std::time::Duration;
+use std::collections::BTreeSet;
 
 use sha2::{Digest as _, Sha256};
-use similar::{ChangeTag, TextDiff};
-use vatra_api_types::{AttentionItem, AttentionKind, DiffSpan};
+use vatra_api_types::{AttentionItem, AttentionKind};
 use vatra_formats::export::blocklist::Excess;
 use vatra_model::observable::{Observable, defang};
-use vatra_model::schema::enums::{AlertKind, AlertStatus, Assistance, Severity};
-use vatra_model::view::{AlertView, ResponseView};
-use vatra_model::{Class, MemberCode, WallMs};
+use vatra_model::schema::enums::{AlertStatus, Assistance, Severity};
+use vatra_model::schema::response_elements::Answered;
+use vatra_model::view::{AlertView, AttentionLevel, MATERIAL_FIELDS, ResponseView};
+use vatra_model::{MemberCode, WallMs};
+use vatra_projection::views::RecordEntry;
 
+use super::diff::{truncated, word_diff};
 use super::history::{History, Write};
 use crate::config::AttentionConfig;
 
 /// Maximum number of one member's open questions that are listed per alert. Earlier ones appear as these are cleared.
 const QUESTIONS_MAX: usize = 5;
-/// Maximum length of an item's text, in characters.
-const TEXT_CHARS_MAX: usize = 2_000;
-/// Number of characters that a diff keeps at each end of a long unchanged run.
-const CONTEXT_CHARS: usize = 120;
-/// Time after which a diff is approximated.
-const DIFF_TIMEOUT: Duration = Duration::from_millis(50);
 
 /// One alert, as seen from the desk of the member `own`.
 pub(super) struct Rules<'a> {
@@ -37,26 +33,22 @@ pub(super) struct Rules<'a> {
     pub(super) history: LazyCell<History, &'a dyn Fn() -> History>,
 }
 
-/// Returns whether another member's alert is listed until it is acknowledged or cleared.
-pub(super) fn is_announced(class: Class, kind: AlertKind) -> bool {
-    class.is_urgent() || (kind == AlertKind::Request && class != Class::Bulk)
-}
-
 impl Rules<'_> {
-    /// Returns the items about other members' changes to the alert.
+    /// Returns the items about the changes that other members, or our sources, have made to the alert.
     pub(super) fn changes(&self) -> Vec<AttentionItem> {
         let alert = self.alert;
-        if alert.writers == [self.own] {
+        let seen = self.last_seen();
+        let is_polled = alert.source().is_some() && (seen.is_some() || alert.is_urgent());
+        let is_received = alert.owner != self.own || is_polled;
+        if !is_received && alert.writers.len() == 1 {
             return Vec::new();
         }
-
-        let acknowledged = self.response().filter(|it| it.acknowledged.is_some());
-        if alert.owner != self.own && acknowledged.is_none() && self.cleared("new").is_none() {
+        if is_received && seen.is_none() {
             return Vec::from_iter(self.new_alert());
         }
-
-        let answered = acknowledged.and_then(|it| it.answered.as_ref());
-        if answered.is_some_and(|it| it.version == alert.version_tag())
+        if seen
+            .as_ref()
+            .is_some_and(|it| it.version == alert.version_tag())
             && alert.end_reason.is_none()
         {
             return Vec::new();
@@ -64,39 +56,163 @@ impl Rules<'_> {
 
         let mut items = Vec::from_iter(self.status_change());
         if !alert.status.is_terminal() {
-            items.extend(self.raised_severity(answered.map(|it| it.severity.as_str())));
-            items.extend(self.changed_instruction(answered.map(|it| it.instruction.as_str())));
+            items.extend(
+                self.material_change(seen.as_ref())
+                    .or_else(|| self.correction()),
+            );
         }
 
         items
     }
 
-    /// Returns the item that announces the alert as new, if alerts of its class and kind are announced.
     fn new_alert(&self) -> Option<AttentionItem> {
         let alert = self.alert;
-        if !is_announced(alert.class, alert.kind) {
+        if alert.attention_level() == AttentionLevel::None {
             return None;
         }
 
-        let is_edited = alert.modified_at.to_ms() > alert.issued_at;
         let mut at = self.received_at;
-        if is_edited
-            && let Some(raised) = self.last_change(["severity", "class"], None)
-            && raised.at > alert.issued_at
+        if alert.revision > 0
+            && let Some(write) = self.history.material_changes().pop()
         {
-            at = raised.at;
+            at = at.max(write.at);
         }
 
-        let key = format!(
-            "new={}.{}.{}",
-            alert.severity,
-            alert.status,
-            alert.instruction_tag()
+        let item = self.item(
+            AttentionKind::New,
+            format!("new={}.{}", self.content_key(), alert.status),
+            None,
         );
         Some(AttentionItem {
             at,
             text: alert.instruction.as_deref().map(truncated),
-            ..self.item(AttentionKind::New, key, None)
+            ..item
+        })
+    }
+
+    /// Returns the item for the material changes since `seen`, which the owner of a shared alert may lack.
+    fn material_change(&self, seen: Option<&Answered>) -> Option<AttentionItem> {
+        let alert = self.alert;
+        if seen.is_some_and(|seen| !alert.has_changed_since(seen)) {
+            return None;
+        }
+
+        // The history only describes the change. It can lack the write, for example after a revocation.
+        let writes = self.history.material_changes();
+        let last = writes.last();
+        if last.is_some_and(|write| !self.is_news(write)) {
+            return None;
+        }
+
+        let first_unseen = last
+            .map_or(0, |write| write.order)
+            .min(self.last_reaction() + 1)
+            .max(1);
+        let is_changed = |field: &str| {
+            writes
+                .iter()
+                .any(|write| write.order >= first_unseen && write.field == field)
+        };
+        let mut item = self.item(
+            AttentionKind::Changed,
+            format!("changed={}", self.content_key()),
+            None,
+        );
+        self.describe_change(&mut item, first_unseen, is_changed);
+
+        let mut earlier = Vec::from_iter(seen.map(|seen| seen.severity));
+        if is_changed("severity") {
+            earlier.extend(
+                self.history
+                    .text_before("severity", first_unseen, Some(alert.severity.as_str()))
+                    .and_then(Severity::find),
+            );
+        }
+        item.previous_severity = earlier
+            .into_iter()
+            .find(|severity| *severity < alert.severity);
+        item.at = last.map_or(item.at, |write| write.at);
+
+        let became_urgent = alert.is_urgent() && seen.is_some_and(|seen| !seen.urgent);
+        if is_changed("urgency") || (became_urgent && item.previous_severity.is_none()) {
+            item.fields.push("urgency".to_owned());
+        }
+
+        // New orders that come with a lower severity or urgency still replace urgent ones.
+        item.urgent |= seen.is_some_and(|seen| seen.urgent);
+        Some(item)
+    }
+
+    fn correction(&self) -> Option<AttentionItem> {
+        let key = format!("corrected={:.16}", self.alert.correction.as_ref()?);
+        let write = self.history.changes("correction", None).pop()?;
+        if write.member == self.own || write.order < self.last_reaction() {
+            return None;
+        }
+
+        let mut item = self.open_item(AttentionKind::Corrected, key, write.member)?;
+        self.describe_change(&mut item, write.order, |field| {
+            self.history
+                .changes(field, None)
+                .iter()
+                .any(|other| other.order == write.order)
+        });
+        Some(AttentionItem {
+            at: write.at,
+            ..item
+        })
+    }
+
+    /// Sets the changed fields of `item`, and the diff of the first one since the write `order`.
+    fn describe_change(
+        &self,
+        item: &mut AttentionItem,
+        order: usize,
+        is_changed: impl Fn(&str) -> bool,
+    ) {
+        let alert = self.alert;
+        item.fields = MATERIAL_FIELDS
+            .into_iter()
+            .filter(|field| is_changed(field))
+            .map(str::to_owned)
+            .collect();
+        item.text = alert.instruction.as_deref().map(truncated);
+
+        let current = match item.fields.first().map(String::as_str) {
+            Some("instruction") => alert.instruction.as_deref(),
+            Some("title") => Some(alert.title.as_str()),
+            Some("body") => alert.body.as_deref(),
+            _ => return,
+        };
+        let earlier = self.history.text_before(&item.fields[0], order, current);
+        item.diff = word_diff(earlier.unwrap_or_default(), current.unwrap_or_default());
+    }
+
+    /// Returns the item about contradictory edits of an alert that we can settle.
+    pub(super) fn conflict(&self) -> Option<AttentionItem> {
+        let alert = self.alert;
+        let mut fields = BTreeSet::from_iter(alert.conflicts.keys().map(|field| {
+            field
+                .split(|c: char| !c.is_ascii_alphabetic() && c != '_')
+                .next()
+                .unwrap_or(field)
+        }));
+        fields.retain(|field| !["serial", "source_states"].contains(field));
+        if alert.cancel_disputed {
+            fields.insert("status");
+        }
+        if fields.is_empty() || alert.status.is_terminal() || !alert.writers.contains(&self.own) {
+            return None;
+        }
+
+        let key = format!(
+            "conflict={}",
+            hex::encode(&Sha256::digest(serde_json::json!(alert.conflicts).to_string())[..8])
+        );
+        let item = self.open_item(AttentionKind::Conflict, key, alert.owner)?;
+        Some(AttentionItem {
+            fields: fields.into_iter().map(str::to_owned).collect(),
+            ..item
         })
     }
 
@@ -105,12 +221,13 @@ impl Rules<'_> {
         let status = self.alert.status.as_str();
         let known = self
             .cleared_part("ended", 0)
-            .or(self.cleared_part("new", 1))
+            .or(self.cleared_part("new", 4))
             .unwrap_or("active");
         if !alert.status.is_terminal() {
             let is_reopened =
                 known != "active" || (alert.cancel_disputed && self.cleared("ended").is_none());
-            if !is_reopened {
+            // Its writers get an item about the conflict instead.
+            if !is_reopened || (alert.cancel_disputed && alert.writers.contains(&self.own)) {
                 return None;
             }
 
@@ -122,7 +239,7 @@ impl Rules<'_> {
             .changes("status", None)
             .pop()
             .filter(|it| it.text.as_deref() == Some(status));
-        let is_known = known == status || last.is_some_and(|it| it.member == self.own);
+        let is_known = known == status || last.is_some_and(|it| !self.is_news(it));
         if is_known {
             return None;
         }
@@ -131,105 +248,6 @@ impl Rules<'_> {
         Some(AttentionItem {
             text: self.reason_for_ending(),
             ..item
-        })
-    }
-
-    fn raised_severity(&self, acknowledged: Option<&str>) -> Option<AttentionItem> {
-        let writes = self.history.changes("severity", None);
-        let current = self.alert.severity;
-        let (seen, seen_at) = self.last_seen(
-            "severity",
-            acknowledged.or(self.cleared_part("new", 0)),
-            str::to_owned,
-        );
-        let earlier = match writes.iter().rev().nth(1) {
-            Some(write) if self.is_unseen(&writes, seen_at) => {
-                write.text.as_deref().and_then(Severity::find)
-            }
-            _ => None,
-        };
-        let previous = Severity::find(&seen)
-            .into_iter()
-            .chain(earlier)
-            .find(|severity| *severity < current)?;
-
-        let item = self.item_for(
-            AttentionKind::SeverityRaised,
-            format!("severity={current}"),
-            writes.last()?,
-        );
-        Some(AttentionItem {
-            previous_severity: Some(previous),
-            ..item
-        })
-    }
-
-    fn changed_instruction(&self, acknowledged: Option<&str>) -> Option<AttentionItem> {
-        let writes = self.history.changes("instruction", None);
-        let tag = self.alert.instruction_tag();
-        let (seen, seen_at) = self.last_seen(
-            "instruction",
-            acknowledged.or(self.cleared_part("new", 2)),
-            AlertView::tag_of,
-        );
-        let earlier = if seen != tag {
-            writes
-                .iter()
-                .filter_map(|it| it.text.as_deref())
-                .find(|text| AlertView::tag_of(text) == seen)
-        } else if self.is_unseen(&writes, seen_at) {
-            // The instruction was changed and then restored. Someone may have acted on the version in between.
-            writes.iter().rev().nth(1)?.text.as_deref()
-        } else {
-            return None;
-        };
-
-        let current = self.alert.instruction.as_deref();
-        Some(AttentionItem {
-            text: current.map(truncated),
-            diff: word_diff(earlier.unwrap_or_default(), current.unwrap_or_default()),
-            ..self.item_for(
-                AttentionKind::InstructionChanged,
-                format!("instruction={tag}"),
-                writes.last()?,
-            )
-        })
-    }
-
-    /// Returns the value of `field` that we last wrote, cleared or else `acknowledged`, and the order of that event.
-    ///
-    /// `tag` converts a written value to the form in which values are cleared.
-    fn last_seen(
-        &self,
-        field: &str,
-        acknowledged: Option<&str>,
-        tag: impl Fn(&str) -> String,
-    ) -> (String, usize) {
-        let last = self.history.last_by(
-            self.own,
-            &[
-                field,
-                &format!("cleared:{field}"),
-                "cleared:new",
-                "acknowledged",
-            ],
-        );
-        let value = match last.filter(|it| it.field == field) {
-            Some(write) => write.text.as_deref().map(tag).unwrap_or_default(),
-            None => self
-                .cleared_part(field, 0)
-                .or(acknowledged)
-                .unwrap_or_default()
-                .to_owned(),
-        };
-        (value, last.map_or(0, |it| it.order))
-    }
-
-    fn is_unseen(&self, writes: &[&Write], seen_at: usize) -> bool {
-        // A write from a clock that is far ahead stays last in the history, so also compare its id.
-        let is_cleared = |last: &Write| self.cleared_part(&last.field, 1) == Some(&last.id);
-        writes.last().is_some_and(|last| {
-            last.order > seen_at && last.member != self.own && !is_cleared(last)
         })
     }
 
@@ -345,7 +363,7 @@ impl Rules<'_> {
             return Vec::new();
         }
 
-        let Some(deadline_ms) = config.deadline_ms(alert.class) else {
+        let Some(deadline_ms) = config.deadline_ms(alert.attention_level()) else {
             return Vec::new();
         };
 
@@ -358,12 +376,19 @@ impl Rules<'_> {
                 return None;
             }
 
-            let since = self
-                .last_change(["severity", "class"], None)
-                .map_or(alert.issued_at, |it| it.at);
+            let change = self
+                .history
+                .material_changes()
+                .pop()
+                .filter(|write| write.order > 0);
+            if change.is_some_and(|write| write.member == member) {
+                return None;
+            }
+
+            let since = change.map_or(alert.issued_at, |write| write.at);
             let item = self.open_item(
                 AttentionKind::Overdue,
-                format!("overdue:{member}={}", alert.severity),
+                format!("overdue:{member}={}", self.content_key()),
                 member,
             )?;
             Some(AttentionItem {
@@ -374,24 +399,125 @@ impl Rules<'_> {
         readers.iter().filter_map(item).collect()
     }
 
-    /// Returns those of `readers` that must be called if they are unreachable and lack this version, and the item for them.
-    pub(super) fn calls(&self, readers: impl Iterator<Item = MemberCode>) -> Option<Calls> {
+    /// Returns what those of `readers` must be called about if it does not reach them: the current version of our
+    /// alert, and our latest request to each.
+    pub(super) fn deliveries(&self, readers: &[MemberCode]) -> Vec<Delivery> {
         let alert = self.alert;
-        let version = self.alert.version_tag();
-        let must_know = |member: &MemberCode| {
+        let mut deliveries = Vec::new();
+        for &to in readers {
             let has_acknowledged = alert
                 .responses
-                .get(member)
+                .get(&to)
                 .is_some_and(|it| it.acknowledged.is_some());
-            let is_told = self.cleared(&format!("undelivered:{member}")) == Some(&version);
-            (alert.class.is_urgent() || has_acknowledged) && !is_told
+            let must_know = alert.writers.contains(&self.own)
+                && (has_acknowledged || alert.attention_level() > AttentionLevel::None);
+            if must_know
+                && let Some(item) = self.open_item(
+                    AttentionKind::Undelivered,
+                    format!("undelivered:{to}={}.{}", self.content_key(), alert.status),
+                    to,
+                )
+            {
+                deliveries.push(Delivery {
+                    to,
+                    item,
+                    request: None,
+                });
+            }
+
+            if let Some(write) = self.last_request_to(to)
+                && let Some(item) = self.open_item(
+                    AttentionKind::Undelivered,
+                    format!("request:{to}={}", write.id),
+                    to,
+                )
+            {
+                let entry = RecordEntry {
+                    member: self.own,
+                    log: write.log,
+                    seq: write.seq,
+                    key: None,
+                };
+                deliveries.push(Delivery {
+                    to,
+                    item: AttentionItem {
+                        at: write.at,
+                        fields: vec!["request".to_owned()],
+                        ..item
+                    },
+                    request: Some(entry),
+                });
+            }
+        }
+
+        deliveries
+    }
+
+    fn last_request_to(&self, member: MemberCode) -> Option<&Write> {
+        let response = self.response()?;
+        let questions = response
+            .comments
+            .iter()
+            .filter(|comment| comment.to == Some(member));
+        let mut fields =
+            Vec::from_iter(questions.map(|comment| format!("comments:{}", comment.id)));
+        if response.assistance == Some(Assistance::Requested)
+            && (self.alert.writers.contains(&member) || self.alert.owner == self.own)
+        {
+            fields.push("assistance".to_owned());
+        }
+        if fields.is_empty() {
+            return None;
+        }
+
+        self.history
+            .last_by(self.own, &Vec::from_iter(fields.iter().map(String::as_str)))
+    }
+
+    /// Returns the value of a key that changes with every material change.
+    fn content_key(&self) -> String {
+        let alert = self.alert;
+        format!(
+            "{}.{}.{}.{}",
+            alert.severity,
+            alert.revision,
+            alert.content_tag(),
+            u8::from(alert.is_urgent())
+        )
+    }
+
+    /// Returns the version that we last acknowledged or cleared.
+    fn last_seen(&self) -> Option<Answered> {
+        let cleared = |topic| {
+            Some(Answered {
+                severity: Severity::find(self.cleared_part(topic, 0)?)?,
+                revision: self.cleared_part(topic, 1)?.parse().ok()?,
+                content: self.cleared_part(topic, 2)?.to_owned(),
+                urgent: self.cleared_part(topic, 3)? == "1",
+                version: String::new(),
+            })
         };
-        let members = Vec::from_iter(readers.filter(must_know));
-        let is_ours = alert.writers.contains(&self.own) && !members.is_empty();
-        is_ours.then(|| Calls {
-            members,
-            template: self.item(AttentionKind::Undelivered, version, None),
-        })
+        let acknowledged = self
+            .response()
+            .filter(|it| it.acknowledged.is_some())
+            .and_then(|it| it.answered.clone());
+        cleared("changed")
+            .or(acknowledged)
+            .or_else(|| cleared("new"))
+    }
+
+    /// Returns the order of our last acknowledgement, clearing or material change.
+    fn last_reaction(&self) -> usize {
+        let last = self.history.last_by(
+            self.own,
+            &["acknowledged", "cleared:new", "cleared:changed", "revision"],
+        );
+        last.map_or(0, |write| write.order)
+    }
+
+    /// Returns whether nobody at this member has read `write` by making it. A source makes its writes unattended.
+    fn is_news(&self, write: &Write) -> bool {
+        write.member != self.own || self.alert.source().is_some()
     }
 
     fn response(&self) -> Option<&ResponseView> {
@@ -402,7 +528,7 @@ impl Rules<'_> {
         self.response()?.cleared.get(topic).map(String::as_str)
     }
 
-    /// Returns one of the dot-separated parts of a cleared value. Those of `new` are the severity, status and instruction.
+    /// Returns one of the dot-separated parts of a cleared value. Those of `new` are the content key and the status.
     fn cleared_part(&self, topic: &str, index: usize) -> Option<&str> {
         self.cleared(topic)?.split('.').nth(index)
     }
@@ -412,14 +538,6 @@ impl Rules<'_> {
             .into_iter()
             .filter_map(|field| self.history.changes(field, member).pop())
             .max_by_key(|it| it.order)
-    }
-
-    /// Returns an item about `write`, whose id completes the key.
-    fn item_for(&self, kind: AttentionKind, key: String, write: &Write) -> AttentionItem {
-        AttentionItem {
-            at: write.at,
-            ..self.item(kind, format!("{key}.{}", write.id), None)
-        }
     }
 
     /// Returns the last timeline entry if it was written together with the ending.
@@ -444,151 +562,38 @@ impl Rules<'_> {
 
     fn item(&self, kind: AttentionKind, key: String, member: Option<MemberCode>) -> AttentionItem {
         let alert = self.alert;
+        let wakes = match kind {
+            AttentionKind::New => !alert.status.is_terminal(),
+            // Nobody here has sent what a source relays, so nobody is woken to chase its readers.
+            AttentionKind::Overdue | AttentionKind::Undelivered => {
+                alert.source().is_none() || key.starts_with("request:")
+            }
+            AttentionKind::Corrected | AttentionKind::FalsePositive | AttentionKind::OverBudget => {
+                false
+            }
+            _ => true,
+        };
+
         AttentionItem {
-            alert: alert.id,
-            key,
-            kind,
-            at: alert.modified_at.to_ms(),
+            alert: Some(alert.id),
             code: alert.code.clone(),
-            owner: alert.owner,
-            class: alert.class,
+            urgent: wakes && alert.is_urgent(),
+            exercise: alert.exercise.is_some(),
             severity: alert.severity,
             status: alert.status,
             tlp: alert.tlp,
             sealed: alert.audience.is_some(),
             title: alert.title.clone(),
             member,
-            text: None,
-            previous_severity: None,
-            diff: Vec::new(),
-            phone: None,
+            ..AttentionItem::new(kind, key, alert.owner, alert.modified_at.to_ms())
         }
     }
 }
 
-/// The members to call about the current version of an alert.
-pub(super) struct Calls {
-    pub(super) members: Vec<MemberCode>,
-    /// An item whose key is the version tag.
-    template: AttentionItem,
-}
-
-impl Calls {
-    pub(super) fn item(&self, member: MemberCode) -> AttentionItem {
-        let key = format!("undelivered:{member}={}", self.template.key);
-        AttentionItem {
-            key,
-            member: Some(member),
-            ..self.template.clone()
-        }
-    }
-}
-
-fn truncated(text: &str) -> String {
-    text.char_indices()
-        .nth(TEXT_CHARS_MAX)
-        .map_or_else(|| text.to_owned(), |(end, _)| format!("{}…", &text[..end]))
-}
-
-fn word_diff(old: &str, new: &str) -> Vec<DiffSpan> {
-    let diff = TextDiff::configure()
-        .timeout(DIFF_TIMEOUT)
-        .diff_words(old, new);
-    let mut spans = Vec::new();
-    let mut same = String::new();
-    let mut removed = String::new();
-    let mut added = String::new();
-    let mut flush = |same: &mut String, removed: &mut String, added: &mut String| {
-        let runs = [DiffSpan::Removed, DiffSpan::Added, DiffSpan::Same].into_iter();
-        let texts = [
-            std::mem::take(removed),
-            std::mem::take(added),
-            elided(std::mem::take(same)),
-        ];
-        spans.extend(
-            runs.zip(texts)
-                .filter(|(_, text)| !text.is_empty())
-                .map(|(run, text)| run(text)),
-        );
-    };
-
-    for change in diff.iter_all_changes() {
-        if change.tag() == ChangeTag::Equal {
-            same.push_str(change.value());
-            continue;
-        }
-
-        // Join changes that only a space separates, so that a rewritten phrase reads as one replacement.
-        if same == " " && !(removed.is_empty() && added.is_empty()) {
-            removed.push(' ');
-            added.push(' ');
-            same.clear();
-        } else if !same.is_empty() {
-            flush(&mut same, &mut removed, &mut added);
-        }
-
-        if change.tag() == ChangeTag::Delete {
-            removed.push_str(change.value());
-        } else {
-            added.push_str(change.value());
-        }
-    }
-
-    flush(&mut same, &mut removed, &mut added);
-    spans
-}
-
-fn elided(text: String) -> String {
-    match (
-        text.char_indices().nth(CONTEXT_CHARS),
-        text.char_indices().nth_back(CONTEXT_CHARS),
-    ) {
-        (Some((head, _)), Some((tail, _))) if head < tail => {
-            format!("{} … {}", &text[..head], &text[tail..])
-        }
-        _ => text,
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use proptest::prelude::*;
-
-    use super::*;
-
-    #[test]
-    fn rewritten_phrase_is_one_replacement() {
-        let spans = word_diff(
-            "Keep the link open today.",
-            "Keep the breaker closed today.",
-        );
-        let expected = [
-            DiffSpan::Same("Keep the ".into()),
-            DiffSpan::Removed("link open".into()),
-            DiffSpan::Added("breaker closed".into()),
-            DiffSpan::Same(" today.".into()),
-        ];
-        assert_eq!(spans, expected);
-    }
-
-    proptest! {
-        #[test]
-        fn diff_contains_both_versions(old in "[abї \n]{0,100}", new in "[abї \n]{0,100}") {
-            let mut before = String::new();
-            let mut after = String::new();
-            for span in word_diff(&old, &new) {
-                match span {
-                    DiffSpan::Same(text) => {
-                        before += &text;
-                        after += &text;
-                    }
-                    DiffSpan::Removed(text) => before += &text,
-                    DiffSpan::Added(text) => after += &text,
-                }
-            }
-
-            prop_assert_eq!(before, old);
-            prop_assert_eq!(after, new);
-        }
-    }
+/// Something of ours that the member `to` must receive, and the item that is listed while it has not.
+pub(super) struct Delivery {
+    pub(super) to: MemberCode,
+    pub(super) item: AttentionItem,
+    /// The entry with our request, or `None` for the current version of the alert.
+    pub(super) request: Option<RecordEntry>,
 }

@@ -9,6 +9,7 @@ use vatra_formats::export::Uuid;
 use vatra_model::audience::check_addressable;
 use vatra_model::draft::AlertDraft;
 use vatra_model::schema::enums::Tlp;
+use vatra_site::Deliverer;
 
 use super::Inbox;
 use super::storage::InboxStorage;
@@ -16,8 +17,9 @@ use super::submissions::{Parsed, Proposal, read_items};
 use super::targets::Targets;
 use crate::audit::{AuditEvent, is_restricted};
 use crate::caller::Caller;
+use crate::delivery::source_key;
 use crate::import::pipeline::Mode;
-use crate::import::plan::{Plan, Step};
+use crate::import::plan::{ABSENT, Plan, Step};
 use crate::runtime::clock::wall;
 
 impl Inbox {
@@ -100,9 +102,27 @@ impl Inbox {
             }
         }
 
+        // Only the node that polls a source learns that an item has returned.
+        let is_absence = matches!(&item.content, ItemContent::Withdrawn { reason: Some(reason), .. } if reason == ABSENT);
+        if is_absence
+            && matches!(
+                self.context.site().deliverer(&source_key(&submission.by)),
+                Deliverer::Sibling(_)
+            )
+        {
+            let detail = "another node polls this source now, and may have seen the item again";
+            return Err(ServiceError::new(ServiceErrorKind::Conflict, detail)
+                .with_remedy("reject it, and decide in that node's inbox")
+                .into());
+        }
+
         let targets = Targets::find(self, caller, &submission, &item).await?;
         let import = self.imports.begin(caller, provenance, Mode::Publish);
         let plan = import.plan(vec![item]).await?.remove(0)?;
+        if let Some(error) = plan.refusal {
+            return Err(error.into());
+        }
+
         let label = self.authorise(caller, &submission, &targets, &plan).await?;
         if plan.steps.is_empty() && targets.is_empty() {
             let detail = "submission only withdraws alerts that were never released";

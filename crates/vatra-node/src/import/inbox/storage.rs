@@ -257,6 +257,11 @@ impl InboxStorage {
         Ok(())
     }
 
+    /// Removes those of the submissions `ids` that are pending.
+    pub(super) fn remove(&self, ids: &BTreeSet<String>) -> Result<(), Problem> {
+        self.add("", Vec::new(), &[], &[], ids)
+    }
+
     pub(super) fn decide(&self, decided: &Submission) -> Result<(), Problem> {
         if let Some(collection) = self.collections.lock().get_mut(&decided.by) {
             collection.close(&decided.id);

@@ -300,7 +300,7 @@ pub(super) fn submit_from_source(
             obsolete.insert(submission.id);
         }
     }
-    storage.add("", Vec::new(), &[], &[], &obsolete)?;
+    storage.remove(&obsolete)?;
 
     // Only an administrator can configure a source, so only the reviewer's permissions limit its release.
     let submitter = Caller::new(source, Role::Admin, Tlp::Red);

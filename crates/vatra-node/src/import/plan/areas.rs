@@ -59,6 +59,8 @@ impl Places<'_> {
         let are_shapes_cleared =
             rest != *area && rest.polygons.is_empty() && rest.circles.is_empty();
 
+        let has_other_shapes = rest != *area && !are_shapes_cleared;
+
         // A scheme can be coarser than the area, so all schemes that both messages use must agree.
         let mut is_cleared_by_codes = None;
         for (scheme, codes) in codes_of(area) {
@@ -84,6 +86,7 @@ impl Places<'_> {
             .keys()
             .any(|scheme| self.codes.contains_key(scheme.as_str()));
         let is_cleared = match is_cleared_by_codes {
+            _ if has_other_shapes => false,
             Some(true) if has_own_codes => true,
             Some(false) => false,
             _ => names.is_empty() || are_shapes_cleared,

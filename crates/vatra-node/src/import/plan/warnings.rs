@@ -3,12 +3,17 @@
 use std::sync::Arc;
 
 use vatra_api_types::{ServiceError, ServiceErrorKind};
+use vatra_core::local::LocalError;
 use vatra_formats::import::cap::{Lineage, Role};
+use vatra_model::Class;
 use vatra_model::draft::AlertDraft;
-use vatra_model::schema::enums::AlertStatus;
+use vatra_model::schema::enums::{AlertKind, AlertStatus, Severity};
 use vatra_model::view::AlertView;
 
-use super::{Doubt, Plan, Planner, Step, amendment, areas, erased_error, was_absent};
+use super::{
+    Doubt, Plan, Planner, Step, amendment, areas, erased_error, is_readdressed, was_absent,
+};
+use crate::errors::service_error;
 
 /// An alert that shares a message with the one that is being imported.
 struct Relative<'a> {
@@ -47,6 +52,13 @@ impl Relative<'_> {
     /// Returns whether the alert has ended for another reason than a local decision.
     fn is_over(&self) -> bool {
         !self.is_active() && (self.lineage.is_ended_by_sender() || was_absent(self.alert))
+    }
+
+    /// Returns whether `draft` is more than what a person has ended by ending this alert.
+    fn is_exceeded_by(&self, draft: &AlertDraft) -> bool {
+        let has_new_areas = !areas::subtract(&draft.areas, &self.alert.areas).is_empty();
+        !is_readdressed(self.alert)
+            && (draft.severity > self.alert.severity || !self.has_same_event || has_new_areas)
     }
 
     /// Returns `draft` as a new version of this alert.
@@ -142,6 +154,19 @@ impl Planner<'_> {
                 Some(it)
                     if it.has_applied(message)
                         && relatives.iter().any(|other| other.follows(message)) => {}
+                Some(it) if !it.is_active() && it.has_applied(message) => {}
+                Some(it) if !it.is_active() && !it.is_exceeded_by(&draft) => {
+                    return Ok(self.skip(draft, Some(it.alert)));
+                }
+                // An ended alert stays ended, so the warning gets a new one.
+                Some(it)
+                    if !it.is_active()
+                        || relatives.iter().any(|other| {
+                            other.is_over() && other.alert.external_id == it.alert.external_id
+                        }) =>
+                {
+                    plan.steps.push(Step::Publish(Box::new(draft)))
+                }
                 Some(it) => {
                     replaced.retain(|other| {
                         other.alert.id != it.alert.id || it.alert.audience != self.audience
@@ -149,7 +174,7 @@ impl Planner<'_> {
                     plan.steps
                         .push(Step::Publish(Box::new(it.continue_with(draft))));
                 }
-                None if self.is_erased(message) => return Err(erased_error()),
+                None if self.is_erased(message) => return Ok(self.skip(draft, None)),
                 None => plan.steps.push(Step::Publish(Box::new(draft))),
             }
         }
@@ -192,11 +217,14 @@ impl Planner<'_> {
 
         // The end of one hazard says nothing about the others of the same bulletin.
         let is_all_clear = message.role_of(message.first()) == Some(Role::AllClear);
-        if is_all_clear
-            && (message.has_several_parts() || relatives.iter().any(|it| it.has_same_event))
-        {
+        let has_known_event = relatives.iter().any(|it| {
+            it.has_same_event && it.lineage.role_of(it.lineage.first()) == Some(Role::Warning)
+        });
+        if is_all_clear && has_known_event {
             ended.retain(|it| it.has_same_event);
         }
+        plan.is_readdressed = ended.iter().any(|it| is_readdressed(it.alert));
+
         let overlaps = ended.iter().any(|it| it.overlaps);
         ended.retain(|it| it.is_active());
 
@@ -263,6 +291,44 @@ impl Planner<'_> {
         }
 
         Ok(plan)
+    }
+
+    /// Skips an update of a warning that a person has `ended`, or else has erased.
+    fn skip(&self, update: AlertDraft, ended: Option<&AlertView>) -> Plan {
+        let mut link = AlertDraft {
+            audience: Some(vec![self.member.to_string()]),
+            class: Some(Class::Bulk),
+            external_id: update.external_id,
+            source_modified: update.source_modified,
+            source_status: Some(AlertStatus::Cancelled),
+            timeline: update.timeline,
+            ..AlertDraft::new(
+                AlertKind::Note,
+                "Skipped CAP message".to_owned(),
+                Severity::Extreme,
+                update.sectors,
+                update.tlp,
+            )
+        };
+
+        // Nothing can exceed the link of an erased warning, and it has no content.
+        let mut refusal = erased_error();
+        if let Some(alert) = ended {
+            refusal = service_error(LocalError::Ended(alert.status));
+            link.source_status = Some(alert.status);
+            link.severity = alert.severity;
+            link.event = update.event.filter(|_| alert.event.is_some());
+            if !alert.areas.is_empty() {
+                link.areas = update.areas;
+            }
+        }
+
+        Plan {
+            refusal: Some(refusal),
+            link: Some(Box::new(link)),
+            is_readdressed: ended.is_some_and(is_readdressed),
+            ..Plan::default()
+        }
     }
 
     fn is_erased(&self, message: &Lineage<'_>) -> bool {

@@ -98,7 +98,6 @@ fn read_all_pages(
 }
 
 /// Creates the query for the first and largest page of the records that match `filter`, without a total.
-
 fn first_page(filter: Filter) -> ListQuery {
     ListQuery {
         filter,

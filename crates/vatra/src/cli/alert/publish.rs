@@ -86,6 +86,9 @@ pub(crate) struct UpdateArgs {
     /// Remove an element from a list field. KEY is the element's value, ID, URL or number.
     #[arg(long, value_name = "FIELD=KEY", value_parser = input::field_key)]
     remove: Vec<(String, String)>,
+    /// The change of the title or body is a minor correction, which nobody must acknowledge again.
+    #[arg(long)]
+    minor: bool,
     #[command(flatten)]
     pasted: PasteArgs,
     #[command(flatten)]
@@ -187,7 +190,8 @@ pub(crate) fn update(
 
     let patch = input::patch(fields, &args.clear, &add, &args.remove)?;
     let id = api.alert_id(args.id)?;
-    let body = input::parse_patch(patch, AlertPatch::from_json)?;
+    let mut body = input::parse_patch(patch, AlertPatch::from_json)?;
+    body.minor |= args.minor;
     if let Some(paste) = paste {
         paste.confirm(&format!("Update alert {id}?"), out)?;
     }

@@ -24,9 +24,6 @@ pub(crate) struct RespondArgs {
     /// Read the response from a JSON file, or from standard input with `-`. Options override its fields.
     #[arg(long, value_name = "FILE|-")]
     file: Option<PathBuf>,
-    /// Mark the alert as seen at the current time.
-    #[arg(long)]
-    seen: bool,
     /// Acknowledge the alert at the current time, in the name of this person.
     #[arg(long, value_name = "WHO")]
     acknowledge: Option<String>,
@@ -108,9 +105,7 @@ pub(crate) fn run(args: &RespondArgs, target: &Target, out: &mut Printer) -> any
 fn build_patch(args: &RespondArgs) -> anyhow::Result<Map<String, Value>> {
     let mut fields = input::read_object(args.file.as_deref())?;
     let now = input::now();
-    if args.seen {
-        fields.insert("seen_at".to_owned(), json!(now));
-    }
+
     if let Some(by) = &args.acknowledge {
         fields.insert("acknowledged".to_owned(), json!({"by": by, "at": now}));
     }

@@ -238,12 +238,8 @@ fn format_response(response: &ResponseView) -> String {
         });
 
     let visible = flat(&shown) + &String::from_iter(sightings);
-    let severity = response
-        .answered
-        .as_ref()
-        .map_or("lower", |answered| answered.severity.as_str());
     if response.outdated {
-        format!("outdated (severity was {severity}): {visible}")
+        format!("outdated (the alert has changed): {visible}")
     } else {
         visible
     }
@@ -330,7 +326,7 @@ mod tests {
             ..ResponseView::default()
         };
         let expected =
-            "outdated (severity was lower): modified_at 1970-01-01T00:00:00.000Z, note n";
+            "outdated (the alert has changed): modified_at 1970-01-01T00:00:00.000Z, note n";
         assert_eq!(format_response(&response), expected);
     }
 }

@@ -324,11 +324,6 @@ impl Player<'_> {
         };
         let elapsed = state.time(input::now()).since(state.time(received));
 
-        let seen = ResponseDraft {
-            seen_at: Patched::To(input::now()),
-            ..ResponseDraft::default()
-        };
-
         let acknowledged = ResponseDraft {
             acknowledged: Patched::To(AcknowledgementDraft {
                 by: "the script".to_owned(),
@@ -343,7 +338,6 @@ impl Player<'_> {
             ..ResponseDraft::default()
         };
         let parts = [
-            (Stage::Seen, answer.seen, existing.seen_at.is_some(), seen),
             (
                 Stage::Acknowledged,
                 answer.acknowledged,

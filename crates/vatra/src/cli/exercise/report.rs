@@ -222,10 +222,8 @@ impl ExerciseState {
         members: &BTreeMap<MemberCode, Reaction>,
     ) -> Verdict {
         let is_in_time = |moment: &EventTime| moment.time.since(sent.time) <= target.within;
-        // Any later stage implies that the alert was received and seen.
-        let satisfies = |stage: Stage| {
-            stage == target.stage || (target.stage <= Stage::Seen && stage > target.stage)
-        };
+        // Any later stage implies that the alert was received.
+        let satisfies = |stage: Stage| stage == target.stage || target.stage == Stage::Received;
         let has_met = |member: &MemberCode| {
             members.get(member).is_some_and(|reaction| {
                 reaction

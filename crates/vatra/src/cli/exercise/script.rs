@@ -65,24 +65,17 @@ impl fmt::Display for ExerciseTime {
 #[serde(rename_all = "lowercase")]
 pub(super) enum Stage {
     Received,
-    Seen,
     Acknowledged,
     Assessed,
 }
 
 impl Stage {
-    pub(super) const ALL: [Stage; 4] = [
-        Stage::Received,
-        Stage::Seen,
-        Stage::Acknowledged,
-        Stage::Assessed,
-    ];
+    pub(super) const ALL: [Stage; 3] = [Stage::Received, Stage::Acknowledged, Stage::Assessed];
 
     /// Returns the name of the response field that records this stage.
     pub(super) fn field(self) -> &'static str {
         match self {
             Stage::Received => "received_at",
-            Stage::Seen => "seen_at",
             Stage::Acknowledged => "acknowledged",
             Stage::Assessed => "assessment",
         }
@@ -122,7 +115,7 @@ impl TryFrom<String> for Target {
             })
         };
         read().ok_or(
-            "invalid target: expected \"STAGE by MEMBERS within DURATION\", where STAGE is received, seen, \
+            "invalid target: expected \"STAGE by MEMBERS within DURATION\", where STAGE is received, \
              acknowledged or assessed, and MEMBERS is all or a list such as LT, PL",
         )
     }
@@ -132,7 +125,6 @@ impl TryFrom<String> for Target {
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct ScriptedResponse {
-    pub(super) seen: Option<ExerciseTime>,
     pub(super) acknowledged: Option<ExerciseTime>,
     pub(super) assessed: Option<ExerciseTime>,
     pub(super) assessment: Option<Assessment>,

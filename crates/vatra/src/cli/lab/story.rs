@@ -250,14 +250,14 @@ impl Members<'_> {
                 .items
                 .into_iter();
             items
-                .find(|item| item.alert == warning && item.detail().contains(UA_DESK.phone))
+                .find(|item| item.alert == Some(warning) && item.detail().contains(UA_DESK.phone))
                 .context("LT is not told to phone UA")
         })?;
         let on_call = self.lt.api.call(ReadDuty { since: None })?.on_call;
         let officer = on_call
             .into_iter()
             .find(|call| call.member == self.ua.location.member)
-            .and_then(|call| call.person)
+            .and_then(|call| Some(call.people.into_iter().next()?.name))
             .context("LT does not know who is on call in UA")?;
 
         stage.say(&format!(

@@ -1,0 +1,203 @@
+//! Paging without a browser: through a real ntfy server, and in the format of PagerDuty.
+
+use std::net::{SocketAddr, TcpListener};
+use std::process::{Child, Command, Stdio};
+
+use chaos_tests::clients::tools_dir;
+use chaos_tests::prerequisites::has_file;
+
+use super::*;
+use crate::sources::server::Server;
+
+struct Ntfy {
+    process: Child,
+    address: SocketAddr,
+}
+
+impl Ntfy {
+    /// Starts a server, or returns `None` if it is not installed.
+    fn start(lab: &Lab) -> Result<Option<Ntfy>> {
+        let Some(program) = tools_dir()
+            .map(|dir| dir.join("ntfy"))
+            .filter(|path| has_file(path))
+        else {
+            return Ok(None);
+        };
+
+        let address = TcpListener::bind("127.0.0.1:0")?.local_addr()?;
+        let process = Command::new(program)
+            .args([
+                "serve",
+                "--listen-http",
+                &address.to_string(),
+                "--visitor-request-limit-exempt-hosts",
+                "127.0.0.1",
+            ])
+            .stderr(Stdio::null())
+            .spawn()?;
+
+        let ntfy = Ntfy { process, address };
+        lab.wait_until(SECONDS_MAX, "ntfy", || Ok(ntfy.pages("desk", "").is_ok()))?;
+        Ok(Some(ntfy))
+    }
+
+    /// Returns the messages of `topic` whose title contains `part`.
+    fn pages(&self, topic: &str, part: &str) -> Result<Vec<Value>> {
+        let lines = Client::new(self.address, "none")
+            .get(&format!("/{topic}/json?poll=1"))?
+            .text;
+        let mut pages: Vec<Value> = lines
+            .lines()
+            .map(serde_json::from_str)
+            .collect::<Result<_, _>>()?;
+        pages.retain(|page| text(page, "title").contains(part));
+        Ok(pages)
+    }
+
+    fn wait_for(&self, lab: &Lab, topic: &str, part: &str) -> Result<Value> {
+        lab.wait_until(90, &format!("{part:?} on {topic}"), || {
+            Ok(!self.pages(topic, part)?.is_empty())
+        })?;
+        Ok(self.pages(topic, part)?.remove(0))
+    }
+}
+
+impl Drop for Ntfy {
+    fn drop(&mut self) {
+        let _ = self.process.kill();
+        let _ = self.process.wait();
+    }
+}
+
+fn write(lab: &Lab, name: &str, content: &str) -> Result<String> {
+    let path = lab.dir().join(name);
+    fs::write(&path, content)?;
+    Ok(path.display().to_string())
+}
+
+#[test]
+fn primary_and_then_backup_are_paged_at_a_partitioned_site() -> Result<()> {
+    let SiteLab { mut lab, size, .. } = SiteLab::start(2)?;
+    let Some(ntfy) = Ntfy::start(&lab)? else {
+        return Ok(());
+    };
+
+    let events = ["Olena", "Backup: Taras"].map(|summary| format!("BEGIN:VEVENT\nUID:{summary}\nSUMMARY:{summary}\nDTSTART;TZID=Europe/Kyiv:20260105T080000\nDURATION:P7D\nRRULE:FREQ=WEEKLY\nEND:VEVENT\n"));
+    let rota = write(
+        &lab,
+        "rota.ics",
+        &format!(
+            "BEGIN:VCALENDAR\nVERSION:2.0\n{}END:VCALENDAR\n",
+            events.concat()
+        ),
+    )?;
+    let desk = text(&vatra(&lab, 0, "contact add --name Desk")?, "id");
+    vatra(&lab, 0, &format!("contact import-rota {desk} {rota}"))?;
+
+    let recipients = write(&lab, "recipients", "Olena = olena\nTaras = taras")?;
+    vatra(
+        &lab,
+        0,
+        &format!(
+            "sink add webhook pager --preset ntfy --url http://{}/desk --allow-private --escalate-after 10s --recipients-file {recipients}",
+            ntfy.address
+        ),
+    )?;
+    assert_eq!(vatra(&lab, 0, "sink test pager")?[1]["person"], "Taras");
+    ntfy.wait_for(&lab, "taras", "TEST")?;
+
+    let instruction = "Негайно виїжджайте. ".repeat(300);
+    let id = lab
+        .client(size)
+        .publish(&with(
+            alert("Прорив дамби", "green"),
+            json!({"instruction": instruction}),
+        ))?
+        .id;
+    lab.wait_converged(&[0, 1, size], SECONDS_MAX)?;
+    let code = text(&lab.client(0).alert(&id)?, "code");
+    lab.node_mut(size).kill()?;
+
+    let first = ntfy.wait_for(&lab, "olena", &code)?;
+    assert!(
+        text(&first, "message").starts_with(&format!("TLP:GREEN SEVERE {code}"))
+            && first["priority"] == 5,
+        "{first}"
+    );
+
+    // The node that has paged fails, which leaves the other one without a quorum.
+    let paging = usize::from(vatra(&lab, 0, "sink list")?[0]["sink"]["delivered_by"] != "ua-1");
+    lab.node_mut(paging).kill()?;
+    let second = ntfy.wait_for(&lab, "taras", &code)?;
+    assert!(
+        second["time"].as_u64() >= first["time"].as_u64().map(|time| time + 8),
+        "{first} {second}"
+    );
+
+    acknowledge(lab.client(1 - paging), &id)?;
+    for topic in ["olena", "taras"] {
+        ntfy.wait_for(&lab, topic, &format!("CLOSED {code}"))?;
+    }
+
+    // The isolation reaches the backup one interval after the primary, so a further page about the alert would have too.
+    ntfy.wait_for(&lab, "taras", "No other member is reachable")?;
+    assert!(
+        ntfy.pages("taras", &code)?
+            .last()
+            .is_some_and(|page| page["priority"] == 2)
+    );
+    Ok(())
+}
+
+#[test]
+fn restricted_alert_pages_without_content_and_a_failure_is_reported() -> Result<()> {
+    let lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
+    let ua = lab.client(UA);
+    let server = Server::start()?;
+    let key = write(&lab, "key", "0123456789abcdef0123456789abcdef")?;
+    let add = format!(
+        "sink add webhook pager --preset pagerduty --url {}/v2/enqueue --allow-private --secret-file {key}",
+        server.url
+    );
+    lab.wait_until(SECONDS_MAX, "the sink", || {
+        vatra(&lab, UA, &add).map(|_| true)
+    })?;
+
+    let id = lab
+        .client(LT)
+        .publish(&with(
+            alert("MARKER", "amber"),
+            json!({"instruction": "MARKER"}),
+        ))?
+        .id;
+    wait_for(&lab, ua, &["page_failed", "new"])?;
+    lab.cli(UA).run(["sink", "test", "pager"])?.expect_code(1)?;
+    server.respond("/v2/enqueue", 202, "{}");
+    wait_for(&lab, ua, &["new"])?;
+    acknowledge(ua, &id)?;
+
+    let mut events = Vec::new();
+    lab.wait_until(SECONDS_MAX, "the resolution", || {
+        events.extend(
+            server
+                .take_requests()
+                .into_iter()
+                .filter(|it| it.status == 202)
+                .map(|it| it.body),
+        );
+        Ok(events.len() == 2)
+    })?;
+
+    let summary = format!(
+        "TLP:AMBER URGENT {} Open the console",
+        text(&ua.alert(&id)?, "code")
+    );
+    let trigger = json!({
+        "routing_key": "0123456789abcdef0123456789abcdef", "event_action": "trigger",
+        "dedup_key": events[1]["dedup_key"],
+        "payload": {"summary": summary, "source": "ua-1", "severity": "critical"},
+    });
+    assert_eq!(events[0], trigger);
+    assert_eq!(events[1]["event_action"], "resolve");
+    Ok(())
+}

@@ -1,0 +1,106 @@
+//! The task of a sink that receives attention events, and its test page.
+
+use std::convert::Infallible;
+use std::time::Duration;
+
+use tokio::time::sleep;
+use vatra_api_types::{AttentionKind, ServiceError, ServiceErrorKind, TestPage};
+use vatra_sinks::{Pager, PagerReport, Sink, SinkConfig};
+use vatra_site::StreamPosition;
+use vatra_stream::{Filter, Origin};
+
+use super::{Subscriptions, forbidden};
+use crate::caller::Caller;
+use crate::runtime::clock::wall;
+
+/// Interval at which the attention list is evaluated.
+const INTERVAL: Duration = Duration::from_millis(500);
+
+impl Subscriptions {
+    /// Sends a test page from this node to the people on shift, and returns the outcome for each.
+    ///
+    /// Fails with `Conflict` if the sink does not page, or if this node may not deliver it.
+    pub async fn test_page(
+        &self,
+        caller: &Caller,
+        name: &str,
+    ) -> Result<Vec<TestPage>, ServiceError> {
+        let known = self.connectors.find(name)?;
+        self.connectors.check_may_change(caller, name, &known)?;
+
+        let inspection = self.connectors.inspect(name, &known);
+        let config = inspection
+            .opened
+            .as_ref()
+            .and_then(|opened| opened.config());
+        let Some(config) =
+            config.filter(|config| config.attention.is_some() && inspection.rank > 0)
+        else {
+            let detail = format!("{name} is not a sink through which this node can page");
+            return Err(ServiceError::new(ServiceErrorKind::Conflict, detail).with_remedy("check with `vatra sink list` that it is running, and was added with --attention"));
+        };
+
+        let sink =
+            Sink::new(config, &self.context.name).map_err(|error| forbidden(error.to_string()))?;
+        let desk = self.desk.state_for_sink(config, Filter::default()).await?;
+        Ok(self
+            .pager(sink, config, PagerReport::default())
+            .test(&desk)
+            .await)
+    }
+
+    /// Pages until the future is dropped, and keeps the state of the pages in the sink's report.
+    pub(super) async fn run_pager(
+        &self,
+        name: &str,
+        generation: u64,
+        sink: Sink,
+        config: &SinkConfig,
+        filter: Filter,
+    ) -> Infallible {
+        let mut saved = self
+            .connectors
+            .find(name)
+            .map(|known| known.report)
+            .unwrap_or_default();
+        let mut pager = self.pager(
+            sink,
+            config,
+            serde_json::from_str(&saved).unwrap_or_default(),
+        );
+        loop {
+            // A failed read is logged where it occurs.
+            let mut is_busy = false;
+            if let Ok(mut desk) = self.desk.state_for_sink(config, filter.clone()).await {
+                desk.items
+                    .retain(|item| item.kind != AttentionKind::PageFailed || item.title != name);
+                is_busy = pager.step(desk).await;
+            }
+
+            let report = serde_json::json!(pager.report()).to_string();
+            if report != saved {
+                let place = StreamPosition {
+                    at: wall(),
+                    ..StreamPosition::default()
+                };
+                self.context
+                    .site()
+                    .advance(name, generation, place, report.clone())
+                    .await;
+                saved = report;
+            }
+
+            if !is_busy {
+                sleep(INTERVAL).await;
+            }
+        }
+    }
+
+    fn pager(&self, sink: Sink, config: &SinkConfig, saved: PagerReport) -> Pager {
+        let origin = Origin {
+            member: self.context.member,
+            node: self.context.key,
+        };
+        Pager::new(sink, config.clone(), origin, saved)
+    }
+}

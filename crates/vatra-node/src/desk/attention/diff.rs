@@ -1,0 +1,122 @@
+//! The texts of attention items: word diffs, and truncation.
+
+use std::time::Duration;
+
+use similar::{ChangeTag, TextDiff};
+use vatra_api_types::DiffSpan;
+
+/// Maximum length of an item's text, in characters.
+const TEXT_CHARS_MAX: usize = 2_000;
+/// Number of characters that a diff keeps at each end of a long unchanged run.
+const CONTEXT_CHARS: usize = 120;
+/// Time after which a diff is approximated.
+const DIFF_TIMEOUT: Duration = Duration::from_millis(50);
+
+pub(super) fn truncated(text: &str) -> String {
+    text.char_indices()
+        .nth(TEXT_CHARS_MAX)
+        .map_or_else(|| text.to_owned(), |(end, _)| format!("{}…", &text[..end]))
+}
+
+pub(super) fn word_diff(old: &str, new: &str) -> Vec<DiffSpan> {
+    let diff = TextDiff::configure()
+        .timeout(DIFF_TIMEOUT)
+        .diff_words(old, new);
+    let mut spans = Vec::new();
+    let mut same = String::new();
+    let mut removed = String::new();
+    let mut added = String::new();
+    let mut flush = |same: &mut String, removed: &mut String, added: &mut String| {
+        let runs = [DiffSpan::Removed, DiffSpan::Added, DiffSpan::Same].into_iter();
+        let texts = [
+            std::mem::take(removed),
+            std::mem::take(added),
+            elided(std::mem::take(same)),
+        ];
+        spans.extend(
+            runs.zip(texts)
+                .filter(|(_, text)| !text.is_empty())
+                .map(|(run, text)| run(truncated(&text))),
+        );
+    };
+
+    for change in diff.iter_all_changes() {
+        if change.tag() == ChangeTag::Equal {
+            same.push_str(change.value());
+            continue;
+        }
+
+        // Join changes that only a space separates, so that a rewritten phrase reads as one replacement.
+        if same == " " && !(removed.is_empty() && added.is_empty()) {
+            removed.push(' ');
+            added.push(' ');
+            same.clear();
+        } else if !same.is_empty() {
+            flush(&mut same, &mut removed, &mut added);
+        }
+
+        if change.tag() == ChangeTag::Delete {
+            removed.push_str(change.value());
+        } else {
+            added.push_str(change.value());
+        }
+    }
+
+    flush(&mut same, &mut removed, &mut added);
+    spans
+}
+
+fn elided(text: String) -> String {
+    match (
+        text.char_indices().nth(CONTEXT_CHARS),
+        text.char_indices().nth_back(CONTEXT_CHARS),
+    ) {
+        (Some((head, _)), Some((tail, _))) if head < tail => {
+            format!("{} … {}", &text[..head], &text[tail..])
+        }
+        _ => text,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    #[test]
+    fn rewritten_phrase_is_one_replacement() {
+        let spans = word_diff(
+            "Keep the link open today.",
+            "Keep the breaker closed today.",
+        );
+        let expected = [
+            DiffSpan::Same("Keep the ".into()),
+            DiffSpan::Removed("link open".into()),
+            DiffSpan::Added("breaker closed".into()),
+            DiffSpan::Same(" today.".into()),
+        ];
+        assert_eq!(spans, expected);
+    }
+
+    proptest! {
+        #[test]
+        fn diff_contains_both_versions(old in "[abї \n]{0,100}", new in "[abї \n]{0,100}") {
+            let mut before = String::new();
+            let mut after = String::new();
+            for span in word_diff(&old, &new) {
+                match span {
+                    DiffSpan::Same(text) => {
+                        before += &text;
+                        after += &text;
+                    }
+                    DiffSpan::Removed(text) => before += &text,
+                    DiffSpan::Added(text) => after += &text,
+                }
+            }
+
+            prop_assert_eq!(before, old);
+            prop_assert_eq!(after, new);
+        }
+    }
+}

@@ -1,0 +1,340 @@
+//! One evaluation of the items of alerts, for one caller.
+
+use std::cell::LazyCell;
+use std::collections::{BTreeMap, HashMap};
+
+use vatra_api_types::limits::ATTENTION_KIND_ITEMS_MAX;
+use vatra_api_types::{Attention, AttentionItem, AttentionKind};
+use vatra_formats::export::blocklist::Excess;
+use vatra_model::schema::enums::Tlp;
+use vatra_model::view::AttentionLevel;
+use vatra_model::{MemberCode, Position, WallMs};
+use vatra_projection::listing::ListRow;
+use vatra_stream::Filter;
+
+use super::Situation;
+use super::history::History;
+use super::rules::{Delivery, Rules};
+use crate::config::AttentionConfig;
+use crate::desk::index::{DeskIndex, Next};
+use crate::read::VisibleRecords;
+
+/// Maximum number of alerts of one queue that one request reads. The next request continues with the others.
+const QUEUE_READS_MAX: usize = 2_000;
+/// Maximum number of alerts without responses that are examined in one queue.
+const QUEUE_ALERTS_MAX: usize = 2_000;
+/// Time for which an alert that ended before we responded, or that was removed, stays listed: seven days.
+const ENDED_MS: u64 = 7 * 24 * 3_600_000;
+/// Time after which a change counts as undelivered even to a member that is reachable.
+const DELIVERY_MS: u64 = 120_000;
+
+/// What the rules have derived from one alert.
+#[derive(Default)]
+pub(in crate::desk) struct Derived {
+    items: Vec<AttentionItem>,
+    /// What other members are not known to have yet.
+    deliveries: Vec<Delivery>,
+    /// The time at which the alert ended or expires.
+    ends_at: Option<WallMs>,
+}
+
+/// The alerts whose items a sink receives.
+pub(in crate::desk) struct SinkScope {
+    pub(super) filter: Filter,
+    pub(super) clearance: Tlp,
+}
+
+pub(super) struct Evaluation<'a> {
+    pub(super) records: &'a VisibleRecords<'a>,
+    pub(super) situation: &'a Situation,
+    pub(super) sink: Option<&'a SinkScope>,
+    pub(super) config: AttentionConfig,
+    pub(super) own: MemberCode,
+    pub(super) now: WallMs,
+}
+
+/// The work that has been spent on one queue.
+#[derive(Default)]
+struct Effort {
+    reads: usize,
+    examined: usize,
+}
+
+impl Evaluation<'_> {
+    /// Lists the items. `cleared` has the topics that were cleared without an alert.
+    pub(super) fn run(
+        &self,
+        index: &mut DeskIndex,
+        cleared: &BTreeMap<String, WallMs>,
+    ) -> anyhow::Result<Attention> {
+        let DeskIndex {
+            unsettled,
+            derived: cache,
+            ..
+        } = index;
+        let with_exercises = self
+            .sink
+            .is_some_and(|sink| sink.filter.has("realm") || sink.filter.has("exercise"));
+        let mut attention = Attention::default();
+        let mut counts = BTreeMap::new();
+        let mut efforts = BTreeMap::<_, Effort>::new();
+
+        unsettled.walk(self.records, with_exercises, |queue, row| {
+            let effort = efforts.entry(queue).or_default();
+            if effort.reads == QUEUE_READS_MAX
+                || (effort.examined == QUEUE_ALERTS_MAX && !queue.has_activity)
+            {
+                attention.truncated = true;
+                return Ok(Next::SkipQueue);
+            }
+
+            effort.reads += usize::from(!cache.contains_key(&row.created));
+            let Some(derived) = self.cached(row, cache)? else {
+                attention.truncated = true;
+                return Ok(Next::Continue);
+            };
+
+            self.remove_obsolete(row, derived, cleared)?;
+            if derived.items.is_empty() && derived.deliveries.is_empty() {
+                cache.remove(&row.created);
+                return Ok(Next::Settle);
+            }
+
+            effort.examined += 1;
+            let due = self.due_items(row, derived);
+            let has_moved = due.iter().any(|item| is_change_of_place(item));
+            if due.is_empty() || !self.is_selected(row, has_moved)? {
+                return Ok(Next::Continue);
+            }
+
+            let listed = attention.items.len();
+            for item in due {
+                let urgent = item.urgent && !row.summary.is_expired;
+                let count = counts
+                    .entry((
+                        item.kind,
+                        urgent,
+                        item.exercise,
+                        item.member.unwrap_or(item.owner),
+                    ))
+                    .or_insert(0);
+                *count += 1;
+                if *count > ATTENTION_KIND_ITEMS_MAX {
+                    attention.truncated = true;
+                } else {
+                    attention.items.push(AttentionItem {
+                        urgent,
+                        ..item.clone()
+                    });
+                }
+            }
+
+            // The older alerts of such a queue have the same kinds of item.
+            let is_full = attention.items.len() == listed && !queue.has_activity;
+            Ok(if is_full {
+                Next::SkipQueue
+            } else {
+                Next::Continue
+            })
+        })?;
+
+        Ok(attention)
+    }
+
+    pub(super) fn over_budget(&self, excess: &Excess) -> anyhow::Result<Option<AttentionItem>> {
+        let (Some(row), Ok(Some(alert))) = (
+            self.records.row(excess.alert),
+            self.records.alert(excess.alert),
+        ) else {
+            return Ok(None);
+        };
+        if !self.is_selected(&row, false)? {
+            return Ok(None);
+        }
+
+        let read_history: &dyn Fn() -> History = &|| History::read(self.records, &alert);
+        let rules = Rules {
+            alert: &alert,
+            own: self.own,
+            received_at: row.latest_at,
+            history: LazyCell::new(read_history),
+        };
+        Ok(rules.over_budget(excess))
+    }
+
+    /// Returns what is derived from the alert of `row`, or `None` if it cannot be read.
+    fn cached<'c>(
+        &self,
+        row: &ListRow,
+        cache: &'c mut HashMap<Position, Derived>,
+    ) -> anyhow::Result<Option<&'c mut Derived>> {
+        if !cache.contains_key(&row.created) {
+            match self.derive(row) {
+                Ok(derived) => cache.extend(derived.map(|derived| (row.created, derived))),
+                Err(error) if error.is_io() => return Err(error.into()),
+                // Corruption is reported in the node's status. It must not hide the other items.
+                Err(_) => {}
+            }
+        }
+
+        Ok(cache.get_mut(&row.created))
+    }
+
+    fn derive(&self, row: &ListRow) -> vatra_projection::Result<Option<Derived>> {
+        if row.is_hidden {
+            return Ok(Some(self.removal(row)));
+        }
+        let Some(alert) = self.records.alert(row.record)? else {
+            return Ok(None);
+        };
+
+        let read_history: &dyn Fn() -> History = &|| History::read(self.records, &alert);
+        let rules = Rules {
+            alert: &alert,
+            own: self.own,
+            received_at: self.records.received_at(row)?,
+            history: LazyCell::new(read_history),
+        };
+
+        let frontiers = &self.situation.frontiers;
+        let readers = Vec::from_iter(frontiers.other_readers(alert.audience.as_ref()));
+        let mut responders = readers.clone();
+        responders.retain(|member| frontiers.trust.charter().current().is_full_member(*member));
+
+        let mut items = rules.changes();
+        items.extend(rules.conflict());
+        items.extend(rules.requests());
+        items.extend(rules.false_positives());
+        items.extend(rules.deadlines(&responders, self.config));
+
+        let ends_at = if alert.status.is_terminal() {
+            Some(alert.modified_at.to_ms())
+        } else {
+            alert.expires
+        };
+        Ok(Some(Derived {
+            items,
+            deliveries: rules.deliveries(&readers),
+            ends_at,
+        }))
+    }
+
+    /// Derives the item for an alert that has been erased or retracted, if it is another member's and we responded.
+    fn removal(&self, row: &ListRow) -> Derived {
+        let summary = &row.summary;
+        if summary.owner == self.own
+            || !summary.contents.has_responses
+            || !self.records.may_have_changed(row.record, self.own)
+        {
+            return Derived::default();
+        }
+
+        let key = format!("removed:{}=", row.record);
+        let item = AttentionItem {
+            alert: Some(row.record),
+            code: row.record.code(),
+            urgent: summary.attention == AttentionLevel::Urgent && !summary.status.is_terminal(),
+            exercise: summary.is_exercise,
+            severity: summary.severity,
+            tlp: summary.tlp,
+            sealed: summary.is_sealed,
+            ..AttentionItem::new(AttentionKind::Removed, key, summary.owner, row.latest_at)
+        };
+        Derived {
+            items: vec![item],
+            deliveries: Vec::new(),
+            ends_at: Some(row.latest_at),
+        }
+    }
+
+    /// Removes what can never apply again unless the alert changes.
+    fn remove_obsolete(
+        &self,
+        row: &ListRow,
+        derived: &mut Derived,
+        cleared: &BTreeMap<String, WallMs>,
+    ) -> anyhow::Result<()> {
+        let is_old = derived
+            .ends_at
+            .is_some_and(|end| end.plus(ENDED_MS) <= self.now);
+        let is_over = row.summary.is_expired || row.summary.status.is_terminal();
+        derived.items.retain(|item| match item.kind {
+            AttentionKind::New => !(is_old && is_over),
+            AttentionKind::Removed => !is_old && !cleared.contains_key(item.topic()),
+            AttentionKind::Overdue => !row.summary.is_expired,
+            _ => true,
+        });
+
+        let frontiers = &self.situation.frontiers;
+        if row.summary.is_expired || !frontiers.may_be_missing(row) {
+            derived.deliveries.clear();
+        }
+        if !derived.deliveries.is_empty()
+            && let Some(alert) = self.records.list_item(row)?
+        {
+            let lacking = frontiers.lacking(&alert);
+            derived
+                .deliveries
+                .retain(|delivery| match &delivery.request {
+                    Some(entry) => !frontiers.has_entry(delivery.to, entry),
+                    None => lacking.contains(&delivery.to),
+                });
+        }
+
+        Ok(())
+    }
+
+    fn due_items<'d>(&self, row: &ListRow, derived: &'d Derived) -> Vec<&'d AttentionItem> {
+        let is_late = row.latest_at.plus(DELIVERY_MS) <= self.now;
+        let undelivered = derived
+            .deliveries
+            .iter()
+            .filter(|delivery| is_late || self.situation.unreachable.contains(&delivery.to));
+        let undelivered = undelivered.map(|delivery| &delivery.item);
+
+        // A member cannot acknowledge an alert that has not reached it.
+        let is_due = |item: &&AttentionItem| {
+            item.kind != AttentionKind::Overdue
+                || (item.at <= self.now
+                    && undelivered.clone().all(|other| other.member != item.member))
+        };
+        let items = derived
+            .items
+            .iter()
+            .filter(is_due)
+            .chain(undelivered.clone());
+
+        // The label may have been raised since the row was read.
+        items.filter(|item| self.records.shows(item.tlp)).collect()
+    }
+
+    /// Returns whether the sink receives the items of an alert. One that `has_moved` since we acknowledged it may have
+    /// left the sink's place, where people still act on it.
+    fn is_selected(&self, row: &ListRow, has_moved: bool) -> anyhow::Result<bool> {
+        let Some(SinkScope { filter, clearance }) = self.sink else {
+            return Ok(true);
+        };
+
+        // A match would tell the receiver something about an alert that it may not read.
+        if row.summary.tlp > *clearance {
+            return Ok(filter.matches_realm(&row.summary));
+        }
+        if !filter.matches_summary(&row.summary) {
+            return Ok(false);
+        }
+        if !filter.needs_view() || row.is_hidden || (has_moved && filter.has("place")) {
+            return Ok(true);
+        }
+
+        let item = self.records.list_item(row)?;
+        Ok(item.is_some_and(|item| filter.matches_view(&item.at(self.now).1)))
+    }
+}
+
+fn is_change_of_place(item: &AttentionItem) -> bool {
+    item.kind == AttentionKind::Changed
+        && item
+            .fields
+            .iter()
+            .any(|field| field == "areas" || field == "countries")
+}

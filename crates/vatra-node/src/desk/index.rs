@@ -1,0 +1,186 @@
+//! The incremental index behind the attention list and the duty report (ADR 0108).
+//!
+//! A changed alert enters a queue. It leaves when a request finds that nothing about it is open, so a request costs what
+//! is open and not what is stored. Each owner has its own queues, so that its flood cannot displace another's alerts.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::Arc;
+
+use parking_lot::MutexGuard;
+use vatra_model::schema::enums::{AlertKind, Severity, Tlp};
+use vatra_model::view::{AttentionLevel, ContactView};
+use vatra_model::{MemberCode, Position, RecordKind};
+use vatra_projection::listing::{JournalMark, ListRow};
+
+use super::Desk;
+use super::attention::Derived;
+use super::notes::StoredNote;
+use crate::config::AttentionConfig;
+use crate::read::VisibleRecords;
+
+/// All callers share the index. Records are identified by the position of their creation.
+#[derive(Default)]
+pub(super) struct DeskIndex {
+    mark: JournalMark,
+    /// The charter epoch and the deadlines that the index is valid for.
+    inputs: Option<(u64, AttentionConfig)>,
+    /// The alerts that may have attention items.
+    pub(super) unsettled: Queues,
+    /// What the rules have derived from them.
+    pub(super) derived: HashMap<Position, Derived>,
+    /// The alerts that may be open incidents.
+    pub(super) incidents: Queues,
+    /// This member's notes, each once it has been read.
+    pub(super) notes: BTreeMap<Position, Option<StoredNote>>,
+    /// The contacts within each clearance.
+    pub(super) contacts: BTreeMap<Tlp, Arc<[ContactView]>>,
+}
+
+impl Desk {
+    /// Locks the index and brings it up to date.
+    pub(super) fn current_index(&self, records: &VisibleRecords<'_>) -> MutexGuard<'_, DeskIndex> {
+        let own = self.context.member;
+        let inputs = Some((
+            self.context.trust().charter().current().epoch,
+            self.context.config().attention,
+        ));
+
+        let mut index = self.index.lock();
+        match records.changed_since(&mut index.mark) {
+            Some(changed) if index.inputs == inputs => {
+                for created in changed {
+                    index.derived.remove(&created);
+                    index.notes.remove(&created);
+                    match records.unchecked_row(created) {
+                        Some(row) => index.insert(&row, own),
+                        None => index.contacts.clear(),
+                    }
+                }
+            }
+            _ => {
+                *index = DeskIndex {
+                    mark: index.mark.clone(),
+                    inputs,
+                    ..DeskIndex::default()
+                };
+                records.unchecked_scan(|row| index.insert(row, own));
+            }
+        }
+
+        index
+    }
+}
+
+impl DeskIndex {
+    fn insert(&mut self, row: &ListRow, own: MemberCode) {
+        let summary = &row.summary;
+        match summary.alert_kind {
+            None if summary.record_kind == RecordKind::Contact => self.contacts.clear(),
+            Some(AlertKind::Note) if summary.owner == own && !summary.is_feed_item() => {
+                self.notes.insert(row.created, None);
+            }
+            None | Some(AlertKind::Note) => {}
+            Some(_) => {
+                let queue = Queue::of(row);
+                if queue.has_activity || summary.attention > AttentionLevel::None {
+                    self.unsettled
+                        .0
+                        .entry(queue)
+                        .or_default()
+                        .insert(row.created);
+                }
+                if is_open_incident(row) {
+                    self.incidents
+                        .0
+                        .entry(queue)
+                        .or_default()
+                        .insert(row.created);
+                }
+            }
+        }
+    }
+}
+
+/// Returns whether the alert of `row` belongs in a handover even without an attention item.
+pub(super) fn is_open_incident(row: &ListRow) -> bool {
+    let summary = &row.summary;
+    let is_active = !row.is_hidden && !summary.status.is_terminal() && !summary.is_expired;
+    is_active && !summary.is_exercise && (!summary.is_feed_item() || summary.contents.has_responses)
+}
+
+/// What the alerts of one queue have in common. A greater queue is more important.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Queue {
+    is_active: bool,
+    level: AttentionLevel,
+    severity: Severity,
+    /// Whether they have responses or conflicts, and so can have items that their owner has not caused alone.
+    pub(super) has_activity: bool,
+    pub(super) owner: MemberCode,
+    tlp: Tlp,
+    is_exercise: bool,
+}
+
+impl Queue {
+    pub(super) fn of(row: &ListRow) -> Queue {
+        let summary = &row.summary;
+        Queue {
+            is_active: !summary.status.is_terminal() && !summary.is_expired,
+            level: summary.attention,
+            severity: summary.severity,
+            has_activity: summary.contents.has_responses
+                || summary.has_conflicts
+                || summary.cancel_disputed,
+            owner: summary.owner,
+            tlp: summary.tlp,
+            is_exercise: summary.is_exercise,
+        }
+    }
+}
+
+/// What a walk does after it has visited an alert.
+pub(super) enum Next {
+    Continue,
+    /// The alert leaves the queue until it changes.
+    Settle,
+    /// The rest of the queue is not visited.
+    SkipQueue,
+}
+
+#[derive(Default)]
+pub(super) struct Queues(BTreeMap<Queue, BTreeSet<Position>>);
+
+impl Queues {
+    /// Visits the rows within the caller's clearance, including hidden ones: queue by queue, and newest first.
+    pub(super) fn walk(
+        &mut self,
+        records: &VisibleRecords<'_>,
+        with_exercises: bool,
+        mut visit: impl FnMut(Queue, &ListRow) -> anyhow::Result<Next>,
+    ) -> anyhow::Result<()> {
+        for (queue, alerts) in self.0.iter_mut().rev() {
+            if !records.shows(queue.tlp) || (queue.is_exercise && !with_exercises) {
+                continue;
+            }
+
+            let mut settled = Vec::new();
+            for &created in alerts.iter().rev() {
+                // A change that moves an alert to another queue leaves its old entry behind.
+                let next = match records.unchecked_row(created) {
+                    Some(row) if Queue::of(&row) == *queue => visit(*queue, &row)?,
+                    _ => Next::Settle,
+                };
+                match next {
+                    Next::Continue => {}
+                    Next::Settle => settled.push(created),
+                    Next::SkipQueue => break,
+                }
+            }
+            for created in settled {
+                alerts.remove(&created);
+            }
+        }
+
+        Ok(())
+    }
+}

@@ -1,0 +1,169 @@
+//! Attention items as opened, escalated and closed events, addressed to the people on shift (ADR 0109).
+//!
+//! A pager compares the open items with the pages that it has sent. It needs no other node, and after a loss of its
+//! state it pages again.
+
+mod content;
+mod recipients;
+mod schedule;
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use vatra_api_types::{AttentionItem, AttentionKind, Failure, OnShift, TestPage};
+use vatra_model::WallMs;
+use vatra_stream::Origin;
+
+use self::content::Composer;
+pub(crate) use self::recipients::check_policy;
+use self::recipients::{BOTH, recipients};
+use self::schedule::{Action, Notice, Page, Schedule};
+use crate::delivery::now;
+use crate::{Report, Sink, SinkConfig};
+
+/// Maximum number of pages in a report, which must fit into the site's state. The others are opened again after a
+/// restart.
+const SAVED_PAGES_MAX: usize = 32;
+
+/// What a pager needs to know of the desk.
+#[derive(Clone, Debug, Default)]
+pub struct DeskState {
+    /// The open items of every label, most important first.
+    pub items: Vec<AttentionItem>,
+    /// The people of this member who are on shift.
+    pub people: Vec<OnShift>,
+    /// Whether the sink may receive their names and numbers.
+    pub may_name_people: bool,
+}
+
+/// The state of a pager that survives a restart or a failover. It has no content of any alert.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PagerReport {
+    /// The reason why a page has not been delivered.
+    pub failing: Option<Failure>,
+    pages: BTreeMap<String, Page>,
+}
+
+/// The sender of the attention events of one sink.
+pub struct Pager {
+    sink: Sink,
+    composer: Composer,
+    schedule: Schedule,
+    errors: Report,
+}
+
+impl Pager {
+    /// Creates the pager of a sink that has [`SinkConfig::attention`], and continues the pages of `saved`.
+    #[must_use]
+    pub fn new(sink: Sink, config: SinkConfig, origin: Origin, saved: PagerReport) -> Pager {
+        let seconds = config
+            .attention
+            .as_ref()
+            .map_or(1, |policy| policy.escalate_seconds);
+        Pager {
+            sink,
+            composer: Composer { config, origin },
+            schedule: Schedule::new(u64::from(seconds) * 1000, saved.pages),
+            errors: Report::default(),
+        }
+    }
+
+    /// Sends the most important event that is due, and returns whether there was one. A failed event becomes due again.
+    pub async fn step(&mut self, mut desk: DeskState) -> bool {
+        let config = &self.composer.config;
+        let wants_all = config.attention.as_ref().is_some_and(|policy| policy.all);
+        desk.items.retain(|item| {
+            item.urgent
+                || (wants_all && item.kind != AttentionKind::Corrected && item.tlp <= config.tlp)
+        });
+
+        let Some(notice) = self.schedule.next(&desk.items, now()) else {
+            return false;
+        };
+
+        let mut recipients = recipients(config, &desk, notice.duties);
+        let page = self.schedule.page(&notice);
+        if notice.action == Action::Closed {
+            // The shift may have changed since the page.
+            for earlier in &page.paged {
+                if recipients.iter().all(|it| it.address != earlier.address) {
+                    recipients.push(earlier.clone());
+                }
+            }
+        }
+
+        let mut is_delivered = true;
+        for recipient in recipients {
+            let event = self.composer.compose(&notice, &recipient, now());
+            let id = event.attribute("id").to_owned();
+            if page.accepted.contains(&id) {
+                continue;
+            }
+
+            match self
+                .sink
+                .send_page(&event, self.composer.disclosed(&notice))
+                .await
+            {
+                Ok(()) => {
+                    page.accepted.push(id);
+                    if page.paged.iter().all(|it| it.address != recipient.address) {
+                        page.paged.push(recipient);
+                    }
+                }
+                Err(reason) => {
+                    is_delivered = false;
+                    if self.errors.record_failure(&reason) {
+                        tracing::error!(reason, "failed to deliver a page");
+                    }
+                }
+            }
+        }
+
+        self.schedule.finish(&notice, is_delivered, now());
+        if is_delivered && !self.schedule.has_failures() {
+            self.errors.failing = None;
+        }
+
+        true
+    }
+
+    /// Sends one test page to the primary and one to the backup.
+    pub async fn test(&mut self, desk: &DeskState) -> Vec<TestPage> {
+        let WallMs(at) = now();
+        let notice = Notice {
+            page: format!("test-{at}"),
+            action: Action::Test,
+            item: None,
+            others: 0,
+            level: 0,
+            version: 0,
+            opened_at: at,
+            duties: BOTH,
+            reference: String::new(),
+        };
+
+        let mut results = Vec::new();
+        for recipient in recipients(&self.composer.config, desk, BOTH) {
+            let event = self.composer.compose(&notice, &recipient, now());
+            let error = self.sink.send_page(&event, None).await.err();
+            results.push(TestPage {
+                duty: recipient.duty,
+                person: recipient.person.map(|person| person.name),
+                default_address: recipient.is_default,
+                error,
+            });
+        }
+
+        results
+    }
+
+    /// Returns the state to save.
+    #[must_use]
+    pub fn report(&self) -> PagerReport {
+        PagerReport {
+            failing: self.errors.failing.clone(),
+            pages: self.schedule.saved(SAVED_PAGES_MAX),
+        }
+    }
+}
