@@ -81,33 +81,26 @@ test('a restricted token cannot address other members or the federation', () => 
   assert.notEqual(readOnlyReason(addAlert('open')), null);
 });
 
-test('a relayed peer is placed behind its relay', () => {
+test('a relayed peer names its relay', () => {
   const links = [
     { from: 'LT-key', to: 'UA-key', rtt_ms: 20, cost: 'metered' },
     { from: 'LT-key', to: 'PL-key', rtt_ms: 30, cost: 'normal' },
   ];
-  const {
-    peers: [lt, pl, ee],
-    remoteLinks,
-  } = peersOf({ links, nodes: [{ key: 'LT-key', missing_entries: 3 }] });
+  const [lt, pl, ee] = peersOf({
+    links,
+    nodes: [{ key: 'LT-key', missing_entries: 3 }],
+  });
   assert.deepEqual(
     [lt.isUp, lt.rtt, lt.transports, lt.cost, lt.missingEntries],
     [true, 20, ['quic'], 'metered', 3],
   );
-  assert.deepEqual(
-    [pl.isUp, pl.distance, ids(pl.relays), pl.cost],
-    [false, 50, ['LT'], null],
-  );
+  assert.deepEqual([pl.isUp, ids(pl.relays), pl.cost], [false, ['LT'], null]);
   assert.deepEqual([ee.isUnreachable, ee.relays], [true, []]);
-  assert.deepEqual(
-    remoteLinks.map(link => ids(link.ends)),
-    [['LT', 'PL']],
-  );
 });
 
 test('a drill marks the members and nodes that it cuts off', () => {
   state.status.members.at(-1).nodes.push({ node: 'sibling-key', name: 'ua-2' });
-  const peers = () => peersOf({ links: [], nodes: [] }).peers;
+  const peers = () => peersOf({ links: [], nodes: [] });
 
   state.status.cuts = [{ members: 'all', nodes: [] }];
   assert.deepEqual(ids(peers().filter(peer => !peer.isCut)), []);

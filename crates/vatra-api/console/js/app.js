@@ -49,7 +49,7 @@ import {
   takeSsoResponse,
 } from './session.js';
 import { renderStatusBar } from './status-bar.js';
-import { formatTime, now, pad } from './lib/time.js';
+import { now, pad } from './lib/time.js';
 import { toast } from './lib/toast.js';
 import { discardUploads, hasUnsentFiles } from './alert/uploads.js';
 
@@ -222,7 +222,7 @@ function tick() {
   const at = new Date(now());
   setChildren(
     clockText,
-    formatTime(at),
+    `${pad(at.getUTCHours())}:${pad(at.getUTCMinutes())}`,
     h('small', t('app.clockSeconds', { seconds: pad(at.getUTCSeconds()) })),
   );
 }

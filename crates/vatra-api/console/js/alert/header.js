@@ -25,7 +25,7 @@ const tag = (text, kind = '') => h('b', { class: `tag ${kind}` }, text);
  * @param {string | undefined} newerId
  */
 function warnings(alert, newerId) {
-  const { outdated, answered } = alert.responses[ownMember()] ?? {};
+  const { outdated } = alert.responses[ownMember()] ?? {};
   const isInactive = alert.status !== 'active' || alert.expired;
 
   return [
@@ -46,13 +46,7 @@ function warnings(alert, newerId) {
             t('alert.viewNewer'),
           )
         : tag(t('alert.newerUnavailable'))),
-    outdated &&
-      tag(
-        t('alert.severityRaised', {
-          severity: label('severity', answered?.severity),
-        }),
-        'warn',
-      ),
+    outdated && tag(t('response.outdated'), 'warn'),
     alert.end_reason && tag(t('alert.endedByRemoval', { member: alert.owner })),
     alert.owner_status === 'removed' &&
       tag(t('alert.ownerRemoved', { member: alert.owner }), 'warn'),

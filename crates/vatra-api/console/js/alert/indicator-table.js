@@ -163,7 +163,9 @@ export function indicatorTable(currentAlert) {
               !item.valid_until &&
               h(
                 'small',
-                t('indicators.validUntil', { time: dateOf(listing.until) }),
+                t('indicators.validUntil', {
+                  time: `${dateOf(listing.until)} UTC`,
+                }),
               ),
           ),
         ) ?? '…',

@@ -11,7 +11,7 @@ import {
 } from '../lib/state.js';
 import { h } from '../lib/dom.js';
 import { label, t } from '../lib/i18n.js';
-import { displayStatus, statusBadge } from '../lib/icons.js';
+import { displayStatus, statusBadge, statusLabel } from '../lib/icons.js';
 import { positiveCount } from './indicators.js';
 import { formatTime } from '../lib/time.js';
 
@@ -81,6 +81,12 @@ export function responseTable(alert, reach, order) {
    * @param {Api<'ResponseView'> | undefined} response
    */
   const acknowledgement = (member, response) => {
+    if (response?.acknowledged && response.outdated) {
+      return [
+        h('b', { class: 'tag warn' }, t('tag.changed')),
+        response.assessment && h('small', statusLabel(response.assessment)),
+      ];
+    }
     if (response?.acknowledged) {
       return [
         formatTime(response.acknowledged.at),

@@ -228,6 +228,9 @@ export function progressOf(
   }
 
   const response = responses[member];
+
+  // A status that refers to an earlier version must not look like an acknowledgement.
+  if (response?.outdated && member !== owner) return { mark, assessment: null };
   if (response?.acknowledged && !response.outdated) mark = 'acknowledged';
 
   return { mark, assessment: response?.assessment ?? null };

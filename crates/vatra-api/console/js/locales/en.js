@@ -256,8 +256,6 @@ export const MESSAGES = {
   'alert.inactive': 'No longer active: {status}',
   'alert.viewNewer': 'View newer version',
   'alert.newerUnavailable': 'No newer active version is shared with you.',
-  'alert.severityRaised':
-    'Severity raised since your response (previously: {severity}).',
   'alert.endedByRemoval':
     'This alert ended because {member} was removed from the federation.',
   'alert.ownerRemoved':

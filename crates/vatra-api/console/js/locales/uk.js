@@ -286,8 +286,6 @@ export const MESSAGES = {
   'alert.inactive': 'Більше не активне: {status}',
   'alert.viewNewer': 'Переглянути новішу версію',
   'alert.newerUnavailable': 'Вам не надано новішої активної версії.',
-  'alert.severityRaised':
-    'Після вашої відповіді рівень підвищено (раніше: {severity}).',
   'alert.endedByRemoval':
     'Оповіщення завершилося, бо {member} виключено з федерації.',
   'alert.ownerRemoved':
