@@ -7,6 +7,7 @@ a file to another member, are the hooks in `main`. All hosts of the guide share 
 given its own listen addresses. `systemctl` is emulated with the command lines of the units in deploy/.
 """
 
+import http.server
 import json
 import os
 import pathlib
@@ -14,6 +15,7 @@ import re
 import shlex
 import subprocess
 import sys
+import threading
 import time
 import urllib.request
 
@@ -267,6 +269,38 @@ def found_federation(work):
     sh(f"mkdir keys; ln -s ../ua-keys keys/ua; cp {NODES}/kyiv-1/charter.vatra .")
 
 
+def paging():
+    """Plays the page about paging, with a local gateway that records the pages."""
+    pages = []
+
+    class Gateway(http.server.BaseHTTPRequestHandler):
+        def do_POST(self):
+            pages.append(self.rfile.read(int(self.headers["Content-Length"])))
+            self.send_response(204)
+            self.end_headers()
+
+    gateway = http.server.HTTPServer(("127.0.0.1", 0), Gateway)
+    threading.Thread(target=gateway.serve_forever, daemon=True).start()
+    words["https://ntfy.cert.example/duty"] = (
+        f"http://127.0.0.1:{gateway.server_port}/duty"
+    )
+
+    desk = sh(
+        f"vatra contact add --name Desk --role duty-officer --tlp green --json {KYIV}"
+    )
+    words["DESK"] = json.loads(desk)["id"]
+    pathlib.Path("recipients.txt").write_text(blocks("paging.md", "text")[0])
+    pathlib.Path("rota.ics").write_text(
+        "BEGIN:VCALENDAR\nBEGIN:VEVENT\nUID:1\nSUMMARY:Olena Koval\n"
+        "DTSTART:20260105T080000Z\nDURATION:P7D\nRRULE:FREQ=WEEKLY\n"
+        "END:VEVENT\nEND:VCALENDAR\n"
+    )
+
+    play("paging.md")
+    assert pages, "the test page did not arrive"
+    sh(f"vatra sink remove pager {KYIV}")
+
+
 def daily_operation():
     def end_alert():
         publish("vilnius-1", "extreme")
@@ -300,6 +334,7 @@ def daily_operation():
     play("bundles.md")
     play("console.md", {"duty clear": end_alert})
     play("monitoring.md", {"alert reach": lambda: publish("kyiv-1")})
+    paging()
     play("quarantine.md")
     play("quota.md")
     play(

@@ -398,9 +398,9 @@ def handover_is_complete():
     lt.go("#/handover")
     lt.find(".notes textarea").send_keys("Call Kyiv.")
     lt.click(".notes button", "Add note")
-    lt.find("main li", "Call Kyiv.")
+    lt.find(".handover .detail", "Call Kyiv.")
     lt.browser.refresh()
-    lt.find("main li", "Call Kyiv.")
+    lt.find(".handover .detail", "Call Kyiv.")
     lt.find(".handover .waiting", "1 draft is waiting")
     lt.find(".handover .feeds", "active alerts were imported")
     assert "Catalogue" not in lt.find(".handover").text

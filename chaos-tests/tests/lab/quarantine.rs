@@ -347,6 +347,7 @@ fn ending_overrules_withheld_edits_at_every_member() -> Result<()> {
 
     vatra(&lab, UA, "quarantine add LT")?;
     lab.client(LT).update(&id, &json!({"title": "Withheld"}))?;
+    wait_replicated(&lab, &[UA, LT])?;
     lab.client(UA)
         .post(&format!("/api/v1/alerts/{id}/cancel"), &json!({}))?
         .expect_status(200)?;

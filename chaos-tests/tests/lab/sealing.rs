@@ -259,7 +259,7 @@ fn lost_node_cannot_decrypt_after_rekey() -> anyhow::Result<()> {
     wait_relayed(&lab)?;
     assert_eq!(lab.client(stolen).alert(&old)?["title"], "Wiper");
     assert_eq!(
-        lab.client(ua).get("/api/v1/duty")?.json()["not_reached"][0]["missing"],
+        lab.client(ua).get("/api/v1/duty")?.json()["incidents"][0]["missing"],
         json!(["LT"])
     );
 

@@ -132,7 +132,7 @@ fn alerts_are_found_by_text_and_indicators_once_acknowledged() -> Result<()> {
     }
 
     assert_eq!(
-        ua.get("/api/v1/duty")?.expect_status(200)?["new"][0]["code"],
+        ua.get("/api/v1/duty")?.expect_status(200)?["incidents"][0]["code"],
         ua.alert(&id)?["code"]
     );
 

@@ -81,6 +81,10 @@ fn subscriber_recovers_from_a_visit_to_a_sibling_without_a_quorum() -> Result<()
         Ok(site.client(1).has_alert(&id)? && site.subscription(1, "siem")?.is_object())
     })?;
 
+    site.wait("the token", || {
+        Ok(site.client(1).with_token(&token).get("/api/v1/me")?.status == 200)
+    })?;
+
     site.run(1, "link cut all --for 5m --reason test")?;
     site.wait("the loss of the quorum", || {
         Ok(site.client(1).status()?["site_group"]["has_quorum"] == false)
@@ -92,6 +96,11 @@ fn subscriber_recovers_from_a_visit_to_a_sibling_without_a_quorum() -> Result<()
 
     // After a restart, the `created` event has the current state, so that of the sibling is no duplicate.
     site.while_stopped(0, |_| Ok(()))?;
+    site.wait("the return of the quorum", || {
+        let is_ready = site.client(0).get("/readyz?max_lag=600")?.status == 200;
+        Ok(is_ready && site.client(0).status()?["site_group"]["has_quorum"] == true)
+    })?;
+
     let consumers = [StreamConsumer::start(&client, Some("siem"), "")];
     wait_until_current(&site, 3, &consumers)?;
     site.wait("the acknowledgement", || {
