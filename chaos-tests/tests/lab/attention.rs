@@ -650,6 +650,30 @@ fn acknowledged_alert_returns_when_it_becomes_urgent_spreads_or_is_called_off() 
 }
 
 #[test]
+fn own_later_edit_does_not_hide_a_concurrent_instruction() -> Result<()> {
+    let lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
+    let ua = lab.client(UA);
+    let lt = lab.client(LT);
+    let draft = with(alert("Grid", "green"), json!({"writers": ["UA", "LT"]}));
+    let id = ua.publish(&draft)?.id;
+    wait_for(&lab, lt, &["new"])?;
+    acknowledge(lt, &id)?;
+
+    vatra(&lab, UA, "link cut all --for 5m --reason test")?;
+    ua.update(&id, &json!({"instruction": "Open the breaker."}))?;
+    lt.update(&id, &json!({"title": "Grid in two countries"}))?;
+    vatra(&lab, UA, "link heal")?;
+    lab.wait_converged(&[UA, LT], SECONDS_MAX)?;
+
+    let item = wait_for(&lab, lt, &["changed"])?.remove(0);
+    assert_eq!(item["diff"][0]["text"], "Open the breaker.");
+
+    acknowledge(lt, &id)?;
+    wait_for(&lab, lt, &[])?;
+    Ok(())
+}
+
+#[test]
 fn handover_has_old_incidents_and_the_notes_of_all_own_desks() -> Result<()> {
     let SiteLab { lab, size, .. } = SiteLab::start(2)?;
     let id = lab.client(size).publish(&alert("Wiper", "green"))?.id;

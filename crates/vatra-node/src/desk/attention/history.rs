@@ -1,5 +1,7 @@
 //! The writes to an alert that the attention rules need. A view shows neither who wrote a value nor that it was restored.
 
+use std::collections::HashMap;
+
 use vatra_model::change::{Op, Value};
 use vatra_model::schema::enums::Severity;
 use vatra_model::view::{AlertView, MATERIAL_FIELDS};
@@ -139,6 +141,19 @@ impl History {
 
         writes.sort_by_key(|write| write.order);
         writes
+    }
+
+    /// Returns the order of the first material edit from revision `from` on that was concurrent with another member's.
+    ///
+    /// An edit increments the revision that its author saw, so such edits have the same number.
+    pub(super) fn first_concurrent_edit(&self, from: u32) -> Option<usize> {
+        let mut first_writes = HashMap::new();
+        let mut revisions = self.0.iter().filter(|write| write.field == "revision");
+        revisions.find_map(|write| {
+            let number = write.text.as_deref()?.parse::<u32>().ok()?;
+            let first = first_writes.entry(number).or_insert(write);
+            (number >= from && first.member != write.member).then_some(first.order)
+        })
     }
 
     /// Returns the text that `field` had before the write `order`. If that is `current` again, returns the text that it

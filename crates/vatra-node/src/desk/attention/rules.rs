@@ -100,13 +100,22 @@ impl Rules<'_> {
         // The history only describes the change. It can lack the write, for example after a revocation.
         let writes = self.history.material_changes();
         let last = writes.last();
-        if last.is_some_and(|write| !self.is_news(write)) {
+
+        // Our own later edit does not show that we have read a concurrent one, which need not raise the revision.
+        let older_revision = seen
+            .map(|seen| seen.revision)
+            .filter(|revision| *revision != alert.revision);
+        let concurrent = self
+            .history
+            .first_concurrent_edit(older_revision.unwrap_or(0));
+        if concurrent.is_none() && last.is_some_and(|write| !self.is_news(write)) {
             return None;
         }
 
         let first_unseen = last
             .map_or(0, |write| write.order)
             .min(self.last_reaction() + 1)
+            .min(concurrent.unwrap_or(usize::MAX))
             .max(1);
         let is_changed = |field: &str| {
             writes
