@@ -3,11 +3,12 @@
 //! `calcard` parses the file and expands recurrence rules in local time. Zones and overrides are applied here, by UID
 //! and instant. A recurring shift starts and ends by the wall clock, so that a clock change leaves no hour uncovered.
 
+mod zones;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use calcard::common::PartialDateTime;
 use calcard::common::timezone::Tz;
-use calcard::icalendar::timezone::TzResolver;
 use calcard::icalendar::{
     ICalendar, ICalendarComponent, ICalendarEntry, ICalendarFrequency, ICalendarParameterName,
     ICalendarProperty as Property, ICalendarStatus, ICalendarValue as Value,
@@ -22,6 +23,8 @@ use vatra_model::schema::check;
 use vatra_model::schema::contact_elements::Shift;
 use vatra_model::schema::enums::ShiftDuty;
 
+use self::zones::Zones;
+
 /// Start of the ID of every imported shift.
 pub const ID_PREFIX: &str = "rota-";
 /// Time ahead for which shifts are returned: one year.
@@ -29,14 +32,13 @@ const HORIZON_MS: u64 = 366 * 24 * 3_600_000;
 /// Maximum number of occurrences, including past ones, that are computed for one file.
 const OCCURRENCES_MAX: usize = 500_000;
 /// Words in a summary or category that give the duty. The rest of the summary is the person.
-const DUTIES: [(&str, ShiftDuty); 8] = [
+const DUTIES: [(&str, ShiftDuty); 7] = [
     ("backup", ShiftDuty::Backup),
     ("secondary", ShiftDuty::Backup),
     ("резерв", ShiftDuty::Backup),
     ("резервний", ShiftDuty::Backup),
     ("primary", ShiftDuty::Primary),
     ("on call", ShiftDuty::Primary),
-    ("on-call", ShiftDuty::Primary),
     ("основний", ShiftDuty::Primary),
 ];
 
@@ -48,7 +50,7 @@ pub fn read(text: &str, zone: Option<&str>, now: WallMs) -> Result<Vec<Shift>, D
     let text = text.trim_start_matches('\u{feff}');
     let calendar = parse(text)?;
     let mut expansion = Expansion {
-        zones: calendar.build_tz_resolver(),
+        zones: Zones::of(&calendar),
         default_zone: zone,
         horizon: now.plus(HORIZON_MS),
         budget: OCCURRENCES_MAX,
@@ -156,7 +158,7 @@ impl LocalTime {
 }
 
 struct Expansion<'a> {
-    zones: TzResolver<&'a str>,
+    zones: Zones<'a>,
     default_zone: Option<&'a str>,
     horizon: WallMs,
     /// The number of occurrences that may still be computed.
@@ -334,7 +336,8 @@ impl Expansion<'_> {
         for entry in event.properties(name) {
             let zone = match entry.tz_id().or(self.default_zone) {
                 Some(id) => Some(
-                    self.zone(id)
+                    self.zones
+                        .get(id)
                         .ok_or_else(|| format!("has the unknown time zone {id:.60}"))?,
                 ),
                 None => None,
@@ -352,10 +355,6 @@ impl Expansion<'_> {
         }
 
         Ok(times)
-    }
-
-    fn zone(&self, id: &str) -> Option<TimeZone> {
-        TimeZone::get(&self.zones.resolve(id)?.name()?).ok()
     }
 }
 
@@ -383,7 +382,7 @@ fn local_time(time: &PartialDateTime, zone: Option<TimeZone>) -> Option<LocalTim
 /// Reads a summary such as `Olena Koval`, `Backup: Olena Koval` or `On Call - Olena Koval - Secondary`.
 fn person_of(event: &ICalendarComponent) -> Result<(String, ShiftDuty), String> {
     let duty_in = |text: &str| {
-        let words = format!(" {} ", text.to_lowercase());
+        let words = format!(" {} ", text.to_lowercase().replace(['-', '_', ','], " "));
         DUTIES
             .iter()
             .find(|(word, _)| words.contains(&format!(" {word} ")))
@@ -397,13 +396,16 @@ fn person_of(event: &ICalendarComponent) -> Result<(String, ShiftDuty), String> 
         .split(" - ")
         .flat_map(|part| part.split([':', '(', ')', '[', ']', '–', '—']));
     let parts = Vec::from_iter(parts.map(str::trim).filter(|part| !part.is_empty()));
-    let person = parts
-        .iter()
-        .find(|part| duty_in(part).is_none())
-        .or(parts.last());
-    let person = person
-        .filter(|name| check::line("", name).is_ok())
-        .ok_or("names nobody in its SUMMARY")?;
+    let person = match parts.iter().find(|part| duty_in(part).is_none()) {
+        Some(name) => (*name).to_owned(),
+        None => {
+            let words = summary
+                .split([' ', ','])
+                .filter(|word| !word.is_empty() && duty_in(word).is_none());
+            Vec::from_iter(words).join(" ")
+        }
+    };
+    check::line("", &person).map_err(|_| "names nobody in its SUMMARY")?;
 
     let categories = event
         .properties(&Property::Categories)
@@ -413,7 +415,7 @@ fn person_of(event: &ICalendarComponent) -> Result<(String, ShiftDuty), String> 
         .chain(parts.iter().copied())
         .filter_map(duty_in)
         .max();
-    Ok(((*person).to_owned(), duty.unwrap_or(ShiftDuty::Primary)))
+    Ok((person, duty.unwrap_or(ShiftDuty::Primary)))
 }
 
 #[cfg(test)]
@@ -458,6 +460,38 @@ mod tests {
         let from_outlook = NIGHTS.replace("Europe/Vilnius", "FLE Standard Time");
         for event in [NIGHTS, &old_series, &from_outlook] {
             assert_eq!(rota(&[event]).unwrap(), expected);
+        }
+    }
+
+    #[test]
+    fn zone_with_a_display_name_follows_its_definition() {
+        let text = "BEGIN:VCALENDAR|BEGIN:VTIMEZONE|TZID:(UTC+02:00) Kyiv\\, Riga|\
+            BEGIN:STANDARD|DTSTART:16010101T040000|TZOFFSETFROM:+0300|TZOFFSETTO:+0200|\
+            RRULE:FREQ=YEARLY;BYDAY=-1SU;BYMONTH=10|END:STANDARD|\
+            BEGIN:DAYLIGHT|DTSTART:16010101T030000|TZOFFSETFROM:+0200|TZOFFSETTO:+0300|\
+            RRULE:FREQ=YEARLY;BYDAY=-1SU;BYMONTH=3|END:DAYLIGHT|END:VTIMEZONE|\
+            BEGIN:VEVENT|SUMMARY:Ada|DURATION:PT12H|\
+            DTSTART;TZID=\"(UTC+02:00) Kyiv, Riga\":20261024T200000|END:VEVENT|END:VCALENDAR|";
+        let at = |text| crate::import::timestamps::parse(text).unwrap();
+
+        // Outlook does not always escape the comma.
+        for text in [text, &text.replace('\\', "")] {
+            let shifts =
+                read(&text.replace('|', "\r\n"), None, at("2026-10-01T00:00:00Z")).unwrap();
+            assert_eq!(shifts[0].from, at("2026-10-24T17:00:00Z"));
+            assert_eq!(shifts[0].to, at("2026-10-25T06:00:00Z"));
+        }
+    }
+
+    #[test]
+    fn duty_is_separated_from_the_name() {
+        for summary in [
+            "On Call - Bo Li - soc-secondary",
+            "Backup Bo Li",
+            "Bo Li\\, backup",
+        ] {
+            let shifts = rota(&[&NIGHTS.replace("Ada", summary)]).unwrap();
+            assert_eq!(shifts[0], "24T17 13h backup Bo Li");
         }
     }
 
