@@ -674,6 +674,33 @@ fn own_later_edit_does_not_hide_a_concurrent_instruction() -> Result<()> {
 }
 
 #[test]
+fn cleared_removal_hides_neither_the_return_nor_a_later_erasure() -> Result<()> {
+    let lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
+    let lt = lab.client(LT);
+    let id = lab.client(UA).publish(&alert("Grid", "green"))?.id;
+    wait_for(&lab, lt, &["new"])?;
+    acknowledge(lt, &id)?;
+
+    vatra(&lab, LT, "quarantine add UA --since 1h")?;
+    wait_for(&lab, lt, &["removed"])?;
+    vatra(&lab, LT, "duty clear")?;
+    wait_for(&lab, lt, &[])?;
+
+    vatra(&lab, LT, "quarantine release UA")?;
+    clear(lt, &wait_for(&lab, lt, &["reopened"])?[0])?;
+    wait_for(&lab, lt, &[])?;
+
+    lab.client(UA)
+        .post(
+            &format!("/api/v1/erasures/{id}"),
+            &json!({"reason": "A mistake"}),
+        )?
+        .expect_status(200)?;
+    wait_for(&lab, lt, &["removed"])?;
+    Ok(())
+}
+
+#[test]
 fn handover_has_old_incidents_and_the_notes_of_all_own_desks() -> Result<()> {
     let SiteLab { lab, size, .. } = SiteLab::start(2)?;
     let id = lab.client(size).publish(&alert("Wiper", "green"))?.id;

@@ -23,6 +23,7 @@ use vatra_model::schema::enums::Tlp;
 pub use self::alerts::CloseAction;
 pub use self::attachments::File;
 pub use self::contacts::NewContact;
+pub(crate) use self::exercises::announced_exercises;
 pub use self::publication::{NewAlert, OnExisting};
 use crate::audit::AuditEvent;
 use crate::caller::Caller;

@@ -81,6 +81,11 @@ impl Pager {
             return false;
         };
 
+        // An earlier failure is over, so a new one must be reported even if that has been cleared.
+        if !self.schedule.has_failures() {
+            self.errors.failing = None;
+        }
+
         let mut recipients = recipients(config, &desk, notice.duties);
         let page = self.schedule.page(&notice);
         if notice.action == Action::Closed {

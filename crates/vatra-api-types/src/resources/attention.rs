@@ -207,7 +207,7 @@ impl AttentionItem {
                 .to_owned(),
             AttentionKind::Corrected => "Minor correction".to_owned(),
             AttentionKind::Removed => {
-                "An alert that we responded to was erased or retracted".to_owned()
+                "An alert that we responded to was erased, retracted or quarantined".to_owned()
             }
             AttentionKind::Conflict => format!("Conflicting edits of {}", self.fields.join(", ")),
             AttentionKind::Isolated => "No other member is reachable".to_owned(),

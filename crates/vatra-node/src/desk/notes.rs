@@ -9,6 +9,7 @@ use vatra_api_types::{CallOutcome, DeskNote, IfMatch, NoteBody, ServiceError, Wr
 use vatra_core::local::LocalError;
 use vatra_model::WallMs;
 use vatra_model::draft::{AlertDraft, ResponseDraft};
+use vatra_model::exercise::TITLE_PREFIX;
 use vatra_model::schema::NOTE_BYTES_MAX;
 use vatra_model::schema::check;
 use vatra_model::schema::enums::{AlertKind, AlertStatus, Sector, Severity, Tlp};
@@ -43,20 +44,22 @@ impl Desk {
         note: NoteBody,
     ) -> Result<WriteResult, ServiceError> {
         check::text("text", &note.text, NOTE_BYTES_MAX)?;
-        let tlp = match note.alert {
-            Some(id) => {
-                let summary = self
-                    .catalog
-                    .unchecked_summary(id)
-                    .filter(|summary| caller.is_cleared_for(summary.tlp));
-                summary
-                    .ok_or_else(|| service_error(LocalError::NotFound(id)))?
-                    .tlp
-            }
-            None => caller.clearance().min(Tlp::Amber),
-        };
+        let mut text = note.text;
+        let mut tlp = caller.clearance().min(Tlp::Amber);
+        if let Some(id) = note.alert {
+            let summary = self
+                .catalog
+                .unchecked_summary(id)
+                .filter(|summary| caller.is_cleared_for(summary.tlp))
+                .ok_or_else(|| service_error(LocalError::NotFound(id)))?;
 
-        let mut draft = self.note_draft(caller, note.text, tlp);
+            tlp = summary.tlp;
+            if summary.is_exercise {
+                text.insert_str(0, TITLE_PREFIX);
+            }
+        }
+
+        let mut draft = self.note_draft(caller, text, tlp);
         draft.related.extend(note.alert);
         if let Some(CallOutcome { member, reached }) = note.call {
             let outcome = if reached { REACHED } else { NOT_REACHED };

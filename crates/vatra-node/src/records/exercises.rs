@@ -176,7 +176,7 @@ async fn exercises_of(reader: &RecordReader) -> Result<Vec<ExerciseStatus>, Serv
         .await
 }
 
-fn announced_exercises(
+pub(crate) fn announced_exercises(
     records: &VisibleRecords<'_>,
 ) -> anyhow::Result<Disclosed<Vec<ExerciseStatus>>> {
     let advisories = records.newest(ANNOUNCEMENT_SCAN_MAX, |row| {

@@ -701,7 +701,7 @@ export const MESSAGES = {
   'attention.corrected': 'Minor correction',
   'attention.conflict': 'Conflicting edits: {fields}',
   'attention.alertRemoved':
-    'An alert that we responded to was erased or retracted',
+    'An alert that we responded to was erased, retracted or quarantined',
   'attention.isolated': 'No other member is reachable',
   'attention.uncovered': 'A shift is not covered',
   'attention.pageFailed': 'Pages are not being delivered',

@@ -781,7 +781,7 @@ export const MESSAGES = {
   'attention.corrected': 'Незначне виправлення',
   'attention.conflict': 'Суперечливі зміни: {fields}',
   'attention.alertRemoved':
-    'Оповіщення, на яке ми відповіли, стерто або анульовано',
+    'Оповіщення, на яке ми відповіли, стерто, анульовано або поміщено в карантин',
   'attention.isolated': 'Немає зв’язку з жодним іншим учасником',
   'attention.uncovered': 'На зміну нікого не призначено',
   'attention.pageFailed': 'Виклики черговому не доставляються',

@@ -4,7 +4,7 @@ use std::cell::LazyCell;
 use std::collections::{BTreeMap, HashMap};
 
 use vatra_api_types::limits::ATTENTION_KIND_ITEMS_MAX;
-use vatra_api_types::{Attention, AttentionItem, AttentionKind};
+use vatra_api_types::{Attention, AttentionItem, AttentionKind, ExerciseStatus};
 use vatra_formats::export::blocklist::Excess;
 use vatra_model::schema::enums::Tlp;
 use vatra_model::view::AttentionLevel;
@@ -18,6 +18,7 @@ use super::rules::{Delivery, Rules};
 use crate::config::AttentionConfig;
 use crate::desk::index::{DeskIndex, Next};
 use crate::read::VisibleRecords;
+use crate::records::announced_exercises;
 
 /// Maximum number of alerts of one queue that one request reads. The next request continues with the others.
 const QUEUE_READS_MAX: usize = 2_000;
@@ -36,6 +37,23 @@ pub(in crate::desk) struct Derived {
     deliveries: Vec<Delivery>,
     /// The time at which the alert ended or expires.
     ends_at: Option<WallMs>,
+    /// The name of its exercise.
+    exercise: Option<String>,
+}
+
+impl Derived {
+    /// Keeps only what an acknowledgement closes, and only while the exercise runs. The items of an exercise are not
+    /// listed, so nobody could clear the others.
+    fn limit_to_exercise(&mut self, exercises: &[ExerciseStatus]) {
+        let has_ended = exercises
+            .iter()
+            .any(|it| Some(&it.name) == self.exercise.as_ref() && !it.running);
+
+        self.deliveries.clear();
+        self.items.retain(|item| {
+            !has_ended && matches!(item.kind, AttentionKind::New | AttentionKind::Changed)
+        });
+    }
 }
 
 /// The alerts whose items a sink receives.
@@ -78,6 +96,7 @@ impl Evaluation<'_> {
         let mut attention = Attention::default();
         let mut counts = BTreeMap::new();
         let mut efforts = BTreeMap::<_, Effort>::new();
+        let mut exercises = None;
 
         unsettled.walk(self.records, with_exercises, |queue, row| {
             let effort = efforts.entry(queue).or_default();
@@ -89,12 +108,19 @@ impl Evaluation<'_> {
             }
 
             effort.reads += usize::from(!cache.contains_key(&row.created));
-            let Some(derived) = self.cached(row, cache)? else {
+            let Some(derived) = self.cached(row, cache, cleared)? else {
                 attention.truncated = true;
                 return Ok(Next::Continue);
             };
 
             self.remove_obsolete(row, derived, cleared)?;
+            if row.summary.is_exercise {
+                let exercises = match &exercises {
+                    Some(known) => known,
+                    None => exercises.insert(announced_exercises(self.records)?.value),
+                };
+                derived.limit_to_exercise(exercises);
+            }
             if derived.items.is_empty() && derived.deliveries.is_empty() {
                 cache.remove(&row.created);
                 return Ok(Next::Settle);
@@ -167,9 +193,10 @@ impl Evaluation<'_> {
         &self,
         row: &ListRow,
         cache: &'c mut HashMap<Position, Derived>,
+        cleared: &BTreeMap<String, WallMs>,
     ) -> anyhow::Result<Option<&'c mut Derived>> {
         if !cache.contains_key(&row.created) {
-            match self.derive(row) {
+            match self.derive(row, cleared) {
                 Ok(derived) => cache.extend(derived.map(|derived| (row.created, derived))),
                 Err(error) if error.is_io() => return Err(error.into()),
                 // Corruption is reported in the node's status. It must not hide the other items.
@@ -180,7 +207,11 @@ impl Evaluation<'_> {
         Ok(cache.get_mut(&row.created))
     }
 
-    fn derive(&self, row: &ListRow) -> vatra_projection::Result<Option<Derived>> {
+    fn derive(
+        &self,
+        row: &ListRow,
+        cleared: &BTreeMap<String, WallMs>,
+    ) -> vatra_projection::Result<Option<Derived>> {
         if row.is_hidden {
             return Ok(Some(self.removal(row)));
         }
@@ -202,6 +233,9 @@ impl Evaluation<'_> {
         responders.retain(|member| frontiers.trust.charter().current().is_full_member(*member));
 
         let mut items = rules.changes();
+        if let Some(&at) = cleared.get(&removal_topic(row)) {
+            items.extend(rules.return_after_removal(at));
+        }
         items.extend(rules.conflict());
         items.extend(rules.requests());
         items.extend(rules.false_positives());
@@ -216,6 +250,7 @@ impl Evaluation<'_> {
             items,
             deliveries: rules.deliveries(&readers),
             ends_at,
+            exercise: alert.exercise.as_ref().map(|it| it.name.clone()),
         }))
     }
 
@@ -229,7 +264,7 @@ impl Evaluation<'_> {
             return Derived::default();
         }
 
-        let key = format!("removed:{}=", row.record);
+        let key = format!("{}=", removal_topic(row));
         let item = AttentionItem {
             alert: Some(row.record),
             code: row.record.code(),
@@ -244,6 +279,7 @@ impl Evaluation<'_> {
             items: vec![item],
             deliveries: Vec::new(),
             ends_at: Some(row.latest_at),
+            exercise: None,
         }
     }
 
@@ -260,7 +296,9 @@ impl Evaluation<'_> {
         let is_over = row.summary.is_expired || row.summary.status.is_terminal();
         derived.items.retain(|item| match item.kind {
             AttentionKind::New => !(is_old && is_over),
-            AttentionKind::Removed => !is_old && !cleared.contains_key(item.topic()),
+            AttentionKind::Removed => {
+                !is_old && cleared.get(item.topic()).is_none_or(|at| *at < item.at)
+            }
             AttentionKind::Overdue => !row.summary.is_expired,
             _ => true,
         });
@@ -329,6 +367,10 @@ impl Evaluation<'_> {
         let item = self.records.list_item(row)?;
         Ok(item.is_some_and(|item| filter.matches_view(&item.at(self.now).1)))
     }
+}
+
+fn removal_topic(row: &ListRow) -> String {
+    format!("removed:{}", row.record)
 }
 
 fn is_change_of_place(item: &AttentionItem) -> bool {

@@ -197,6 +197,16 @@ impl Rules<'_> {
         item.diff = word_diff(earlier.unwrap_or_default(), current.unwrap_or_default());
     }
 
+    /// Returns the item for an active alert that is back although we cleared its removal at `cleared_at`.
+    pub(super) fn return_after_removal(&self, cleared_at: WallMs) -> Option<AttentionItem> {
+        if self.alert.status.is_terminal() {
+            return None;
+        }
+
+        let key = format!("returned={}", cleared_at.0);
+        self.open_item(AttentionKind::Reopened, key, self.alert.owner)
+    }
+
     /// Returns the item about contradictory edits of an alert that we can settle.
     pub(super) fn conflict(&self) -> Option<AttentionItem> {
         let alert = self.alert;
