@@ -353,7 +353,7 @@ fn publish_roster(stage: &mut Stage<'_>, node: &Node, desk: &Desk) -> anyhow::Re
             "id": "current",
             "person": desk.officer,
             "from": WallMs(this_hour),
-            "to": WallMs(this_hour + 12 * HOUR_MS),
+            "to": WallMs(this_hour + 7 * 24 * HOUR_MS),
         }],
     });
     let liaison = json!({
