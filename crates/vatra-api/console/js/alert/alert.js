@@ -362,6 +362,7 @@ export function openAlert(main, { id = '', parameters }) {
       'p',
       statusBadge(displayStatus(progressOf(alert, ownMember()))),
       acknowledged &&
+        !alert.responses[ownMember()]?.outdated &&
         h(
           'small',
           ' ',
