@@ -1,4 +1,4 @@
-"""Takes the README's screenshots while `vatra lab demo` pauses between its scenes. Run by `make screenshots`.
+"""Takes the documentation's screenshots while `vatra lab demo` pauses between its scenes. Run by `make screenshots`.
 
 Usage: screenshots.py VATRA OUTPUT_DIRECTORY
 """
@@ -10,6 +10,14 @@ import subprocess
 import sys
 
 from desk import Desk
+
+# The pages that are shown during the partition: name, height, and an element that appears when the page has loaded.
+PAGES = [
+    ("mesh", 600, "main tbody tr"),
+    ("roster", 660, ".contacts li"),
+    ("handover", 660, ".handover li"),
+    ("board", 600, "tr[data-id]"),
+]
 
 
 def next_pause(demo):
@@ -38,12 +46,42 @@ def resume(demo):
     print(file=demo.stdin, flush=True)
 
 
+def capture_sealed(desk, directory):
+    """Publishes an alert that PL only relays, with the console's own session."""
+    draft = {
+        "kind": "threat",
+        "title": "Stolen credentials of a grid operator offered for sale",
+        "instruction": "Check your operators for unusual VPN logins.",
+        "severity": "severe",
+        "sectors": ["energy"],
+        "tlp": "amber",
+        "audience": ["UA"],
+    }
+    desk.run(
+        """const api = new URL('lib/api.js', document.querySelector('script[type=module]').src);
+        import(api).then(({ request }) => request('POST', '/alerts', { body: arguments[0] }));""",
+        draft,
+    )
+
+    desk.resize(1366, 700)
+    desk.go("#/board")
+    desk.click("tr[data-id]", "Stolen credentials")
+    desk.find("main", "Relayed encrypted")
+    desk.browser.save_screenshot(directory / "console-sealed.png")
+
+
 def capture(demo, desk, directory):
     desk.resize(1366, 450)
     desk.browser.get(play_until(demo, 3))
     desk.find("tr[data-id]", "Second wiper")
     desk.find(".attention", "+380")
     desk.browser.save_screenshot(directory / "demo-partition.png")
+
+    for page, height, ready in PAGES:
+        desk.resize(1366, height)
+        desk.go(f"#/{page}")
+        desk.find(ready)
+        desk.browser.save_screenshot(directory / f"console-{page}.png")
 
     resume(demo)
     play_until(demo, 5)
@@ -53,6 +91,10 @@ def capture(demo, desk, directory):
     desk.until("the end of the drill", lambda: "DRILL" not in desk.find("body").text)
     desk.browser.save_screenshot(directory / "demo-conflict.png")
 
+    desk.resize(1366, 1300)
+    desk.browser.save_screenshot(directory / "console-alert.png")
+
+    capture_sealed(desk, directory)
     desk.check_log()
     resume(demo)
 
