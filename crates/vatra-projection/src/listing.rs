@@ -551,7 +551,7 @@ mod tests {
 
     fn summary() -> Summary {
         let mut bytes = [0; vatra_model::view::SUMMARY_BYTES];
-        bytes[0] = (vatra_model::RecordKind::Alert as u8) << 4;
+        bytes[0] = (vatra_model::RecordKind::Alert as u8) << 3;
         bytes[8..10].copy_from_slice(b"UA");
         Summary::from_bytes(&bytes).expect("summary should be valid")
     }
