@@ -13,6 +13,9 @@ use vatra_model::schema::area::point;
 const CHECKED_VERTICES_MAX: usize = 3_000;
 /// The same while many vertices remain. The steps are then tiny, and a check of all would take quadratic time.
 const NEARBY_VERTICES: usize = 200;
+/// How far a polygon may grow beyond its bounding box, as a fraction of the longer side of the box. A thin spike adds
+/// little area, so without this limit it could reach places far from the warning.
+const GROWTH_MAX: f64 = 0.125;
 
 /// Latitude and longitude in degrees.
 type Point = (f64, f64);
@@ -40,14 +43,12 @@ pub(super) fn simplify(polygons: Vec<&mut String>, bytes_max: usize) {
 
 /// Returns the rectangle that encloses `polygons`, or `None` if there are none.
 pub(super) fn bounding_box(polygons: &[String]) -> Option<String> {
-    let points = || {
-        polygons
-            .iter()
-            .flat_map(|polygon| polygon.split(' '))
-            .filter_map(point)
-    };
-    let low = points().reduce(|a, b| (a.0.min(b.0), a.1.min(b.1)))?;
-    let high = points().reduce(|a, b| (a.0.max(b.0), a.1.max(b.1)))?;
+    let points = polygons
+        .iter()
+        .flat_map(|polygon| polygon.split(' '))
+        .filter_map(point);
+    let Bounds { low, high } = Bounds::enclosing(points)?;
+
     Some(write_ring(&[low, (low.0, high.1), high, (high.0, low.1)]))
 }
 
@@ -64,6 +65,37 @@ fn turn(a: Point, b: Point, c: Point) -> f64 {
     (b.0 - a.0) * (c.1 - a.1) - (b.1 - a.1) * (c.0 - a.0)
 }
 
+/// A rectangle, given by its south-west and north-east corners.
+#[derive(Clone, Copy)]
+struct Bounds {
+    low: Point,
+    high: Point,
+}
+
+impl Bounds {
+    fn enclosing(points: impl Iterator<Item = Point> + Clone) -> Option<Self> {
+        let low = points.clone().reduce(|a, b| (a.0.min(b.0), a.1.min(b.1)))?;
+        let high = points.reduce(|a, b| (a.0.max(b.0), a.1.max(b.1)))?;
+
+        Some(Self { low, high })
+    }
+
+    /// Extends each side by [`GROWTH_MAX`], within the range of valid coordinates.
+    fn with_margin(self) -> Self {
+        let Self { low, high } = self;
+        let margin = GROWTH_MAX * f64::max(high.0 - low.0, high.1 - low.1);
+
+        Self {
+            low: ((low.0 - margin).max(-90.0), (low.1 - margin).max(-180.0)),
+            high: ((high.0 + margin).min(90.0), (high.1 + margin).min(180.0)),
+        }
+    }
+
+    fn contains(&self, at: Point) -> bool {
+        (self.low.0..=self.high.0).contains(&at.0) && (self.low.1..=self.high.1).contains(&at.1)
+    }
+}
+
 /// The vertices of all polygons, as circular linked lists.
 #[derive(Default)]
 struct Rings {
@@ -77,6 +109,8 @@ struct Vertex {
     next: usize,
     /// The sign of [`turn`] at the convex vertices of its ring.
     orientation: f64,
+    /// The rectangle that its ring must stay in.
+    limits: Bounds,
     is_removed: bool,
 }
 
@@ -113,6 +147,11 @@ impl Rings {
         points.pop();
 
         let start = self.vertices.len();
+        let Some(bounds) = Bounds::enclosing(points.iter().copied()) else {
+            return start..start;
+        };
+
+        let limits = bounds.with_margin();
         let count = points.len();
         for (index, at) in points.into_iter().enumerate() {
             self.vertices.push(Vertex {
@@ -120,6 +159,7 @@ impl Rings {
                 previous: start + (index + count - 1) % count,
                 next: start + (index + 1) % count,
                 orientation: area.signum(),
+                limits,
                 is_removed: false,
             });
         }
@@ -192,7 +232,7 @@ impl Rings {
 
         let factor = height / approach;
         let apex = (b.0 + factor * (b.0 - a.0), b.1 + factor * (b.1 - a.1));
-        (apex.0.abs() <= 90.0 && apex.1.abs() <= 180.0).then_some(Step {
+        vertex.limits.contains(apex).then_some(Step {
             added: [b, apex, c],
             next_at: apex,
         })
