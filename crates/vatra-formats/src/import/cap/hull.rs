@@ -83,11 +83,17 @@ impl Bounds {
     /// Extends each side by [`GROWTH_MAX`], within the range of valid coordinates.
     fn with_margin(self) -> Self {
         let Self { low, high } = self;
-        let margin = GROWTH_MAX * f64::max(high.0 - low.0, high.1 - low.1);
+        let longer_side = f64::max(high.0 - low.0, high.1 - low.1);
+        let margin = GROWTH_MAX * longer_side;
+
+        let south = f64::max(low.0 - margin, -90.0);
+        let west = f64::max(low.1 - margin, -180.0);
+        let north = f64::min(high.0 + margin, 90.0);
+        let east = f64::min(high.1 + margin, 180.0);
 
         Self {
-            low: ((low.0 - margin).max(-90.0), (low.1 - margin).max(-180.0)),
-            high: ((high.0 + margin).min(90.0), (high.1 + margin).min(180.0)),
+            low: (south, west),
+            high: (north, east),
         }
     }
 
