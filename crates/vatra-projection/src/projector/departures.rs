@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use vatra_model::charter::Charter;
 use vatra_model::schema::enums::AlertStatus;
-use vatra_model::view::Summary;
+use vatra_model::view::{Summary, View};
 use vatra_model::{MemberCode, Position, RecordKind};
 use vatra_store::{ReadError, Snapshot, StreamRow};
 use vatra_stream::EventType;
@@ -17,7 +17,7 @@ use super::round::Round;
 use crate::Result;
 use crate::error::Context;
 use crate::expiry;
-use crate::views::{all_positions, event_kind, event_type};
+use crate::views::{event_kind, event_type};
 
 /// Key of the index row that holds the hash of the last epoch for which all notices were emitted.
 const DONE_KEY: &[u8] = b"departures";
@@ -140,15 +140,7 @@ impl Projector {
             return Ok(());
         };
 
-        let key = [NOTICE_PREFIX, &record.0].concat();
-        let last_change = all_positions(snapshot, record)?
-            .pop()
-            .unwrap_or(created.position);
-        let noticed = notice_position(snapshot, &key)?;
-        let latest = latest_row(snapshot, last_change, noticed)?;
-
-        let before = Summary::from_bytes(&self.views.origins.unmasked(latest).summary);
-        let before = before.context("stream row has a corrupt summary")?;
+        let before = self.announced_summary(snapshot, &view)?;
         let now = expiry::summary(&view, round.watermark);
         if (before.status, before.text_hash) == (now.status, now.text_hash) {
             return Ok(());
@@ -175,6 +167,8 @@ impl Projector {
             return Ok(());
         };
 
+        let key = [NOTICE_PREFIX, &record.0].concat();
+        let noticed = notice_position(snapshot, &key)?;
         if noticed.is_some() || self.views.origins.charter_if_left(now.owner).is_some() {
             let position = row.position.0.to_be_bytes().to_vec();
             round.out.commit.index.push((key, Some(position)));
@@ -186,6 +180,46 @@ impl Projector {
         round.out.list_updates.push((record, row.position, now));
         round.out.commit.stream.push(row);
         Ok(())
+    }
+
+    /// Returns the status that subscribers know for the stored record of `view`.
+    ///
+    /// The charter and tombstones end a view before its notice is emitted. If a change arrives in between, its event
+    /// replaces the notice, and so must report the ending.
+    pub(super) fn announced_status(&self, snapshot: &Snapshot, view: &View) -> Result<AlertStatus> {
+        match self.announced_summary(snapshot, view) {
+            Ok(summary) => Ok(summary.status),
+            Err(error) if error.is_io() => Err(error),
+            // Reporting an ending twice is better than not reporting it.
+            Err(_) => Ok(AlertStatus::Active),
+        }
+    }
+
+    /// Returns the summary in the latest event of the stored record of `view`.
+    fn announced_summary(&self, snapshot: &Snapshot, view: &View) -> Result<Summary> {
+        let record = view.id();
+        let id = snapshot.id(record)?.context("record has no ID row")?;
+        let noticed = notice_position(snapshot, &[NOTICE_PREFIX, &record.0].concat())?;
+        let latest = latest_row(snapshot, id.latest, noticed)?;
+
+        let summary = Summary::from_bytes(&self.views.origins.unmasked(latest).summary);
+        let mut summary = summary.context("stream row has a corrupt summary")?;
+
+        // A retraction stores the summary of the retracted change, which may have been the record's ending.
+        let is_retraction = event_type(latest.kind).is_some_and(EventType::is_retraction);
+        if is_retraction && has_derived_ending(view) {
+            summary.status = AlertStatus::Active;
+        }
+        Ok(summary)
+    }
+}
+
+/// Returns whether the charter or a tombstone, and not one of the record's changes, has ended `view`.
+pub(super) fn has_derived_ending(view: &View) -> bool {
+    match view {
+        View::Alert(alert) => alert.end_reason.is_some(),
+        View::Contact(contact) => contact.end_reason.is_some(),
+        View::Part(_) => false,
     }
 }
 

@@ -8,6 +8,7 @@ use vatra_model::{Position, RecordId, RecordKind};
 use vatra_record::{MissingDependency, Record};
 use vatra_store::IdRow;
 
+use super::departures::has_derived_ending;
 use super::preparation::{PreparedCreate, RenderedView, ViewFacts};
 use super::round::{EventPayload, Round, edited_type, updated_type};
 use super::{Projector, Reason};
@@ -99,6 +100,7 @@ impl Projector {
             state.saved = edited.saved;
             view.map(|view| self.views.with_tombstone(&round.snapshot, view))
                 .transpose()?
+                .map(|view| self.views.with_charter(&round.snapshot, view))
         } else {
             let view = self.views.view(&round.snapshot, record)?;
             state.digest_item = view.as_ref().map(View::digest_item);
@@ -107,8 +109,14 @@ impl Projector {
         };
 
         round.bytes += state.record.as_ref().map_or(0, Record::weight);
-        state.visible =
-            view.map(|view| (expiry::summary(&view, round.watermark), Expiry::of(&view)));
+        if let Some(view) = view {
+            let mut summary = expiry::summary(&view, round.watermark);
+            if has_derived_ending(&view) {
+                summary.status = self.announced_status(&round.snapshot, &view)?;
+            }
+            state.visible = Some((summary, Expiry::of(&view)));
+        }
+
         Ok(state)
     }
 }
