@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use vatra_model::{Position, RecordId};
+use vatra_model::{Position, RecordId, WallMs};
 use vatra_projection::{expiry, reemit};
 use vatra_replica::Now;
 use vatra_store::{Commit, IdRow, Snapshot, StreamRow};
@@ -11,7 +11,7 @@ use vatra_stream::StoredEvent;
 
 use crate::{CoreError, NodeCore, Output, ReaderUpdate, error_chain};
 
-/// Maximum number of events that one commit re-emits.
+/// Number of events at which a batch is full.
 const EVENTS_MAX: usize = 16;
 /// Total size of views at which a batch is full.
 const BYTES_MAX: usize = 4 << 20;
@@ -29,6 +29,32 @@ impl ReemitBatch {
     fn is_full(&self) -> bool {
         self.commit.stream.len() >= EVENTS_MAX || self.bytes >= BYTES_MAX
     }
+
+    fn push(&mut self, Emission { row, event }: Emission) {
+        if let Some(summary) = event.summary {
+            self.update
+                .summaries
+                .push((row.record, row.position, summary));
+        }
+
+        self.bytes += event.view.len();
+        self.update.events.push(event);
+        self.commit.stream.push(row);
+    }
+}
+
+/// An event and the row that stores it.
+struct Emission {
+    row: StreamRow,
+    event: StoredEvent,
+}
+
+/// What subscribers receive for one repaired change.
+struct Reemission {
+    id: IdRow,
+    change: Emission,
+    /// The notice of an ending that they may have missed.
+    ending: Option<Emission>,
 }
 
 impl NodeCore {
@@ -68,63 +94,20 @@ impl NodeCore {
         now: Now,
         snapshot: &Snapshot,
         position: Position,
-
         batch: &mut ReemitBatch,
     ) -> bool {
         let next = Position(self.disk.next_position().0 + batch.commit.stream.len() as u64);
-        let read = || -> Result<Option<(StreamRow, StoredEvent, IdRow)>, CoreError> {
-            let row = snapshot
-                .stream_row(position)?
-                .ok_or(CoreError::Inconsistent("event not found in the store"))?;
-            let known = batch.ids.get(&row.record).copied();
-            let id = known.map_or_else(|| snapshot.id(row.record), |id| Ok(Some(id)))?;
-            let id = id.ok_or(CoreError::Inconsistent(
-                "the event's record is missing from the ID index",
-            ))?;
-
-            let row = StreamRow {
-                position: next,
-                received: now.wall,
-
-                ..self.projector.views.origins.unmasked(row)
-            };
-            let event = self
-                .projector
-                .views
-                .event(snapshot, &row, expiry::watermark(snapshot)?)?;
-            let Some(event) = event else { return Ok(None) };
-
-            // A retraction keeps the summary with which the retracted change was emitted.
-            let is_retraction = event.event_type.is_retraction();
-            let summary = event
-                .summary
-                .filter(|_| !is_retraction)
-                .map_or(row.summary, |summary| summary.to_bytes());
-            let row = StreamRow { summary, ..row };
-            Ok(Some((row, event, id)))
-        };
+        let read = || self.read_again(snapshot, position, next, now.wall);
 
         // Contain a panic to this one event, so that the others are still re-emitted.
         let result = catch_unwind(AssertUnwindSafe(read)).unwrap_or_else(|_| {
             self.metrics.projector.panics.inc();
             Err(CoreError::Inconsistent("reading the event panicked"))
         });
-        match result {
-            Ok(Some((row, event, id))) => {
-                if !row.is_notice() {
-                    batch.ids.insert(row.record, IdRow { latest: next, ..id });
-                }
-
-                batch.bytes += event.view.len();
-                batch
-                    .update
-                    .summaries
-                    .extend(event.summary.map(|summary| (row.record, next, summary)));
-                batch.update.events.push(event);
-                batch.commit.stream.push(row);
-            }
+        let reemission = match result {
+            Ok(Some(reemission)) => reemission,
             // The record is no longer visible.
-            Ok(None) => {}
+            Ok(None) => return true,
             Err(error) => {
                 tracing::debug!(
                     position = position.0,
@@ -133,9 +116,68 @@ impl NodeCore {
                 );
                 return false;
             }
+        };
+
+        let Reemission { id, change, ending } = reemission;
+        let record = change.row.record;
+        let is_first = batch
+            .ids
+            .insert(record, IdRow { latest: next, ..id })
+            .is_none();
+
+        batch.push(change);
+        if is_first && let Some(ending) = ending {
+            batch.push(ending);
+        }
+        true
+    }
+
+    /// Reads the event at `position` as if it were emitted at the position `next` and the time `now`.
+    fn read_again(
+        &self,
+        snapshot: &Snapshot,
+        position: Position,
+        next: Position,
+        now: WallMs,
+    ) -> Result<Option<Reemission>, CoreError> {
+        let views = &self.projector.views;
+        let watermark = expiry::watermark(snapshot)?;
+        let original = snapshot
+            .stream_row(position)?
+            .ok_or(CoreError::Inconsistent("event not found in the store"))?;
+        let original = views.origins.unmasked(original);
+        let id = snapshot
+            .id(original.record)?
+            .ok_or(CoreError::Inconsistent(
+                "the event's record is missing from the ID index",
+            ))?;
+
+        let mut row = StreamRow {
+            position: next,
+            received: now,
+            ..original
+        };
+        let Some(event) = views.event(snapshot, &row, watermark)? else {
+            return Ok(None);
+        };
+
+        let mut ending = None;
+        // A retraction keeps the summary with which the retracted change was emitted.
+        if let Some(current) = event.summary
+            && !event.event_type.is_retraction()
+        {
+            row.summary = current.to_bytes();
+
+            let latest = snapshot.stream_row(id.latest)?.unwrap_or(original);
+            let latest = views.origins.unmasked(latest);
+            if let Some(row) = reemit::ending_notice(&original, &latest, &row) {
+                let notice = views.event(snapshot, &row, watermark)?;
+                ending = notice.map(|event| Emission { row, event });
+            }
         }
 
-        true
+        let change = Emission { row, event };
+        Ok(Some(Reemission { id, change, ending }))
     }
 
     fn commit_reemit_batch(&mut self, mut batch: ReemitBatch) -> Result<(), CoreError> {
