@@ -171,7 +171,7 @@ pub fn backlog_key(record: RecordId, dependency: MissingDependency) -> Vec<u8> {
 pub fn load_backlog(
     snapshot: &Snapshot,
 ) -> Result<BTreeSet<(RecordId, MissingDependency)>, ReadError> {
-    dependencies(snapshot, BACKLOG_PREFIX)
+    dependencies(snapshot, BACKLOG_PREFIX, &[])
 }
 
 /// Returns the dependencies of pending changes, up to one page.
@@ -180,14 +180,25 @@ pub fn load_backlog(
 pub fn awaited_dependencies(
     snapshot: &Snapshot,
 ) -> Result<BTreeSet<(RecordId, MissingDependency)>, ReadError> {
-    dependencies(snapshot, PREFIX)
+    dependencies(snapshot, PREFIX, &[])
 }
 
+/// Returns the dependencies of the pending changes of `record`, up to one page.
+pub(crate) fn dependencies_of(
+    snapshot: &Snapshot,
+    record: RecordId,
+) -> Result<BTreeSet<(RecordId, MissingDependency)>, ReadError> {
+    dependencies(snapshot, PREFIX, &record.0)
+}
+
+/// Reads the rows under `prefix` whose record ID starts with `record_prefix`.
 fn dependencies(
     snapshot: &Snapshot,
     prefix: &[u8],
+    record_prefix: &[u8],
 ) -> Result<BTreeSet<(RecordId, MissingDependency)>, ReadError> {
-    let page = snapshot.index_with_prefix(prefix, None, PENDING_READ_MAX)?;
+    let start = [prefix, record_prefix].concat();
+    let page = snapshot.index_with_prefix(&start, None, PENDING_READ_MAX)?;
     let parse = |key: &[u8]| {
         let (record, dep) = key.strip_prefix(prefix)?.split_first_chunk()?;
         let dep = ChangeId(*dep.first_chunk()?);

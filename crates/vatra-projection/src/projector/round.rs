@@ -290,6 +290,11 @@ impl<'b> Round<'b> {
                     .backlog
                     .insert((record, MissingDependency::Create), true);
             }
+
+            // A dependency may have arrived while the change that waits for it was unreadable.
+            for awaited in pending::dependencies_of(&self.snapshot, record)? {
+                self.out.backlog.insert(awaited, true);
+            }
         }
 
         Ok(())

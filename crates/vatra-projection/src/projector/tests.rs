@@ -248,6 +248,42 @@ fn unreadable_record_does_not_block_log() {
 }
 
 #[test]
+fn pending_change_that_missed_its_dependency_is_applied_after_repair() {
+    let mut author = ProjectorFixture::new();
+    let alert = create(1);
+    let record = record_id(member(UA), &alert);
+    let created = author.entry(UA, &[Change::Create(alert)]);
+    let mut retitle = |after: &Arc<CheckedEntry>, title| {
+        let change = edit(
+            record,
+            SectionId::Core,
+            vec![id_of(after)],
+            text("title", title),
+        );
+        author.entry(UA, &[change])
+    };
+    let dependency = retitle(&created, "Second");
+    let waiting = retitle(&dependency, "Third");
+
+    let disk = MemoryDisk::new();
+    let mut fixture =
+        ProjectorFixture::on(Store::open_memory(&disk).expect("in-memory store should not fail"));
+    fixture.heads.clone_from(&author.heads);
+    fixture.ingest(vec![created, waiting.clone()]);
+
+    let key = [&log_of(UA).0[..], &2_u64.to_be_bytes()].concat();
+    assert!(disk.flip_bit(vatra_store::Space::Entries, &key, 77));
+    fixture.projector.views.clear_entry_cache();
+    fixture.ingest(vec![dependency]);
+    assert_eq!(fixture.alert(record).title, "Second");
+
+    fixture.ingest_with_repairs(vec![waiting.clone()], BTreeSet::from([waiting.hash()]));
+    fixture.process_backlog();
+    assert_eq!(fixture.pending_count(record), 0);
+    assert_eq!(fixture.alert(record).title, "Third");
+}
+
+#[test]
 fn different_entry_replacing_corrupt_one_is_applied() {
     let disk = MemoryDisk::new();
     let mut fixture =
