@@ -169,7 +169,7 @@ pub fn check(world: &World) -> Vec<String> {
                 && node.oracle.view(record).is_none();
 
             // After an undetectable rollback, the pruned entry may be another one with the same sequence number.
-            let is_pruned = disk.is_pruned(log, *seq)
+            let is_pruned = disk.is_pruned_by(alert.owner, log, *seq)
                 && disk.hash(*log, *seq).is_none_or(|stored| stored == *hash);
             if disk.covers(log, *seq, *hash) && (is_invisible || is_pruned) {
                 let subject = format!("the active alert {record} in entry {log}/{seq}");

@@ -11,7 +11,7 @@ use vatra_core::{NodeCore, cutoff};
 use vatra_model::charter::LogEnd;
 use vatra_model::erasure::{ChangeRef, ErasureLedger, Pruned};
 use vatra_model::pack::Packer;
-use vatra_model::{ChangeId, CheckedEntry, Entry, EntryHash, LogId, Public, Seq};
+use vatra_model::{ChangeId, CheckedEntry, Entry, EntryHash, LogId, MemberCode, Public, Seq};
 use vatra_projection::entry_codec::unpack_entry;
 use vatra_projection::strays::stray_bytes;
 use vatra_store::{MemoryDisk, Store};
@@ -60,6 +60,13 @@ impl Image {
     #[must_use]
     pub fn is_pruned(&self, log: &LogId, seq: u64) -> bool {
         self.next_kept(log, seq) > seq
+    }
+
+    /// Returns whether a checkpoint of `member` prunes an entry as a whole.
+    #[must_use]
+    pub fn is_pruned_by(&self, member: MemberCode, log: &LogId, seq: u64) -> bool {
+        let dropped = self.removals.ledger.for_member(member);
+        dropped.pruned.has_entry(*log, seq)
     }
 
     /// Returns whether every entry below `height` is stored or was pruned by a checkpoint that is void now.
