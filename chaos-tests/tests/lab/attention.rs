@@ -739,6 +739,38 @@ fn handover_has_old_incidents_and_the_notes_of_all_own_desks() -> Result<()> {
 }
 
 #[test]
+fn note_follows_the_raised_label_of_its_alert() -> Result<()> {
+    let SiteLab { lab, size, .. } = SiteLab::start(2)?;
+    let owner = lab.client(size);
+    let id = owner.publish(&alert("Wiper", "clear"))?.id;
+    wait_for(&lab, lab.client(0), &["new"])?;
+    vatra(&lab, 0, &format!("duty note Voicemail --alert {id}"))?;
+
+    let token = vatra(
+        &lab,
+        0,
+        "token add --name low --role subscriber --tlp clear",
+    )?;
+    let low = lab.client(0).with_token(&text(&token, "token"));
+    let notes = |client: &Client| items(client, "alerts?kind=note&status=resolved");
+    assert_eq!(notes(&low)?.len(), 1);
+
+    owner.update(&id, &json!({"tlp": "green"}))?;
+    for node in 0..size {
+        lab.wait_until(SECONDS_MAX, "the raised label", || {
+            let notes = notes(lab.client(node))?;
+            Ok(notes.iter().any(|note| note["tlp"] == "green"))
+        })?;
+
+        let handover = lab.cli(node).run(["duty", "handover"])?;
+        assert!(handover.stdout.contains("Voicemail"));
+    }
+
+    assert!(notes(&low)?.is_empty());
+    Ok(())
+}
+
+#[test]
 fn roster_follows_cards_and_drops_ended_shifts() -> Result<()> {
     let lab = Lab::running(&LabConfig::of(&["UA"]))?;
     let ua = lab.client(UA);

@@ -10,6 +10,7 @@ use vatra_projection::follow_up::{self, FollowUp};
 use vatra_projection::projector::ProjectedChunk;
 use vatra_replica::{Input, Now};
 use vatra_store::Commit;
+use vatra_stream::StoredEvent;
 
 use crate::calls::UNTRACKED_TOKEN;
 use crate::erasure::STEP_INTERVAL_MS;
@@ -64,14 +65,16 @@ pub(crate) enum Progress {
 }
 
 impl NodeCore {
-    /// Schedules a scan if `projected` adds a follow-up, or leaves one of this member's alerts with competing endings.
+    /// Schedules a scan if `projected` adds a follow-up, raises a label, or leaves one of this member's alerts with
+    /// competing endings.
     pub(crate) fn note_follow_ups(&mut self, projected: &ProjectedChunk) {
         let has_contested_ending = projected.list_updates.iter().any(|(_, _, summary)| {
             summary.has_conflicts
                 && summary.owner == self.me.member
                 && (summary.status != AlertStatus::Active || summary.cancel_disputed)
         });
-        if has_contested_ending || follow_up::is_added_by(&projected.commit) {
+        let has_raised_label = projected.events.iter().any(raises_label);
+        if has_contested_ending || has_raised_label || follow_up::is_added_by(&projected.commit) {
             self.backlog.follow_ups.due = Some(MonoMs(0));
             self.backlog.follow_ups.retry_delay_ms = RETRY_DELAY_MS;
         }
@@ -106,6 +109,9 @@ impl NodeCore {
             let progress = match item {
                 FollowUp::Copy { original, copy } => {
                     self.forward_ending(now, &snapshot, original, copy)
+                }
+                FollowUp::Note { alert, note } => {
+                    self.raise_note_label(now, &snapshot, alert, note)
                 }
                 FollowUp::Tombstone { record } => self.review_tombstone(now, &snapshot, record),
             };
@@ -186,4 +192,15 @@ impl NodeCore {
             changes: encoded,
         }))
     }
+}
+
+fn raises_label(event: &StoredEvent) -> bool {
+    let Some(now) = event.summary else {
+        return false;
+    };
+    event
+        .earlier
+        .iter()
+        .flatten()
+        .any(|earlier| earlier.tlp < now.tlp)
 }

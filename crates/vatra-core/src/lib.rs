@@ -67,6 +67,7 @@ mod imports;
 mod indicators;
 pub mod local;
 pub mod metrics;
+mod notes;
 mod pruning;
 pub mod quarantine;
 mod quota;

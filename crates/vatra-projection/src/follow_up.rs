@@ -3,7 +3,8 @@
 //! Every node writes these rows, and deletes those that do not concern its member. A row is written in the commit of the
 //! change that causes it, so a crash loses no work.
 
-use vatra_model::change::{Create, IdSeed, Op};
+use vatra_model::change::{Create, IdSeed, Op, Value};
+use vatra_model::schema::enums::AlertKind;
 use vatra_model::{Change, RecordId};
 use vatra_store::{Commit, ReadError, Snapshot};
 
@@ -25,9 +26,47 @@ pub enum FollowUp {
         /// The imported alert.
         record: RecordId,
     },
+    /// A desk note was written about an alert. If the alert's label is raised, so must be the note's.
+    Note {
+        /// The subject of the note.
+        alert: RecordId,
+        /// The note.
+        note: RecordId,
+    },
 }
 
 impl FollowUp {
+    /// Returns the follow-up that `change` of `record` requires, if any.
+    pub(crate) fn of(record: RecordId, change: &Change) -> Option<FollowUp> {
+        FollowUp::of_copy(record, change).or_else(|| FollowUp::of_note(record, change))
+    }
+
+    fn of_note(note: RecordId, change: &Change) -> Option<FollowUp> {
+        let Change::Create(create) = change else {
+            return None;
+        };
+
+        let mut is_note = false;
+        let mut alert = None;
+        for op in &create.ops {
+            match op {
+                Op::Set {
+                    field,
+                    value: Value::Text(kind),
+                } if field == "kind" => {
+                    is_note = kind == AlertKind::Note.as_str();
+                }
+                Op::Add { set, key, .. } if set == "related" => alert = key.parse().ok(),
+                _ => {}
+            }
+        }
+
+        is_note.then_some(FollowUp::Note {
+            alert: alert?,
+            note,
+        })
+    }
+
     /// Returns the follow-up that `change` of `record` requires, if it creates a readdressed copy.
     ///
     /// Such a create supersedes the original, and uses the original's ID as its nonce.

@@ -32,8 +32,12 @@ impl Projector {
         }
 
         if let Some(create) = prepared.filter(|create| round.is_unaffected(create)) {
-            if let Some(copy) = create.follow_up {
-                round.out.commit.index.push((copy.key(), Some(Vec::new())));
+            if let Some(follow_up) = create.follow_up {
+                round
+                    .out
+                    .commit
+                    .index
+                    .push((follow_up.key(), Some(Vec::new())));
             }
 
             create_record(round, entry_index, index, create.record, |state, round| {
@@ -75,10 +79,14 @@ impl Projector {
 
         inject_faults(&change);
         let is_withheld = self.views.origins.is_withheld(&decoded);
-        if let Some(copy) = FollowUp::of_copy(record, &change)
+        if let Some(follow_up) = FollowUp::of(record, &change)
             && !is_withheld
         {
-            round.out.commit.index.push((copy.key(), Some(Vec::new())));
+            round
+                .out
+                .commit
+                .index
+                .push((follow_up.key(), Some(Vec::new())));
         }
 
         let result = if is_withheld {

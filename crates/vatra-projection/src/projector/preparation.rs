@@ -224,7 +224,7 @@ fn prepare_create(decoded: &DecodedEntry, index: u16, watermark: Expiry) -> Opti
         record,
         view: RenderedView::of(&view, &facts.summary),
         facts,
-        follow_up: FollowUp::of_copy(record, &change),
+        follow_up: FollowUp::of(record, &change),
         is_active_import: is_active_import(&view),
     })
 }

@@ -1,0 +1,59 @@
+//! Keeps the label of a desk note at least as strict as that of its alert (ADR 0108).
+//!
+//! A note can quote its alert, but it is a separate record that only its own member can edit.
+
+use vatra_model::RecordId;
+use vatra_model::draft::{AlertPatch, Patched};
+use vatra_model::view::View;
+use vatra_projection::views::has_position;
+use vatra_replica::Now;
+use vatra_store::Snapshot;
+
+use crate::NodeCore;
+use crate::follow_up::Progress;
+use crate::local::{LocalError, patch_writes};
+
+impl NodeCore {
+    /// Raises the label of `note` to that of `alert`, if this node's member owns the note.
+    pub(crate) fn raise_note_label(
+        &mut self,
+        now: Now,
+        snapshot: &Snapshot,
+        alert: RecordId,
+        note: RecordId,
+    ) -> Result<Progress, LocalError> {
+        let views = self.views();
+        if !has_position(snapshot, note)? {
+            return Ok(Progress::Obsolete);
+        }
+        let Some(View::Alert(note)) = views.view(snapshot, note)? else {
+            return Ok(Progress::Watching);
+        };
+        if note.owner != self.me.member {
+            return Ok(Progress::Obsolete);
+        }
+
+        let Some(View::Alert(alert)) = views.view(snapshot, alert)? else {
+            return Ok(Progress::Watching);
+        };
+        if alert.tlp <= note.tlp || self.admission_error().is_some() {
+            return Ok(Progress::Watching);
+        }
+
+        let record = views
+            .record(snapshot, note.id)?
+            .ok_or(LocalError::NotFound(note.id))?;
+        let patch = AlertPatch {
+            tlp: Patched::To(alert.tlp),
+            ..AlertPatch::default()
+        };
+        let Some(writes) = patch_writes(patch, note.class, self.editor(), &record, &note, &[])?
+        else {
+            return Ok(Progress::Watching);
+        };
+
+        tracing::info!(alert = %alert.id, note = %note.id, "raising the label of a desk note");
+        self.queue_changes(now, writes.class, writes.own)?;
+        Ok(Progress::Queued)
+    }
+}
