@@ -120,6 +120,14 @@ pub struct UnconfirmedMembers {
     pub recovering: bool,
 }
 
+impl UnconfirmedMembers {
+    /// Returns whether the node expects no further entries of the key. Silent members may still store some.
+    #[must_use]
+    pub fn is_caught_up(&self) -> bool {
+        self.ahead.is_empty() && !self.recovering
+    }
+}
+
 /// The result of ending a recovery.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct RecoveryEnded {

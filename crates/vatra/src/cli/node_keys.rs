@@ -270,7 +270,7 @@ fn check_caught_up(plan: &RevocationPlan) -> anyhow::Result<()> {
     );
 
     anyhow::ensure!(
-        plan.unconfirmed.ahead.is_empty() && !plan.unconfirmed.recovering,
+        plan.unconfirmed.is_caught_up(),
         "nothing was signed: the queried node has not caught up, and the entries that it is missing would be \
          retracted on all nodes; wait, query another node, or use --force"
     );

@@ -1,7 +1,9 @@
 //! What a cutoff would retract, as far as a running node can tell. Signers see this before they sign.
 
 use std::fmt;
+use std::time::{Duration, Instant};
 
+use indicatif::ProgressBar;
 use serde::Serialize;
 use vatra_api_types::routes::{ListLogs, ReadAlert};
 use vatra_api_types::{LogContents, LogHead, UnconfirmedMembers};
@@ -15,6 +17,10 @@ use crate::cli::print;
 
 /// Maximum number of retracted records that are named.
 const RECORDS_SHOWN_MAX: usize = 50;
+/// Time for which the queried node may catch up before a cutoff is compared with its logs.
+pub(super) const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(20);
+/// Interval between queries while the node catches up.
+const CATCH_UP_POLL: Duration = Duration::from_millis(200);
 
 /// The stored changes that lose their effect.
 #[derive(Clone, Default, Serialize)]
@@ -107,21 +113,48 @@ impl fmt::Display for Voided {
     }
 }
 
-/// Returns the members that may store entries of `key` which the node lacks.
-pub(super) fn unconfirmed(api: &Api, key: NodeKey) -> anyhow::Result<UnconfirmedMembers> {
-    let logs = api.call(ListLogs {
-        node: Some(key),
-        ..ALL_LOGS
-    })?;
-    Ok(logs.unconfirmed.unwrap_or_default())
+/// Waits until the node has caught up with `key` or `deadline` passes, and returns the members that may still store
+/// entries of the key which the node lacks.
+///
+/// Entries may arrive during the wait, so read the node's logs afterwards.
+pub(super) fn wait_for_catch_up(
+    api: &Api,
+    key: NodeKey,
+    deadline: Instant,
+) -> anyhow::Result<UnconfirmedMembers> {
+    let mut spinner = None;
+    loop {
+        let logs = api.call(ListLogs {
+            node: Some(key),
+            ..ALL_LOGS
+        })?;
+        let members = logs.unconfirmed.unwrap_or_default();
+        if members.is_caught_up() || deadline <= Instant::now() {
+            return Ok(members);
+        }
+
+        let spinner = spinner.get_or_insert_with(ProgressBar::new_spinner);
+        spinner.set_message("waiting for the node to catch up");
+        spinner.tick();
+        std::thread::sleep(CATCH_UP_POLL);
+    }
 }
 
 /// Returns warnings about the members that have not confirmed the entries of `subject`.
 pub(super) fn unconfirmed_warnings(members: &UnconfirmedMembers, subject: &str) -> Vec<String> {
     let mut warnings = Vec::new();
+    if members.recovering {
+        warnings.push(format!(
+            "the selected node is recovering and may be missing entries of {subject}, which the cut would retract; \
+             wait until it has caught up"
+        ));
+    }
     if !members.ahead.is_empty() {
-        warnings.push(format!("the selected node is missing entries of {subject} that are stored at {}, and the cut retracts them; \
-             wait until it has caught up", codes(&members.ahead)));
+        let ahead = codes(&members.ahead);
+        warnings.push(format!(
+            "the selected node may be missing entries of {subject} that are stored at {ahead}, which the cut would \
+             retract; wait until it has caught up"
+        ));
     }
     if !members.silent.is_empty() {
         warnings.push(format!("not confirmed by {}: the cut retracts any alerts of {subject} that are stored only there", codes(&members.silent)));

@@ -4,6 +4,7 @@
 //! certificates and logs, which the drafter cannot influence.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Instant;
 
 use vatra_api_types::routes::ReadStatus;
 use vatra_api_types::{LogEntry, LogStatement, Status};
@@ -14,7 +15,7 @@ use vatra_model::{MemberCode, NodeKey, WallMs};
 use vatra_node::config::{ConfigFile, decode_certificate};
 
 use super::heads::{ListedLog, entry_at};
-use super::impact::{self, Voided};
+use super::impact::{self, CATCH_UP_TIMEOUT, Voided};
 use crate::cli::api::Api;
 use crate::cli::target::Target;
 use crate::founding::charter_changes::{abbreviate, revoked_nodes};
@@ -49,7 +50,7 @@ impl Review {
     pub(super) fn of(draft: &CharterDraft, target: &Target) -> Review {
         let epoch = draft.epoch();
         let has_cutoffs = !(epoch.revocations.is_empty() && epoch.cutoffs.is_empty());
-        let witness = if has_cutoffs {
+        let mut witness = if has_cutoffs {
             Witness::query(target)
         } else {
             Witness::default()
@@ -130,13 +131,21 @@ impl Witness {
     }
 
     /// Adds to `review` what the draft's cutoffs keep and void of the node's logs.
-    fn compare(&self, draft: &CharterDraft, review: &mut Review) -> anyhow::Result<()> {
+    fn compare(&mut self, draft: &CharterDraft, review: &mut Review) -> anyhow::Result<()> {
         let (Some(api), Some(previous)) = (&self.api, draft.previous()) else {
             return Ok(());
         };
         let next = previous.preview(draft.to_sign()?)?;
 
         let epoch = next.current();
+        let deadline = Instant::now() + CATCH_UP_TIMEOUT;
+        for key in self.ended_keys(epoch) {
+            let members = impact::wait_for_catch_up(api, key, deadline)?;
+            let warnings = impact::unconfirmed_warnings(&members, &format!("key {key}"));
+            review.warnings.extend(warnings);
+        }
+        self.logs = ListedLog::list(api)?;
+
         let mut voided = Voided::default();
         let mut retracted: BTreeMap<NodeKey, u64> = BTreeMap::new();
         for log in &self.logs {
@@ -168,21 +177,6 @@ impl Witness {
         review.warnings.extend(voided.warnings(api));
         review.voided = Some(voided);
 
-        let mut ended = BTreeSet::from_iter(epoch.revocations.iter().map(|revoked| revoked.key));
-        for cutoff in &epoch.cutoffs {
-            let nodes = self.certificates.iter().filter(|node| {
-                node.certificate().member == cutoff.member && !cutoff.trusted.contains(node)
-            });
-            ended.extend(nodes.map(|node| node.certificate().key));
-        }
-        for key in ended {
-            let members = impact::unconfirmed(api, key)?;
-            review.warnings.extend(impact::unconfirmed_warnings(
-                &members,
-                &format!("key {key}"),
-            ));
-        }
-
         for (key, count) in retracted {
             review.warnings.push(format!(
                 "this draft retracts {count} of the selected node's stored entries of key {key}"
@@ -190,6 +184,19 @@ impl Witness {
         }
 
         self.review_cut_ends(api, epoch, review)
+    }
+
+    /// Returns the known node keys whose logs `epoch` ends.
+    fn ended_keys(&self, epoch: &CharterEpoch) -> BTreeSet<NodeKey> {
+        let mut ended = BTreeSet::from_iter(epoch.revocations.iter().map(|revoked| revoked.key));
+        for cutoff in &epoch.cutoffs {
+            let nodes = self.certificates.iter().filter(|node| {
+                node.certificate().member == cutoff.member && !cutoff.trusted.contains(node)
+            });
+            ended.extend(nodes.map(|node| node.certificate().key));
+        }
+
+        ended
     }
 
     /// Warns about each cutoff in `epoch` whose last valid entries the selected node cannot confirm.

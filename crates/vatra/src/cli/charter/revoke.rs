@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use clap::Args;
 use vatra_api_types::routes::ReadStatus;
@@ -15,7 +15,7 @@ use vatra_model::charter::{Cutoff, LogEnd, Revocation};
 use vatra_model::{ChangeId, LogId, MemberCode, NodeKey, Seq};
 
 use super::heads::{ListedLog, entry_at};
-use super::impact::{self, Voided};
+use super::impact::{self, CATCH_UP_TIMEOUT, Voided};
 use super::print_draft;
 use super::review::certificates_in;
 use crate::cli::api::Api;
@@ -105,9 +105,6 @@ struct PlannedLog {
     kept: LogEnd,
 }
 
-/// Time for which the queried node may catch up with entries that other nodes have reported.
-const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(20);
-
 pub(super) fn run(args: &RevokeArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
     let mut draft = CharterDraft::read(&args.draft)?;
     let plan = plan_revocation(&args.node, target)?;
@@ -147,11 +144,7 @@ pub(in crate::cli) fn plan_revocation(
     let api = target.connect()?;
     let key = resolve_node(&api, &args.node)?.revocation.key;
     let deadline = Instant::now() + CATCH_UP_TIMEOUT;
-    let mut unconfirmed = impact::unconfirmed(&api, key)?;
-    while (unconfirmed.recovering || !unconfirmed.ahead.is_empty()) && Instant::now() < deadline {
-        std::thread::sleep(CATCH_UP_TIMEOUT / 100);
-        unconfirmed = impact::unconfirmed(&api, key)?;
-    }
+    let unconfirmed = impact::wait_for_catch_up(&api, key, deadline)?;
 
     // Read the logs again, so that they include everything that has been confirmed.
     let mut plan = resolve_node(&api, &key.to_string())?;
