@@ -144,6 +144,14 @@ impl Intents {
     }
 }
 
+/// Returns whether a checkpoint of `owner` prunes this entry.
+///
+/// After an undetectable rollback, the pruned entry may be another one with the same sequence number.
+fn is_pruned(disk: &Image, owner: MemberCode, (log, seq, hash): &EntryKey) -> bool {
+    disk.is_pruned_by(owner, log, *seq)
+        && disk.hash(*log, *seq).is_none_or(|stored| stored == *hash)
+}
+
 /// Reports active alerts that are hidden although no client ended or erased them.
 #[must_use]
 pub fn check(world: &World) -> Vec<String> {
@@ -168,9 +176,7 @@ pub fn check(world: &World) -> Vec<String> {
                 && is_stored
                 && node.oracle.view(record).is_none();
 
-            // After an undetectable rollback, the pruned entry may be another one with the same sequence number.
-            let is_pruned = disk.is_pruned_by(alert.owner, log, *seq)
-                && disk.hash(*log, *seq).is_none_or(|stored| stored == *hash);
+            let is_pruned = is_pruned(disk, alert.owner, &(*log, *seq, *hash));
             if disk.covers(log, *seq, *hash) && (is_invisible || is_pruned) {
                 let subject = format!("the active alert {record} in entry {log}/{seq}");
                 violations.push(format!(
@@ -196,11 +202,12 @@ pub fn everywhere(world: &World) -> Vec<String> {
     let mut violations = Vec::new();
     for (index, node, _) in idle(world) {
         let disk = node.disk.durable();
-        let is_valid = |(log, seq, hash): &EntryKey| {
-            (disk.entry(*log, *seq, *hash).is_some() || disk.is_pruned(log, *seq))
-                && disk.covers(log, *seq, *hash)
-        };
         for (record, alert) in &world.monitor.intents.alerts {
+            let is_valid = |entry: &EntryKey| {
+                let (log, seq, hash) = *entry;
+                let is_stored = disk.entry(log, seq, hash).is_some();
+                (is_stored || is_pruned(disk, alert.owner, entry)) && disk.covers(&log, seq, hash)
+            };
             let has = |wanted| {
                 alert
                     .acknowledged
