@@ -19,7 +19,10 @@ pub(crate) struct HelloRound {
 pub fn in_message(node: &Node, message: &Message) -> Option<String> {
     let disk = node.disk.durable();
     let early = |log: &LogId, height: u64| {
-        (!disk.reaches(log, height) && !disk.reaches_after_refetch(log, height)).then(|| {
+        let is_durable = disk.reaches(log, height)
+            || disk.reaches_with_pruned_tail(log, height)
+            || disk.reaches_after_refetch(log, height);
+        (!is_durable).then(|| {
             format!(
                 "{log} up to height {height}, durable height is {}",
                 disk.height(log)

@@ -69,6 +69,14 @@ impl Image {
         dropped.pruned.has_entry(*log, seq)
     }
 
+    /// Returns whether every entry between the trunk of `log` and `height` is pruned, and was durable before that.
+    ///
+    /// The trunk ends before such entries if they arrived beyond a gap. A restarted node counts those that it still stores.
+    #[must_use]
+    pub fn reaches_with_pruned_tail(&self, log: &LogId, height: u64) -> bool {
+        (self.height(log)..height).all(|seq| self.has_seq(log, seq) && self.is_pruned(log, seq))
+    }
+
     /// Returns whether every entry below `height` is stored or was pruned by a checkpoint that is void now.
     ///
     /// A node keeps its height while it fetches such entries again.
