@@ -771,6 +771,23 @@ fn note_follows_the_raised_label_of_its_alert() -> Result<()> {
 }
 
 #[test]
+fn note_cannot_be_published_to_other_members() -> Result<()> {
+    let lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
+    let mut note = alert("Voicemail", "green");
+    note["kind"] = json!("note");
+
+    for audience in [json!(null), json!(["LT"]), json!(["@all"])] {
+        note["audience"] = audience;
+        let response = lab.client(0).post("/api/v1/alerts", &note)?;
+        assert_eq!(response.expect_status(422)?["field"], "audience");
+    }
+
+    note["audience"] = json!(["UA"]);
+    lab.client(0).publish(&note)?;
+    Ok(())
+}
+
+#[test]
 fn roster_follows_cards_and_drops_ended_shifts() -> Result<()> {
     let lab = Lab::running(&LabConfig::of(&["UA"]))?;
     let ua = lab.client(UA);

@@ -35,8 +35,12 @@ use crate::view::AlertView;
 /// A new alert. Unknown fields are rejected.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
+#[schemars(extend(
+    "if" = {"properties": {"kind": {"const": "note"}}},
+    "then" = {"required": ["audience"], "properties": {"audience": {"type": "array"}}},
+))]
 pub struct AlertDraft {
-    /// Type of alert. Cannot be changed later.
+    /// Type of alert. Cannot be changed later. A `note` requires an `audience` of the publishing member alone.
     pub kind: AlertKind,
     /// Single-line headline.
     #[schemars(with = "Line")]

@@ -152,11 +152,8 @@ impl Records {
         self.join_exercise(caller, &mut alert.draft, &mut cache.exercises)
             .await?;
         let audience = self.resolve_audience(caller, &mut alert.draft.audience)?;
-        if alert.draft.kind == AlertKind::Note && audience.is_none_or(|it| it.members().len() > 1) {
-            let detail = "a note can have no other reader than this member";
-            return Err(ServiceError::new(ServiceErrorKind::Invalid, detail)
-                .with_field("kind")
-                .with_remedy("use another kind, or `vatra duty note`"));
+        if alert.draft.kind == AlertKind::Note {
+            check_note_audience(audience.as_ref())?;
         }
 
         check_source_date(&alert.draft)?;
@@ -262,6 +259,21 @@ impl Records {
 
         Ok(())
     }
+}
+
+/// Checks that a desk note is sealed for its own member alone.
+fn check_note_audience(audience: Option<&Audience>) -> Result<(), ServiceError> {
+    let detail = match audience {
+        None => "audience is required for a note",
+        Some(audience) if audience.members().len() > 1 => {
+            "a note can have no other reader than this member"
+        }
+        Some(_) => return Ok(()),
+    };
+
+    Err(ServiceError::new(ServiceErrorKind::Invalid, detail)
+        .with_field("audience")
+        .with_remedy("use another kind, or `vatra duty note`"))
 }
 
 /// Rejects a version from the future, which would make the alert ignore all genuine updates until then.
