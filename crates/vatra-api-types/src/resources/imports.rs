@@ -2,9 +2,12 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::marker::PhantomData;
 
 use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
+use serde::de::value::MapAccessDeserializer;
+use serde::de::{MapAccess, Visitor};
+use serde::{Deserialize, Deserializer, Serialize};
 use vatra_model::WallMs;
 use vatra_model::draft::AlertDraft;
 use vatra_model::schema::enums::Tlp;
@@ -39,21 +42,52 @@ pub enum ItemContent {
     /// Its current version.
     Alert(Box<AlertDraft>),
     /// Its publisher has withdrawn it.
-    Withdrawn {
-        /// Time of the withdrawal. A later version of the item is not affected.
-        at: Option<WallMs>,
-        /// The publisher's reason.
-        reason: Option<String>,
-    },
+    Withdrawn(#[serde(deserialize_with = "from_object")] ItemWithdrawal),
     /// It cannot be imported, and has this label now. An active alert with a lower label needs a decision.
     Restricted(Tlp),
     /// It is a complete catalogue of the items whose external ids start with its own.
-    Catalogue {
-        /// Time at which this version of the catalogue was released.
-        released: Option<WallMs>,
-        /// The external ids of its items.
-        listed: Vec<String>,
-    },
+    Catalogue(#[serde(deserialize_with = "from_object")] ItemCatalogue),
+}
+
+/// The withdrawal of an item by its publisher.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ItemWithdrawal {
+    /// Time of the withdrawal. A later version of the item is not affected.
+    pub at: Option<WallMs>,
+    /// The publisher's reason.
+    pub reason: Option<String>,
+}
+
+/// A complete list of items.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ItemCatalogue {
+    /// Time at which this version of the catalogue was released.
+    pub released: Option<WallMs>,
+    /// The external ids of its items.
+    pub listed: Vec<String>,
+}
+
+/// Deserialises a struct from an object only. serde would also accept an array of its fields.
+fn from_object<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
+    deserializer: D,
+) -> Result<T, D::Error> {
+    struct ObjectVisitor<T>(PhantomData<T>);
+
+    impl<'de, T: Deserialize<'de>> Visitor<'de> for ObjectVisitor<T> {
+        type Value = T;
+
+        fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+            f.write_str("an object")
+        }
+
+        fn visit_map<A: MapAccess<'de>>(self, map: A) -> Result<T, A::Error> {
+            T::deserialize(MapAccessDeserializer::new(map))
+        }
+    }
+
+    deserializer.deserialize_map(ObjectVisitor(PhantomData))
 }
 
 /// The number of items of an import, by outcome.

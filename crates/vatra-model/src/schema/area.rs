@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::schema::ELEMENTS_MAX;
 use crate::schema::alert_elements::{Element, Keyed};
 use crate::schema::check::{self, CheckResult, DraftError};
-use crate::schema::string_schemas::Line;
+use crate::schema::string_schemas::{Circle, Line, Polygon};
 
 /// Maximum size of one polygon or circle in bytes. A polygon of this size has about 3,000 points.
 pub const SHAPE_BYTES_MAX: usize = 48 * 1024;
@@ -36,11 +36,11 @@ pub struct Area {
     pub geocodes: BTreeMap<String, Vec<String>>,
     /// Polygons, each as four or more `latitude,longitude` points separated by spaces. The last point repeats the first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[schemars(length(max = POLYGONS_MAX), inner(length(max = SHAPE_BYTES_MAX)))]
+    #[schemars(with = "Vec<Polygon>", length(max = POLYGONS_MAX))]
     pub polygons: Vec<String>,
     /// Circles, each as `latitude,longitude radius`, with the radius in kilometres.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[schemars(length(max = ELEMENTS_MAX), inner(length(max = SHAPE_BYTES_MAX)))]
+    #[schemars(with = "Vec<Circle>", length(max = ELEMENTS_MAX))]
     pub circles: Vec<String>,
 }
 

@@ -8,6 +8,7 @@ use std::marker::PhantomData;
 
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 
+use crate::schema::area::SHAPE_BYTES_MAX;
 use crate::schema::contact_elements::{EMAIL_BYTES_MAX, PHONE_CHARS_MAX};
 use crate::schema::{
     ID_CHARS_MAX, LANGUAGE_CHARS_MAX, LINE_CHARS_MAX, NOTE_BYTES_MAX, URL_BYTES_MAX,
@@ -144,6 +145,29 @@ described_text!(
     /// Schema for a time of day in the [`Hours`](super::contact_elements::Hours) of a contact.
     TimeOfDay,
     {"type": "string", "pattern": "^(([01][0-9]|2[0-3]):[0-5][0-9]|24:00)$", "examples": ["08:00"]}
+);
+
+/// Pattern of a number without an exponent.
+const DECIMAL: &str = r"[+-]?([0-9]+(\.[0-9]*)?|\.[0-9]+)";
+
+described_text!(
+    /// Schema for the syntax of a [polygon](super::area::check_polygon).
+    Polygon,
+    {
+        "type": "string", "x-max-bytes": SHAPE_BYTES_MAX,
+        "pattern": format!("^({DECIMAL},{DECIMAL} ){{3,}}{DECIMAL},{DECIMAL}$"),
+        "examples": ["50.0,36.2 50.1,36.2 50.1,36.4 50.0,36.2"],
+    }
+);
+
+described_text!(
+    /// Schema for the syntax of a [circle](super::area::check_circle).
+    Circle,
+    {
+        "type": "string", "x-max-bytes": SHAPE_BYTES_MAX,
+        "pattern": format!("^{DECIMAL},{DECIMAL} {DECIMAL}$"),
+        "examples": ["50.0,36.2 15"],
+    }
 );
 
 /// Schema for a [`SetPatch`](crate::draft::SetPatch): either a replacement list of `MIN` to `MAX` elements, or elements

@@ -6,8 +6,8 @@
 use std::collections::BTreeSet;
 
 use vatra_api_types::{
-    ImportItem, ImportReport, ItemContent, NoticeKind, Problem, ServiceError, SourceConfig,
-    SourceKind,
+    ImportItem, ImportReport, ItemContent, ItemWithdrawal, NoticeKind, Problem, ServiceError,
+    SourceConfig, SourceKind,
 };
 use vatra_formats::identity::{self, fingerprint};
 use vatra_formats::import::cap::Lineage;
@@ -304,10 +304,10 @@ fn withdrawal(alert: &AlertView, reason: &str) -> ImportItem {
     ImportItem {
         location: "listing".to_owned(),
         external_id: identity::item_of(alert).unwrap_or_default().to_owned(),
-        content: ItemContent::Withdrawn {
+        content: ItemContent::Withdrawn(ItemWithdrawal {
             at: alert.source_modified(),
             reason: Some(reason.to_owned()),
-        },
+        }),
     }
 }
 

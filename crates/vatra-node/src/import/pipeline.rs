@@ -9,8 +9,8 @@ use futures::{StreamExt as _, stream};
 use serde::{Deserialize, Serialize};
 use vatra_api_types::limits::{BULK_GROUP_BYTES_MAX, BULK_GROUP_LINES, BULK_GROUPS_IN_FLIGHT};
 use vatra_api_types::{
-    IfMatch, ImportItem, ImportReport, ImportRequest, ItemContent, NoticeKind, Role, ServiceError,
-    WriteResult,
+    IfMatch, ImportItem, ImportReport, ImportRequest, ItemCatalogue, ItemContent, NoticeKind, Role,
+    ServiceError, WriteResult,
 };
 use vatra_formats::identity::{self, RELISTED_SUFFIX, fingerprint};
 use vatra_model::draft::AlertDraft;
@@ -137,7 +137,7 @@ impl Import<'_> {
         let mut wave: Vec<ImportItem> = Vec::new();
         let mut wave_items = BTreeSet::new();
         for mut item in items {
-            if let ItemContent::Catalogue { released, listed } = item.content {
+            if let ItemContent::Catalogue(ItemCatalogue { released, listed }) = item.content {
                 self.report_delisted(item.external_id, released, listed)
                     .await?;
                 continue;

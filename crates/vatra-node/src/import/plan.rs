@@ -9,7 +9,7 @@ mod warnings;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use vatra_api_types::{ImportItem, ItemContent, ServiceError, ServiceErrorKind};
+use vatra_api_types::{ImportItem, ItemContent, ItemWithdrawal, ServiceError, ServiceErrorKind};
 use vatra_core::local::{LocalError, check_source};
 use vatra_formats::identity::{self, RELISTED_SUFFIX, item_of};
 use vatra_formats::import::cap::Lineage;
@@ -101,11 +101,11 @@ impl Planner<'_> {
                 Some(lineage) => self.plan_message(&draft, &lineage),
                 None => self.plan_version(id, *draft),
             },
-            ItemContent::Withdrawn { at, reason } => {
+            ItemContent::Withdrawn(ItemWithdrawal { at, reason }) => {
                 self.plan_withdrawal(id, at, reason.as_deref())
             }
             ItemContent::Restricted(label) => Ok(self.plan_restriction(label)),
-            ItemContent::Catalogue { .. } => Ok(Plan::default()),
+            ItemContent::Catalogue(_) => Ok(Plan::default()),
         }
     }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use vatra_api_types::{
-    ImportItem, ImportNotice, ImportReport, ItemContent, NoticeKind, ServiceError,
+    ImportItem, ImportNotice, ImportReport, ItemContent, ItemWithdrawal, NoticeKind, ServiceError,
     ServiceErrorKind, WriteResult,
 };
 use vatra_formats::import::OWN_ALERT;
@@ -44,10 +44,10 @@ pub fn admit(imported: Imported, tlp_max: Tlp, report: &mut ImportReport) -> Opt
             draft.source_modified = imported.source_modified.or(draft.source_modified);
             ItemContent::Alert(draft)
         }
-        Ok(ImportedItem::Withdrawn { reason }) => ItemContent::Withdrawn {
+        Ok(ImportedItem::Withdrawn { reason }) => ItemContent::Withdrawn(ItemWithdrawal {
             at: imported.source_modified,
             reason,
-        },
+        }),
         Err(problem) => {
             let (kind, count) = match problem.cause {
                 ProblemCause::Unpublished(_) => {

@@ -2,8 +2,8 @@
 
 use serde_json::json;
 use vatra_api_types::{
-    Drafts, ImportReport, ItemContent, Problem, ReleaseBody, ServiceError, ServiceErrorKind,
-    Submission, SubmissionId, SubmissionState,
+    Drafts, ImportReport, ItemContent, ItemWithdrawal, Problem, ReleaseBody, ServiceError,
+    ServiceErrorKind, Submission, SubmissionId, SubmissionState,
 };
 use vatra_formats::export::Uuid;
 use vatra_model::audience::check_addressable;
@@ -103,7 +103,7 @@ impl Inbox {
         }
 
         // Only the node that polls a source learns that an item has returned.
-        let is_absence = matches!(&item.content, ItemContent::Withdrawn { reason: Some(reason), .. } if reason == ABSENT);
+        let is_absence = matches!(&item.content, ItemContent::Withdrawn(ItemWithdrawal { reason: Some(reason), .. }) if reason == ABSENT);
         if is_absence
             && matches!(
                 self.context.site().deliverer(&source_key(&submission.by)),

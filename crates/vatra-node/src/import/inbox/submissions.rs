@@ -6,7 +6,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
 use vatra_api_types::{
-    ImportItem, ImportReport, ItemContent, Problem, Role, Submission, SubmissionState,
+    ImportItem, ImportReport, ItemContent, ItemWithdrawal, Problem, Role, Submission,
+    SubmissionState,
 };
 use vatra_formats::export::named_uuid;
 use vatra_formats::identity::fingerprint;
@@ -65,10 +66,10 @@ impl Proposal {
                 Some(status) => format!("({status}) {}", draft.title),
                 None => draft.title.clone(),
             },
-            ItemContent::Withdrawn {
+            ItemContent::Withdrawn(ItemWithdrawal {
                 reason: Some(reason),
                 ..
-            } => format!("A withdrawal: {reason:.80}"),
+            }) => format!("A withdrawal: {reason:.80}"),
             _ => "A withdrawal".to_owned(),
         }
     }

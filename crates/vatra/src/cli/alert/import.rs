@@ -171,7 +171,7 @@ fn send_all(
             for item in batch.items.drain(..) {
                 match item.content {
                     ItemContent::Alert(_) => batch.report.counts.new += 1,
-                    ItemContent::Withdrawn { .. } => batch.report.counts.withdrawn += 1,
+                    ItemContent::Withdrawn(_) => batch.report.counts.withdrawn += 1,
                     _ => {}
                 }
             }

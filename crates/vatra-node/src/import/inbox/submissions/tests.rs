@@ -232,10 +232,10 @@ fn source_replaces_and_withdraws_its_waiting_drafts() {
     let proposal = |id: &str, title: Option<&str>| {
         let content = match title {
             Some(title) => ItemContent::Alert(Box::new(draft(title))),
-            None => ItemContent::Withdrawn {
+            None => ItemContent::Withdrawn(ItemWithdrawal {
                 at: None,
                 reason: None,
-            },
+            }),
         };
         let item = ImportItem {
             location: String::new(),

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::mpsc::{SendError, SyncSender};
 
-use vatra_api_types::{ImportItem, ImportReport, ItemContent};
+use vatra_api_types::{ImportItem, ImportReport, ItemCatalogue, ItemContent};
 use vatra_formats::export::blocklist;
 use vatra_formats::import::Importer;
 use vatra_model::schema::enums::Tlp;
@@ -74,10 +74,10 @@ pub(super) fn convert(
         batch.items.push(ImportItem {
             location: "file".to_owned(),
             external_id: catalogue.prefix.to_owned(),
-            content: ItemContent::Catalogue {
+            content: ItemContent::Catalogue(ItemCatalogue {
                 released: catalogue.released,
                 listed,
-            },
+            }),
         });
     }
 
