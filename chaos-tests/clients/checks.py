@@ -1,13 +1,21 @@
-"""Custom schemathesis check, loaded by schemathesis.toml."""
+"""Custom schemathesis checks, loaded by schemathesis.toml."""
 
 import schemathesis
-from schemathesis.specs.openapi.checks import positive_data_acceptance
+from schemathesis.specs.openapi.checks import (
+    negative_data_rejection,
+    positive_data_acceptance,
+)
 
 # Messages of validation rules that JSON Schema cannot express. These rejections do not indicate an error in the OpenAPI document.
 BEYOND_SCHEMAS = (
     "is a duplicate of ",  # elements with the same key
     "is before ",  # an end time before its start time
     "is not a known time zone",
+    "in the future",  # depends on the node's clock
+    " bytes, but must have 1 to ",  # x-max-bytes; maxLength counts characters
+    # The patterns describe the syntax of a shape, but not its closure or the ranges of its numbers.
+    "is not a closed polygon",
+    "is not a circle",
     # Indicator values that are invalid for their type.
     "is not an IP address or network",
     "is not a domain name",
@@ -54,3 +62,13 @@ def accepts_valid_requests(ctx, response, case):
             return None
 
     return positive_data_acceptance(ctx, response, case)
+
+
+@schemathesis.check
+def rejects_invalid_requests(ctx, response, case):
+    """Checks that a request that violates the schema is rejected. An import rejects single items, in its report."""
+    is_import_report = case.path == "/api/v1/imports" and response.status_code == 200
+    if is_import_report and response.json()["rejected"] > 0:
+        return None
+
+    return negative_data_rejection(ctx, response, case)
