@@ -50,6 +50,13 @@ BEYOND_SCHEMAS = (
     "If-Match must be",  # schemathesis drops the quotes in the pattern
 )
 
+# Rejections of empty values that match a rule above, but that the schema must express.
+WITHIN_SCHEMAS = (
+    'is not a closed polygon: ""',
+    'is not a circle: ""',
+    "has 0 bytes, but",
+)
+
 
 @schemathesis.check
 def accepts_valid_requests(ctx, response, case):
@@ -58,7 +65,9 @@ def accepts_valid_requests(ctx, response, case):
         detail = response.json().get("detail", "")
         # JSON Schema treats 5.0 as an integer, but the node does not.
         is_fraction = "integer" in detail and detail.endswith(".0")
-        if is_fraction or any(rule in detail for rule in BEYOND_SCHEMAS):
+        is_beyond = any(rule in detail for rule in BEYOND_SCHEMAS)
+        is_within = any(rule in detail for rule in WITHIN_SCHEMAS)
+        if is_fraction or (is_beyond and not is_within):
             return None
 
     return positive_data_acceptance(ctx, response, case)
