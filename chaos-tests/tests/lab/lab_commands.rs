@@ -203,9 +203,32 @@ fn lost_node_fails_the_verdict_and_revoked_node_does_not() -> anyhow::Result<()>
     lab.cli(1)
         .run(["node", "revoke", "ua-3", "--member", &member])?
         .expect_code(0)?;
-    lab.wait_until(SECONDS_MAX, "ua-3 to learn of its revocation", || {
+    lab.wait_until(SECONDS_MAX, "the lab to leave out ua-3", || {
         Ok(run(&lab, "heal")?.stdout.contains("2 of 2 nodes"))
     })?;
+    verify(&lab, "", 0)?;
+    Ok(())
+}
+
+#[test]
+fn node_that_never_learns_of_its_revocation_is_left_out() -> anyhow::Result<()> {
+    let mut config = LabConfig::of(&["UA"]);
+    config.nodes_per_site = 3;
+    let mut lab = Lab::running(&config)?;
+    verify(&lab, "", 0)?;
+    lab.node_mut(2).stop()?;
+
+    let member = lab.dir().join("lab/members/ua").display().to_string();
+    lab.cli(1)
+        .run(["node", "revoke", "ua-3", "--member", &member])?
+        .expect_code(0)?;
+    lab.wait_until(SECONDS_MAX, "the lab to leave out ua-3", || {
+        Ok(run(&lab, "heal")?.stdout.contains("2 of 2 nodes"))
+    })?;
+
+    let warning = run(&lab, "heal")?.expect_code(0)?.stderr;
+    assert!(warning.contains("ua-3"), "{warning}");
+    assert!(warning.contains("revoked"), "{warning}");
     verify(&lab, "", 0)?;
     Ok(())
 }

@@ -12,6 +12,7 @@ use serde_json::Value;
 use vatra_api_types::routes::{CreateAlert, ReadStatus};
 use vatra_api_types::{CreateOutcome, Status};
 use vatra_client::Error;
+use vatra_model::charter::Charter;
 use vatra_model::{NodeKey, RecordId};
 use vatra_node::config::keys::Purpose;
 use vatra_node::config::{CONFIG_FILE, NodeConfig, NotAdmitted, PeerDiscovery, read_file};
@@ -44,7 +45,7 @@ impl Lab {
     /// Fails if `dir` has no nodes, or if any node is misconfigured, duplicated or lacks a lab key.
     pub(super) fn open(dir: &Path) -> anyhow::Result<Lab> {
         if dir.join(CONFIG_FILE).exists() {
-            Node::open(dir)?;
+            load_config(dir)?;
             anyhow::bail!(
                 "{} is a single node; set --dir to the lab directory that contains it",
                 dir.display()
@@ -57,16 +58,24 @@ impl Lab {
             Err(error) => Err(error),
         };
 
-        let mut nodes: Vec<Node> = Vec::new();
+        let mut configs = Vec::new();
         for file in files.with_context(|| format!("failed to read {}", dir.display()))? {
             let path = file.path();
-            if !path.join(CONFIG_FILE).exists() {
+            if path.join(CONFIG_FILE).exists() {
+                let config = load_config(&path)?;
+                configs.push((path, config));
+            }
+        }
+
+        let mut nodes: Vec<Node> = Vec::new();
+        for (path, config) in &configs {
+            let charters = configs.iter().map(|(_, config)| &config.charter);
+            if let Err(error) = check_admitted(config, charters) {
+                print::warning(&format!("ignoring {}: {error}", path.display()));
                 continue;
             }
-            let Some(node) = Node::open(&path)? else {
-                continue;
-            };
 
+            let node = Node::new(path, config)?;
             if let Some(twin) = nodes
                 .iter()
                 .find(|other| other.location.api == node.location.api)
@@ -163,6 +172,32 @@ impl Lab {
     }
 }
 
+/// Reads the configuration of the node in `dir`, which must have a lab key.
+fn load_config(dir: &Path) -> anyhow::Result<NodeConfig> {
+    let config = NodeConfig::load_unadmitted(dir)?;
+    ensure!(
+        config.key.purpose() == Purpose::Lab,
+        "the node in {} does not have a lab key; lab commands only work on nodes from `vatra lab up` or `vatra lab new`",
+        dir.display()
+    );
+
+    Ok(config)
+}
+
+/// Checks `node` against the `charters` of all nodes of the lab.
+///
+/// The node's own charter is not enough: peers stop linking with a revoked node, so it may never receive its revocation.
+/// Charters with an older epoch are skipped, because they may predate the admission of its member.
+fn check_admitted<'a>(
+    node: &NodeConfig,
+    charters: impl Iterator<Item = &'a Charter>,
+) -> Result<(), NotAdmitted> {
+    charters
+        .filter(|charter| charter.founding_hash() == node.charter.founding_hash())
+        .filter(|charter| charter.current().epoch >= node.charter.current().epoch)
+        .try_for_each(|charter| NotAdmitted::check(charter, &node.certificate))
+}
+
 /// A node of a lab, which may or may not be running.
 pub(super) struct Node {
     pub(super) location: NodeLocation,
@@ -175,20 +210,7 @@ pub(super) struct Node {
 }
 
 impl Node {
-    /// Reads a node directory. Returns `None` if the node's charter no longer admits it.
-    fn open(dir: &Path) -> anyhow::Result<Option<Node>> {
-        let config = NodeConfig::load_unadmitted(dir)?;
-        ensure!(
-            config.key.purpose() == Purpose::Lab,
-            "the node in {} does not have a lab key; lab commands only work on nodes from `vatra lab up` or `vatra lab new`",
-            dir.display()
-        );
-
-        if let Err(error) = NotAdmitted::check(&config.charter, &config.certificate) {
-            print::warning(&format!("ignoring {}: {error}", dir.display()));
-            return Ok(None);
-        }
-
+    fn new(dir: &Path, config: &NodeConfig) -> anyhow::Result<Node> {
         let peers = match config.mesh.peers {
             PeerDiscovery::Charter => None,
             PeerDiscovery::Listed => Some(config.peer_keys().collect()),
@@ -196,7 +218,7 @@ impl Node {
 
         // Unlike the configured name, the name of the directory is unique.
         let name = dir.file_name().unwrap_or_default().to_string_lossy();
-        Ok(Some(Node {
+        Ok(Node {
             location: NodeLocation {
                 name: name.into_owned(),
                 member: config.member,
@@ -208,7 +230,7 @@ impl Node {
             is_relay_only: config.is_relay_only,
             api: Target::for_directory(dir).connect_with_timeout(REQUEST_TIMEOUT)?,
             peers,
-        }))
+        })
     }
 
     pub(super) fn name(&self) -> &str {
