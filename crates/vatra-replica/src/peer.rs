@@ -57,10 +57,12 @@ pub(crate) struct Peer {
     partial_charter: charter_transfer::PartialCharter,
     /// The frontier hash from the peer's last `Resume`, kept until we send it the next frontier.
     resume_from: Option<[u8; 32]>,
+    /// The frontier hash in the hello that we sent to the peer.
+    announced_frontier: [u8; 32],
 }
 
 impl Peer {
-    fn new(cost: Cost, since: MonoMs) -> Peer {
+    fn new(cost: Cost, since: MonoMs, announced_frontier: [u8; 32]) -> Peer {
         Peer {
             since,
             greeted: false,
@@ -75,6 +77,7 @@ impl Peer {
             charter_sent: None,
             partial_charter: Default::default(),
             resume_from: None,
+            announced_frontier,
         }
     }
 

@@ -37,6 +37,19 @@ impl Peers {
         }
     }
 
+    /// Asks a greeted peer for its frontier, as a delta if an earlier one is known.
+    pub(super) fn request_frontier(&self, peer: NodeKey, effects: &mut Vec<Effect>) {
+        let last_frontier = self
+            .cache
+            .get(&peer)
+            .and_then(|known| known.received.as_ref())
+            .map_or([0; 32], |received| received.hash);
+        effects.push(Effect::Send {
+            peer,
+            message: Message::Resume { last_frontier },
+        });
+    }
+
     /// Returns the heights in the last frontier received from each linked peer.
     pub(crate) fn last_frontiers(&self) -> Vec<(NodeKey, Vec<(vatra_model::LogId, u64)>)> {
         let received = self
@@ -229,7 +242,7 @@ impl Replica {
                     .frontier_polled
                     .is_some_and(|polled_at| now.mono.since(polled_at) < POLL_METERED_MS);
 
-            // If a frontier changes during the handshake, one side may find the hashes equal and send nothing.
+            // The frontier of the handshake may have been lost or rejected.
             let is_unknown = self
                 .peers
                 .cache
@@ -251,18 +264,7 @@ impl Replica {
                 state.outgoing.frontier_polled = Some(now.mono);
             }
 
-            let latest = self
-                .peers
-                .cache
-                .get(&peer)
-                .and_then(|known| known.received.as_ref())
-                .map_or([0; 32], |latest| latest.hash);
-            effects.push(Effect::Send {
-                peer,
-                message: Message::Resume {
-                    last_frontier: latest,
-                },
-            });
+            self.peers.request_frontier(peer, effects);
         }
     }
 }

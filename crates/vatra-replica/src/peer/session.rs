@@ -24,13 +24,15 @@ impl Replica {
         cost: Cost,
         effects: &mut Vec<Effect>,
     ) {
-        self.peers.links.insert(peer, Peer::new(cost, now.mono));
+        let frontier_hash = self.frontier().hash();
+        let state = Peer::new(cost, now.mono, frontier_hash);
+        self.peers.links.insert(peer, state);
         self.gossip.links_changed();
         self.peers.send_resume(peer, effects);
 
         let hello = self
             .identity
-            .hello(now, self.trust.charter(), self.frontier().hash());
+            .hello(now, self.trust.charter(), frontier_hash);
         effects.push(Effect::Send {
             peer,
             message: Message::Hello(hello),
@@ -259,7 +261,7 @@ impl Replica {
         Ok(certificate)
     }
 
-    /// Marks an admitted peer as greeted, and sends our frontier unless its `hello` shows that it has the same one.
+    /// Marks an admitted peer as greeted, and exchanges frontiers unless both sides know them to be equal.
     fn greet(
         &mut self,
         now: Now,
@@ -288,15 +290,24 @@ impl Replica {
             known.clear_beacons();
         }
 
-        if hello.frontier_hash == frontier.hash() {
+        // Our frontier may have changed since our hello, which is all that the peer can compare with its own.
+        let is_equal = hello.frontier_hash == frontier.hash();
+        let looks_equal_to_peer = hello.frontier_hash == state.announced_frontier;
+
+        if is_equal {
             state.heights.set_known_logs(frontier.0.len());
             for (log, head) in &frontier.0 {
                 state.heights.raise(*log, head.height);
             }
-            self.peers.record_equal_frontier(now, peer, frontier);
+            self.peers
+                .record_equal_frontier(now, peer, frontier.clone());
             self.fetcher().retry_repairs_with(now, peer);
             self.identity.confirm();
-        } else {
+        } else if looks_equal_to_peer {
+            self.peers.request_frontier(peer, effects);
+        }
+
+        if !is_equal || !looks_equal_to_peer {
             self.peers.send_frontier(now, peer, frontier, effects);
         }
     }

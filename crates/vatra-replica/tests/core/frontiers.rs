@@ -351,3 +351,41 @@ fn beacon_counter_increases_across_restart() {
         "{before:?}, then {after:?}"
     );
 }
+
+/// Creates a node that has published an entry after sending its hello to peer 1, whose hello has yet to arrive.
+fn node_with_outdated_hello() -> Node {
+    let mut node = Node::new(0);
+    node.act([Input::LinkUp {
+        peer: key(1),
+        cost: vatra_replica::Cost::Wan,
+    }]);
+    node.publish(Class::Routine, 1);
+    node
+}
+
+#[test]
+fn frontier_is_requested_from_peer_that_matches_outdated_hello() {
+    let mut node = node_with_outdated_hello();
+
+    let effects = node.greet_linked(1, &Frontier::default());
+    assert_eq!(frontiers(&effects).len(), 1);
+    assert_eq!(
+        resumes(&effects).len(),
+        1,
+        "the peer found the hashes equal and sends nothing by itself"
+    );
+}
+
+#[test]
+fn frontier_is_sent_to_peer_that_differs_from_outdated_hello() {
+    let mut node = node_with_outdated_hello();
+
+    let current = node.replica.frontier();
+    let effects = node.greet_linked(1, &current);
+    assert_eq!(
+        frontiers(&effects).len(),
+        1,
+        "the peer found the hashes different and expects a frontier"
+    );
+    assert!(resumes(&effects).is_empty());
+}
