@@ -6,13 +6,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::Result;
 use chaos_tests::lab::client::Client;
+use chaos_tests::lab::receiver::Receiver;
 use chaos_tests::lab::{Start, text};
 use serde_json::{Value, json};
 use vatra_client::reqwest::Method;
 
 use crate::quarantine::wait_replicated;
 use crate::search::look_up;
-use crate::site_lab::{SECONDS_MAX, SiteLab, alert};
+use crate::site_lab::{SECONDS_MAX, SiteLab, alert, has_seen};
 
 /// Routes that describe logs and traffic, which a relay sees too. They must only be free of RED content.
 const LOG_ROUTES: [&str; 4] = ["/api/v1/logs", "/api/v1/mesh", "/api/v1/doctor", "/metrics"];
@@ -156,6 +157,70 @@ fn red_data_changes_no_response_to_a_green_caller() -> Result<()> {
             "{}",
             text(&event.body, "type")
         );
+    }
+    Ok(())
+}
+
+/// Publishes a TLP:GREEN alert at LT that should have been TLP:RED.
+fn publish_mislabelled(site: &SiteLab) -> Result<String> {
+    let mut draft = alert("Shared secretword", "green");
+    draft["audience"] = json!(["LT", "UA"]);
+    draft["indicators"] = json!([{"value": "secretword.example"}]);
+    Ok(site.client(1).publish(&draft)?.id)
+}
+
+#[test]
+fn raised_label_hides_the_past_from_a_green_caller() -> Result<()> {
+    let mut site = SiteLab::start(1)?;
+    let green = site.token(0, "green", "admin", "green")?;
+    let receiver = Receiver::start()?;
+    receiver.respond_with(|_| 503);
+    site.add_sink(site.client(0), "retrying", &receiver, "green")?;
+
+    // The first alert enters every cache, and the sink's retries, under the wrong label.
+    let cached = publish_mislabelled(&site)?;
+    let live = green.follow(Start::First)?;
+    live.wait(SECONDS_MAX, "the mislabelled alert", |events| {
+        events.iter().any(|event| event.subject == cached)
+    })?;
+    drop(live);
+    for path in OTHER_PATHS {
+        green.send_with(Method::GET, path, &[("accept", "*/*")], Vec::new())?;
+    }
+    site.wait("a failed delivery", || {
+        Ok(site
+            .subscription(0, "retrying")?
+            .to_string()
+            .contains("503"))
+    })?;
+    site.client(1).update(&cached, &json!({"tlp": "red"}))?;
+    wait_replicated(&site.lab, &[0, 1])?;
+
+    receiver.respond_with(|_| 200);
+    site.deliver(&receiver, "After the correction", "green")?;
+    assert!(!has_seen(&receiver, "secretword"));
+    assert_hidden(&site, &green, &cached)?;
+
+    // The second alert arrives together with its correction.
+    site.lab.node_mut(0).kill()?;
+    let late = publish_mislabelled(&site)?;
+    site.client(1).update(&late, &json!({"tlp": "red"}))?;
+    site.lab.start(0)?;
+    wait_replicated(&site.lab, &[0, 1])?;
+    assert_hidden(&site, &green, &late)
+}
+
+/// Checks that no route, including a replay of the stream, shows `green` the text of the alert `id`.
+fn assert_hidden(site: &SiteLab, green: &Client, id: &str) -> Result<()> {
+    read_all(green, id)?;
+
+    let last = site.client(0).publish(&alert("Last", "green"))?.id;
+    let replay = green.follow(Start::First)?;
+    replay.wait(SECONDS_MAX, "the last alert", |events| {
+        events.iter().any(|event| event.subject == last)
+    })?;
+    for event in replay.events() {
+        assert!(!event.body.to_string().contains("secretword"));
     }
     Ok(())
 }

@@ -246,28 +246,44 @@ impl NodeCore {
         if projected.has_repairs {
             self.backlog.reemit_cursor = Some(Position(0));
         }
-        if projected.has_retractions() {
+
+        let stale_to = self.stale_to(&projected);
+        if stale_to.is_some() || projected.has_retractions() {
             self.projector.views.clear_item_cache();
         }
 
-        let has_deleted_events = !projected.commit.deleted.stream.is_empty();
-        let has_retraction = projected
-            .events
-            .iter()
-            .any(|event| event.event_type.is_retraction());
-        let before = match projected.events.first() {
-            Some(first) => Position(first.position.0 - 1),
-            None => self.last_position(),
-        };
         self.outputs.push(Output::Readers(ReaderUpdate {
             summaries: projected.list_updates,
             hidden: projected.hidden,
             pruned: projected.pruned,
             events: projected.events,
-            stale_to: (has_deleted_events || has_retraction).then_some(before),
+            stale_to,
             state: projected.state,
         }));
         projected.positions
+    }
+
+    /// Returns [`ReaderUpdate::stale_to`] for a committed projection.
+    fn stale_to(&self, projected: &ProjectedChunk) -> Option<Position> {
+        // An alert and the correction of its label can arrive in one commit, for example after a partition. The
+        // commit's own earlier events are then stale too.
+        if let Some(raised_at) = projected.last_raised_label() {
+            return Some(Position(raised_at.0 - 1));
+        }
+
+        let has_retraction = projected
+            .events
+            .iter()
+            .any(|event| event.event_type.is_retraction());
+        let has_deleted_events = !projected.commit.deleted.stream.is_empty();
+        if !has_retraction && !has_deleted_events && projected.hidden.is_empty() {
+            return None;
+        }
+
+        match projected.events.first() {
+            Some(first) => Some(Position(first.position.0 - 1)),
+            None => Some(self.last_position()),
+        }
     }
 
     /// Executes a replica effect that needs the store, or converts any other effect into an output.

@@ -10,7 +10,6 @@ use vatra_projection::follow_up::{self, FollowUp};
 use vatra_projection::projector::ProjectedChunk;
 use vatra_replica::{Input, Now};
 use vatra_store::Commit;
-use vatra_stream::StoredEvent;
 
 use crate::calls::UNTRACKED_TOKEN;
 use crate::erasure::STEP_INTERVAL_MS;
@@ -73,7 +72,7 @@ impl NodeCore {
                 && summary.owner == self.me.member
                 && (summary.status != AlertStatus::Active || summary.cancel_disputed)
         });
-        let has_raised_label = projected.events.iter().any(raises_label);
+        let has_raised_label = projected.last_raised_label().is_some();
         if has_contested_ending || has_raised_label || follow_up::is_added_by(&projected.commit) {
             self.backlog.follow_ups.due = Some(MonoMs(0));
             self.backlog.follow_ups.retry_delay_ms = RETRY_DELAY_MS;
@@ -192,15 +191,4 @@ impl NodeCore {
             changes: encoded,
         }))
     }
-}
-
-fn raises_label(event: &StoredEvent) -> bool {
-    let Some(now) = event.summary else {
-        return false;
-    };
-    event
-        .earlier
-        .iter()
-        .flatten()
-        .any(|earlier| earlier.tlp < now.tlp)
 }

@@ -215,7 +215,10 @@ pub struct ReaderUpdate {
     pub pruned: Vec<RecordId>,
     /// New events, in stream order.
     pub events: Vec<StoredEvent>,
-    /// The position up to which cached events are stale, because changes were retracted or hidden.
+    /// The signal that fewer readers may see a record or a part of it: it was erased, retracted, withheld or pruned, or
+    /// its label was raised.
+    ///
+    /// Whatever was derived from the stream up to this position, including `events`, must be read from the store again.
     pub stale_to: Option<Position>,
     /// The state digest, HLC timestamp and record counts after the commit.
     pub state: StateRow,

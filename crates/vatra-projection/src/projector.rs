@@ -138,6 +138,12 @@ impl ProjectedChunk {
     pub fn has_retractions(&self) -> bool {
         self.retraction.is_some() || !self.commit.deleted.stream.is_empty()
     }
+
+    /// Returns the position of the last event that raises the label of its record.
+    pub fn last_raised_label(&self) -> Option<Position> {
+        let raising = self.events.iter().rfind(|event| event.raises_label())?;
+        Some(raising.position)
+    }
 }
 
 /// The result of storing one of this node's own changes.

@@ -378,7 +378,7 @@ impl Sink {
         let mut retries = 0;
         let mut rejections = 0;
         loop {
-            // The record can be erased during the backoff, so check before every attempt.
+            // The record can be erased or relabelled during the backoff, so check before every attempt.
             batch.retain(|message| !subscription.is_withdrawn(&message.encoded));
             let Some(first) = batch.first() else { break };
             if !(self.is_permitted)() {

@@ -70,6 +70,19 @@ pub struct StoredEvent {
     pub view: Arc<[u8]>,
 }
 
+impl StoredEvent {
+    /// Returns whether the record had a less restrictive label before the event.
+    #[must_use]
+    pub fn raises_label(&self) -> bool {
+        let Some(now) = self.summary else {
+            return false;
+        };
+
+        let mut earlier = self.earlier.iter().flatten();
+        earlier.any(|earlier| earlier.tlp < now.tlp)
+    }
+}
+
 /// The form in which an event is delivered to a subscriber.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Presentation {

@@ -308,8 +308,7 @@ impl HubState {
             let at = {
                 let mut window = self.window();
                 let end = window.ring.end();
-                // Evict events that a retraction or erasure may have made stale. Subscribers then read those positions
-                // from the store.
+                // Subscribers read stale positions from the store.
                 window.ring.evict_to(self.provider.stale_to());
                 if window.ring.end() > end {
                     window.idle.wake_all();

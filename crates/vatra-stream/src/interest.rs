@@ -74,6 +74,11 @@ impl Interest {
         self.is_readable(summary) && self.filter.matches_summary(summary)
     }
 
+    /// Returns whether the record of `event` was within the clearance when the event was read.
+    pub(crate) fn may_read(&self, event: &EncodedEvent) -> bool {
+        event.summary().is_some_and(|then| self.is_readable(then))
+    }
+
     fn is_readable(&self, summary: &Summary) -> bool {
         summary.tlp <= self.clearance
     }

@@ -1,6 +1,7 @@
 //! The interface through which this crate reads the durable events of a node's store.
 
 use tokio::sync::watch;
+use vatra_model::schema::enums::Tlp;
 use vatra_model::view::{ItemTag, Summary};
 use vatra_model::{Position, RecordId};
 use vatra_store::ReadError;
@@ -43,11 +44,9 @@ pub trait EventProvider: Send + Sync + 'static {
     /// Returns the ID of the store to which positions refer.
     fn store_id(&self) -> StoreId;
 
-    /// Returns whether a record is no longer visible because it was erased, pruned or retracted entirely. Must not read
-    /// from disk.
-    fn is_removed(&self, _record: RecordId) -> bool {
-        false
-    }
+    /// Returns the current label of a record, or `None` if it is no longer visible because it was erased, pruned or
+    /// retracted entirely. Must not read from disk.
+    fn label(&self, record: RecordId) -> Option<Tlp>;
 
     /// Returns the position before the oldest retained event, or 0 if nothing was pruned. A subscriber with an earlier
     /// cursor receives a `reset` event.
@@ -107,8 +106,8 @@ pub trait EventProvider: Send + Sync + 'static {
         Ok(vec![(Position(self.pruned_to().0 + 1), to)])
     }
 
-    /// Returns the position up to which cached events may be stale because changes were retracted, or 0 if there is
-    /// none. Such events must be read again from the provider.
+    /// Returns the position up to which cached events may be stale because fewer readers may see their records
+    /// now, or 0 if there is none. Such events must be read again from the provider.
     fn stale_to(&self) -> Position {
         Position(0)
     }

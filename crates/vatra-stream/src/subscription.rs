@@ -324,20 +324,31 @@ impl Subscription {
         self.at
     }
 
-    /// Returns whether an event that was read earlier must no longer be sent, because its record has since been erased.
+    /// Returns whether an event that was read earlier must no longer be sent, because its record has since been removed
+    /// or labelled above the subscriber's clearance.
+    ///
+    /// The retraction or `left` event that follows reaches every subscriber that may have the record.
     #[must_use]
     pub fn is_withdrawn(&self, event: &EncodedEvent) -> bool {
-        // The retraction that follows reaches every subscriber that may have the record.
-        event.position() <= self.shared.provider.stale_to()
-            && event
-                .visible_record()
-                .is_some_and(|record| self.is_removed(record))
+        let provider = &self.shared.provider;
+        if event.position() > provider.stale_to() {
+            return false;
+        }
+        let Some(record) = event.visible_record() else {
+            return false;
+        };
+
+        match provider.label(record) {
+            // A `left` event for a record above the clearance has no content.
+            Some(label) => label > self.interest.clearance && self.interest.may_read(event),
+            None => true,
+        }
     }
 
     /// Returns whether a record is no longer visible on this node.
     #[must_use]
     pub fn is_removed(&self, record: vatra_model::RecordId) -> bool {
-        self.shared.provider.is_removed(record)
+        self.shared.provider.label(record).is_none()
     }
 
     /// Returns whether the subscriber exceeded the lag timeout while events were pending.
@@ -465,7 +476,7 @@ impl Subscription {
         };
 
         match ring_read {
-            RingRead::Events(events, end) if self.at >= self.ring_from && !self.is_replaying() => {
+            RingRead::Events(events, end) if self.may_use_ring() => {
                 self.buffer_events(events, end);
                 Ok(())
             }
@@ -508,6 +519,12 @@ impl Subscription {
             Ok(Err(source)) => Err(StreamError::Read { at, source }),
             Err(_) => Err(StreamError::Internal { at }),
         }
+    }
+
+    fn may_use_ring(&self) -> bool {
+        // The feeder evicts stale events only when it next runs, and it does not run without subscribers.
+        let is_stale = self.at < self.shared.provider.stale_to();
+        !is_stale && self.at >= self.ring_from && !self.is_replaying()
     }
 
     fn is_replaying(&self) -> bool {

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use parking_lot::RwLock;
 use tokio::sync::watch;
 
-use vatra_model::schema::enums::AlertStatus;
+use vatra_model::schema::enums::{AlertStatus, Tlp};
 use vatra_model::view::{ItemTag, Summary};
 use vatra_model::{Class, Position, RecordId, WallMs};
 use vatra_projection::listing::{ListRow, Listing};
@@ -189,8 +189,8 @@ impl EventProvider for NodeEvents {
         self.store_id
     }
 
-    fn is_removed(&self, record: RecordId) -> bool {
-        self.listing.read().get(record).is_none()
+    fn label(&self, record: RecordId) -> Option<Tlp> {
+        self.listing.read().get(record).map(|row| row.summary.tlp)
     }
 
     fn pruned_to(&self) -> Position {

@@ -162,7 +162,6 @@ impl DriverHandle {
     /// the caller must announce to subscribers.
     fn publish_update(&self, update: ReaderUpdate, at: WallMs) -> Option<Position> {
         if let Some(position) = update.stale_to {
-            // Evict earlier events, so that they are read from the store with the retraction applied.
             self.recent.invalidate_to(position);
         }
 
@@ -179,8 +178,7 @@ impl DriverHandle {
         }
         summaries.sort_by_key(|(_, position, _)| *position);
 
-        let has_removals =
-            update.stale_to.is_some() || !update.hidden.is_empty() || !update.pruned.is_empty();
+        let has_removals = update.stale_to.is_some() || !update.pruned.is_empty();
         let has_changes = has_removals || !summaries.is_empty();
 
         let responses = update
@@ -472,6 +470,8 @@ impl Driver {
             };
             let listing = Listing::load_with(&self.shared.views, bounds)?;
 
+            // Removing a key hides the records that are sealed to it, without a commit.
+            self.shared.recent.invalidate_to(self.core.last_position());
             *self.shared.listing.write() = listing;
             self.shared.listing_changes.fetch_add(1, Ordering::Release);
             self.shared.search.note_reload();

@@ -16,7 +16,7 @@ const BYTES_MAX: usize = 16 << 20;
 #[derive(Default)]
 pub(crate) struct RecentEvents {
     window: RwLock<Window>,
-    /// Position up to which previously emitted events may be stale because of a retraction.
+    /// The latest [`vatra_core::ReaderUpdate::stale_to`].
     stale_to: AtomicU64,
     /// Position of the newest views that any subscriber may have read from the store.
     store_read_at: AtomicU64,
@@ -46,6 +46,11 @@ impl RecentEvents {
     pub(crate) fn add(&self, events: Vec<StoredEvent>) {
         let mut window = self.window.write();
         for event in events {
+            // The same commit has made this event stale.
+            if event.position <= window.after {
+                continue;
+            }
+
             window.bytes += event.view.len();
             window.events.push_back(event);
         }
@@ -59,7 +64,7 @@ impl RecentEvents {
         }
     }
 
-    /// Evicts the events up to `at` because some of them were retracted. They are read from the store from now on.
+    /// Evicts the events up to `at`, because fewer readers may see some of them. They are read from the store from now on.
     pub(crate) fn invalidate_to(&self, at: Position) {
         let mut window = self.window.write();
         let count = window.events.partition_point(|event| event.position <= at);
@@ -70,7 +75,7 @@ impl RecentEvents {
             .sum::<usize>();
         window.bytes -= bytes;
         window.after = window.after.max(at);
-        self.stale_to.store(at.0, Ordering::Release);
+        self.stale_to.fetch_max(at.0, Ordering::AcqRel);
     }
 
     /// Returns the position up to which previously emitted events may be stale.

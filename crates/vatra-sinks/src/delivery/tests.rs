@@ -84,6 +84,10 @@ fn event(number: u64) -> StoredEvent {
 }
 
 impl EventProvider for Alerts {
+    fn label(&self, _: RecordId) -> Option<Tlp> {
+        Some(Tlp::Clear)
+    }
+
     fn store_id(&self) -> StoreId {
         StoreId([7; 16])
     }

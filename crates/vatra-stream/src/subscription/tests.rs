@@ -95,6 +95,10 @@ fn stored(position: u64, severity: Severity) -> StoredEvent {
 }
 
 impl EventProvider for MemoryProvider {
+    fn label(&self, _: RecordId) -> Option<Tlp> {
+        Some(Tlp::Clear)
+    }
+
     fn store_id(&self) -> StoreId {
         STORE
     }
@@ -476,6 +480,18 @@ impl SingleRecordProvider {
 }
 
 impl EventProvider for SingleRecordProvider {
+    fn label(&self, _: RecordId) -> Option<Tlp> {
+        self.states.lock().last().map(|(now, _)| now.tlp)
+    }
+
+    fn stale_to(&self) -> Position {
+        let states = self.states.lock();
+        let raising = states
+            .windows(2)
+            .rposition(|pair| pair[0].0.tlp < pair[1].0.tlp);
+        Position(raising.map_or(0, |index| index as u64 + 1))
+    }
+
     fn store_id(&self) -> StoreId {
         STORE
     }
@@ -625,6 +641,31 @@ async fn record_leaving_filter_emits_left_event() {
             (5, "updated")
         ]
     );
+}
+
+#[tokio::test(start_paused = true)]
+async fn raised_label_applies_to_cached_and_buffered_events() {
+    let (hub, provider) = SingleRecordProvider::start();
+    let subscribe = || {
+        hub.subscribe(&Start::Beginning, Filter::default(), Tlp::Clear)
+            .unwrap()
+    };
+
+    let mut slow = subscribe();
+    provider.change(|_| {}, "secret");
+    provider.change(|now| now.severity = Severity::Extreme, "secret");
+    assert_eq!(kinds(&receive_to(&mut slow, 1).await), ["created"]);
+
+    // The feeder has not run yet, so the ring still has the first two events.
+    provider.change(|now| now.tlp = Tlp::Green, "secret");
+    for mut subscription in [subscribe(), slow] {
+        let received = receive_to(&mut subscription, 3).await;
+        assert!(!received.is_empty());
+        for (kind, data) in received {
+            assert_eq!(kind, "vatra.alert.left");
+            assert_eq!(data["title"], Value::Null);
+        }
+    }
 }
 
 #[tokio::test(start_paused = true)]
