@@ -48,7 +48,7 @@ pub struct Restrictions {
 }
 
 impl Caller {
-    /// Creates an identity that is not tied to a token, for tests and unauthenticated routes.
+    /// Creates an identity with the permissions of a client. [`Caller::with_credential`] ties it to a token or session.
     #[must_use]
     pub fn new(name: &str, role: Role, clearance: Tlp) -> Caller {
         Caller {
@@ -60,6 +60,13 @@ impl Caller {
             token: None,
             address: None,
         }
+    }
+
+    /// Creates an identity that may read and do everything, for the node's own decisions.
+    ///
+    /// Nothing that it reads may reach a client, unless that client's own permissions are checked first.
+    pub(crate) fn unrestricted(name: &str) -> Caller {
+        Caller::new(name, Role::Admin, Tlp::Red)
     }
 
     /// Creates the identity under which the node imports the items of the source `name`.
@@ -111,6 +118,11 @@ impl Caller {
     #[must_use]
     pub fn name(&self) -> &str {
         &self.name
+    }
+
+    /// Returns the token's name if `stated`, a name that the client has supplied, is another one.
+    pub(crate) fn credential_behind(&self, stated: &str) -> Option<String> {
+        (stated != self.name()).then(|| self.name().to_owned())
     }
 
     /// Returns a shared copy of the token's name.

@@ -9,12 +9,11 @@ use futures::{StreamExt as _, stream};
 use serde::{Deserialize, Serialize};
 use vatra_api_types::limits::{BULK_GROUP_BYTES_MAX, BULK_GROUP_LINES, BULK_GROUPS_IN_FLIGHT};
 use vatra_api_types::{
-    IfMatch, ImportItem, ImportReport, ImportRequest, ItemCatalogue, ItemContent, NoticeKind, Role,
+    IfMatch, ImportItem, ImportReport, ImportRequest, ItemCatalogue, ItemContent, NoticeKind,
     ServiceError, WriteResult,
 };
 use vatra_formats::identity::{self, RELISTED_SUFFIX, fingerprint};
 use vatra_model::draft::AlertDraft;
-use vatra_model::schema::enums::Tlp;
 use vatra_model::view::AlertView;
 use vatra_model::{Audience, RecordId, WallMs};
 
@@ -226,7 +225,7 @@ impl Import<'_> {
         }
 
         // The reviewer's own permissions are checked on release.
-        let caller = Caller::new(self.caller.name(), Role::Admin, Tlp::Red);
+        let caller = Caller::unrestricted(self.caller.name());
         let import = self
             .imports
             .begin(&caller, self.provenance.clone(), Mode::Review);

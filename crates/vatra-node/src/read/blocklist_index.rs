@@ -9,7 +9,6 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use vatra_api_types::Role;
 use vatra_formats::export::blocklist::{Excess, Policy, Segment, Selection};
 use vatra_model::observable::Observable;
 use vatra_model::schema::enums::Tlp;
@@ -153,7 +152,7 @@ impl BlocklistIndex {
             return Ok(None);
         };
 
-        let node = Caller::new("node", Role::Admin, Tlp::Red);
+        let node = Caller::unrestricted("node");
         if !state.update(
             &VisibleRecords::new(&self.driver, &node),
             self.policy(),

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 
-use vatra_api_types::{Role, ServiceError};
+use vatra_api_types::ServiceError;
 use vatra_core::StreamPoint;
 use vatra_model::schema::enums::Tlp;
 use vatra_model::view::Summary;
@@ -65,7 +65,7 @@ impl Catalog {
     /// Returns a reader that is cleared for every label, for decisions that must consider all of the member's records.
     /// What it reads must not be returned to a client.
     pub(crate) fn fully_cleared_reader(self: &Arc<Self>) -> RecordReader {
-        self.reader(&Caller::new("node", Role::Admin, Tlp::Red))
+        self.reader(&Caller::unrestricted("node"))
     }
 
     /// Returns the summary of a record regardless of clearance, to authorise a write or audit a refusal.

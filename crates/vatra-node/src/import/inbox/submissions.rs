@@ -6,8 +6,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
 use vatra_api_types::{
-    ImportItem, ImportReport, ItemContent, ItemWithdrawal, Problem, Role, Submission,
-    SubmissionState,
+    ImportItem, ImportReport, ItemContent, ItemWithdrawal, Problem, Submission, SubmissionState,
 };
 use vatra_formats::export::named_uuid;
 use vatra_formats::identity::fingerprint;
@@ -304,7 +303,7 @@ pub(super) fn submit_from_source(
     storage.remove(&obsolete)?;
 
     // Only an administrator can configure a source, so only the reviewer's permissions limit its release.
-    let submitter = Caller::new(source, Role::Admin, Tlp::Red);
+    let submitter = Caller::unrestricted(source);
     for group in Vec::from_iter(&proposals).chunks(ENVELOPE_PROPOSALS) {
         let group = BTreeMap::from_iter(group.iter().copied());
         let envelope =

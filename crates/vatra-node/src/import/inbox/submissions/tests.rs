@@ -1,6 +1,7 @@
 //! Collection, replacement and limits of submissions.
 
 use tempfile::TempDir;
+use vatra_api_types::Role;
 use vatra_model::schema::enums::{AlertKind, Sector, Severity};
 
 use super::*;
