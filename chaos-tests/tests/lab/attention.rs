@@ -732,7 +732,10 @@ fn handover_has_old_incidents_and_the_notes_of_all_own_desks() -> Result<()> {
         "/feeds/cap.atom",
         "/feeds/misp/manifest.json",
     ] {
-        assert!(!lab.client(1).get(path)?.text.contains("Note by"), "{path}");
+        assert!(
+            !lab.client(1).get(path)?.text.contains("Desk note"),
+            "{path}"
+        );
     }
 
     Ok(())

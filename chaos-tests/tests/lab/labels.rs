@@ -594,6 +594,45 @@ fn history_names_the_token_at_every_member() -> anyhow::Result<()> {
 }
 
 #[test]
+fn supplied_name_is_always_shown_with_its_credential() -> anyhow::Result<()> {
+    let lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
+    let bot = token(&lab, UA, "bot --role contributor --tlp green")?;
+    let id = bot.publish(&alert(json!({"tlp": "green"})))?.id;
+
+    let comment = json!({"text": "Publish it", "by": "sso:director"});
+    bot.post(&path(&id, "/comments"), &comment)?;
+    let response = json!({"acknowledged": {"by": "sso:director"}, "note": "Approved"});
+    bot.respond(&id, &response)?;
+    let forged = json!({"acknowledged": {"by": "Olena", "credential": "sso:director"}});
+    bot.json(Method::PUT, &path(&id, "/response"), &forged)?
+        .expect_status(422)?;
+    wait_text(&lab, LT, &id, "Approved")?;
+
+    let attributed = "bot as \"sso:director\"";
+    let thread = lab.cli(LT).run(["alert", "comments", &id])?.stdout;
+    assert_eq!(thread.matches(attributed).count(), 2, "{thread}");
+    let shown = lab.client(LT).get(&path(&id, ""))?.json();
+    assert_eq!(
+        shown["responses"]["UA"]["acknowledged"]["credential"],
+        "bot"
+    );
+
+    let claim = json!({"by": "sso:director"});
+    lab.wait_until(30, "the claim", || {
+        Ok(bot.post(&path(&id, "/claim"), &claim)?.status == 200)
+    })?;
+    let renewal = lab.client(UA).post(&path(&id, "/claim"), &claim)?;
+    assert!(text(&renewal.expect_status(409)?, "detail").contains(attributed));
+
+    let note = json!({"kind": "note", "title": "By sso:director", "body": "Stand down", "tlp": "green", "audience": ["UA"]});
+    bot.publish(&alert(note))?;
+    let handover = lab.cli(UA).run(["duty", "handover"])?.stdout;
+    assert!(handover.contains("bot: Stand down"), "{handover}");
+    assert!(handover.contains(attributed), "{handover}");
+    Ok(())
+}
+
+#[test]
 fn exercise_above_clearance_appears_nonexistent() -> anyhow::Result<()> {
     let lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
     lab.cli(UA)

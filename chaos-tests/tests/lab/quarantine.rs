@@ -388,7 +388,7 @@ fn backdating_uses_the_first_arrival_after_a_release_and_a_rebuild() -> Result<(
 }
 
 #[test]
-fn operator_cannot_quarantine_without_clearance_or_sign_as_another_token() -> Result<()> {
+fn operator_cannot_quarantine_without_clearance() -> Result<()> {
     let site = SiteLab::start(1)?;
     let token = site.run(UA, "token add --name desk --role operator --tlp green")?;
     let desk = site.client(UA).with_token(token.trim());
@@ -400,12 +400,5 @@ fn operator_cannot_quarantine_without_clearance_or_sign_as_another_token() -> Re
         )?
         .expect_status(403)?;
     }
-
-    let id = desk.publish(&alert("Own", "green"))?.id;
-    let response = desk.post(
-        &format!("/api/v1/alerts/{id}/comments"),
-        &json!({"text": "Hello", "by": "admin"}),
-    )?;
-    assert!(response.text.contains("another token"), "{}", response.text);
     Ok(())
 }

@@ -45,6 +45,8 @@ pub const CURSOR_BYTES_MAX: usize = vatra_model::limits::SITE_CURSOR_BYTES_MAX;
 pub struct Claim {
     /// The person or desk that holds the claim.
     pub by: String,
+    /// The token or signed-in person that supplied `by`, unless that is its own name.
+    pub credential: Option<String>,
     /// The node on which the claim was made.
     pub node: String,
     /// The time at which the claim was first made.
@@ -183,6 +185,7 @@ pub enum Command {
     Claim {
         alert: RecordId,
         by: String,
+        credential: Option<String>,
         node: String,
         at: TimeBounds,
         /// The token of another claimant's claim that this one may replace.
@@ -314,16 +317,18 @@ impl SiteState {
             Command::Claim {
                 alert,
                 by,
+                credential,
                 node,
                 at,
                 takes_over,
             } => {
-                return self.apply_claim(alert, by, node, at, takes_over);
+                return self.apply_claim(alert, by, credential, node, at, takes_over);
             }
             Command::EraseClaim { alert } => match self.claims.get_mut(&alert) {
                 Some(claim) => {
                     claim.is_released = true;
                     claim.by = String::new();
+                    claim.credential = None;
                 }
                 None => return Outcome::Stale,
             },
@@ -430,6 +435,7 @@ impl SiteState {
         &mut self,
         alert: RecordId,
         by: String,
+        credential: Option<String>,
         node: String,
         at: TimeBounds,
         takes_over: Option<u64>,
@@ -440,7 +446,7 @@ impl SiteState {
             .get_mut(&alert)
             .filter(|current| current.is_active(at.earliest))
         {
-            if current.by == by {
+            if current.by == by && current.credential == credential {
                 current.until = until.max(current.until);
                 return Outcome::Claimed(current.clone());
             }
@@ -460,6 +466,7 @@ impl SiteState {
         let token = self.last_token.saturating_add(1).max(at.earliest.0);
         let claim = Claim {
             by,
+            credential,
             node,
             since: at.latest,
             until,

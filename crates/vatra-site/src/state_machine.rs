@@ -17,7 +17,7 @@ use crate::ledger::Ledger;
 use crate::log_store::{SNAPSHOT, write};
 use crate::messages::{Entry, LogId, Node, Snapshot, SnapshotMeta, Types};
 use crate::site::Host;
-use crate::state::{Command, Outcome, Scope, SiteState};
+use crate::state::{Command, Outcome, SiteState};
 
 /// A snapshot of the site state as of one log entry, in its stored form.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -40,7 +40,7 @@ impl StoredSnapshot {
 pub(crate) struct AppliedState {
     state: RwLock<SiteState>,
     ledger: Arc<Ledger>,
-    /// Whether the Raft log or snapshot contains the secret of a sink that was removed or replaced.
+    /// Whether the Raft log or snapshot contains an obsolete secret of a sink, or the erased name of a claimant.
     pub(crate) has_obsolete_secret: AtomicBool,
 }
 
@@ -69,7 +69,7 @@ impl AppliedState {
         let outcome = state.apply(command);
         let after = state.fragment(&scope);
         drop(state);
-        if matches!(scope, Scope::Subscription(_) | Scope::All) && before.merge(&after).secrets {
+        if before.merge(&after).secrets {
             self.has_obsolete_secret.store(true, Ordering::Relaxed);
         }
 

@@ -482,7 +482,7 @@ impl Supervisor {
         monitor.reconciled = count;
     }
 
-    /// Replaces the Raft log with a snapshot after a sink was removed or replaced, so that its secret is deleted.
+    /// Replaces the Raft log with a snapshot if it contains an obsolete secret or an erased name.
     async fn compact_log(&self, monitor: &mut GroupMonitor, metrics: &RaftMetrics<u64, Node>) {
         if self
             .shared

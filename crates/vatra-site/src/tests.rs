@@ -186,6 +186,7 @@ fn claim(alert: u8, by: &str) -> Command {
     Command::Claim {
         alert: RecordId([alert; 16]),
         by,
+        credential: None,
         node,
         at,
         takes_over: None,
@@ -693,6 +694,7 @@ async fn fencing_tokens_increase_after_store_loss() {
     let later = Command::Claim {
         alert: RecordId([1; 16]),
         by: "taras".into(),
+        credential: None,
         node: "node".into(),
         at,
         takes_over: None,

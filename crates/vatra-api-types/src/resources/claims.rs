@@ -13,6 +13,9 @@ pub const CLAIMANT_BYTES_MAX: usize = 64;
 pub struct Claim {
     /// Name of the person or desk.
     pub by: String,
+    /// Token or signed-in person that supplied `by`. Absent if `by` is the name of that credential.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub credential: Option<String>,
     /// Name of the node on which the claim was made.
     pub node: String,
     /// Start time of the claim.

@@ -44,6 +44,9 @@ pub struct ThreadComment {
     pub at: WallMs,
     /// Person or desk that wrote the comment, as stated by the member.
     pub by: String,
+    /// Token or signed-in person that supplied `by`. Absent if `by` is the name of that credential.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub credential: Option<String>,
     /// Member that is asked to respond.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub to: Option<MemberCode>,

@@ -13,25 +13,8 @@ pub(crate) async fn list(call: Call, _: ListClaims) -> Handled<Claims> {
     Ok(Reply::json(&Claims { items }))
 }
 
-/// Returns the name under which the caller claims or comments. Officers who share a token state their own in `by`.
-pub(super) fn signature(call: &Call, by: Option<String>) -> Result<String, Problem> {
-    let own = call.caller.name();
-    let Some(by) = by else {
-        return Ok(own.to_owned());
-    };
-
-    let config = call.node().config();
-    let is_stated = |name: &str| name.eq_ignore_ascii_case(by.trim());
-    if !is_stated(own) && config.api.tokens.iter().any(|token| is_stated(&token.name)) {
-        return Err(Problem::field("by", "by is the name of another token")
-            .with_remedy("use that token, or state your full name"));
-    }
-
-    Ok(by)
-}
-
 pub(crate) async fn claim(call: Call, ClaimAlert { id, body }: ClaimAlert) -> Handled<Claim> {
-    let by = signature(&call, body.by)?;
+    let by = body.by.unwrap_or_else(|| call.caller.name().to_owned());
     if by.trim().is_empty() || by.chars().any(char::is_control) {
         return Err(Problem::field("by", "by must be a single non-empty line"));
     }
@@ -49,7 +32,8 @@ pub(crate) async fn claim(call: Call, ClaimAlert { id, body }: ClaimAlert) -> Ha
         by,
         takes_over: body.takes_over,
     };
-    Ok(Reply::json(&call.node().desk().claim(id, request).await?))
+    let claim = call.node().desk().claim(&call.caller, id, request).await?;
+    Ok(Reply::json(&claim))
 }
 
 pub(crate) async fn release(

@@ -62,7 +62,7 @@ pub(crate) async fn add_comment(
 
     let comment = CommentDraft {
         id: key.map(|key| hex::encode(&idempotent_nonce(&call.caller, &key.0, 0)[..8])),
-        by: super::claims::signature(&call, by)?,
+        by: by.unwrap_or_else(|| call.caller.name().to_owned()),
         to,
         text,
     };

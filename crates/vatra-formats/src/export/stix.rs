@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 use uuid::Uuid;
 use vatra_model::schema::alert_elements::{Indicator, Keyed};
 use vatra_model::schema::enums::{AlertKind, ContactStatus, Handling, Party, Tlp};
+use vatra_model::schema::response_elements::attribution;
 use vatra_model::view::{ContactView, Contents};
 use vatra_model::{MemberCode, RecordId, WallMs};
 
@@ -440,9 +441,13 @@ pub fn responses(publication: Publication<'_>) -> Vec<Object> {
             extension_fields[field] = Value::Null;
         }
 
+        let author = response
+            .acknowledged
+            .as_ref()
+            .map(|it| attribution(&it.by, it.credential.as_deref()));
         let fields = json!({
             "abstract": summary, "content": response.note.as_ref().unwrap_or(&summary), "object_refs": about,
-            "authors": [response.acknowledged.as_ref().map(|act| &act.by)], "extensions": extension(extension_fields),
+            "authors": [author], "extensions": extension(extension_fields),
         });
         objects.add("note", "responses", member.as_str(), fields);
 

@@ -29,6 +29,9 @@ pub struct ResponseDraft {
     /// A comment to append. The API has its own route for this.
     #[serde(skip)]
     pub comment: Option<CommentDraft>,
+    /// Name of the token or signed-in person that responds. Set only by the node.
+    #[serde(skip)]
+    pub credential: Option<String>,
     /// The topic and value of attention items to clear. See [`ResponseDraft::clearing`].
     #[serde(skip)]
     pub cleared: Vec<(String, String)>,
@@ -231,6 +234,7 @@ impl ResponseDraft {
             id,
             number,
             at: now,
+            credential: self.credential.clone().filter(|name| *name != by),
             by,
             to,
             text,
@@ -319,6 +323,7 @@ impl ResponseDraft {
 
         ops.patched("acknowledged", self.acknowledged, |draft| {
             let acknowledged = Acknowledgement {
+                credential: self.credential.filter(|name| *name != draft.by),
                 by: draft.by,
                 at: draft.at.unwrap_or(now),
             };

@@ -11,6 +11,17 @@ use crate::schema::string_schemas::{Id, Language, Line, Note, Text, Url};
 use crate::schema::{ELEMENTS_MAX, NOTE_BYTES_MAX, PATTERN_BYTES_MAX, SIGHTING_COUNT_MAX};
 use crate::time::WallMs;
 
+/// Formats the author of a comment, acknowledgement or claim: `desk`, or `desk as "Olena"` if a client supplied the name.
+///
+/// The credential comes first, so that no supplied name can push it out of view or imitate it.
+#[must_use]
+pub fn attribution(by: &str, credential: Option<&str>) -> String {
+    match credential {
+        Some(credential) => format!("{credential} as \"{by}\""),
+        None => by.to_owned(),
+    }
+}
+
 /// Confirmation that a person has taken note of an alert. Delivery to nodes is tracked separately.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
@@ -18,15 +29,20 @@ pub struct Acknowledgement {
     /// Person or desk that acknowledged the alert.
     #[schemars(with = "Line")]
     pub by: String,
+    /// Token or signed-in person that supplied `by`. Absent if `by` is the name of that credential.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Line")]
+    pub credential: Option<String>,
     /// Time of the acknowledgement.
     pub at: WallMs,
 }
 
 impl Element for Acknowledgement {
-    const FIELDS: &'static [&'static str] = &["by", "at"];
+    const FIELDS: &'static [&'static str] = &["by", "credential", "at"];
 
     fn check(&self) -> CheckResult {
-        check::line("by", &self.by)
+        check::line("by", &self.by)?;
+        check::optional(&self.credential, |text| check::line("credential", text))
     }
 }
 
@@ -68,6 +84,10 @@ pub struct Comment {
     /// Person or desk that wrote the comment.
     #[schemars(with = "Line")]
     pub by: String,
+    /// Token or signed-in person that supplied `by`. Absent if `by` is the name of that credential.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Line")]
+    pub credential: Option<String>,
     /// Member that is asked to respond.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub to: Option<MemberCode>,
@@ -77,11 +97,13 @@ pub struct Comment {
 }
 
 impl Element for Comment {
-    const FIELDS: &'static [&'static str] = &["id", "number", "at", "by", "to", "text"];
+    const FIELDS: &'static [&'static str] =
+        &["id", "number", "at", "by", "credential", "to", "text"];
 
     fn check(&self) -> CheckResult {
         check::hexadecimal("id", &self.id, 16)?;
         check::line("by", &self.by)?;
+        check::optional(&self.credential, |text| check::line("credential", text))?;
         check::text("text", &self.text, NOTE_BYTES_MAX)
     }
 }

@@ -1,6 +1,7 @@
 //! Claims on alerts, which the site's Raft group grants.
 
 use vatra_api_types::{Claim, ClaimedAlert, ServiceError, ServiceErrorKind};
+use vatra_model::schema::response_elements::attribution;
 use vatra_model::{RecordId, WallMs};
 use vatra_site::{CLAIM_MS, Command, Outcome, TimeBounds};
 
@@ -66,6 +67,7 @@ impl Desk {
     /// Fails with `Conflict` if another claimant has it, and with `Unavailable` if the site has no quorum.
     pub async fn claim(
         &self,
+        caller: &Caller,
         alert: RecordId,
         request: ClaimRequest,
     ) -> Result<Claim, ServiceError> {
@@ -85,6 +87,7 @@ impl Desk {
 
         let claim = Command::Claim {
             alert,
+            credential: caller.credential_behind(&by),
             by,
             node: self.context.name.clone(),
             at,
@@ -94,7 +97,8 @@ impl Desk {
         match self.context.propose(claim).await? {
             Outcome::Claimed(claim) => Ok(api_claim(claim)),
             Outcome::Held(claim) => {
-                let detail = format!("{} has claimed this alert since {}", claim.by, claim.since);
+                let claimant = attribution(&claim.by, claim.credential.as_deref());
+                let detail = format!("{claimant} has claimed this alert since {}", claim.since);
                 let remedy = format!(
                     "ask the claimant to release the claim, or override it with \"takes_over\": {}",
                     claim.token
@@ -186,6 +190,7 @@ fn medians(offsets: &[i64]) -> (i64, i64) {
 fn api_claim(claim: vatra_site::Claim) -> Claim {
     let vatra_site::Claim {
         by,
+        credential,
         node,
         since,
         until,
@@ -194,6 +199,7 @@ fn api_claim(claim: vatra_site::Claim) -> Claim {
     } = claim;
     Claim {
         by,
+        credential,
         node,
         since,
         until,

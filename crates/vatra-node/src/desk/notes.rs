@@ -3,7 +3,7 @@
 //! A note is an ended alert of the kind `note` that is sealed for this member alone. It therefore reaches all its nodes
 //! without a quorum, and is backed up, erased and pruned like any record.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use vatra_api_types::{CallOutcome, DeskNote, IfMatch, NoteBody, ServiceError, WriteResult};
 use vatra_core::local::LocalError;
@@ -59,7 +59,7 @@ impl Desk {
             }
         }
 
-        let mut draft = self.note_draft(caller, text, tlp);
+        let mut draft = self.note_draft(text, tlp);
         draft.related.extend(note.alert);
         if let Some(CallOutcome { member, reached }) = note.call {
             let outcome = if reached { REACHED } else { NOT_REACHED };
@@ -77,20 +77,19 @@ impl Desk {
     ) -> Result<WriteResult, ServiceError> {
         ResponseDraft::clearing(&keys)?;
 
-        let mut draft = self.note_draft(caller, keys.join("\n"), Tlp::Green);
+        let mut draft = self.note_draft(keys.join("\n"), Tlp::Green);
         draft.classification.push(CLEARED.to_owned());
         self.store_note(caller, draft).await
     }
 
-    fn note_draft(&self, caller: &Caller, text: String, tlp: Tlp) -> AlertDraft {
-        let title = format!("Note by {}", caller.name());
+    fn note_draft(&self, text: String, tlp: Tlp) -> AlertDraft {
         AlertDraft {
             body: Some(text),
             audience: Some(vec![self.context.member.to_string()]),
             source_status: Some(AlertStatus::Resolved),
             ..AlertDraft::new(
                 AlertKind::Note,
-                title,
+                "Desk note".to_owned(),
                 Severity::Unknown,
                 vec![Sector::Government],
                 tlp,
@@ -166,7 +165,7 @@ impl DeskIndex {
                 && records.shows(row.summary.tlp)
                 && let Ok(Some(alert)) = records.alert(row.record)
             {
-                *stored = Some(StoredNote::of(*alert));
+                *stored = Some(StoredNote::of(records, *alert));
             }
         }
 
@@ -179,7 +178,13 @@ impl DeskIndex {
 }
 
 impl StoredNote {
-    fn of(alert: AlertView) -> StoredNote {
+    fn of(records: &VisibleRecords<'_>, alert: AlertView) -> StoredNote {
+        // Any contributor can publish or edit a note as an alert, so none of its fields can be trusted to name the author.
+        let mut authors = BTreeSet::new();
+        for (entry, index) in records.changes_of(&alert) {
+            authors.extend(entry.token_name(index));
+        }
+
         let code = alert.classification.first().map_or("", String::as_str);
         let called = code
             .strip_prefix(REACHED)
@@ -189,7 +194,7 @@ impl StoredNote {
         let note = DeskNote {
             id: alert.id,
             at: alert.issued_at,
-            by: alert.title.trim_start_matches("Note by ").to_owned(),
+            by: Vec::from_iter(authors).join(", "),
             tlp: alert.tlp,
             text: alert.body.unwrap_or_default(),
             alert: alert.related.first().copied(),

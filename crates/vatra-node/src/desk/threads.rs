@@ -31,6 +31,7 @@ impl Desk {
                         id,
                         at,
                         by,
+                        credential,
                         to,
                         text,
                         ..
@@ -40,6 +41,7 @@ impl Desk {
                         id,
                         at,
                         by,
+                        credential,
                         to,
                         text,
                     });

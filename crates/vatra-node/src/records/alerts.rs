@@ -53,6 +53,8 @@ impl Records {
         mut response: ResponseDraft,
         if_match: IfMatch,
     ) -> Result<WriteResult, ServiceError> {
+        response.credential = Some(caller.name().to_owned());
+
         // A note replaces the previous one, so keep each in the thread too.
         if let Some(text) = response.note.as_new().cloned() {
             let by = match response.acknowledged.as_new() {

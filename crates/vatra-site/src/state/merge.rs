@@ -48,7 +48,7 @@ pub(crate) struct Changes {
     pub(crate) definitions: bool,
     /// The position or report of a subscription has advanced.
     pub(crate) progress: bool,
-    /// The secret of a sink was removed or replaced.
+    /// The secret of a sink was removed or replaced, or the name of a claimant was erased.
     pub(crate) secrets: bool,
 }
 
@@ -71,13 +71,14 @@ impl Subscription {
 
 impl Claim {
     /// Returns the fields in order of precedence: a later claim wins, then an erasure, then a release, then a renewal.
-    fn precedence(&self) -> (u64, bool, bool, WallMs, &str, &str, WallMs) {
+    fn precedence(&self) -> impl Ord {
         (
             self.token,
             self.by.is_empty(),
             self.is_released,
             self.until,
             &self.by,
+            &self.credential,
             &self.node,
             self.since,
         )
@@ -104,7 +105,9 @@ impl SiteState {
             .min();
         self.last_token = self.last_token.max(other.last_token);
         for (alert, claim) in &other.claims {
-            changes.claims |= self.merge_claim(*alert, claim);
+            let is_newer = self.merge_claim(*alert, claim);
+            changes.claims |= is_newer;
+            changes.secrets |= is_newer && claim.by.is_empty();
         }
 
         for (origin, rule) in &other.quarantine {

@@ -16,6 +16,7 @@ fn claim_within(by: &str, earliest: u64, latest: u64, takes_over: Option<u64>) -
     Command::Claim {
         alert: ALERT,
         by: by.into(),
+        credential: None,
         node: "ua-1".into(),
         at,
         takes_over,
@@ -318,6 +319,8 @@ fn maximal_state_fits_in_one_frame() {
         let outcome = state.apply(Command::Claim {
             alert,
             by,
+            // The name of a token has up to 64 characters of four bytes each.
+            credential: Some(name(0).repeat(4)),
             node,
             at,
             takes_over: None,

@@ -11,6 +11,7 @@ use vatra_api_types::{
     DutyReport, NoteBody, OnCall, WaitingDrafts,
 };
 use vatra_formats::export::tlp_label;
+use vatra_model::schema::response_elements::attribution;
 use vatra_model::{MemberCode, RecordPrefix, WallMs};
 
 use super::alert::short_minutes;
@@ -154,12 +155,10 @@ fn remarks(alert: &DutyAlert, duty: &DutyReport) -> Vec<String> {
     if !alert.missing.is_empty() {
         remarks.push(format!("not delivered to {}", print::flat(&alert.missing)));
     }
-    remarks.extend(
-        alert
-            .claim
-            .as_ref()
-            .map(|claim| format!("assigned to {}", claim.by)),
-    );
+    if let Some(claim) = &alert.claim {
+        let claimant = attribution(&claim.by, claim.credential.as_deref());
+        remarks.push(format!("assigned to {claimant}"));
+    }
 
     remarks
 }

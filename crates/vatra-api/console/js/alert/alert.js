@@ -32,7 +32,7 @@ import { attachmentsSection } from './attachments.js';
 import { alertAttention } from './attention-list.js';
 import { commentThread } from './comments.js';
 import { conflictsSection, mergedNotice } from './conflicts.js';
-import { formatList, label, rich, t } from '../lib/i18n.js';
+import { formatAuthor, formatList, label, rich, t } from '../lib/i18n.js';
 import { displayStatus, statusBadge, tlpText } from '../lib/icons.js';
 import { indicatorTable } from './indicator-table.js';
 import { textOf } from '../lib/language.js';
@@ -368,7 +368,7 @@ export function openAlert(main, { id = '', parameters }) {
           ' ',
           t('alert.acknowledgedAt', {
             time: formatTime(acknowledged.at),
-            name: acknowledged.by,
+            name: formatAuthor(acknowledged),
           }),
         ),
     );

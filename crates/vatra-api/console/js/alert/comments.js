@@ -11,7 +11,7 @@ import { h, kbd, patch, setChildren } from '../lib/dom.js';
 import { messageOf, request } from '../lib/api.js';
 import { errorLine } from '../lib/dialog.js';
 import { newKey } from './draft.js';
-import { t } from '../lib/i18n.js';
+import { formatAuthor, t } from '../lib/i18n.js';
 import { markdown } from '../lib/markdown.js';
 import { loadItem, removeItem, saveItem } from '../lib/session-storage.js';
 import { formatTime } from '../lib/time.js';
@@ -134,7 +134,7 @@ export function commentThread(id) {
   }
 
   /** @param {Api<'ThreadComment'>} comment */
-  const row = ({ member, by, at, to: addressee, text: content }) =>
+  const row = ({ member, by, credential, at, to: addressee, text: content }) =>
     h(
       'li',
       { class: addressee === ownMember() && 'for-us' },
@@ -149,7 +149,7 @@ export function commentThread(id) {
             : `${member} ${nameOf(member)}`,
         ),
         addressee && h('span', t('comments.to', { member: addressee })),
-        h('small', h('bdi', by)),
+        h('small', h('bdi', formatAuthor({ by, credential }))),
         h('small', h('time', { datetime: at }, formatTime(at))),
         member !== ownMember() &&
           !form.hidden &&

@@ -13,7 +13,7 @@ import { errorLine, openDialog, submit } from '../lib/dialog.js';
 import { newKey } from './draft.js';
 import { shortcutOf } from '../lib/keyboard.js';
 import { ASSESSMENTS, SIGHTING_KINDS } from '../lib/enums.js';
-import { label, rich, t } from '../lib/i18n.js';
+import { formatAuthor, label, rich, t } from '../lib/i18n.js';
 import { statusIcon, statusLabel } from '../lib/icons.js';
 import { currentSightings, defangedValue, sightingKind } from './indicators.js';
 import { textOf } from '../lib/language.js';
@@ -162,7 +162,7 @@ export function openResponseDialog(alert, onClose) {
           previous?.acknowledged &&
             t('response.previouslyAcknowledged', {
               time: formatTime(previous.acknowledged.at),
-              name: previous.acknowledged.by,
+              name: formatAuthor(previous.acknowledged),
             }),
           previous?.outdated && t('response.outdated'),
           rich('response.hint', { key: kbd('Esc') }),

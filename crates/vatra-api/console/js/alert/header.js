@@ -8,7 +8,7 @@ import state, {
   readOnlyReason,
 } from '../lib/state.js';
 import { h, kbd } from '../lib/dom.js';
-import { formatList, label, rich, t } from '../lib/i18n.js';
+import { formatAuthor, formatList, label, rich, t } from '../lib/i18n.js';
 import { sealedBadge, severityIcon, tlpBadge } from '../lib/icons.js';
 import { languageName } from '../lib/language.js';
 import { formatAgo, formatTime } from '../lib/time.js';
@@ -156,7 +156,7 @@ function languageNote(alert, text, showsOriginal, onToggle) {
  */
 function assignment(alert, canAssign, actions) {
   const claim = state.claims.get(alert.id);
-  const isMine = claim?.by === currentUser().name;
+  const isMine = claim?.by === currentUser().name && !claim.credential;
   const time = formatTime(claim?.since);
 
   return [
@@ -166,7 +166,7 @@ function assignment(alert, canAssign, actions) {
         { class: 'tag' },
         isMine
           ? t('alert.assignedToYou', { time })
-          : t('alert.assignedTo', { name: claim.by, time }),
+          : t('alert.assignedTo', { name: formatAuthor(claim), time }),
       ),
     canAssign &&
       !isMine &&

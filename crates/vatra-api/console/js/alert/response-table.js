@@ -10,7 +10,7 @@ import {
   unreachableLabel,
 } from '../lib/state.js';
 import { h } from '../lib/dom.js';
-import { label, t } from '../lib/i18n.js';
+import { formatAuthor, label, t } from '../lib/i18n.js';
 import { displayStatus, statusBadge, statusLabel } from '../lib/icons.js';
 import { positiveCount } from './indicators.js';
 import { formatTime } from '../lib/time.js';
@@ -90,7 +90,7 @@ export function responseTable(alert, reach, order) {
     if (response?.acknowledged) {
       return [
         formatTime(response.acknowledged.at),
-        h('small', response.acknowledged.by),
+        h('small', formatAuthor(response.acknowledged)),
       ];
     }
 

@@ -12,7 +12,7 @@ import state, {
   unreachableLabel,
 } from '../lib/state.js';
 import { h, srOnly } from '../lib/dom.js';
-import { formatList, label, t } from '../lib/i18n.js';
+import { formatAuthor, formatList, label, t } from '../lib/i18n.js';
 import {
   displayStatus,
   outdatedTag,
@@ -140,7 +140,7 @@ function tags(alert, text) {
 
   return [
     outdatedTag(text),
-    claim && h('b', { class: 'tag' }, t('tag.assigned', { name: claim.by })),
+    claim && h('b', { class: 'tag' }, t('tag.assigned', { name: formatAuthor(claim) })),
     requesters.length > 0 &&
       h(
         'b',
@@ -347,7 +347,7 @@ export function describeCell(alert, code) {
     response?.acknowledged &&
       t('response.acknowledgedBy', {
         time: formatTime(response.acknowledged.at),
-        name: response.acknowledged.by,
+        name: formatAuthor(response.acknowledged),
       }),
     response?.outdated && t('tag.changed'),
     response?.impact?.text,

@@ -90,6 +90,13 @@ export const rich = (key, params = {}) =>
     );
 
 /**
+ * Returns the author of a comment, acknowledgement or claim. A name that a client supplied follows its credential.
+ * @param {{ by: string, credential?: string | null }} authored
+ */
+export const formatAuthor = ({ by, credential }) =>
+  credential ? t('author.stated', { credential, name: by }) : by;
+
+/**
  * Returns the label of an enum value. A value from a newer node has no label and is shown as words.
  * @param {string} group
  * @param {string | null | undefined} value

@@ -198,6 +198,7 @@ export const MESSAGES = {
     one: '{count} more alert about the same item',
     other: '{count} more alerts about the same item',
   },
+  'author.stated': '{credential} as “{name}”',
   'tag.assigned': 'Assigned to {name}',
   'tag.assistanceRequested': 'Assistance requested by {members}',
   'tag.conflicts': 'Conflicts: {fields}',

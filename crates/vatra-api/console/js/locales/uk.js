@@ -218,6 +218,7 @@ export const MESSAGES = {
     many: 'Ще {count} оповіщень про те саме',
     other: 'Ще {count} оповіщення про те саме',
   },
+  'author.stated': '{credential} як «{name}»',
   'tag.assigned': 'Виконавець: {name}',
   'tag.assistanceRequested': 'Запит допомоги від {members}',
   'tag.conflicts': 'Конфлікти: {fields}',

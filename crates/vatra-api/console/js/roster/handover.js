@@ -9,7 +9,7 @@ import {
   headline,
   itemDetail,
 } from '../lib/attention.js';
-import { formatNumber, label, t } from '../lib/i18n.js';
+import { formatAuthor, formatNumber, label, t } from '../lib/i18n.js';
 import { statusLabel, restriction, severityIcon } from '../lib/icons.js';
 import { phoneLink } from '../lib/phones.js';
 import { loadItem, saveItem } from '../lib/session-storage.js';
@@ -60,7 +60,7 @@ function incidentRow(alert, { attention, notes, since }) {
     status !== 'active' && label('alertStatus', status),
     alert.unacknowledged && h('b', t('filter.unacknowledged')),
     alert.assessment && statusLabel(alert.assessment),
-    claim && t('tag.assigned', { name: claim.by }),
+    claim && t('tag.assigned', { name: formatAuthor(claim) }),
     missing.length > 0 &&
       t('attention.undelivered', { member: missing.join(' ') }),
   );

@@ -4,6 +4,7 @@ use clap::Args;
 use vatra_api_types::ClaimBody;
 use vatra_api_types::routes::{ClaimAlert, ReadAlert, ReleaseAlert};
 use vatra_model::RecordPrefix;
+use vatra_model::schema::response_elements::attribution;
 
 use crate::cli::exit::Exit;
 use crate::cli::print::Printer;
@@ -47,7 +48,7 @@ pub(super) fn claim(args: &ClaimArgs, target: &Target, out: &mut Printer) -> any
         &claim,
         &format!(
             "assigned {id} to {} until {}",
-            claim.by,
+            attribution(&claim.by, claim.credential.as_deref()),
             format_time(claim.until)
         ),
     )?;

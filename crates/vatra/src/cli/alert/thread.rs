@@ -3,6 +3,7 @@
 use clap::Args;
 use vatra_api_types::routes::{AddComment, ListComments, ListRelatedAlerts};
 use vatra_api_types::{CommentBody, IdempotencyKey, RelatedAlert};
+use vatra_model::schema::response_elements::attribution;
 use vatra_model::{MemberCode, RecordPrefix};
 
 use super::view::minutes;
@@ -59,11 +60,12 @@ pub(super) fn comments(args: &IdArgs, target: &Target, out: &mut Printer) -> any
     out.line(&tlp::heading(thread.tlp))?;
     for comment in &thread.items {
         let to = comment.to.map(|to| format!(" to {to}")).unwrap_or_default();
+        let author = attribution(&comment.by, comment.credential.as_deref());
         let heading = format!(
             "{} {}{to}: {}",
             minutes(comment.at),
             comment.member,
-            print::sanitize(&comment.by)
+            print::sanitize(&author)
         );
         out.line(&format!("\n{}", print::bold(&heading)))?;
 

@@ -11,6 +11,7 @@ use vatra_api_types::routes::{ReadAlertHistory, ReadCharter, ReadStatus};
 use vatra_api_types::{ExerciseStatus, HistoryItem, HistoryOp, Reachability};
 use vatra_model::exercise::TITLE_PREFIX;
 use vatra_model::schema::enums::{Assessment, Severity, Tlp};
+use vatra_model::schema::response_elements::attribution;
 use vatra_model::view::AlertView;
 use vatra_model::{MemberCode, RecordId, SectionId, WallMs};
 use vatra_node::privileges::as_owner;
@@ -122,7 +123,7 @@ impl ExerciseState {
         let by = response
             .acknowledged
             .as_ref()
-            .map(|acknowledged| acknowledged.by.clone());
+            .map(|it| attribution(&it.by, it.credential.as_deref()));
         let mut reaction = Reaction {
             by,
             assessment: response.assessment,
