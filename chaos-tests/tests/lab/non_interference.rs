@@ -11,6 +11,7 @@ use chaos_tests::lab::{Start, text};
 use serde_json::{Value, json};
 use vatra_client::reqwest::Method;
 
+use crate::deletion::keys_of;
 use crate::quarantine::wait_replicated;
 use crate::search::look_up;
 use crate::site_lab::{SECONDS_MAX, SiteLab, alert, has_seen};
@@ -226,22 +227,36 @@ fn assert_hidden(site: &SiteLab, green: &Client, id: &str) -> Result<()> {
 }
 
 #[test]
-fn erasure_removes_the_name_in_a_claim() -> Result<()> {
+fn erasure_removes_claimants_names_and_desk_notes() -> Result<()> {
     let site = SiteLab::start(1)?;
-    let id = site.client(0).publish(&alert("Claimed", "red"))?.id;
+    let ua = site.client(0);
+    let id = site.client(1).publish(&alert("Claimed", "red"))?.id;
+    wait_replicated(&site.lab, &[0, 1])?;
     let has_name = || -> Result<bool> {
         let ledger = std::fs::read(site.path(0, "site-state"))?;
         Ok(String::from_utf8_lossy(&ledger).contains("Olena"))
     };
 
-    site.client(0)
-        .post(
-            &format!("/api/v1/alerts/{id}/claim"),
-            &json!({"by": "Olena"}),
-        )?
+    let claim = json!({"by": "Olena"});
+    ua.post(&format!("/api/v1/alerts/{id}/claim"), &claim)?
         .expect_status(200)?;
     site.wait("the saved claim", has_name)?;
+    let note = site.run(0, &format!("duty note secretword --alert {id} --json"))?;
+    let note = text(&serde_json::from_str(&note)?, "id");
 
-    site.run(0, &format!("erase {id} --reason personal"))?;
-    site.wait("the removal of the name", || Ok(!has_name()?))
+    // During the grace period, the note is hidden but can still come back with its alert.
+    site.run(1, &format!("erase {id} --reason personal"))?;
+    site.wait("the removal of the name", || Ok(!has_name()?))?;
+    read_all(ua, &note)?;
+    let notes = ua.get("/api/v1/alerts?kind=note&status=resolved")?;
+    assert!(!notes.text.contains("secretword"));
+    let erasure = format!("/api/v1/erasures/{note}");
+    ua.get(&erasure)?.expect_status(404)?;
+
+    let keys = keys_of(&site.lab, "lt");
+    let now = format!("erase {id} --reason personal --now --member {keys}");
+    site.run(1, &now)?;
+    site.wait("the erasure of the note", || {
+        Ok(ua.get(&erasure)?.status == 200)
+    })
 }

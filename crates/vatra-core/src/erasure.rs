@@ -117,7 +117,7 @@ impl NodeCore {
     }
 
     /// Returns the changes that the owner names when it erases a record and its parts.
-    fn changes_of_own_record(
+    pub(crate) fn changes_of_own_record(
         &self,
         snapshot: &Snapshot,
         view: &View,
@@ -260,8 +260,8 @@ impl NodeCore {
         self.removal_step(now)
     }
 
-    /// Signs erase statements for this member's changes to erased records: its responses, and edits that were
-    /// concurrent with the erasure.
+    /// Signs erase statements for this member's changes to erased records: its responses, its desk notes, and
+    /// edits that were concurrent with the erasure.
     ///
     /// It waits until the erasure is due, unless this node signed it. A statement of its own would outlive a revocation
     /// of the erasure's signer.
@@ -416,7 +416,7 @@ impl NodeCore {
         }
     }
 
-    /// Returns this member's changes to `record` if the record has really been erased.
+    /// Returns this member's changes to `record`, and its notes about it, if the record has really been erased.
     ///
     /// Any member can name a record in a statement, but only its owner's statement erases it.
     fn changes_to_erase(
@@ -458,6 +458,13 @@ impl NodeCore {
             named
                 .ranges
                 .extend(self.uploaded_parts(snapshot, entry, *index));
+        }
+
+        if is_erased {
+            for note in self.notes_to_erase(snapshot, record)? {
+                named.changes.extend(note.changes);
+                named.ranges.extend(note.ranges);
+            }
         }
 
         Ok(named)

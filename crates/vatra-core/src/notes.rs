@@ -1,19 +1,40 @@
-//! Keeps the label of a desk note at least as strict as that of its alert (ADR 0108).
+//! Makes a desk note follow the raised label and the erasure of its alert (ADR 0108).
 //!
 //! A note can quote its alert, but it is a separate record that only its own member can edit.
 
 use vatra_model::RecordId;
 use vatra_model::draft::{AlertPatch, Patched};
 use vatra_model::view::View;
+use vatra_projection::projector::is_in_grace_period;
 use vatra_projection::views::has_position;
+use vatra_projection::{ProjectionError, follow_up};
 use vatra_replica::Now;
 use vatra_store::Snapshot;
 
 use crate::NodeCore;
+use crate::erasure::NamedChanges;
 use crate::follow_up::Progress;
 use crate::local::{LocalError, patch_writes};
 
 impl NodeCore {
+    /// Returns the changes of this member's notes about `alert`, note by note.
+    pub(crate) fn notes_to_erase(
+        &self,
+        snapshot: &Snapshot,
+        alert: RecordId,
+    ) -> Result<Vec<NamedChanges>, ProjectionError> {
+        let mut named = Vec::new();
+        for note in follow_up::notes_on(snapshot, alert)? {
+            if let Some(view) = self.views().view(snapshot, note)?
+                && view.owner() == self.me.member
+            {
+                named.push(self.changes_of_own_record(snapshot, &view)?);
+            }
+        }
+
+        Ok(named)
+    }
+
     /// Raises the label of `note` to that of `alert`, if this node's member owns the note.
     pub(crate) fn raise_note_label(
         &mut self,
@@ -23,7 +44,8 @@ impl NodeCore {
         note: RecordId,
     ) -> Result<Progress, LocalError> {
         let views = self.views();
-        if !has_position(snapshot, note)? {
+        // An erased note can still come back during its grace period.
+        if !has_position(snapshot, note)? && !is_in_grace_period(snapshot, note)? {
             return Ok(Progress::Obsolete);
         }
         let Some(View::Alert(note)) = views.view(snapshot, note)? else {

@@ -111,6 +111,7 @@ impl Node {
             handle.0.subscriptions.clone().run_connectors(poll_source),
             clients,
         );
+        tasks.spawn_on(handle.0.inbox.clone().follow_erasures(), clients);
 
         Ok(Node {
             runtime,

@@ -6,7 +6,7 @@
 use vatra_model::change::{Create, IdSeed, Op, Value};
 use vatra_model::schema::enums::AlertKind;
 use vatra_model::{Change, RecordId};
-use vatra_store::{Commit, ReadError, Snapshot};
+use vatra_store::{Commit, PAGE_ROWS_MAX, ReadError, Snapshot};
 
 const PREFIX: &[u8] = b"follow/";
 
@@ -26,7 +26,7 @@ pub enum FollowUp {
         /// The imported alert.
         record: RecordId,
     },
-    /// A desk note was written about an alert. If the alert's label is raised, so must be the note's.
+    /// A desk note was written about an alert. The note must follow a raised label and an erasure.
     Note {
         /// The subject of the note.
         alert: RecordId,
@@ -100,6 +100,24 @@ pub fn is_added_by(commit: &Commit) -> bool {
         .index
         .iter()
         .any(|(key, row)| row.is_some() && key.starts_with(PREFIX))
+}
+
+/// Returns the desk notes about `alert` that are still followed, up to one page of them.
+///
+/// # Errors
+/// Fails if the store cannot be read.
+pub fn notes_on(snapshot: &Snapshot, alert: RecordId) -> Result<Vec<RecordId>, ReadError> {
+    // The ID of the note ends the key, so the keys of one alert's notes differ only there.
+    let any = RecordId([0; 16]);
+    let mut prefix = FollowUp::Note { alert, note: any }.key();
+    prefix.truncate(prefix.len() - any.0.len());
+
+    let page = snapshot.index_with_prefix(&prefix, None, PAGE_ROWS_MAX)?;
+    let notes = page
+        .rows
+        .iter()
+        .filter_map(|(key, _)| key.last_chunk().copied());
+    Ok(notes.map(RecordId).collect())
 }
 
 /// Returns up to `limit` follow-ups after the key `after`, and the key to continue from if there are more.

@@ -35,6 +35,7 @@ use crate::entry_codec::unpack_entry;
 use crate::error::Context;
 use crate::expiry::{self, Expiry};
 use crate::origins::{OriginInfo, Origins};
+use crate::projector::is_in_grace_period;
 use crate::sealed::is_masked;
 use crate::{ProjectionError, Result};
 
@@ -227,10 +228,39 @@ impl Views {
         Ok(!self.origins.may_have_retractions() || self.view(snapshot, record)?.is_some())
     }
 
+    /// Like [`Views::view`], but returns `None` for a desk note whose alert is erased or withheld.
+    ///
+    /// The note's owner erases it only once the alert can no longer be restored, so it must be hidden until then.
+    pub fn shown_view(&self, snapshot: &Snapshot, record: RecordId) -> Result<Option<View>> {
+        let view = self.view(snapshot, record)?;
+        if let Some(View::Alert(note)) = &view
+            && let Some(alert) = note.noted_alert()
+            && self.is_erased_or_withheld(snapshot, alert)?
+        {
+            return Ok(None);
+        }
+
+        Ok(view)
+    }
+
+    fn is_erased_or_withheld(&self, snapshot: &Snapshot, record: RecordId) -> Result<bool> {
+        if is_in_grace_period(snapshot, record)? {
+            return Ok(true);
+        }
+        // Any member can name a record in a statement, but only its owner's statement removes it.
+        if has_position(snapshot, record)? {
+            return Ok(false);
+        }
+
+        let ledger = self.origins.erasure_ledger();
+        let mut erased = ledger.iter().flat_map(|(_, hidden)| &hidden.erased);
+        Ok(erased.any(|(change, it)| self.origins.masked_record(change, it.record) == record))
+    }
+
     /// Returns the view of `record` as users see it: with an exact indicator count, and flagged as forked if one of its
     /// changes lies past a fork.
     pub fn user_view(&self, snapshot: &Snapshot, record: RecordId) -> Result<Option<View>> {
-        let Some(mut view) = self.view(snapshot, record)? else {
+        let Some(mut view) = self.shown_view(snapshot, record)? else {
             return Ok(None);
         };
 

@@ -213,3 +213,29 @@ fn each_draft_is_announced_and_released_with_its_own_audience() -> anyhow::Resul
     );
     Ok(())
 }
+
+#[test]
+fn inbox_follows_the_raised_label_and_the_erasure_of_an_alert() -> anyhow::Result<()> {
+    let lab = lone_node()?;
+    let admin = lab.client(UA);
+    let reviewer = token(&lab, UA, "reviewer --role contributor --tlp green")?;
+    let shows = |client: &Client, word: &str| -> anyhow::Result<bool> {
+        Ok(client.get("/api/v1/inbox")?.text.contains(word))
+    };
+
+    let first = submit(admin, indicator("Informant", 1, CLEAR))?;
+    let released = release(admin, &first, "LT", 200)?;
+    let id = released["alerts"][0].as_str().unwrap_or_default();
+    assert!(shows(&reviewer, "Informant")?);
+    admin.update(id, &json!({"tlp": "red"}))?;
+    assert!(!shows(&reviewer, "Informant")?);
+
+    submit(admin, indicator("Informant again", 2, RED))?;
+    lab.cli(UA)
+        .run(["erase", id, "--reason", "personal"])?
+        .expect_code(0)?;
+    lab.wait_until(super::SECONDS_MAX, "the removal of the drafts", || {
+        Ok(!shows(admin, "Informant")?)
+    })?;
+    Ok(())
+}

@@ -242,6 +242,13 @@ impl AlertView {
         files.flat_map(|file| file.part_ids(self)).collect()
     }
 
+    /// Returns the alert that this desk note is about, or `None` if this is no such note.
+    #[must_use]
+    pub fn noted_alert(&self) -> Option<RecordId> {
+        let related = self.related.first()?;
+        (self.kind == AlertKind::Note).then_some(*related)
+    }
+
     /// Returns the comments of all members. The order is the same on every node, and extends causality.
     #[must_use]
     pub fn comments(&self) -> Vec<(MemberCode, &Comment)> {

@@ -196,8 +196,8 @@ impl StoredNote {
             at: alert.issued_at,
             by: Vec::from_iter(authors).join(", "),
             tlp: alert.tlp,
+            alert: alert.noted_alert(),
             text: alert.body.unwrap_or_default(),
-            alert: alert.related.first().copied(),
             call: called.map(|member| CallOutcome {
                 member,
                 reached: code.starts_with(REACHED),

@@ -4,6 +4,7 @@
 //! another ID, so a reviewer never releases content that arrived after the review.
 
 mod collection;
+mod erasure;
 mod review;
 mod storage;
 mod submissions;

@@ -63,7 +63,7 @@ impl<'a> VisibleRecords<'a> {
 
     /// Loads a record.
     pub(crate) fn view(&self, id: RecordId) -> vatra_projection::Result<Option<View>> {
-        let Some(view) = self.views.view(&*self.snapshot()?, id)? else {
+        let Some(view) = self.views.shown_view(&*self.snapshot()?, id)? else {
             return Ok(None);
         };
 

@@ -229,7 +229,7 @@ impl Views {
 
     /// Returns the view of `record`. For an alert, it includes the indicators of the parts that are stored on this node.
     pub fn whole_view(&self, snapshot: &Snapshot, record: RecordId) -> Result<Option<View>> {
-        let mut view = self.view(snapshot, record)?;
+        let mut view = self.shown_view(snapshot, record)?;
         if let Some(View::Alert(alert)) = &mut view
             && !alert.parts.is_empty()
         {

@@ -190,6 +190,46 @@ impl Group {
             .collect();
     }
 
+    /// Returns the objects as an envelope.
+    pub(super) fn envelope(&self) -> String {
+        let id = match self.bundle.as_deref() {
+            Some(id) => format!("\"id\":{},", Value::from(id)),
+            None => String::new(),
+        };
+        let objects = Vec::from_iter(self.objects.iter().map(|object| object.json.as_str()));
+        format!("{{{id}\"objects\":[{}]}}", objects.join(","))
+    }
+
+    /// Removes the `unwanted` objects with what they refer to and what refers to them, except what `wanted` ones need.
+    pub(super) fn remove(&mut self, unwanted: BTreeSet<String>, wanted: BTreeSet<String>) {
+        let needed = self.with_references(wanted);
+        let mut removed = &self.with_references(unwanted) - &needed;
+        removed.retain(|id| !is_shared(id));
+
+        // Notes, sightings and relationships refer to their subject, which does not refer to them.
+        self.objects.retain(|object| {
+            let is_about_removed = object.refs.iter().any(|id| removed.contains(id));
+            needed.contains(&object.id) || !(removed.contains(&object.id) || is_about_removed)
+        });
+    }
+
+    /// Returns `ids` and all the objects that they refer to, directly or indirectly.
+    fn with_references(&self, ids: BTreeSet<String>) -> BTreeSet<String> {
+        let mut refs = BTreeMap::<&str, Vec<&String>>::new();
+        for object in &self.objects {
+            refs.entry(&object.id).or_default().extend(&object.refs);
+        }
+
+        let mut found = BTreeSet::new();
+        let mut unvisited = Vec::from_iter(ids);
+        while let Some(id) = unvisited.pop() {
+            let referred = refs.remove(id.as_str()).unwrap_or_default();
+            unvisited.extend(referred.into_iter().cloned());
+            found.insert(id);
+        }
+        found
+    }
+
     fn bytes(&self) -> usize {
         let requests = self.requests.iter().map(|request| request.versions.len());
         self.objects
@@ -304,12 +344,7 @@ impl Collection {
             return (all, None);
         }
 
-        let id = match all.bundle.as_deref() {
-            Some(id) => format!("\"id\":{},", Value::from(id)),
-            None => String::new(),
-        };
-        let objects = Vec::from_iter(all.objects.iter().map(|object| object.json.as_str()));
-        let envelope = format!("{{{id}\"objects\":[{}]}}", objects.join(","));
+        let envelope = all.envelope();
         (all, Some(envelope))
     }
 

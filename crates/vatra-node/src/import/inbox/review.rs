@@ -240,6 +240,16 @@ impl Inbox {
 
     async fn readable(&self, caller: &Caller) -> Result<Vec<Submission>, Problem> {
         let mut all = self.with_storage(InboxStorage::list).await?;
+
+        // A released submission has the title of its alert, whose label may have been raised since.
+        for submission in &mut all {
+            for alert in &submission.alerts {
+                if let Some(summary) = self.catalog.unchecked_summary(*alert) {
+                    submission.tlp = submission.tlp.max(summary.tlp);
+                }
+            }
+        }
+
         all.retain(|submission| caller.is_cleared_for(submission.tlp));
         Ok(all)
     }

@@ -41,14 +41,17 @@ pub(super) struct Entry {
     pub(super) has_indicators: bool,
     #[serde(default)]
     pub(super) is_partial: bool,
+    /// The CAP messages that it updates. They identify its alert as well as its own external ID does.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) references: Vec<String>,
 }
 
 impl Entry {
-    fn is_pending(&self) -> bool {
+    pub(super) fn is_pending(&self) -> bool {
         self.submission.state == SubmissionState::Pending
     }
 
-    fn has_submitter_of(&self, other: &Entry) -> bool {
+    pub(super) fn has_submitter_of(&self, other: &Entry) -> bool {
         self.submission.by == other.submission.by
             && self.submission.from_source == other.submission.from_source
     }
@@ -279,6 +282,27 @@ impl InboxStorage {
         }
 
         self.save(&mut index, &request, entries)
+    }
+
+    /// Returns the submissions of each request.
+    pub(super) fn requests(&self) -> Result<Index, Problem> {
+        Ok(self.index()?.clone())
+    }
+
+    /// Replaces the submissions of a request and, if one is given, its envelope.
+    pub(super) fn rewrite(
+        &self,
+        request: &str,
+        entries: Vec<Entry>,
+        envelope: Option<&[u8]>,
+    ) -> Result<(), Problem> {
+        let mut index = self.index()?;
+
+        // Write the state file last, so that the work is repeated after a crash.
+        if let Some(envelope) = envelope {
+            self.write(request, "envelope", envelope)?;
+        }
+        self.save(&mut index, request, entries)
     }
 
     /// Replaces the submissions of a request, and deletes the files that they do not need.

@@ -10,6 +10,7 @@ use vatra_api_types::{
 };
 use vatra_formats::export::named_uuid;
 use vatra_formats::identity::fingerprint;
+use vatra_formats::import::cap::Lineage;
 use vatra_formats::{Format, ImportDefaults, import};
 use vatra_model::WallMs;
 use vatra_model::draft::AlertDraft;
@@ -91,7 +92,7 @@ pub(super) struct Parsed {
 ///
 /// Unlabelled objects get `unlabelled_tlp`, or else TLP:AMBER+STRICT. Alerts that were exported by
 /// `federation` are left out. Fails on the first invalid item.
-fn parse_envelope(
+pub(super) fn parse_envelope(
     envelope: &[u8],
     federation: &str,
     unlabelled_tlp: Option<Tlp>,
@@ -208,6 +209,11 @@ fn entries<'a>(
             .draft()
             .is_some_and(|draft| !draft.indicators.is_empty()),
         is_partial: proposal.draft().is_some_and(|draft| draft.source_partial),
+        references: proposal
+            .draft()
+            .and_then(Lineage::of_draft)
+            .map(|lineage| lineage.ids().collect())
+            .unwrap_or_default(),
     };
     items.enumerate().map(entry).collect()
 }

@@ -6,6 +6,7 @@ use vatra_model::schema::enums::{AlertKind, Sector, Severity};
 
 use super::*;
 use crate::import::inbox::collection::{Collection, GROUP_IDLE_MS, OBJECTS_MAX};
+use crate::import::inbox::erasure::erase;
 use crate::import::inbox::storage::PENDING_MAX;
 
 const GREEN: &str = "marking-definition--34098fce-860f-48ae-8e50-ebd3cc5e41da";
@@ -273,4 +274,27 @@ fn source_replaces_and_withdraws_its_waiting_drafts() {
     let flood = (0..PENDING_MAX - 1).map(|number| proposal(&number.to_string(), Some("Flood")));
     assert!(submit(flood.collect(), BTreeSet::new()).is_err());
     assert!(inbox.0.list().unwrap().len() <= PENDING_MAX);
+}
+
+#[test]
+fn erasure_removes_a_draft_from_an_envelope_that_others_share() {
+    let mut inbox = Inbox::new();
+    let mut other = object("report", 9, GREEN);
+    other["object_refs"] = json!([id("indicator", 2), id("indicator", 3)]);
+    let mut objects = vec![report(&[1, 2]), other];
+    objects.extend([1, 2, 3].map(|number| indicator(number, GREEN)));
+
+    let caller = Caller::new("tool", Role::Subscriber, Tlp::Green);
+    let body = json!({"objects": objects}).to_string();
+    submit(&inbox.0, &caller, "ours", body.as_bytes()).unwrap();
+    assert_eq!(inbox.drafts(), ["report 0: 2", "report 9: 2"]);
+
+    erase(&inbox.0, "ours", &BTreeSet::from([id("report", 0)])).unwrap();
+    inbox.restart();
+    assert_eq!(inbox.drafts(), ["report 9: 2"]);
+
+    for file in std::fs::read_dir(inbox.1.path().join("inbox")).unwrap() {
+        let content = std::fs::read_to_string(file.unwrap().path()).unwrap();
+        assert!(!content.contains("report 0") && !content.contains("h1.example"));
+    }
 }
