@@ -16,7 +16,7 @@ use vatra_model::WallMs;
 use crate::erasure::vatra;
 use crate::outputs::run_script;
 use crate::search::with;
-use crate::site_lab::{SECONDS_MAX, alert};
+use crate::site_lab::{SECONDS_MAX, SiteLab, alert};
 
 const UA: usize = 0;
 const LT: usize = 1;
@@ -590,4 +590,60 @@ fn address_of_a_configured_peer_is_never_listed() -> Result<()> {
         json!(["node of the mesh"])
     );
     Ok(())
+}
+
+#[test]
+fn hosts_that_the_site_depends_on_are_never_listed() -> Result<()> {
+    let site = SiteLab::start(1)?;
+    let ua = site.client(UA);
+    let names = "pager.example gateway.example feed.example proxy.example other.example";
+    ua.publish(&listing("green", names))?;
+    let listed = || values(&ua.get("/feeds/indicators/domain.txt")?);
+    assert_eq!(listed()?.split(' ').count(), 5);
+
+    site.run(
+        UA,
+        "sink add webhook pager --url https://api.pager.example/secret --attention urgent",
+    )?;
+    site.run(UA, "sink add syslog siem --url tls://gateway.example:6514")?;
+    site.run(
+        UA,
+        "source add kev kev --url https://feed.example/kev.json --proxy http://proxy.example:3128",
+    )?;
+    assert_eq!(listed()?, "other.example");
+    assert_eq!(
+        blocking(ua, "feed.example")?["reasons"],
+        json!(["used by this site"])
+    );
+
+    site.run(UA, "sink remove siem")?;
+    assert_eq!(listed()?, "gateway.example other.example");
+    Ok(())
+}
+
+#[test]
+fn false_positive_affects_only_what_its_author_may_read() -> Result<()> {
+    let lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
+    let ua = lab.client(UA);
+    let added = vatra(
+        &lab,
+        UA,
+        "token add --name intern --role contributor --tlp green",
+    )?;
+    let intern = ua.with_token(&text(&added, "token"));
+    ua.publish(&listing("red", "203.0.113.1 198.51.100.0/24"))?;
+
+    let indicators =
+        json!([{"iid": "a", "value": "203.0.113.1"}, {"iid": "b", "value": "198.51.100.7"}]);
+    let guess = with(alert("Guess", "green"), json!({"indicators": indicators}));
+    let id = intern.publish(&guess)?.id;
+    let report = |id: &str, of: &str| json!({"sightings": [{"id": id, "of": of, "kind": "false-positive", "clearance": "red"}]});
+
+    intern.respond(&id, &report("1", "a"))?;
+    intern.respond(&id, &report("2", "b"))?;
+    wait_for_list(&lab, &intern, "")?;
+    wait_for_list(&lab, ua, "198.51.100.0/24 203.0.113.1")?;
+
+    ua.respond(&id, &report("3", "b"))?;
+    wait_for_list(&lab, ua, "203.0.113.1")
 }

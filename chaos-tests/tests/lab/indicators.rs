@@ -246,7 +246,8 @@ fn search_command_finds_text_and_values() -> Result<()> {
 
     let shown = run(&lab, &format!("alert show {id}"), 0)?.stdout;
     assert!(
-        shown.contains(", sighting (count 3") && shown.contains(", negative sighting (id 2"),
+        shown.contains(", sighting (count 3")
+            && shown.contains(", negative sighting (clearance red, id 2"),
         "{shown}"
     );
     Ok(())

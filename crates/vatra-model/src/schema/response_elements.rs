@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use crate::ids::MemberCode;
 use crate::schema::alert_elements::{Element, Keyed, check_time_order};
 use crate::schema::check::{self, CheckResult, DraftError};
-use crate::schema::enums::{Outlook, Sector, Severity, SightingKind};
+use crate::schema::enums::{Outlook, Sector, Severity, SightingKind, Tlp};
 use crate::schema::string_schemas::{Id, Language, Line, Note, Text, Url};
 use crate::schema::{ELEMENTS_MAX, NOTE_BYTES_MAX, PATTERN_BYTES_MAX, SIGHTING_COUNT_MAX};
 use crate::time::WallMs;
@@ -218,6 +218,10 @@ pub struct Sighting {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(with = "Vec<Text<PATTERN_BYTES_MAX>>", length(max = ELEMENTS_MAX))]
     pub values: Vec<String>,
+    /// Clearance of the author of a false positive, which the node sets. The report does not affect stricter alerts.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Tlp")]
+    pub clearance: Option<Tlp>,
     /// Identifier of the sighting that this one corrects.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Id")]
@@ -256,6 +260,7 @@ impl Element for Sighting {
         "where",
         "source",
         "values",
+        "clearance",
         "replaces",
     ];
 

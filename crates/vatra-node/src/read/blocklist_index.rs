@@ -9,8 +9,9 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use vatra_formats::export::blocklist::{Excess, Policy, Segment, Selection};
-use vatra_model::observable::Observable;
+use url::Url;
+use vatra_formats::export::blocklist::{Excess, Policy, Segment, Selection, ValueSet};
+use vatra_model::observable::{Observable, ValueType};
 use vatra_model::schema::enums::Tlp;
 use vatra_model::view::View;
 use vatra_model::{Position, RecordKind, WallMs};
@@ -26,6 +27,7 @@ use crate::config::warninglists::Warninglists;
 use crate::context::Context;
 use crate::runtime::clock::wall;
 use crate::runtime::driver::DriverHandle;
+use crate::site::sink_trust::Settings;
 
 /// Time that the attention list may spend on the index.
 const ATTENTION_WAIT: Duration = Duration::from_millis(100);
@@ -134,8 +136,37 @@ impl BlocklistIndex {
                 .iter()
                 .filter_map(|host| Observable::detect(host))
                 .collect(),
+            services: self.service_hosts(),
             warninglists: self.warninglists.lock().lists.clone(),
         }
+    }
+
+    /// Returns the hosts of the site's sinks and sources, of their proxies, and of the identity provider.
+    fn service_hosts(&self) -> ValueSet {
+        let mut urls = Vec::new();
+        self.context.site().read(|state| {
+            // The sinks of a stolen token are paused, and their hosts may be the very ones to block.
+            let running = state
+                .subscriptions
+                .values()
+                .filter(|it| it.paused.is_none());
+            for summary in running.filter_map(|it| Settings::of(it).sink) {
+                urls.push(summary.receiver);
+                urls.extend(summary.proxy);
+            }
+        });
+
+        let config = self.context.config();
+        urls.extend(config.api.oidc.as_ref().map(|oidc| oidc.issuer.clone()));
+
+        let host_of = |url: &String| {
+            let url = Url::parse(url).ok()?;
+            let host = url.host_str()?.trim_matches(['[', ']']);
+            ValueType::Ip
+                .parse(host)
+                .or_else(|| ValueType::Domain.parse(host))
+        };
+        urls.iter().filter_map(host_of).collect()
     }
 
     /// Updates the index, and returns its generation and the part of it that `records` may see.

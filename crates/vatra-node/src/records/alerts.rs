@@ -94,7 +94,7 @@ impl Records {
         self.submit(caller, op, if_match).await
     }
 
-    /// Copies into each false-positive report the values that its indicator has now.
+    /// Copies into each false-positive report the values that its indicator has now, and the caller's clearance.
     async fn name_false_positives(
         &self,
         caller: &Caller,
@@ -117,6 +117,7 @@ impl Records {
         );
         for sighting in sightings {
             sighting.values.clear();
+            sighting.clearance = is_report(sighting).then(|| caller.clearance());
             if is_report(sighting)
                 && let Some(indicator) = sighting.of.as_ref().and_then(|iid| by_id.get(iid))
             {

@@ -19,6 +19,7 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
+use url::Url;
 use vatra_api_types::{SourceConfig, SourceKind};
 use vatra_model::certificate::SignedCertificate;
 use vatra_model::schema::enums::Tlp;
@@ -87,6 +88,17 @@ impl Connector {
         }
     }
 
+    /// Returns the address of its own proxy without the credentials.
+    fn proxy(&self) -> Option<String> {
+        let proxy = match self {
+            Connector::Sink(sink) => &sink.proxy,
+            Connector::Source(source) => &source.proxy,
+        };
+
+        let url = Url::parse(proxy.as_ref()?).ok()?;
+        Some(url.origin().ascii_serialization())
+    }
+
     fn tlp(&self) -> Tlp {
         match self {
             Connector::Sink(sink) => sink.tlp,
@@ -114,6 +126,7 @@ pub(crate) enum ConnectorKind {
 pub(crate) struct SinkSummary {
     pub(crate) kind: ConnectorKind,
     pub(crate) receiver: String,
+    pub(crate) proxy: Option<String>,
     pub(crate) tlp: Tlp,
     /// Whether the sink receives the audit log instead of records.
     pub(crate) audit: bool,
@@ -238,6 +251,7 @@ impl SinkAuthority {
         let summary = SinkSummary {
             kind: config.kind(),
             receiver: config.receiver(),
+            proxy: config.proxy(),
             tlp: config.tlp(),
             audit: matches!(config, Connector::Sink(sink) if sink.audit),
 

@@ -76,6 +76,9 @@ pub struct Policy {
     pub member: Option<MemberCode>,
     /// The names and addresses of the mesh's nodes.
     pub nodes: ValueSet,
+    /// The hosts of the site's sinks, sources and identity provider. Unlike `nodes`, no file may name them, because
+    /// its consumers need not be allowed to see the site's settings.
+    pub services: ValueSet,
     /// The operator's warninglists.
     pub warninglists: Vec<Arc<Warninglist>>,
 }
@@ -112,6 +115,8 @@ pub enum Reason {
     Allowlist,
     /// Blocking it would cut a link of the mesh.
     MeshNode,
+    /// Blocking it would cut the site off from one of its sinks or sources, or from its identity provider.
+    SiteService,
     /// Blocking it would affect an entry of the named warninglist.
     Warninglist(Arc<str>),
     /// Its lifetime has passed.
@@ -138,6 +143,7 @@ impl fmt::Display for Reason {
             Reason::Hazard(reason) => reason,
             Reason::Allowlist => "allowlist",
             Reason::MeshNode => "node of the mesh",
+            Reason::SiteService => "used by this site",
             Reason::Warninglist(name) => return write!(f, "warninglist: {name}"),
             Reason::TooOld => "too old",
             Reason::MemberNotEnforced => "member not enforced",
@@ -248,6 +254,9 @@ impl Policy {
         }
         if self.nodes.is_affected_by(host.as_ref().unwrap_or(value)) {
             return Some(Reason::MeshNode);
+        }
+        if self.services.is_affected_by(host.as_ref().unwrap_or(value)) {
+            return Some(Reason::SiteService);
         }
 
         // A page on a popular site can be blocked, but a proxy takes the root URL for the whole site.

@@ -21,8 +21,8 @@ pub struct Segment {
     pub(super) entries: Vec<Entry>,
     keys: Vec<u8>,
     reasons: Vec<Reason>,
-    /// The keys that this member has reported as false positives, each with the index of its source.
-    pub(super) false_positives: Vec<(u16, Vec<u8>)>,
+    /// What this member has reported as false positives, each with the index of its source.
+    pub(super) false_positives: Vec<(u16, FalsePositive)>,
     /// The sum of the listed entries of each member, including duplicates.
     pub(super) usage: BTreeMap<MemberCode, Usage>,
     expires: Option<WallMs>,
@@ -41,6 +41,14 @@ pub(super) struct Source {
     version: u64,
     /// The earliest time at which one of its decisions changes.
     expires: WallMs,
+}
+
+/// A value that this member has reported as a false positive.
+#[derive(Clone, Debug)]
+pub(super) struct FalsePositive {
+    pub(super) key: Vec<u8>,
+    /// The strictest label of the alerts that the report affects.
+    pub(super) clearance: Tlp,
 }
 
 /// One value of one alert.
@@ -236,11 +244,14 @@ impl SegmentBuilder<'_> {
         else {
             return;
         };
-        for text in response.false_positives().flat_map(|report| &report.values) {
-            let key = Observable::detect(text).and_then(|value| key::encode(&value));
-            self.next
-                .false_positives
-                .extend(key.map(|key| (source, key)));
+        for report in response.false_positives() {
+            let clearance = report.clearance.unwrap_or(alert.tlp);
+            for text in &report.values {
+                if let Some(key) = Observable::detect(text).and_then(|value| key::encode(&value)) {
+                    let reported = FalsePositive { key, clearance };
+                    self.next.false_positives.push((source, reported));
+                }
+            }
         }
     }
 
@@ -258,9 +269,9 @@ impl SegmentBuilder<'_> {
                 next.push_entry(previous.key(entry), source, entry.reason, entry.until_s);
             }
         }
-        for (source, key) in &previous.false_positives {
+        for (source, reported) in &previous.false_positives {
             if let Some(source) = kept[usize::from(*source)] {
-                next.false_positives.push((source, key.clone()));
+                next.false_positives.push((source, reported.clone()));
             }
         }
 

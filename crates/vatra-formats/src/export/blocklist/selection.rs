@@ -2,7 +2,7 @@
 
 use std::cmp::Reverse;
 use std::collections::binary_heap::PeekMut;
-use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
+use std::collections::{BTreeMap, BinaryHeap};
 use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
 
@@ -25,8 +25,11 @@ pub struct Selection {
     numbers: Vec<u64>,
     clearance: Tlp,
     pub(super) is_exercise: bool,
-    /// Sorted keys. A report counts at any label, because the firewall usually has a lower clearance than the desk.
-    false_positives: Vec<Vec<u8>>,
+    /// The reported keys in order, each with the highest clearance among its reporters.
+    ///
+    /// A report counts even if its own alert is above `clearance`, because the firewall usually has a lower clearance
+    /// than the desk.
+    false_positives: Vec<(Vec<u8>, Tlp)>,
     /// Whether each entry of each segment is over budget. Empty for a segment without such an entry.
     over_budget: Vec<Vec<bool>>,
     excess: Vec<Excess>,
@@ -72,12 +75,15 @@ impl Selection {
         clearance: Tlp,
         is_exercise: bool,
     ) -> Selection {
-        let mut false_positives = BTreeSet::new();
+        let mut false_positives = BTreeMap::new();
         let mut usage = BTreeMap::<MemberCode, Usage>::new();
         for segment in segments.values() {
-            for (source, key) in &segment.false_positives {
+            for (source, reported) in &segment.false_positives {
                 if segment.sources[usize::from(*source)].is_exercise == is_exercise {
-                    false_positives.insert(key.clone());
+                    let highest = false_positives
+                        .entry(reported.key.clone())
+                        .or_insert(Tlp::Clear);
+                    *highest = reported.clearance.max(*highest);
                 }
             }
             for (member, more) in &segment.usage {
@@ -160,19 +166,24 @@ impl Selection {
             return Some(reason);
         }
 
-        let next = self
-            .false_positives
-            .partition_point(|key| key.as_slice() < item.key);
-        if self
-            .false_positives
-            .get(next)
-            .is_some_and(|key| key::covers(item.key, key))
-        {
+        if self.is_reported(item) {
             return Some(&Reason::FalsePositive);
         }
 
         let is_over_budget = self.over_budget[item.segment].get(item.index) == Some(&true);
         is_over_budget.then_some(&Reason::OverBudget)
+    }
+
+    /// Returns whether someone who may read the alert of `item` has reported its value, or a part of it.
+    fn is_reported(&self, item: &Item<'_>) -> bool {
+        let first = self
+            .false_positives
+            .partition_point(|(key, _)| key.as_slice() < item.key);
+
+        self.false_positives[first..]
+            .iter()
+            .take_while(|(key, _)| key::covers(item.key, key))
+            .any(|(_, clearance)| item.source.tlp <= *clearance)
     }
 
     /// Returns the entries of each segment whose keys start with one of `tags`.

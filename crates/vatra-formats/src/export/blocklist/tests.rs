@@ -472,3 +472,48 @@ proptest! {
         });
     }
 }
+
+#[test]
+fn providers_own_hosts_are_protected_and_their_customers_names_are_not() {
+    let decide = |value: &str| {
+        let kind = if value.contains('/') { "url" } else { "domain" };
+        decide(&Policy::default(), json!({"type": kind, "value": value}))
+    };
+
+    for own in [
+        "smtp-mail.outlook.com",
+        "storage.cloud.google.com",
+        "a.b.google.com.ua",
+        "https://smtp-mail.outlook.com/",
+    ] {
+        assert!(decide(own).starts_with("warninglist"), "{own}");
+    }
+    for other in [
+        "bad.duckdns.org",
+        "bad.azurewebsites.net",
+        "bad-my.sharepoint.com",
+        "google.com.example",
+        "not-outlook.com",
+        "https://sites.google.com/view/bad",
+    ] {
+        assert_eq!(decide(other), other);
+    }
+}
+
+#[test]
+fn provider_domain_does_not_protect_names_below_a_public_suffix() {
+    let list = json!({"name": "Service domains of large providers", "list": ["windows.net"]});
+    let policy = Policy {
+        warninglists: vec![Arc::new(
+            Warninglist::parse(list.to_string().as_bytes()).unwrap(),
+        )],
+        ..Policy::default()
+    };
+
+    let decide = |name: &str| decide(&policy, json!({"type": "domain", "value": name}));
+    assert!(decide("new-service.windows.net").starts_with("warninglist"));
+    assert_eq!(
+        decide("bad.blob.core.windows.net"),
+        "bad.blob.core.windows.net"
+    );
+}

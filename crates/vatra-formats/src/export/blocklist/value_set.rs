@@ -55,13 +55,17 @@ impl ValueSet {
                 .is_some_and(|entry| entry.contains(&network));
         }
 
-        with_containers(value)
-            .filter_map(|value| key::encode(&value))
-            .any(|key| {
-                self.keys
-                    .binary_search_by(|entry| (**entry).cmp(&key))
-                    .is_ok()
-            })
+        with_containers(value).any(|value| self.contains(&value))
+    }
+
+    /// Returns whether `value`, which is not an address or network, is an entry.
+    pub(super) fn contains(&self, value: &Observable) -> bool {
+        let Some(key) = key::encode(value) else {
+            return false;
+        };
+        self.keys
+            .binary_search_by(|entry| (**entry).cmp(&key))
+            .is_ok()
     }
 
     /// Returns the domain names.

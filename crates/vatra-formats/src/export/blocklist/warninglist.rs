@@ -9,24 +9,32 @@ use thiserror::Error;
 use vatra_model::observable::{Observable, ValueType};
 
 use super::ValueSet;
+use super::value_set::with_containers;
 use crate::import::text::{excerpt, single_line};
 
 /// Maximum number of characters of a list's name that are kept.
 const NAME_CHARS_MAX: usize = 120;
+/// Name of the only list whose entries protect their subdomains.
+const PROVIDER_DOMAINS: &str = "Service domains of large providers";
 
 /// The lists that `data/README.md` describes.
 static BUILT_IN: LazyLock<Vec<Arc<Warninglist>>> = LazyLock::new(|| {
     let compressed: &[u8] = include_bytes!("../../../data/misp-warninglists.jsonl.zst");
     let lines = zstd::decode_all(compressed).expect("the built-in lists are valid");
     let essential: &[u8] = include_bytes!("../../../data/essential-services.json");
+    let providers: &[u8] = include_bytes!("../../../data/provider-domains.json");
 
-    let lists = std::iter::once(essential).chain(lines.split(|byte| *byte == b'\n'));
+    let from_misp = lines.split(|byte| *byte == b'\n');
+    let lists = [essential].into_iter().chain(from_misp).chain([providers]);
     lists
         .map(|json| Arc::new(Warninglist::parse(json).expect("the built-in lists are valid")))
         .collect()
 });
 
-/// One warninglist. Unlike MISP, it matches names exactly, so that the subdomain of a service's customer can be blocked.
+/// One warninglist.
+///
+/// Unlike MISP, it matches names exactly, so that the subdomain of a service's customer can be blocked. The built-in list
+/// of providers' own domains is the exception.
 #[derive(Debug)]
 pub struct Warninglist {
     name: Arc<str>,
@@ -145,6 +153,9 @@ impl Warninglist {
         if self.values.is_affected_by(value) {
             return true;
         }
+        if &*self.name == PROVIDER_DOMAINS && self.has_parent_of(value) {
+            return true;
+        }
 
         let applies = self
             .pattern_types
@@ -155,6 +166,20 @@ impl Warninglist {
                 .patterns
                 .iter()
                 .any(|pattern| pattern.is_match(&value.to_string()))
+    }
+
+    /// Returns whether `value` is a name below an entry, and no public suffix lies between the two.
+    fn has_parent_of(&self, value: &Observable) -> bool {
+        let Observable::Domain(name) = value else {
+            return false;
+        };
+        let Some(registered) = psl::domain_str(name) else {
+            return false;
+        };
+
+        with_containers(value)
+            .take_while(|parent| parent.to_string().ends_with(registered))
+            .any(|parent| self.values.contains(&parent))
     }
 }
 
