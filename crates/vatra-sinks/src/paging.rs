@@ -28,11 +28,11 @@ const SAVED_PAGES_MAX: usize = 32;
 /// What a pager needs to know of the desk.
 #[derive(Clone, Debug, Default)]
 pub struct DeskState {
-    /// The open items of every label, most important first.
+    /// The open items of every label, most important first, and without telephone numbers.
     pub items: Vec<AttentionItem>,
     /// The people of this member who are on shift.
     pub people: Vec<OnShift>,
-    /// Whether the sink may receive their names and numbers.
+    /// Whether the sink may receive their names.
     pub may_name_people: bool,
 }
 
@@ -154,7 +154,7 @@ impl Pager {
             let error = self.sink.send_page(&event, None).await.err();
             results.push(TestPage {
                 duty: recipient.duty,
-                person: recipient.person.map(|person| person.name),
+                person: recipient.person,
                 default_address: recipient.is_default,
                 error,
             });

@@ -2,9 +2,11 @@
 
 use std::net::{SocketAddr, TcpListener};
 use std::process::{Child, Command, Stdio};
+use std::time::UNIX_EPOCH;
 
 use chaos_tests::clients::tools_dir;
 use chaos_tests::prerequisites::has_file;
+use vatra_model::WallMs;
 
 use super::*;
 use crate::sources::server::Server;
@@ -199,5 +201,53 @@ fn restricted_alert_pages_without_content_and_a_failure_is_reported() -> Result<
     });
     assert_eq!(events[0], trigger);
     assert_eq!(events[1]["event_action"], "resolve");
+    Ok(())
+}
+
+#[test]
+fn added_contact_does_not_redirect_a_page() -> Result<()> {
+    let lab = Lab::running(&LabConfig::of(&["UA"]))?;
+    let server = Server::start()?;
+    server.put("/sms", "");
+
+    // The last contact claims the e-mail address by which the shift names the officer.
+    let emails = json!([{"address": "olena@cert.example"}]);
+    let hour_ms = 3_600_000;
+    let now_ms = u64::try_from(UNIX_EPOCH.elapsed()?.as_millis())?;
+    let shift = json!({
+        "id": "a", "person": "olena@cert.example", "from": WallMs(now_ms - hour_ms), "to": WallMs(now_ms + hour_ms),
+    });
+    for contact in [
+        json!({"name": "Olena", "tlp": "green", "emails": emails}),
+        json!({"name": "Desk", "tlp": "green", "shifts": [shift]}),
+        json!({"name": "Taras", "tlp": "clear", "emails": emails, "phones": [{"number": "+15550199"}]}),
+    ] {
+        lab.client(UA)
+            .json(Method::POST, "/api/v1/contacts", &contact)?
+            .expect_status(201)?;
+    }
+
+    let recipients = write(&lab, "recipients", "Olena = +15550101\nTaras = +15550102")?;
+    let add = format!(
+        "sink add webhook sms --attention urgent --url {}/sms --allow-private --recipients-file {recipients}",
+        server.url
+    );
+    lab.wait_until(SECONDS_MAX, "the sink", || {
+        vatra(&lab, UA, &add).map(|_| true)
+    })?;
+    lab.wait_until(SECONDS_MAX, "a test page", || {
+        vatra(&lab, UA, "sink test sms").map(|_| true)
+    })?;
+
+    let pages = server.take_requests();
+    assert_eq!(pages[0].body["data"]["address"], "+15550101");
+    assert_eq!(pages[0].body["data"]["person"], json!({"name": "Olena"}));
+    for page in pages {
+        let body = page.body.to_string();
+        assert!(
+            !body.contains("+15550199") && !body.contains("Taras"),
+            "{body}"
+        );
+    }
     Ok(())
 }

@@ -115,7 +115,7 @@ pub struct AttentionItem {
     /// Word diff of the first of `fields`, from the text that we last saw to the current one.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub diff: Vec<DiffSpan>,
-    /// The first number on which to call `member`.
+    /// The first number on which to call `member`. Absent in the events of a sink.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub phone: Option<String>,
 }

@@ -71,6 +71,8 @@ impl Desk {
 
     /// Returns the open items of every label and the people on shift, for a sink. A restricted alert must wake somebody
     /// too, so it is the sink that removes what it may not send, and audits the rest.
+    ///
+    /// The items have no telephone numbers: contributors write those, and a gateway could send the page to them.
     pub(crate) async fn state_for_sink(
         &self,
         config: &SinkConfig,
@@ -87,25 +89,20 @@ impl Desk {
         self.catalog
             .fully_cleared_reader()
             .read_unaudited(move |records| {
-                let mut items = desk.open_items(records, &situation, Some(&scope))?.items;
+                let items = desk.open_items(records, &situation, Some(&scope))?.items;
 
                 let contacts = desk.current_index(records).contacts(records)?;
                 let may_send = |contact: &&ContactView| {
                     contact.tlp <= scope.clearance && (is_whole || contact.audience.is_none())
                 };
-                let sendable = |member| {
-                    MemberRoster::new(member, contacts.iter().filter(may_send))
-                        .on_call(wall())
-                        .value
-                };
-                add_phones(&mut items, |member| Some(sendable(member)));
 
                 let own = desk.context.member;
                 let people = MemberRoster::new(own, contacts.iter())
                     .on_call(wall())
                     .value
                     .people;
-                let may_name_people = sendable(own).people == people;
+                let sendable = MemberRoster::new(own, contacts.iter().filter(may_send));
+                let may_name_people = sendable.on_call(wall()).value.people == people;
                 Ok(DeskState {
                     items,
                     people,

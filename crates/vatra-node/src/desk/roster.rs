@@ -306,9 +306,12 @@ impl<'a> MemberRoster<'a> {
                 .filter(|shift| shift.from <= to && from < shift.to)
             {
                 let start = shift.from.max(from);
+
+                // The oldest match wins, so that adding a contact does not take over somebody's shift.
                 let person = self
                     .named(&shift.person)
-                    .find(|person| person.valid_at(start));
+                    .filter(|person| person.valid_at(start))
+                    .min_by_key(|person| person.issued_at);
                 let is_free_text = || {
                     self.named(&shift.person).next().is_none()
                         && shift.person.parse::<RecordId>().is_err()

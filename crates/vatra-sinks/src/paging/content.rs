@@ -7,7 +7,7 @@ use vatra_model::schema::enums::Tlp;
 use vatra_model::{RecordId, WallMs};
 use vatra_stream::Origin;
 
-use super::recipients::Recipient;
+use super::recipients::{Recipient, listed_address};
 use super::schedule::{Action, Notice};
 use crate::SinkConfig;
 use crate::defang::defang;
@@ -54,7 +54,15 @@ impl Composer {
             ..
         } = notice;
         let action = notice.action.as_str();
-        let name = recipient.person.as_ref().map(|person| &person.name);
+
+        // A template or a gateway can route by the name, and a contributor can put any text on a shift. A page therefore
+        // has only a name that the administrator has listed.
+        let name = recipient
+            .person
+            .as_deref()
+            .filter(|name| listed_address(&self.config, name).is_some());
+        let person = name.map(|name| json!({"name": name}));
+
         let id = Sha256::digest(
             json!([
                 page,
@@ -93,7 +101,7 @@ impl Composer {
                 "others": notice.others,
                 "item": item,
                 "duty": recipient.duty,
-                "person": recipient.person,
+                "person": person,
                 "address": recipient.address,
             },
         });
@@ -165,4 +173,92 @@ impl Composer {
 
 fn label_text(tlp: Tlp) -> String {
     format!("TLP:{}", tlp.as_str().to_uppercase())
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::Value;
+    use vatra_api_types::OnShift;
+    use vatra_model::NodeKey;
+    use vatra_model::schema::enums::ShiftDuty;
+
+    use super::*;
+    use crate::paging::DeskState;
+    use crate::paging::recipients::{PRIMARY, recipients};
+
+    /// Returns the data of the pages to primaries with these `names`, whose contacts name other destinations.
+    fn pages(kind: &str, listed: Value, names: &[&str]) -> Vec<Value> {
+        let config = json!({
+            "kind": kind, "url": "https://gateway.example", "tlp": "red",
+            "to": ["olena@cert.example", "other@cert.example"],
+            "attention": {"escalate_seconds": 60, "recipients": listed},
+        });
+        let composer = Composer {
+            config: serde_json::from_value(config).unwrap(),
+            origin: Origin {
+                member: "UA".parse().unwrap(),
+                node: NodeKey([1; 32]),
+            },
+        };
+
+        let on_shift = |name: &&str| OnShift {
+            name: (*name).to_owned(),
+            duty: ShiftDuty::Primary,
+            until: WallMs(1),
+            phones: serde_json::from_value(json!([{"number": "+15550199"}])).unwrap(),
+            emails: vec!["other@cert.example".to_owned()],
+        };
+        let desk = DeskState {
+            items: Vec::new(),
+            people: names.iter().map(on_shift).collect(),
+            may_name_people: true,
+        };
+        let notice = Notice {
+            page: "page".to_owned(),
+            action: Action::Test,
+            item: None,
+            others: 0,
+            level: 0,
+            version: 0,
+            opened_at: 0,
+            duties: PRIMARY,
+            reference: String::new(),
+        };
+
+        let mut pages = Vec::new();
+        for recipient in recipients(&composer.config, &desk, PRIMARY) {
+            let mut event = composer.compose(&notice, &recipient, WallMs(0)).event;
+            let text = event.to_string();
+            assert!(
+                !text.contains("+15550199") && !text.contains("other@"),
+                "{text}"
+            );
+            pages.push(event["data"].take());
+        }
+        pages
+    }
+
+    #[test]
+    fn page_has_only_listed_names_and_addresses() {
+        let listed = json!({"Olena": "+15550101", "primary": "+15550100"});
+        let sent = pages("webhook", listed, &["Olena", "+15550199", "Taras"]);
+        let destinations = Vec::from_iter(
+            sent.iter()
+                .map(|data| json!([data["person"], data["address"]])),
+        );
+        assert_eq!(
+            destinations,
+            [
+                json!([{"name": "Olena"}, "+15550101"]),
+                json!([null, "+15550100"])
+            ]
+        );
+    }
+
+    #[test]
+    fn contact_does_not_select_among_email_recipients() {
+        let sent = pages("email", json!({}), &["Olena", "Taras"]);
+        assert_eq!(sent.len(), 1);
+        assert_eq!(sent[0]["address"], Value::Null);
+    }
 }

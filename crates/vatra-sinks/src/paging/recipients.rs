@@ -1,10 +1,10 @@
 //! The addresses to which a page goes.
 //!
 //! The roster says who is on shift, and the sink's settings say where to reach them. Any contributor can edit the roster,
-//! and all members read it, so it never supplies an address itself.
+//! and all members read it, so a name is all that is taken from it.
 
 use url::Url;
-use vatra_api_types::{OnShift, SinkPreset};
+use vatra_api_types::SinkPreset;
 use vatra_model::draft::DraftError;
 use vatra_model::schema::enums::ShiftDuty;
 
@@ -18,8 +18,8 @@ pub(super) const BOTH: &[ShiftDuty] = &[ShiftDuty::Primary, ShiftDuty::Backup];
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Recipient {
     pub(super) duty: ShiftDuty,
-    /// The person on shift, if the sink may name them.
-    pub(super) person: Option<OnShift>,
+    /// The name of the person on shift, if the sink may know it.
+    pub(super) person: Option<String>,
     pub(super) address: Option<String>,
     /// Whether the sink has no address for the person or the duty.
     pub(super) is_default: bool,
@@ -32,11 +32,6 @@ pub(super) fn recipients(
     desk: &DeskState,
     duties: &[ShiftDuty],
 ) -> Vec<Recipient> {
-    let configured = |name: &str| config.attention.as_ref()?.recipients.get(name);
-    let address_of = |person: &OnShift| {
-        configured(&person.name).or_else(|| config.to.iter().find(|to| person.emails.contains(to)))
-    };
-
     let mut recipients: Vec<Recipient> = Vec::new();
     for &duty in duties {
         let mut people = Vec::from_iter(
@@ -46,7 +41,7 @@ pub(super) fn recipients(
                 .map(Some),
         );
         if people.is_empty() {
-            if configured(duty.as_str()).is_none() {
+            if listed_address(config, duty.as_str()).is_none() {
                 people.extend(desk.people.iter().map(Some));
             }
             if people.is_empty() || duty == ShiftDuty::Backup {
@@ -56,27 +51,28 @@ pub(super) fn recipients(
 
         for person in people {
             let duty = person.map_or(duty, |person| person.duty);
-            let address = person.and_then(address_of).or(configured(duty.as_str()));
+            let name = person.map(|person| &person.name);
+            let own_address = name.and_then(|name| listed_address(config, name));
+            let address = own_address.or(listed_address(config, duty.as_str()));
             let new = Recipient {
                 duty,
-                person: person.filter(|_| desk.may_name_people).cloned(),
+                person: name.filter(|_| desk.may_name_people).cloned(),
                 address: address.cloned().or_else(|| default_address(config)),
                 is_default: address.is_none(),
             };
 
-            // A template can address a person by their number, without an address.
-            let is_personal =
-                new.address.is_none() && new.person.is_some() && config.kind != SinkKind::Email;
-            if !recipients
-                .iter()
-                .any(|it| it.address == new.address && (!is_personal || it.person == new.person))
-            {
+            if recipients.iter().all(|it| it.address != new.address) {
                 recipients.push(new);
             }
         }
     }
 
     recipients
+}
+
+/// Returns the address that the administrator has listed for `name`, which is a person or a duty.
+pub(super) fn listed_address<'a>(config: &'a SinkConfig, name: &str) -> Option<&'a String> {
+    config.attention.as_ref()?.recipients.get(name)
 }
 
 fn default_address(config: &SinkConfig) -> Option<String> {
