@@ -27,6 +27,8 @@
 //!   is truncated with a `[cut]` marker. All other omissions are counted at the end of the body or in
 //!   [`Importer::skipped`].
 //! - **Own alerts** that another system returns yield no item, and are counted under [`OWN_ALERT`].
+//! - **Settings.** Only NDJSON, which is Vatra's own format, can set the class, writers or audience of an alert, or
+//!   create a desk note. Sources therefore do not accept it.
 //! - **Exercises** are rejected, because an import creates real alerts.
 
 mod builder;
@@ -55,7 +57,7 @@ use serde::de::IgnoredAny;
 use sha2::{Digest as _, Sha256};
 use thiserror::Error;
 use vatra_model::draft::AlertDraft;
-use vatra_model::schema::enums::{Sector, Tlp};
+use vatra_model::schema::enums::{AlertKind, Sector, Tlp};
 use vatra_model::{Class, MemberCode, WallMs};
 
 pub use detect::{DETECT_HEAD_BYTES, detect};
@@ -352,6 +354,13 @@ pub fn check_syntax(bytes: &[u8], format: Format) -> Result<(), ImportProblem> {
         error.column()
     );
     Err(ImportProblem::new("", detail).with_remedy("download or export the document again"))
+}
+
+/// Returns the kind that the value of a `vatra:kind` tag names.
+///
+/// Desk notes are never exported, so `note` can only be an attempt to write into the handover or to clear attention items.
+pub(crate) fn tagged_kind(name: &str) -> Option<AlertKind> {
+    AlertKind::find(name).filter(|kind| *kind != AlertKind::Note)
 }
 
 /// Adds `number` to the count of skipped objects of type `kind`.

@@ -349,7 +349,7 @@ fn alert_kind(kind: &str, object: &Fields<'_>) -> AlertKind {
     if let Some(named) = object
         .texts("labels")
         .iter()
-        .find_map(|label| AlertKind::find(label.strip_prefix("vatra:kind=")?))
+        .find_map(|label| super::tagged_kind(label.strip_prefix("vatra:kind=")?))
     {
         return named;
     }

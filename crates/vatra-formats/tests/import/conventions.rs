@@ -3,8 +3,9 @@
 use serde_json::{Value, json};
 use vatra_formats::import::OWN_ALERT;
 use vatra_formats::{Format, ImportDefaults, ImportedItem, ProblemCause};
+use vatra_model::Class;
 use vatra_model::draft::AlertDraft;
-use vatra_model::schema::enums::{Severity, Tlp};
+use vatra_model::schema::enums::{AlertKind, Severity, Tlp};
 
 use crate::misp::event;
 use crate::{all, skipped};
@@ -224,5 +225,34 @@ fn only_the_importing_federation_counts_as_own() {
             skipped(&bytes, Format::Stix, &defaults) == [(OWN_ALERT.to_owned(), 1)],
             is_own
         );
+    }
+}
+
+#[test]
+fn tags_choose_no_settings_and_create_no_desk_note() {
+    let defaults = ImportDefaults {
+        federation: Some("bbbb".to_owned()),
+        ..ImportDefaults::default()
+    };
+
+    for (name, kind) in [("outage", AlertKind::Outage), ("note", AlertKind::Threat)] {
+        let tags = [
+            "tlp:green",
+            &format!("vatra:kind={name}"),
+            "vatra:origin=\"aaaa/UA\"",
+            "vatra:severity=\"extreme\"",
+            "vatra:class=\"flash\"",
+            "vatra:writers=\"LT\"",
+        ];
+
+        for (document, format) in [
+            (report(&tags, &[]), Format::Stix),
+            (event(json!({"Tag": tags})), Format::Misp),
+        ] {
+            let draft = first(&document, format, &defaults).expect("a valid item");
+            assert_eq!(draft.kind, kind);
+            assert_eq!(draft.class, Some(Class::Bulk));
+            assert!(draft.writers.is_empty() && draft.audience.is_none());
+        }
     }
 }

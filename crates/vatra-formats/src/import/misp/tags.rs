@@ -242,7 +242,7 @@ fn handling(tag: &str) -> Option<Handling> {
 fn kind(tag: &str) -> Option<AlertKind> {
     let (machine, value) = tag.split_once('=').unwrap_or((tag, ""));
     match (machine, value.trim_matches('"')) {
-        ("vatra:kind", kind) => AlertKind::find(kind),
+        ("vatra:kind", kind) => crate::import::tagged_kind(kind),
         ("rsit:availability", "outage") => Some(AlertKind::Outage),
         ("rsit:vulnerable", _) => Some(AlertKind::Vulnerability),
         ("rsit:other" | "rsit:test", _) => None,
