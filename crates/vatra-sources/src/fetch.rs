@@ -17,6 +17,7 @@ use vatra_api_types::{SourceConfig, SourceKind};
 use vatra_egress::address::{first_private, has_credentials, is_loopback};
 use vatra_egress::http::{self, ProxyPolicy};
 use vatra_egress::tls::{self, Roots};
+use vatra_formats::import::DETECT_HEAD_BYTES;
 use vatra_model::draft::DraftError;
 
 use crate::cursor::Validator;
@@ -39,6 +40,8 @@ pub(crate) struct Options<'a> {
     /// A JSON body, which makes the request a `POST`.
     pub(crate) body: Option<&'a str>,
     pub(crate) validator: Option<&'a Validator>,
+    /// Whether to stop reading once the response is long enough to detect its format.
+    pub(crate) is_only_start: bool,
 }
 
 pub(crate) struct Response {
@@ -133,7 +136,7 @@ impl Fetcher {
             }
 
             let is_own = url.origin() == self.url.origin();
-            let mut result = read(url, response, options.validator.is_some()).await;
+            let mut result = read(url, response, options).await;
             // A server that the source merely links to must not postpone its polls.
             if !is_own && let Err(error) = &mut result {
                 error.retry_after = None;
@@ -241,16 +244,16 @@ fn redirect_location(response: &reqwest::Response) -> Option<&str> {
 async fn read(
     url: Url,
     mut response: reqwest::Response,
-    is_conditional: bool,
+    options: Options<'_>,
 ) -> Result<Response, PollError> {
     let status = response.status();
     let headers = std::mem::take(response.headers_mut());
-    let is_unchanged = is_conditional && status == StatusCode::NOT_MODIFIED;
+    let is_unchanged = options.validator.is_some() && status == StatusCode::NOT_MODIFIED;
     if !status.is_success() && !is_unchanged {
         return Err(status_error(status, &headers));
     }
 
-    let body = read_body(response).await?;
+    let body = read_body(response, options).await?;
     Ok(Response {
         url,
         headers,
@@ -272,7 +275,10 @@ fn status_error(status: StatusCode, headers: &HeaderMap) -> PollError {
 }
 
 /// Reads a body of at most [`RESPONSE_BYTES_MAX`] bytes, and removes any UTF-8 byte order mark.
-async fn read_body(mut response: reqwest::Response) -> Result<Vec<u8>, PollError> {
+async fn read_body(
+    mut response: reqwest::Response,
+    options: Options<'_>,
+) -> Result<Vec<u8>, PollError> {
     let too_large = || {
         PollError::permanent(format!(
             "the response exceeds {} MiB",
@@ -289,6 +295,10 @@ async fn read_body(mut response: reqwest::Response) -> Result<Vec<u8>, PollError
             return Err(too_large());
         }
         body.extend_from_slice(&chunk);
+
+        if options.is_only_start && body.len() > DETECT_HEAD_BYTES {
+            break;
+        }
     }
 
     if body.starts_with(b"\xef\xbb\xbf") {

@@ -10,7 +10,9 @@
 //!
 //! # Call sequence
 //!
-//! 1. Create a [`Source`] with [`Source::new`], which validates the configuration without connecting.
+//! 1. Create a [`Source`] with [`Source::new`], which validates the configuration without connecting. A source of the
+//!    kind `document` cannot be polled until its configuration has a format, such as the result of
+//!    [`Source::detect_format`].
 //! 2. Call [`Source::poll`] with the saved cursor and inventory.
 //! 3. Save both, whether or not the poll has succeeded.
 //!
@@ -33,6 +35,7 @@ mod cursor;
 mod document;
 mod error;
 mod fetch;
+mod format;
 mod index;
 mod listing;
 mod poll;

@@ -273,7 +273,7 @@ impl Source {
         let options = Options {
             accept: Some("application/json"),
             body: Some(&body),
-            validator: None,
+            ..Options::default()
         };
         self.fetcher.fetch(url, options).await
     }

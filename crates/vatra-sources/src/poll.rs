@@ -8,7 +8,7 @@ use tokio::time::Instant;
 use vatra_api_types::{SourceConfig, SourceKind};
 use vatra_formats::identity::fingerprint;
 use vatra_formats::import::cap::LINKED_MESSAGE;
-use vatra_formats::{Format, ImportDefaults, Imported, ImportedItem, detect};
+use vatra_formats::{Format, ImportDefaults, Imported, ImportedItem};
 use vatra_model::WallMs;
 use vatra_model::draft::DraftError;
 use vatra_model::schema::enums::Tlp;
@@ -17,6 +17,7 @@ use crate::cursor::{Cursor, Inventory, Mark};
 use crate::document::Document;
 use crate::error::PollError;
 use crate::fetch::{Fetcher, Options, join};
+use crate::format::importer_for;
 use crate::index::Entry;
 use crate::listing::Listing;
 use crate::taxii;
@@ -151,7 +152,7 @@ impl Source {
         inventory.validators.clear();
 
         if let Some(bytes) = listing.inline.take() {
-            let format = self.format(&bytes)?;
+            let format = importer_for(&self.config, &bytes)?;
             listing.is_rolling |= format == Format::Cap;
             listing.ids.insert(INLINE);
             self.import_inline(bytes, format, inventory, consumer, now)
@@ -196,23 +197,6 @@ impl Source {
             self.config.url,
             since.unwrap_or_default()
         )) >> 44
-    }
-
-    fn format(&self, document: &[u8]) -> Result<Format, PollError> {
-        Ok(match self.config.kind {
-            SourceKind::Misp | SourceKind::MispFeed => Format::Misp,
-            SourceKind::Taxii => Format::Stix,
-            SourceKind::Csaf => Format::Csaf,
-            SourceKind::Kev => Format::Kev,
-            SourceKind::Cap => Format::Cap,
-            SourceKind::Document => {
-                // An error page can have an address in it, which must not replace a list.
-                let is_markup = document.trim_ascii_start().starts_with(b"<");
-                detect(document, self.fetcher.url.path())
-                    .filter(|format| !is_markup || *format == Format::Cap)
-                    .ok_or_else(|| PollError::permanent("the document has no supported format"))?
-            }
-        })
     }
 
     /// Imports the items of the document at the source's own URL.
@@ -374,7 +358,7 @@ impl Source {
             self.fetcher.fetch(url, Options::default()).await?
         };
 
-        let format = self.format(&response.body)?;
+        let format = importer_for(&self.config, &response.body)?;
         let mut document =
             Document::parse(entry.name(), response.body, format, &self.defaults).await?;
 
@@ -402,6 +386,13 @@ fn check_settings(config: &SourceConfig) -> Result<(), DraftError> {
             "interval_seconds",
             "must be between 1 second and 7 days",
             "correct it",
+        ));
+    }
+    if config.format.is_some() && config.kind != SourceKind::Document {
+        return Err(DraftError::new(
+            "format",
+            "applies only to the kind document",
+            "remove it",
         ));
     }
     if config.tlp > Tlp::Green && config.audience.is_none() {

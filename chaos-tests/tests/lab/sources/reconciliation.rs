@@ -1,5 +1,7 @@
 //! Items that leave a source, return to it, or arrive from another one.
 
+use vatra_client::reqwest::Method;
+
 use super::*;
 
 fn events(numbers: impl IntoIterator<Item = u64>) -> Vec<Value> {
@@ -118,6 +120,77 @@ fn community_only_event_needs_an_option() -> Result<()> {
     assert_eq!(
         import(&lab, &event.to_string(), "--include-community")?["new"],
         1
+    );
+    Ok(())
+}
+
+#[test]
+fn document_keeps_the_format_that_it_was_added_with() -> Result<()> {
+    let mut lab = lab()?;
+    let server = Server::start()?;
+    let url = format!("{}/list.txt", server.url);
+    let line = json!({
+        "kind": "threat", "title": "Evacuate now", "severity": "extreme", "sectors": ["energy"], "tlp": "clear",
+        "class": "flash", "writers": ["UA", "LT"], "indicators": [{"value": "z.example"}],
+    });
+
+    server.put("/alerts", &line);
+    for (source, field) in [
+        (
+            json!({"kind": "document", "url": format!("{}/alerts", server.url), "tlp": "green"}),
+            "url",
+        ),
+        (
+            json!({"kind": "document", "url": format!("{}/missing", server.url), "tlp": "green"}),
+            "url",
+        ),
+        (
+            json!({"kind": "document", "url": url, "tlp": "green", "format": "ndjson"}),
+            "format",
+        ),
+        (
+            json!({"kind": "kev", "url": url, "tlp": "green", "format": "list"}),
+            "format",
+        ),
+    ] {
+        let body = json!({"source": source});
+        let response = lab
+            .client(0)
+            .json(Method::PUT, "/api/v1/sources/feed", &body)?;
+        let problem = response.expect_status(422)?;
+        assert!(text(&problem, "field").ends_with(field), "{problem}");
+    }
+    assert_eq!(status(&lab, 0)?, Value::Null);
+
+    server.put("/list.txt", "a.example\n");
+    assert_eq!(
+        add(&lab, "document", &url, "--unlabelled-tlp clear")?["format"],
+        "list"
+    );
+
+    // A node that takes over has only the settings, and no inventory.
+    lab.node_mut(0).kill()?;
+    fs::remove_dir_all(lab.node(0).dir().join("inventories"))?;
+    lab.start(0)?;
+    lab.wait_until(SECONDS_MAX, "a poll", || run(&lab, 0, 0).map(|_| true))?;
+
+    for other in [line, event(1, 1_700_000_000, &["tlp:green"])] {
+        server.put("/list.txt", other);
+        let reason = text(&run(&lab, 0, 1)?["failing"], "reason");
+        assert!(reason.contains("format (list)"), "{reason}");
+    }
+    assert_eq!(active(&lab)?, ["feed"]);
+    assert_eq!(blocked(&lab)?, ["a"]);
+
+    let repeated =
+        format!("source add document feed --url {url} --every 1h --unlabelled-tlp clear");
+    assert_eq!(vatra(&lab, 0, &repeated)?["format"], "list");
+    assert_eq!(add(&lab, "document", &url, "")?["format"], "misp");
+
+    server.respond("/list.txt", 503, "");
+    assert_eq!(
+        add(&lab, "document", &url, "--format csv")?["format"],
+        "csv"
     );
     Ok(())
 }

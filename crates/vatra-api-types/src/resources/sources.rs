@@ -27,7 +27,7 @@ pub enum SourceKind {
     Kev,
     /// An Atom or RSS feed of CAP messages, an EDXL envelope, or one message.
     Cap,
-    /// One document in any format that can be imported, such as a list of addresses.
+    /// One document in a fixed format, such as a list of addresses.
     Document,
 }
 
@@ -58,12 +58,61 @@ impl SourceKind {
     }
 }
 
+/// The format of a source of the kind `document`. NDJSON is not among them, because its lines contain settings.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum DocumentFormat {
+    /// CISA's Known Exploited Vulnerabilities catalogue.
+    Kev,
+    /// MISP events.
+    Misp,
+    /// A STIX bundle or a TAXII envelope.
+    Stix,
+    /// CSAF advisories.
+    Csaf,
+    /// A CAP message, or a feed that contains messages.
+    Cap,
+    /// A list with one indicator per line.
+    List,
+    /// A table of indicators.
+    Csv,
+}
+
+impl DocumentFormat {
+    /// All formats of a document.
+    pub const ALL: &[DocumentFormat] = &[
+        DocumentFormat::Kev,
+        DocumentFormat::Misp,
+        DocumentFormat::Stix,
+        DocumentFormat::Csaf,
+        DocumentFormat::Cap,
+        DocumentFormat::List,
+        DocumentFormat::Csv,
+    ];
+
+    /// Returns the name used in JSON.
+    #[must_use]
+    pub fn as_str(self) -> &'static str {
+        match self {
+            DocumentFormat::Kev => "kev",
+            DocumentFormat::Misp => "misp",
+            DocumentFormat::Stix => "stix",
+            DocumentFormat::Csaf => "csaf",
+            DocumentFormat::Cap => "cap",
+            DocumentFormat::List => "list",
+            DocumentFormat::Csv => "csv",
+        }
+    }
+}
+
 /// The address of a source, and the policy for its items.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct SourceConfig {
     /// The protocol.
     pub kind: SourceKind,
+    /// The format of a `document`. By default, the node downloads the document and detects it when the source is added.
+    pub format: Option<DocumentFormat>,
     /// URL of the server, feed, collection or catalogue.
     pub url: String,
     /// Credentials: a MISP API key, `user:password` or a bearer token. They are sent only to the origin of `url`.
@@ -106,7 +155,7 @@ pub struct SourceConfig {
     /// Sectors for items that specify none.
     #[serde(default)]
     pub sectors: Vec<Sector>,
-    /// Priority class for items that specify none.
+    /// Priority class of the alerts. Defaults to `priority` for severe and extreme CAP warnings, and otherwise to `bulk`.
     pub class: Option<Class>,
     /// Whether items wait in the inbox for review instead of being published.
     #[serde(default)]
@@ -172,6 +221,9 @@ pub struct SourceStatus {
     pub name: String,
     /// Protocol of the source.
     pub kind: SourceKind,
+    /// Format of a `document`. Absent for the other kinds, or if this node cannot decrypt the settings.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub format: Option<DocumentFormat>,
     /// Scheme, host and port of the source.
     pub origin: String,
     /// Most restrictive TLP label that is imported.

@@ -5,7 +5,8 @@
 use std::sync::Arc;
 
 use vatra_api_types::{
-    Failure, ServiceError, ServiceErrorKind, SinkCreator, SourceConfig, SourceRequest, SourceStatus,
+    DocumentFormat, Failure, ServiceError, ServiceErrorKind, SinkCreator, SourceConfig, SourceKind,
+    SourceRequest, SourceStatus,
 };
 use vatra_site::{Deliverer, StreamPosition, Subscription};
 use vatra_sources::Source;
@@ -70,7 +71,7 @@ impl Sources {
             .collect()
     }
 
-    /// Validates a source, and adds or replaces it.
+    /// Validates a source, and adds or replaces it. Downloads the start of a `document` whose format is not given.
     pub async fn put(
         &self,
         caller: &Caller,
@@ -87,9 +88,10 @@ impl Sources {
             .resolve_audience(caller, &mut config.audience)?;
         let checked = config.clone();
         let checked_name = name.clone();
-        tokio::task::spawn_blocking(move || Source::new(&checked_name, checked, None))
-            .await
-            .map_err(|_| shutdown_error())??;
+        let mut source =
+            tokio::task::spawn_blocking(move || Source::new(&checked_name, checked, None))
+                .await
+                .map_err(|_| shutdown_error())??;
 
         let authority = self.connectors.authority();
         if authority.current_key().is_none()
@@ -100,6 +102,14 @@ impl Sources {
         }
 
         let key = source_key(&name);
+        if config.kind == SourceKind::Document && config.format.is_none() {
+            // A repeated request must succeed whatever the server responds now.
+            config.format = match self.stored_format(&key) {
+                Some(format) if !replace => Some(format),
+                _ => Some(source.detect_format().await?),
+            };
+        }
+
         let connector = Connector::Source(Box::new(config.clone()));
         let put = |known: Option<&Subscription>, version| {
             match known {
@@ -123,6 +133,12 @@ impl Sources {
 
         self.audit(caller, "configureSource", &name, &config);
         self.describe(&key, &source)
+    }
+
+    fn stored_format(&self, key: &str) -> Option<DocumentFormat> {
+        let known = self.connectors.find(key).ok()?;
+        let inspection = self.connectors.inspect(key, &known);
+        inspection.opened.as_ref()?.source()?.format
     }
 
     fn has_settings(&self, key: &str, known: &Subscription, config: &SourceConfig) -> bool {
@@ -274,6 +290,7 @@ impl Sources {
         Ok(SourceStatus {
             name: name.to_owned(),
             kind,
+            format: config.and_then(|config| config.format),
             origin: summary.receiver,
             tlp: summary.tlp,
             audience: config.and_then(|config| config.audience.clone()),
@@ -309,6 +326,9 @@ impl Sources {
             format!("tlp={}", config.tlp.as_str()),
         ];
 
+        if let Some(format) = config.format {
+            subjects.push(format!("format={}", format.as_str()));
+        }
         if let Some(tlp) = config.unlabelled_tlp {
             subjects.push(format!("unlabelled={}", tlp.as_str()));
         }

@@ -7,7 +7,9 @@ use anyhow::Context;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Args, Subcommand};
 use vatra_api_types::routes::{ListSources, PutSource, RemoveSource, RunSource};
-use vatra_api_types::{SourceConfig, SourceKind, SourceName, SourceRequest, SourceStatus};
+use vatra_api_types::{
+    DocumentFormat, SourceConfig, SourceKind, SourceName, SourceRequest, SourceStatus,
+};
 use vatra_model::WallMs;
 use vatra_model::schema::enums::Tlp;
 
@@ -56,6 +58,9 @@ pub(crate) struct AddArgs {
     /// URL of the MISP server, the feed, the TAXII collection, the CSAF provider or the document.
     #[arg(long)]
     url: String,
+    /// Format of a document (default: detected once, when the source is added).
+    #[arg(long, value_parser = format_parser())]
+    format: Option<DocumentFormat>,
     /// File with the credentials: a MISP API key, user:password or a bearer token.
     #[arg(long = "secret-file", value_name = "FILE")]
     secret: Option<PathBuf>,
@@ -98,6 +103,12 @@ fn kind_parser() -> impl TypedValueParser<Value = SourceKind> {
         .try_map(|name| serde_json::from_value::<SourceKind>(name.into()))
 }
 
+fn format_parser() -> impl TypedValueParser<Value = DocumentFormat> {
+    let names = DocumentFormat::ALL.iter().map(|format| format.as_str());
+    PossibleValuesParser::new(names)
+        .try_map(|name| serde_json::from_value::<DocumentFormat>(name.into()))
+}
+
 pub(crate) fn run(command: SourceCommand, api: &Api, out: &mut Printer) -> anyhow::Result<Exit> {
     match command {
         SourceCommand::Add(args) => {
@@ -135,6 +146,7 @@ fn request(args: AddArgs) -> anyhow::Result<PutSource> {
     };
     let source = SourceConfig {
         kind: args.kind,
+        format: args.format,
         url: args.url,
         secret: args.secret.map(read).transpose()?,
         ca: args.source_ca.map(read).transpose()?,
@@ -252,9 +264,14 @@ fn table(items: &[SourceStatus], out: &mut Printer) -> anyhow::Result<()> {
         } else {
             ""
         };
+        let kind = match item.format {
+            Some(format) => format!("{} ({})", item.kind.as_str(), format.as_str()),
+            None => item.kind.as_str().to_owned(),
+        };
+
         vec![
             item.name.clone(),
-            format!("{} {}", item.kind.as_str(), item.origin),
+            format!("{kind} {}", item.origin),
             format!("{}{audience}{review}", item.tlp),
             state.to_owned(),
             or_dash(item.polled_by.as_ref()),
