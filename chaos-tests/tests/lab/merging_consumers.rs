@@ -9,6 +9,7 @@ use proptest::prelude::*;
 use proptest::strategy::ValueTree;
 use proptest::test_runner::TestRunner;
 use serde_json::{Value, json};
+use vatra_client::reqwest::Method;
 
 use crate::erasure::vatra;
 use crate::search::with;
@@ -484,27 +485,62 @@ fn stub_obeys_the_owner_filter() -> Result<()> {
 }
 
 #[test]
-fn csaf_metadata_leads_to_the_documents() -> Result<()> {
+fn csaf_metadata_leads_only_to_public_documents() -> Result<()> {
     let lab = Lab::running(&LabConfig::of(&["UA"]))?;
     let client = lab.client(0);
-    publish(
-        client,
-        "Flaw",
-        "green",
-        json!({"kind": "vulnerability", "vulnerabilities": ["CVE-2026-10001"]}),
-    )?;
+    let advisory = |tlp: &str, audience: Value| {
+        let fields = json!({"kind": "vulnerability", "vulnerabilities": ["CVE-2026-10001"], "audience": audience});
+        publish(client, "Flaw", tlp, fields)
+    };
+    let public = advisory("clear", Value::Null)?;
+    advisory("clear", json!(["UA"]))?;
+    advisory("green", Value::Null)?;
+    advisory("red", json!(["UA"]))?;
+    assert_eq!(client.get("/feeds/csaf/index.txt")?.text.lines().count(), 4);
 
-    let metadata = client
-        .get("/feeds/csaf/provider-metadata.json?days=7")?
-        .expect_status(200)?;
-    let directory = "/feeds/csaf/days=7/";
-    let url = format!("{}{directory}", client.url().trim_end_matches('/'));
-    assert_eq!(text(&metadata["distributions"][0], "directory_url"), url);
+    let origin = client.url().trim_end_matches('/').to_owned();
+    for (query, directory, count) in [
+        ("", "/feeds/csaf/tlp=clear/", 1),
+        ("?days=7", "/feeds/csaf/days=7/tlp=clear/", 1),
+        ("?tlp=clear", "/feeds/csaf/tlp=clear/", 1),
+        ("?tlp=red", "/feeds/csaf/tlp=red/tlp=clear/", 0),
+    ] {
+        let metadata = client
+            .get(&format!("/feeds/csaf/provider-metadata.json{query}"))?
+            .expect_status(200)?;
+        assert_eq!(
+            metadata["distributions"],
+            json!([{"directory_url": format!("{origin}{directory}")}])
+        );
+        assert_eq!(metadata.get("role"), None);
 
-    let index = client.get(&format!("{directory}index.txt"))?.text;
-    let document = client
-        .get(&format!("{directory}{}", index.trim()))?
+        let changes = client.get(&format!("{directory}changes.csv"))?.text;
+        let index = client.get(&format!("{directory}index.txt"))?.text;
+        assert_eq!(
+            [index.lines().count(), changes.lines().count()],
+            [count; 2],
+            "{query}"
+        );
+
+        for path in index.lines() {
+            let document = client
+                .get(&format!("{directory}{path}"))?
+                .expect_status(200)?;
+            assert_eq!(document["document"]["tracking"]["id"], public);
+            assert_eq!(document["document"]["publisher"], metadata["publisher"]);
+        }
+    }
+
+    // The stub that replaces a relabelled advisory is public too.
+    let path = format!("/api/v1/alerts/{public}");
+    client
+        .json(Method::PATCH, &path, &json!({"tlp": "green"}))?
         .expect_status(200)?;
-    assert_eq!(document["document"]["publisher"], metadata["publisher"]);
+    let index = client.get("/feeds/csaf/tlp=clear/index.txt")?.text;
+    let stub = client
+        .get(&format!("/feeds/csaf/tlp=clear/{}", index.trim()))?
+        .expect_status(200)?;
+    assert_eq!(stub["document"]["distribution"]["tlp"]["label"], "WHITE");
+    assert!(!stub.to_string().contains("Flaw"), "{stub}");
     Ok(())
 }

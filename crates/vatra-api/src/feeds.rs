@@ -247,7 +247,13 @@ impl FeedRequest {
     /// Selects the records of the file. Blocks on the disk.
     fn select(&self) -> Selected {
         let clearance = self.archive.clearance();
-        let omits_sealed = self.file.is_misp() && clearance < Tlp::Amber;
+        let omits_sealed = match self.file {
+            // This is the directory that CSAF clients treat as public, and an alert with an audience is not.
+            FeedFile::CsafIndex | FeedFile::CsafChanges => {
+                self.selection.strictest_label() == Tlp::Clear
+            }
+            file => file.is_misp() && clearance < Tlp::Amber,
+        };
 
         let predicate = |entry: &ArchiveEntry| {
             entry.added >= self.start
@@ -401,15 +407,29 @@ fn origin_of(call: &Call) -> Result<String, Problem> {
 }
 
 fn csaf_metadata(call: &Call, feed: &FeedRequest) -> Result<Response, Problem> {
-    let url = format!(
+    let location = format!(
         "{}{}/csaf{}/",
         feed.origin,
         feed.root(),
         feed.selection.path
     );
+
+    // Clients file everything from a directory as public, whatever the label of each advisory.
+    let directory = match feed.selection.strictest_label() {
+        Tlp::Clear => location.clone(),
+        _ => format!("{location}tlp=clear/"),
+    };
+
     let today = WallMs(wall().0 / DAY_MS * DAY_MS);
     let member = call.node().identity().member;
-    let body = csaf::provider_metadata(&feed.archive.publisher(), member, &url, today).to_string();
+    let body = csaf::provider_metadata(
+        &feed.archive.publisher(),
+        member,
+        &location,
+        &directory,
+        today,
+    )
+    .to_string();
 
     let etag = etag_of(&body);
     let headers = headers(&etag, FeedFile::CsafMetadata.media_type(), Tlp::Clear);

@@ -33,19 +33,24 @@ pub fn changes_csv_line(publication: Publication<'_>) -> String {
     )
 }
 
-/// Returns `provider-metadata.json` (section 7.1.7) for the feed of `member`, whose absolute URL is `directory`.
+/// Returns `provider-metadata.json` (section 7.1.7) for the feed of `member`.
 ///
-/// The role is `csaf_publisher`, because the higher roles require a well-known location and public access.
+/// `location` is the absolute URL of the file's own directory. `directory` is that of the advisories, which clients treat
+/// as public whatever their labels.
+///
+/// The file has no `role`, although its schema requires one: every role requires that TLP:WHITE advisories are freely
+/// accessible (section 7.1.4), and a node serves nothing without a token.
 pub fn provider_metadata(
     publisher: &Publisher,
     member: MemberCode,
+    location: &str,
     directory: &str,
     updated: WallMs,
 ) -> Value {
     json!({
-        "canonical_url": format!("{directory}provider-metadata.json"), "distributions": [{"directory_url": directory}],
+        "canonical_url": format!("{location}provider-metadata.json"), "distributions": [{"directory_url": directory}],
         "last_updated": updated, "list_on_CSAF_aggregators": false, "mirror_on_CSAF_aggregators": false,
-        "metadata_version": "2.0", "publisher": issuer(publisher, member), "role": "csaf_publisher",
+        "metadata_version": "2.0", "publisher": issuer(publisher, member),
     })
 }
 
