@@ -117,9 +117,17 @@ class Reference(TypedDict, total=False):
     url: str
 
 
-class Acknowledgement(TypedDict):
+class _AcknowledgementRequired(TypedDict):
     at: str
     by: str
+
+
+class _AcknowledgementOptional(TypedDict, total=False):
+    credential: str
+
+
+class Acknowledgement(_AcknowledgementRequired, _AcknowledgementOptional):
+    pass
 
 
 class _AdvisoryRequired(TypedDict):
@@ -165,6 +173,7 @@ class _CommentRequired(TypedDict):
 
 
 class _CommentOptional(TypedDict, total=False):
+    credential: str
     to: Union[str, None]
 
 
@@ -207,6 +216,9 @@ class Impact(TypedDict, total=False):
     text: str
 
 
+Tlp = Literal["clear", "green", "amber", "amber+strict", "red"]
+
+
 SightingKind = Literal["seen", "false-positive", "true-positive", "not-seen"]
 
 
@@ -215,6 +227,7 @@ class _SightingRequired(TypedDict):
 
 
 class _SightingOptional(TypedDict, total=False):
+    clearance: Tlp
     count: int
     first_seen: str
     kind: SightingKind
@@ -287,9 +300,6 @@ class _TimelineEntryOptional(TypedDict, total=False):
 
 class TimelineEntry(_TimelineEntryRequired, _TimelineEntryOptional):
     pass
-
-
-Tlp = Literal["clear", "green", "amber", "amber+strict", "red"]
 
 
 class _TranslationRequired(TypedDict):
@@ -718,12 +728,20 @@ class AlertListItemPage(_AlertListItemPageRequired, _AlertListItemPageOptional):
     pass
 
 
-class Claim(TypedDict):
+class _ClaimRequired(TypedDict):
     by: str
     node: str
     since: str
     token: int
     until: str
+
+
+class _ClaimOptional(TypedDict, total=False):
+    credential: Union[str, None]
+
+
+class Claim(_ClaimRequired, _ClaimOptional):
+    pass
 
 
 class ConflictingValue(TypedDict):
