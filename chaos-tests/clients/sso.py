@@ -142,7 +142,7 @@ def main(desk, provider):
         "arguments[0].value = 'Notes of Taras'; arguments[0].dispatchEvent(new Event('input'))",
         note,
     )
-    vatra("token", "remove", "sso:taras", "--site")
+    vatra("token", "remove", "sso:taras")
     desk.find(".problem", "session has ended")
     assert send("/api/v1/me", session)[0] == 401
 

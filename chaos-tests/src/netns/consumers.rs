@@ -40,8 +40,8 @@ struct Feeds {
 impl Consumers {
     /// Starts the consumers of `machine`. The named ones fail over to the other nodes of its site.
     pub(super) fn start(run: &Run, machine: &Machine) -> anyhow::Result<Consumers> {
-        let green = machine.add_site_token(run, "green")?;
-        let red = machine.add_site_token(run, "red")?;
+        let green = machine.add_token(run, "green")?;
+        let red = machine.add_token(run, "red")?;
 
         let mut urls = vec![machine.client.url()];
         urls.extend(run.siblings(machine).map(|sibling| sibling.client.url()));
@@ -176,13 +176,21 @@ impl Machine {
         Ok(())
     }
 
-    fn add_site_token(&self, run: &Run, tlp: &str) -> anyhow::Result<Client> {
+    /// Creates a token on this node, and installs its hash on the other nodes of the site.
+    fn add_token(&self, run: &Run, tlp: &str) -> anyhow::Result<Client> {
         let Machine { name, index, .. } = self;
-        let command = format!(
-            "token add --site --name {tlp}-{index} --role subscriber --tlp {tlp} --dir nodes/{name}"
-        );
-        let token = run.federation.output_of(&command)?;
-        Ok(self.client.with_token(token.trim()))
+        let add = format!("token add --name {tlp}-{index} --role subscriber --tlp {tlp} --json");
+        let created = run
+            .federation
+            .output_of(&format!("{add} --dir nodes/{name}"))?;
+        let created: Value = serde_json::from_str(&created)?;
+
+        let sha256 = text(&created, "sha256");
+        for sibling in run.siblings(self) {
+            let install = format!("{add} --sha256 {sha256} --dir nodes/{}", sibling.name);
+            run.federation.output_of(&install)?;
+        }
+        Ok(self.client.with_token(&text(&created, "token")))
     }
 }
 

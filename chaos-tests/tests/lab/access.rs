@@ -105,14 +105,14 @@ fn expired_token_is_rejected_audited_and_loses_its_streams() -> anyhow::Result<(
 fn site_revocation_reaches_a_stopped_node_and_pauses_sinks() -> anyhow::Result<()> {
     let mut site = SiteLab::start(3)?;
     let receiver = Receiver::start()?;
-    let tokens: Vec<Client> = (0..3)
-        .map(|node| site.token(node, "soar", "admin", "red"))
-        .collect::<Result<_, _>>()?;
+    let tokens = site.token_on(&[0, 1, 2], "soar", "admin", "red")?;
     site.add_sink(&tokens[1], "soar", &receiver, "red")?;
 
     let session = session(&tokens[1])?;
     site.lab.node_mut(2).stop()?;
-    site.run(0, "token remove soar --site")?;
+    let warnings = site.remove_token_partially(0, "soar")?;
+    ensure!(warnings.contains("not confirmed by UA/ua-3,"), "{warnings}");
+    assert_eq!(listed(&site, 1, "soar")?["state"], "revoked");
     ensure!(is_rejected(&tokens[0])?);
 
     site.wait("the revocation at the running node", || {
@@ -135,7 +135,64 @@ fn site_revocation_reaches_a_stopped_node_and_pauses_sinks() -> anyhow::Result<(
         Ok(listed(&site, 2, "soar")?["state"] == "revoked")
     })?;
     site.run(2, "node reload")?;
-    ensure!(is_rejected(&tokens[2])? && !is_rejected(&site.token(0, "soar", "admin", "red")?)?);
+    ensure!(is_rejected(&tokens[2])? && !is_rejected(&site.token(2, "soar", "admin", "red")?)?);
+
+    let output = site.run(1, "token remove soar")?;
+    ensure!(
+        output.contains("UA/ua-1") && output.contains("UA/ua-3"),
+        "{output}"
+    );
+    Ok(())
+}
+
+#[test]
+fn only_own_files_define_tokens_and_cannot_revive_a_revoked_hash() -> anyhow::Result<()> {
+    let mut site = SiteLab::start(2)?;
+    let here = site.token(0, "soar", "admin", "red")?;
+    let there = site.client(1).with_token(here.token());
+    let file = fs::read_to_string(site.path(0, "tokens.toml"))?;
+    let sha256 = text(&listed(&site, 0, "soar")?, "sha256");
+
+    // The sibling has heard from this node since the token was created, as it has confirmed a later revocation.
+    site.token(0, "later", "subscriber", "green")?;
+    site.run(0, "token remove later")?;
+    ensure!(!is_rejected(&here)? && is_rejected(&there)?);
+
+    let distribute = |site: &SiteLab, node: usize, file: &str| {
+        fs::write(site.path(node, "tokens.toml"), file)?;
+        let output = site.lab.cli(node).run(["node", "reload"])?;
+        anyhow::Ok(output.expect_code(0)?.stderr)
+    };
+    distribute(&site, 1, &file)?;
+    ensure!(distribute(&site, 1, "")?.contains("but not revoked") && is_rejected(&there)?);
+    distribute(&site, 1, &file)?;
+    ensure!(!is_rejected(&there)?);
+
+    // A stopped node tells nobody, but revokes the token before it serves a request, and then informs its sibling.
+    site.while_stopped(0, |site| {
+        let warnings = site.remove_token_partially(0, "soar")?;
+        ensure!(
+            warnings.contains("still accept it") && !is_rejected(&there)?,
+            "{warnings}"
+        );
+        Ok(fs::write(site.path(0, "tokens.toml"), &file)?)
+    })?;
+    ensure!(is_rejected(&here)?);
+    site.wait("the revocation at the sibling", || is_rejected(&there))?;
+
+    let disguised = file
+        .replace("\"soar\"", "\"renamed\"")
+        .replace("created = \"2", "created = \"3");
+    ensure!(distribute(&site, 1, &disguised)?.contains("stays rejected") && is_rejected(&there)?);
+
+    let install = format!("token add --name again --role subscriber --sha256 {sha256}");
+    let refusal = site
+        .lab
+        .cli(0)
+        .run(install.split(' '))?
+        .expect_code(1)?
+        .stderr;
+    ensure!(refusal.contains("permanently revoked"), "{refusal}");
     Ok(())
 }
 
@@ -167,7 +224,7 @@ fn revocation_ends_open_requests() -> anyhow::Result<()> {
         Ok(site.client(0).alert_count()? == 2)
     })?;
 
-    site.run(0, "token remove stolen --site")?;
+    site.run(0, "token remove stolen")?;
     for connection in connections {
         let mut lines = BufReader::new(connection).lines().map_while(Result::ok);
         ensure!(
@@ -183,7 +240,8 @@ fn revocation_reports_its_matches_and_spares_higher_clearances() -> anyhow::Resu
     let lesser = site.token(0, "deploy", "admin", "green")?;
     let revoke = |name: &str| lesser.post("/api/v1/token-revocations", &json!({"name": name}));
     revoke("admin")?.expect_status(403)?;
-    revoke("nobody")?.expect_status(403)?;
+    revoke("nobody")?.expect_status(422)?;
+    revoke("sso:nobody")?.expect_status(403)?;
 
     site.add_sink(site.client(0), "siem", &Receiver::start()?, "red")?;
     lesser
@@ -199,18 +257,14 @@ fn revocation_reports_its_matches_and_spares_higher_clearances() -> anyhow::Resu
     session(&here)?;
     let revocation = revoke("soar")?.expect_status(200)?;
     ensure!(
-        revocation["tokens"] == 1 && revocation["sessions"] == 1,
+        revocation["confirmed"] == json!(["UA/ua-2"]) && revocation["sessions"] == 1,
         "{revocation}"
     );
 
-    site.lab
-        .cli(0)
-        .run(["token", "remove", "siem", "--site"])?
-        .expect_code(3)?;
-    site.wait("the revocation without a local match", || {
-        is_rejected(&only_there)
-    })?;
-    ensure!(is_rejected(&here)? && !is_rejected(&there)?);
+    let cli = site.lab.cli(0);
+    cli.run(["token", "remove", "siem"])?.expect_code(1)?;
+    cli.run(["token", "remove", "sso:nobody"])?.expect_code(3)?;
+    ensure!(is_rejected(&here)? && !is_rejected(&there)? && !is_rejected(&only_there)?);
     Ok(())
 }
 
@@ -234,7 +288,7 @@ fn audit_sink_outlives_its_token() -> anyhow::Result<()> {
     })?;
     site.add_sink(&creator, "records", &receiver, "clear")?;
 
-    site.run(0, "token remove creator --site")?;
+    site.run(0, "token remove creator")?;
     site.wait("the pause of the other sink", || {
         site.reports(0, "sink-needs-approval")
     })?;
@@ -246,7 +300,7 @@ fn audit_sink_outlives_its_token() -> anyhow::Result<()> {
 #[test]
 fn helpers_work_without_a_valid_admin_token() -> anyhow::Result<()> {
     let site = SiteLab::start(1)?;
-    site.run(0, "token remove admin --site")?;
+    site.run(0, "token remove admin")?;
     ensure!(
         is_rejected(site.client(0))?
             && !is_rejected(&site.token(0, "emergency", "admin", "red")?)?

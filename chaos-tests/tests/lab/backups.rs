@@ -145,9 +145,11 @@ fn restore_keeps_newer_revocations_and_audit_lines_and_survives_key_rotation() -
     site.wait("the alert at LT", || site.client(1).has_alert(&id))?;
 
     let restore = site.back_up(0, "backup")?;
-    site.run(0, "token remove removed")?;
-    site.run(0, "token remove revoked --site")?;
+    let tokens_file = fs::read(site.path(0, "tokens.toml"))?;
+    site.run(0, "token remove revoked")?;
     site.while_stopped(0, |site| {
+        site.remove_token_partially(0, "removed")?;
+        fs::write(site.path(0, "tokens.toml"), &tokens_file)?;
         site.run(0, "node rotate-key --force --member KEYS")?;
         site.run(0, &restore).map(drop)
     })?;
@@ -229,7 +231,7 @@ fn restore_repairs_a_partly_lost_directory() -> anyhow::Result<()> {
 
     site.run(0, "member rekey --member KEYS")?;
     let reader = site.token(0, "reader", "subscriber", "red")?;
-    site.run(0, "token remove admin --site")?;
+    site.run(0, "token remove admin")?;
 
     let restore = site.back_up(0, "backup")?;
     site.lab.node_mut(0).stop()?;

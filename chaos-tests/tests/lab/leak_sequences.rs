@@ -341,8 +341,10 @@ impl Model {
                     return Ok(());
                 };
 
-                self.site
-                    .run(self.sinks[sink].node, &format!("token remove sink-{sink}"))?;
+                // The result is partial at a relay, and while a sibling is down.
+                let cli = self.site.lab.cli(self.sinks[sink].node);
+                let output = cli.run(["token", "remove", &format!("sink-{sink}")])?;
+                ensure!(matches!(output.code, Some(0 | 3)), "{output:?}");
                 self.close(sink)?;
             }
             Step::Replay { node, sink } => {

@@ -32,14 +32,22 @@ fn relay_follows_the_policy_of_its_site_and_cannot_change_it() -> Result<()> {
     site.deliver(&wallboard, "Public", "green")?;
     assert!(!has_seen(&wallboard, "Sealed"));
 
-    let script = site.token(relay, "script", "contributor", "green")?;
-    site.token(reader, "script", "contributor", "green")?;
+    let own = site.token_on(&[relay, reader], "own", "contributor", "green")?;
+    let warnings = site.remove_token_partially(relay, "own")?;
+    assert!(
+        warnings.contains("cannot revoke for its site"),
+        "{warnings}"
+    );
+    own[0].get("/api/v1/me")?.expect_status(401)?;
+
+    let script = site.token_on(&[relay, reader], "script", "contributor", "green")?;
     site.while_stopped(relay, |site| {
-        site.run(reader, "token remove script --site").map(drop)
+        site.run(reader, "token remove script").map(drop)
     })?;
     site.wait("the revocation at the relay", || {
-        Ok(script.get("/api/v1/me")?.status == 401)
+        Ok(script[0].get("/api/v1/me")?.status == 401)
     })?;
+    own[1].get("/api/v1/me")?.expect_status(200)?;
 
     site.run(reader, "quarantine add LT")?;
     site.wait("the quarantine at the relay", || {

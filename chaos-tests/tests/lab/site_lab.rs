@@ -139,6 +139,40 @@ impl SiteLab {
         Ok(self.client(index).with_token(token.trim()))
     }
 
+    /// Creates a token on the first of `nodes`, and installs its hash on the others. Returns a client for each node.
+    pub(crate) fn token_on(
+        &self,
+        nodes: &[usize],
+        name: &str,
+        role: &str,
+        tlp: &str,
+    ) -> anyhow::Result<Vec<Client>> {
+        let add = format!("token add --name {name} --role {role} --tlp {tlp}");
+        let created: Value = serde_json::from_str(&self.run(nodes[0], &format!("{add} --json"))?)?;
+        for &node in &nodes[1..] {
+            self.run(
+                node,
+                &format!("{add} --sha256 {}", text(&created, "sha256")),
+            )?;
+        }
+
+        let token = text(&created, "token");
+        Ok(nodes
+            .iter()
+            .map(|&node| self.client(node).with_token(&token))
+            .collect())
+    }
+
+    /// Removes a token, requires the command to report a partial success, and returns its warnings.
+    pub(crate) fn remove_token_partially(
+        &self,
+        index: usize,
+        name: &str,
+    ) -> anyhow::Result<String> {
+        let output = self.lab.cli(index).run(["token", "remove", name])?;
+        Ok(output.expect_code(3)?.stderr)
+    }
+
     pub(crate) fn path(&self, index: usize, name: &str) -> PathBuf {
         self.lab.node(index).dir().join(name)
     }

@@ -1,4 +1,4 @@
-//! A subscriber ends with the node's state (P7): failover, withdrawals, site tokens, flow control and replay.
+//! A subscriber ends with the node's state (P7): failover, withdrawals, tokens on several nodes, flow control and replay.
 
 use std::time::Duration;
 
@@ -81,10 +81,6 @@ fn subscriber_recovers_from_a_visit_to_a_sibling_without_a_quorum() -> Result<()
         Ok(site.client(1).has_alert(&id)? && site.subscription(1, "siem")?.is_object())
     })?;
 
-    site.wait("the token", || {
-        Ok(site.client(1).with_token(&token).get("/api/v1/me")?.status == 200)
-    })?;
-
     site.run(1, "link cut all --for 5m --reason test")?;
     site.wait("the loss of the quorum", || {
         Ok(site.client(1).status()?["site_group"]["has_quorum"] == false)
@@ -118,7 +114,7 @@ fn subscriber_recovers_from_a_visit_to_a_sibling_without_a_quorum() -> Result<()
 }
 
 #[test]
-fn site_token_works_without_a_quorum_and_stays_revoked() -> Result<()> {
+fn installed_token_works_without_a_quorum_and_stays_revoked() -> Result<()> {
     let mut site = SiteLab::start(3)?;
     let (client, token) = site_client(&site)?;
     site.lab.node_mut(0).stop()?;
@@ -131,7 +127,8 @@ fn site_token_works_without_a_quorum_and_stays_revoked() -> Result<()> {
     assert!(wait(events.acknowledge(&event))?);
 
     // The node that created the token still has it in its file.
-    site.run(2, "token remove service")?;
+    let warnings = site.remove_token_partially(2, "service")?;
+    assert!(warnings.contains("not confirmed by"), "{warnings}");
     site.lab.start(0)?;
     site.wait("the revocation", || {
         Ok(site.run(0, "token list")?.contains("revoked"))
@@ -141,7 +138,7 @@ fn site_token_works_without_a_quorum_and_stays_revoked() -> Result<()> {
 
     let revoked = site.client(0).with_token(&token);
     assert_eq!(revoked.get("/api/v1/alerts")?.status, 401);
-    site.run(0, "token add --site --name service --role subscriber")?;
+    site.run(0, "token add --name service --role subscriber")?;
     Ok(())
 }
 
@@ -305,21 +302,15 @@ fn catch_up(site: &SiteLab) -> Result<Vec<String>> {
     Ok(changes)
 }
 
-/// Creates the site token `service`, and returns it with a client for all nodes of the site once they accept it.
+/// Installs the token `service` on every node of the site, and returns it with a client for all of them.
 fn site_client(site: &SiteLab) -> Result<(vatra_client::Client, String)> {
-    let token = site.run(0, "token add --site --name service --role subscriber")?;
-    let mut urls = Vec::new();
-    for index in 0..site.size {
-        let client = site.client(index).with_token(token.trim());
-        site.wait("the token", || {
-            Ok(site.run(index, "token list")?.contains("service") && client.alerts("").is_ok())
-        })?;
-        urls.push(client.url());
-    }
+    let nodes = Vec::from_iter(0..site.size);
+    let clients = site.token_on(&nodes, "service", "subscriber", "green")?;
+    let token = clients[0].token();
 
+    let urls = Vec::from_iter(clients.iter().map(Client::url));
     let urls = Vec::from_iter(urls.iter().map(String::as_str));
-    let client = vatra_client::Client::new(&urls, token.trim())?;
-    Ok((client, token.trim().to_owned()))
+    Ok((vatra_client::Client::new(&urls, token)?, token.to_owned()))
 }
 
 fn named(max_ack_pending: u64) -> StreamParameters {

@@ -86,7 +86,7 @@ impl ApiConfig {
             tokens: tokens.collect(),
             oidc: config.api.oidc.clone(),
             session_ms: u64::from(config.api.session_hours) * 3_600_000,
-            revoked: config.api.revoked.clone(),
+            revoked: config.api.revoked_people.clone(),
         };
 
         // Behind a reverse proxy, the connection does not show that this origin is the node's own.

@@ -16,9 +16,9 @@ mod oidc;
 #[cfg(test)]
 mod reference;
 pub(crate) mod retired_keys;
+pub mod revocations;
 mod schema;
 pub mod sealing;
-pub mod site_tokens;
 mod text;
 mod tls;
 mod tokens;
@@ -41,7 +41,7 @@ use vatra_model::charter::{CHARTER_BYTES_MAX, Charter};
 use vatra_model::schema::enums::Tlp;
 use vatra_model::view::AttentionLevel;
 use vatra_model::{MemberCode, NodeKey, WallMs};
-use vatra_site::SiteState;
+use vatra_site::Revocations;
 use vatra_stream::HubConfig;
 use vatra_transport::DialAddress;
 
@@ -57,7 +57,7 @@ pub use self::layout::{
 pub use self::mesh::{FallbackSettings, MeshConfig, ProxySetting};
 pub use self::oidc::{GroupRule, OidcConfig};
 pub use self::tls::{Tls, TlsFiles};
-pub use self::tokens::{TokensFile, check_token_name};
+pub use self::tokens::{TokensFile, check_token_name, parse_token_hash};
 pub use self::values::{EngineKind, LogLevel, PeerDiscovery, TokenRole};
 use crate::config::keys::{Key, KeyKind, Purpose};
 use crate::site::host::is_sibling;
@@ -124,26 +124,29 @@ pub struct ApiConfig {
     pub listen: SocketAddr,
     /// TLS listener for remote clients, if configured.
     pub tls: Option<TlsConfig>,
-    /// API tokens from `node.toml` and `tokens.toml`.
+    /// API tokens from `node.toml` and `tokens.toml`. A running node moves the revoked ones to `revoked_tokens`.
     pub tokens: Vec<TokenConfig>,
+    /// The tokens that the files define, but the site has revoked. Set only in a running node.
+    pub revoked_tokens: Vec<TokenConfig>,
     /// Web origins allowed to make cross-origin (CORS) requests.
     pub origins: Vec<String>,
     /// The identity provider, if single sign-on is enabled.
     pub oidc: Option<Arc<OidcConfig>>,
     /// Lifetime of a console session in hours.
     pub session_hours: u32,
-    /// The names that the site has revoked. Set only in a running node.
-    pub revoked: BTreeMap<String, WallMs>,
+    /// The people whose sessions the site has revoked. Set only in a running node.
+    pub revoked_people: BTreeMap<String, WallMs>,
 }
 
 impl ApiConfig {
-    /// Replaces the site's tokens with those in its `state`, and removes the tokens that the site has revoked.
-    pub(crate) fn apply_site_state(&mut self, state: &SiteState) {
-        self.revoked = state.revoked_tokens.clone();
-        self.tokens
-            .retain(|token| !token.site && !token.is_revoked(&self.revoked));
+    /// Withdraws the tokens and sessions that the site has revoked.
+    pub(crate) fn apply_revocations(&mut self, revoked: &Revocations) {
+        self.revoked_people = revoked.people.clone();
 
-        self.tokens.extend(site_tokens::valid(state));
+        let tokens = self
+            .tokens
+            .extract_if(.., |token| token.is_revoked(revoked));
+        self.revoked_tokens.extend(tokens);
     }
 }
 
@@ -177,8 +180,6 @@ pub struct TokenConfig {
     pub may_address: Option<Vec<MemberCode>>,
     /// Whether TAXII and the feeds serve exercises to the client instead of real data.
     pub exercises: bool,
-    /// Whether every reading node of the site accepts the token.
-    pub site: bool,
     /// Time at which the token was created, if it is known.
     pub created: Option<WallMs>,
     /// Time from which the token is rejected, if any.
@@ -186,13 +187,13 @@ pub struct TokenConfig {
 }
 
 impl TokenConfig {
-    /// Returns whether a revocation in `revoked` covers this token.
-    pub fn is_revoked(&self, revoked: &BTreeMap<String, WallMs>) -> bool {
-        revoked_until(revoked, &self.name, self.tlp).is_some_and(|at| self.created <= Some(at))
+    /// Returns whether `revoked` has the hash of this token. Its name, permissions and age do not matter.
+    pub fn is_revoked(&self, revoked: &Revocations) -> bool {
+        revoked.tokens.contains_key(&hex::encode(self.sha256))
     }
 }
 
-/// Returns the key under which the site records a revocation of `name` by a caller with `clearance`.
+/// Returns the key under which the site records a revocation of the person `name` by a caller with `clearance`.
 ///
 /// Names contain no control characters, so the keys of different clearances are distinct.
 pub(crate) fn revocation_key(name: &str, clearance: Tlp) -> String {
@@ -202,9 +203,9 @@ pub(crate) fn revocation_key(name: &str, clearance: Tlp) -> String {
     }
 }
 
-/// Returns the time up to which the credentials with this name and clearance are revoked, if they are.
+/// Returns the time up to which the sessions with this name and clearance are revoked, if they are.
 ///
-/// A revocation does not apply above the clearance of its author. Another node may use the name for such a token.
+/// A revocation does not apply above the clearance of its author. Another node may grant the person a higher one.
 pub fn revoked_until(
     revoked: &BTreeMap<String, WallMs>,
     name: &str,

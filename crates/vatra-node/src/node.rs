@@ -19,7 +19,7 @@ use crate::admin::{Admin, ConfigListener, RELOADS_QUEUED_MAX, ReloadReply, Reloa
 use crate::audit::{AuditClass, AuditEvent};
 use crate::bundles::Bundles;
 use crate::caller::Caller;
-use crate::config::{NodeConfig, site_tokens};
+use crate::config::{NodeConfig, revocations};
 use crate::context::Context;
 use crate::delivery::{Connectors, Subscriptions};
 use crate::desk::Desk;
@@ -30,7 +30,6 @@ use crate::records::Records;
 use crate::runtime::crash_marker;
 use crate::runtime::node_runtime::{NodeRuntime, start_mesh};
 use crate::runtime::startup::crash_marker_path;
-use crate::site::ledger_file;
 
 /// Maximum time since the driver's last round for which the node counts as responsive.
 const DRIVER_STALL_TIMEOUT: Duration = Duration::from_secs(20);
@@ -76,11 +75,17 @@ impl Node {
 
         crate::maintenance::remove_snapshots(&config);
         driver.serials.wait_for_first_block().await;
-        ledger_file::apply_restored_revocations(&config.dir, &driver.site).await;
+        if let Err(error) = revocations::apply(&config.dir, &driver.site).await {
+            let error = format!("{error:#}");
+            tracing::error!(error, "failed to apply recorded revocations");
+            config.warnings.push(error);
+        }
 
         // Subscribe before reading, so that no revocation is missed.
-        let revocations = driver.site.token_changes();
-        site_tokens::synchronise(&mut config.api, &driver.site);
+        let revocations = driver.site.revocation_changes();
+        driver
+            .site
+            .read(|state| config.api.apply_revocations(&state.revoked));
 
         let config = watch::Sender::new(Arc::new(config));
         let (reloads, reload_requests) = mpsc::channel(RELOADS_QUEUED_MAX);

@@ -48,8 +48,8 @@ pub(crate) struct Ledger {
     pub(crate) subscriptions: watch::Sender<()>,
     /// A notification that an origin was quarantined or released.
     pub(crate) quarantine: watch::Sender<()>,
-    /// A notification that a token was shared or revoked.
-    pub(crate) tokens: watch::Sender<()>,
+    /// A notification that a token or a person was revoked.
+    pub(crate) revocations: watch::Sender<()>,
     /// Number of changes that must be saved promptly.
     changed: watch::Sender<u64>,
     /// The value of `changed` at the last save, or `u64::MAX` while saving fails.
@@ -79,7 +79,7 @@ impl Ledger {
             || changes.claims
             || changes.definitions
             || changes.quarantine
-            || changes.tokens
+            || changes.revocations
         {
             self.changed.send_modify(|count| *count += 1);
         }
@@ -90,8 +90,8 @@ impl Ledger {
         if changes.quarantine {
             self.quarantine.send_replace(());
         }
-        if changes.tokens {
-            self.tokens.send_replace(());
+        if changes.revocations {
+            self.revocations.send_replace(());
         }
         if changes.claims {
             self.claims.send_modify(|count| *count += 1);

@@ -55,6 +55,6 @@ pub use self::site::{GroupStatus, Host, NoMajority, Sibling, Site, StoreHistory}
 pub use self::state::{
     CLAIM_MS, CLAIMS_MAX, CLIENT_SUBSCRIPTIONS_MAX, CURSOR_BYTES_MAX, Claim, Command,
     NAME_BYTES_MAX, Outcome, QUARANTINES_MAX, QuarantineRule, QuarantinedOrigin, REPORT_BYTES_MAX,
-    REVOKED_TOKENS_MAX, SETTINGS_BYTES_MAX, SUBSCRIPTIONS_MAX, SUBSCRIPTIONS_PER_CLIENT_MAX,
-    SharedToken, SiteState, StreamPosition, Subscription, TimeBounds, Version,
+    REVOKED_PEOPLE_MAX, REVOKED_TOKENS_MAX, Revocations, SETTINGS_BYTES_MAX, SUBSCRIPTIONS_MAX,
+    SUBSCRIPTIONS_PER_CLIENT_MAX, SiteState, StreamPosition, Subscription, TimeBounds, Version,
 };

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use vatra_model::{NodeKey, WallMs};
 
 use crate::election::Offers;
-use crate::state::{Command, Outcome, SiteState};
+use crate::state::{Command, Outcome, Revocations, SiteState};
 
 /// A Raft node. Its address is the node key.
 pub(crate) type Node = openraft::BasicNode;
@@ -41,7 +41,7 @@ pub(crate) enum Packet {
     Request { number: u64, request: Request },
     /// The response to the request with the same ID. A node that cannot serve a request sends nothing.
     Response { number: u64, response: Response },
-    /// The sender's tokens, token revocations and quarantine rules.
+    /// The sender's token revocations and quarantine rules.
     Policy(Box<SiteState>),
 }
 
@@ -67,6 +67,8 @@ pub(crate) enum Request {
     },
     /// Returns the receiver's offers to deliver the sinks with these names.
     Offers(Vec<String>),
+    /// Asks the receiver to save these revocations. It responds only once they are durable.
+    Revoke(Revocations),
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -79,6 +81,7 @@ pub(crate) enum Response {
     Vote(VoteResponse<u64>),
     Install(Result<InstallSnapshotResponse<u64>, InstallSnapshotError>),
     Offers(Offers),
+    Revoked,
 }
 
 /// A node's Raft ID and group membership.

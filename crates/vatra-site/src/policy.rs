@@ -1,7 +1,7 @@
-//! Replication of the site's policy without a quorum: its tokens, token revocations and quarantine rules.
+//! Replication of the site's policy without a quorum: its token revocations and quarantine rules.
 //!
 //! The policy is a CRDT, so each reading node sends all of it to the linked nodes of its site, and repeats it periodically.
-//! A relay receives no tokens, and nothing is accepted from it, not even an acknowledgement (ADR 0101).
+//! Nothing is accepted from a relay, not even an acknowledgement (ADR 0101).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,10 +24,10 @@ const REPEAT_INTERVAL: Duration = Duration::from_secs(10);
 pub(crate) async fn push(shared: Arc<Shared>) {
     let mut policy = SiteState::default();
     let mut sent_at: BTreeMap<NodeKey, Instant> = BTreeMap::new();
-    let mut token_changes = shared.ledger.tokens.subscribe();
+    let mut revocations = shared.ledger.revocations.subscribe();
 
     loop {
-        let _ = timeout(CHECK_INTERVAL, token_changes.changed()).await;
+        let _ = timeout(CHECK_INTERVAL, revocations.changed()).await;
 
         let relays = shared.host.linked_relays();
         let siblings = shared.host.siblings().into_iter().filter(|it| it.is_linked);
@@ -37,8 +37,7 @@ pub(crate) async fn push(shared: Arc<Shared>) {
             continue;
         }
 
-        let mut current = shared.ledger.read(SiteState::policy);
-        current.tokens = shared.ledger.read(|state| state.tokens.clone());
+        let current = shared.ledger.read(SiteState::policy);
         if current != policy {
             policy = current;
             sent_at.clear();
@@ -50,7 +49,7 @@ pub(crate) async fn push(shared: Arc<Shared>) {
             }
 
             let bytes = if relays.contains(&node) {
-                codec::encode_serde(&policy.policy())
+                codec::encode_serde(&policy)
             } else {
                 codec::encode_serde(&Packet::Policy(Box::new(policy.clone())))
             };

@@ -19,7 +19,7 @@ use crate::messages::{Group, MemberStatus, Node, Packet, Request, Response, Type
 use crate::network::RpcClient;
 use crate::policy;
 use crate::state::{
-    Command, Outcome, QuarantineRule, QuarantinedOrigin, Scope, SharedToken, SiteState,
+    Command, Outcome, QuarantineRule, QuarantinedOrigin, Revocations, Scope, SiteState,
     StreamPosition, Subscription, Version,
 };
 use crate::state_machine::AppliedState;
@@ -31,6 +31,8 @@ const COMMIT_TIMEOUT: Duration = Duration::from_secs(2);
 const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(600);
 /// Maximum time to wait for the ledger to be saved after a command has been committed.
 const SAVE_TIMEOUT: Duration = Duration::from_secs(1);
+/// Maximum time to wait for a revocation to be saved, on this node or on a sibling.
+const REVOCATION_TIMEOUT: Duration = Duration::from_secs(3);
 /// Delay between attempts to commit a command.
 const RETRY: Duration = Duration::from_millis(20);
 /// Maximum number of requests from other nodes that are handled concurrently. Further ones are dropped, and their
@@ -261,7 +263,24 @@ impl Shared {
         }
     }
 
+    /// Adds `revoked` to the ledger, and waits for it to be saved. Returns whether it was.
+    async fn revoke(&self, revoked: Revocations) -> bool {
+        let mut fragment = SiteState::default();
+        fragment.revoked = revoked;
+        self.ledger.merge(&fragment);
+        timeout(REVOCATION_TIMEOUT, self.ledger.flushed())
+            .await
+            .unwrap_or(false)
+    }
+
     async fn handle_request(&self, from: NodeKey, incoming: Request) -> Option<Response> {
+        // A revocation concerns only the ledger, so it must also work while this node has no Raft instance.
+        if let Request::Revoke(revoked) = incoming {
+            let is_saved = self.revoke(revoked.clone()).await;
+            let is_kept = self.ledger.read(|state| state.revoked.covers(&revoked));
+            return (is_saved && is_kept).then_some(Response::Revoked);
+        }
+
         let member = self.member()?;
         let raft = &member.raft;
         Some(match incoming {
@@ -299,7 +318,10 @@ impl Shared {
                     Err(error) => Response::Install(Err(error.into_api_error()?)),
                 }
             }
-            Request::Append { .. } | Request::Vote { .. } | Request::Install { .. } => return None,
+            Request::Append { .. }
+            | Request::Vote { .. }
+            | Request::Install { .. }
+            | Request::Revoke(_) => return None,
         })
     }
 }
@@ -511,13 +533,6 @@ impl Site {
         self.shared.ledger.merge(&state.excerpt(&scope)).definitions
     }
 
-    /// Shares API tokens with the site's other reading nodes. Needs no quorum.
-    pub fn share_tokens(&self, tokens: BTreeMap<String, SharedToken>) {
-        let mut fragment = SiteState::default();
-        fragment.tokens = tokens;
-        self.shared.ledger.merge(&fragment);
-    }
-
     /// Returns whether another reading node of the site is known.
     #[must_use]
     pub fn has_siblings(&self) -> bool {
@@ -564,25 +579,46 @@ impl Site {
             .unwrap_or(false)
     }
 
-    /// Revokes the tokens of each name that were created up to its time. Returns whether the revocations are durable.
+    /// Adds `revoked` to the site's revocations. Returns whether they are durable on this node.
     ///
     /// Needs no quorum, like [`Site::set_quarantine_rule`].
-    pub async fn revoke_tokens(
-        &self,
-        revoked: impl IntoIterator<Item = (String, vatra_model::WallMs)>,
-    ) -> bool {
-        let mut fragment = SiteState::default();
-        fragment.revoked_tokens.extend(revoked);
-        self.shared.ledger.merge(&fragment);
-        timeout(SAVE_TIMEOUT, self.shared.ledger.flushed())
-            .await
-            .unwrap_or(false)
+    pub async fn revoke(&self, revoked: Revocations) -> bool {
+        self.shared.revoke(revoked).await
     }
 
-    /// Returns a receiver that is notified when a token is shared or revoked.
+    /// Sends `revoked` to each sibling, and returns for each whether it has confirmed within three seconds that it has
+    /// saved them. The others receive this node's revocations in the background.
+    pub async fn confirm_revocations(&self, revoked: &Revocations) -> BTreeMap<NodeKey, bool> {
+        let host = &self.shared.host;
+        let mut confirmations =
+            BTreeMap::from_iter(host.siblings().iter().map(|it| (it.key, false)));
+
+        // After a restart, the host may not know a sibling until it links again, but the group remembers it.
+        for (key, _) in self.shared.members() {
+            if key != self.shared.me && !host.is_revoked(&key) {
+                confirmations.insert(key, false);
+            }
+        }
+
+        let mut calls = JoinSet::new();
+        for &key in confirmations.keys() {
+            let rpc = self.shared.rpc.clone();
+            let request = Request::Revoke(revoked.clone());
+            calls.spawn(async move { (key, rpc.call(key, request, REVOCATION_TIMEOUT).await) });
+        }
+
+        while let Some(call) = calls.join_next().await {
+            if let Ok((key, Some(Response::Revoked))) = call {
+                confirmations.insert(key, true);
+            }
+        }
+        confirmations
+    }
+
+    /// Returns a receiver that is notified when a token or a person is revoked.
     #[must_use]
-    pub fn token_changes(&self) -> watch::Receiver<()> {
-        self.shared.ledger.tokens.subscribe()
+    pub fn revocation_changes(&self) -> watch::Receiver<()> {
+        self.shared.ledger.revocations.subscribe()
     }
 
     /// Returns a receiver that is notified when an origin is quarantined or released.

@@ -5,6 +5,7 @@
 
 mod merge;
 mod quarantine;
+mod revocations;
 #[cfg(test)]
 mod tests;
 
@@ -15,10 +16,9 @@ use vatra_model::{RecordId, WallMs};
 
 pub(crate) use self::merge::{Changes, Scope};
 pub use self::quarantine::QUARANTINES_MAX;
+pub use self::revocations::{REVOKED_PEOPLE_MAX, REVOKED_TOKENS_MAX, Revocations};
 pub use vatra_model::quarantine::{QuarantineRule, QuarantinedOrigin};
 
-/// Maximum number of token names that a node revokes for its site. Concurrent revocations may double it.
-pub const REVOKED_TOKENS_MAX: usize = 1024;
 /// Duration of a claim unless it is renewed, in milliseconds: one 12-hour shift.
 pub const CLAIM_MS: u64 = 12 * 3_600_000;
 /// Maximum number of concurrent claims.
@@ -151,22 +151,6 @@ pub struct StreamPosition {
     pub at: WallMs,
 }
 
-/// An API token of the whole site. Of two with the same name, the greater wins.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct SharedToken {
-    /// The time at which the token was created.
-    pub created: WallMs,
-    /// Whether the token was revoked. It is kept as a tombstone until its place is needed.
-    pub is_revoked: bool,
-    /// The token's hash and permissions. Opaque to this crate.
-    pub definition: String,
-}
-
-impl SharedToken {
-    /// Maximum number of a site's tokens, including tombstones.
-    pub const COUNT_MAX: usize = 256;
-}
-
 /// An operation on the site state. A command may be applied twice if the leader fails before responding, so each is
 /// safe to repeat.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -261,10 +245,8 @@ pub struct SiteState {
     last_token: u64,
     /// The latest decision about each origin that has been in quarantine.
     pub(crate) quarantine: BTreeMap<QuarantinedOrigin, QuarantineRule>,
-    /// The names of revoked API tokens, each with the time up to which tokens of that name are void.
-    pub revoked_tokens: BTreeMap<String, WallMs>,
-    /// The API tokens that every reading node accepts, by name.
-    pub tokens: BTreeMap<String, SharedToken>,
+    /// The revoked API tokens and sessions.
+    pub revoked: Revocations,
 }
 
 impl SiteState {
@@ -279,7 +261,7 @@ impl SiteState {
     pub fn policy(&self) -> SiteState {
         SiteState {
             quarantine: self.quarantine.clone(),
-            revoked_tokens: self.revoked_tokens.clone(),
+            revoked: self.revoked.clone(),
             ..SiteState::default()
         }
     }

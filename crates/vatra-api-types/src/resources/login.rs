@@ -70,20 +70,26 @@ pub struct SessionEnd {
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RevokeTokenBody {
-    /// Name of the token, or `sso:NAME` for the sessions of a person. At most 64 characters.
+    /// Name of a token of this node, or `sso:NAME` for the sessions of a person. At most 64 characters.
     #[schemars(with = "Line")]
     pub name: String,
 }
 
-/// A revocation that applies at every node of the site.
+/// A revocation that is in effect on this node, and how far it has spread in the site.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct TokenRevocation {
-    /// The revoked name.
+    /// The name of the token or person.
     pub name: String,
-    /// Tokens and sessions of this name that were created up to this time are rejected.
+    /// Time of the revocation. A person's sessions that were opened up to this time are rejected.
     pub revoked: WallMs,
-    /// Number of tokens that it revoked on this node. Other nodes are not counted.
-    pub tokens: usize,
+    /// The revoked SHA-256 hash in hexadecimal, or `null` for a person.
+    pub sha256: Option<String>,
     /// Number of sessions that it ended on this node.
     pub sessions: usize,
+    /// The other reading nodes of the site that have saved the revocation.
+    pub confirmed: Vec<String>,
+    /// The reading nodes that have not confirmed it. They may accept the credential until they link to one that has.
+    pub unconfirmed: Vec<String>,
+    /// The site's relay-only nodes. They never confirm a revocation, and apply it once they link to a reading node.
+    pub relays: Vec<String>,
 }

@@ -100,7 +100,7 @@ pub struct AccessConfig {
     pub oidc: Option<Arc<OidcConfig>>,
     /// Lifetime of a session, in milliseconds.
     pub session_ms: u64,
-    /// The names that the site has revoked, with the time up to which their sessions are void. Revoked tokens must
+    /// The people that the site has revoked, with the time up to which their sessions are void. Revoked tokens must
     /// be omitted from `tokens`.
     pub revoked: BTreeMap<String, WallMs>,
 }
@@ -400,11 +400,9 @@ impl Authenticator {
         self.has_changed.swap(false, Ordering::Relaxed).then(|| {
             let state = self.state.read();
             let sessions = state.sessions.clone();
-            let revoked = state.config.revoked.clone();
             AccessState {
                 sessions,
                 last_used: state.last_used(),
-                revoked,
             }
         })
     }

@@ -54,7 +54,7 @@ impl Admin {
                         admin
                             .context
                             .site()
-                            .read(|state| file.api.apply_site_state(state));
+                            .read(|state| file.api.apply_revocations(&state.revoked));
                         facts.configuration = health::review(&file, wall());
                         facts.unapplied = Ok(config.changes_to(&file));
                     }

@@ -8,11 +8,12 @@ use tokio::sync::{mpsc, oneshot, watch};
 use vatra_api_types::{ReloadResult, ServiceError, ServiceErrorKind};
 use vatra_model::charter::Charter;
 use vatra_replica::Input;
+use vatra_site::Site;
 use vatra_store::replace_file;
 
 use crate::config::directory::lock_files;
 use crate::config::layout::WARNINGLISTS_DIR;
-use crate::config::{NodeConfig, read_charter, site_tokens};
+use crate::config::{ApiConfig, NodeConfig, read_charter, revocations};
 use crate::read::Catalog;
 use crate::runtime::driver::{DriverHandle, DriverInput};
 use crate::runtime::mailbox::{Urgency, Weight};
@@ -59,7 +60,7 @@ impl Reloader {
                 }
                 Ok(()) = revocations.changed() => {
                     let config = NodeConfig::clone(&self.config.borrow());
-                    self.activate(Arc::new(self.with_site_tokens(config)));
+                    self.activate(Arc::new(self.with_revocations(config)));
                 }
                 () = self.shared.charter_changed.notified() => self.sync_charter_file().await,
             }
@@ -120,7 +121,16 @@ impl Reloader {
             )
         })?;
 
-        let mut result = self.apply(self.with_site_tokens(newer));
+        let recorded = revocations::apply(&newer.dir, &self.shared.site).await;
+        let newer = self.with_revocations(newer);
+        let token_warnings =
+            token_warnings(&self.config.borrow().api, &newer.api, &self.shared.site);
+
+        let mut result = self.apply(newer);
+        result.warnings.extend(token_warnings);
+        if let Err(error) = recorded {
+            result.warnings.push(format!("{error:#}"));
+        }
 
         let catalog = self.catalog.clone();
         let has_changed =
@@ -132,8 +142,9 @@ impl Reloader {
         Ok(result)
     }
 
-    fn with_site_tokens(&self, mut config: NodeConfig) -> NodeConfig {
-        site_tokens::synchronise(&mut config.api, &self.shared.site);
+    fn with_revocations(&self, mut config: NodeConfig) -> NodeConfig {
+        let site = &self.shared.site;
+        site.read(|state| config.api.apply_revocations(&state.revoked));
         config
     }
 
@@ -221,6 +232,30 @@ impl Reloader {
             .map(|()| true)
             .map_err(|_| "the node is overloaded; reload again".to_owned())
     }
+}
+
+/// Returns a warning for each token whose state is not what an edit of the files suggests.
+fn token_warnings(running: &ApiConfig, newer: &ApiConfig, site: &Site) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for token in &newer.revoked_tokens {
+        warnings.push(format!(
+            "token {:?} is revoked and stays rejected; delete its [[api.token]] table",
+            token.name
+        ));
+    }
+
+    for token in &running.tokens {
+        let is_kept = newer.tokens.iter().any(|it| it.sha256 == token.sha256);
+        if !is_kept && !site.read(|state| token.is_revoked(&state.revoked)) {
+            warnings.push(format!(
+                "token {:?} was deleted from this node's files, but not revoked; it works wherever a file lists it, \
+                 until you run `vatra token remove` on such a node",
+                token.name
+            ));
+        }
+    }
+
+    warnings
 }
 
 fn write_charter(config: &NodeConfig, charter: &Charter) -> anyhow::Result<()> {

@@ -1,24 +1,27 @@
-//! Revocation of a token at every node of the site (ADR 0087).
+//! Revocation of a token, or of the sessions of a person, at every node of the site (ADR 0110).
 
 use vatra_api_types::{ServiceError, ServiceErrorKind, TokenRevocation};
+use vatra_model::WallMs;
 use vatra_model::schema::enums::Tlp;
-use vatra_site::REVOKED_TOKENS_MAX;
+use vatra_site::{REVOKED_PEOPLE_MAX, Revocations};
 
 use super::Admin;
-use crate::caller::Caller;
-use crate::config::revocation_key;
+use crate::caller::{Caller, SSO_PREFIX};
+use crate::config::{ApiConfig, revocation_key};
 use crate::errors::shutdown_error;
 use crate::runtime::clock::wall;
+use crate::runtime::names::name_of;
+use crate::site::host::relays;
 
 impl Admin {
-    /// Revokes the existing tokens and sessions named `name` at every node of the site, up to the caller's clearance.
+    /// Revokes, at every node of the site, the hash of this node's token `name` or the sessions of the person `name`.
     ///
     /// `sessions` are the clearances of this node's sessions of that name. Returns once the revocation is durable and in
-    /// effect on this node.
+    /// effect on this node, and the linked siblings have confirmed it or timed out. Repeating it is harmless.
     ///
     /// # Errors
-    /// Fails with `NotCleared` if a match has a higher clearance than the caller, or if nothing matches and the caller
-    /// may not revoke the names of other nodes.
+    /// Fails with `Invalid` if this node has no such token. Fails with `NotCleared` if a match has a higher clearance
+    /// than the caller, or if no session matches and the caller may not revoke those of other nodes.
     pub async fn revoke_token(
         &self,
         caller: &Caller,
@@ -27,68 +30,133 @@ impl Admin {
     ) -> Result<TokenRevocation, ServiceError> {
         self.context.check_site_authority()?;
 
+        let now = wall();
+        let revoked = if name.starts_with(SSO_PREFIX) {
+            self.person_revocation(caller, name, sessions, now)?
+        } else {
+            token_revocation(caller, name, &self.context.config().api, now)?
+        };
+        self.revoke_locally(&revoked).await?;
+
+        let mut result = TokenRevocation {
+            name: name.to_owned(),
+            revoked: revoked.people.values().copied().max().unwrap_or(now),
+            sha256: revoked.tokens.keys().next().cloned(),
+            sessions: sessions.len(),
+            confirmed: Vec::new(),
+            unconfirmed: Vec::new(),
+            relays: Vec::new(),
+        };
+
+        let confirmations = self.context.site().confirm_revocations(&revoked).await;
+        let trust = self.context.trust();
+        for (sibling, is_confirmed) in confirmations {
+            if is_confirmed {
+                result.confirmed.push(name_of(&trust, &sibling));
+            } else {
+                result.unconfirmed.push(name_of(&trust, &sibling));
+            }
+        }
+
+        let config = self.context.config();
+        for relay in relays(&trust, config.certificate.certificate()) {
+            result.relays.push(name_of(&trust, &relay));
+        }
+        Ok(result)
+    }
+
+    /// Returns the revocation of the existing sessions of the person `name`, up to the caller's clearance.
+    fn person_revocation(
+        &self,
+        caller: &Caller,
+        name: &str,
+        sessions: &[Tlp],
+        now: WallMs,
+    ) -> Result<Revocations, ServiceError> {
         let site = self.context.site();
-        let mut config = self.context.config_changes();
-        let token = config
-            .borrow()
-            .api
-            .tokens
-            .iter()
-            .find(|token| token.name == name)
-            .cloned();
-
         let key = revocation_key(name, caller.clearance());
-        let earlier = site.read(|state| state.revoked_tokens.get(&key).copied());
-        let is_full = earlier.is_none()
-            && site.read(|state| state.revoked_tokens.len()) >= REVOKED_TOKENS_MAX;
-        let highest = sessions
-            .iter()
-            .copied()
-            .chain(token.as_ref().map(|token| token.tlp))
-            .max();
-        authorise(caller, highest, is_full)?;
+        let earlier = site.read(|state| state.revoked.people.get(&key).copied());
+        let count = site.read(|state| state.revoked.people.len());
+        let is_full = earlier.is_none() && count >= REVOKED_PEOPLE_MAX;
+        authorise(caller, sessions.iter().copied().max(), is_full)?;
 
-        // The clock may have been set back since the token was created.
-        let created = token.as_ref().and_then(|token| token.created);
-        let at = created.max(earlier).unwrap_or_default().max(wall());
-        let is_durable = site.revoke_tokens([(key.clone(), at)]).await;
-        config
-            .wait_for(|config| config.api.revoked.get(&key) >= Some(&at))
+        // The clock may have been set back since the earlier revocation.
+        let at = earlier.unwrap_or_default().max(now);
+        Ok(Revocations::of_person(key, at))
+    }
+
+    /// Adds `revoked` to this node's ledger, and waits until it is durable and the API applies it.
+    async fn revoke_locally(&self, revoked: &Revocations) -> Result<(), ServiceError> {
+        let site = self.context.site();
+        let is_durable = site.revoke(revoked.clone()).await;
+
+        // A full list drops its oldest entry, which is the new one if the others are dated in the future.
+        if !site.read(|state| state.revoked.covers(revoked)) {
+            let detail =
+                "nothing was revoked: the site's list is full of revocations with a later time";
+            return Err(ServiceError::new(ServiceErrorKind::Unavailable, detail).with_remedy(
+                "check this node's clock, or delete the token or group from the files of every node and reload",
+            ));
+        }
+
+        let is_applied = |api: &ApiConfig| {
+            let has_person = |(key, at)| api.revoked_people.get(key) >= Some(at);
+            revoked.people.iter().all(has_person)
+                && !api.tokens.iter().any(|token| token.is_revoked(revoked))
+        };
+        self.context
+            .config_changes()
+            .wait_for(|config| is_applied(&config.api))
             .await
             .map_err(|_| shutdown_error())?;
 
         if !is_durable {
-            let detail = "the revocation is in effect, but could not be saved and may be lost if the node restarts";
+            let detail = "the revocation is in effect on this node, but is not saved yet and may be lost in a restart";
             return Err(
                 ServiceError::new(ServiceErrorKind::Unavailable, detail).with_remedy(
-                    "make the node directory writable; the node keeps trying to save the change",
+                    "make sure that the node directory is writable, and repeat the request",
                 ),
             );
         }
-
-        Ok(TokenRevocation {
-            name: name.to_owned(),
-            revoked: at,
-            tokens: usize::from(token.is_some()),
-            sessions: sessions.len(),
-        })
+        Ok(())
     }
+}
+
+/// Returns the revocation of the token that `api` defines as `name`, even if it is revoked already.
+fn token_revocation(
+    caller: &Caller,
+    name: &str,
+    api: &ApiConfig,
+    now: WallMs,
+) -> Result<Revocations, ServiceError> {
+    let mut defined = api.tokens.iter().chain(&api.revoked_tokens);
+    let Some(token) = defined.find(|token| token.name == name) else {
+        let detail = format!("this node has no token named {name:?}, so nothing was revoked");
+        return Err(ServiceError::new(ServiceErrorKind::Invalid, detail)
+            .with_field("name")
+            .with_remedy(
+                "use a node whose `vatra token list` shows the token, and reload it if you have edited its files",
+            ));
+    };
+
+    authorise(caller, Some(token.tlp), false)?;
+    Ok(Revocations::of_token(hex::encode(token.sha256), now))
 }
 
 /// Checks that `caller` may revoke a name. `highest` is the highest clearance that it has on this node, if any.
 ///
-/// The site keeps twice [`REVOKED_TOKENS_MAX`] names. Only the host and names that exist can use the second half, so a
-/// stolen token cannot prevent its own revocation by filling the list.
+/// The site keeps twice [`REVOKED_PEOPLE_MAX`] people. Only the host and names that have a session can use the second
+/// half, so a stolen session cannot prevent its own revocation by filling the list.
 fn authorise(caller: &Caller, highest: Option<Tlp>, is_full: bool) -> Result<(), ServiceError> {
     let detail = match highest {
         Some(highest) if !caller.is_cleared_for(highest) => {
             "name belongs to a credential with a higher clearance".to_owned()
         }
         None if !caller.is_cleared_for(Tlp::Red) => {
-            "name matches no token or session on this node".to_owned()
+            "name matches no session on this node".to_owned()
         }
         None if is_full && !caller.is_host() => format!(
-            "name matches nothing on this node, and the site has {REVOKED_TOKENS_MAX} revoked names"
+            "name matches nothing on this node, and the site has {REVOKED_PEOPLE_MAX} revoked names"
         ),
         _ => return Ok(()),
     };
@@ -96,7 +164,7 @@ fn authorise(caller: &Caller, highest: Option<Tlp>, is_full: bool) -> Result<(),
     Err(ServiceError::new(ServiceErrorKind::NotCleared, detail)
         .with_field("name")
         .with_remedy(
-            "check the name, and run `vatra token remove NAME --site --dir DIR` on the node's host",
+            "check the name, and run `vatra token remove NAME --dir DIR` on the node's host",
         ))
 }
 

@@ -220,7 +220,8 @@ impl ConfigFile {
             origins,
             oidc,
             session_hours,
-            revoked: Default::default(),
+            revoked_tokens: Vec::new(),
+            revoked_people: Default::default(),
         })
     }
 

@@ -65,6 +65,8 @@ node_files! {
     CONFIG_FILE = "node.toml", IfNewNode;
     /// The member's private sealing keys.
     SEALING_DIR = "sealing", Merged;
+    /// The revocations from restored backups, and those made while the node could not make them itself.
+    REVOCATIONS_FILE = "revocations.json", Merged;
     /// The audit log.
     AUDIT_DIR = "audit", Merged;
     /// The database, unless `store.path` names another directory.
@@ -78,8 +80,6 @@ node_files! {
     FENCE_FILE = "fence", Excluded;
     /// The erasures and the charter to apply to a restored store. `vatra-store` keeps this file next to the fence.
     ERASURES_FILE = "erasures", Excluded;
-    /// The token revocations from a backup, until the ledger has absorbed them.
-    RESTORED_REVOCATIONS_FILE = "restored-revocations.json", Excluded;
     /// The time of the latest backup.
     LATEST_BACKUP_FILE = "latest-backup.json", Excluded;
     /// The token for health checks, reloads and backups. The node replaces it at every start.

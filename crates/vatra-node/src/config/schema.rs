@@ -307,10 +307,7 @@ pub(super) struct RawToken {
     /// exercises there.
     #[serde(default)]
     pub exercises: bool,
-    /// Whether every reading node of the site accepts the token. Only `vatra token remove` then revokes it.
-    #[serde(default)]
-    pub site: bool,
-    /// Time of creation in RFC 3339 format. A token without one counts as older than any revocation of its name.
+    /// Time of creation in RFC 3339 format. It is only informative.
     #[cfg_attr(test, schemars(with = "Option<String>"))]
     pub created: Option<Spanned<String>>,
     /// Time from which the token is rejected, such as `2027-06-30T00:00:00Z`.

@@ -103,7 +103,7 @@ impl TokensFile {
 
 impl TokenConfig {
     /// Returns the token as an `[[api.token]]` table.
-    pub(super) fn to_table(&self) -> String {
+    fn to_table(&self) -> String {
         let mut text = String::new();
         text.push_str(&format!(
             "\n{HEADER}\nname = {}\nsha256 = \"{}\"\nrole = \"{}\"\ntlp = \"{}\"\n",
@@ -124,21 +124,7 @@ impl TokenConfig {
         for (key, time) in [("created", self.created), ("expires", self.expires)] {
             text.extend(time.map(|time| format!("{key} = \"{time}\"\n")));
         }
-
-        if self.site {
-            text.push_str("site = true\n");
-        }
         text
-    }
-
-    /// Parses the result of [`TokenConfig::to_table`].
-    pub(super) fn from_table(text: &str) -> Option<TokenConfig> {
-        let file = TokensFile::parse(ConfigText {
-            path: TOKENS_FILE.into(),
-            text: text.to_owned(),
-        })
-        .ok()?;
-        read_token(&file.config, file.raw.api.token.first()?).ok()
     }
 }
 
@@ -174,11 +160,8 @@ pub(super) fn add_tokens(
 fn read_token(config: &ConfigText, raw: &RawToken) -> Result<TokenConfig, ConfigError> {
     let name = check_token_name(raw.name.get_ref())
         .map_err(|allowed| config.error("api.token.name", &raw.name, allowed))?;
-    let mut sha256 = [0; 32];
-    if hex::decode_to_slice(raw.sha256.get_ref(), &mut sha256).is_err() {
-        let allowed = "expected the SHA-256 hash of the token as 64 hexadecimal characters, not the token itself";
-        return Err(config.error("api.token.sha256", &raw.sha256, allowed));
-    }
+    let sha256 = parse_token_hash(raw.sha256.get_ref())
+        .map_err(|allowed| config.error("api.token.sha256", &raw.sha256, allowed))?;
 
     let (role, tlp) = read_permissions(config, "api.token", &raw.role, raw.tlp.as_ref())?;
     let time = |key: &str, raw: Option<&Spanned<String>>| {
@@ -196,7 +179,6 @@ fn read_token(config: &ConfigText, raw: &RawToken) -> Result<TokenConfig, Config
         tlp,
         may_address: raw.may_address.clone(),
         exercises: raw.exercises,
-        site: raw.site,
         created,
         expires,
     })
@@ -216,6 +198,15 @@ pub(super) fn read_permissions(
         role,
         config.enum_value(&format!("{table}.tlp"), tlp, Tlp::Green, Tlp::find, &labels)?,
     ))
+}
+
+/// Parses the SHA-256 hash of a token. The error describes the valid values.
+pub fn parse_token_hash(text: &str) -> Result<[u8; 32], &'static str> {
+    let mut sha256 = [0; 32];
+    hex::decode_to_slice(text, &mut sha256).map_err(|_| {
+        "expected the SHA-256 hash of the token as 64 hexadecimal characters, not the token itself"
+    })?;
+    Ok(sha256)
 }
 
 /// Validates a token name. The error describes the valid names.
@@ -246,7 +237,6 @@ mod tests {
             tlp: Tlp::Amber,
             may_address: None,
             exercises: false,
-            site: false,
             created: Some(WallMs(1_700_000_000_123)),
             expires: None,
         }

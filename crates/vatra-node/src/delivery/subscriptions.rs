@@ -571,6 +571,6 @@ fn check_owner(caller: &Caller, subscription: &Subscription) -> Result<(), Servi
     )
     .with_field("name")
     .with_remedy(
-        "choose another name; create an application's token with `vatra token add --site`",
+        "choose another name, or give the application's token the same name on every node",
     ))
 }

@@ -49,6 +49,17 @@ pub(crate) fn are_siblings(trust: &Trust, one: &NodeKey, other: &NodeKey) -> boo
     }
 }
 
+/// Returns the keys of the relay-only nodes in the site of `me` that are neither revoked nor replaced.
+pub(crate) fn relays(trust: &Trust, me: &NodeCertificate) -> Vec<NodeKey> {
+    trust
+        .nodes()
+        .filter(|other| other.is_relay && is_sibling(me, other))
+        .filter(|relay| !trust.charter().is_revoked(relay.member, &relay.key))
+        .filter(|relay| !is_replaced(trust, relay))
+        .map(|relay| relay.key)
+        .collect()
+}
+
 impl SiteHost {
     fn trust(&self) -> Arc<Trust> {
         self.trust.read().clone()

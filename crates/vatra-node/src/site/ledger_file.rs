@@ -3,16 +3,15 @@
 //! Like the fence, it is outside the store, so that restoring the store does not roll it back. Its content is a SHA-256
 //! checksum followed by the ledger, or one of two markers until the node has first run.
 
-use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 
 use sha2::{Digest, Sha256};
-use vatra_model::{WallMs, codec};
-use vatra_site::{SavedLedger, Site, SiteState};
+use vatra_model::codec;
+use vatra_site::{Revocations, SavedLedger, SiteState};
 use vatra_store::replace_file;
 
-use crate::config::layout::{RESTORED_REVOCATIONS_FILE, SITE_STATE_FILE};
+use crate::config::layout::SITE_STATE_FILE;
 use crate::config::read_file;
 
 const BYTES_MAX: usize = 16 << 20;
@@ -49,44 +48,13 @@ pub(crate) fn load(dir: &Path, has_fence: bool) -> SavedLedger {
     }
 }
 
-fn read_revocations(dir: &Path) -> BTreeMap<String, WallMs> {
-    let path = dir.join(RESTORED_REVOCATIONS_FILE);
-    let bytes = read_file(&path, BYTES_MAX).unwrap_or_default();
-    serde_json::from_slice(&bytes).unwrap_or_default()
-}
-
-/// Keeps the token revocations of the extracted `backup` for [`apply_restored_revocations`].
-///
-/// The node's own ledger is newer than the backup's, but may have been lost and started again.
-pub(crate) fn restore_revocations(dir: &Path, backup: &Path) -> anyhow::Result<()> {
-    let SavedLedger::Restored(bytes) = load(backup, false) else {
-        return Ok(());
+/// Returns the revocations in the ledger, or none if the ledger is missing or corrupt.
+pub(crate) fn revocations(dir: &Path) -> anyhow::Result<Revocations> {
+    let SavedLedger::Current(bytes) = load(dir, true) else {
+        return Ok(Revocations::default());
     };
 
-    let mut revoked = read_revocations(dir);
-    for (name, at) in codec::decode_serde::<SiteState>(&bytes, "the site's state")?.revoked_tokens {
-        revoked
-            .entry(name)
-            .and_modify(|known| *known = at.max(*known))
-            .or_insert(at);
-    }
-
-    if !revoked.is_empty() {
-        replace_file(
-            &dir.join(RESTORED_REVOCATIONS_FILE),
-            &serde_json::to_vec(&revoked)?,
-        )?;
-    }
-    Ok(())
-}
-
-/// Merges the revocations of restored backups into the site's state. Call this before the API accepts requests.
-pub(crate) async fn apply_restored_revocations(dir: &Path, site: &Site) {
-    let revoked = read_revocations(dir);
-    if !revoked.is_empty() && site.revoke_tokens(revoked).await {
-        // Merging them again at the next start does no harm.
-        let _ = std::fs::remove_file(dir.join(RESTORED_REVOCATIONS_FILE));
-    }
+    Ok(codec::decode_serde::<SiteState>(&bytes, "the site's state")?.revoked)
 }
 
 /// Reduces the ledger of a node that becomes a relay to the site's token revocations and quarantine rules.

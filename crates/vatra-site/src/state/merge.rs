@@ -7,8 +7,8 @@
 use vatra_model::{RecordId, WallMs};
 
 use super::{
-    CLAIMS_MAX, Claim, Command, REMOVED_MAX, SUBSCRIPTIONS_MAX, SharedToken, SiteState,
-    StreamPosition, Subscription, Version,
+    CLAIMS_MAX, Claim, Command, REMOVED_MAX, SUBSCRIPTIONS_MAX, SiteState, StreamPosition,
+    Subscription, Version,
 };
 
 /// The part of the state that a command can change.
@@ -43,7 +43,7 @@ pub(crate) struct Changes {
     pub(crate) counters: bool,
     pub(crate) claims: bool,
     pub(crate) quarantine: bool,
-    pub(crate) tokens: bool,
+    pub(crate) revocations: bool,
     /// A subscription was added, removed, confirmed or given a new version.
     pub(crate) definitions: bool,
     /// The position or report of a subscription has advanced.
@@ -114,12 +114,7 @@ impl SiteState {
             changes.quarantine |= self.merge_quarantine_rule(*origin, rule);
         }
 
-        for (name, token) in &other.tokens {
-            changes.tokens |= self.merge_token(name, token);
-        }
-        for (name, at) in &other.revoked_tokens {
-            changes.tokens |= self.merge_revoked_token(name, *at);
-        }
+        changes.revocations = self.revoked.merge(&other.revoked);
 
         for (name, generation) in &other.removed {
             if self.version(name).generation < *generation && self.is_remembered(name, *generation)
@@ -145,43 +140,6 @@ impl SiteState {
     /// Returns `false` for a tombstone that would be evicted again at once.
     fn is_remembered(&self, name: &str, generation: u64) -> bool {
         generation > self.evicted_to || self.subscriptions.contains_key(name)
-    }
-
-    fn merge_revoked_token(&mut self, name: &str, at: WallMs) -> bool {
-        if self.revoked_tokens.get(name) >= Some(&at) {
-            return false;
-        }
-
-        self.revoked_tokens.insert(name.to_owned(), at);
-        if self.revoked_tokens.len() > 2 * super::REVOKED_TOKENS_MAX {
-            let oldest = self
-                .revoked_tokens
-                .iter()
-                .min_by_key(|(_, at)| **at)
-                .map(|(name, _)| name.clone());
-            oldest.and_then(|name| self.revoked_tokens.remove(&name));
-        }
-
-        self.revoked_tokens.contains_key(name)
-    }
-
-    fn merge_token(&mut self, name: &str, token: &SharedToken) -> bool {
-        if self.tokens.get(name) >= Some(token) {
-            return false;
-        }
-
-        self.tokens.insert(name.to_owned(), token.clone());
-        if self.tokens.len() > SharedToken::COUNT_MAX {
-            // Drop a tombstone if there is one, and otherwise the newest token, which is the least likely to be in use.
-            let excess = self
-                .tokens
-                .iter()
-                .max_by_key(|(_, token)| (token.is_revoked, token.created));
-            if let Some(name) = excess.map(|(name, _)| name.clone()) {
-                self.tokens.remove(&name);
-            }
-        }
-        self.tokens.contains_key(name)
     }
 
     pub(super) fn merge_claim(&mut self, alert: RecordId, claim: &Claim) -> bool {
@@ -351,13 +309,11 @@ impl SiteState {
             }
         }
 
-        for (name, at) in &self.revoked_tokens {
-            if other.revoked_tokens.get(name) < Some(at) {
-                missing.push(SiteState {
-                    revoked_tokens: [(name.clone(), *at)].into(),
-                    ..SiteState::default()
-                });
-            }
+        for revoked in self.revoked.missing_from(&other.revoked) {
+            missing.push(SiteState {
+                revoked,
+                ..SiteState::default()
+            });
         }
 
         let counters = self.fragment(&Scope::Counters);

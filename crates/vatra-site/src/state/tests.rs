@@ -388,7 +388,7 @@ fn maximal_state_fits_in_one_frame() {
 /// Generates the state of a group after a few commands on two names and one alert, with arbitrary clocks.
 fn states() -> impl Strategy<Value = SiteState> {
     (
-        prop::collection::vec((0..9_u8, 0..2_u8, 1..6_u64), 0..10),
+        prop::collection::vec((0..10_u8, 0..2_u8, 1..6_u64), 0..10),
         any::<bool>(),
     )
         .prop_map(|(steps, is_backup)| {
@@ -430,6 +430,12 @@ fn states() -> impl Strategy<Value = SiteState> {
                             QuarantinedOrigin::Node(vatra_model::NodeKey([1; 32])),
                             &rule,
                         );
+                        Outcome::Done
+                    }
+                    8 => {
+                        state
+                            .revoked
+                            .merge(&Revocations::of_token(name, WallMs(now)));
                         Outcome::Done
                     }
                     _ => {

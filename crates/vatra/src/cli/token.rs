@@ -1,5 +1,6 @@
 //! `vatra token`: manages the API tokens of a node.
 
+use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Context;
@@ -10,13 +11,15 @@ use sha2::{Digest, Sha256};
 use vatra_api::AccessState;
 use vatra_api_types::routes::RevokeToken;
 use vatra_api_types::{RevokeTokenBody, TokenRevocation};
+use vatra_client::Error;
 use vatra_model::schema::enums::Tlp;
 use vatra_model::{MemberCode, WallMs};
 use vatra_node::SSO_PREFIX;
 use vatra_node::config::directory::{lock_files, random_token};
+use vatra_node::config::revocations::{self, Revocations};
 use vatra_node::config::{
     ACCESS_FILE, CONFIG_FILE, ConfigFile, TOKENS_FILE, TokenConfig, TokenRole, TokensFile,
-    check_token_name, revoked_until, site_tokens,
+    check_token_name, parse_token_hash,
 };
 use vatra_store::replace_file;
 
@@ -26,16 +29,13 @@ use super::print::{self, Printer};
 use super::reload;
 use super::target::Target;
 
-/// What `vatra token list` shows as the file of a token of the whole site.
-const SITE: &str = "(site)";
-
 #[derive(Debug, Subcommand)]
 pub(crate) enum TokenCommand {
     /// Create a token and print it. It cannot be shown again, because the node stores only its SHA-256 hash.
     Add(AddArgs),
     /// List tokens with their permissions, expiry and last use, and the people who are signed in.
     List,
-    /// Revoke a token and end the sessions and streams opened with it.
+    /// Revoke a token permanently at every node of the site, and end the sessions and streams opened with it.
     Remove(RemoveArgs),
 }
 
@@ -60,19 +60,16 @@ pub(crate) struct AddArgs {
     /// Reject the token after this time, such as 12h or 90d (default: never).
     #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
     expires_in: Option<Duration>,
-    /// Make every reading node of the site accept the token, so that its client can fail over.
-    #[arg(long)]
-    site: bool,
+    /// Install the existing token with this SHA-256 hash instead of creating one, so that its client can fail over to
+    /// this node.
+    #[arg(long, value_name = "HASH", value_parser = parse_token_hash)]
+    sha256: Option<[u8; 32]>,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct RemoveArgs {
-    /// Name of the token to revoke. With --site, it can also be sso:NAME, which ends the sessions of that person.
+    /// Name of a token of this node, or sso:NAME to end the sessions of that person.
     name: String,
-    /// Revoke the tokens of this name at every node of the site, including nodes that are stopped or partitioned now.
-    /// This node must be running.
-    #[arg(long)]
-    site: bool,
 }
 
 fn roles() -> impl TypedValueParser<Value = TokenRole> {
@@ -94,13 +91,12 @@ pub(crate) fn run(
     match command {
         TokenCommand::Add(args) => add(args, target, out),
         TokenCommand::List => list(target, out),
-        TokenCommand::Remove(args) => remove(&args, target, out),
+        TokenCommand::Remove(args) => remove(&args.name, target, out),
     }
 }
 
 /// Returns the tokens defined in `node.toml`, and the tokens file that these commands manage.
-fn read_tokens(target: &Target) -> anyhow::Result<(Vec<TokenConfig>, TokensFile)> {
-    let dir = target.directory()?;
+fn read_tokens(dir: &Path) -> anyhow::Result<(Vec<TokenConfig>, TokensFile)> {
     Ok((ConfigFile::read(dir)?.tokens()?, TokensFile::read(dir)?))
 }
 
@@ -112,18 +108,9 @@ fn add(args: AddArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit
         may_address,
         exercises,
         expires_in,
-        site,
+        sha256,
     } = args;
     let dir = target.directory()?;
-    let is_relay = ConfigFile::read(dir)?
-        .identity()?
-        .certificate
-        .certificate()
-        .is_relay;
-    anyhow::ensure!(
-        !(site && is_relay),
-        "--site: a relay-only node cannot decide for its site; use a reading node"
-    );
 
     let now = input::now();
     let expires = expires_in
@@ -133,54 +120,79 @@ fn add(args: AddArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit
         "--expires-in: expected a positive duration that ends before the year 9999"
     );
 
-    // A token must be newer than an earlier revocation of its name, even if a clock was wrong.
-    let revocations = access_state(target)?.revoked;
-    let revoked = revoked_until(&revocations, &name, tlp).map(|at| at.plus(1));
-    let token = random_token()?;
-    let lock = lock_files(target.directory()?)?;
-    let (mut tokens, mut file) = read_tokens(target)?;
-    file.add_to(&mut tokens)?;
-
-    // A revocation at a sibling leaves the token in this node's file.
-    if let Some(index) = tokens
-        .iter()
-        .position(|old| old.name == name && old.is_revoked(&revocations))
-        && let Some(without) = file.without(&name)
-    {
-        file = without?;
-        tokens.remove(index);
-    }
-
-    tokens.extend(site_tokens::saved(dir));
-    if tokens.iter().any(|other| other.name == name) {
-        anyhow::bail!(
-            "--name {name:?}: a token with this name already exists; choose another name, or revoke it with \
-                 `vatra token remove`"
-        );
-    }
-
-    let file = file.with(&TokenConfig {
-        name: name.clone(),
-        sha256: Sha256::digest(&token).into(),
+    let (token, sha256) = match sha256 {
+        Some(sha256) => (None, sha256),
+        None => {
+            let token = random_token()?;
+            let sha256 = Sha256::digest(&token).into();
+            (Some(token), sha256)
+        }
+    };
+    let new = TokenConfig {
+        name,
+        sha256,
         role,
         tlp,
         may_address,
-        site,
         exercises,
-        created: revoked.max(Some(now)),
+        created: Some(now),
         expires,
-    })?;
-    save(&file, target)?;
-    drop(lock);
+    };
+    install(&new, dir)?;
 
     // Print the token before the reload, which can fail. The token cannot be recovered later.
+    let name = &new.name;
+    let sha256 = hex::encode(sha256);
     if out.is_json() {
-        out.json(&json!({"name": name, "role": role.as_str(), "tlp": tlp, "exercises": exercises, "expires": expires, "token": token}))?;
+        out.json(&json!({
+            "name": name, "role": role.as_str(), "tlp": tlp, "exercises": exercises, "expires": expires,
+            "token": token, "sha256": sha256,
+        }))?;
+    } else if let Some(token) = &token {
+        out.line(token)?;
+        print::note(&format!(
+            "only this node accepts the token; to install it on another, repeat the command there with --sha256 {sha256}"
+        ));
     } else {
-        out.line(&token)?;
+        out.line(&format!("installed token {}", print::sanitize(name)))?;
     }
 
     reload::apply(target)
+}
+
+/// Adds `new` to the tokens file in `dir`. Fails if its hash is revoked, or if its name or hash is in use.
+fn install(new: &TokenConfig, dir: &Path) -> anyhow::Result<()> {
+    let _lock = lock_files(dir)?;
+    let revoked = revocations::saved(dir)?;
+    anyhow::ensure!(
+        !new.is_revoked(&revoked),
+        "--sha256: this token is permanently revoked; omit the option to create a new one"
+    );
+
+    let (mut tokens, mut file) = read_tokens(dir)?;
+    file.add_to(&mut tokens)?;
+    if let Some(other) = tokens.iter().find(|other| other.sha256 == new.sha256) {
+        anyhow::bail!(
+            "--sha256: this node already has this token, under the name {:?}",
+            other.name
+        );
+    }
+
+    let name = &new.name;
+    if let Some(old) = tokens.iter().find(|old| old.name == *name) {
+        anyhow::ensure!(
+            old.is_revoked(&revoked),
+            "--name {name:?}: a token with this name already exists; choose another name, or revoke it with \
+             `vatra token remove`"
+        );
+
+        // A revocation at a sibling leaves the token in this node's files.
+        file = file.without(name).with_context(|| {
+            format!("--name {name:?}: a revoked token has this name; delete its [[api.token]] table from {CONFIG_FILE}")
+        })??;
+    }
+
+    save(&file.with(new)?, dir)
 }
 
 fn list(target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
@@ -219,48 +231,36 @@ fn list(target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
 
 /// Returns a JSON object for each token and for each unexpired single sign-on session.
 fn token_rows(target: &Target) -> anyhow::Result<Vec<Value>> {
-    let (mut tokens, file) = read_tokens(target)?;
+    let dir = target.directory()?;
+    let (mut tokens, file) = read_tokens(dir)?;
     let configured = tokens.len();
     file.add_to(&mut tokens)?;
 
-    let of_site = site_tokens::saved(target.directory()?);
-    for shared in &of_site {
-        if !tokens.contains(shared) {
-            tokens.push(shared.clone());
-        }
-    }
-
-    let access = access_state(target)?;
+    // The node replaces a corrupt access file when it starts.
+    let access = AccessState::read(&dir.join(ACCESS_FILE)).unwrap_or_default();
+    let revoked = revocations::saved(dir)?;
     let now = input::now();
 
     let mut rows = Vec::new();
     for (index, token) in tokens.iter().enumerate() {
         let file = if index < configured {
             CONFIG_FILE
-        } else if !token.site {
-            TOKENS_FILE
         } else {
-            SITE
+            TOKENS_FILE
         };
 
         let state = match token.expires {
-            _ if token.is_revoked(&access.revoked) => "revoked",
-            _ if token.site
-                && of_site
-                    .iter()
-                    .any(|it| it.name == token.name && it != token) =>
-            {
-                "superseded"
-            }
+            _ if token.is_revoked(&revoked) => "revoked",
             Some(expires) if expires <= now => "expired",
             _ => "valid",
         };
 
-        let last_used = access.last_used.get(&hex::encode(token.sha256));
+        let sha256 = hex::encode(token.sha256);
+        let last_used = access.last_used.get(&sha256);
         rows.push(json!({
             "name": token.name, "role": token.role.as_str(), "tlp": token.tlp, "may_address": token.may_address,
             "exercises": token.exercises, "file": file, "state": state, "created": token.created,
-            "expires": token.expires, "last_used": last_used,
+            "expires": token.expires, "last_used": last_used, "sha256": sha256,
         }));
     }
 
@@ -276,92 +276,172 @@ fn token_rows(target: &Target) -> anyhow::Result<Vec<Value>> {
     Ok(rows)
 }
 
-/// Returns the sessions, last uses and revocations as the node has last saved them.
-fn access_state(target: &Target) -> anyhow::Result<AccessState> {
-    // The node replaces a corrupt file when it starts, and it must not prevent the creation of an emergency token.
-    Ok(AccessState::read(&target.directory()?.join(ACCESS_FILE)).unwrap_or_default())
-}
-
-fn remove_at_site(name: &str, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
+fn remove(name: &str, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
     let request = || RevokeToken {
         body: RevokeTokenBody {
             name: name.to_owned(),
         },
     };
-    let revocation = target.maintain(&target.connect()?, |api| api.call(request()))?;
 
-    if target.dir.is_some() {
-        let _lock = lock_files(target.directory()?)?;
-        let (_, file) = read_tokens(target)?;
-        if let Some(file) = file.without(name) {
-            save(&file?, target)?;
+    // A stopped node may have no token for this command. Send the request anyway, to find out whether it is running.
+    let (api, token_error) = match target.connect() {
+        Ok(api) => (api, None),
+        Err(error) => (target.connect_without_token()?, Some(error)),
+    };
+    let error = match target.maintain(&api, |api| api.call(request())) {
+        Ok(revocation) => return finish_removal(&revocation, target, out),
+        Err(error) => error,
+    };
+
+    // With `--api`, the directory may belong to another node than the one that has failed.
+    if let (Some(dir), None) = (&target.dir, &target.api)
+        && !name.starts_with(SSO_PREFIX)
+    {
+        let identity = ConfigFile::read(dir)?.identity()?;
+        let is_relay = identity.certificate.certificate().is_relay;
+        let is_left_to_files = match &error {
+            Error::Unreachable { .. } => true,
+            Error::Rejected(problem) => {
+                is_relay && target.token.is_none() && problem.status.as_u16() == 403
+            }
+            _ => false,
+        };
+        if is_left_to_files {
+            return remove_in_files(name, is_relay, target, out);
         }
     }
 
-    let TokenRevocation {
-        tokens, sessions, ..
-    } = revocation;
-    let line = format!(
-        "revoked {} for this site; matches on this node: tokens {tokens}, sessions {sessions}",
-        print::sanitize(name)
-    );
-    out.json_or_line(&revocation, &line)?;
-    print::note(
-        "the other nodes apply the revocation as soon as they have a link to this node or to another one that has it",
-    );
-    if name.starts_with(SSO_PREFIX) {
-        print::hint("to prevent a new sign-in, disable the account at the identity provider");
-    }
-
-    if tokens + sessions == 0 {
-        print::warning(
-            "no token or session on this node has that name; check the spelling with `vatra token list` on each node",
-        );
-        return Ok(Exit::Partial);
-    }
-
-    Ok(Exit::Success)
+    Err(token_error.unwrap_or_else(|| error.into()))
 }
 
-fn remove(args: &RemoveArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
-    let name = &args.name;
-    // A token of this node comes first, and is the one to remove if a site token has the same name.
-    let is_shared = || {
-        let first = token_rows(target)?
-            .into_iter()
-            .find(|row| row["name"] == **name);
-        anyhow::Ok(first.is_some_and(|row| row["file"] == SITE))
-    };
-    if args.site || is_shared()? {
-        return remove_at_site(name, target, out);
-    }
+/// Reports a revocation that the node has made, and deletes the token from the tokens file.
+fn finish_removal(
+    revocation: &TokenRevocation,
+    target: &Target,
+    out: &mut Printer,
+) -> anyhow::Result<Exit> {
+    let name = &revocation.name;
+    let mut nodes = vec!["this node".to_owned()];
+    nodes.extend_from_slice(&revocation.confirmed);
+    let line = format!(
+        "revoked {name} at {}; sessions ended on this node: {}",
+        nodes.join(", "),
+        revocation.sessions
+    );
+    out.json_or_line(revocation, &line)?;
 
-    let lock = lock_files(target.directory()?)?;
-    let (configured, file) = read_tokens(target)?;
-    if configured.iter().any(|token| token.name == *name) {
-        anyhow::bail!(
-            "token {name:?} is defined in {CONFIG_FILE}; delete its [[api.token]] table there, then run `vatra \
-                 node reload`"
+    let mut exit = Exit::Success;
+    if !revocation.unconfirmed.is_empty() {
+        print::warning(&format!(
+            "not confirmed by {}, which may accept {name} until linked to a node that has the revocation",
+            revocation.unconfirmed.join(", ")
+        ));
+        print::hint(
+            "run this command there too; a token can also be removed while its node is stopped",
+        );
+        exit = Exit::Partial;
+    } else if revocation.confirmed.is_empty() {
+        print::note(
+            "this node knows no other reading node of its site; any other learns of the revocation when they link",
         );
     }
-
-    let file = file.without(name).with_context(|| {
-        format!("no token named {name:?} in {TOKENS_FILE}; see `vatra token list`")
-    })??;
-    save(&file, target)?;
-    drop(lock);
-
-    let exit = reload::apply(target)?;
-    if out.is_json() {
-        out.json(&json!({"name": name}))?;
-    } else {
-        out.line(&format!("revoked token {}", print::sanitize(name)))?;
+    if !revocation.relays.is_empty() {
+        print::note(&format!(
+            "relay-only nodes do not confirm, and apply the revocation once they link to a reading node: {}",
+            revocation.relays.join(", ")
+        ));
     }
 
+    if let Some(sha256) = &revocation.sha256 {
+        if let Some(dir) = &target.dir
+            && let Err(error) = delete_definition(&revocation.name, sha256, dir)
+        {
+            print::warning(&format!("{TOKENS_FILE} was not changed: {error:#}"));
+            exit = Exit::Partial;
+        }
+        return Ok(exit);
+    }
+
+    print::hint("to prevent a new sign-in, disable the account at the identity provider");
+    if revocation.sessions == 0 {
+        print::warning(
+            "no session on this node has that name; check the spelling with `vatra token list` on each node",
+        );
+        exit = Exit::Partial;
+    }
     Ok(exit)
 }
 
-fn save(file: &TokensFile, target: &Target) -> anyhow::Result<()> {
-    let path = target.directory()?.join(TOKENS_FILE);
+/// Records the revocation of a token in the directory of a node that is not reachable, or is relay-only.
+///
+/// The result is always partial, because no other node has learnt of the revocation.
+fn remove_in_files(
+    name: &str,
+    is_relay: bool,
+    target: &Target,
+    out: &mut Printer,
+) -> anyhow::Result<Exit> {
+    let dir = target.directory()?;
+    let lock = lock_files(dir)?;
+    let (mut tokens, file) = read_tokens(dir)?;
+    file.add_to(&mut tokens)?;
+    let Some(token) = tokens.iter().find(|token| token.name == name) else {
+        anyhow::bail!(
+            "this node has no token named {name:?}, so nothing was revoked; see `vatra token list`"
+        );
+    };
+
+    let sha256 = hex::encode(token.sha256);
+    revocations::record(dir, &Revocations::of_token(sha256.clone(), input::now()))?;
+    drop(lock);
+
+    if let Err(error) = delete_definition(name, &sha256, dir) {
+        print::warning(&format!("{TOKENS_FILE} was not changed: {error:#}"));
+    }
+
+    let line = format!(
+        "recorded the revocation of {} in this node's directory",
+        print::sanitize(name)
+    );
+    out.json_or_line(&json!({"name": name, "sha256": sha256}), &line)?;
+
+    // A relay is running, and another node may have started in the meantime.
+    reload::apply(target)?;
+
+    if is_relay {
+        print::warning(
+            "a relay-only node cannot revoke for its site, so other nodes that list the token still accept it",
+        );
+    } else {
+        print::warning(
+            "other nodes that list the token still accept it until this node runs and links to them",
+        );
+    }
+    print::hint("to revoke it there now, run this command on a running reading node that lists it");
+    Ok(Exit::Partial)
+}
+
+/// Deletes the token `name` from the tokens file in `dir`, if it is there. Fails unless its hash is `revoked_sha256`.
+fn delete_definition(name: &str, revoked_sha256: &str, dir: &Path) -> anyhow::Result<()> {
+    let _lock = lock_files(dir)?;
+    let (mut tokens, file) = read_tokens(dir)?;
+    file.add_to(&mut tokens)?;
+
+    let is_other =
+        |token: &TokenConfig| token.name == name && hex::encode(token.sha256) != revoked_sha256;
+    anyhow::ensure!(
+        !tokens.iter().any(is_other),
+        "the files define another token named {name:?}, which the node has not loaded and which is not revoked; \
+         to revoke it, run `vatra node reload` and repeat this command"
+    );
+
+    match file.without(name) {
+        Some(file) => save(&file?, dir),
+        None => Ok(()),
+    }
+}
+
+fn save(file: &TokensFile, dir: &Path) -> anyhow::Result<()> {
+    let path = dir.join(TOKENS_FILE);
     replace_file(&path, file.text().as_bytes()).with_context(|| path.display().to_string())
 }

@@ -42,8 +42,6 @@ pub struct AccessState {
     pub sessions: BTreeMap<String, Session>,
     /// The last use of each token and session, by hash. It lags by up to a minute.
     pub last_used: BTreeMap<String, WallMs>,
-    /// A copy of [`AccessConfig::revoked`], for `vatra token list`.
-    pub revoked: BTreeMap<String, WallMs>,
 }
 
 impl Session {

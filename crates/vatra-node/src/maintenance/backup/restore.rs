@@ -22,7 +22,9 @@ use crate::config::layout::{
     self, CONFIG_FILE, KEY_FILE, Locations, Policy, RESTORE_STAGING_DIR, STORE_DIR,
 };
 use crate::config::retired_keys::local_secrets;
-use crate::config::{ConfigFile, NodeConfig, TokensFile, read_charter, read_file, sealing};
+use crate::config::{
+    ConfigFile, NodeConfig, TokensFile, read_charter, read_file, revocations, sealing,
+};
 use crate::maintenance::files::Location::Configured;
 use crate::maintenance::files::{
     copy_store, display_path, remove_dir, sibling_path, sync, sync_parent,
@@ -31,7 +33,6 @@ use crate::maintenance::fsck;
 use crate::maintenance::rebuild::{Reading, StagedStore};
 use crate::privileges::as_owner;
 use crate::runtime::startup::fence_path;
-use crate::site::ledger_file;
 
 /// Suffix of the temporary store, which is next to the node's store because that may have a larger disk.
 const STAGED_STORE: &str = "extracting";
@@ -188,7 +189,9 @@ pub fn restore_archive(
     )
     .context("failed to restore the backup (the node is unchanged)")?;
 
-    ledger_file::restore_revocations(dir, &archived.dir)
+    // The node's own ledger is newer than the backup's, but may have been lost and started again.
+    revocations::saved(&archived.dir)
+        .and_then(|revoked| revocations::record(dir, &revoked))
         .context("failed to restore the token revocations")?;
     let mut installed = install_missing(dir, &file, &archived.dir, &manifest, is_new)?;
     installed.extend(merge_sealing_keys(dir, &file, &archived.dir)?);
