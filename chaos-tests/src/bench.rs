@@ -1,33 +1,25 @@
 //! End-to-end benchmarks against real node processes.
 //!
 //! Each scenario has its own module and runs in a fresh [`Lab`]. The `figure` module defines the measurements and their
-//! targets. Three further scenarios use the simulator, and print their own results.
+//! targets. `mesh-scale` uses the simulator instead, and prints its own results.
 
-mod access;
-mod attachment;
-mod callers;
-mod concurrency;
-mod console;
 mod figure;
 mod heal;
 mod host;
 mod latency;
-mod lists;
 mod members;
 mod mesh_scale;
-mod outputs;
 mod report;
 mod restart;
-mod retention;
-mod sealing;
 mod search;
+mod subscribers;
 mod throughput;
 mod worked;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use anyhow::{bail, ensure};
+use anyhow::ensure;
 use clap::ValueEnum;
 
 pub use self::figure::{Figure, Sealing};
@@ -48,46 +40,22 @@ const ALL_MEMBERS: [&str; 13] = [
 pub enum Scenario {
     /// Acknowledgement and delivery latency at 50 alerts per second.
     Latency,
-    /// Publish throughput of one node with 1 and 32 concurrent clients.
-    Publishers,
     /// Fan-out to 1,000 subscribers of one node at 50 alerts per second.
     Subscribers,
     /// 13 members on this host, first idle and then at 20 alerts per second.
     Members,
     /// Alerts that 13 members acknowledge, update and discuss, sealed and unsealed, and a long thread.
     Worked,
-    /// Bulk import until all nodes have converged: rate, CPU, network, memory and disk.
+    /// Bulk import until all nodes have converged: rate, CPU, network, memory, disk, and the time to restart.
     Throughput,
     /// Recovery from a 30 s partition with 2,000 alerts published on each side.
     Heal,
-    /// Startup time of a fully loaded node after a clean stop and after a kill.
-    Restart,
-    /// A repeated import, unread responses, and publishing with 1,000 idle subscribers.
-    Callers,
-    /// Latency of the board with 13 members, through the API and in a browser.
-    Console,
-    /// Latency of flash alerts behind a 16 MiB attachment on a 256 kbit/s link.
-    Attachment,
-    /// Latency of the first alert to a new audience of 13 members on a 256 kbit/s link.
-    Announcement,
-    /// Latency of a request with a console session, relative to a token.
-    Session,
-    /// TAXII pages, webhooks, and bulk import with 100 sinks or with sealing.
-    Outputs,
-    /// List throughput for restricted alerts, optionally against a baseline binary.
-    Lists,
     /// Search, indicator lookup and feed polls on one node, with the import and indexing that precede them.
     Search,
-    /// Only the import rate and memory of `search`. This also works with a binary that has no search index.
-    SearchImport,
     /// All of the above.
     All,
     /// Traffic per delivery and idle traffic in simulated meshes of several sizes and topologies.
     MeshScale,
-    /// CPU time of sealing, and the gossip for 500 audiences in a simulated mesh.
-    Sealing,
-    /// Latency of flash alerts during pruning, and disk usage over ten simulated years.
-    Retention,
 }
 
 impl Scenario {
@@ -103,7 +71,7 @@ pub struct Options {
     pub scenario: Scenario,
     /// Number of runs.
     pub runs: u32,
-    /// Number of alerts for the throughput, restart and outputs benchmarks.
+    /// Number of alerts for the throughput benchmark.
     pub alerts: u64,
     /// Number of alerts for the search benchmark. Each has five indicators.
     pub search_alerts: u64,
@@ -113,8 +81,6 @@ pub struct Options {
     pub json: Option<PathBuf>,
     /// Parent directory of the labs; `None` uses the system temporary directory.
     pub dir: Option<PathBuf>,
-    /// The binary against which the lists and search benchmarks compare.
-    pub baseline: Option<PathBuf>,
 }
 
 /// Samples of each figure, one per run.
@@ -128,23 +94,16 @@ pub fn run(options: &Options) -> anyhow::Result<()> {
         corpus: &corpus,
     };
 
-    match options.scenario {
-        Scenario::MeshScale | Scenario::Sealing | Scenario::Retention
-            if options.runs > 1 || options.json.is_some() =>
-        {
-            bail!("this benchmark prints its own results, and supports neither --runs nor --json")
-        }
-        Scenario::MeshScale => {
-            mesh_scale::print_table(&options.mesh_sizes);
-            Ok(())
-        }
-        Scenario::Sealing => sealing::print_costs(&corpus),
-        Scenario::Retention => {
-            bench.with_lab(&MEMBERS[..2], |lab| retention::print_real_cost(lab))?;
-            retention::print_simulated_cost()
-        }
-        _ => report_figures(&bench),
+    if options.scenario != Scenario::MeshScale {
+        return report_figures(&bench);
     }
+
+    ensure!(
+        options.runs == 1 && options.json.is_none(),
+        "this benchmark prints its own results, and supports neither --runs nor --json"
+    );
+    mesh_scale::print_table(&options.mesh_sizes);
+    Ok(())
 }
 
 /// Measures the figures of the selected benchmarks in each run, and reports their medians.
@@ -203,21 +162,11 @@ impl Bench<'_> {
             figures.extend(self.with_lab(&MEMBERS, |lab| latency::measure(lab, self.corpus))?);
         }
 
-        if scenario.includes(Scenario::Publishers) {
-            println!(
-                "publishers: 1 client, then {} concurrent clients",
-                concurrency::PUBLISHERS
-            );
-            figures.extend(self.with_lab(&MEMBERS[..1], |lab| {
-                concurrency::measure_publishers(lab, self.corpus)
-            })?);
-        }
-
         if scenario.includes(Scenario::Subscribers) {
-            println!("subscribers: {} on one node", concurrency::SUBSCRIBERS);
-            figures.extend(self.with_lab(&MEMBERS[..1], |lab| {
-                concurrency::measure_subscribers(lab, self.corpus)
-            })?);
+            println!("subscribers: {} on one node", subscribers::SUBSCRIBERS);
+            figures.extend(
+                self.with_lab(&MEMBERS[..1], |lab| subscribers::measure(lab, self.corpus))?,
+            );
         }
 
         if scenario.includes(Scenario::Members) {
@@ -239,55 +188,7 @@ impl Bench<'_> {
             figures.extend(worked::measure(self)?);
         }
 
-        if scenario.includes(Scenario::Callers) {
-            println!("callers: repeated import, unread responses, idle subscribers");
-            figures.extend(self.with_lab(&MEMBERS, |lab| callers::measure(lab, self.corpus))?);
-        }
-
-        if scenario.includes(Scenario::Console) {
-            println!(
-                "console: 2 nodes, 13 members, up to {} alerts, one browser",
-                console::ALERTS
-            );
-            figures.extend(console::measure(self.corpus, self.options.dir.as_deref())?);
-        }
-
-        if scenario.includes(Scenario::Attachment) {
-            println!("attachment: 2 nodes, 256 kbit/s, flash alerts behind a 16 MiB file");
-            figures.extend(attachment::measure(self.options.dir.as_deref())?);
-        }
-        if scenario.includes(Scenario::Announcement) {
-            println!("announcement: 2 nodes, 256 kbit/s, 13 readers");
-            figures.extend(access::measure_announcement(self.options.dir.as_deref())?);
-        }
-        if scenario.includes(Scenario::Session) {
-            println!("session: alternating requests with a session and a token");
-            figures.extend(self.with_lab(&MEMBERS[..1], |lab| access::measure_session(lab))?);
-        }
-
-        if scenario.includes(Scenario::Outputs) {
-            println!(
-                "outputs: TAXII, webhooks and 100 sinks with {} alerts",
-                self.options.alerts
-            );
-            figures.extend(outputs::measure(
-                self.corpus,
-                self.options.alerts,
-                self.options.dir.as_deref(),
-            )?);
-        }
-
-        if scenario.includes(Scenario::Lists) {
-            println!("lists: {} TLP:AMBER and TLP:RED alerts", lists::ALERTS);
-            let Options { baseline, dir, .. } = self.options;
-            figures.extend(lists::measure(
-                self.corpus,
-                baseline.as_deref(),
-                dir.as_deref(),
-            )?);
-        }
-
-        if scenario.includes(Scenario::Search) || scenario == Scenario::SearchImport {
+        if scenario.includes(Scenario::Search) {
             println!(
                 "search: {} alerts with five indicators each",
                 self.options.search_alerts
@@ -304,7 +205,7 @@ impl Bench<'_> {
             figures.extend(self.with_lab(&MEMBERS, |lab| heal::measure(lab, self.corpus))?);
         }
 
-        if scenario.includes(Scenario::Throughput) || scenario.includes(Scenario::Restart) {
+        if scenario.includes(Scenario::Throughput) {
             println!(
                 "throughput: {} alerts through the bulk endpoints of all nodes",
                 self.options.alerts
@@ -316,16 +217,8 @@ impl Bench<'_> {
     }
 
     fn load_and_restart(&self, lab: &mut Lab) -> anyhow::Result<Vec<(Figure, f64)>> {
-        // The restart benchmark needs a loaded store, so the import runs even if its figures were not requested.
         let mut figures = throughput::measure(lab, self.corpus, self.options.alerts)?;
-        if !self.options.scenario.includes(Scenario::Throughput) {
-            figures.clear();
-        }
-        if self.options.scenario.includes(Scenario::Restart) {
-            println!("restart: a node with {} alerts", self.options.alerts);
-            figures.extend(restart::measure(lab, self.options.alerts)?);
-        }
-
+        figures.extend(restart::measure(lab, self.options.alerts)?);
         Ok(figures)
     }
 

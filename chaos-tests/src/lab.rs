@@ -83,8 +83,6 @@ pub struct LabConfig {
     pub topology: Topology,
     /// Parent of the lab's directory; `None` uses the system temporary directory.
     pub parent: Option<PathBuf>,
-    /// The `vatra` binary to run; `None` uses the one that [`binary::find`] returns.
-    pub binary: Option<PathBuf>,
     /// The storage engine of all nodes.
     pub engine: &'static str,
 }
@@ -97,7 +95,6 @@ impl LabConfig {
             nodes_per_site: 1,
             topology: Topology::Full,
             parent: None,
-            binary: None,
             engine: "redb",
         }
     }
@@ -179,12 +176,6 @@ impl Lab {
             config.members.len() * config.nodes_per_site,
             config.parent.as_deref(),
         )?;
-
-        if let Some(binary) = &config.binary {
-            lab.binary = binary
-                .canonicalize()
-                .with_context(|| binary.display().to_string())?;
-        }
 
         let federation = lab.dir().join("lab");
         let count = config.nodes_per_site.to_string();

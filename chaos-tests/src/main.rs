@@ -38,7 +38,7 @@ struct BenchArguments {
     /// Number of runs; the report shows the median.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=20))]
     runs: u32,
-    /// Number of alerts for the throughput, restart and outputs benchmarks.
+    /// Number of alerts for the throughput benchmark.
     #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u64).range(100..=1_000_000))]
     alerts: u64,
     /// Number of alerts for the search benchmark. Each has five indicators.
@@ -58,9 +58,6 @@ struct BenchArguments {
     /// Directory for the nodes' stores (default: the system temporary directory). Its disk affects the results.
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
-    /// Another `vatra` binary, against which the lists and search benchmarks compare this one.
-    #[arg(long, value_name = "FILE")]
-    baseline: Option<PathBuf>,
 }
 
 /// Parses the command line, exiting on a usage error.
@@ -93,7 +90,6 @@ fn main() -> ExitCode {
             mesh_sizes: arguments.mesh_sizes,
             json: arguments.json,
             dir: arguments.dir,
-            baseline: arguments.baseline,
         }),
     };
 

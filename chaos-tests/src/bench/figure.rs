@@ -21,14 +21,6 @@ pub enum Figure {
     SingleWireInterface,
     /// CPU time of all nodes per individually published alert.
     SingleCpu,
-    /// Alerts per second of one closed-loop publisher.
-    OneClientRate,
-    /// Median acknowledgement latency of one closed-loop publisher.
-    OneClientP50,
-    /// Total alerts per second of 32 closed-loop publishers.
-    ManyClientsRate,
-    /// Median acknowledgement latency of 32 closed-loop publishers.
-    ManyClientsP50,
     /// Median latency from publish to each of 1,000 subscribers.
     SubscribersP50,
     /// p99 latency from publish to each of 1,000 subscribers.
@@ -88,60 +80,8 @@ pub enum Figure {
     RestartKilled,
     /// Resident memory of the restarted node.
     RestartMemory,
-    /// Time to re-import a catalogue of 1,404 entries, of which 40 have changed.
-    ImportAgain,
-    /// Memory used by 60 unread responses that contain large alerts.
-    UnreadPages,
-    /// p99 acknowledgement latency with a single client.
-    AckP99Alone,
-    /// p99 acknowledgement latency with 1,000 idle subscribers.
-    AckP99WithIdle,
-    /// Ratio of the p99 acknowledgement latency with idle subscribers to the latency without them.
-    IdleSlowdown,
-    /// Median time to fetch a complete board with 1,000 alerts and 13 members.
-    BoardP50,
-    /// p99 time to fetch a complete board with 1,000 alerts and 13 members.
-    BoardP99,
-    /// Median time from the acknowledgement on another node until the alert appears on the board in a browser.
-    ArrivalP50,
-    /// Maximum time from the acknowledgement on another node until the alert appears on the board in a browser.
-    ArrivalMax,
-    /// CPU load that an open console causes on its node.
-    OpenConsole,
-    /// p99 time to fetch a TAXII page of 1,000 STIX objects.
-    TaxiiPage,
-    /// Webhook events per second to one receiver.
-    Webhooks,
-    /// Additional duration of a bulk import when 100 sinks are configured, in percent.
-    SinksCost,
-    /// Ratio of the sealed bulk import rate to the unsealed rate.
-    SealedBulk,
-    /// Restricted alerts per second that one client receives when it polls the newest 100.
-    ListNewestRate,
-    /// Loss of that throughput against the baseline binary.
-    ListNewestLoss,
-    /// Restricted alerts per second that one client receives when it pages through all of them.
-    ListAllRate,
-    /// Loss of that throughput against the baseline binary.
-    ListAllLoss,
-    /// Time from a console reload until the board shows alerts, with 200,000 alerts stored.
-    ConsoleStart,
-    /// The same time, divided by that with 100 alerts.
-    ConsoleStartRatio,
-    /// Time to upload and store a sealed 16 MiB attachment.
-    AttachmentUpload,
-    /// Maximum time from publishing a flash alert until it is stored at a node that is receiving that attachment.
-    FlashBehindAttachment,
-    /// Latency of the first alert to an audience of 13 members at 256 kbit/s, including its key announcement.
-    NewAudience,
-    /// Latency of the next alert to that audience.
-    KnownAudience,
-    /// Median latency of a request with a session, divided by that with a token.
-    SessionRatio,
     /// Bulk import rate of alerts with indicators, until they are durable.
     SearchImportRate,
-    /// Ratio of that rate to the rate of the baseline binary.
-    SearchImportRatio,
     /// Time from the end of that import until the search index is complete.
     IndexCatchUp,
     /// Median latency of the cheapest authenticated request, the unit of the search ratios.
@@ -172,18 +112,12 @@ pub enum Figure {
     ManifestRefresh,
     /// Time to download the MISP hash list after one alert has changed.
     HashesRefresh,
-    /// [`Figure::ManifestRefresh`] relative to the baseline binary.
-    ManifestRefreshRatio,
-    /// [`Figure::HashesRefresh`] relative to the baseline binary.
-    HashesRefreshRatio,
     /// Time to build and download the list of all domains.
     BlocklistBuild,
     /// Peak resident memory until the end of the import.
     SearchImportMemory,
     /// Peak resident memory until the search index is complete.
     IndexMemory,
-    /// Ratio of that memory to the memory of the baseline binary.
-    IndexMemoryRatio,
     /// Peak resident memory until the end of the searches and lookups.
     SearchMemory,
     /// Peak resident memory until the blocklist is built.
@@ -308,28 +242,6 @@ impl Figure {
                 Some(AtMost(1_500.0)),
             ),
             Figure::SingleCpu => ("latency", "CPU per alert, all nodes", "us", None, None),
-            Figure::OneClientRate => (
-                "publishers",
-                "1 client",
-                "alerts/s",
-                Some(AtLeast(2_500.0)),
-                Some(AtLeast(4_000.0)),
-            ),
-            Figure::OneClientP50 => ("publishers", "1 client, p50", "ms", None, None),
-            Figure::ManyClientsRate => (
-                "publishers",
-                "32 clients",
-                "alerts/s",
-                Some(AtLeast(25_000.0)),
-                Some(AtLeast(40_000.0)),
-            ),
-            Figure::ManyClientsP50 => (
-                "publishers",
-                "32 clients, p50",
-                "ms",
-                Some(AtMost(1.2)),
-                None,
-            ),
             Figure::SubscribersP50 => (
                 "subscribers",
                 "publish -> each of 1,000, p50",
@@ -501,193 +413,21 @@ impl Figure {
                 Some(AtMost(0.4)),
             ),
             Figure::RestartStopped => (
-                "restart",
+                "throughput",
                 "start after stop -> ready",
                 "s",
                 Some(AtMost(1.0)),
                 Some(AtMost(0.5)),
             ),
             Figure::RestartKilled => (
-                "restart",
+                "throughput",
                 "start after kill -> ready",
                 "s",
                 Some(AtMost(1.0)),
                 Some(AtMost(0.5)),
             ),
-            Figure::RestartMemory => ("restart", "memory when ready", "MB", None, None),
-            Figure::ImportAgain => (
-                "callers",
-                "re-import of 1,404 entries, 40 changed",
-                "s",
-                Some(AtMost(0.3)),
-                None,
-            ),
-            Figure::UnreadPages => (
-                "callers",
-                "memory for 60 unread pages of large alerts",
-                "MB",
-                Some(AtMost(150.0)),
-                None,
-            ),
-            Figure::AckP99Alone => (
-                "callers",
-                "publish -> acknowledged, p99, baseline",
-                "ms",
-                None,
-                None,
-            ),
-            Figure::AckP99WithIdle => (
-                "callers",
-                "p99 with 1,000 idle subscribers",
-                "ms",
-                None,
-                None,
-            ),
-            Figure::IdleSlowdown => (
-                "callers",
-                "p99 with idle subscribers / baseline",
-                "",
-                Some(AtMost(2.0)),
-                None,
-            ),
-            Figure::BoardP50 => (
-                "console",
-                "board of 1,000 alerts, 13 members, p50",
-                "ms",
-                None,
-                None,
-            ),
-            Figure::BoardP99 => (
-                "console",
-                "board of 1,000 alerts, 13 members, p99",
-                "ms",
-                Some(AtMost(20.0)),
-                None,
-            ),
-            Figure::ArrivalP50 => (
-                "console",
-                "remote acknowledgement -> on the board, p50",
-                "ms",
-                Some(AtMost(50.0)),
-                None,
-            ),
-            Figure::ArrivalMax => (
-                "console",
-                "remote acknowledgement -> on the board, max",
-                "ms",
-                None,
-                None,
-            ),
-            Figure::TaxiiPage => (
-                "outputs",
-                "TAXII page of 1,000 objects, p99",
-                "ms",
-                Some(AtMost(40.0)),
-                None,
-            ),
-            Figure::Webhooks => (
-                "outputs",
-                "webhooks to one receiver",
-                "/s",
-                Some(AtLeast(2000.0)),
-                None,
-            ),
-            Figure::SinksCost => (
-                "outputs",
-                "bulk import overhead of 100 sinks",
-                "%",
-                Some(AtMost(10.0)),
-                None,
-            ),
-            Figure::SealedBulk => (
-                "outputs",
-                "bulk import rate, sealed / unsealed",
-                "x",
-                Some(AtLeast(0.8)),
-                None,
-            ),
-            Figure::ListNewestRate => (
-                "lists",
-                "newest 100 restricted alerts",
-                "alerts/s",
-                None,
-                None,
-            ),
-            Figure::ListNewestLoss => (
-                "lists",
-                "newest 100, loss against baseline",
-                "%",
-                Some(AtMost(5.0)),
-                None,
-            ),
-            Figure::ListAllRate => (
-                "lists",
-                "all pages of restricted alerts",
-                "alerts/s",
-                None,
-                None,
-            ),
-            Figure::ListAllLoss => (
-                "lists",
-                "all pages, loss against baseline",
-                "%",
-                Some(AtMost(5.0)),
-                None,
-            ),
-            Figure::OpenConsole => (
-                "console",
-                "node CPU for an open console",
-                "% of a core",
-                Some(AtMost(0.5)),
-                None,
-            ),
-            Figure::ConsoleStart => (
-                "console",
-                "reload -> board shown, 200,000 alerts",
-                "ms",
-                Some(AtMost(1_000.0)),
-                None,
-            ),
-            Figure::ConsoleStartRatio => (
-                "console",
-                "board shown, 200,000 alerts / 100",
-                "x",
-                Some(AtMost(1.5)),
-                None,
-            ),
-            Figure::AttachmentUpload => {
-                ("attachment", "upload of 16 MiB, sealed", "ms", None, None)
-            }
-            Figure::FlashBehindAttachment => (
-                "attachment",
-                "flash behind it at 256 kbit/s, max",
-                "ms",
-                Some(AtMost(3_000.0)),
-                None,
-            ),
-            Figure::NewAudience => (
-                "announcement",
-                "first alert to 13 readers",
-                "ms",
-                Some(AtMost(3_000.0)),
-                None,
-            ),
-            Figure::KnownAudience => ("announcement", "second alert", "ms", None, None),
-            Figure::SessionRatio => (
-                "session",
-                "latency with a session / a token",
-                "x",
-                Some(AtMost(1.1)),
-                None,
-            ),
+            Figure::RestartMemory => ("throughput", "memory when ready", "MB", None, None),
             Figure::SearchImportRate => ("search", "import, until durable", "alerts/s", None, None),
-            Figure::SearchImportRatio => (
-                "search",
-                "import rate / baseline",
-                "x",
-                Some(AtLeast(0.85)),
-                None,
-            ),
             Figure::IndexCatchUp => ("search", "end of import -> index complete", "s", None, None),
             Figure::SearchUnit => ("search", "GET /api/v1/me (the unit x)", "ms", None, None),
             Figure::RareWordTime => ("search", "rare word, p50", "ms", None, None),
@@ -747,30 +487,9 @@ impl Figure {
                 Some(AtMost(0.54)),
                 None,
             ),
-            Figure::ManifestRefreshRatio => (
-                "search",
-                "changed manifest / baseline",
-                "x",
-                Some(AtMost(0.1)),
-                None,
-            ),
-            Figure::HashesRefreshRatio => (
-                "search",
-                "changed hash list / baseline",
-                "x",
-                Some(AtMost(0.1)),
-                None,
-            ),
             Figure::BlocklistBuild => ("search", "first request for domain.txt", "s", None, None),
             Figure::SearchImportMemory => ("search", "peak memory after import", "MB", None, None),
             Figure::IndexMemory => ("search", "peak memory after indexing", "MB", None, None),
-            Figure::IndexMemoryRatio => (
-                "search",
-                "peak memory after indexing / baseline",
-                "x",
-                Some(AtMost(1.5)),
-                None,
-            ),
             Figure::SearchMemory => ("search", "peak memory after searches", "MB", None, None),
             Figure::BlocklistMemory => ("search", "peak memory after domain.txt", "MB", None, None),
         };

@@ -1,4 +1,4 @@
-//! The `restart` benchmark: time until a fully loaded node serves requests again.
+//! The last step of the `throughput` benchmark: time until a fully loaded node serves requests again.
 
 use anyhow::ensure;
 

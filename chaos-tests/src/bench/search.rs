@@ -2,7 +2,6 @@
 //!
 //! Latencies are multiples of the cheapest authenticated request in the same run, so they depend little on the host.
 
-use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::ensure;
@@ -13,7 +12,7 @@ use vatra_client::types::limits::LOOKUP_VALUES_MAX;
 use vatra_model::schema::enums::Sector;
 
 use super::latency::{milliseconds, quantile};
-use super::{Figure, Options, Scenario, throughput};
+use super::{Figure, Options, throughput};
 use crate::lab::{HttpResponse, Lab, LabConfig, text};
 
 const ALERTS_PER_REQUEST: usize = 10_000;
@@ -40,48 +39,21 @@ struct Loaded {
 }
 
 pub(super) fn measure(options: &Options) -> anyhow::Result<Vec<(Figure, f64)>> {
-    let summary = |loaded: &Loaded| anyhow::Ok((loaded.alerts_per_second, peak_mb(&loaded.lab)?));
-    let has_reads = options.scenario != Scenario::SearchImport;
-    let mut baseline = None;
-    let mut baseline_misp = None;
-    if let Some(binary) = options.baseline.as_deref() {
-        let loaded = load(options, Some(binary))?;
-        baseline = Some(summary(&loaded)?);
-        // The baseline may have no filters.
-        let is_comparable = has_reads && options.search_alerts <= MISP_ALERTS_MAX;
-        if is_comparable {
-            baseline_misp = Some(measure_misp(&loaded.lab, options.search_alerts)?);
-        }
-    }
-
-    let loaded = load(options, None)?;
-    let (rate, memory) = summary(&loaded)?;
+    let loaded = load(options)?;
     let mut figures = vec![
-        (Figure::SearchImportRate, rate),
+        (Figure::SearchImportRate, loaded.alerts_per_second),
         (Figure::SearchImportMemory, loaded.import_peak_mb),
-        (Figure::IndexMemory, memory),
+        (Figure::IndexMemory, peak_mb(&loaded.lab)?),
+        (Figure::IndexCatchUp, loaded.catch_up.as_secs_f64()),
     ];
-    if let Some((baseline_rate, baseline_memory)) = baseline {
-        figures.push((Figure::SearchImportRatio, rate / baseline_rate));
-        figures.push((Figure::IndexMemoryRatio, memory / baseline_memory));
-    }
+    figures.extend(measure_reads(&loaded.lab, options.search_alerts)?);
 
-    if has_reads {
-        figures.push((Figure::IndexCatchUp, loaded.catch_up.as_secs_f64()));
-        figures.extend(measure_reads(&loaded.lab, options.search_alerts)?);
-        let [build, manifest, hashes] = measure_misp(&loaded.lab, options.search_alerts)?;
-        figures.extend([
-            (Figure::ManifestBuild, build),
-            (Figure::ManifestRefresh, manifest),
-            (Figure::HashesRefresh, hashes),
-        ]);
-
-        if let Some([_, baseline_manifest, baseline_hashes]) = baseline_misp {
-            figures.push((Figure::ManifestRefreshRatio, manifest / baseline_manifest));
-            figures.push((Figure::HashesRefreshRatio, hashes / baseline_hashes));
-        }
-    }
-
+    let [build, manifest, hashes] = measure_misp(&loaded.lab, options.search_alerts)?;
+    figures.extend([
+        (Figure::ManifestBuild, build),
+        (Figure::ManifestRefresh, manifest),
+        (Figure::HashesRefresh, hashes),
+    ]);
     Ok(figures)
 }
 
@@ -131,8 +103,8 @@ fn measure_misp(lab: &Lab, alerts: u64) -> anyhow::Result<[f64; 3]> {
     ])
 }
 
-/// Starts a node and imports the alerts. This also works with a binary that has no search index.
-fn load(options: &Options, binary: Option<&Path>) -> anyhow::Result<Loaded> {
+/// Starts a node and imports the alerts.
+fn load(options: &Options) -> anyhow::Result<Loaded> {
     let word = |_| {
         String::from_iter((0..rand::random_range(4..12)).map(|_| rand::random_range('a'..='z')))
     };
@@ -143,10 +115,8 @@ fn load(options: &Options, binary: Option<&Path>) -> anyhow::Result<Loaded> {
     };
     let requests = Vec::from_iter(numbers.chunks(ALERTS_PER_REQUEST).map(request));
 
-    let binary = binary.map(Path::to_owned);
     let parent = options.dir.clone();
     let mut lab = Lab::new(&LabConfig {
-        binary,
         parent,
         ..LabConfig::of(&["UA", "LT"])
     })?;

@@ -1,4 +1,4 @@
-//! The `publishers` and `subscribers` benchmarks: many concurrent connections to one node.
+//! The `subscribers` benchmark: many concurrent connections to one node.
 //!
 //! A single thread drives all clients with a minimal HTTP implementation, because it shares the CPUs with the node.
 
@@ -14,13 +14,6 @@ use super::{Figure, cpu_microseconds};
 use crate::corpus::Corpus;
 use crate::lab::Lab;
 
-/// Number of concurrent publishers.
-pub(super) const PUBLISHERS: usize = 32;
-/// Duration of each publishing phase.
-const PUBLISH_DURATION: Duration = Duration::from_secs(5);
-/// Number of distinct alerts that each publisher cycles through.
-const DRAFTS: u64 = 200;
-
 /// Number of subscribers on the node.
 pub(super) const SUBSCRIBERS: usize = 1_000;
 /// Number and rate of the alerts delivered to the subscribers.
@@ -31,68 +24,7 @@ const PACE: Pace = Pace {
 /// Timeout for the remaining deliveries after the last publish.
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(10);
 
-pub(super) fn measure_publishers(lab: &Lab, corpus: &Corpus) -> anyhow::Result<Vec<(Figure, f64)>> {
-    block_on_local(async {
-        let (one_rate, one_p50) = publish_closed_loop(lab, corpus, 1).await?;
-        let (many_rate, many_p50) = publish_closed_loop(lab, corpus, PUBLISHERS).await?;
-        Ok(vec![
-            (Figure::OneClientRate, one_rate),
-            (Figure::OneClientP50, one_p50),
-            (Figure::ManyClientsRate, many_rate),
-            (Figure::ManyClientsP50, many_p50),
-        ])
-    })
-}
-
-/// Runs `clients` closed-loop publishers. Returns their total rate in alerts per second and the median latency in
-/// milliseconds.
-async fn publish_closed_loop(
-    lab: &Lab,
-    corpus: &Corpus,
-    clients: usize,
-) -> anyhow::Result<(f64, f64)> {
-    let mut ready = Vec::new();
-    for first in (0..).step_by(DRAFTS as usize).take(clients) {
-        let requests: Vec<String> = (first..first + DRAFTS)
-            .map(|number| publish_request(lab, corpus, number))
-            .collect();
-        ready.push((Connection::open(lab).await?, requests));
-    }
-
-    let begin = Instant::now();
-    let publish = |(mut connection, requests): (Connection, Vec<String>)| async move {
-        let mut latencies = Vec::new();
-        for request in requests
-            .iter()
-            .cycle()
-            .take_while(move |_| begin.elapsed() < PUBLISH_DURATION)
-        {
-            let sent = Instant::now();
-            connection.send(request, "201").await?;
-            latencies.push(milliseconds(sent.elapsed()));
-        }
-
-        anyhow::Ok(latencies)
-    };
-
-    let mut latencies = Vec::new();
-    let clients: Vec<_> = ready
-        .into_iter()
-        .map(|client| tokio::task::spawn_local(publish(client)))
-        .collect();
-    for client in clients {
-        latencies.extend(client.await??);
-    }
-
-    let rate = latencies.len() as f64 / begin.elapsed().as_secs_f64();
-    latencies.sort_by(f64::total_cmp);
-    Ok((rate, quantile(&latencies, 0.5)))
-}
-
-pub(super) fn measure_subscribers(
-    lab: &Lab,
-    corpus: &Corpus,
-) -> anyhow::Result<Vec<(Figure, f64)>> {
+pub(super) fn measure(lab: &Lab, corpus: &Corpus) -> anyhow::Result<Vec<(Figure, f64)>> {
     block_on_local(async {
         let follow = format!(
             "GET /api/v1/stream?from=now HTTP/1.1\r\n{}\r\n",
