@@ -1,13 +1,14 @@
 #!/usr/bin/env bash
-# Checks that $TAG names the version in Cargo.toml, and that the changelog has a section for it.
-# Run by `make release-check`.
+# Checks that TAG names the version in Cargo.toml, and that the changelog has a section for it.
+#
+# Usage: check-release.sh [TAG]
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
 version=$(sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml)
 
-if [ "${TAG:-}" != "v$version" ]; then
-  echo "TAG must be v$version, the version in Cargo.toml" >&2
+if [ "${1:-v$version}" != "v$version" ]; then
+  echo "the tag must be v$version, the version in Cargo.toml" >&2
   exit 1
 fi
 

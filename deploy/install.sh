@@ -1,18 +1,17 @@
 #!/usr/bin/env bash
-# Installs the binaries, the manual, manual pages, shell completions and systemd units. Run by `make install`.
+# Installs `vatra`, the manual, manual pages, shell completions and systemd units. Run by `make install`.
 #
-# Usage: install.sh BINARY_DIRECTORY PREFIX [DESTDIR]
+# Usage: install.sh VATRA PREFIX [DESTDIR]
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
-binaries=$1
-vatra=$binaries/vatra
+vatra=$1
 prefix=$2
 root=${3:-}$prefix
 lib=$root/lib
 share=$root/share
 
-install -D -s -m 755 -t "$root/bin" "$vatra" "$binaries/vatra-chaos"
+install -D -m 755 -t "$root/bin" "$vatra"
 install -D -m 644 deploy/sysusers.conf "$lib/sysusers.d/vatra.conf"
 
 install -d -m 755 "$lib/systemd/system"

@@ -29,7 +29,7 @@ tree=$(mktemp -d)
 trap 'rm -rf "$tree"' EXIT
 chmod 755 "$tree"
 share=$tree/usr/share
-make --no-print-directory install PROFILE=dist PREFIX=/usr DESTDIR="$tree"
+make --no-print-directory install install-chaos PREFIX=/usr DESTDIR="$tree"
 
 # 0.1.0+15f4bbd becomes 0.1.0+20261220.0752.15f4bbd: apt then prefers the package built from the later commit.
 build=$("$tree/usr/bin/vatra" --version | cut -d ' ' -f 2)

@@ -1,4 +1,4 @@
-# Every job calls make, so that a failure can be reproduced locally. See docs/internals/testing.md.
+# Every job calls make or a script, so that a failure can be reproduced locally. See docs/internals/testing.md.
 name: CI
 
 on:
@@ -28,7 +28,8 @@ jobs:
         with:
           node-version: 20
       - uses: Swatinem/rust-cache@v2
-      - run: make rust-components check book
+      - run: rustup component add clippy rustfmt
+      - run: make check book
 
   test:
     name: Tests and simulator
@@ -51,7 +52,8 @@ jobs:
         with:
           node-version: 20
       - uses: Swatinem/rust-cache@v2
-      - run: make nextest-tool test sim-commit
+      - uses: taiki-e/install-action@nextest
+      - run: make test-all
 
   msrv:
     name: Minimum Rust version
@@ -62,7 +64,7 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
-      - run: make msrv
+      - run: chaos-tests/scripts/msrv.sh
 
   fuzz:
     name: Build the fuzz targets
@@ -73,7 +75,7 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
-      - run: make fuzz-build
+      - run: make fuzz SECONDS_EACH=0
 
   workflows:
     name: Workflows
@@ -83,4 +85,4 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
-      - run: make workflows
+      - run: go run github.com/rhysd/actionlint/cmd/actionlint@v1.7.12

@@ -19,7 +19,11 @@ jobs:
         with:
           persist-credentials: false
       - uses: Swatinem/rust-cache@v2
-      - run: make sim-nightly
+      - run: make sim
+      # Each day since the Unix epoch has its own 5,000 seeds.
+      - run: |
+          first=$(($(date +%s) / 86400 * 5000))
+          chaos-tests/scripts/sim-builds.sh "$first" "$((first + 5000))"
 
   monitoring:
     name: Alerting rules and dashboard
@@ -31,4 +35,4 @@ jobs:
         with:
           persist-credentials: false
       - uses: Swatinem/rust-cache@v2
-      - run: make watch-check PACKAGES_OPTIONAL=prometheus
+      - run: make watch-check

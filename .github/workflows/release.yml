@@ -32,7 +32,8 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
-      - run: make release-check image
+      - run: deploy/check-release.sh "$TAG"
+      - run: make image
       - uses: actions/upload-artifact@v4
         with:
           name: dist
@@ -55,6 +56,8 @@ jobs:
         with:
           name: dist
           path: dist/
-      - run: make release-draft
+      - run: |
+          (cd dist && sha256sum -c SHA256SUMS)
+          gh release create "$TAG" --draft --verify-tag --title "Vatra ${TAG#v}" --notes "See CHANGELOG.md for the changes." dist/*
         env:
           GH_TOKEN: ${{ github.token }}

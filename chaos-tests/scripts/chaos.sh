@@ -1,17 +1,22 @@
 #!/usr/bin/env bash
 # Runs scenarios on real processes and writes reports to chaos-out/. Run by `make chaos`.
 #
-# Usage: chaos.sh VATRA_CHAOS "PARALLEL_SCENARIO..." "EXCLUSIVE_SCENARIO..." [RUN_OPTION...]
-set -euo pipefail
-cd "$(dirname "${BASH_SOURCE[0]}")/../.."
+# Usage: chaos.sh [RUN_OPTION...]
+source "$(dirname "${BASH_SOURCE[0]}")/environment.sh"
 
-vatra_chaos=$1
-read -ra parallel <<<"$2"
-read -ra exclusive <<<"$3"
-options=("${@:4}")
+options=("$@")
+# Scenarios with a performance target, which need the host to themselves.
+exclusive=(chaos-tests/scenarios/{big-heal,cnw-replay}.toml)
+# Starting the longest scenarios first keeps them from running on their own at the end.
+parallel=(chaos-tests/scenarios/{urgent-first,power-cuts,satellite}.toml)
+for scenario in chaos-tests/scenarios/*.toml; do
+  if [[ " ${exclusive[*]} ${parallel[*]} " != *" $scenario "* ]]; then
+    parallel+=("$scenario")
+  fi
+done
 
 run() {
-  "$vatra_chaos" run --backend netns --skip-unable --report chaos-out "${options[@]}" "$@"
+  "$out/release/vatra-chaos" run --backend netns --skip-unable --report chaos-out "${options[@]}" "$@"
 }
 
 status=0

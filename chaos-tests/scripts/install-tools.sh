@@ -1,16 +1,38 @@
 #!/usr/bin/env bash
-# Installs one set of pinned tools into DIRECTORY. Run by `make client-tools`, `console-tools` and `python-tools`.
+# Installs sets of third-party programs: Debian packages, and pinned tools in a directory outside the tree.
 #
-# Usage: install-tools.sh clients|ntfy|console|python DIRECTORY
+# Usage: install-tools.sh tests|chaos|browser|console|python...
 #
-# DIRECTORY/installed records the pinned versions. Nothing is installed while they are unchanged.
-set -euo pipefail
-cd "$(dirname "${BASH_SOURCE[0]}")/../.."
+# The file `installed` in each directory records the pinned versions. Nothing is installed while they are unchanged.
+source "$(dirname "${BASH_SOURCE[0]}")/environment.sh"
 
-directory=$2
+chaos_packages=(iproute2 nftables libnbd-bin libfaketime e2fsprogs fuse3 mount procps)
+browser_packages=(chromium chromium-driver)
+peer_packages=(openssl rsyslog rsyslog-gnutls tinyproxy-bin nginx unbound strace age zstd curl)
+installer_packages=(python3-venv)
+if ! command -v npm >/dev/null; then
+  installer_packages+=(npm)
+fi
+
+# Everything that `make test-all` runs.
+install_tests() {
+  "$scripts/setup.sh" "${chaos_packages[@]}" "${browser_packages[@]}" "${peer_packages[@]}" "${installer_packages[@]}"
+  install_clients
+  install_ntfy
+}
+
+install_chaos() {
+  "$scripts/setup.sh" "${chaos_packages[@]}"
+}
+
+install_browser() {
+  "$scripts/setup.sh" "${browser_packages[@]}" "${installer_packages[@]}"
+  install_clients
+}
 
 # Third-party clients that test the API. Outside CI a failure is not an error, because their tests are then skipped.
 install_clients() {
+  local directory=$tools/clients
   local requirements=chaos-tests/clients/requirements.txt
   local npm_packages=(cloudevents@10.0.0 @secvisogram/csaf-validator-lib@2.0.10 oidc-provider@9.16.1)
   local pins
@@ -37,6 +59,7 @@ install_clients() {
 
 # The ntfy server for the paging tests, from conda-forge, because Debian 12 has no package.
 install_ntfy() {
+  local directory=$tools/clients
   local package=ntfy-2.21.0-h280c20c_0
   local sha256=c88c565cafd9e4b8071235e84c0bd3b2eef76eb709e036fb71cc5ffc5a8f2b85
   if [[ -e $directory/$package || $(uname -sm) != "Linux x86_64" ]]; then
@@ -61,11 +84,13 @@ install_ntfy() {
 }
 
 install_console() {
+  local directory=$tools/console
   local project=crates/vatra-api/console-dev
   if cmp -s "$project/package-lock.json" "$directory/installed"; then
     return
   fi
 
+  "$scripts/setup.sh" "${installer_packages[@]}"
   echo "installing the console's development tools: TypeScript, openapi-typescript and Biome"
   rm -rf "$directory"
   mkdir -p "$directory"
@@ -75,11 +100,13 @@ install_console() {
 }
 
 install_python() {
+  local directory=$tools/python
   local requirements=clients/python/requirements-dev.txt
   if cmp -s "$requirements" "$directory/installed"; then
     return
   fi
 
+  "$scripts/setup.sh" python3-venv
   echo "installing the Python development tools: ruff, mypy and flit"
   rm -rf "$directory"
   python3 -m venv "$directory"
@@ -87,4 +114,6 @@ install_python() {
   cp "$requirements" "$directory/installed"
 }
 
-"install_$1"
+for set in "$@"; do
+  "install_$set"
+done

@@ -1,17 +1,12 @@
 #!/usr/bin/env bash
-# Runs `cargo check` with the given Rust version, which rustup installs if necessary. Run by `make msrv`.
-#
-# Usage: msrv.sh RUST_VERSION CARGO_OPTION...
-set -euo pipefail
-cd "$(dirname "${BASH_SOURCE[0]}")/../.."
+# Checks that the workspace compiles with the minimum Rust version in Cargo.toml, which rustup installs if necessary.
+source "$(dirname "${BASH_SOURCE[0]}")/environment.sh"
 
-version=$1
+"$scripts/setup.sh"
 toolchain=()
-if [[ "$(rustc --version)" != "rustc $version."* ]]; then
-  toolchain=(rustup run --install "$version")
+if [[ "$(rustc --version)" != "rustc $rust_min."* ]]; then
+  toolchain=(rustup run --install "$rust_min")
 fi
 
 "${toolchain[@]}" rustc --version
-
-# Optimising build scripts and macros would only slow down a check.
-"${toolchain[@]}" cargo check "${@:2}" --config 'profile.dev.package."*".opt-level=0'
+"${toolchain[@]}" cargo check "${workspace[@]}" --all-targets --test lab --target-dir "$out/msrv"

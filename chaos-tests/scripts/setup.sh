@@ -1,14 +1,13 @@
 #!/usr/bin/env bash
 # Installs missing Debian packages, or lists them if it lacks the privileges, and checks the Rust version.
-# Run by `make setup`.
 #
-# Usage: setup.sh MINIMUM_RUST_VERSION "REQUIRED_PACKAGE..." "OPTIONAL_PACKAGE..."
-set -euo pipefail
+# Usage: setup.sh [PACKAGE...]
+#
+# Every build needs the compiler's packages. The script continues if it cannot install those in the arguments.
+source "$(dirname "${BASH_SOURCE[0]}")/environment.sh"
 
-rust_min=$1
-read -ra required <<<"$2"
-read -ra optional <<<"$3"
-read -ra cargo <<<"${CARGO:-cargo}"
+required=(gcc libc6-dev make pkg-config)
+optional=("$@")
 
 missing_required=()
 missing_optional=()

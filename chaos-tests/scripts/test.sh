@@ -1,31 +1,81 @@
 #!/usr/bin/env bash
-# Runs the test suite, with nextest if it is installed. Run by `make test`.
+# Runs one of the two parts of the test suite, with nextest if it is installed. No test is in both.
 #
-# Usage: test.sh TEST_THREADS CARGO_OPTION...
-set -euo pipefail
-cd "$(dirname "${BASH_SOURCE[0]}")/../.."
+# Usage: test.sh quick|rest
+#
+# `quick` is `make test`, and needs neither root nor another program. `rest` is what `make test-all` adds.
+source "$(dirname "${BASH_SOURCE[0]}")/environment.sh"
 
-threads=$1
-options=("${@:2}")
-read -ra cargo <<<"${CARGO:-cargo}"
+# The process tests that prove the main job. `rest` runs the others.
+quick_process_tests=(partitions:: restarts:: streams:: sealing::)
+# `rest` runs this many of the simulator's first 500 seeds. `quick` runs seed 0.
+seeds=150
 
-list_skipped() {
-  if [ -s "$VATRA_SKIP_LOG" ]; then
-    echo "These tests could not run on this host, and are counted as passed:"
-    sort -u "$VATRA_SKIP_LOG"
+log=$out/test-$1.log
+export VATRA_SKIP_LOG=$out/test-$1.skipped
+status=0
+
+# Runs Cargo with the arguments, and keeps its output for the summary.
+run() {
+  "${cargo[@]}" "$@" 2>&1 | tee -a "$log" || status=1
+}
+
+# Runs tests. The arguments select targets and, after `--`, the tests in them.
+run_tests() {
+  if "${cargo[@]}" nextest --version >/dev/null 2>&1; then
+    run nextest run "${workspace[@]}" --test-threads $((2 * $(nproc))) ${CI:+--profile ci} "$@"
+  else
+    run test "${workspace[@]}" --no-fail-fast "$@"
   fi
 }
 
-rm -f "$VATRA_SKIP_LOG"
-trap list_skipped EXIT
+run_seeds() {
+  echo "vatra-chaos sim seeds $*"
+  "$out/debug/vatra-chaos" sim seeds "$@" || status=1
+}
 
-if ! "${cargo[@]}" nextest --version >/dev/null 2>&1; then
-  "${cargo[@]}" test "${options[@]}" --no-fail-fast
-  exit
-fi
+quick() {
+  "${cargo[@]}" test "${workspace[@]}" --no-run --tests --test lab --example publish
 
-"${cargo[@]}" nextest run "${options[@]}" --no-run
+  run_seeds 0..1 --kept chaos-tests/seeds
+  run test "${workspace[@]}" --doc --quiet
+  run_tests --tests
+  run_tests --test lab -- "${quick_process_tests[@]}"
+}
 
-# nextest does not run doctests.
-"${cargo[@]}" test "${options[@]}" --doc --quiet
-"${cargo[@]}" nextest run "${options[@]}" --test-threads "$threads" ${CI:+--profile ci}
+rest() {
+  # The commit selects the seeds, so that a failure can be reproduced and successive commits cover them all.
+  local commit first
+  commit=$(git rev-parse HEAD 2>/dev/null || echo 0)
+  first=$((1 + 16#${commit:0:7} % (500 - seeds)))
+  run_seeds "$first..$((first + seeds))"
+
+  run_tests --tests -- --ignored
+  run_tests --test lab -- $(printf -- '--skip %s ' "${quick_process_tests[@]}")
+}
+
+# Adds up the results that the test runners have reported with the word $1.
+total() {
+  sed 's/\x1b\[[0-9;]*m//g' "$log" | grep -E '^(test result:| +Summary )' | grep -oE "[0-9]+ $1" |
+    awk '{ sum += $1 } END { print sum + 0 }' || true
+}
+
+# A test cannot tell its runner that it could not run, so it returns early and lists itself in a file.
+summarise() {
+  local skipped
+  skipped=$(cut -d ' ' -f 1 "$VATRA_SKIP_LOG" | sort -u | wc -l)
+  if [ "$skipped" -gt 0 ]; then
+    echo "These tests could not run on this host:"
+    sort -u "$VATRA_SKIP_LOG"
+  fi
+
+  echo "$(($(total passed) - skipped)) passed, $(total '(failed|timed out)') failed, $skipped skipped"
+}
+
+mkdir -p "$out"
+: >"$log"
+: >"$VATRA_SKIP_LOG"
+
+"$1"
+summarise
+exit "$status"

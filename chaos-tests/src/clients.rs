@@ -1,6 +1,6 @@
 //! Runner for the Python API clients, some of which drive a browser.
 //!
-//! `make client-tools` installs their dependencies. If those or Chromium are missing, the functions here panic in CI.
+//! `make test-all` installs their dependencies. If those or Chromium are missing, the functions here panic in CI.
 //! Elsewhere they report a skip and return `None`.
 
 use std::env;
@@ -12,7 +12,7 @@ use anyhow::{Context, ensure};
 use crate::lab::Client;
 use crate::prerequisites::{has_file, skip_outside_ci};
 
-/// Environment variable that names the directory in which `make client-tools` installed the tools.
+/// Environment variable that names the directory in which `make test-all` installed the tools.
 const TOOLS_ENV: &str = "VATRA_CLIENT_TOOLS";
 
 /// Returns the directory of the installed tools, or `None` if they are not installed.
@@ -22,7 +22,7 @@ pub fn tools_dir() -> Option<PathBuf> {
         .filter(|dir| dir.join("st").exists());
     if dir.is_none() {
         skip_outside_ci(format_args!(
-            "{TOOLS_ENV} does not name a directory with schemathesis; run `make test`"
+            "{TOOLS_ENV} does not name a directory with schemathesis; run `make test-all`"
         ));
     }
     dir

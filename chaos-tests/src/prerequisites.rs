@@ -34,18 +34,18 @@ pub fn has_programs(programs: &[&str]) -> bool {
         return true;
     };
     skip_outside_ci(format_args!(
-        "{missing} is not installed; run `make test-tools`"
+        "{missing} is not installed; run `make test-all`"
     ));
     false
 }
 
-/// Returns whether the file `path`, which `make test-tools` installs, exists. If it is missing, calls [`skip_outside_ci`].
+/// Returns whether the file `path`, which `make test-all` installs, exists. If it is missing, calls [`skip_outside_ci`].
 #[must_use]
 pub fn has_file(path: &Path) -> bool {
     let exists = path.exists();
     if !exists {
         skip_outside_ci(format_args!(
-            "{} is missing; run `make test-tools`",
+            "{} is missing; run `make test-all`",
             path.display()
         ));
     }

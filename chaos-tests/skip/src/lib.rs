@@ -1,6 +1,7 @@
 //! Reporting of tests that cannot run on this host, for the tests of all crates.
 //!
-//! Rust's test harness cannot skip a test at run time, so such a test passes and lists itself with [`skip`].
+//! Rust's test harness cannot skip a test at run time, so such a test returns early and lists itself with [`skip`].
+//! `make test-all` then counts it as skipped instead of passed.
 
 use std::env;
 use std::fmt::Display;
@@ -8,14 +9,14 @@ use std::fs::OpenOptions;
 use std::io::Write;
 
 /// Environment variable that names a file to which skipped tests are appended. Test runners hide the output of a test
-/// that passes, so `make test` prints this file at the end.
+/// that passes, so `make test-all` prints this file at the end.
 const SKIP_LOG_ENV: &str = "VATRA_SKIP_LOG";
 
 /// Reports that the calling test is skipped for `reason`. The caller must then return.
 pub fn skip(reason: impl Display) {
     // The test harness names each thread after its test.
     let line = format!(
-        "skipped: {}: {reason}\n",
+        "{} skipped: {reason}\n",
         std::thread::current().name().unwrap_or("unnamed test")
     );
     eprint!("{line}");

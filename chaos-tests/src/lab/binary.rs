@@ -54,7 +54,7 @@ fn profile_dir(program: &Path) -> Option<&Path> {
 pub fn is_release(binary: &Path) -> bool {
     binary
         .parent()
-        .is_some_and(|dir| dir.ends_with("release") || dir.ends_with("dist"))
+        .is_some_and(|dir| dir.ends_with("release"))
 }
 
 #[cfg(test)]

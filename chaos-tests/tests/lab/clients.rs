@@ -1,7 +1,7 @@
 //! Third-party clients that know the API only from its OpenAPI document, and the console in a browser.
 //!
-//! Schemathesis sends valid and invalid requests, and a generated client runs a duty desk workflow. `make test`
-//! installs the tools. Without them, these tests print a notice and pass.
+//! Schemathesis sends valid and invalid requests, and a generated client runs a duty desk workflow. `make test-all`
+//! installs the tools. Without them, these tests are skipped.
 
 use std::fs;
 use std::process::Command;

@@ -4,7 +4,6 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use pulldown_cmark::{Event, Options, Parser, Tag, TagEnd};
 
@@ -133,21 +132,6 @@ fn link_check_reports_missing_files_missing_anchors_and_escapes() {
     assert_eq!(
         targets,
         ["c.md", "c.png", "b.md#no", "#no", "../outside.md"]
-    );
-}
-
-#[test]
-fn console_catalogue_matches_its_uses() {
-    let script = root().join("chaos-tests/clients/console_messages.py");
-    let output = Command::new("python3")
-        .arg("-B")
-        .arg(script)
-        .output()
-        .expect("python3 is installed");
-    assert!(
-        output.status.success(),
-        "{}",
-        String::from_utf8_lossy(&[output.stdout, output.stderr].concat())
     );
 }
 

@@ -1,5 +1,5 @@
 // Global types for the JSDoc comments in ../console/js. Everything that the node sends or accepts is derived from
-// openapi.d.ts, which `make console-check` generates from ../openapi.json.
+// openapi.d.ts, which `make check` generates from ../openapi.json.
 
 import type { components, paths } from './openapi.js';
 

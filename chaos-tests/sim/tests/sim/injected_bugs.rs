@@ -1,7 +1,7 @@
 //! Tests of the invariant checkers. Each injected bug must be reported by its checker within a few seeds, and the same
 //! scenarios must pass without a bug.
 //!
-//! Run them with `make sim-injected-bugs`.
+//! They need the feature `injected-bugs`.
 
 use vatra_model::charter::Revocation;
 use vatra_model::{Class, Seq};

@@ -231,6 +231,7 @@ impl Drop for SmallDisk {
 }
 
 #[test]
+#[ignore = "requires root"]
 fn full_disk_rejects_writes_serves_reads_and_recovers() {
     for engine in engines() {
         // sled needs more space: its files start large, and it rejects commits below 8 MiB of free space.

@@ -444,6 +444,7 @@ fn paths_not_owned_by(path: &Path, user: u32) -> Vec<PathBuf> {
 }
 
 #[test]
+#[ignore = "requires root"]
 fn commands_run_as_root_preserve_ownership() {
     /// Unprivileged user ID that stands in for the service account.
     const USER: u32 = 65_534;

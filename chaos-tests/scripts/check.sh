@@ -1,0 +1,74 @@
+#!/usr/bin/env bash
+# Checks formatting, lints, types and rustdoc, or fixes what can be fixed automatically. Run by `make check` and `make fix`.
+#
+# Usage: check.sh format|lints|docs|console|python|fix...
+source "$(dirname "${BASH_SOURCE[0]}")/environment.sh"
+
+console_dev=crates/vatra-api/console-dev
+console_bin=$tools/console/node_modules/.bin
+console_sources=(../console/js tests types.d.ts)
+python_bin=$tools/python/bin
+# `--all-targets` omits the process tests, because `cargo test` does not run them by default.
+all_targets=(--all-targets --test lab)
+
+# Formats all Python code, except the file that generate_types.py writes.
+format_python() {
+  "$python_bin/ruff" format --no-cache --exclude types.py "$@" chaos-tests/clients clients/python deploy
+}
+
+check_format() {
+  "${cargo[@]}" fmt --all --check
+}
+
+check_lints() {
+  "${cargo[@]}" clippy "${workspace[@]}" "${all_targets[@]}" -- -D warnings
+}
+
+# Including the examples makes Cargo resolve dependencies as clippy did, so that none is checked again.
+check_docs() {
+  RUSTDOCFLAGS="-D warnings" "${cargo[@]}" doc "${workspace[@]}" --no-deps --lib --bins --examples
+}
+
+check_console() (
+  "$scripts/install-tools.sh" console
+
+  cd "$console_dev"
+  "$console_bin/biome" check --error-on-warnings "${console_sources[@]}"
+  "$console_bin/openapi-typescript" ../openapi.json --default-non-nullable=false -o openapi.d.ts
+  "$console_bin/tsc"
+  node --test --test-reporter=dot tests/*.test.js
+  python3 -B ../../../chaos-tests/clients/console_messages.py
+)
+
+check_python() (
+  "$scripts/install-tools.sh" python
+
+  format_python --check
+  python3 clients/python/generate_types.py --check
+  (cd clients/python && "$python_bin/mypy" --cache-dir "$tools/python/mypy-cache")
+
+  installed=$(mktemp -d)
+  trap 'rm -rf "$installed"' EXIT
+  "$python_bin/pip" install --quiet --disable-pip-version-check --no-build-isolation --no-index \
+    --target "$installed" ./clients/python
+  cd "$installed"
+  test -f vatra/py.typed
+  python3 -c 'from vatra import Site'
+)
+
+fix() {
+  "$scripts/install-tools.sh" console python
+
+  "${cargo[@]}" clippy "${workspace[@]}" "${all_targets[@]}" --fix --allow-dirty --allow-staged
+  "${cargo[@]}" fmt --all
+  (cd "$console_dev" && "$console_bin/biome" check --write "${console_sources[@]}")
+  format_python
+}
+
+for step in "$@"; do
+  if [ "$step" = fix ]; then
+    fix
+  else
+    "check_$step"
+  fi
+done
