@@ -52,9 +52,7 @@ fn profile_dir(program: &Path) -> Option<&Path> {
 
 /// Returns whether the path of `binary` indicates an optimised build.
 pub fn is_release(binary: &Path) -> bool {
-    binary
-        .parent()
-        .is_some_and(|dir| dir.ends_with("release"))
+    binary.parent().is_some_and(|dir| dir.ends_with("release"))
 }
 
 #[cfg(test)]

@@ -165,6 +165,8 @@ fn immediate_deletion_needs_root_key_of_owner() -> Result<()> {
     lab.wait_alert_count(1, SECONDS_MAX)?;
     lab.client(1)
         .respond(&id, &json!({"note": "We know the dispatcher"}))?;
+    // A note has a grace period of its own, which must not delay the deletion of the response.
+    vatra(&lab, 1, &format!("duty note Voicemail --alert {id}"))?;
     let ua = keys_of(&lab, "ua");
     let lt = keys_of(&lab, "lt");
     let erase = |keys: &str| format!("erase {id} --reason personal --now --member {keys}");

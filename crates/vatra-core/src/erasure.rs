@@ -283,19 +283,30 @@ impl NodeCore {
         let deleted = self.erased_records(&ledger, |held| held.is_due);
         let signed_here = self.erased_records(&ledger, |held| held.signer == self.me.key);
         let mut due = NamedChanges::default();
-        for record in signed_here.union(&deleted) {
+        let mut notes = Vec::new();
+        for &record in signed_here.union(&deleted) {
             // A record that cannot be read is retried in a later check.
-            if let Ok(named) = self.changes_to_erase(&snapshot, *record, deleted.contains(record)) {
+            let is_erased = self.is_erased(&snapshot, record, deleted.contains(&record));
+            if !is_erased.unwrap_or(false) {
+                continue;
+            }
+
+            if let Ok(named) = self.changes_to_erase(&snapshot, record) {
                 due.changes.extend(named.changes);
                 due.ranges.extend(named.ranges);
             }
+            notes.extend(self.notes_to_erase(&snapshot, record).unwrap_or_default());
         }
 
         // While this node is catching up, a missing record may not have arrived yet rather than been erased.
-        if !due.changes.is_empty() && (!self.replica.is_caught_up() || self.projector.has_work()) {
+        let count = due.len() + notes.iter().map(NamedChanges::len).sum::<usize>();
+        if count > 0 && (!self.replica.is_caught_up() || self.projector.has_work()) {
             self.backlog.erasure.next_check = now.mono.plus(CHECK_INTERVAL.min_ms);
-        } else if self.may_erase(due.len()) {
-            self.queue_statements(due.encode(""));
+        } else if self.may_erase(count) {
+            // Each note has its own statement, because one that names only responses needs no second grace period.
+            let mut statements = due.encode("");
+            statements.extend(notes.iter().flat_map(|note| note.encode("")));
+            self.queue_statements(statements);
         }
 
         self.expedite_responses(&snapshot, &ledger, &deleted);
@@ -416,34 +427,38 @@ impl NodeCore {
         }
     }
 
-    /// Returns this member's changes to `record`, and its notes about it, if the record has really been erased.
+    /// Returns whether `record`, which a statement names, has really been erased.
     ///
     /// Any member can name a record in a statement, but only its owner's statement erases it.
-    fn changes_to_erase(
+    fn is_erased(
         &self,
         snapshot: &Snapshot,
         record: RecordId,
         is_due: bool,
-    ) -> Result<NamedChanges, CoreError> {
+    ) -> Result<bool, CoreError> {
         let views = self.views();
         let is_gone = |record| -> Result<bool, CoreError> {
             // Any member can make its own statement due, which must not end the grace period of the owner's.
             Ok(!(has_position(snapshot, record)?
                 || (is_due && is_in_grace_period(snapshot, record)?)))
         };
-        let is_erased = match views.view(snapshot, record)? {
-            Some(View::Part(part)) => is_gone(part.alert)?,
+        match views.view(snapshot, record)? {
+            Some(View::Part(part)) => is_gone(part.alert),
             Some(view) => {
-                view.summary().owner == self.me.member && self.backlog.erasure.own.contains(&record)
+                Ok(view.owner() == self.me.member && self.backlog.erasure.own.contains(&record))
             }
-            None => is_gone(record)?,
-        };
+            None => is_gone(record),
+        }
+    }
 
-        let changes = if is_erased {
-            views.changes_of(snapshot, record)?
-        } else {
-            Vec::new()
-        };
+    /// Returns this member's changes to the erased `record`.
+    fn changes_to_erase(
+        &self,
+        snapshot: &Snapshot,
+        record: RecordId,
+    ) -> Result<NamedChanges, CoreError> {
+        let views = self.views();
+        let changes = views.changes_of(snapshot, record)?;
 
         let mut named = NamedChanges::default();
         for (entry, index) in changes
@@ -458,13 +473,6 @@ impl NodeCore {
             named
                 .ranges
                 .extend(self.uploaded_parts(snapshot, entry, *index));
-        }
-
-        if is_erased {
-            for note in self.notes_to_erase(snapshot, record)? {
-                named.changes.extend(note.changes);
-                named.ranges.extend(note.ranges);
-            }
         }
 
         Ok(named)
