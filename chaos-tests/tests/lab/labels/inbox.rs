@@ -228,9 +228,13 @@ fn inbox_follows_the_raised_label_and_the_erasure_of_an_alert() -> anyhow::Resul
     let id = released["alerts"][0].as_str().unwrap_or_default();
     assert!(shows(&reviewer, "Informant")?);
     admin.update(id, &json!({"tlp": "red"}))?;
+    let update = submit(admin, indicator("Informant again", 2, CLEAR))?;
     assert!(!shows(&reviewer, "Informant")?);
+    reviewer
+        .get(&format!("/api/v1/inbox/{update}"))?
+        .expect_status(404)?;
 
-    submit(admin, indicator("Informant again", 2, RED))?;
+    assert!(shows(admin, "Informant again")?);
     lab.cli(UA)
         .run(["erase", id, "--reason", "personal"])?
         .expect_code(0)?;

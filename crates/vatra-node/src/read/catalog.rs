@@ -77,6 +77,14 @@ impl Catalog {
             .map(|row| row.summary)
     }
 
+    /// Returns whether a record once had a less restrictive label, regardless of clearance.
+    pub(crate) fn unchecked_was_raised(&self, record: RecordId) -> bool {
+        let listing = self.driver.listing.read();
+        listing
+            .get(record)
+            .is_some_and(|row| row.lowest_tlp < row.summary.tlp)
+    }
+
     /// Returns the label and the audience of a record regardless of clearance, to authorise and audit a
     /// readdress.
     pub(crate) async fn unchecked_addressing(

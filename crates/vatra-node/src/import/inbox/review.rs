@@ -6,6 +6,7 @@ use vatra_api_types::{
     ServiceErrorKind, Submission, SubmissionId, SubmissionState,
 };
 use vatra_formats::export::Uuid;
+use vatra_formats::identity::fingerprint;
 use vatra_model::audience::check_addressable;
 use vatra_model::draft::AlertDraft;
 use vatra_model::schema::enums::Tlp;
@@ -20,12 +21,14 @@ use crate::caller::Caller;
 use crate::delivery::source_key;
 use crate::import::pipeline::Mode;
 use crate::import::plan::{ABSENT, Plan, Step};
+use crate::read::ImportScope;
 use crate::runtime::clock::wall;
 
 impl Inbox {
     /// Lists the submissions within the caller's clearance, oldest first.
     pub async fn submissions(&self, caller: &Caller) -> Result<Vec<Submission>, Problem> {
-        let submissions = self.readable(caller).await?;
+        let all = self.with_storage(InboxStorage::list).await?;
+        let submissions = self.readable(caller, all).await?;
         self.audit_reads(caller, "listSubmissions", &submissions);
         Ok(submissions)
     }
@@ -238,20 +241,28 @@ impl Inbox {
         .await
     }
 
-    async fn readable(&self, caller: &Caller) -> Result<Vec<Submission>, Problem> {
-        let mut all = self.with_storage(InboxStorage::list).await?;
+    /// Returns those of `submissions` that the caller may read.
+    async fn readable(
+        &self,
+        caller: &Caller,
+        mut submissions: Vec<Submission>,
+    ) -> Result<Vec<Submission>, Problem> {
+        let item_of = |submission: &Submission| submission.external_id.as_deref().map(fingerprint);
+        let items = submissions.iter().filter_map(item_of).collect();
+        let reader = self.catalog.fully_cleared_reader();
+        let holders = reader.holders(items, ImportScope::All).await?;
 
-        // A released submission has the title of its alert, whose label may have been raised since.
-        for submission in &mut all {
-            for alert in &submission.alerts {
-                if let Some(summary) = self.catalog.unchecked_summary(*alert) {
-                    submission.tlp = submission.tlp.max(summary.tlp);
+        // Every version of an item repeats the text of its alert, whose label may have been raised since.
+        for submission in &mut submissions {
+            for alert in holders.of(item_of(submission)) {
+                if self.catalog.unchecked_was_raised(alert.id) {
+                    submission.tlp = submission.tlp.max(alert.tlp);
                 }
             }
         }
 
-        all.retain(|submission| caller.is_cleared_for(submission.tlp));
-        Ok(all)
+        submissions.retain(|submission| caller.is_cleared_for(submission.tlp));
+        Ok(submissions)
     }
 
     /// Returns the submission with this ID. Fails with 409 if it has already been released or rejected.
@@ -264,12 +275,9 @@ impl Inbox {
         };
 
         let id = id.to_string();
-        let Some(submission) = self
-            .readable(caller)
-            .await?
-            .into_iter()
-            .find(|candidate| candidate.id == id)
-        else {
+        let mut found = self.with_storage(InboxStorage::list).await?;
+        found.retain(|submission| submission.id == id);
+        let Some(submission) = self.readable(caller, found).await?.pop() else {
             return Err(
                 Problem::not_found("submission not found in this node's inbox")
                     .with_remedy("list the inbox again; a newer version of a draft has another id"),
