@@ -644,6 +644,14 @@ fn false_positive_affects_only_what_its_author_may_read() -> Result<()> {
     wait_for_list(&lab, &intern, "")?;
     wait_for_list(&lab, ua, "198.51.100.0/24 203.0.113.1")?;
 
+    // Sending a report again does not make it the sender's.
+    ua.respond(&id, &report("1", "a"))?;
     ua.respond(&id, &report("3", "b"))?;
-    wait_for_list(&lab, ua, "203.0.113.1")
+    wait_for_list(&lab, ua, "203.0.113.1")?;
+
+    let undo = json!({"sightings": [{"id": "4", "of": "b", "replaces": "3"}]});
+    intern
+        .json(Method::PUT, &format!("/api/v1/alerts/{id}/response"), &undo)?
+        .expect_status(422)?;
+    Ok(())
 }

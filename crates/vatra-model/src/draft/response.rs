@@ -11,12 +11,12 @@ use crate::ids::MemberCode;
 use crate::limits::SECTION_BYTES_MAX;
 use crate::schema::alert_elements::{Element, write_element};
 use crate::schema::check::{self, CheckResult};
-use crate::schema::enums::{Agreement, Assessment, Assistance};
+use crate::schema::enums::{Agreement, Assessment, Assistance, Tlp};
 use crate::schema::response_elements::{Acknowledgement, Advisory, Comment, Impact, Sighting};
 use crate::schema::string_schemas::{Line, ListOrChange, Note};
 use crate::schema::{COMMENTS_MAX, ELEMENTS_MAX, NOTE_BYTES_MAX, SIGHTINGS_MAX};
 use crate::time::WallMs;
-use crate::view::{AlertView, ResponseView};
+use crate::view::{AlertView, ResponseView, Shared};
 
 /// Changes to this member's response to an alert. Omitted fields keep their values and `null` clears a field, so that
 /// one desk can add an assessment without undoing another desk's acknowledgement.
@@ -32,6 +32,9 @@ pub struct ResponseDraft {
     /// Name of the token or signed-in person that responds. Set only by the node.
     #[serde(skip)]
     pub credential: Option<String>,
+    /// Clearance of that credential. Set only by the node.
+    #[serde(skip)]
+    pub clearance: Option<Tlp>,
     /// The topic and value of attention items to clear. See [`ResponseDraft::clearing`].
     #[serde(skip)]
     pub cleared: Vec<(String, String)>,
@@ -311,8 +314,8 @@ impl ResponseDraft {
     /// `view` is the existing response, if any. `now` is the default time of an acknowledgement.
     ///
     /// # Errors
-    /// Returns an error if a set has duplicate elements, there are too many sightings, or the draft does not fit in one
-    /// change.
+    /// Returns an error if a set has duplicate elements, there are too many sightings, one of them replaces a report
+    /// that was made with a higher clearance, or the draft does not fit in one change.
     pub fn into_ops(self, now: WallMs, view: Option<&ResponseView>) -> Result<Vec<Op>, DraftError> {
         let mut ops = Ops::default();
         ops.time(
@@ -358,7 +361,39 @@ impl ResponseDraft {
             .filter(|sighting| !existing.iter().any(|known| sighting.repeats(known)))
             .collect();
         check::count("sightings", existing.len() + new.len(), SIGHTINGS_MAX)?;
+        if let Some(clearance) = self.clearance {
+            check_replaced_reports(&new, existing, clearance)?;
+        }
+
         ops.elements("sightings", &new)?;
         ops.finish()
     }
+}
+
+/// Checks that `new` replaces no false-positive report that also covers alerts above `clearance`.
+fn check_replaced_reports(
+    new: &[Sighting],
+    existing: &[Shared<Sighting>],
+    clearance: Tlp,
+) -> CheckResult {
+    for report in existing {
+        let Some(required) = report.clearance.filter(|required| *required > clearance) else {
+            continue;
+        };
+
+        let replaces =
+            |it: &Sighting| it.id == report.id || it.replaces.as_ref() == Some(&report.id);
+        if new.iter().any(replaces) {
+            return Err(DraftError::new(
+                "sightings",
+                format!(
+                    "would replace the report {}, which covers alerts up to tlp {required}",
+                    report.id
+                ),
+                format!("use a token created with --tlp {required}"),
+            ));
+        }
+    }
+
+    Ok(())
 }

@@ -238,12 +238,14 @@ impl Sighting {
         ) && self.count != Some(0)
     }
 
-    /// Returns whether this is `known` again. Its `values` may differ, because the indicator may have changed since.
+    /// Returns whether this is `known` again. The fields that the node sets may differ: the indicator may have changed
+    /// since, and another client may be sending it.
     pub(crate) fn repeats(&self, known: &Sighting) -> bool {
         self.id == known.id
             && *known
                 == Sighting {
                     values: known.values.clone(),
+                    clearance: known.clearance,
                     ..self.clone()
                 }
     }

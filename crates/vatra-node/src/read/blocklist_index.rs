@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use url::Url;
+use url::{Host, Url};
 use vatra_formats::export::blocklist::{Excess, Policy, Segment, Selection, ValueSet};
 use vatra_model::observable::{Observable, ValueType};
 use vatra_model::schema::enums::Tlp;
@@ -159,14 +159,12 @@ impl BlocklistIndex {
         let config = self.context.config();
         urls.extend(config.api.oidc.as_ref().map(|oidc| oidc.issuer.clone()));
 
-        let host_of = |url: &String| {
-            let url = Url::parse(url).ok()?;
-            let host = url.host_str()?.trim_matches(['[', ']']);
-            ValueType::Ip
-                .parse(host)
-                .or_else(|| ValueType::Domain.parse(host))
-        };
-        urls.iter().filter_map(host_of).collect()
+        // These apply to every sink and source that has no proxy of its own.
+        for variable in ["HTTPS_PROXY", "https_proxy", "HTTP_PROXY", "http_proxy"] {
+            urls.extend(std::env::var(variable));
+        }
+
+        urls.iter().filter_map(|url| host_of(url)).collect()
     }
 
     /// Updates the index, and returns its generation and the part of it that `records` may see.
@@ -302,6 +300,17 @@ impl State {
         self.generation += 1;
         self.selections.clear();
         Ok(())
+    }
+}
+
+fn host_of(url: &str) -> Option<Observable> {
+    let url = Url::parse(url).ok()?;
+
+    // `Url` converts a name to ASCII only for the schemes of the web, which those of syslog and e-mail are not.
+    match Host::parse(url.host_str()?).ok()? {
+        Host::Domain(name) => ValueType::Domain.parse(&name),
+        Host::Ipv4(address) => ValueType::Ip.parse(&address.to_string()),
+        Host::Ipv6(address) => ValueType::Ip.parse(&address.to_string()),
     }
 }
 

@@ -54,6 +54,7 @@ impl Records {
         if_match: IfMatch,
     ) -> Result<WriteResult, ServiceError> {
         response.credential = Some(caller.name().to_owned());
+        response.clearance = Some(caller.clearance());
 
         // A note replaces the previous one, so keep each in the thread too.
         if let Some(text) = response.note.as_new().cloned() {
