@@ -5,6 +5,7 @@ use std::io;
 use serde::Serialize;
 use vatra_api_types::Stored;
 use vatra_model::WallMs;
+use vatra_model::schema::alert_elements::TimelineEntry;
 use vatra_model::schema::area::Area;
 use vatra_model::view::{AlertView, EndReason, OwnerStatus, ResponseView, Scalar};
 
@@ -42,7 +43,7 @@ pub(super) fn print(alert: &Stored<AlertView>, out: &mut Printer) -> io::Result<
     print_list("references", &alert.references, out)?;
     print_indicators(alert, out)?;
     print_list("attachments", &alert.attachments, out)?;
-    print_list("timeline", &alert.timeline, out)?;
+    print_timeline(alert, out)?;
     print_list("supersedes", &alert.supersedes, out)?;
     print_list("related", &alert.related, out)?;
     print_translations(alert, out)?;
@@ -172,6 +173,16 @@ fn print_list(
     } else {
         out.line(&format!("\n{}{lines}", print::bold(heading)))
     }
+}
+
+/// Omits the authors, which clients supply. `--history` shows each with its credential.
+fn print_timeline(alert: &AlertView, out: &mut Printer) -> io::Result<()> {
+    let entries = alert.timeline.iter().map(|entry| TimelineEntry {
+        at: entry.at,
+        author: None,
+        text: entry.text.clone(),
+    });
+    print_list("timeline", entries, out)
 }
 
 fn print_indicators(alert: &AlertView, out: &mut Printer) -> io::Result<()> {
