@@ -34,7 +34,7 @@ HOSTS = {
 
 FOUNDERS = ("vatra@kyiv-1", "vatra@vilnius-1", "vatra@warsaw-1")
 KYIV = "--dir /var/lib/vatra/kyiv-1"
-EXAMPLE_ID = r"\b(?:[0-9a-f]{32}|[0-9a-f]{8}|108M-SBXH)\b(?!:)"
+EXAMPLE_ID = r"\b(?:[0-9a-f]{32}|[0-9a-f]{8}|108M-SBXH|2J4W-Y6F5)\b(?!:)"
 # Commands that run until they are interrupted.
 ENDLESS = ("vatra tail", "vatra exercise run")
 # A command may depend on replication, so it is repeated for this long.

@@ -198,7 +198,6 @@ fn search_command_finds_text_and_values() -> Result<()> {
     client.respond(&id, &json!({"sightings": sightings}))?;
     look_up(&lab, client, "", &["victim.example"])?;
 
-    // A serial number can arrive at any time and put the index behind again, so the exit code is not checked.
     let search = |arguments: &str| {
         lab.cli(0)
             .run(["search"].into_iter().chain(arguments.split(' ')))
@@ -208,7 +207,8 @@ fn search_command_finds_text_and_values() -> Result<()> {
         found.contains("[AMBER] Wiper at") && !found.contains("Mention"),
         "{found}"
     );
-    let network = format!("covers (203.0.113.0/24) {} active UA UA", &id[..8]);
+    let code = text(&client.alert(&id)?, "code");
+    let network = format!("covers (203.0.113.0/24) {code} active UA UA");
     let found = search("203.0.113[.]7")?.stdout;
     assert_lines(&found, &["TLP:AMBER", &format!("203.0.113[.]7 {network}")]);
     assert!(
@@ -219,7 +219,7 @@ fn search_command_finds_text_and_values() -> Result<()> {
     let log = "12:30:45 src=203.0.113.7 host=victim.example dst=192.0.2.1\n203.0.113.999\nloader.exe\nnonsense\n";
     let log = write(&lab, "proxy.log", log)?;
     let found = search(&format!("--indicators {log}"))?;
-    let exact = format!("exact {} active UA", &id[..8]);
+    let exact = format!("exact {code} active UA");
     let victim =
         format!("victim.example {exact} context only, negative sighting by UA (false-positive)");
     assert_lines(

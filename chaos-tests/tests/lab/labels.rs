@@ -511,7 +511,10 @@ fn grouping_never_hides_another_members_alert() -> anyhow::Result<()> {
     }
 
     let listed = lab.cli(UA).run(["alert", "list"])?.stdout;
-    assert!(ids.iter().all(|id| listed.contains(&id[..8])), "{listed}");
+    for id in &ids {
+        let code = id.parse::<vatra_model::RecordId>()?.code();
+        assert!(listed.contains(&code), "{listed}");
+    }
 
     for list in [
         "alerts?grouped=true",

@@ -205,6 +205,30 @@ fn cli_accepts_id_prefixes_and_reference_codes() -> anyhow::Result<()> {
         "Night desk"
     );
 
+    let code_of = |id: &str| anyhow::Ok(text(&client.alert(id)?, "code"));
+    let linking = client.publish(&alert("three"))?.id;
+    let code = code_of(&linking)?;
+    let first = code_of(&alerts[0])?;
+    run(&["alert", "update", &code, "--supersedes", &first])?;
+    run(&[
+        "alert",
+        "update",
+        &code,
+        "--add",
+        &format!("related={first}"),
+    ])?;
+    let linked = client.alert(&linking)?;
+    assert_eq!(linked["supersedes"], json!([alerts[0]]));
+    assert_eq!(linked["related"], json!([alerts[0]]));
+
+    // The code of an erased record is in no list, but still finds its erasure.
+    let contact_code = text(&run(&["contact", "show", &id, "--json"])?.json()?, "code");
+    for (code, id) in [(&code, &linking), (&contact_code, &id)] {
+        run(&["erase", code, "--reason", "Personal data"])?;
+        let erasure = run(&["erase", "status", code, "--json"])?.json()?;
+        assert_eq!(erasure["id"], *id);
+    }
+
     let unknown = lab
         .cli(0)
         .run(["alert", "show", "ZZZZ-ZZZZ"])?

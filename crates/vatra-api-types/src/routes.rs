@@ -8,7 +8,7 @@
 use serde_json::json;
 use vatra_model::draft::{AlertDraft, AlertPatch, ContactDraft, ContactPatch, ResponseDraft};
 use vatra_model::view::ContactView;
-use vatra_model::{LogId, MemberCode, NodeKey, RecordId, WallMs};
+use vatra_model::{LogId, MemberCode, NodeKey, RecordId, RecordPrefix, WallMs};
 
 use crate::endpoint::{field_name, routes};
 use crate::limits::{BULK_BODY_BYTES_MAX, BULK_LINES_MAX};
@@ -326,7 +326,10 @@ routes! {
     POST "/api/v1/erasures/{id}" OPERATE Erase { id: RecordId, body: EraseBody } -> Erasure => erasures::erase;
 
     /// Get the members' confirmations of an erasure
-    GET "/api/v1/erasures/{id}" OPERATE ReadErasure { id: RecordId } -> Erasure => erasures::read;
+    GET "/api/v1/erasures/{id}" OPERATE ReadErasure {
+        /// Record id. The first 8 digits or the reference code are sufficient
+        id: RecordPrefix,
+    } -> Erasure => erasures::read;
 
     /// Delete an erased record without the grace period
     POST "/api/v1/erasures/{id}/delete" OPERATE DeleteNow { id: RecordId, body: DeleteNowBody }

@@ -245,10 +245,40 @@ function updateTitle() {
     : t('app.pageTitle', { view: view.title, node });
 }
 
+/**
+ * Replaces the reference code in the address with the alert's ID. Searches for the code unless exactly one alert has it.
+ * @param {string} code
+ */
+async function resolveCode(code) {
+  const hash = location.hash;
+  const query = { id: code, realm: 'ops,exercise' };
+
+  // The search shows the error if the request fails.
+  const alerts = await request('GET', '/alerts', { query }).then(
+    ({ data }) => data.items,
+    () => [],
+  );
+  if (location.hash !== hash) return;
+
+  if (alerts.length === 1) {
+    location.replace(hash.replace(code, alerts[0].id));
+  } else {
+    // Remove the address from the history, because going back to it would search again.
+    history.replaceState(null, '', '#/');
+    searchBoard(code);
+  }
+}
+
 function route() {
   if (!state.me) return;
 
   const [path, query] = location.hash.split('?');
+  const code = path.match(/^#\/alert\/(\w{4}-\w{4})(\/update)?$/)?.[1];
+  if (code) {
+    resolveCode(code);
+    return;
+  }
+
   const [pattern, openView] = required(
     ROUTES.find(([candidate]) => candidate.test(path)),
   );

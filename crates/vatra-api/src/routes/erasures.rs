@@ -22,13 +22,15 @@ pub(crate) async fn erase(
         .records()
         .erase(&call.caller, id, reason.clone())
         .await?;
-    Ok(read(call, ReadErasure { id })
+    Ok(read(call, ReadErasure { id: id.into() })
         .await?
         .with_audit_detail(reason))
 }
 
 pub(crate) async fn read(call: Call, ReadErasure { id }: ReadErasure) -> Handled<Erasure> {
-    Ok(Reply::json(&call.node().records().erasure(id).await?))
+    let records = call.node().records();
+    let id = records.erased_id(id)?;
+    Ok(Reply::json(&records.erasure(id).await?))
 }
 
 pub(crate) async fn delete_now(call: Call, DeleteNow { id, body }: DeleteNow) -> Handled<Erasure> {
@@ -59,7 +61,7 @@ pub(crate) async fn delete_now(call: Call, DeleteNow { id, body }: DeleteNow) ->
         .records()
         .delete_now(&call.caller, id, statements, signature)
         .await?;
-    read(call, ReadErasure { id }).await
+    read(call, ReadErasure { id: id.into() }).await
 }
 
 pub(crate) async fn open_deletions(call: Call, _: ListDeletions) -> Handled<OpenDeletions> {

@@ -46,6 +46,15 @@ impl RecordPrefix {
     }
 }
 
+impl From<RecordId> for RecordPrefix {
+    fn from(record: RecordId) -> RecordPrefix {
+        RecordPrefix {
+            value: u128::from_be_bytes(record.0),
+            digits: 2 * RecordId::LEN,
+        }
+    }
+}
+
 impl fmt::Display for RecordPrefix {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:0width$x}", self.value, width = self.digits)

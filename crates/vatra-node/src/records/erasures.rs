@@ -7,8 +7,9 @@ use vatra_api_types::{
     ServiceError, ServiceErrorKind,
 };
 use vatra_core::local::LocalOp;
+use vatra_model::erasure::Statement;
 use vatra_model::keys::SignatureBytes;
-use vatra_model::{ChangeId, MemberCode, RecordId};
+use vatra_model::{ChangeId, MemberCode, RecordId, RecordPrefix};
 
 use super::Records;
 use crate::caller::Caller;
@@ -67,6 +68,41 @@ impl Records {
             .missing
             .retain(|missing| missing.member == self.context.member && written.changed);
         Ok(confirmed)
+    }
+
+    /// Resolves a prefix or reference code among the records that erase statements name. No list contains them.
+    ///
+    /// Fails with `NotFound` if none matches, and with `Conflict` if several do. A full ID is returned unchecked.
+    pub fn erased_id(&self, prefix: RecordPrefix) -> Result<RecordId, ServiceError> {
+        if let Some(id) = prefix.full_id() {
+            return Ok(id);
+        }
+
+        let origins = self.context.origins();
+        let ledger = origins.erasure_ledger();
+        let mut matches = BTreeSet::new();
+        for (_, _, held) in ledger.all_statements() {
+            let Statement::Erase { changes, .. } = &*held.statement else {
+                continue;
+            };
+            let records = changes
+                .iter()
+                .map(|(change, named)| origins.masked_record(change, *named));
+            matches.extend(records.filter(|record| prefix.matches(*record)));
+        }
+
+        match Vec::from_iter(matches)[..] {
+            [id] => Ok(id),
+            [] => {
+                let detail = format!("no erasure of {prefix} was found on this node");
+                Err(ServiceError::new(ServiceErrorKind::NotFound, detail))
+            }
+            [first, second, ..] => {
+                let detail =
+                    format!("ID {prefix} is ambiguous; use a full ID, such as {first} or {second}");
+                Err(ServiceError::new(ServiceErrorKind::Conflict, detail))
+            }
+        }
     }
 
     /// Returns the progress of an erasure, or `NotFound` if the record is not erased.

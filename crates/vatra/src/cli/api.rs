@@ -14,6 +14,7 @@ use vatra_api_types::{CursorText, Endpoint, PageResponse};
 use vatra_client::blocking::wait;
 use vatra_client::{Client, Config, Error};
 
+pub(crate) use self::records::only_match;
 pub(crate) use self::tls::TlsArgs;
 use super::exit::usage;
 

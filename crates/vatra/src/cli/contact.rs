@@ -271,7 +271,9 @@ fn list(args: &ListArgs, target: &Target, out: &mut Printer) -> anyhow::Result<E
     }
 
     out.table(
-        &["id", "owner", "status", "name", "role", "phones", "emails"],
+        &[
+            "code", "owner", "status", "name", "role", "phones", "emails",
+        ],
         page.items.iter().map(row).collect(),
     )?;
 
@@ -363,7 +365,7 @@ fn row(contact: &Stored<ContactView>) -> Vec<String> {
         contact.status.as_str()
     };
     vec![
-        contact.id.to_string(),
+        contact.id.code(),
         contact.owner.to_string(),
         status.to_owned()
             + if contact.keys.iter().any(has_expired) {

@@ -12,7 +12,7 @@ use vatra_api_types::{
     DeleteNowBody, Deletion, EraseBody, Erasure, MissingEntries, SuspendedDeletion,
 };
 use vatra_model::erasure::authorise_deletion;
-use vatra_model::{MemberCode, RecordId};
+use vatra_model::{MemberCode, RecordId, RecordPrefix};
 
 use super::api::Api;
 use super::exit::{Exit, usage};
@@ -28,9 +28,9 @@ use crate::founding::MemberKeys;
          already fetched."
 )]
 pub(crate) struct EraseArgs {
-    /// Full ID of the alert or contact, as printed by `show`.
+    /// ID of the alert or contact, its first 8 or more digits, or its reference code.
     #[arg(required = true)]
-    id: Option<RecordId>,
+    id: Option<RecordPrefix>,
     /// Reason for the erasure. It is retained, so do not include the data being erased.
     #[arg(long, required = true, value_name = "TEXT")]
     reason: Option<String>,
@@ -48,8 +48,8 @@ pub(crate) struct EraseArgs {
 enum EraseCommand {
     /// Show which members have confirmed an erasure, and whether this node has deleted the record.
     Status {
-        /// Full ID of the erased record.
-        id: RecordId,
+        /// ID of the erased record, its first 8 or more digits, or its reference code.
+        id: RecordPrefix,
     },
     /// Confirm the deletions that `vatra doctor` reports as suspended or missing. This cannot be undone.
     Confirm {
@@ -67,8 +67,14 @@ pub(crate) fn run(args: EraseArgs, target: &Target, out: &mut Printer) -> anyhow
     let erasure = match (args.command, args.id, &args.member) {
         (Some(EraseCommand::Status { id }), None, _) => api.call(ReadErasure { id })?,
         (Some(EraseCommand::Confirm { dry_run }), None, _) => return confirm(api, dry_run, out),
-        (None, Some(id), None) => api.call(Erase { id, body })?,
-        (None, Some(id), Some(dir)) => erase_now(api, id, body, &MemberKeys::load(dir)?)?,
+        (None, Some(prefix), None) => {
+            let id = api.record_id(prefix)?;
+            api.call(Erase { id, body })?
+        }
+        (None, Some(prefix), Some(dir)) => {
+            let id = api.record_id(prefix)?;
+            erase_now(api, id, body, &MemberKeys::load(dir)?)?
+        }
         _ => {
             return Err(usage(
                 "expected `erase ID --reason TEXT`, `erase status ID` or `erase confirm`",
@@ -137,7 +143,7 @@ fn erase_now(
 
     let erasure = match api.call(Erase { id, body }) {
         Ok(erasure) => erasure,
-        Err(error) => match api.call(ReadErasure { id }) {
+        Err(error) => match api.call(ReadErasure { id: id.into() }) {
             Ok(erasure) if erasure.by == Some(code) => erasure,
             _ => return Err(error.into()),
         },

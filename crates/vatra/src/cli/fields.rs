@@ -9,7 +9,7 @@ use serde_json::{Map, Value, json};
 use vatra_model::schema::enums::{
     Action, AlertKind, Certainty, Handling, Sector, Severity, Tlp, Urgency,
 };
-use vatra_model::{Class, MemberCode, RecordId, WallMs};
+use vatra_model::{Class, MemberCode, RecordPrefix, WallMs};
 
 use super::exit::usage;
 use super::input;
@@ -98,12 +98,12 @@ pub(crate) struct AlertFields {
     /// Timeline entry: text (timestamped now), or {"at":..,"author":..,"text":..}.
     #[arg(long, value_name = "TEXT|JSON", value_parser = timeline)]
     timeline: Vec<Value>,
-    /// Full IDs of the alerts that this alert supersedes.
+    /// IDs or reference codes of the alerts that this alert supersedes.
     #[arg(long, value_name = "ID", value_delimiter = ',')]
-    supersedes: Vec<RecordId>,
-    /// Full IDs of related alerts.
+    supersedes: Vec<RecordPrefix>,
+    /// IDs or reference codes of related alerts.
     #[arg(long, value_name = "ID", value_delimiter = ',')]
-    related: Vec<RecordId>,
+    related: Vec<RecordPrefix>,
     /// Requested actions, such as isolate,patch.
     #[arg(long = "action", value_name = "ACTION", value_delimiter = ',',
           value_parser = enum_parser(Action::ALL, Action::as_str))]
@@ -163,8 +163,8 @@ impl AlertFields {
             ("indicators", json!(self.indicators)),
             ("attachments", json!(self.attachments)),
             ("timeline", json!(self.timeline)),
-            ("supersedes", json!(self.supersedes)),
-            ("related", json!(self.related)),
+            ("supersedes", prefixes(&self.supersedes)),
+            ("related", prefixes(&self.related)),
             ("actions", json!(self.actions)),
         ];
         for (name, list) in lists {
@@ -189,6 +189,11 @@ impl CreationFields {
         }
         insert(fields, "external_id", self.external_id.as_ref());
     }
+}
+
+/// Returns a list of ID prefixes, which the command resolves once it is connected to the node.
+fn prefixes(list: &[RecordPrefix]) -> Value {
+    list.iter().map(ToString::to_string).collect()
 }
 
 /// Returns a parser for the values of an enum, which clap also lists in help and completions.

@@ -363,7 +363,7 @@ fn gravest_sorts_by_severity_with_one_line_per_alert() {
         printed
             .lines()
             .skip(1)
-            .all(|line| line.starts_with("01234567  ")),
+            .all(|line| line.starts_with("04HM-ASW9  ")),
         "{printed}"
     );
     assert!(

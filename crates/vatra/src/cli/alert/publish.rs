@@ -115,6 +115,7 @@ pub(crate) fn publish(
     }
 
     let api = target.connect()?;
+    api.resolve_linked_alerts(&mut alert)?;
     let body = input::parse_draft(alert, AlertDraft::from_json)?;
     if args.dry_run {
         if let Some(paste) = paste {
@@ -188,8 +189,9 @@ pub(crate) fn update(
         }
     }
 
-    let patch = input::patch(fields, &args.clear, &add, &args.remove)?;
+    let mut patch = input::patch(fields, &args.clear, &add, &args.remove)?;
     let id = api.alert_id(args.id)?;
+    api.resolve_linked_alerts(&mut patch)?;
     let mut body = input::parse_patch(patch, AlertPatch::from_json)?;
     body.minor |= args.minor;
     if let Some(paste) = paste {

@@ -27,8 +27,6 @@ use crate::cli::tlp;
 
 /// Maximum number of alerts per list request.
 const PAGE_ITEMS_MAX: usize = 200;
-/// Length of the ID prefix shown in lists. Every command accepts a prefix of this length.
-pub(super) const ID_DIGITS: usize = 8;
 /// Maximum length of a title in a list, in characters, so that each alert fits on one line.
 const TITLE_CHARS_MAX: usize = 48;
 
@@ -200,7 +198,7 @@ pub(super) fn print_page(page: &PageResponse<AlertListItem>, out: &mut Printer) 
     }
 
     out.table(
-        &["id", "owner", "severity", "status", "received", "title"],
+        &["code", "owner", "severity", "status", "received", "title"],
         page.items.iter().map(row).collect(),
     )?;
 
@@ -232,7 +230,7 @@ pub(super) fn check_index(is_behind: bool) -> Exit {
 fn row(item: &AlertListItem) -> Vec<String> {
     let AlertListItem { alert, same_item } = item;
     vec![
-        alert.id.to_string().chars().take(ID_DIGITS).collect(),
+        alert.id.code(),
         if same_item.is_empty() {
             alert.owner.to_string()
         } else {

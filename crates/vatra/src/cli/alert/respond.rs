@@ -52,7 +52,7 @@ pub(crate) struct RespondArgs {
     /// Free-text comment.
     #[arg(long, value_name = "TEXT")]
     note: Option<String>,
-    /// Point of contact: a contact ID or a name.
+    /// Point of contact: a contact's ID or reference code, or a name.
     #[arg(long, value_name = "ID|TEXT")]
     contact: Option<String>,
     /// Add a national advisory: a URL, or {"url":..,"lang":..,"title":..,"published":..}.
@@ -71,9 +71,13 @@ pub(crate) struct RespondArgs {
 
 /// Creates or updates this member's response to an alert.
 pub(crate) fn run(args: &RespondArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
-    let patch = build_patch(args)?;
+    let mut patch = build_patch(args)?;
     let api = target.connect()?;
     let id = api.alert_id(args.id)?;
+    if let Some(Value::String(contact)) = patch.get_mut("contact") {
+        api.resolve_contact_or_name(contact)?;
+    }
+
     let body = input::parse_draft(patch, ResponseDraft::from_json)?;
     let acknowledges = body.acknowledged.as_new().is_some();
     let written = api.call(RespondToAlert {

@@ -17,7 +17,7 @@ use vatra_model::observable::{Observable, endpoint};
 use vatra_model::schema::PATTERN_BYTES_MAX;
 use vatra_model::schema::enums::Tlp;
 
-use super::read::{ID_DIGITS, ListOptions, check_index, print_page};
+use super::read::{ListOptions, check_index, print_page};
 use crate::cli::api::Api;
 use crate::cli::exit::{Exit, usage};
 use crate::cli::input;
@@ -335,7 +335,7 @@ fn row(value: &str, alert: &IndicatorMatch) -> Vec<String> {
     vec![
         value.to_owned(),
         flat(&alert.relation) + &covered_by,
-        alert.id.to_string().chars().take(ID_DIGITS).collect(),
+        alert.id.code(),
         status.to_owned(),
         alert.owner.to_string(),
         flat(&sighted_by),

@@ -6,8 +6,9 @@ use std::path::PathBuf;
 use clap::Args;
 use vatra_api_types::routes::ListContactChanges;
 use vatra_model::charter::CharterEpoch;
-use vatra_model::{MemberCode, RecordId};
+use vatra_model::{MemberCode, RecordPrefix};
 
+use crate::cli::api::only_match;
 use crate::cli::print;
 use crate::cli::target::Target;
 use crate::founding::{CharterDraft, decode_changes};
@@ -21,9 +22,9 @@ pub(crate) struct EraseArgs {
     draft: PathBuf,
     /// Code of the former member.
     code: MemberCode,
-    /// Erase only this contact. May be repeated.
+    /// Erase only this contact: its ID, its first 8 or more digits, or its reference code. May be repeated.
     #[arg(long, value_name = "ID")]
-    only: Vec<RecordId>,
+    only: Vec<RecordPrefix>,
 }
 
 pub(super) fn run(args: &EraseArgs, target: &Target) -> anyhow::Result<CharterDraft> {
@@ -34,13 +35,18 @@ pub(super) fn run(args: &EraseArgs, target: &Target) -> anyhow::Result<CharterDr
         .call(ListContactChanges { member })?
         .contacts;
 
-    for id in &args.only {
+    let mut only = BTreeSet::new();
+    for &prefix in &args.only {
+        let matching = contacts.iter().filter(|contact| prefix.matches(contact.id));
+        let candidates = Vec::from_iter(matching.map(|contact| (contact.id, contact.name.clone())));
         anyhow::ensure!(
-            contacts.iter().any(|contact| contact.id == *id),
-            "--only {id}: the selected node has no such contact of {member}"
+            !candidates.is_empty(),
+            "--only {prefix}: the selected node has no such contact of {member}"
         );
+        only.insert(only_match("contact", prefix, &candidates)?);
     }
-    contacts.retain(|contact| args.only.is_empty() || args.only.contains(&contact.id));
+
+    contacts.retain(|contact| only.is_empty() || only.contains(&contact.id));
     anyhow::ensure!(
         !contacts.is_empty(),
         "the selected node has no contacts of {member}"
