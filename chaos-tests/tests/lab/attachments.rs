@@ -148,9 +148,6 @@ fn rejected_upload_stores_nothing() -> Result<()> {
             json!({"severity": "extreme"}),
         ))?
         .id;
-    lab.wait_until(SECONDS_MAX, "a serial number", || {
-        Ok(ua.alert(&id)?["serial"].is_string())
-    })?;
 
     let digest = ua.digest()?;
     let wrong_hash = format!("name=a&sha256={}", "0".repeat(64));

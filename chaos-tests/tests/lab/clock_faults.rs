@@ -58,13 +58,9 @@ impl Poller {
     }
 }
 
-/// Publishes an alert at node 0 and waits for its serial number, which is a separate change after a change of year.
+/// Publishes an alert at node 0.
 fn publish(lab: &Lab, title: &str) -> Result<String> {
-    let id = lab.client(0).publish(&alert(title))?.id;
-    lab.wait_until(SECONDS_MAX, "the serial number", || {
-        Ok(lab.client(0).alert(&id)?["serial"].is_string())
-    })?;
-    Ok(id)
+    Ok(lab.client(0).publish(&alert(title))?.id)
 }
 
 fn misp_timestamp(lab: &Lab, title: &str) -> Result<u64> {

@@ -133,7 +133,7 @@ fn node_with_unwritable_disk_keeps_serving_across_restarts() -> anyhow::Result<(
     lab.start(0)?;
     assert_eq!(lab.client(0).alert_count()?, held);
 
-    // A write that is due before the peer has reconnected, such as a serial number, rightly opens an incarnation.
+    // A write that is due before the peer has reconnected rightly opens an incarnation.
     let unconfirmed = describe_reason(IncarnationReason::Unconfirmed);
     let status = lab.client(0).status()?;
     for incarnation in status["incarnations"].as_array().context("incarnations")? {

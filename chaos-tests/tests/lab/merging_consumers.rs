@@ -58,14 +58,6 @@ fn publish(client: &Client, title: &str, tlp: &str, fields: Value) -> Result<Str
     Ok(client.publish(&with(alert(title, tlp), fields))?.id)
 }
 
-/// Waits until the alert has its serial number, which can be a separate change.
-fn wait_for_serial(lab: &Lab, id: &str) -> Result<()> {
-    lab.wait_until(SECONDS_MAX, "the serial number", || {
-        Ok(lab.client(0).alert(id)?["serial"].is_string())
-    })
-    .map(drop)
-}
-
 fn reader(lab: &Lab, tlp: &str) -> Result<Client> {
     let added = vatra(
         lab,
@@ -287,7 +279,6 @@ fn only_changed_objects_get_a_new_version() -> Result<()> {
         "clear",
         json!({"indicators": domains("d", 0..600)}),
     )?;
-    wait_for_serial(&lab, &id)?;
     let Consumers(mut misp, mut platform) = Consumers::default();
     assert_eq!(platform.pull(lab.client(0))?, (600, 600));
     misp.pull(lab.client(0))?;

@@ -96,17 +96,14 @@ fn alerts_are_found_by_text_and_indicators_once_acknowledged() -> Result<()> {
         .expect_status(200)?;
     assert_eq!(search(&lab, ua, "об'єкт*")?, ["Фішинг на об’єкті"]);
 
-    lab.wait_until(SECONDS_MAX, "a serial number", || {
-        Ok(ua.alert(&id)?["serial"].is_string())
-    })?;
-    let serial = text(&ua.alert(&id)?, "serial");
+    let code = text(&ua.alert(&id)?, "code");
     lab.wait_converged(&[UA, LT], SECONDS_MAX)?;
     for client in [ua, lab.client(LT)] {
         for text in [
             "203.0.113[.]7",
             &hash,
             "CVE-2024-21762",
-            &serial,
+            &code,
             "wiper grid",
             "a.host1999.example",
         ] {

@@ -1,5 +1,4 @@
-//! A site of three nodes. Serials, claims and named subscriptions survive the loss of one node, and alerts the loss of
-//! two.
+//! A site of three nodes. Claims and named subscriptions survive the loss of one node, and alerts the loss of two.
 
 use std::collections::BTreeSet;
 
@@ -40,7 +39,7 @@ fn site() -> anyhow::Result<(Lab, [usize; 3])> {
 }
 
 #[test]
-fn claims_and_serials_survive_leader_loss_and_alerts_need_no_quorum() -> anyhow::Result<()> {
+fn claims_survive_leader_loss_and_alerts_need_no_quorum() -> anyhow::Result<()> {
     let corpus = Corpus::load()?;
     let (mut lab, [leader, second, third]) = site()?;
     let mut ids = lab.publish(&corpus, leader, 0..3)?;
@@ -87,24 +86,16 @@ fn claims_and_serials_survive_leader_loss_and_alerts_need_no_quorum() -> anyhow:
     })?;
 
     lab.node_mut(second).kill()?;
-    // Publish more alerts than the node has reserved serial numbers for.
-    ids.extend(lab.publish(&corpus, third, 6..80)?);
+    lab.publish(&corpus, third, 6..9)?;
     assert_eq!(
         lab.client(third)
             .post(&path, &json!({"by": "Iryna"}))?
             .status,
         503
     );
-    assert!(lab.client(third).alert(&ids[79])?["serial"].is_null());
 
     lab.start_all()?;
-    lab.wait_until(SECONDS_MAX, "unique serial for each alert", || {
-        let serials: BTreeSet<String> = ids
-            .iter()
-            .map(|id| Ok(text(&lab.client(leader).alert(id)?, "serial")))
-            .collect::<anyhow::Result<_>>()?;
-        Ok(serials.len() == ids.len() && serials.iter().all(|serial| serial.starts_with("UA-20")))
-    })?;
+    lab.wait_alert_count(9, SECONDS_MAX)?;
     Ok(())
 }
 
@@ -169,7 +160,6 @@ fn named_subscription_fails_over_and_rejects_other_tokens() -> anyhow::Result<()
             .collect()
     };
 
-    // An alert whose serial is assigned late produces two events.
     let publish = |lab: &Lab, node: usize, numbers| -> anyhow::Result<(BTreeSet<String>, u64)> {
         let position = || {
             lab.client(node).status()?["position"]
@@ -178,12 +168,6 @@ fn named_subscription_fails_over_and_rejects_other_tokens() -> anyhow::Result<()
         };
         let before = position()?;
         let ids = lab.publish(&corpus, node, numbers)?;
-        for id in &ids {
-            lab.wait_until(SECONDS_MAX, "serial", || {
-                Ok(lab.client(node).alert(id)?["serial"].is_string())
-            })?;
-        }
-
         lab.wait_converged(&[0, 1, 2], SECONDS_MAX)?;
         Ok((ids.into_iter().collect(), position()? - before))
     };

@@ -1,12 +1,9 @@
-//! Sinks, serial numbers and claims across restores, disk replacements and wrong clocks.
+//! Sinks and claims across restores, disk replacements and wrong clocks.
 
-use std::collections::BTreeSet;
 use std::process::Command;
 
-use anyhow::Context;
 use chaos_tests::lab::receiver::Receiver;
 use chaos_tests::lab::stream::Start;
-use chaos_tests::lab::text;
 use serde_json::{Value, json};
 
 use crate::clocks::set_clock;
@@ -107,71 +104,20 @@ fn sinks_survive_loss_of_store_and_loss_of_disk_is_reported() -> anyhow::Result<
 }
 
 #[test]
-fn serials_continue_after_highest_replicated_one() -> anyhow::Result<()> {
-    let mut site = SiteLab::start(1)?;
-    let publish =
-        |site: &SiteLab, tlp| anyhow::Ok(site.client(0).publish(&alert("Numbered", tlp))?.id);
-    let serial_of = |site: &SiteLab, id: &String| {
-        site.wait("a serial number", || {
-            Ok(site.client(1).alert(id)?["serial"].is_string())
-        })?;
-        let serial = text(&site.client(1).alert(id)?, "serial");
-        serial
-            .rsplit('-')
-            .next()
-            .and_then(|number| number.parse::<u64>().ok())
-            .context("invalid serial number")
-    };
-
-    // The highest numbers belong to sealed alerts, and span more than the gap that a recovery leaves.
-    let mut old = vec![publish(&site, "green")?];
-    old.extend(
-        site.client(0)
-            .bulk(format!("{}\n", alert("Numbered", "red")).repeat(150).into())?
-            .iter()
-            .map(|line| text(line, "id")),
-    );
-
-    let old: BTreeSet<u64> = old
-        .iter()
-        .map(|id| serial_of(&site, id))
-        .collect::<anyhow::Result<_>>()?;
-    let highest = old.last().copied().unwrap_or(0);
-
-    site.lab.node_mut(1).stop()?;
-    site.while_stopped(0, |site| site.replace_disk(0))?;
-    site.wait_for_group()?;
-    let isolated = publish(&site, "green")?;
-    assert!(
-        site.client(0).alert(&isolated)?["serial"].is_null(),
-        "an isolated node cannot know the next number"
-    );
-    site.lab.start(1)?;
-    let serial = serial_of(&site, &isolated)?;
-    assert!(
-        (highest + 1..=highest + 101).contains(&serial),
-        "{serial} after {highest}"
-    );
-    Ok(())
-}
-
-#[test]
-fn rollback_of_whole_disk_pauses_sinks_and_repeats_no_serial() -> anyhow::Result<()> {
+fn rollback_of_whole_disk_pauses_sinks() -> anyhow::Result<()> {
     let mut site = SiteLab::start(1)?;
     let receiver = Receiver::start()?;
     let dir = site.lab.node(0).dir().to_owned();
     let snapshot = site.lab.dir().join("snapshot");
-    let serial = |site: &SiteLab| {
+    // The peer reveals the rollback only if it has entries that were written after the snapshot.
+    let replicate = |site: &SiteLab| {
         site.wait("a link", || Ok(!site.client(0).links_up()?.is_empty()))?;
-        let id = site.client(0).publish(&alert("Numbered", "green"))?.id;
-        site.wait("a serial number", || {
-            Ok(site.client(1).alert(&id)?["serial"].is_string())
-        })?;
-        anyhow::Ok(text(&site.client(1).alert(&id)?, "serial"))
+        let id = site.client(0).publish(&alert("Replicated", "green"))?.id;
+        site.wait("the alert", || site.client(1).has_alert(&id))
     };
 
     site.add_sink(site.client(0), "siem", &receiver, "red")?;
-    let mut serials = BTreeSet::from([serial(&site)?]);
+    replicate(&site)?;
     site.while_stopped(0, |_| {
         Ok(Command::new("cp")
             .arg("-a")
@@ -181,7 +127,8 @@ fn rollback_of_whole_disk_pauses_sinks_and_repeats_no_serial() -> anyhow::Result
     })?;
     site.wait_for_group()?;
     site.run(0, "sink remove siem")?;
-    serials.extend([serial(&site)?, serial(&site)?]);
+    replicate(&site)?;
+    replicate(&site)?;
 
     site.while_stopped(0, |site| {
         site.client(1).publish(&alert("After the removal", "red"))?;
@@ -189,10 +136,7 @@ fn rollback_of_whole_disk_pauses_sinks_and_repeats_no_serial() -> anyhow::Result
     })?;
     site.wait("catch-up", || Ok(site.client(0).alert_count()? == 4))?;
     site.wait("the pause", || site.reports(0, "sink-needs-approval"))?;
-    assert!(
-        serials.insert(serial(&site)?),
-        "a serial number was issued twice"
-    );
+    replicate(&site)?;
     assert!(!has_seen(&receiver, "After the removal"));
     Ok(())
 }

@@ -5,10 +5,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use vatra_model::change::{Create, Op, SERIAL, Value};
 use vatra_model::charter::{MemberRole, QuotaTier};
 use vatra_model::view::AlertView;
-use vatra_model::{Change, Class, KeyId, LogId, MemberCode, Position, RecordId, RecordKind, Seq};
+use vatra_model::{Change, Class, KeyId, LogId, MemberCode, Position, RecordId, Seq};
 use vatra_projection::projector::Positions;
 use vatra_replica::{Effect, Input, Now};
 use vatra_store::{Health, ReadError, Snapshot};
@@ -16,7 +15,7 @@ use vatra_store::{Health, ReadError, Snapshot};
 use crate::NotAdmitted;
 use crate::budget::WriteBudgets;
 use crate::local::{
-    CallOptions, LocalError, LocalOp, LocalResult, WriteResult, Writes, encode_change, is_exercise,
+    CallOptions, LocalError, LocalOp, LocalResult, WriteResult, Writes, encode_change,
 };
 use crate::sealing::ReadersCache;
 use crate::{NodeCore, Output};
@@ -534,7 +533,7 @@ impl NodeCore {
                 ..
             } => self.delete_now(record, statements, signature),
             LocalOp::Create { .. } | LocalOp::Upsert { .. } => {
-                self.evaluate_create(now, snapshot, record, op, options)
+                self.evaluate_create(snapshot, record, op, options)
             }
             _ => self.evaluate_edit(now, snapshot, record, op, options),
         }
@@ -559,7 +558,6 @@ impl NodeCore {
     /// Evaluates a create or an upsert, whose record may or may not exist.
     fn evaluate_create(
         &self,
-        now: Now,
         snapshot: &Snapshot,
         record: RecordId,
         op: LocalOp,
@@ -597,13 +595,10 @@ impl NodeCore {
                 parts,
                 class,
                 ..
-            } if options.versions.is_none() => {
-                let create = self.with_serial(now, record, *create);
-                Ok(Outcome::Writes(Writes {
-                    parts: parts.into_iter().map(Change::Create).collect(),
-                    ..Writes::one(class, Change::Create(create))
-                }))
-            }
+            } if options.versions.is_none() => Ok(Outcome::Writes(Writes {
+                parts: parts.into_iter().map(Change::Create).collect(),
+                ..Writes::one(class, Change::Create(*create))
+            })),
             _ => Err(LocalError::NotFound(record)),
         }
     }
@@ -644,21 +639,6 @@ impl NodeCore {
                 }
             }
         }
-    }
-
-    /// Adds a serial number to `create` if it creates an alert outside an exercise and a number is available.
-    pub(crate) fn with_serial(&self, now: Now, record: RecordId, mut create: Create) -> Create {
-        if create.kind == RecordKind::Alert
-            && !is_exercise(&create)
-            && let Some(serials) = &self.serials
-            && let Some(serial) = serials.allocate(record, now.wall)
-        {
-            create.ops.push(Op::Set {
-                field: SERIAL.to_owned(),
-                value: Value::Text(serial),
-            });
-        }
-        create
     }
 
     /// Returns the reason why this node may not publish, if the current charter no longer admits it.

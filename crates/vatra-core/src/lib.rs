@@ -172,14 +172,6 @@ pub enum Output {
     Imported { import: u64, result: ImportResult },
 }
 
-/// A source of serial numbers for alerts that this node creates.
-pub trait SerialAllocator: Send + Sync {
-    /// Allocates a serial number for a new alert.
-    ///
-    /// Returns `None` if no number is available, in which case the alert is numbered later.
-    fn allocate(&self, alert: RecordId, now: WallMs) -> Option<String>;
-}
-
 /// A catch-up request from a peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[expect(missing_docs, reason = "the undocumented fields are self-explanatory")]
@@ -245,8 +237,6 @@ pub struct NodeCore {
     is_usage_stale: bool,
     outputs: Vec<Output>,
     metrics: Arc<CoreMetrics>,
-    /// The serial number source, or `None` if alerts are not numbered.
-    serials: Option<Arc<dyn SerialAllocator>>,
 }
 
 impl NodeCore {
@@ -271,13 +261,7 @@ impl NodeCore {
             is_usage_stale: false,
             outputs: Vec::new(),
             metrics,
-            serials: None,
         }
-    }
-
-    /// Enables serial numbers for alerts that this node creates from now on.
-    pub fn set_serial_allocator(&mut self, serials: Arc<dyn SerialAllocator>) {
-        self.serials = Some(serials);
     }
 
     /// Sets the threads that run the pure stages of large rounds. By default, they run on the calling thread.

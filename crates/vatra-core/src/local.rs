@@ -4,7 +4,7 @@
 
 use thiserror::Error;
 use vatra_model::audience::check_addressable;
-use vatra_model::change::{Create, Edit, Initiator, SERIAL, TLP, Value, record_id};
+use vatra_model::change::{Create, Edit, Initiator, TLP, record_id};
 use vatra_model::draft::{AlertPatch, ContactPatch, DraftError, ResponseDraft, StoredPart};
 use vatra_model::limits::{CHANGE_BYTES_MAX, SECTION_BYTES_MAX, SECTION_HISTORY_MAX};
 use vatra_model::schema::enums::{AlertStatus, Tlp};
@@ -105,8 +105,6 @@ pub enum LocalOp {
         record: RecordId,
         patch: Box<ContactPatch>,
     },
-    /// Assigns a serial number to an alert that was created without one.
-    AssignSerial { record: RecordId, serial: String },
     /// Supersedes an alert with a new one for a different audience.
     Readdress {
         record: RecordId,
@@ -328,8 +326,7 @@ impl LocalOp {
             | LocalOp::PatchContact { record, .. }
             | LocalOp::Readdress { record, .. }
             | LocalOp::Erase { record, .. }
-            | LocalOp::DeleteNow { record, .. }
-            | LocalOp::AssignSerial { record, .. } => *record,
+            | LocalOp::DeleteNow { record, .. } => *record,
             LocalOp::ConfirmDeletions => RecordId([0; 16]),
         }
     }
@@ -354,7 +351,6 @@ impl LocalOp {
             }
             LocalOp::PatchContact { .. }
             | LocalOp::Attach { .. }
-            | LocalOp::AssignSerial { .. }
             | LocalOp::Erase { .. }
             | LocalOp::DeleteNow { .. }
             | LocalOp::ConfirmDeletions => false,
@@ -374,7 +370,6 @@ impl LocalOp {
     ) -> Result<Option<Writes>, LocalError> {
         let member = editor.member;
         let initiator = match &self {
-            LocalOp::AssignSerial { .. } => Initiator::System,
             LocalOp::Respond { draft, .. } if draft.received_at.is_some() => Initiator::System,
             _ => Initiator::Person,
         };
@@ -417,18 +412,6 @@ impl LocalOp {
                     Class::Routine,
                     patch.into_ops(contact).map_err(LocalError::Invalid)?,
                 )
-            }
-            (LocalOp::AssignSerial { serial, .. }, View::Alert(alert)) => {
-                let serial = Op::Set {
-                    field: SERIAL.to_owned(),
-                    value: Value::Text(serial),
-                };
-                let ops = if alert.serial.is_none() {
-                    vec![serial]
-                } else {
-                    Vec::new()
-                };
-                (SectionId::Core, Class::Routine, ops)
             }
             (op, _) => return Err(LocalError::NotFound(op.record(member))),
         };

@@ -226,7 +226,7 @@ impl NodeCore {
             superseded: patch_writes(ending, class, self.editor(), record, alert, &[])?
                 .and_then(|mut writes| writes.own.pop())
                 .map(Box::new),
-            ..Writes::one(class, Change::Create(self.with_serial(now, new, create)))
+            ..Writes::one(class, Change::Create(create))
         }))
     }
 }

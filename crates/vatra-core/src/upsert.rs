@@ -1,7 +1,7 @@
 //! Creation of records that already exist: idempotent retries, and updates of alerts whose external source has changed.
 
 use vatra_formats::import::merge_partial;
-use vatra_model::change::{Create, ISSUED_AT, IdSeed, Initiator, Op, SERIAL, Value, record_id};
+use vatra_model::change::{Create, ISSUED_AT, IdSeed, Initiator, Op, Value, record_id};
 use vatra_model::draft::split_edits;
 use vatra_model::schema::alert_elements::{SourceState, write_element};
 use vatra_model::view::{AlertView, View};
@@ -208,8 +208,8 @@ impl NodeCore {
         Ok(missing_parts)
     }
 
-    /// Returns whether the record was created with `ops`, ignoring the issue time and serial number. Also returns
-    /// `true` if the original create cannot be decoded.
+    /// Returns whether the record was created with `ops`, ignoring the issue time. Also returns `true` if
+    /// the original create cannot be decoded.
     fn was_created_with(
         &self,
         snapshot: &Snapshot,
@@ -229,9 +229,10 @@ impl NodeCore {
             return Ok(true);
         };
 
-        let original_ops = first.ops.iter().filter(
-            |op| !matches!(op, Op::Set { field, .. } if field == ISSUED_AT || field == SERIAL),
-        );
+        let original_ops = first
+            .ops
+            .iter()
+            .filter(|op| !matches!(op, Op::Set { field, .. } if field == ISSUED_AT));
         Ok(original_ops.eq(ops))
     }
 }

@@ -33,8 +33,6 @@ use crate::time::{Hlc, WALL_MS_MAX, WallMs};
 pub const ISSUED_AT: &str = "issued_at";
 /// Register that holds the wall-clock time of an edit whose HLC timestamp is ahead of the clock.
 pub const MODIFIED_AT: &str = "modified_at";
-/// Register that holds the serial number a site assigned to an alert, such as `UA-2026-000142`. Drafts cannot set it.
-pub const SERIAL: &str = "serial";
 /// Register that holds the TLP label of an alert or contact.
 pub const TLP: &str = "tlp";
 
@@ -113,7 +111,7 @@ pub enum Initiator {
     Person = 0,
     /// A copy of an item from another system, identified by its external id.
     Import = 1,
-    /// The node's own bookkeeping, such as a serial number or the arrival of an exercise alert.
+    /// The node's own bookkeeping, such as the arrival of an exercise alert.
     System = 2,
 }
 

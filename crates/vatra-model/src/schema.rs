@@ -191,7 +191,6 @@ const ALERT: &[(&str, Rule)] = &[
     ("related", ADD_WINS),
     ("revision", HIGHEST),
     ("sectors", ADD_WINS),
-    ("serial", NEWEST),
     ("severity", HIGHEST),
     ("source_states", ADD_WINS),
     ("status", ENDING),

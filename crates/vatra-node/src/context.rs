@@ -189,11 +189,6 @@ impl Context {
         response.await.map_err(|_| shutdown_error())
     }
 
-    /// Waits, for a bounded time, until the site has granted serial numbers for `count` alerts.
-    pub(crate) async fn reserve_serials(&self, count: usize) {
-        self.driver.serials.reserve(count).await;
-    }
-
     /// Submits operations to the core, and returns their results once they are durable.
     pub(crate) async fn submit(
         &self,

@@ -74,7 +74,6 @@ impl Node {
         let driver = runtime.shared.clone();
 
         crate::maintenance::remove_snapshots(&config);
-        driver.serials.wait_for_first_block().await;
         if let Err(error) = revocations::apply(&config.dir, &driver.site).await {
             let error = format!("{error:#}");
             tracing::error!(error, "failed to apply recorded revocations");

@@ -103,12 +103,6 @@ impl Records {
             return vec![Err(shutdown_error()); count];
         };
 
-        // Reserve serial numbers for all operations in flight, because numbering an alert later costs a second change.
-        if count > 1 {
-            let in_flight = OPS_IN_FLIGHT_MAX - semaphore.available_permits();
-            self.context.reserve_serials(in_flight).await;
-        }
-
         // The request may have been authenticated long ago.
         if let Err(error) = caller.check_credential() {
             return vec![Err(error); count];

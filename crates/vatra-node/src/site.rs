@@ -1,11 +1,8 @@
-//! Integration with the site's Raft group, which replicates serial numbers, claims and named subscriptions among the
-//! nodes of one site.
+//! Integration with the site's Raft group, which replicates claims and named subscriptions among the nodes of one site.
 
 mod cursors;
 pub(crate) mod host;
 pub(crate) mod ledger_file;
-mod serial_recovery;
-mod serials;
 pub(crate) mod sink_trust;
 
 use std::collections::BTreeSet;
@@ -17,7 +14,6 @@ use vatra_site::Command;
 
 pub(crate) use self::cursors::PortableCursors;
 pub(crate) use self::host::{SiteHost, is_sibling};
-pub(crate) use self::serials::SerialNumbers;
 use crate::runtime::driver::DriverHandle;
 
 /// Interval between checks for claims on erased alerts.
@@ -25,7 +21,6 @@ const ERASED_CLAIMS_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Distrusts the site's state after a peer has revealed that this node was rolled back, possibly with its whole disk.
 pub(crate) fn on_rollback(node: &DriverHandle) {
-    node.serials.suspend();
     // Any other node of the site has a newer ledger, which corrects this one.
     if node.site.status().members.len() <= 1 {
         node.has_unchecked_sinks.store(true, Ordering::Relaxed);

@@ -31,13 +31,8 @@ async fn start_with(config: NodeConfig) -> NodeRuntime {
     .await;
 
     let (mesh, events) = start_mesh(&config).await.expect("transport starts");
-    let node = NodeRuntime::start(&config, mesh, events, "test", &mut Registry::default())
-        .expect("node starts");
-    node.shared.serials.wait_for_first_block().await;
-
-    // Reserve serial numbers up front, because numbering an alert later would add a second change.
-    node.shared.serials.reserve(1_000).await;
-    node
+    NodeRuntime::start(&config, mesh, events, "test", &mut Registry::default())
+        .expect("node starts")
 }
 
 /// Creates a temporary directory with a two-member lab, and installs the TLS crypto provider.

@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use sha2::{Digest as _, Sha256};
-use vatra_model::change::{ISSUED_AT, IdSeed, MODIFIED_AT, RecordKind, SERIAL, Value, wall_time};
+use vatra_model::change::{ISSUED_AT, IdSeed, MODIFIED_AT, RecordKind, Value, wall_time};
 use vatra_model::schema::SectionSchema;
 use vatra_model::schema::enums::{AlertStatus, Tlp};
 use vatra_model::time::WallMs;
@@ -205,8 +205,6 @@ pub(crate) fn cells(section: &Section) -> Vec<Cell<'_>> {
     for group in cells.chunk_by(|a, b| a.field == b.field) {
         match group[0].field.name {
             "parts" | "received_at" | ISSUED_AT | MODIFIED_AT => shown.extend(group),
-            // Keep the serial number that was assigned first, because people may already have quoted it.
-            SERIAL => shown.extend(group.last()),
             _ => {
                 let highest = group.iter().map(|cell| cell.precedence).max();
                 shown.extend(group.iter().filter(|cell| Some(cell.precedence) == highest));

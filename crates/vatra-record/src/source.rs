@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use vatra_model::SectionId;
-use vatra_model::change::{ISSUED_AT, MODIFIED_AT, Op, SERIAL, TLP, Value};
+use vatra_model::change::{ISSUED_AT, MODIFIED_AT, Op, TLP, Value};
 use vatra_model::schema::{Join, Rule, SectionSchema, SetJoin};
 
 use crate::effect::{ChangeKind, Effect, FieldKey, KeyHash, assigned_label, digest, effect_of};
@@ -133,7 +133,7 @@ fn is_source_controlled(schema: SectionSchema, field: &FieldKey<'_>) -> bool {
     !is_fixed
         && !matches!(
             field.name,
-            ISSUED_AT | MODIFIED_AT | SERIAL | TLP | "status" | "source_states"
+            ISSUED_AT | MODIFIED_AT | TLP | "status" | "source_states"
         )
 }
 

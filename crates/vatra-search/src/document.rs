@@ -132,7 +132,6 @@ fn searchable_texts(alert: &AlertView) -> Vec<&String> {
     texts.extend(&alert.event);
     texts.extend(&alert.body);
     texts.extend(&alert.instruction);
-    texts.extend(&alert.serial);
     texts.extend(&alert.external_id);
     for translation in alert.translations.values() {
         texts.extend(&translation.event);

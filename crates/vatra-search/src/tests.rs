@@ -63,9 +63,7 @@ fn hits(index: &Index, value: &str) -> Vec<Hit> {
 fn text_is_found_by_words_phrases_and_prefixes() {
     let hash = "9f".repeat(32);
     let alerts = [
-        alert(
-            json!({"title": "Wiper on grid hosts", "vulnerabilities": ["CVE-2024-21762"], "serial": "UA-2026-000142"}),
-        ),
+        alert(json!({"title": "Wiper on grid hosts", "vulnerabilities": ["CVE-2024-21762"]})),
         alert(
             json!({"title": "Атака на об’єкт електроенергетичного сектору", "external_id": "kev:77"}),
         ),
@@ -79,7 +77,7 @@ fn text_is_found_by_words_phrases_and_prefixes() {
     ];
     let index = fill(Index::in_memory().unwrap(), &alerts);
 
-    let cases: [(&str, &[u64]); 24] = [
+    let cases: [(&str, &[u64]); 23] = [
         ("GRID", &[0, 2]),
         ("grid wiper", &[0]),
         ("\"on grid\"", &[0]),
@@ -90,7 +88,6 @@ fn text_is_found_by_words_phrases_and_prefixes() {
         ("ransom*", &[2]),
         ("cve-2024-21762", &[0]),
         ("CVE-2024-2*", &[0]),
-        ("UA-2026-000142", &[0]),
         ("kev:77", &[1]),
         ("об'єкт", &[1]),
         ("ОБʼЄКТ", &[1]),

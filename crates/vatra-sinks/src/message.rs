@@ -8,12 +8,11 @@ use vatra_model::RecordId;
 use vatra_stream::EncodedEvent;
 
 /// Fields that remain when a record is not sent in full. They are enough to fetch the record and to assess its urgency.
-const THIN_FIELDS: [&str; 11] = [
+const THIN_FIELDS: [&str; 10] = [
     "record",
     "exercise",
     "id",
     "code",
-    "serial",
     "owner",
     "tlp",
     "severity",

@@ -194,7 +194,7 @@ pub(crate) fn initial_state(
 ) -> SiteState {
     let decode = |bytes: &[u8]| codec::decode_serde::<SiteState>(bytes, "the site's state").ok();
     let known = match saved {
-        SavedLedger::NewMember => Some(SiteState::of_new_member()),
+        SavedLedger::NewMember => Some(SiteState::complete()),
         SavedLedger::NewNode => Some(SiteState::default()),
         SavedLedger::Current(bytes) => decode(&bytes),
         SavedLedger::Restored(bytes) => decode(&bytes).map(SiteState::into_unconfirmed),

@@ -1,6 +1,6 @@
 //! Raft consensus among the nodes of one site (data centre).
 //!
-//! Some state needs a total order within a site: claims on alerts, allocation of serial numbers, and the positions of
+//! Some state needs a total order within a site: claims on alerts, and the definitions and positions of
 //! named subscriptions. The nodes of a site replicate it in a Raft group (Ongaro 2014) with one to five voters, built
 //! on openraft. Alerts, responses and streams never wait for this group: without a quorum, only operations on this
 //! state fail.
@@ -22,15 +22,24 @@
 //!
 //! # Example
 //!
-//! Every node applies the committed commands to its own [`SiteState`], so serial numbers are never allocated twice:
+//! Every node applies the committed commands to its own [`SiteState`], so an alert never has two claimants:
 //!
 //! ```
-//! use vatra_site::{Command, Outcome, SiteState};
+//! use vatra_model::{RecordId, WallMs};
+//! use vatra_site::{Command, Outcome, SiteState, TimeBounds};
+//!
+//! let claim = |by: &str| Command::Claim {
+//!     alert: RecordId([1; 16]),
+//!     by: by.to_owned(),
+//!     credential: None,
+//!     node: "kyiv-1".to_owned(),
+//!     at: TimeBounds { earliest: WallMs(1), latest: WallMs(1) },
+//!     takes_over: None,
+//! };
 //!
 //! let mut state = SiteState::default();
-//! let lease = Command::LeaseSerials { year: 2026, count: 16, from: 0 };
-//! assert_eq!(state.apply(lease.clone()), Outcome::Serials { first: 1 });
-//! assert_eq!(state.apply(lease), Outcome::Serials { first: 17 });
+//! assert!(matches!(state.apply(claim("Olena")), Outcome::Claimed(_)));
+//! assert!(matches!(state.apply(claim("Taras")), Outcome::Held(_)));
 //! ```
 
 mod election;

@@ -91,7 +91,7 @@ pub(crate) struct MemberStatus {
     pub(crate) id: u64,
     /// The group that the node belongs to, if any.
     pub(crate) group: Option<Group>,
-    /// The counters in the node's ledger, so that the founder of a group continues from the highest serial number.
+    /// The counters in the node's ledger, so that the founder of a group continues from the highest fencing token.
     pub(crate) counters: Box<SiteState>,
 }
 

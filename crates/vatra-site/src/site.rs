@@ -545,15 +545,6 @@ impl Site {
         self.has_siblings() && !self.status().has_quorum
     }
 
-    /// Records that the site has issued no serial number at or above `next_serials`, and the time since which its state
-    /// is complete. Needs no quorum.
-    pub fn confirm_serials(&self, next_serials: BTreeMap<u16, u64>, complete_since: WallMs) {
-        let mut fragment = SiteState::of_new_member();
-        fragment.next_serials = next_serials;
-        fragment.complete_since = Some(complete_since);
-        self.shared.ledger.merge(&fragment);
-    }
-
     /// Replaces the quarantine rule of `origin`, assigning its generation. Returns whether the rule is durable.
     ///
     /// Needs no quorum: the rule takes effect on this node at once, and is proposed to the group in the background.
@@ -680,11 +671,6 @@ impl Site {
     /// Returns a receiver that is notified when the siblings have been polled for their offers.
     pub fn offer_changes(&self) -> watch::Receiver<()> {
         self.shared.election.polled.subscribe()
-    }
-
-    /// Returns whether this is the only node of its site.
-    pub fn is_alone(&self) -> bool {
-        self.shared.host.siblings().is_empty() && !self.shared.host.may_have_more_siblings()
     }
 
     /// Saves the ledger, and stops the background tasks and the Raft instance. The stored state is kept.

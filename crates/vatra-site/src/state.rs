@@ -158,13 +158,6 @@ pub struct StreamPosition {
 pub enum Command {
     /// Records when and by which node a new group was bootstrapped. When two groups meet, the older one survives.
     Found { at: WallMs, by: u64 },
-    /// Allocates `count` consecutive serial numbers in `year`.
-    LeaseSerials {
-        year: u16,
-        count: u32,
-        /// The lowest number to allocate. An earlier group may have allocated lower ones.
-        from: u64,
-    },
     /// Claims an alert, or renews the claimant's existing claim.
     Claim {
         alert: RecordId,
@@ -210,8 +203,6 @@ pub enum Command {
 pub enum Outcome {
     /// The command succeeded and has no result.
     Done,
-    /// The requested serial numbers were allocated, starting at `first`.
-    Serials { first: u64 },
     /// The claim was granted or renewed.
     Claimed(Claim),
     /// The alert is held by another claimant.
@@ -228,10 +219,6 @@ pub enum Outcome {
 pub struct SiteState {
     /// The group's bootstrap time and the bootstrapping node's Raft ID, or `None` until they are committed.
     pub(crate) founded: Option<(WallMs, u64)>,
-    /// The next unallocated serial number of each year.
-    pub next_serials: BTreeMap<u16, u64>,
-    /// Whether `next_serials` is known to be above every serial number that the site has issued.
-    pub knows_serials: bool,
     /// The time since which no state has been lost: 0 if none ever was, or `None` if that is not known yet.
     pub complete_since: Option<WallMs>,
     /// The claims by alert, possibly including released and expired ones.
@@ -289,12 +276,6 @@ impl SiteState {
         match command {
             Command::Found { at, by } => {
                 self.founded.get_or_insert((at, by));
-            }
-            Command::LeaseSerials { year, count, from } => {
-                let next = self.next_serials.entry(year).or_insert(1);
-                let first = from.max(*next);
-                *next = first.saturating_add(u64::from(count));
-                return Outcome::Serials { first };
             }
             Command::Claim {
                 alert,

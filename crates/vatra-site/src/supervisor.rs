@@ -435,6 +435,12 @@ impl Supervisor {
 
     /// Commits this node's ledger to a new group, then marks the group as founded.
     async fn complete_bootstrap(&self, monitor: &GroupMonitor) {
+        // No sibling has reported a loss. Recording that keeps the later loss of one disk from counting as the site's.
+        let ledger = &self.shared.ledger;
+        if ledger.read(|state| state.complete_since.is_none()) {
+            ledger.merge(&SiteState::complete());
+        }
+
         // `Found` goes last, so that no client is served before this node's ledger is committed.
         let found = Command::Found {
             at: self.shared.host.now(),

@@ -61,7 +61,7 @@ impl World {
 
         let saved = match self.ledgers.lock().get(&me) {
             Some(bytes) => SavedLedger::Current(bytes.clone()),
-            None if incarnation == 1 => SavedLedger::NewMember,
+            None if incarnation == 1 => SavedLedger::NewNode,
             None => SavedLedger::Lost,
         };
         let history = StoreHistory {
@@ -234,14 +234,6 @@ fn sinks(site: &Site) -> Vec<String> {
         .collect()
 }
 
-fn lease(count: u32) -> Command {
-    Command::LeaseSerials {
-        year: 2026,
-        count,
-        from: 0,
-    }
-}
-
 /// Retries `command` until it is committed, and returns the outcome and the elapsed time.
 async fn commit(site: &Site, command: &Command) -> (Outcome, Duration) {
     let started = Instant::now();
@@ -290,17 +282,15 @@ async fn start_three(world: &Arc<World>) -> [Arc<Site>; 3] {
 async fn single_node_commits_quickly_and_keeps_state_across_restart() {
     let world = Arc::<World>::default();
     let site = world.start(1, 1);
-    let (outcome, took) = commit(&site, &lease(16)).await;
-    assert_eq!(outcome, Outcome::Serials { first: 1 });
+    let (outcome, took) = commit(&site, &claim(1, "olena")).await;
+    assert!(matches!(outcome, Outcome::Claimed(_)));
     assert!(took < Duration::from_millis(500), "{took:?}");
 
     site.stop().await;
     drop(site);
     let site = world.start(1, 1);
-    assert_eq!(
-        commit(&site, &lease(16)).await.0,
-        Outcome::Serials { first: 17 }
-    );
+    let (outcome, _) = commit(&site, &claim(1, "taras")).await;
+    assert!(matches!(outcome, Outcome::Held(current) if current.by == "olena"));
 }
 
 #[tokio::test(start_paused = true)]
@@ -413,6 +403,11 @@ async fn node_with_lost_disk_rejoins_as_new_member() {
         one.read(|state| state.claims.len() == 1),
         "the new member received the committed state"
     );
+    assert_eq!(
+        one.read(|state| state.complete_since),
+        Some(WallMs(0)),
+        "the site has lost nothing"
+    );
 
     drop((two, three));
 }
@@ -421,10 +416,13 @@ async fn node_with_lost_disk_rejoins_as_new_member() {
 async fn two_node_state_survives_revocation_of_only_voter() {
     let world = Arc::<World>::default();
     let one = world.start(1, 1);
-    assert_eq!(
-        commit(&one, &lease(142)).await.0,
-        Outcome::Serials { first: 1 }
-    );
+    commit(
+        &one,
+        &Command::Read {
+            name: "siem".into(),
+        },
+    )
+    .await;
     let two = world.start(2, 1);
     wait_until("the second node has joined", || {
         two.status().members.len() == 2
@@ -446,12 +444,10 @@ async fn two_node_state_survives_revocation_of_only_voter() {
     // The only voter fails permanently, and its key is then revoked.
     one.stop().await;
     drop(one);
-    assert_eq!(two.write(lease(1)).await, Err(NoMajority));
+    assert_eq!(two.write(claim(1, "taras")).await, Err(NoMajority));
     world.revoked.lock().insert(key(1));
-    assert_eq!(
-        commit(&two, &lease(1)).await.0,
-        Outcome::Serials { first: 143 }
-    );
+    let (outcome, _) = commit(&two, &claim(1, "taras")).await;
+    assert!(matches!(outcome, Outcome::Held(current) if current.by == "olena"));
     assert!(two.read(|state| state.claims.len() == 1 && state.subscriptions.len() == 1));
 }
 
@@ -481,17 +477,13 @@ async fn separately_founded_groups_merge() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn loss_of_only_disk_is_recorded_and_serials_are_unknown() {
+async fn loss_of_only_disk_is_recorded() {
     let world = Arc::<World>::default();
     let site = world.start(1, 1);
-    commit(&site, &lease(142)).await;
     set_sink(&site, "siem", Some("secret")).await;
 
     let site = world.restore(1, site, world.back_up(1), true).await;
-    assert_eq!(
-        site.read(|state| (state.knows_serials, state.complete_since)),
-        (false, Some(NOW))
-    );
+    assert_eq!(site.read(|state| state.complete_since), Some(NOW));
     assert!(site.read(|state| state.subscriptions["siem"].is_unconfirmed));
 }
 
@@ -536,11 +528,11 @@ async fn restoring_any_node_undoes_nothing() {
             },
         )
         .await;
-        commit(&sites[&1], &lease(142)).await;
-        wait_until("all nodes have the lease", || {
+        commit(&sites[&1], &claim(2, "taras")).await;
+        wait_until("all nodes have the second claim", || {
             sites
                 .values()
-                .all(|site| site.read(|state| !state.next_serials.is_empty()))
+                .all(|site| site.read(|state| state.claims.len() == 2))
         })
         .await;
 
@@ -552,10 +544,10 @@ async fn restoring_any_node_undoes_nothing() {
                 is_new_disk,
             )
             .await;
-        assert_eq!(
-            commit(&site, &lease(1)).await.0,
-            Outcome::Serials { first: 143 },
-            "{nodes} {restored}"
+        let (outcome, _) = commit(&site, &claim(3, "iryna")).await;
+        assert!(
+            matches!(outcome, Outcome::Claimed(new) if new.token > claimed.token + 1),
+            "a fencing token was issued twice: {nodes} {restored}"
         );
 
         sites.insert(restored, site);

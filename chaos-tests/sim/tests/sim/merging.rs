@@ -35,7 +35,7 @@ fn alert(world: &World, node: usize, record: RecordId) -> AlertView {
 }
 
 #[test]
-fn late_serial_and_update_from_the_source_do_not_dispute_a_cancellation() {
+fn update_from_the_source_does_not_dispute_a_cancellation() {
     let mut federation = Federation::new("simulated", 2, 1);
     let second = federation.add_site(0);
     let sites = federation.sites().to_vec();
@@ -51,14 +51,6 @@ fn late_serial_and_update_from_the_source_do_not_dispute_a_cancellation() {
         0,
         patch(record, &json!({"status": "cancelled"})),
     );
-    call(
-        &mut world,
-        second,
-        LocalOp::AssignSerial {
-            record,
-            serial: "UA-2026-000001".to_owned(),
-        },
-    );
 
     let import = world.import_op(second, 1, 2);
     call(&mut world, second, import);
@@ -68,10 +60,7 @@ fn late_serial_and_update_from_the_source_do_not_dispute_a_cancellation() {
     let view = alert(&world, 1, record);
     assert_eq!(view.status, AlertStatus::Cancelled);
     assert_eq!(view.title.as_str(), "Item 1, revision 2");
-    assert!(
-        view.serial.is_some() && view.conflicts.is_empty(),
-        "{view:?}"
-    );
+    assert!(view.conflicts.is_empty(), "{view:?}");
 }
 
 #[test]

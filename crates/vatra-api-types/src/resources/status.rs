@@ -99,7 +99,7 @@ pub struct Status {
     pub frontier: FrontierStatus,
 }
 
-/// The Raft group that replicates a site's serial numbers, claims and named subscriptions.
+/// The Raft group that replicates a site's claims and named subscriptions.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 pub struct SiteGroup {
     /// Whether this node is connected to a majority of the voters.

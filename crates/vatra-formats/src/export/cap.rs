@@ -116,7 +116,7 @@ pub fn message(publication: Publication<'_>) -> String {
         elements("code", [publication.origin().mark()]),
         elements("note", alert.timeline.last().map(|entry| &entry.text)),
         elements("references", references),
-        elements("incidents", &alert.serial),
+        elements("incidents", [&alert.code]),
         info(publication, alert.text()),
     ];
 

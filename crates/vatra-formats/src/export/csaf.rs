@@ -113,7 +113,7 @@ pub fn document(publication: Publication<'_>) -> Value {
             "publisher": issuer(publisher, alert.owner),
             "references": references,
             "tracking": {
-                "id": alert.id, "aliases": [alert.serial, publication.origin().mark()], "status": "final",
+                "id": alert.id, "aliases": [alert.code, publication.origin().mark()], "status": "final",
                 "version": history.revisions.len().to_string(), "revision_history": revisions,
                 "initial_release_date": history.revisions.first(), "current_release_date": history.last_revision(),
             },

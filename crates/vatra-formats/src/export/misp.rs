@@ -222,7 +222,7 @@ fn report_text(publication: Publication<'_>) -> String {
     }
     paragraphs.push(format!(
         "Alert {} of {}: {}.",
-        alert.serial.as_ref().unwrap_or(&alert.code),
+        alert.code,
         alert.owner,
         publication.status()
     ));

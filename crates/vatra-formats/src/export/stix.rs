@@ -380,9 +380,7 @@ fn report(publication: Publication<'_>, refs: Vec<Value>, context: &[&Indicator]
             .chain(classification(alert)),
     );
 
-    let mut references = vec![
-        json!({"source_name": "vatra", "external_id": alert.serial.as_ref().unwrap_or(&alert.code)}),
-    ];
+    let mut references = vec![json!({"source_name": "vatra", "external_id": alert.code})];
     references.extend(alert.references.iter().map(|reference| {
         json!({
             "source_name": reference.source.as_deref().unwrap_or("reference"), "url": reference.url.as_deref().map(encode_uri),

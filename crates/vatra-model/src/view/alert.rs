@@ -39,10 +39,6 @@ pub struct AlertView {
     pub id: RecordId,
     /// Short reference code, suitable for reading aloud.
     pub code: String,
-    /// Serial number assigned by the publishing site, such as `UA-2026-000142`. Absent until the site has agreed on
-    /// one.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub serial: Option<String>,
     /// Member that published the alert.
     pub owner: MemberCode,
     /// Members that may edit the alert.

@@ -143,7 +143,6 @@ impl Admin {
             quarantined_origins: self.quarantined_origins(),
             lacks_site_quorum: !site.status().has_quorum,
             site_state_lost_at: self.site_state_lost_at(),
-            defers_serials: !site.read(|state| state.knows_serials),
             cuts: self.active_drills(),
             warnings: [config.warnings.clone(), self.catalog.blocklists.warnings()].concat(),
             unapplied: Ok(Vec::new()),

@@ -43,7 +43,7 @@ node_files! {
     CHARTER_FILE = "charter.vatra", IfMissing;
     /// Hashes of the API tokens that `vatra token` has created.
     TOKENS_FILE = "tokens.toml", IfNeverRun;
-    /// The site's ledger: sinks, sources, subscriptions, claims, token revocations and serial counters.
+    /// The site's ledger: sinks, sources, subscriptions, claims and token revocations.
     SITE_STATE_FILE = "site-state", IfNeverRun;
     /// The tags of the sinks that the node has verified.
     ACCEPTED_SINKS_FILE = "accepted-sinks", IfNeverRun;

@@ -21,7 +21,6 @@ use crate::caller::Caller;
 use crate::errors::service_error;
 use crate::read::VisibleRecords;
 use crate::records::{NewAlert, OnExisting};
-use crate::runtime::clock::wall;
 
 /// Number of the newest notes that are considered.
 const NOTES_MAX: usize = 2_000;
@@ -100,10 +99,8 @@ impl Desk {
     async fn store_note(
         &self,
         caller: &Caller,
-        mut draft: AlertDraft,
+        draft: AlertDraft,
     ) -> Result<WriteResult, ServiceError> {
-        // With an external ID, a note takes no serial number.
-        draft.external_id = Some(format!("note:{}:{}", wall().0, draft.source_state().hash));
         draft.check()?;
 
         let alert = NewAlert {

@@ -74,8 +74,6 @@ pub(crate) struct Facts {
     pub quarantined_origins: Vec<QuarantinedOrigin>,
     /// The time at which the site lost its state, unless a subscription has been created or changed since.
     pub site_state_lost_at: Option<WallMs>,
-    /// Whether new alerts get no serial numbers until the node has caught up.
-    pub defers_serials: bool,
     /// State of the sealing keys. Collected only from a running node, because a stopped node's keys may be supplied by
     /// its service manager.
     pub sealing: SealingFacts,

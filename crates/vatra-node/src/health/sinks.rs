@@ -24,18 +24,6 @@ pub(super) fn check_site_state(facts: &Facts, findings: &mut Findings) {
         let remedy = "compare `vatra sink list` with your records, and add the missing sinks with `vatra sink add`; review `vatra token list`";
         findings.add(finding(severity, "site-state-lost", message, remedy).since(Some(at)));
     }
-
-    if facts.defers_serials && !facts.is_in_grace_period() {
-        let message = "this site does not know its last serial number, so new alerts are published without one";
-        let remedy =
-            "connect the node to another member; the alerts are numbered once it has caught up";
-        findings.add(finding(
-            IssueSeverity::Note,
-            "serials-deferred",
-            message,
-            remedy,
-        ));
-    }
 }
 
 pub(super) fn check(subscriptions: &[NamedSubscription], findings: &mut Findings) {

@@ -189,7 +189,6 @@ fn collect_facts(config: NodeConfig, stored: Option<StoppedStore>, exists: bool)
             dir: config.dir,
         },
         site_state_lost_at: None,
-        defers_serials: false,
         limits: Vec::new(),
         quota: Default::default(),
         sealing: SealingFacts::default(),

@@ -125,7 +125,6 @@ fn healthy() -> Facts {
         records_near_limit: Vec::new(),
         search_problem: None,
         site_state_lost_at: None,
-        defers_serials: false,
         limits: Vec::new(),
         quota: Default::default(),
         sealing: SealingFacts::default(),

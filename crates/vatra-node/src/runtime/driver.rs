@@ -41,7 +41,6 @@ use crate::runtime::scrub::Scrub;
 use crate::runtime::search_index::SearchIndex;
 use crate::runtime::serve_queue::ServeQueue;
 use crate::runtime::served::ServedFile;
-use crate::site::SerialNumbers;
 
 /// Maximum number of changes per round. Larger rounds would make the next alert wait for a longer commit.
 const ROUND_CHANGES_MAX: usize = 1024;
@@ -137,8 +136,6 @@ pub(crate) struct DriverHandle {
     pub(crate) is_recovering: Arc<AtomicBool>,
     /// Whether the federation has other members, and this node reaches none of them.
     pub(crate) is_isolated: Arc<AtomicBool>,
-    /// Allocator of serial numbers for new alerts.
-    pub(crate) serials: Arc<SerialNumbers>,
 }
 
 impl DriverHandle {

@@ -37,7 +37,7 @@ use crate::health::disk_wait::DiskWait;
 use crate::health::mesh_metrics;
 use crate::health::metrics::Metrics;
 use crate::runtime::startup::start_workers;
-use crate::site::{SerialNumbers, SiteHost, ledger_file};
+use crate::site::{SiteHost, ledger_file};
 
 pub(crate) async fn start_mesh(config: &NodeConfig) -> anyhow::Result<(Mesh, MeshEvents)> {
     let mut seed = *config.key.seed();
@@ -174,8 +174,6 @@ impl NodeRuntime {
             ledger,
         };
         let site = Arc::new(Site::start(Arc::new(host), me.key, history));
-        let serials = Arc::new(SerialNumbers::new(site.clone(), me));
-        core.set_serial_allocator(serials.clone());
 
         core.set_workers(start_workers()?);
 
@@ -212,7 +210,6 @@ impl NodeRuntime {
             has_unchecked_sinks: false.into(),
             is_recovering: Arc::new(core.recovery().is_recovering.into()),
             is_isolated: Arc::default(),
-            serials,
         });
 
         let address_book = AddressBook::load(reader)?;

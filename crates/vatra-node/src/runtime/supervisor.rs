@@ -116,10 +116,6 @@ pub(super) fn start_threads(
     task("the RTT reporting task", Box::pin(link_reports));
 
     task(
-        "the serial number task",
-        Box::pin(shared.serials.clone().run(shared.clone(), me.clone())),
-    );
-    task(
         "the claim notification task",
         Box::pin(forward_claim_changes(shared.clone())),
     );

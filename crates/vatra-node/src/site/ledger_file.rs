@@ -23,8 +23,8 @@ pub(crate) fn mark_new_node(dir: &Path) -> io::Result<()> {
     replace_file(&dir.join(SITE_STATE_FILE), NEW_NODE)
 }
 
-/// Records that the member of the new node in `dir` has never published an alert. The node can then issue serial
-/// numbers before it has caught up with a peer.
+/// Records that the member of the new node in `dir` has never published an alert. The node then knows that no
+/// client has seen a later state, and that its site has lost nothing.
 ///
 /// # Errors
 ///

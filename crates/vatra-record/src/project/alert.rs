@@ -131,7 +131,6 @@ fn default_view(header: &ViewHeader<'_>) -> AlertView {
     AlertView {
         id: header.id,
         code: header.id.code(),
-        serial: None,
         owner: header.identity.owner,
         writers: header.identity.writers.clone(),
         audience: header.identity.audience.clone(),
@@ -201,7 +200,6 @@ fn read_register(view: &mut AlertView, merger: &mut Merger, group: &[Cell<'_>]) 
             merger.is_newer |= kind.is_none();
             view.kind = kind.unwrap_or(view.kind);
         }
-        "serial" => view.serial = merger.newest(group, line, as_text),
         "title" => view.title = merger.newest(group, line, as_text).unwrap_or_default(),
         "event" => view.event = merger.newest(group, line, as_text),
         "body" => view.body = merger.newest(group, long_text::<BODY_BYTES_MAX>, as_text),

@@ -74,7 +74,7 @@ fn automatic_changes_do_not_dispute_an_ending() {
             ),
             from(
                 Initiator::System,
-                edit(5, "UA", 4, &[1], vec![set("serial", "UA-2026-000001")]),
+                edit(5, "UA", 4, &[1], vec![set("event", "Outage")]),
             ),
         ]);
         assert_eq!(view.status, status);
@@ -89,7 +89,7 @@ fn independent_imports_do_not_conflict() {
         imported(
             number,
             number.into(),
-            vec![set("serial", &format!("UA-2026-00000{number}"))],
+            vec![set("event", &format!("Outage {number}"))],
         )
     };
     assert!(alert_of(&[numbered(1), numbered(2)]).conflicts.is_empty());
@@ -156,14 +156,6 @@ fn latest_source_version_wins_regardless_of_the_time_of_import() {
     );
     assert_eq!(next.ops, vec![set("severity", "moderate")]);
     assert_eq!(next.kept.len(), 0);
-}
-
-#[test]
-fn first_serial_number_stays() {
-    let serial = |number: u8| vec![set("serial", &format!("UA-2026-00000{number}"))];
-    let view = alert_of(&[create(1, 0, serial(1)), create(2, 5, serial(2))]);
-    assert_eq!(view.serial.as_deref(), Some("UA-2026-000001"));
-    assert_eq!(view.conflicts.len(), 0);
 }
 
 #[test]

@@ -14,7 +14,7 @@ use super::{
 /// The part of the state that a command can change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Scope {
-    /// Only the serial numbers and other counters.
+    /// Only the counters, such as the last fencing token.
     Counters,
     Claim(RecordId),
     Subscription(String),
@@ -24,7 +24,7 @@ pub(crate) enum Scope {
 impl Command {
     pub(crate) fn scope(&self) -> Scope {
         match self {
-            Command::Found { .. } | Command::LeaseSerials { .. } => Scope::Counters,
+            Command::Found { .. } => Scope::Counters,
             Command::Claim { alert, .. }
             | Command::Release { alert, .. }
             | Command::EraseClaim { alert } => Scope::Claim(*alert),
@@ -92,12 +92,6 @@ impl SiteState {
     pub(crate) fn merge(&mut self, other: &SiteState) -> Changes {
         let mut changes = Changes::default();
         let counters = self.fragment(&Scope::Counters);
-        for (year, next) in &other.next_serials {
-            let known = self.next_serials.entry(*year).or_insert(*next);
-            *known = (*known).max(*next);
-        }
-
-        self.knows_serials |= other.knows_serials;
         self.complete_since = self
             .complete_since
             .into_iter()
@@ -243,8 +237,6 @@ impl SiteState {
     /// Returns the counters and the items in `scope`, as a state that can be merged.
     pub(crate) fn fragment(&self, scope: &Scope) -> SiteState {
         let mut fragment = SiteState {
-            next_serials: self.next_serials.clone(),
-            knows_serials: self.knows_serials,
             complete_since: self.complete_since,
             evicted_to: self.evicted_to,
             last_token: self.last_token,
@@ -351,24 +343,21 @@ impl SiteState {
         scopes
     }
 
-    /// Returns the state of a site whose member has never published an alert.
-    pub(crate) fn of_new_member() -> SiteState {
+    /// Returns the state of a site that has never lost any.
+    pub(crate) fn complete() -> SiteState {
         SiteState {
-            knows_serials: true,
+            complete_since: Some(WallMs(0)),
             ..SiteState::default()
         }
     }
 
     /// Marks this state as a copy of unknown age, such as one from a backup. Its subscriptions may have been removed
-    /// since, its claims released, and further serial numbers issued.
+    /// since, and its claims released.
     pub(crate) fn into_unconfirmed(mut self) -> SiteState {
         for subscription in self.subscriptions.values_mut() {
             subscription.is_unconfirmed = true;
         }
         self.claims.clear();
-        SiteState {
-            knows_serials: false,
-            ..self
-        }
+        self
     }
 }

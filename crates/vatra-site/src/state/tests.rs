@@ -126,24 +126,6 @@ fn claim_is_exclusive_until_takeover_release_or_expiry() {
 }
 
 #[test]
-fn serial_numbers_are_never_allocated_twice() {
-    let mut state = SiteState::default();
-    let mut lease =
-        |year, count, from| match state.apply(Command::LeaseSerials { year, count, from }) {
-            Outcome::Serials { first } => first,
-            other => panic!("{other:?}"),
-        };
-    assert_eq!(
-        [lease(2026, 16, 0), lease(2026, 16, 0), lease(2027, 16, 0)],
-        [1, 17, 1]
-    );
-    assert_eq!(
-        [lease(2026, 0, 500), lease(2026, 16, 0), lease(2026, 1, 100)],
-        [500, 500, 516]
-    );
-}
-
-#[test]
 fn subscription_keeps_position_and_ignores_stale_commands() {
     let mut state = SiteState::default();
     let position = |cursor: &str, portable: Option<&str>| StreamPosition {
@@ -233,10 +215,10 @@ fn old_copy_and_automatic_change_undo_nothing() {
 
 #[test]
 fn backup_is_unconfirmed_until_a_current_copy_agrees() {
-    let mut state = SiteState::of_new_member();
+    let mut state = SiteState::complete();
     put(&mut state, "siem", 10, with_settings("old"));
     let backup = state.clone().into_unconfirmed();
-    assert!(merged(&backup, &backup).subscriptions["siem"].is_unconfirmed && !backup.knows_serials);
+    assert!(merged(&backup, &backup).subscriptions["siem"].is_unconfirmed);
     assert_eq!(merged(&backup, &state), state);
 }
 
@@ -415,11 +397,10 @@ fn states() -> impl Strategy<Value = SiteState> {
                         alert: ALERT,
                         token: token.unwrap_or(0),
                     }),
-                    5 => state.apply(Command::LeaseSerials {
-                        year: 2026,
-                        count: 1,
-                        from: now,
-                    }),
+                    5 => {
+                        state.complete_since = Some(WallMs(now));
+                        Outcome::Done
+                    }
                     6 | 7 => {
                         let rule = QuarantineRule {
                             generation: now,

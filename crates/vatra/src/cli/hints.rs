@@ -136,7 +136,7 @@ mod tests {
             ("external_id", "--external-id"),
             ("Idempotency-Key", "--idempotency-key"),
             ("indicators[2].value", "--indicator (indicators[2].value)"),
-            ("serial", "serial"),
+            ("source_status", "source_status"),
         ] {
             assert_eq!(
                 message("vatra alert publish", field),

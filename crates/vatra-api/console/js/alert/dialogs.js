@@ -27,7 +27,7 @@ import { toast } from '../lib/toast.js';
  * @param {(current: Api<'AlertDetail'>) => boolean | Promise<boolean>} isAsShown
  */
 export async function respondIfUnchanged(id, fields, isAsShown) {
-  // An edit that the user need not read, such as a new serial number, can fall between the two requests.
+  // An edit that the user need not read, such as another member's response, can fall between the two requests.
   for (let attempt = 0; attempt < 3; attempt++) {
     const { data, etag } = await request('GET', '/alerts/{id}', { id });
     if (!(await isAsShown(data))) break;

@@ -394,7 +394,6 @@ export function detailsSection(alert) {
     h(
       'dl',
       detail(t('field.owner'), fullNameOf(alert.owner)),
-      alert.serial && detail(t('field.serial'), alert.serial),
       detail(
         t('field.sectors'),
         joined(alert.sectors, value => label('sector', value)),

@@ -1017,7 +1017,6 @@ export const MESSAGES = {
   'field.references': 'References',
   'field.related': 'Related alerts',
   'field.sectors': 'Sectors',
-  'field.serial': 'Serial number',
   'field.severity': 'Severity',
   'field.sightings': 'Sightings',
   'field.source_states': 'Version at the source',

@@ -1120,7 +1120,6 @@ export const MESSAGES = {
   'field.references': 'Джерела',
   'field.related': 'Пов’язані оповіщення',
   'field.sectors': 'Сектори',
-  'field.serial': 'Серійний номер',
   'field.severity': 'Рівень',
   'field.sightings': 'Виявлення',
   'field.source_states': 'Версія в джерелі',

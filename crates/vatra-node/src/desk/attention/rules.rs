@@ -216,7 +216,7 @@ impl Rules<'_> {
                 .next()
                 .unwrap_or(field)
         }));
-        fields.retain(|field| !["serial", "source_states"].contains(field));
+        fields.remove("source_states");
         if alert.cancel_disputed {
             fields.insert("status");
         }

@@ -79,7 +79,7 @@ fn print_header(alert: &Stored<AlertView>, out: &mut Printer) -> io::Result<()> 
 
     let identity = named!(alert: id, code, owner);
     let details = named!(
-        alert: kind, event, severity, tlp, audience, serial, class, sectors, countries, urgency, certainty, confidence,
+        alert: kind, event, severity, tlp, audience, class, sectors, countries, urgency, certainty, confidence,
         effective, onset, expires, issued_at, modified_at, classification, handling, vulnerabilities, actions
     );
     let header = identity
