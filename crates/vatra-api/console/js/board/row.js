@@ -140,7 +140,12 @@ function tags(alert, text) {
 
   return [
     outdatedTag(text),
-    claim && h('b', { class: 'tag' }, t('tag.assigned', { name: formatAuthor(claim) })),
+    claim &&
+      h(
+        'b',
+        { class: 'tag' },
+        t('tag.assigned', { name: formatAuthor(claim) }),
+      ),
     requesters.length > 0 &&
       h(
         'b',
