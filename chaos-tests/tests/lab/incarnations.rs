@@ -1,12 +1,11 @@
-//! Restored and cloned stores. The node can keep writing, no acknowledged write is lost, and the node reports the
-//! event.
+//! Restored stores. The node can keep writing, no acknowledged write is lost, and the node reports the event.
 
 use std::fs;
 use std::path::Path;
 
 use anyhow::{Context, ensure};
 use chaos_tests::corpus::Corpus;
-use chaos_tests::lab::{CommandOutput, Lab, LabConfig, Topology};
+use chaos_tests::lab::{CommandOutput, Lab, LabConfig};
 use serde_json::Value;
 
 const SECONDS_MAX: u64 = 30;
@@ -95,7 +94,7 @@ fn restored_backup_starts_new_incarnation_and_catches_up(
     lab.node_mut(1).stop()?;
     let elsewhere = lab.cli(1).run(restore)?;
     ensure!(
-        elsewhere.code == Some(1) && elsewhere.stderr.contains("clone"),
+        elsewhere.code == Some(1) && elsewhere.stderr.contains("vatra node init"),
         "{} {}",
         elsewhere.stdout,
         elsewhere.stderr
@@ -186,62 +185,4 @@ fn corrupt_backup_is_rejected_without_side_effects() -> anyhow::Result<()> {
 
     lab.start(0)?;
     lab.check_everywhere(&ids)
-}
-
-#[test]
-fn cloned_node_gets_new_key_and_existing_data() -> anyhow::Result<()> {
-    let corpus = Corpus::load()?;
-    let mut lab = Lab::empty(3, None)?;
-    let federation = lab.dir().join("lab");
-    let base = lab.addresses(0).0.port().to_string();
-    let federation_dir = text(&federation);
-    let make = [
-        "lab",
-        "new",
-        "--members",
-        "UA,LT",
-        "--base-port",
-        &base,
-        "--dir",
-        &federation_dir,
-    ];
-    lab.vatra(make)?.expect_code(0)?;
-
-    for (name, member) in [("ua-1", "UA"), ("lt-1", "LT")] {
-        lab.adopt(name, member, &federation.join(name))?;
-    }
-
-    lab.start_all()?;
-    lab.wait_linked(Topology::Full)?;
-    let mut ids = lab.publish(&corpus, 0, 0..20)?;
-    lab.wait_alert_count(20, SECONDS_MAX)?;
-    lab.node_mut(0).stop()?;
-
-    let dir = federation.join("ua-2");
-    let (mesh, api) = lab.addresses(2);
-    let from = text(lab.node(0).dir());
-    let to = text(&dir);
-    let member = text(&federation.join("members/ua"));
-    let mesh = mesh.to_string();
-    let api = api.to_string();
-    let clone = [
-        "node", "clone", "--from", &from, "--to", &to, "--member", &member, "--node", "ua-2",
-    ];
-    lab.vatra(clone.into_iter().chain(["--mesh", &mesh, "--api", &api]))?
-        .expect_code(0)?;
-    let clone = lab.adopt("ua-2", "UA", &dir)?;
-
-    // On its own, the clone serves the original's alerts and writes under its own key.
-    lab.start(clone)?;
-    assert_eq!(lab.client(clone).alert_count()?, 20);
-    ids.extend(lab.publish(&corpus, clone, 100..110)?);
-    lab.start(0)?;
-    ids.extend(lab.publish(&corpus, 0, 200..210)?);
-    lab.wait_alert_count(40, SECONDS_MAX)?;
-    lab.check_everywhere(&ids)?;
-    let key = |index: usize| Ok::<_, anyhow::Error>(lab.client(index).status()?["node"].clone());
-    assert_ne!(key(0)?, key(clone)?);
-    assert_ne!(incarnation(&lab, 0)?, incarnation(&lab, clone)?);
-    assert_eq!(lab.client(1).status()?["forks"], serde_json::json!([]));
-    Ok(())
 }

@@ -302,10 +302,7 @@ fn operator_files_stay_with_root_and_node_files_with_user() -> anyhow::Result<()
                 "node restore --dir @ua-1 --from @private/stopped",
                 "fsck --dir @ua-1",
                 &format!(
-                    "node clone --from @ua-1 --to @state/two --member @members/ua --node two {addresses}"
-                ),
-                &format!(
-                    "node clone --from @ua-1 --to @private/three --member @members/ua --node three {addresses}"
+                    "node init --dir @private/three --member @members/ua --site ua --node three {addresses}"
                 ),
                 &format!(
                     "node init --dir @state/four --member @members/ua --site ua --node four {addresses}"

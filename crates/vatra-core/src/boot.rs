@@ -191,7 +191,6 @@ fn select_recovery(
     };
 
     Ok(match request {
-        Some(IncarnationRequest::Cloned) => with_new_key(true),
         Some(IncarnationRequest::Rekeyed) => Recovery {
             is_confirmed: false,
             ..stored

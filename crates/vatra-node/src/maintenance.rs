@@ -1,5 +1,4 @@
-//! Offline maintenance of a node's store: inspection, integrity check, rebuild, backup, restore, cloning and key
-//! rotation.
+//! Offline maintenance of a node's store: inspection, integrity check, rebuild, backup, restore and key rotation.
 
 mod backup;
 pub(crate) mod damaged;
@@ -13,8 +12,8 @@ pub mod revoked;
 mod stopped;
 
 pub use self::backup::{
-    BackupArchive, Manifest, Restoration, back_up, back_up_snapshot, clone_store, external_files,
-    record_backup, restore_archive, restore_copy, verify_backup,
+    BackupArchive, Manifest, Restoration, back_up, back_up_snapshot, external_files, record_backup,
+    restore_archive, restore_copy, verify_backup,
 };
 pub use self::fsck::is_damaged;
 pub use self::fsck::{FsckOutcome, fsck};

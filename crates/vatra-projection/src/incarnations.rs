@@ -1,8 +1,8 @@
 //! Incarnation history of a store, and requests to open a new incarnation.
 //!
 //! An incarnation is a period during which a store's history is unbroken. The history is informational: replication
-//! never reads it. A request is written to an offline store when it is restored, cloned or repaired. It is stored
-//! inside that store so that the two cannot be separated.
+//! never reads it. A request is written to an offline store when it is restored or rebuilt, or its key is rotated. It
+//! is stored inside that store so that the two cannot be separated.
 
 use vatra_model::{Incarnation, WallMs, codec};
 use vatra_replica::IncarnationReason;
@@ -61,8 +61,6 @@ pub struct IncarnationInfo {
 pub enum IncarnationRequest {
     /// The store was restored from a backup of this node.
     Restored,
-    /// The store was cloned from another node.
-    Cloned,
     /// The node's key was rotated.
     Rekeyed,
     /// The store was rebuilt from its readable entries.
@@ -76,9 +74,6 @@ impl IncarnationRequest {
             IncarnationRequest::Restored => {
                 "the store was restored from a backup by `vatra node restore`"
             }
-            IncarnationRequest::Cloned => {
-                "the store was cloned from another node by `vatra node clone`"
-            }
             IncarnationRequest::Rekeyed => "the node key was rotated by `vatra node rotate-key`",
             IncarnationRequest::Repaired => "the store was rebuilt from its entries",
         }
@@ -87,7 +82,6 @@ impl IncarnationRequest {
     fn byte(self) -> u8 {
         match self {
             IncarnationRequest::Restored => 1,
-            IncarnationRequest::Cloned => 2,
             IncarnationRequest::Rekeyed => 3,
             IncarnationRequest::Repaired => 4,
         }
@@ -101,7 +95,6 @@ impl IncarnationRequest {
         match reader.meta(REQUEST_KEY)?.as_deref() {
             None | Some([]) => Ok(None),
             Some([1]) => Ok(Some(IncarnationRequest::Restored)),
-            Some([2]) => Ok(Some(IncarnationRequest::Cloned)),
             Some([3]) => Ok(Some(IncarnationRequest::Rekeyed)),
             Some([4]) => Ok(Some(IncarnationRequest::Repaired)),
             Some(other) => {
@@ -114,14 +107,8 @@ impl IncarnationRequest {
         }
     }
 
-    /// Adds the request to `commit`. A clone request also clears the incarnation history.
+    /// Adds the request to `commit`.
     pub fn save(self, commit: &mut Commit) {
-        if self == IncarnationRequest::Cloned {
-            // The history belongs to the source node, not to this one.
-            commit
-                .meta
-                .push((INCARNATIONS, codec::encode(&Vec::<IncarnationInfo>::new())));
-        }
         commit.meta.push((REQUEST_KEY, vec![self.byte()]));
     }
 
@@ -200,35 +187,12 @@ mod tests {
     }
 
     #[test]
-    fn cloning_store_clears_incarnation_history() {
-        let disk = MemoryDisk::new();
-        let mut store = Store::open_memory(&disk).unwrap();
-        for (request, remaining) in [
-            (IncarnationRequest::Restored, 1),
-            (IncarnationRequest::Cloned, 0),
-        ] {
-            let mut commit = Commit::default();
-            append(&mut commit, Vec::new(), incarnation(1, Some("first")));
-            store.commit(&commit).unwrap();
-
-            let mut commit = Commit::default();
-            request.save(&mut commit);
-            store.commit(&commit).unwrap();
-            assert_eq!(
-                read(&store.reader()).unwrap().len(),
-                remaining,
-                "{request:?}"
-            );
-        }
-    }
-
-    #[test]
     fn request_persists_until_cleared() {
         let disk = MemoryDisk::new();
         let mut store = Store::open_memory(&disk).unwrap();
         assert_eq!(IncarnationRequest::read(&store.reader()).unwrap(), None);
 
-        for request in [IncarnationRequest::Restored, IncarnationRequest::Cloned] {
+        for request in [IncarnationRequest::Restored, IncarnationRequest::Rekeyed] {
             let mut commit = Commit::default();
             request.save(&mut commit);
             store.commit(&commit).unwrap();

@@ -123,7 +123,7 @@ enum Command {
     /// Export, inspect and import bundles for offline transfer.
     #[command(subcommand)]
     Bundle(bundle::BundleCommand),
-    /// Create, run, check, reload, back up, restore or clone a node.
+    /// Create, run, check, reload, back up, restore or rebuild a node.
     #[command(subcommand)]
     Node(node::NodeCommand),
     /// Manage a node's peers (applied without a restart).

@@ -257,7 +257,7 @@ fn check_duplicate_writer(facts: &Facts, incarnation: &IncarnationInfo, findings
         "while this node was running, {evidence}; another process has its key or a copy of its store. No data \
              is lost, but both processes write as this node"
     );
-    let remedy = "find and stop any copy of this host (use `vatra node clone` to create a second node with its own key); if \
+    let remedy = "find and stop any copy of this host (use `vatra node init` to create a second node with its own key); if \
          there is no copy, the key may be stolen: revoke it with `vatra charter revoke`";
     findings.add(finding(Critical, "twin", message, remedy).since(Some(since)));
 }
@@ -282,7 +282,7 @@ fn check_shared_keys(facts: &Facts, findings: &mut Findings) {
             ""
         };
         let remedy = format!(
-            "{prefix}stop the process that is a copy (use `vatra node clone` to create a second node with its \
+            "{prefix}stop the process that is a copy (use `vatra node init` to create a second node with its \
                  own key); if no copy was made, the key is stolen: revoke it with `vatra charter revoke`"
         );
         let finding = finding(Warning, "twin", message, remedy).since(Some(*since));

@@ -1,6 +1,6 @@
-//! Backup, restore and cloning of a node's store.
+//! Backup and restore of a node's store.
 //!
-//! A restore is a [rebuild](super::rebuild()) with the backup as a second source. A restored or cloned store contains a
+//! A restore is a [rebuild](super::rebuild()) with the backup as a second source. A restored store contains a
 //! request to open a new incarnation, so that no sequence number is used twice.
 
 mod archive;
@@ -17,13 +17,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
 use anyhow::{Context, anyhow, bail, ensure};
-use vatra_core::boot::{newest_charter, restore_logs};
+use vatra_core::boot::restore_logs;
 use vatra_model::WallMs;
 use vatra_model::certificate::SignedCertificate;
 use vatra_model::charter::Charter;
-use vatra_projection::incarnations::IncarnationRequest;
 use vatra_projection::rows::current_incarnation;
-use vatra_store::{Commit, MetaKey, OpenError, Reader, Salvage, StoreLock, create_private_dir};
+use vatra_store::{MetaKey, OpenError, Reader, Salvage, StoreLock, create_private_dir};
 
 pub use self::archive::Manifest;
 use self::archive::is_inside;
@@ -292,41 +291,6 @@ pub fn restore_copy(
     })
 }
 
-/// Copies a stopped node's store to `store`, for a new node of the same member.
-///
-/// Returns the source's latest charter and the number of entries.
-///
-/// # Errors
-///
-/// Fails if the source node is running or has no store, or on an I/O error. No store is left at the destination.
-pub fn clone_store(source: &NodeConfig, store: &Path) -> anyhow::Result<(Charter, u64)> {
-    let _lock = lock(&source.store.path)?;
-    let staged = sibling_path(store, "cloning");
-    as_owner(&staged, || {
-        ensure_absent(&[store.to_owned()]).and_then(|()| remove_dir(&staged))
-    })?;
-
-    let mut charter = source.charter.clone();
-    let prepared = copy_store(Configured(&source.store.path), Named(&staged)).and_then(|()| {
-        as_owner(&staged, || {
-            let mut copy = startup::open_store_at(source, &staged)?;
-            charter = newest_charter(&copy.reader(), &source.charter)?;
-
-            let mut commit = Commit::default();
-            IncarnationRequest::Cloned.save(&mut commit);
-            copy.commit(&commit)?;
-            anyhow::Ok(copy.reader().counts()?.entries)
-        })
-    });
-    let entries =
-        prepared.inspect_err(|_| drop(as_owner(&staged, || fs::remove_dir_all(&staged))))?;
-    as_owner(&staged, || {
-        fs::rename(&staged, store).with_context(|| display_path(store))?;
-        sync_parent(store)
-    })?;
-    Ok((charter, entries))
-}
-
 /// Checks that the store of a backup is intact and belongs to this node. Returns its number of entries.
 fn check_backup(config: &NodeConfig, store: &Path) -> anyhow::Result<u64> {
     let backup = Salvage::open(store)?;
@@ -365,8 +329,7 @@ fn check_store_owner(config: &NodeConfig, reader: &Reader) -> anyhow::Result<()>
             && own.iter().all(|(key, _)| *key != writer.key)
         {
             bail!(
-                "the backup belongs to another node ({} of {}); to create a node from another node's store, use \
-                     `vatra node clone`",
+                "the backup belongs to another node ({} of {}); to add a node, use `vatra node init`",
                 writer.node,
                 writer.member
             );
@@ -386,8 +349,7 @@ fn check_declared_owner(from: &Path, own: &[vatra_model::NodeKey]) -> anyhow::Re
         let identity = ConfigFile::read(from)?.identity()?;
         ensure!(
             own.contains(&identity.certificate.certificate().key),
-            "{} belongs to node {}, which has a different key; to create a node from another node's store, use `vatra \
-             node clone`",
+            "{} belongs to node {}, which has a different key; to add a node, use `vatra node init`",
             from.display(),
             identity.name
         );

@@ -141,7 +141,7 @@ pub(super) fn record_command(mut matches: &ArgMatches, code: ExitCode) {
         subjects,
     }];
 
-    for dir in directories(&words, matches) {
+    for dir in directories(matches) {
         let append = || {
             if dir.join("node.toml").exists() || dir.join("root.key").exists() {
                 audit::append(&dir, input::now(), &events, true)
@@ -205,13 +205,9 @@ fn operator() -> String {
 }
 
 /// Returns the paths among the arguments that may be node or member directories.
-fn directories(words: &[&str], matches: &ArgMatches) -> BTreeSet<PathBuf> {
-    let mut ids = vec!["dir", "member", "out"];
-    if words == ["node", "clone"] {
-        ids.extend(["from", "to"]);
-    }
-
-    ids.into_iter()
+fn directories(matches: &ArgMatches) -> BTreeSet<PathBuf> {
+    ["dir", "member", "out"]
+        .into_iter()
         .flat_map(|id| raw_values(matches, id))
         .map(|value| privileges::alias(Path::new(value)))
         .collect()

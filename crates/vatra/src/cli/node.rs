@@ -18,7 +18,7 @@ use vatra_node::config::keys::Purpose;
 use vatra_node::config::{ConfigFile, EngineKind, NodeConfig, PeerDiscovery};
 use vatra_transport::DialAddress;
 
-use super::backup::{self, BackupArgs, CloneArgs, RestoreArgs};
+use super::backup::{self, BackupArgs, RestoreArgs};
 use super::exit::Exit;
 use super::input;
 use super::node_keys::{self, RevokeArgs, RotateArgs};
@@ -50,8 +50,6 @@ pub(crate) enum NodeCommand {
     Restore(RestoreArgs),
     /// Rebuild a stopped node's store from its entries, with the configured engine.
     Rebuild(RebuildArgs),
-    /// Create a new node with its own key from a copy of a stopped node's store.
-    Clone(CloneArgs),
     /// Replace a stopped node's key and revoke the old key (requires the member's root key).
     RotateKey(RotateArgs),
     /// Revoke the key of one of this member's nodes immediately (requires the member's root key).
@@ -153,7 +151,6 @@ pub(crate) fn run(
         NodeCommand::Backup(args) => backup::backup(&args, target, out)?,
         NodeCommand::Restore(args) => backup::restore(&args, out)?,
         NodeCommand::Rebuild(args) => rebuild::run(&args, out)?,
-        NodeCommand::Clone(args) => backup::clone(&args, out)?,
         NodeCommand::RotateKey(args) => node_keys::rotate(&args, out)?,
         NodeCommand::Revoke(args) => node_keys::revoke(&args, target, out)?,
         NodeCommand::Accept(args) => signing::accept(&args, target, out)?,

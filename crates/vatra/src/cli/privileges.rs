@@ -27,12 +27,7 @@ pub(super) fn switch_user(matches: ArgMatches) -> anyhow::Result<ArgMatches> {
             .map(PathBuf::as_path)
     };
 
-    let dir_argument = if words == ["node", "clone"] {
-        "from"
-    } else {
-        "dir"
-    };
-    let dir = paths(dir_argument).next();
+    let dir = paths("dir").next();
     if let Some(dir) = dir {
         privileges::become_node_user(dir)?;
     }

@@ -400,29 +400,6 @@ fn corrupt_store_fails_backup_and_restore() {
     }
 }
 
-#[test]
-fn clone_rejects_source_mesh_address() {
-    let home = tempfile::tempdir().unwrap();
-    let home = home.path();
-    lab(home);
-    RunningNode::start(home).stop();
-
-    let check: Value =
-        serde_json::from_str(&succeed(home, "node check --json --dir lab/ua-1")).unwrap();
-    let mesh = check["mesh"].as_str().unwrap();
-    let line = format!(
-        "node clone --from lab/ua-1 --to two --member lab/members/ua --node ua-2 --mesh {mesh} --api 127.0.0.1:9"
-    );
-    let error = fail(home, &line);
-    assert!(
-        error.contains(&format!(
-            "--mesh {mesh}: the source node listens on this address"
-        )),
-        "{error}"
-    );
-    assert!(!home.join("two").exists());
-}
-
 /// Returns the paths at or below `path` whose owner or group is not `user`.
 fn paths_not_owned_by(path: &Path, user: u32) -> Vec<PathBuf> {
     let metadata = fs::symlink_metadata(path).expect("path exists");
@@ -478,7 +455,7 @@ fn commands_run_as_root_preserve_ownership() {
     succeed(home, "node restore --dir lab/ua-1 --from lab/backup");
     succeed(
         home,
-        "node clone --from lab/ua-1 --to lab/ua-2 --member lab/members/ua --node ua-2 --mesh 127.0.0.1:9 --api 127.0.0.1:9",
+        "node init --dir lab/ua-2 --member lab/members/ua --site ua --node ua-2 --mesh 127.0.0.1:9 --api 127.0.0.1:9",
     );
     succeed(home, "doctor --stopped --dir lab/ua-1");
     assert_eq!(

@@ -345,14 +345,13 @@ fn extract(dir: &Path, backup: BackupArchive<'_>) -> anyhow::Result<Extracted> {
         let Some(manifest) = archive::extract(file, &identities, place)? else {
             bail!(
                 "it is not encrypted to this node's key; if it is a backup of this node, pass the identity of one of its \
-                 recipients with --identity; to create a node from another node's store, use `vatra node clone`"
+                 recipients with --identity; to add a node, use `vatra node init`"
             );
         };
 
         ensure!(
             own_keys.is_empty() || own_keys.contains(&manifest.node),
-            "it belongs to node {} of {}, which has a different key; to create a node from another node's store, use \
-             `vatra node clone`",
+            "it belongs to node {} of {}, which has a different key; to add a node, use `vatra node init`",
             manifest.name.escape_debug(),
             manifest.member
         );

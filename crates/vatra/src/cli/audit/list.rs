@@ -130,7 +130,7 @@ fn concerns(line: &AuditLine, record: RecordPrefix, involved: &mut BTreeSet<Stri
         return true;
     }
     match &*line.act {
-        "node backup" | "node clone" => line.outcome == "done",
+        "node backup" => line.outcome == "done",
         // The first read is always logged, but the omitted events may include later ones.
         OMIT_EVENTS => involved.contains(&line.by),
         _ => false,
