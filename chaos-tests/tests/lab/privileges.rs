@@ -162,7 +162,8 @@ fn root_does_not_follow_paths_in_node_configuration() -> anyhow::Result<()> {
             let lines = [
                 "node restore --dir @ua-1 --from @backup",
                 "node backup --dir @ua-1 --to @ua-1/stolen",
-                "fsck --repair --dir @ua-1",
+                "fsck --dir @ua-1",
+                "node rebuild --dir @ua-1",
                 "doctor --stopped --dir @ua-1",
                 "node check --dir @ua-1",
                 "node run --dir @ua-1",

@@ -165,7 +165,8 @@ fn new_records_of_a_quarantined_member_are_withheld_until_release() -> Result<()
     };
     check_hidden(&lab)?;
     lab.node_mut(UA).stop()?;
-    vatra(&lab, UA, "fsck --repair")?;
+    vatra(&lab, UA, "fsck")?;
+    vatra(&lab, UA, "node rebuild")?;
     lab.start(UA)?;
     check_hidden(&lab)?;
 

@@ -59,7 +59,8 @@ fn full_quota_is_reported_at_both_ends_and_survives_repair() -> Result<()> {
         Ok(used.is_some_and(|used| used.parse::<u64>().is_ok_and(|used| used > 1 << 20)))
     })?;
     lab.node_mut(UA).stop()?;
-    vatra(&lab, UA, "fsck --repair")?;
+    vatra(&lab, UA, "fsck")?;
+    vatra(&lab, UA, "node rebuild")?;
     lab.start(UA)?;
     lab.client(UA)
         .post("/api/v1/alerts", &alert("minor"))?

@@ -321,7 +321,8 @@ fn lost_node_cannot_decrypt_after_rekey() -> anyhow::Result<()> {
     lab.start(stolen)?;
     assert!(!lab.client(stolen).has_alert(&old)?);
     lab.node_mut(stolen).stop()?;
-    lab.cli(stolen).run(["fsck", "--repair"])?.expect_code(0)?;
+    lab.cli(stolen).run(["fsck"])?.expect_code(0)?;
+    lab.cli(stolen).run(["node", "rebuild"])?.expect_code(0)?;
     lab.node_mut(stolen)
         .set_environment("CREDENTIALS_DIRECTORY", &credentials.display().to_string());
     lab.start(stolen)?;

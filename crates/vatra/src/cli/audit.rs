@@ -168,7 +168,6 @@ fn is_audited(words: &[&str], matches: &ArgMatches) -> bool {
             "charter" | "join" | "member" | "node" | "peer" | "token",
             ..,
         ] => true,
-        ["fsck"] => matches.get_flag("repair"),
         _ => false,
     }
 }

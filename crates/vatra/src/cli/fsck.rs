@@ -1,4 +1,4 @@
-//! `vatra fsck`: checks the store of a stopped node for corruption and optionally rebuilds it.
+//! `vatra fsck`: checks the store of a stopped node for corruption.
 
 use std::path::PathBuf;
 
@@ -6,47 +6,32 @@ use clap::Args;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use serde_json::json;
 use vatra_node::config::NodeConfig;
-use vatra_node::maintenance::{self, FsckOutcome, Reading, RebuildOutcome};
+use vatra_node::maintenance::{self, FsckOutcome};
 use vatra_store::Space;
 
 use super::exit::Exit;
 use super::print::{self, Printer};
-use super::rebuild;
 
 #[derive(Debug, Args)]
 pub(crate) struct FsckArgs {
     /// Node directory. The node must be stopped.
     #[arg(long, value_name = "DIR")]
     dir: PathBuf,
-    /// Run `vatra node rebuild` if anything is corrupt.
-    #[arg(long)]
-    repair: bool,
 }
 
-/// Verifies checksums, hashes, signatures, indexes and the digest. With `--repair`, rebuilds the store if necessary.
+/// Verifies checksums, hashes, signatures, indexes and the digest.
 pub(crate) fn run(args: &FsckArgs, out: &mut Printer) -> anyhow::Result<Exit> {
     let config = NodeConfig::load(&args.dir)?;
     match with_progress("rows", |progress| maintenance::fsck(&config, progress)) {
-        Ok(checked) if !args.repair || checked.is_clean() => {
-            return print_report(&checked, None, out);
+        Ok(checked) => print_report(&checked, out),
+        Err(error) if maintenance::is_damaged(&config) => {
+            Err(error.context("the store is damaged; run `vatra node rebuild`"))
         }
-        Err(error) if !maintenance::is_damaged(&config) => return Err(error),
-        Err(error) if !args.repair => {
-            return Err(error.context("the store is damaged; run `vatra fsck --repair`"));
-        }
-        _ => {}
+        Err(error) => Err(error),
     }
-
-    let repaired = rebuild::rebuild(&config, Reading::Engine)?;
-    let checked = with_progress("rows", |progress| maintenance::fsck(&config, progress))?;
-    print_report(&checked, Some(&repaired), out)
 }
 
-fn print_report(
-    result: &FsckOutcome,
-    repaired: Option<&RebuildOutcome>,
-    out: &mut Printer,
-) -> anyhow::Result<Exit> {
+fn print_report(result: &FsckOutcome, out: &mut Printer) -> anyhow::Result<Exit> {
     let report = &result.report;
     let is_clean = result.is_clean();
     let findings: Vec<String> = report
@@ -74,10 +59,9 @@ fn print_report(
         out.json(&json!({
             "clean": is_clean, "repairable": result.is_repairable(), "rows": rows, "entries": result.entries, "findings": findings,
             "findings_count": report.findings_count + result.global_findings.len() as u64,
-            "repaired": repaired,
         }))?;
     } else {
-        print_verdict(result, repaired, out)?;
+        print_verdict(result, out)?;
     }
 
     Ok(if is_clean {
@@ -87,16 +71,8 @@ fn print_report(
     })
 }
 
-/// Prints what was repaired, whether the store is clean, and what to do if it is not.
-fn print_verdict(
-    result: &FsckOutcome,
-    repaired: Option<&RebuildOutcome>,
-    out: &mut Printer,
-) -> anyhow::Result<()> {
-    if let Some(outcome) = repaired {
-        rebuild::print_outcome(outcome, out)?;
-    }
-
+/// Prints whether the store is clean, and what to do if it is not.
+fn print_verdict(result: &FsckOutcome, out: &mut Printer) -> anyhow::Result<()> {
     let report = &result.report;
     let is_clean = result.is_clean();
     let rows: u64 = Space::ALL.iter().map(|space| report.rows_of(*space)).sum();
@@ -110,7 +86,7 @@ fn print_verdict(
         out.line("only entries are corrupt; start the node to restore them from its peers")?;
     } else if !is_clean {
         out.line(
-                "data other than entries is corrupt; run `vatra fsck --repair` to rebuild the store from its entries",
+                "data other than entries is corrupt; run `vatra node rebuild` to rebuild the store from its entries",
             )?;
     }
 

@@ -31,7 +31,9 @@ pub(super) fn run(args: &RebuildArgs, out: &mut Printer) -> anyhow::Result<Exit>
     } else {
         Reading::Engine
     };
-    let outcome = rebuild(&config, reading)?;
+    let outcome = with_progress("steps", |progress| {
+        maintenance::rebuild(&config, reading, vatra_node::wall(), progress)
+    })?;
 
     if out.is_json() {
         out.json(&outcome)?;
@@ -39,13 +41,6 @@ pub(super) fn run(args: &RebuildArgs, out: &mut Printer) -> anyhow::Result<Exit>
         print_outcome(&outcome, out)?;
     }
     Ok(Exit::Success)
-}
-
-/// Rebuilds the store with a progress bar.
-pub(super) fn rebuild(config: &NodeConfig, reading: Reading) -> anyhow::Result<RebuildOutcome> {
-    with_progress("steps", |progress| {
-        maintenance::rebuild(config, reading, vatra_node::wall(), progress)
-    })
 }
 
 pub(super) fn print_outcome(outcome: &RebuildOutcome, out: &mut Printer) -> anyhow::Result<()> {
