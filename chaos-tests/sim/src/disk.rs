@@ -115,7 +115,7 @@ impl Disk {
     ///
     /// # Panics
     ///
-    /// Never in practice: opening an in-memory disk cannot fail.
+    /// Panics if the store [cannot be opened](Disk::can_open_store).
     #[must_use]
     pub fn open_store(&self) -> (Store, Fence) {
         self.rows.hold_sync(true);
@@ -148,6 +148,11 @@ impl Disk {
 
     /// Makes the next start open a new incarnation, as a key rotation does.
     pub(crate) fn request_incarnation(&mut self) {
+        // Such a store is rebuilt at the next start, which also opens a new incarnation.
+        if !self.can_open_store() {
+            return;
+        }
+
         let mut commit = Commit::default();
         IncarnationRequest::Rekeyed.save(&mut commit);
         // The node's logs are named after its key, so a full disk that loses the request does no harm.

@@ -13,8 +13,8 @@ use vatra_sim::scenario::format::quantity::Share;
 use vatra_sim::scenario::format::selector::Label;
 use vatra_sim::scenario::format::verbs::{Action, Damage, DiskFault, Rows, Unsynced};
 use vatra_sim::scenario::network::FaultId;
-use vatra_store::engine::{Batch, Direction, KeyRange};
-use vatra_store::{OpenOptions, Space, Store};
+use vatra_store::engine::{Batch, Direction, EngineError, KeyRange};
+use vatra_store::{OpenError, OpenOptions, Space, Store};
 
 use super::history::Event;
 use super::machine::Machine;
@@ -306,7 +306,16 @@ impl Machine {
             (&[Space::Entries][..], "flips")
         };
 
-        let store = Store::open(&self.dir.join("store"), OpenOptions::default())?;
+        let store = match Store::open(&self.dir.join("store"), OpenOptions::default()) {
+            Ok(store) => store,
+            // An earlier fault has left a store that the node must rebuild at its next start.
+            Err(OpenError::Engine {
+                source: EngineError::Corrupt { .. },
+                ..
+            }) => return Ok(()),
+            Err(error) => return Err(error.into()),
+        };
+
         let mut all = Vec::new();
         let mut batch = Batch::new();
         let mut rng = run.rng(&format!("rot {}", self.state().starts));

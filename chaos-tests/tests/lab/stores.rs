@@ -1,11 +1,13 @@
 //! Restored, wiped and corrupt stores. The member can always keep writing, and no acknowledged write is lost.
 
 use std::fs;
+use std::ops::ControlFlow;
 use std::path::Path;
 
 use chaos_tests::corpus::Corpus;
 use chaos_tests::lab::{Lab, LabConfig, text};
-use vatra_store::{OpenOptions, Store};
+use vatra_store::engine::{Batch, Direction, KeyRange};
+use vatra_store::{OpenOptions, Space, Store};
 
 const SECONDS_MAX: u64 = 20;
 
@@ -123,8 +125,28 @@ fn flip(lab: &Lab, node: usize, bytes: &[u8]) -> anyhow::Result<()> {
     Ok(fs::write(&path, content)?)
 }
 
+/// Flips one bit in the ID rows of the latest commit that has any, without updating their checksum.
+fn corrupt_recent_ids(store: &Path) -> anyhow::Result<()> {
+    let store = Store::open(store, OpenOptions::default())?;
+    let mut batch = Batch::new();
+    store.engine().snapshot()?.scan(
+        Space::Recent,
+        KeyRange::ALL,
+        Direction::Reverse,
+        &mut |key, stored| {
+            let mut flipped = stored.to_vec();
+            flipped[stored.len() / 2] ^= 1;
+            batch.put(Space::Recent, key, &flipped);
+            ControlFlow::Break(())
+        },
+    )?;
+    anyhow::ensure!(!batch.is_empty(), "the store has no recent ID rows");
+
+    Ok(store.engine().commit(&batch)?)
+}
+
 #[test]
-fn node_rebuilds_store_after_metadata_corruption() -> anyhow::Result<()> {
+fn node_rebuilds_store_after_corruption_of_metadata_or_id_rows() -> anyhow::Result<()> {
     let corpus = Corpus::load()?;
     let mut lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
     publish(&lab, &corpus, 0..20)?;
@@ -135,14 +157,18 @@ fn node_rebuilds_store_after_metadata_corruption() -> anyhow::Result<()> {
     // Stop the peer, so that the repair cannot rely on it.
     lab.node_mut(0).stop()?;
 
-    for round in 1..=2 {
+    for (round, space) in (1..).zip([Space::Logs, Space::Logs, Space::Recent]) {
         lab.node_mut(1).stop()?;
-        let rows = Store::open(&store, OpenOptions::default())?
-            .reader()
-            .log_rows()?
-            .rows;
-        for (_, row) in rows {
-            flip(&lab, 1, &row)?;
+        if space == Space::Recent {
+            corrupt_recent_ids(&store)?;
+        } else {
+            let rows = Store::open(&store, OpenOptions::default())?
+                .reader()
+                .log_rows()?
+                .rows;
+            for (_, row) in rows {
+                flip(&lab, 1, &row)?;
+            }
         }
 
         lab.start(1)?;

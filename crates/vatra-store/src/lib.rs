@@ -52,7 +52,6 @@ pub mod fsck;
 mod id_filter;
 mod page;
 mod reader;
-mod rebuild;
 mod recent;
 mod rows;
 mod salvage;
@@ -74,7 +73,6 @@ pub use engine::{EngineKind, Health, MemoryDisk, ReadOnlyReason, panics_are_erro
 pub use fence::{FENCE_STEP, Fence, FenceError, FenceMark, FenceState, MemoryFence};
 pub use page::{PAGE_CORRUPT_MAX, PAGE_ROWS_MAX, Page, PageLimits};
 pub use reader::Reader;
-pub use rebuild::REBUILD_RECORDS_MAX;
 pub use rows::{EntryRow, IdRow, MetaKey, StrayRow, StreamRow};
 pub use salvage::{FileSpan, Salvage};
 pub use scrub::{CORRUPT_ROWS_MAX, ScrubReport};

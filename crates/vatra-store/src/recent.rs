@@ -142,13 +142,7 @@ impl RecentIds {
         next
     }
 
-    /// Inserts `ids` in memory only, as a substitute for corrupt stages up to `last_stage`.
-    pub(crate) fn insert_unpersisted(&mut self, ids: &[(RecordId, IdRow)], last_stage: u64) {
-        self.insert(ids);
-        self.stage = self.stage.max(last_stage);
-    }
-
-    /// Replays one `recent` row. Stages must be replayed in order, and corrupt ones may be skipped.
+    /// Replays one `recent` row. Stages must be replayed in order.
     ///
     /// Returns `None`, without changing the buffer, if the row is malformed.
     pub(crate) fn replay(&mut self, stage: u64, value: &[u8]) -> Option<()> {

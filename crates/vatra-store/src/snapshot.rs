@@ -420,16 +420,6 @@ impl Snapshot {
         })
     }
 
-    /// Wraps an engine snapshot during startup, while the ID buffer is still being loaded.
-    pub(crate) fn while_loading(engine: Box<dyn EngineSnapshot>, recent: RecentIds) -> Snapshot {
-        Snapshot {
-            engine,
-            recent: Arc::new(recent),
-            id_filter: None,
-            corruption: Arc::default(),
-        }
-    }
-
     /// Returns the engine snapshot, for checks that need unverified rows.
     pub(crate) fn raw(&self) -> &dyn EngineSnapshot {
         &*self.engine

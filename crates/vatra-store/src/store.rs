@@ -10,7 +10,6 @@ use crate::commit::{Commit, CommitError};
 use crate::compression::{CompressEntry, CompressingEngine};
 use crate::corruption::verify_checksum;
 use crate::directory::{OpenError, StoreDirectory};
-use crate::engine::fault::reason;
 use crate::engine::journal::JournaledEngine;
 use crate::engine::redb_engine::RedbEngine;
 use crate::engine::sled_engine::SledEngine;
@@ -18,9 +17,8 @@ use crate::engine::{
     Batch, Direction, Engine, EngineError, EngineKind, Health, KeyRange, MemoryDisk, ReadOnlyReason,
 };
 use crate::reader::{OpenStore, Reader};
-use crate::rebuild::missing_ids;
-use crate::recent::{self, RecentIds};
-use crate::rows::{IdRow, history_key, parse_position_key};
+use crate::recent::RecentIds;
+use crate::rows::{IdRow, parse_position_key};
 use crate::snapshot::{ReadError, Snapshot};
 use crate::space::Space;
 
@@ -111,7 +109,7 @@ impl Store {
     /// Opens the store on a simulated disk.
     ///
     /// # Errors
-    /// Does not currently fail: a simulated disk can always be opened.
+    /// Fails if the ID rows of a recent commit are corrupt. The store must then be rebuilt.
     pub fn open_memory(disk: &MemoryDisk) -> Result<Store, EngineError> {
         Store::from_engine(Box::new(disk.open()), None, false)
     }
@@ -249,18 +247,13 @@ impl Store {
     }
 }
 
-fn put_history(batch: &mut Batch, positions: &[(RecordId, Position)]) {
-    for (record, position) in positions {
-        recent::put_checksummed(batch, Space::History, &history_key(*record, *position), &[]);
-    }
-}
-
-/// Replays the `recent` rows into the ID buffer. If any is corrupt, its ID rows are rebuilt from the stream.
+/// Replays the `recent` rows into the ID buffer.
+///
+/// Fails if one is corrupt. It is then unknown which records it listed, so any lookup could miss a record that exists.
 fn load_recent(engine: &dyn Engine) -> Result<RecentIds, EngineError> {
-    let snapshot = engine.snapshot()?;
     let mut recent = RecentIds::new();
-    let mut corrupt = Vec::new();
-    snapshot.scan(
+    let mut is_corrupt = false;
+    engine.snapshot()?.scan(
         Space::Recent,
         KeyRange::ALL,
         Direction::Forward,
@@ -269,48 +262,21 @@ fn load_recent(engine: &dyn Engine) -> Result<RecentIds, EngineError> {
                 recent.replay(stage.0, verify_checksum(Space::Recent, key, stored).ok()?)
             });
             if replayed.is_none() {
-                corrupt.push(key.to_vec());
+                is_corrupt = true;
+                return ControlFlow::Break(());
             }
             ControlFlow::Continue(())
         },
     )?;
 
-    if corrupt.is_empty() {
-        return Ok(recent);
+    if is_corrupt {
+        return Err(EngineError::Corrupt {
+            location: Space::Recent.name(),
+            detail: "the ID rows of a commit are unreadable".to_owned(),
+        });
     }
 
-    tracing::error!(
-        rows = corrupt.len(),
-        "corrupt ID rows; rebuilding them from the stream"
-    );
-
-    let snapshot = Snapshot::while_loading(snapshot, recent.clone());
-    let missing = missing_ids(&snapshot).map_err(as_engine_error)?;
-    let last = snapshot.last_position().map_err(as_engine_error)?;
-    drop(snapshot);
-
-    let mut batch = Batch::new();
-    for key in &corrupt {
-        batch.delete(Space::Recent, key);
-    }
-
-    put_history(&mut batch, &missing.history);
-    let ids: Vec<_> = missing.ids.into_iter().collect();
-    let staged = recent.staged(&ids, Position(last.0 + 1), &mut batch);
-    match engine.commit(&batch) {
-        Ok(()) => Ok(staged),
-        Err(error) if reason(&error) == ReadOnlyReason::Corrupt => Err(error),
-        Err(error) => {
-            tracing::error!(%error, "failed to persist rebuilt ID rows; they will be rebuilt at the next start");
-            let last_stage = corrupt
-                .iter()
-                .filter_map(|key| parse_position_key(key))
-                .max()
-                .unwrap_or_default();
-            recent.insert_unpersisted(&ids, last_stage.0);
-            Ok(recent)
-        }
-    }
+    Ok(recent)
 }
 
 fn as_engine_error(error: ReadError) -> EngineError {

@@ -46,6 +46,19 @@ impl Disk {
         self.rows.flip_bit(space, &key, rng.below(1 << 20) as usize)
     }
 
+    /// Returns whether the store opens. If corruption prevents that, it must be rebuilt first.
+    #[must_use]
+    pub fn can_open_store(&self) -> bool {
+        if !self.has_corrupt_index {
+            return true;
+        }
+
+        // Use a copy, because the node may have the store open.
+        let copy = MemoryDisk::new();
+        copy.restore(&self.rows.image());
+        Store::open_memory(&copy).is_ok()
+    }
+
     /// Removes entries from the durable contents, and moves the head of each log back to before its first removed
     /// entry.
     pub(crate) fn remove_entries(&mut self, slots: &BTreeSet<(LogId, u64)>) {

@@ -14,7 +14,7 @@ use vatra_model::pack::Packer;
 use vatra_model::{ChangeId, CheckedEntry, Entry, EntryHash, LogId, MemberCode, Public, Seq};
 use vatra_projection::entry_codec::unpack_entry;
 use vatra_projection::strays::stray_bytes;
-use vatra_store::{MemoryDisk, Store};
+use vatra_store::{MemoryDisk, Salvage};
 
 use crate::disk::{Disk, Image};
 use crate::world::Setup;
@@ -229,7 +229,7 @@ impl Disk {
         let copy = MemoryDisk::new();
         copy.restore(&self.rows.image());
 
-        let store = Store::open_memory(&copy).expect("an in-memory disk can be opened");
+        let store = Salvage::open_memory(&copy);
         let snapshot = store
             .reader()
             .snapshot()

@@ -162,6 +162,7 @@ impl World {
         let is_torn = self.nodes[node].disk.open();
         self.tally
             .count_faults("torn_writes_found", u64::from(is_torn));
+        self.repair_before_start(node);
 
         // Operators configure each node with the certificates of its direct peers.
         let linked = self

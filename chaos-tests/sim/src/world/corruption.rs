@@ -112,6 +112,14 @@ impl World {
         self.start(node);
     }
 
+    /// Rebuilds the store of a starting node if it is too corrupt to be opened.
+    pub(crate) fn repair_before_start(&mut self, node: usize) {
+        if !self.nodes[node].disk.can_open_store() {
+            self.tally.count_fault("index_repairs");
+            self.rebuild_store(node, None);
+        }
+    }
+
     /// Restores `backup` on a stopped node, as `vatra node restore` does.
     ///
     /// The disk model does not merge two stores, so one that lacks entries of the backup is discarded first.

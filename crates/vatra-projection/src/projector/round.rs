@@ -230,7 +230,7 @@ impl<'b> Round<'b> {
             Entry::Occupied(known) => known.into_mut(),
             Entry::Vacant(new) => match self.snapshot.id(record) {
                 Ok(Some(id)) => new.insert(RecordState::new(id, None)),
-                // A store repair rebuilds a corrupt ID row from the stream.
+                // Reading a corrupt ID row has requested a rebuild of the store.
                 Ok(None) | Err(ReadError::Corrupt(_)) => return Ok(()),
                 Err(error) => return Err(error.into()),
             },

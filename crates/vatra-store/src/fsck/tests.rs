@@ -134,39 +134,20 @@ fn bit_flip_in_any_row_is_reported() {
 }
 
 #[test]
-fn corrupt_id_rows_are_rebuilt_on_open() {
+fn store_with_corrupt_recent_ids_does_not_open() {
     let (disk, store) = populated_store();
-    let reader = store.reader();
-    let ids: Vec<_> = (1..7)
-        .map(|position| reader.id(record(position)).unwrap())
-        .collect();
-    let kept: Vec<_> = ids
-        .iter()
-        .map(|id| id.map(|id| (id.created, id.latest, id.flags[0] & 1)))
-        .collect();
     drop(store);
 
-    for key in disk.keys(Space::Recent) {
+    let keys = disk.keys(Space::Recent);
+    assert_eq!(keys.len(), 3);
+    for key in keys {
         let image = disk.image();
         assert!(disk.flip_bit(Space::Recent, &key, 1000));
 
-        let mut store = Store::open_memory(&disk).unwrap();
-        let report = verify(&store.reader(), &mut ()).unwrap();
-        assert!(report.is_clean(), "{:?}", report.findings);
-
-        for (index, position) in (1..7).enumerate() {
-            let id = store.reader().id(record(position)).unwrap();
-            let found = id.map(|id| (id.created, id.latest, id.flags[0] & 1));
-            assert_eq!(found, kept[index]);
-            assert_eq!(position, position);
-        }
-
-        store.commit(&create_commit(9, Position(8), 1)).unwrap();
-        drop(store);
+        let error = Store::open_memory(&disk).unwrap_err();
         assert!(
-            verify(&Store::open_memory(&disk).unwrap().reader(), &mut ())
-                .unwrap()
-                .is_clean()
+            matches!(error, crate::engine::EngineError::Corrupt { .. }),
+            "{error}"
         );
         disk.restore(&image);
     }
