@@ -184,6 +184,40 @@ fn mount(arguments: &[&str]) -> anyhow::Result<()> {
 }
 
 #[test]
+fn mount_point_at_store_is_refused() -> anyhow::Result<()> {
+    if !has_programs(&["mount"]) {
+        return Ok(());
+    }
+
+    let lab = Lab::new(&LabConfig::of(&["UA", "LT"]))?;
+    let store = lab.node(0).dir().join("store");
+    std::fs::create_dir_all(&store)?;
+
+    // A bind mount is the hardest case, because it has the device number of the node directory.
+    let disk = match BindMount::over(&store) {
+        Ok(disk) => disk,
+        Err(error) => {
+            skip(format_args!(
+                "cannot create a bind mount on this host ({error:#})"
+            ));
+            return Ok(());
+        }
+    };
+
+    for command in ["check", "run"] {
+        let error = lab.cli(0).run(["node", command])?.expect_code(1)?.stderr;
+        ensure!(
+            error.contains("store is a mount point"),
+            "{command}: {error}"
+        );
+    }
+
+    drop(disk);
+    lab.cli(0).run(["node", "check"])?.expect_code(0)?;
+    Ok(())
+}
+
+#[test]
 fn node_starts_on_read_only_mount_and_recovers_after_remount() -> anyhow::Result<()> {
     if !has_programs(&["mount"]) {
         return Ok(());

@@ -9,7 +9,7 @@ use chaos_tests::lab::{Lab, LabConfig, Start};
 use chaos_tests::prerequisites::{has_programs, skip};
 
 const SECONDS_MAX: u64 = 20;
-/// Initial size of the store's file system, in MiB.
+/// Initial size of the node's file system, in MiB.
 const SMALL_MIB: u64 = 24;
 /// Size of the file system after it is enlarged, in MiB.
 const LARGE_MIB: u64 = 256;
@@ -18,10 +18,12 @@ const LARGE_MIB: u64 = 256;
 struct SmallDisk(PathBuf);
 
 impl SmallDisk {
-    /// Mounts the file system on `dir`. Fails if this host does not permit it.
+    /// Mounts the file system on `dir`, and copies the files of `dir` to it. Fails if this host does not permit it.
     fn mount(dir: &Path) -> anyhow::Result<SmallDisk> {
         ensure!(rustix::process::geteuid().is_root(), "not root");
-        std::fs::create_dir_all(dir)?;
+        let saved = tempfile::tempdir()?;
+        copy_contents(dir, saved.path())?;
+
         run(
             "mount",
             &[
@@ -33,7 +35,10 @@ impl SmallDisk {
                 &dir.to_string_lossy(),
             ],
         )?;
-        Ok(SmallDisk(dir.to_owned()))
+        let disk = SmallDisk(dir.to_owned());
+
+        copy_contents(saved.path(), dir)?;
+        Ok(disk)
     }
 
     fn enlarge(&self) -> anyhow::Result<()> {
@@ -57,6 +62,12 @@ impl Drop for SmallDisk {
     }
 }
 
+/// Copies the contents of the directory `from` into `to`, with their modes.
+fn copy_contents(from: &Path, to: &Path) -> anyhow::Result<()> {
+    let contents = format!("{}/.", from.display());
+    run("cp", &["-a", &contents, &to.to_string_lossy()])
+}
+
 fn run(program: &str, arguments: &[&str]) -> anyhow::Result<()> {
     let output = Command::new(program).args(arguments).output()?;
     if !output.status.success() {
@@ -75,7 +86,7 @@ fn full_disk_rejects_writes_and_recovers_automatically() -> anyhow::Result<()> {
     }
     let corpus = Corpus::load()?;
     let mut lab = Lab::new(&LabConfig::of(&["UA", "LT"]))?;
-    let disk = match SmallDisk::mount(&lab.node(0).dir().join("store")) {
+    let disk = match SmallDisk::mount(lab.node(0).dir()) {
         Ok(disk) => disk,
         Err(error) => {
             skip(format_args!(

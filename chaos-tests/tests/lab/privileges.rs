@@ -146,18 +146,16 @@ fn root_does_not_follow_paths_in_node_configuration() -> anyhow::Result<()> {
     let file = path(&lab, "ua-1/node.toml");
     let original = fs::read_to_string(&file)?;
 
+    let own_store = dir.join("store");
+    let saved_store = dir.join("saved");
+    fs::rename(&own_store, &saved_store)?;
+
     // In the second round, the directory belongs to root, and only its files belong to the user.
     for owner in [USER, 0] {
         lchown(&dir, Some(owner), None)?;
         set_mode(&dir, 0o770)?;
         for store in ["private", "private/new", "private/backup/store"] {
-            fs::write(
-                &file,
-                original.replace(
-                    "path = \"store\"",
-                    &format!("path = {:?}", path(&lab, store)),
-                ),
-            )?;
+            plant(&path(&lab, store), &own_store)?;
 
             let lines = [
                 "node restore --dir @ua-1 --from @backup",
@@ -175,6 +173,9 @@ fn root_does_not_follow_paths_in_node_configuration() -> anyhow::Result<()> {
             );
         }
     }
+
+    fs::remove_file(&own_store)?;
+    fs::rename(&saved_store, &own_store)?;
 
     // Key rotation deletes the file that the configuration names.
     fs::copy(dir.join("node.key"), path(&lab, "private/node.key"))?;

@@ -221,7 +221,7 @@ pub fn revoked_until(
 /// Settings of the `[store]` section.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StoreConfig {
-    /// Store directory. A relative path in the file is resolved against the node directory.
+    /// Store directory, which is always `store` in the node directory.
     pub path: PathBuf,
     /// Storage engine.
     pub engine: EngineKind,
@@ -232,12 +232,12 @@ pub struct StoreConfig {
 impl StoreConfig {
     /// Returns the directory of the search index, which is next to the store.
     pub fn index_path(&self) -> PathBuf {
-        self.path.with_extension("index")
+        self.path.with_file_name(layout::INDEX_DIR)
     }
 
     /// Returns the directory of the inbox, which is next to the store.
     pub fn inbox_path(&self) -> PathBuf {
-        self.path.with_extension("inbox")
+        self.path.with_file_name(layout::INBOX_DIR)
     }
 }
 

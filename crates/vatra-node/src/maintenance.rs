@@ -15,6 +15,7 @@ pub use self::backup::{
     BackupArchive, Manifest, Restoration, back_up, back_up_snapshot, external_files, record_backup,
     restore_archive, restore_copy, verify_backup,
 };
+pub use self::files::check_store_location;
 pub use self::fsck::is_damaged;
 pub use self::fsck::{FsckOutcome, fsck};
 pub use self::heads::{StoredHead, stored_heads};

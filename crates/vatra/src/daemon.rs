@@ -46,6 +46,7 @@ enum StopReason {
 ///
 /// Fails if the node cannot start, or if one of its threads or tasks terminates unexpectedly.
 pub(crate) fn run(config: NodeConfig, format: LogFormat) -> anyhow::Result<ExitCode> {
+    vatra_node::maintenance::check_store_location(&config.store.path)?;
     let log = logging::start(format, config.log_level)?;
 
     // Repair before listening, so that clients fail over to other nodes, and before installing signal handlers, so that

@@ -158,7 +158,7 @@ impl NodePlan {
              [api]\nlisten = \"{api}\"\n\n\
              # The token is in {ADMIN_TOKEN_FILE}. Store it securely elsewhere, then delete that file.\n\
              [[api.token]]\nname = \"admin\"\nsha256 = \"{sha256}\"\nrole = \"admin\"\ntlp = \"red\"\ncreated = \"{now}\"\n\n\
-             [store]\npath = \"store\"\nengine = \"{engine}\"\ncache_mib = 8\n",
+             [store]\nengine = \"{engine}\"\ncache_mib = 8\n",
             name = certified.node,
             member = certified.member,
             site = certified.site,

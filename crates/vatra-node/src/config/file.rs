@@ -270,12 +270,12 @@ impl ConfigFile {
         Ok(origin.clone())
     }
 
-    /// Returns the `[store]` section, resolving a relative path against `dir`.
+    /// Returns the `[store]` section of the node in `dir`.
     pub fn store(&self, dir: &Path) -> Result<StoreConfig, ConfigError> {
         let store = &self.raw.store;
         let engine = store.engine.as_ref();
         Ok(StoreConfig {
-            path: dir.join(self.file_name("store.path", store.path.as_ref(), STORE_DIR)?),
+            path: dir.join(STORE_DIR),
             engine: self.config.enum_value(
                 "store.engine",
                 engine,

@@ -53,7 +53,7 @@ node_files! {
     SERVED_FILE = "served", IfNeverRun;
     /// Secrets derived from the node's earlier keys. Each line has a public key and its local secret, in hexadecimal.
     RETIRED_KEYS_FILE = "retired-keys", IfNeverRun;
-    /// Submissions that await review. The directory moves with the store.
+    /// Submissions that await review.
     INBOX_DIR = "store.inbox", IfMissing;
     /// The operator's warninglists.
     WARNINGLISTS_DIR = "warninglists", IfNeverRun;
@@ -69,10 +69,10 @@ node_files! {
     REVOCATIONS_FILE = "revocations.json", Merged;
     /// The audit log.
     AUDIT_DIR = "audit", Merged;
-    /// The database, unless `store.path` names another directory.
+    /// The database.
     STORE_DIR = "store", Merged;
 
-    /// The search index. The directory moves with the store.
+    /// The search index.
     INDEX_DIR = "store.index", Excluded;
     /// What each source listed when this node last polled it.
     INVENTORIES_DIR = "inventories", Excluded;
@@ -104,7 +104,6 @@ pub(crate) struct Locations<'a> {
     pub(crate) key: PathBuf,
     pub(crate) charter: PathBuf,
     pub(crate) store: PathBuf,
-    pub(crate) inbox: PathBuf,
 }
 
 impl Locations<'_> {
@@ -114,7 +113,6 @@ impl Locations<'_> {
             KEY_FILE => self.key.clone(),
             CHARTER_FILE => self.charter.clone(),
             STORE_DIR => self.store.clone(),
-            INBOX_DIR => self.inbox.clone(),
             _ => self.dir.join(name),
         }
     }

@@ -320,9 +320,6 @@ pub(super) struct RawToken {
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub(super) struct RawStore {
-    /// Path of the store directory.
-    #[cfg_attr(test, schemars(with = "Option<String>", extend("default" = super::layout::STORE_DIR)))]
-    pub path: Option<Spanned<String>>,
     /// Storage engine. After a change, run `vatra node rebuild`. `memory` is for tests and loses all data
     /// when the node stops.
     #[cfg_attr(test, schemars(with = "Option<String>", extend("enum" = EngineKind::NAMES, "default" = EngineKind::Redb.as_str())))]

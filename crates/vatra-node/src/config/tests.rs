@@ -164,7 +164,7 @@ fn errors_name_file_line_key_and_expected_values() {
         (
             "cache_mib = 8",
             "cash_mib = 64",
-            "store.cash_mib: unknown field `cash_mib`, expected one of `path`, `engine`, `cache_mib`",
+            "store.cash_mib: unknown field `cash_mib`, expected `engine` or `cache_mib`",
         ),
         (
             "role = \"admin\"",

@@ -63,7 +63,7 @@ fn check_store(facts: &Facts, findings: &mut Findings) {
             facts.paths.store.display()
         );
         let remedy = format!(
-            "mount the store's disk, or restore a backup with `vatra node restore --dir {dir}`; if neither is \
+            "move the store back, or restore a backup with `vatra node restore --dir {dir}`; if neither is \
                  possible, start the node: peers will resend all entries, but entries that only this node had are \
                  lost"
         );

@@ -186,7 +186,6 @@ fn files_of(config: &NodeConfig, store: &Path) -> anyhow::Result<Vec<(PathBuf, P
         key: config.dir.join(file.identity()?.key_file),
         charter: config.charter_file.clone(),
         store: store.to_owned(),
-        inbox: config.store.inbox_path(),
     };
 
     let mut roots = BTreeMap::new();

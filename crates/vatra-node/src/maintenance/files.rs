@@ -5,7 +5,8 @@ use std::io;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, ensure};
+use anyhow::{Context, bail, ensure};
+use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statx};
 use vatra_store::create_private_dir;
 
 use crate::bundles::RESERVED_BYTES;
@@ -169,10 +170,7 @@ pub(super) fn sync(path: &Path) -> anyhow::Result<()> {
 }
 
 pub(super) fn sync_parent(path: &Path) -> anyhow::Result<()> {
-    match path.parent() {
-        Some(parent) if !parent.as_os_str().is_empty() => sync(parent),
-        _ => sync(Path::new(".")),
-    }
+    sync(parent_dir(path))
 }
 
 pub(super) fn display_path(path: &Path) -> String {
@@ -182,23 +180,53 @@ pub(super) fn display_path(path: &Path) -> String {
 /// Checks that a store of `bytes` bytes can be created next to `store`, on the same file system, leaving space for the
 /// node's writes.
 pub(super) fn check_staging_space(store: &Path, bytes: u64) -> anyhow::Result<()> {
-    let parent_dir = store
-        .parent()
-        .filter(|parent| *parent != Path::new(""))
-        .unwrap_or(Path::new("."));
-    let device = |path: &Path| {
-        fs::metadata(path)
-            .map(|metadata| metadata.dev())
-            .with_context(|| display_path(path))
-    };
-    ensure!(
-        !store.exists() || device(store)? == device(parent_dir)?,
-        "{} is a mount point, so it cannot be replaced by another store; move the store to a subdirectory of \
-             that file system and update store.path in node.toml",
-        store.display()
-    );
+    check_store_location(store)?;
+    check_space(parent_dir(store), bytes)
+}
 
-    check_space(parent_dir, bytes)
+/// Checks that `store` is missing or is an ordinary part of the node directory.
+///
+/// Backups and rebuilds create a second store next to it, and a rebuild exchanges the two by renaming them.
+///
+/// # Errors
+/// Fails if `store` is a symbolic link or a mount point.
+pub fn check_store_location(store: &Path) -> anyhow::Result<()> {
+    let problem = if store.is_symlink() {
+        "a symbolic link"
+    } else if store.exists() && is_mount_point(store).with_context(|| display_path(store))? {
+        "a mount point"
+    } else {
+        return Ok(());
+    };
+
+    bail!(
+        "{} is {problem}, which prevents backups and rebuilds; make it an ordinary directory, and to use a separate \
+         disk, mount that on the node directory {}",
+        store.display(),
+        parent_dir(store).display()
+    )
+}
+
+fn is_mount_point(path: &Path) -> io::Result<bool> {
+    // A bind mount has the device number of its source, so only this attribute reveals it. Linux has it since 5.8.
+    if let Ok(status) = statx(CWD, path, AtFlags::empty(), StatxFlags::empty())
+        && status
+            .stx_attributes_mask
+            .contains(StatxAttributes::MOUNT_ROOT)
+    {
+        return Ok(status.stx_attributes.contains(StatxAttributes::MOUNT_ROOT));
+    }
+
+    let device = fs::metadata(path)?.dev();
+    let parent_device = fs::metadata(parent_dir(path))?.dev();
+    Ok(device != parent_device)
+}
+
+fn parent_dir(path: &Path) -> &Path {
+    match path.parent() {
+        Some(parent) if !parent.as_os_str().is_empty() => parent,
+        _ => Path::new("."),
+    }
 }
 
 /// Checks that the file system of `dir` has space for `bytes` bytes plus a reserve for the node's writes.

@@ -75,12 +75,6 @@ pub fn rebuild(
 /// Fails if the disk is too full, or if the store is a mount point or a symbolic link.
 pub fn can_rebuild(config: &NodeConfig) -> anyhow::Result<()> {
     let store = &config.store.path;
-    ensure!(
-        !store.is_symlink(),
-        "{} is a symbolic link, so it cannot be replaced; set store.path in node.toml to its target",
-        store.display()
-    );
-
     check_staging_space(store, directory_size(store).unwrap_or(0))
 }
 

@@ -67,18 +67,15 @@ pub(super) fn node_user(dir: &Path) -> anyhow::Result<Option<Account>> {
         return Ok(None);
     };
 
-    let store = file.store(dir).ok().map(|store| store.path);
-    let mut configured: Vec<PathBuf> = store.iter().cloned().collect();
+    let mut configured = Vec::new();
     if let Ok(identity) = file.identity() {
         configured.push(dir.join(identity.key_file));
         configured.push(dir.join(identity.charter_file));
     }
 
     let user = first_owner(&configured)?;
-    if user.is_none()
-        && let Some(store) = &store
-    {
-        ensure_exclusive(store)?;
+    if user.is_none() {
+        ensure_exclusive(&dir.join(STORE_DIR))?;
     }
 
     Ok(user)

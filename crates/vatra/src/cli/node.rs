@@ -333,6 +333,7 @@ fn show(args: &DirArgs, out: &mut Printer) -> anyhow::Result<Exit> {
 
 fn check(args: &DirArgs, out: &mut Printer) -> anyhow::Result<Exit> {
     let config = NodeConfig::load(&args.dir)?;
+    vatra_node::maintenance::check_store_location(&config.store.path)?;
     check_listeners(&config)?;
     check_admitted(&config)?;
 

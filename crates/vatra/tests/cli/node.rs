@@ -489,6 +489,32 @@ fn node_check_rejects_unassigned_listen_address() {
 }
 
 #[test]
+fn symbolic_link_at_store_is_refused() {
+    let home = tempfile::tempdir().unwrap();
+    let home = home.path();
+    lab(home);
+    let target = home.join("disk");
+    std::os::unix::fs::symlink(&target, home.join("lab/ua-1/store")).unwrap();
+
+    // The link dangles in the first round.
+    for _ in 0..2 {
+        for command in ["node check", "node run"] {
+            let error = fail(home, &format!("{command} --dir lab/ua-1"));
+            for part in [
+                "store is a symbolic link",
+                "mount that on the node directory",
+            ] {
+                assert!(error.contains(part), "{command}: {part} in {error}");
+            }
+        }
+
+        fs::create_dir_all(&target).unwrap();
+    }
+
+    assert_eq!(fs::read_dir(&target).unwrap().count(), 0);
+}
+
+#[test]
 fn missing_node_directory_is_reported_with_remedy() {
     let home = tempfile::tempdir().unwrap();
     for command in ["node run", "node check", "fsck", "doctor"] {
@@ -507,7 +533,7 @@ fn lost_store_is_distinguished_from_new_node() {
     assert!(succeed(home, "doctor --stopped --dir lab/ua-1").contains("store-new"));
     RunningNode::start(home).stop();
 
-    // Check a missing directory first, then an empty mount point.
+    // Check a missing directory first, then an empty one.
     fs::remove_dir_all(home.join("lab/ua-1/store")).unwrap();
     for _ in 0..2 {
         let output = vatra(home, "doctor --dir lab/ua-1");
@@ -518,7 +544,7 @@ fn lost_store_is_distinguished_from_new_node() {
             "{report}"
         );
         assert!(
-            report.contains("mount the store's disk") && report.contains("vatra node restore"),
+            report.contains("move the store back") && report.contains("vatra node restore"),
             "{report}"
         );
 

@@ -26,16 +26,12 @@ use crate::config::{
     ConfigFile, NodeConfig, TokensFile, read_charter, read_file, revocations, sealing,
 };
 use crate::maintenance::files::Location::Configured;
-use crate::maintenance::files::{
-    copy_store, display_path, remove_dir, sibling_path, sync, sync_parent,
-};
+use crate::maintenance::files::{copy_store, display_path, remove_dir, sync, sync_parent};
 use crate::maintenance::fsck;
 use crate::maintenance::rebuild::{Reading, StagedStore};
 use crate::privileges::as_owner;
 use crate::runtime::startup::fence_path;
 
-/// Suffix of the temporary store, which is next to the node's store because that may have a larger disk.
-const STAGED_STORE: &str = "extracting";
 /// Maximum size of an age identity file, in bytes.
 const IDENTITY_BYTES_MAX: usize = 64 * 1024;
 
@@ -48,42 +44,36 @@ pub struct BackupArchive<'a> {
     pub identity: Option<&'a Path>,
 }
 
-/// The temporary directories, which are deleted on drop because they contain keys and records.
+/// The temporary directory, which is deleted on drop because it contains keys and records.
 struct Staging {
     files: PathBuf,
-    store: PathBuf,
     _lock: File,
 }
 
 impl Staging {
-    /// Locks the directories, and removes what an interrupted command has left in them.
-    fn new(dir: &Path, store: &Path) -> anyhow::Result<Staging> {
+    /// Locks the directory, and removes what an interrupted command has left in it.
+    fn new(dir: &Path) -> anyhow::Result<Staging> {
         let path = dir.join(RESTORE_STAGING_DIR);
         create_private_dir(&path).with_context(|| display_path(&path))?;
         let _lock = lock_files(&path)?;
         let files = path.join("node");
-        let store = sibling_path(store, STAGED_STORE);
-        remove_dir(&files).and_then(|()| remove_dir(&store))?;
+        remove_dir(&files)?;
 
-        Ok(Staging {
-            files,
-            store,
-            _lock,
-        })
+        Ok(Staging { files, _lock })
     }
 }
 
 /// Deletes what an interrupted restore or verification has left, unless another one is in progress.
 pub(super) fn remove_staging(config: &NodeConfig) {
     if config.dir.join(RESTORE_STAGING_DIR).exists() {
-        drop(Staging::new(&config.dir, &config.store.path));
+        drop(Staging::new(&config.dir));
     }
 }
 
 impl Drop for Staging {
     fn drop(&mut self) {
         // The next start or backup removes any remainder.
-        for dir in [&*self.store].into_iter().chain(self.files.parent()) {
+        if let Some(dir) = self.files.parent() {
             let _ = fs::remove_dir_all(dir);
         }
     }
@@ -138,10 +128,8 @@ pub fn restore_archive(
         None
     };
 
-    let lock = |file: &ConfigFile| {
-        StoreLock::acquire(&file.store(dir)?.path).context("stop the node first")
-    };
-    let _store_lock = current.as_ref().map(lock).transpose()?;
+    let lock = || StoreLock::acquire(&dir.join(STORE_DIR)).context("stop the node first");
+    let _store_lock = if current.is_some() { lock()? } else { None };
     let Extracted {
         manifest,
         config: archived,
@@ -158,8 +146,7 @@ pub fn restore_archive(
     let identity = file.identity()?;
     let store = file.store(dir)?;
     if is_new {
-        let store_path = store.path.strip_prefix(dir).unwrap_or(&store.path);
-        let is_contained = [&*identity.key_file, &identity.charter_file, store_path]
+        let is_contained = [&*identity.key_file, &identity.charter_file]
             .into_iter()
             .all(is_inside);
         // The node could have chosen these paths, and root must not follow them.
@@ -169,7 +156,7 @@ pub fn restore_archive(
             dir.display()
         );
     }
-    let _new_store_lock = if is_new { lock(&file)? } else { None };
+    let _new_store_lock = if is_new { lock()? } else { None };
 
     // The backup stands in for a configuration whose files are missing.
     let config = NodeConfig::load_unadmitted(dir).unwrap_or_else(|_| NodeConfig {
@@ -177,9 +164,6 @@ pub fn restore_archive(
         store: store.clone(),
         ..archived.clone()
     });
-    if let Some(parent) = store.path.parent() {
-        create_private_dir(parent).with_context(|| display_path(parent))?;
-    }
     let built = StagedStore::build(
         &config,
         Reading::Engine,
@@ -225,13 +209,11 @@ fn install_missing(
     is_new: bool,
 ) -> anyhow::Result<Vec<String>> {
     let identity = config.identity()?;
-    let store = config.store(dir)?;
     let locations = Locations {
         dir,
         key: dir.join(&identity.key_file),
         charter: dir.join(&identity.charter_file),
-        inbox: store.inbox_path(),
-        store: store.path,
+        store: dir.join(STORE_DIR),
     };
     let has_same_key = identity.certificate.certificate().key == manifest.node;
     let has_run = exists(&fence_path(dir))?;
@@ -332,15 +314,9 @@ fn extract(dir: &Path, backup: BackupArchive<'_>) -> anyhow::Result<Extracted> {
     );
 
     let file = as_owner(from, || File::open(from)).with_context(|| display_path(from))?;
-    let store = ConfigFile::read(dir)
-        .and_then(|file| file.store(dir))
-        .map_or_else(|_| dir.join(STORE_DIR), |it| it.path);
-    let staging = Staging::new(dir, &store)?;
+    let staging = Staging::new(dir)?;
     let root = staging.files.clone();
-    let place = |name: &Path| {
-        name.strip_prefix(STORE_DIR)
-            .map_or_else(|_| root.join(name), |it| staging.store.join(it))
-    };
+    let place = |name: &Path| root.join(name);
     let check = || {
         let Some(manifest) = archive::extract(file, &identities, place)? else {
             bail!(
@@ -356,8 +332,7 @@ fn extract(dir: &Path, backup: BackupArchive<'_>) -> anyhow::Result<Extracted> {
             manifest.member
         );
 
-        let mut config = NodeConfig::load_archived(&root)?;
-        config.store.path = staging.store.clone();
+        let config = NodeConfig::load_archived(&root)?;
         ensure!(
             config.certificate.certificate().key == manifest.node,
             "it is not signed by the node that it contains"
