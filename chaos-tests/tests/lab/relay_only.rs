@@ -1,7 +1,5 @@
 //! Relay-only nodes: conversion, and their lack of authority in their site.
 
-use std::fs;
-
 use anyhow::Result;
 use chaos_tests::lab::receiver::Receiver;
 use serde_json::json;
@@ -68,13 +66,6 @@ fn converted_node_opens_no_earlier_backup() -> Result<()> {
             .map(drop)
     })?;
     let second = site.back_up(0, "second")?;
-
-    let path = site.path(0, "node.toml");
-    let config = fs::read_to_string(&path)?;
-    fs::write(&path, format!("{config}\n[sealing]\nrelay_only = true\n"))?;
-    let refusal = site.lab.cli(0).run(["node", "check"])?.stderr;
-    assert!(refusal.contains("rotate-key --relay-only"), "{refusal}");
-    fs::write(&path, config)?;
 
     site.make_relay_only(0)?;
     assert!(site.client(0).has_alert(&own)? && !site.client(0).has_alert(&sealed)?);

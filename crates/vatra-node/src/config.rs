@@ -411,11 +411,6 @@ impl NodeConfig {
 
         let keys = sealing::load(dir)?;
         anyhow::ensure!(
-            certified.is_relay || !file.is_relay_only(),
-            "sealing.relay_only is set, but this node's key has authority in its site and opens its backups, which \
-             contain the sealing keys; remove the setting, and convert the node with `vatra node rotate-key --relay-only`"
-        );
-        anyhow::ensure!(
             !certified.is_relay || keys.is_empty(),
             "this node is a relay, but has sealing keys; delete them from {} and from the service's credentials",
             dir.join(layout::SEALING_DIR).display()

@@ -459,11 +459,6 @@ impl ConfigFile {
         Ok(members)
     }
 
-    /// Returns `sealing.relay_only`.
-    pub(crate) fn is_relay_only(&self) -> bool {
-        self.raw.sealing.relay_only
-    }
-
     /// Returns `backup.recipients`.
     pub(super) fn backup_recipients(&self) -> Result<super::BackupRecipients, ConfigError> {
         let mut recipients = super::BackupRecipients::default();

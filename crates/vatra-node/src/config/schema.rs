@@ -449,10 +449,6 @@ pub(super) struct RawSealing {
     #[serde(default)]
     #[cfg_attr(test, schemars(with = "Vec<String>"))]
     pub hold: Vec<Spanned<String>>,
-    /// Whether to refuse to start unless the node is certified as a relay. This does not convert a node; use
-    /// `vatra node rotate-key --relay-only`.
-    #[serde(default)]
-    pub relay_only: bool,
 }
 
 /// [Backups](../operations/backup.md).
