@@ -200,10 +200,7 @@ class Vatra:
                 ["linked"] if len(self.sites) <= len(SITES) else ["linked", "relayed"]
             )
 
-            # Builds before version 0.1.0 call the field "standing".
-            states = [
-                member.get("reachability") or member["standing"] for member in members
-            ]
+            states = [member["reachability"] for member in members]
             return sum(state in accepted for state in states) == len(self.sites) - 1
 
         until("all nodes are linked", is_up)

@@ -219,7 +219,7 @@ def ordinary_webhooks():
             "--pin",
             pin,
             "--preset",
-            "mattermost",
+            "slack",
             *through,
         ),
         ("misnamed", "127.0.0.1", private, "--receiver-ca", "self.pem"),

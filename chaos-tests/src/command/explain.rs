@@ -212,7 +212,6 @@ const KEYS: &[(&str, &str)] = &[
         "required_effects",
         "counter values that prove that the steps took effect; otherwise the run is void",
     ),
-    ("must_bite", "former name of `required_effects`"),
 ];
 
 /// Returns all descriptions of a term of the scenario format, or `None` if the term is unknown.

@@ -133,7 +133,7 @@ fn rejected_record_is_dead_lettered_and_redelivered() -> anyhow::Result<()> {
     );
 
     receiver.respond_with(|_| 200);
-    sink(&lab, "redeliver siem")?;
+    sink(&lab, "resume siem")?;
     lab.wait_until(SECONDS_MAX, "redelivery", || {
         Ok(receiver.has(&ids) && !sink(&lab, "list")?.contains("dead"))
     })?;

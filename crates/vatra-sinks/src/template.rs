@@ -168,7 +168,7 @@ mod tests {
 
         let text = "TLP:GREEN SEVERE UA 108M: \", \"channel\": \"＜!here＞ hxxp://bad[.]example\n> ＠all\n\
                     For full details, run `vatra alert show ab`";
-        assert_eq!(render("preset", "mattermost"), Ok(json!({"text": text})));
+        assert_eq!(render("preset", "slack"), Ok(json!({"text": text})));
 
         let body = render("preset", "splunk-hec").unwrap();
         assert_eq!(

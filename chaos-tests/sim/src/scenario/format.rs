@@ -13,7 +13,6 @@ pub mod step;
 pub mod text;
 pub mod verbs;
 
-mod renamed;
 mod validate;
 
 use std::fmt;
@@ -88,12 +87,7 @@ pub struct Scenario {
     #[serde(default, skip_serializing_if = "is_default")]
     pub expect: Expect,
     /// Counter conditions that prove that the faults took effect. The run is void unless all of them hold.
-    #[serde(
-        alias = "must_bite",
-        default,
-        with = "in_order",
-        skip_serializing_if = "Vec::is_empty"
-    )]
+    #[serde(default, with = "in_order", skip_serializing_if = "Vec::is_empty")]
     pub required_effects: Vec<(String, Comparison<u64>)>,
 }
 
@@ -256,7 +250,6 @@ impl Scenario {
             *line = line.resolved();
         }
 
-        renamed::update_counters(&mut scenario);
         scenario.validate()?;
         Ok(scenario)
     }

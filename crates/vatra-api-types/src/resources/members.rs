@@ -141,8 +141,7 @@ pub struct IncarnationStatus {
     pub incarnation: Incarnation,
     /// Time at which the incarnation began.
     pub opened: WallMs,
-    /// Reason for starting the incarnation. Null for a store's first incarnation, or if an older version did not record
-    /// it.
+    /// Reason for starting the incarnation. Null for a store's first incarnation, or if none was recorded.
     pub reason: Option<String>,
 }
 

@@ -38,7 +38,6 @@ impl SinkKind {
 #[serde(rename_all = "kebab-case")]
 pub enum SinkPreset {
     /// A short message for an incoming webhook of Slack or Mattermost. Like e-mail, it omits minor edits and imports.
-    #[serde(alias = "mattermost")]
     Slack,
     /// The whole event, for Splunk's HTTP Event Collector.
     SplunkHec,

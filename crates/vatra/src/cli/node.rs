@@ -22,7 +22,6 @@ use super::backup::{self, BackupArgs, RestoreArgs};
 use super::exit::Exit;
 use super::input;
 use super::node_keys::{self, RevokeArgs, RotateArgs};
-use super::peer::{self, PeerCommand};
 use super::print::{self, Printer};
 use super::rebuild::{self, RebuildArgs};
 use super::reload;
@@ -63,9 +62,6 @@ pub(crate) enum NodeCommand {
     Reload,
     /// Serve feeds although a restored or new node has not caught up with a peer.
     EndRecovery,
-    /// Alias of `vatra peer`, kept for existing scripts.
-    #[command(subcommand, hide = true)]
-    Peer(PeerCommand),
 }
 
 #[derive(Debug, Args)]
@@ -157,7 +153,6 @@ pub(crate) fn run(
         NodeCommand::Key(command) => sealing_keys::run(&command, target, out)?,
         NodeCommand::EndRecovery => backup::end_recovery(target, out)?,
         NodeCommand::Reload => reload::run(target, out)?,
-        NodeCommand::Peer(command) => peer::run(command, target, out)?,
     };
     Ok(exit.into())
 }

@@ -24,7 +24,6 @@ pub(crate) enum QuarantineCommand {
     /// List the members and nodes in quarantine.
     List,
     /// End a quarantine and apply the changes that it withheld.
-    #[command(visible_alias = "remove")]
     Release(OriginArgs),
 }
 

@@ -123,7 +123,7 @@ fn kind_parser() -> impl TypedValueParser<Value = SinkKind> {
 }
 
 fn preset_parser() -> impl TypedValueParser<Value = SinkPreset> {
-    PossibleValuesParser::new(["slack", "mattermost", "splunk-hec", "ntfy", "pagerduty"])
+    PossibleValuesParser::new(["slack", "splunk-hec", "ntfy", "pagerduty"])
         .try_map(|name| serde_json::from_value::<SinkPreset>(name.into()))
 }
 

@@ -68,7 +68,6 @@ pub(crate) enum ManageCommand {
     ///
     /// Resuming a sink whose creator was revoked, or that was recovered from a backup, requires the admin role and
     /// makes your token its creator.
-    #[command(visible_alias = "redeliver")]
     Resume(SubscriptionName),
     /// Rewind the cursor to deliver past events again.
     Replay {
