@@ -6,7 +6,7 @@
 //! | Module | Purpose |
 //! |---|---|
 //! | [`tls`] | Trusted roots, certificate pins and client certificates |
-//! | [`proxy`] | Proxy URLs, exempt hosts and the proxy environment variables |
+//! | [`proxy`] | Proxy URLs, exempt hosts, the proxy environment variables and the CONNECT tunnel |
 //! | [`http`] | The settings that every `reqwest` client shares |
 //! | [`address`] | Public and loopback addresses, for the prevention of server-side request forgery (SSRF) |
 //! | [`allowlist`] | Patterns for the destinations that an operator permits |

@@ -1,12 +1,18 @@
-//! Configuration of HTTP CONNECT proxies, for callers that open their own connections.
+//! HTTP CONNECT proxies (RFC 9110, section 9.3.6), for callers that open their own connections.
 //!
 //! Clients that use `reqwest` select their proxy with [`ProxyPolicy`](crate::http::ProxyPolicy).
 
+use std::io;
 use std::sync::Arc;
 
 use http::{HeaderValue, Uri};
 use hyper_util::client::proxy::matcher::Matcher;
 use thiserror::Error;
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
+
+/// Maximum size of the proxy's response header, in bytes, and maximum number of its fields.
+const RESPONSE_BYTES_MAX: usize = 8 << 10;
+const FIELDS_MAX: usize = 64;
 
 /// An HTTP proxy, its credentials, and the hosts that are exempt from it.
 #[derive(Clone)]
@@ -90,6 +96,57 @@ impl ProxyConfig {
     }
 }
 
+/// Asks the proxy at the other end of `stream` to connect to `authority`, which is `HOST:PORT`.
+///
+/// The proxy resolves host names. `authorization` is its [`ProxyConfig::authorization`]. The caller sets the timeout, and
+/// must speak first in the tunnel, as in TLS and HTTP.
+///
+/// # Errors
+/// Fails on an I/O error, if the proxy refuses, or if its response header is malformed or exceeds 8 KiB.
+pub async fn open_tunnel(
+    stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
+    authority: &str,
+    authorization: Option<&HeaderValue>,
+) -> io::Result<()> {
+    let mut request = format!("CONNECT {authority} HTTP/1.1\r\nHost: {authority}\r\n").into_bytes();
+    if let Some(value) = authorization {
+        request.extend([b"Proxy-Authorization: ", value.as_bytes(), b"\r\n"].concat());
+    }
+
+    request.extend(b"\r\n");
+    stream.write_all(&request).await?;
+    stream.flush().await?;
+
+    // The server sends nothing before its client does, so a successful response is not followed by other data.
+    let mut header = Vec::new();
+    loop {
+        let limit = (RESPONSE_BYTES_MAX - header.len()) as u64;
+        if (&mut *stream).take(limit).read_buf(&mut header).await? == 0 {
+            return Err(io::Error::other("the proxy sent no complete response"));
+        }
+
+        let mut fields = [httparse::EMPTY_HEADER; FIELDS_MAX];
+        let mut response = httparse::Response::new(&mut fields);
+        let parsed = response
+            .parse(&header)
+            .map_err(|_| io::Error::other("the proxy's response is not HTTP"))?;
+        let Some(status) = response.code.filter(|_| parsed.is_complete()) else {
+            continue;
+        };
+
+        let explanation = match status {
+            200..300 => return Ok(()),
+            // tinyproxy responds to a wrong password with 401.
+            401 | 407 => "check the user name and password",
+            403 => "it does not allow this host or port",
+            _ => "it could not connect to the destination",
+        };
+        return Err(io::Error::other(format!(
+            "the proxy responded with status {status}: {explanation}"
+        )));
+    }
+}
+
 /// The values of `HTTPS_PROXY` and `NO_PROXY`.
 ///
 /// An unusable proxy may be meant for other programs, so callers log it and continue without a proxy.
@@ -121,4 +178,28 @@ fn variable(name: &str) -> Option<String> {
         }
     }
     None
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn unterminated_response_is_bounded() {
+        let (mut ours, mut theirs) = tokio::io::duplex(4 * RESPONSE_BYTES_MAX);
+        let response = [
+            &b"HTTP/1.1 200 OK\r\nVia: "[..],
+            &[b'a'; 2 * RESPONSE_BYTES_MAX],
+        ]
+        .concat();
+        theirs
+            .write_all(&response)
+            .await
+            .expect("the pipe should have capacity");
+
+        let error = open_tunnel(&mut ours, "node.example:4100", None)
+            .await
+            .expect_err("header too long");
+        assert_eq!(error.to_string(), "the proxy sent no complete response");
+    }
 }

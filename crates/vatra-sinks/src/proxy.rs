@@ -1,13 +1,8 @@
-//! HTTP CONNECT proxies for webhooks (RFC 9110, section 9.3.6), with Basic authentication.
+//! Selection of the HTTP proxy of a webhook, and connections through it.
 
-use bytes::Bytes;
-use http_body_util::Empty;
-use hyper::Request;
-use hyper::client::conn::http1::handshake;
-use hyper_util::rt::TokioIo;
 use url::Url;
 use vatra_egress::address::is_loopback;
-use vatra_egress::proxy::{ProxyConfig, ProxyVariables};
+use vatra_egress::proxy::{ProxyConfig, ProxyVariables, open_tunnel};
 use vatra_egress::tls::ServerSettings;
 use vatra_model::draft::DraftError;
 
@@ -93,29 +88,13 @@ impl Proxy {
         let host = receiver.host_str().unwrap_or_default();
         let port = receiver.port_or_known_default().unwrap_or(443);
         let target = format!("{host}:{port}");
-        let mut request = Request::connect(&target).header("host", &target);
-        if let Some(authorization) = self.config.authorization() {
-            request = request.header("proxy-authorization", authorization);
-        }
 
-        let stream =
+        let mut stream =
             self.server.connect(80, true).await.map_err(|error| {
                 SendError::Unavailable(format!("cannot reach the proxy: {error}"))
             })?;
-        let (mut sender, driver) = handshake(TokioIo::new(stream)).await?;
-        tokio::spawn(driver.with_upgrades());
-
-        let request = request.body(Empty::<Bytes>::new())?;
-        let response = sender.send_request(request).await?;
-        let status = response.status();
-        if !status.is_success() {
-            return Err(SendError::Unavailable(format!(
-                "the proxy responded with HTTP {status}"
-            )));
-        }
-
-        let tunnel = hyper::upgrade::on(response).await?;
-        Ok(Box::new(TokioIo::new(tunnel)))
+        open_tunnel(&mut stream, &target, self.config.authorization()).await?;
+        Ok(stream)
     }
 }
 

@@ -1,17 +1,12 @@
-//! HTTP CONNECT proxies (RFC 9110, section 9.3.6), with Basic authentication (RFC 7617).
+//! The HTTP proxy of the TCP fallback.
 
 use std::{fmt, io};
 
 use http::HeaderValue;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use vatra_egress::proxy::{ParseProxyError, ProxyConfig};
+use vatra_egress::proxy::{ParseProxyError, ProxyConfig, open_tunnel};
 
 use super::Io;
 use crate::address::{DialAddress, Host};
-
-/// Maximum size of the proxy's response header, in bytes, and maximum number of its fields.
-const RESPONSE_BYTES_MAX: usize = 8 << 10;
-const FIELDS_MAX: usize = 64;
 
 /// An HTTP proxy for outgoing TCP connections, and the hosts that are exempt from it.
 #[derive(Clone)]
@@ -94,45 +89,7 @@ impl ProxyServer {
         stream: &mut impl Io,
         target: &DialAddress,
     ) -> io::Result<()> {
-        let authority = target.authority();
-        let mut request =
-            format!("CONNECT {authority} HTTP/1.1\r\nHost: {authority}\r\n").into_bytes();
-        if let Some(value) = &self.authorisation {
-            request.extend([b"Proxy-Authorization: ", value.as_bytes(), b"\r\n"].concat());
-        }
-
-        request.extend(b"\r\n");
-        stream.write_all(&request).await?;
-        stream.flush().await?;
-
-        // The peer sends nothing before this node does, so a successful response is not followed by other data.
-        let mut header = Vec::new();
-        loop {
-            let limit = (RESPONSE_BYTES_MAX - header.len()) as u64;
-            if (&mut *stream).take(limit).read_buf(&mut header).await? == 0 {
-                return Err(io::Error::other("the proxy sent no complete response"));
-            }
-
-            let mut fields = [httparse::EMPTY_HEADER; FIELDS_MAX];
-            let mut response = httparse::Response::new(&mut fields);
-            let parsed = response
-                .parse(&header)
-                .map_err(|_| io::Error::other("the proxy's response is not HTTP"))?;
-            let Some(status) = response.code.filter(|_| parsed.is_complete()) else {
-                continue;
-            };
-
-            let explanation = match status {
-                200..300 => return Ok(()),
-                // tinyproxy responds to a wrong password with 401.
-                401 | 407 => "check the user name and password",
-                403 => "it does not allow this host or port",
-                _ => "it could not connect to the peer",
-            };
-            return Err(io::Error::other(format!(
-                "the proxy responded with status {status}: {explanation}"
-            )));
-        }
+        open_tunnel(stream, &target.authority(), self.authorisation.as_ref()).await
     }
 }
 
@@ -173,27 +130,5 @@ mod tests {
 
         let proxy = Proxy::new("https://user:secret@proxy.example", "").expect("valid proxy");
         assert_eq!(format!("{proxy:?}"), "Proxy(proxy.example:443)");
-    }
-
-    #[tokio::test]
-    async fn unterminated_response_is_bounded() {
-        let (mut ours, mut theirs) = tokio::io::duplex(4 * RESPONSE_BYTES_MAX);
-        let response = [
-            &b"HTTP/1.1 200 OK\r\nVia: "[..],
-            &[b'a'; 2 * RESPONSE_BYTES_MAX],
-        ]
-        .concat();
-        theirs
-            .write_all(&response)
-            .await
-            .expect("the pipe should have capacity");
-
-        let proxy = Proxy::new("proxy.example:3128", "").expect("valid proxy");
-        let error = proxy
-            .server
-            .tunnel(&mut ours, &address("node.example:4100"))
-            .await
-            .expect_err("header too long");
-        assert_eq!(error.to_string(), "the proxy sent no complete response");
     }
 }
