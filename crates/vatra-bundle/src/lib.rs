@@ -54,7 +54,6 @@ mod manifest;
 mod receipt;
 mod section;
 
-mod cbor;
 mod error;
 
 pub use error::{ReadError, ReceiptError, signer_remedy};

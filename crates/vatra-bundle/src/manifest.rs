@@ -10,10 +10,9 @@ use sha2::{Digest, Sha256};
 use vatra_model::certificate::{CERTIFICATE_BYTES_MAX, SignedCertificate};
 use vatra_model::keys::LABEL_BUNDLE;
 use vatra_model::{
-    EntryHash, LogId, MemberCode, Public, Secret, SignatureBytes, VerifyError, WallMs,
+    ChangeError, EntryHash, LogId, MemberCode, Public, Secret, SignatureBytes, VerifyError, WallMs,
+    cbor,
 };
-
-use crate::cbor::{self, Malformed};
 
 /// Maximum length of [`Manifest::software`] in bytes.
 pub const SOFTWARE_BYTES_MAX: usize = 64;
@@ -92,9 +91,14 @@ pub(crate) enum StatementError {
     Signature(VerifyError),
 }
 
-impl From<Malformed> for StatementError {
-    fn from(Malformed(what): Malformed) -> Self {
-        StatementError::Malformed(what)
+impl From<ChangeError> for StatementError {
+    fn from(error: ChangeError) -> Self {
+        match error {
+            ChangeError::Malformed { what }
+            | ChangeError::TooLong { what, .. }
+            | ChangeError::Missing { what }
+            | ChangeError::Unsorted { what } => StatementError::Malformed(what),
+        }
     }
 }
 
@@ -134,11 +138,11 @@ impl Manifest {
         bytes
     }
 
-    fn decode(bytes: &[u8]) -> Result<Manifest, Malformed> {
+    fn decode(bytes: &[u8]) -> Result<Manifest, StatementError> {
         let mut d = Decoder::new(bytes);
-        cbor::array(&mut d, "manifest", 9)?;
+        cbor::tuple(&mut d, "manifest", 9)?;
         if cbor::unsigned(&mut d, "kind")? != KIND_MANIFEST {
-            return Err(Malformed("kind"));
+            return Err(StatementError::Malformed("kind"));
         }
 
         let founding = cbor::fixed(&mut d, "founding hash")?;
@@ -149,12 +153,15 @@ impl Manifest {
         let software = cbor::line(&mut d, "software", SOFTWARE_BYTES_MAX)?.to_owned();
         let receiver = match cbor::line(&mut d, "receiver", 8)? {
             "" => None,
-            code => Some(code.parse().map_err(|_| Malformed("receiver"))?),
+            code => Some(
+                code.parse()
+                    .map_err(|_| StatementError::Malformed("receiver"))?,
+            ),
         };
 
         let mut logs = Vec::new();
-        for _ in 0..cbor::list(&mut d, "logs", MANIFEST_LOGS_MAX)? {
-            cbor::array(&mut d, "log", 4)?;
+        for _ in 0..cbor::array(&mut d, "logs", MANIFEST_LOGS_MAX)? {
+            cbor::tuple(&mut d, "log", 4)?;
             logs.push(LogRange {
                 log: LogId(cbor::fixed(&mut d, "log")?),
                 from: cbor::unsigned(&mut d, "from")?,
@@ -165,7 +172,7 @@ impl Manifest {
 
         cbor::end(&d, bytes.len())?;
         if !logs.is_sorted_by(|a, b| a.log < b.log) {
-            return Err(Malformed("logs are not sorted"));
+            return Err(StatementError::Malformed("logs are not sorted"));
         }
 
         Ok(Manifest {
@@ -189,7 +196,7 @@ impl SignedManifest {
         let (body, signature) = split_statement(bytes)?;
         let manifest = Manifest::decode(body)?;
         let certificate = SignedCertificate::decode(&manifest.certificate)
-            .map_err(|_| Malformed("certificate"))?;
+            .map_err(|_| StatementError::Malformed("certificate"))?;
         let public =
             Public::new(&certificate.certificate().key.0).map_err(StatementError::Signature)?;
         public
@@ -234,7 +241,7 @@ impl Trailer {
     pub(crate) fn open(bytes: &[u8], exporter: &Public) -> Result<Trailer, StatementError> {
         let (body, signature) = split_statement(bytes)?;
         let mut d = Decoder::new(body);
-        cbor::array(&mut d, "trailer", 5)?;
+        cbor::tuple(&mut d, "trailer", 5)?;
         if cbor::unsigned(&mut d, "kind")? != KIND_TRAILER {
             return Err(StatementError::Malformed("kind"));
         }
@@ -269,9 +276,9 @@ pub(crate) fn sign_statement(body: &[u8], label: &str, secret: &Secret) -> Vec<u
 }
 
 /// Splits an encoded statement into its body and signature, without verifying the signature.
-pub(crate) fn split_statement(bytes: &[u8]) -> Result<(&[u8], SignatureBytes), Malformed> {
+pub(crate) fn split_statement(bytes: &[u8]) -> Result<(&[u8], SignatureBytes), StatementError> {
     let mut d = Decoder::new(bytes);
-    cbor::array(&mut d, "statement", 2)?;
+    cbor::tuple(&mut d, "statement", 2)?;
     let body = cbor::bytes(&mut d, "body", usize::MAX)?;
     let signature = cbor::fixed(&mut d, "signature")?;
     cbor::end(&d, bytes.len())?;

@@ -6,9 +6,8 @@
 use minicbor::{Decoder, Encoder};
 use vatra_model::certificate::{CERTIFICATE_BYTES_MAX, SignedCertificate};
 use vatra_model::keys::LABEL_RECEIPT;
-use vatra_model::{EntryHash, Frontier, Head, LogId, Public, Secret, WallMs};
+use vatra_model::{EntryHash, Frontier, Head, LogId, Public, Secret, WallMs, cbor};
 
-use crate::cbor::{self, Malformed};
 use crate::error::ReceiptError;
 use crate::manifest::{BundleId, StatementError, sign_statement, split_statement};
 use crate::section::FORMAT_VERSION;
@@ -115,22 +114,22 @@ impl Receipt {
         bytes
     }
 
-    fn decode(bytes: &[u8]) -> Result<Receipt, Malformed> {
+    fn decode(bytes: &[u8]) -> Result<Receipt, StatementError> {
         let mut d = Decoder::new(bytes);
-        cbor::array(&mut d, "receipt", 5)?;
+        cbor::tuple(&mut d, "receipt", 5)?;
 
         let founding = cbor::fixed(&mut d, "founding hash")?;
         let certificate = cbor::bytes(&mut d, "certificate", CERTIFICATE_BYTES_MAX)?.to_vec();
         let issued = WallMs(cbor::unsigned(&mut d, "time")?);
         let mut frontier = Frontier::default();
         let mut last = None;
-        for _ in 0..cbor::list(&mut d, "logs", RECEIPT_LOGS_MAX)? {
-            cbor::array(&mut d, "log", 3)?;
+        for _ in 0..cbor::array(&mut d, "logs", RECEIPT_LOGS_MAX)? {
+            cbor::tuple(&mut d, "log", 3)?;
             let log = LogId(cbor::fixed(&mut d, "log")?);
             let height = cbor::unsigned(&mut d, "height")?;
             let head = EntryHash(cbor::fixed(&mut d, "head")?);
             if last.replace(log).is_some_and(|last| last >= log) {
-                return Err(Malformed("logs are not sorted"));
+                return Err(StatementError::Malformed("logs are not sorted"));
             }
             frontier.0.insert(log, Head { height, head });
         }
@@ -152,8 +151,8 @@ impl Receipt {
     }
 }
 
-fn decode_import_counts(d: &mut Decoder<'_>) -> Result<ImportCounts, Malformed> {
-    cbor::array(d, "import", 4)?;
+fn decode_import_counts(d: &mut Decoder<'_>) -> Result<ImportCounts, StatementError> {
+    cbor::tuple(d, "import", 4)?;
     Ok(ImportCounts {
         bundle: BundleId(cbor::fixed(d, "bundle id")?),
         new: cbor::unsigned(d, "new entries")?,
@@ -190,7 +189,7 @@ impl SignedReceipt {
         let (body, signature) = split_statement(statement)?;
         let receipt = Receipt::decode(body)?;
         let certificate = SignedCertificate::decode(&receipt.certificate)
-            .map_err(|_| Malformed("certificate"))?;
+            .map_err(|_| StatementError::Malformed("certificate"))?;
         let public =
             Public::new(&certificate.certificate().key.0).map_err(StatementError::Signature)?;
         public

@@ -1,4 +1,7 @@
 //! Bounded CBOR decoding on top of minicbor. Each error names the item that failed to decode.
+//!
+//! Changes, certificates, charters and bundles share these functions. The last three convert the [`ChangeError`] to their
+//! own error type.
 
 use minicbor::Decoder;
 use minicbor::data::Type;
@@ -22,8 +25,41 @@ pub(crate) fn text<'b>(
     Ok(text)
 }
 
+/// Reads a definite-length text string of at most `max` bytes that contains no control characters.
+///
+/// # Errors
+/// Fails if the item has another type, is too long or contains a control character.
+pub fn line<'b>(
+    d: &mut Decoder<'b>,
+    what: &'static str,
+    max: usize,
+) -> Result<&'b str, ChangeError> {
+    let line = text(d, what, max)?;
+    if line.chars().any(char::is_control) {
+        return Err(ChangeError::Malformed { what });
+    }
+    Ok(line)
+}
+
+/// Reads a definite-length byte string of at most `max` bytes.
+///
+/// # Errors
+/// Fails if the item has another type or is too long.
+pub fn bytes<'b>(
+    d: &mut Decoder<'b>,
+    what: &'static str,
+    max: usize,
+) -> Result<&'b [u8], ChangeError> {
+    let bytes = d.bytes().map_err(|_| ChangeError::Malformed { what })?;
+    bounded(bytes.len() as u64, what, max)?;
+    Ok(bytes)
+}
+
 /// Reads a definite-length byte string of exactly `N` bytes.
-pub(crate) fn fixed<const N: usize>(
+///
+/// # Errors
+/// Fails if the item has another type or length.
+pub fn fixed<const N: usize>(
     d: &mut Decoder<'_>,
     what: &'static str,
 ) -> Result<[u8; N], ChangeError> {
@@ -36,17 +72,27 @@ pub(crate) fn fixed<const N: usize>(
 }
 
 /// Reads the header of a definite-length array of at most `max` items and returns its length.
-pub(crate) fn array(
-    d: &mut Decoder<'_>,
-    what: &'static str,
-    max: usize,
-) -> Result<usize, ChangeError> {
+///
+/// # Errors
+/// Fails if the item has another type or is too long.
+pub fn array(d: &mut Decoder<'_>, what: &'static str, max: usize) -> Result<usize, ChangeError> {
     let len = d
         .array()
         .ok()
         .flatten()
         .ok_or(ChangeError::Malformed { what })?;
     bounded(len, what, max)
+}
+
+/// Reads the header of a definite-length array of exactly `len` items.
+///
+/// # Errors
+/// Fails if the item has another type or length.
+pub fn tuple(d: &mut Decoder<'_>, what: &'static str, len: usize) -> Result<(), ChangeError> {
+    if array(d, what, len)? != len {
+        return Err(ChangeError::Malformed { what });
+    }
+    Ok(())
 }
 
 /// Reads the header of a definite-length map of at most `max` pairs and returns its length.
@@ -75,8 +121,38 @@ fn bounded(len: u64, what: &'static str, max: usize) -> Result<usize, ChangeErro
 }
 
 /// Reads an unsigned integer.
-pub(crate) fn unsigned(d: &mut Decoder<'_>, what: &'static str) -> Result<u64, ChangeError> {
+///
+/// # Errors
+/// Fails if the item has another type.
+pub fn unsigned(d: &mut Decoder<'_>, what: &'static str) -> Result<u64, ChangeError> {
     d.u64().map_err(|_| ChangeError::Malformed { what })
+}
+
+/// Consumes the next item if it is null, and returns whether it was.
+///
+/// # Errors
+/// Fails at the end of the input.
+pub fn is_null(d: &mut Decoder<'_>, what: &'static str) -> Result<bool, ChangeError> {
+    let malformed = |_| ChangeError::Malformed { what };
+    if d.datatype().map_err(malformed)? != Type::Null {
+        return Ok(false);
+    }
+
+    d.null().map_err(malformed)?;
+    Ok(true)
+}
+
+/// Checks that the decoder has consumed all `len` bytes of its input.
+///
+/// # Errors
+/// Fails if bytes remain.
+pub fn end(d: &Decoder<'_>, len: usize) -> Result<(), ChangeError> {
+    if d.position() != len {
+        return Err(ChangeError::Malformed {
+            what: "trailing bytes",
+        });
+    }
+    Ok(())
 }
 
 /// Maximum nesting depth of an unknown value.

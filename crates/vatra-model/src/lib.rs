@@ -94,10 +94,9 @@ pub mod frontier;
 pub mod quarantine;
 pub mod wire;
 
+pub mod cbor;
 pub mod codec;
 pub mod pack;
-
-mod cbor;
 
 pub use audience::Audience;
 pub use change::{
