@@ -1,26 +1,27 @@
 //! Verification of ID tokens (OpenID Connect Core 1.0, section 3.1.3.7).
 //!
-//! `openidconnect` rejects a token if any standard claim has an unusual type, even one that Vatra never reads. The
-//! signature is therefore verified on the original token, and the library validates a copy with only the relevant claims.
+//! `openidconnect` selects the algorithm and the key, and validates the claims. However, it cannot parse a token if any
+//! standard claim has an unusual type, even one that Vatra never reads. It therefore receives a copy with only the
+//! relevant claims. The copy encloses the original token in place of a signature, and [`Key`] verifies that original.
+
+use std::error::Error;
 
 use base64::Engine as _;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use openidconnect::core::{
-    CoreIdToken, CoreIdTokenVerifier, CoreJsonWebKey, CoreJwsSigningAlgorithm, CoreProviderMetadata,
+    CoreIdToken, CoreJsonWebKey, CoreJsonWebKeyType, CoreJsonWebKeyUse, CoreJwsSigningAlgorithm,
+    CoreProviderMetadata,
 };
-use openidconnect::{ClientId, JsonWebKey as _, JwsSigningAlgorithm as _, Nonce};
-use serde::Deserialize;
-use serde::de::DeserializeOwned;
+use openidconnect::{
+    ClientId, ClientSecret, IdTokenVerifier, JsonWebKey, JsonWebKeyAlgorithm, JsonWebKeyId,
+    JsonWebKeySet, Nonce, SignatureVerificationError,
+};
+use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use vatra_node::config::OidcConfig;
 
 /// The claims that establish who issued a token, for whom, and for which sign-in.
 const VALIDATED_CLAIMS: [&str; 6] = ["iss", "sub", "aud", "exp", "iat", "nonce"];
-
-#[derive(Deserialize)]
-struct Header {
-    alg: CoreJwsSigningAlgorithm,
-}
 
 /// Returns all claims of `token`, or the reason why its signature, issuer, audience, expiry or nonce is invalid.
 pub(super) fn verify(
@@ -29,37 +30,26 @@ pub(super) fn verify(
     token: &str,
     nonce: &Nonce,
 ) -> Result<Value, String> {
-    let [header, payload, signature] = Vec::from_iter(token.split('.'))[..] else {
+    let [header, payload, _signature] = Vec::from_iter(token.split('.'))[..] else {
         return Err("it is not a signed JWT; disable the encryption of ID tokens".to_owned());
     };
 
-    let Header { alg } = decode_json(header)?;
-    verify_signature(
-        config,
-        provider,
-        &alg,
-        &format!("{header}.{payload}"),
-        &decode(signature)?,
-    )?;
+    let payload = BASE64_URL_SAFE_NO_PAD
+        .decode(payload)
+        .map_err(|error| describe(&error))?;
+    let claims: Map<String, Value> =
+        serde_json::from_slice(&payload).map_err(|error| describe(&error))?;
 
-    let claims: Map<String, Value> = decode_json(payload)?;
     let mut validated = claims.clone();
     validated.retain(|name, _| VALIDATED_CLAIMS.contains(&name.as_str()));
     let validated = BASE64_URL_SAFE_NO_PAD.encode(Value::Object(validated).to_string());
-    let copy: CoreIdToken = format!("{header}.{validated}.{signature}")
-        .parse()
-        .map_err(|error| format!("{error}"))?;
+    let original = BASE64_URL_SAFE_NO_PAD.encode(token);
+    let copy = format!("{header}.{validated}.{original}")
+        .parse::<CoreIdToken>()
+        .map_err(|error| describe(&error))?;
 
-    let client_id = ClientId::new(config.client_id.clone());
-    let verifier = CoreIdTokenVerifier::new_public_client(
-        client_id,
-        provider.issuer().clone(),
-        Default::default(),
-    )
-    .insecure_disable_signature_check()
-    .set_other_audience_verifier_fn(|audience| config.trusted_audiences.contains(audience));
-    copy.claims(&verifier, nonce)
-        .map_err(|error| error.to_string())?;
+    copy.claims(&verifier(config, provider), nonce)
+        .map_err(|error| describe(&error))?;
 
     if let Some(Value::String(party)) = claims.get("azp")
         && *party != config.client_id
@@ -70,63 +60,119 @@ pub(super) fn verify(
     Ok(Value::Object(claims))
 }
 
-fn verify_signature(
-    config: &OidcConfig,
+fn verifier<'a>(
+    config: &'a OidcConfig,
     provider: &CoreProviderMetadata,
-    algorithm: &CoreJwsSigningAlgorithm,
-    message: &str,
-    signature: &[u8],
-) -> Result<(), String> {
-    let is_announced = provider
-        .id_token_signing_alg_values_supported()
-        .contains(algorithm);
-    if !is_announced || *algorithm == CoreJwsSigningAlgorithm::None {
-        return Err("it is not signed with an algorithm that the provider announces".to_owned());
-    }
+) -> IdTokenVerifier<'a, Key> {
+    let id = ClientId::new(config.client_id.clone());
+    let issuer = provider.issuer().clone();
+    let keys = provider.jwks().keys().iter().cloned().map(Key);
+    let keys = JsonWebKeySet::new(keys.collect());
 
-    let is_signer = |key: &CoreJsonWebKey| {
-        key.verify_signature(algorithm, message.as_bytes(), signature)
-            .is_ok()
+    let verifier = match config.client_secret.clone().map(ClientSecret::new) {
+        Some(secret) => IdTokenVerifier::new_confidential_client(id, secret, issuer, keys),
+        None => IdTokenVerifier::new_public_client(id, issuer, keys),
     };
-    let is_valid = if algorithm.uses_shared_secret() {
-        // The provider's key set is public, so only the client secret can be the key of a MAC.
-        let secret = config.client_secret.clone();
-        secret.is_some_and(|secret| is_signer(&CoreJsonWebKey::new_symmetric(secret.into_bytes())))
-    } else {
-        provider.jwks().keys().iter().any(is_signer)
-    };
-    if !is_valid {
-        return Err("its signature matches none of the provider's keys".to_owned());
-    }
-
-    Ok(())
+    verifier
+        .set_allowed_algs(provider.id_token_signing_alg_values_supported().clone())
+        .set_other_audience_verifier_fn(|audience| config.trusted_audiences.contains(audience))
 }
 
-fn decode(part: &str) -> Result<Vec<u8>, String> {
-    BASE64_URL_SAFE_NO_PAD
-        .decode(part)
-        .map_err(|error| error.to_string())
+fn describe(error: &dyn Error) -> String {
+    match error.source() {
+        Some(cause) => format!("{error}: {cause}"),
+        None => error.to_string(),
+    }
 }
 
-fn decode_json<T: DeserializeOwned>(part: &str) -> Result<T, String> {
-    serde_json::from_slice(&decode(part)?).map_err(|error| error.to_string())
+/// A key that accepts the copy of a token if it has signed the original that the copy encloses.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+struct Key(CoreJsonWebKey);
+
+impl JsonWebKey for Key {
+    type KeyUse = CoreJsonWebKeyUse;
+    type SigningAlgorithm = CoreJwsSigningAlgorithm;
+
+    fn verify_signature(
+        &self,
+        algorithm: &CoreJwsSigningAlgorithm,
+        _copy: &[u8],
+        original: &[u8],
+    ) -> Result<(), SignatureVerificationError> {
+        let malformed = || SignatureVerificationError::Other("malformed signature".to_owned());
+        let original = str::from_utf8(original).map_err(|_| malformed())?;
+        let (message, signature) = original.rsplit_once('.').ok_or_else(malformed)?;
+        let signature = BASE64_URL_SAFE_NO_PAD
+            .decode(signature)
+            .map_err(|_| malformed())?;
+
+        self.0
+            .verify_signature(algorithm, message.as_bytes(), &signature)
+    }
+
+    fn key_id(&self) -> Option<&JsonWebKeyId> {
+        self.0.key_id()
+    }
+
+    fn key_type(&self) -> &CoreJsonWebKeyType {
+        self.0.key_type()
+    }
+
+    fn key_use(&self) -> Option<&CoreJsonWebKeyUse> {
+        self.0.key_use()
+    }
+
+    fn signing_alg(&self) -> JsonWebKeyAlgorithm<&CoreJwsSigningAlgorithm> {
+        self.0.signing_alg()
+    }
+
+    fn new_symmetric(key: Vec<u8>) -> Key {
+        Key(CoreJsonWebKey::new_symmetric(key))
+    }
+
+    fn hash_bytes(
+        &self,
+        bytes: &[u8],
+        algorithm: &CoreJwsSigningAlgorithm,
+    ) -> Result<Vec<u8>, String> {
+        self.0.hash_bytes(bytes, algorithm)
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use openidconnect::PrivateSigningKey as _;
-    use openidconnect::core::CoreHmacKey;
+    use openidconnect::core::{CoreEdDsaPrivateSigningKey, CoreHmacKey};
     use serde_json::json;
 
     use super::*;
 
-    /// Verifies a token that claims to use `algorithm`, is signed with `secret`, and has `overrides` among its claims.
-    fn check(algorithm: &str, secret: &str, overrides: &Value) -> Result<Value, String> {
-        let issuer = "https://id.example";
+    const ISSUER: &str = "https://id.example";
+
+    /// Returns the signed part of a token that has `overrides` among its claims.
+    fn message(header: Value, overrides: &Value) -> String {
+        let mut claims = json!({"iss": ISSUER, "sub": "u1", "aud": "vatra", "iat": 1, "exp": 1_u64 << 33, "nonce": "n"});
+        for (name, value) in overrides.as_object().unwrap() {
+            claims[name] = value.clone();
+        }
+
+        [header, claims]
+            .map(|part| BASE64_URL_SAFE_NO_PAD.encode(part.to_string()))
+            .join(".")
+    }
+
+    /// Verifies a token from a provider that publishes `keys`.
+    fn check_with(
+        keys: Vec<CoreJsonWebKey>,
+        message: &str,
+        signature: &[u8],
+    ) -> Result<Value, String> {
         let provider = json!({
-            "issuer": issuer, "authorization_endpoint": issuer, "jwks_uri": issuer, "response_types_supported": ["code"],
-            "subject_types_supported": ["public"], "id_token_signing_alg_values_supported": ["HS256", "RS256", "none"],
+            "issuer": ISSUER, "authorization_endpoint": ISSUER, "jwks_uri": ISSUER, "response_types_supported": ["code"],
+            "subject_types_supported": ["public"], "id_token_signing_alg_values_supported": ["HS256", "RS256", "EdDSA", "none"],
         });
+        let provider: CoreProviderMetadata = serde_json::from_value(provider).unwrap();
+        let provider = provider.set_jwks(JsonWebKeySet::new(keys));
         let config = OidcConfig {
             client_id: "vatra".to_owned(),
             client_secret: Some("secret".to_owned()),
@@ -134,26 +180,53 @@ mod tests {
             ..OidcConfig::default()
         };
 
-        let mut claims = json!({"iss": issuer, "sub": "u1", "aud": "vatra", "iat": 1, "exp": 1_u64 << 33, "nonce": "n"});
-        for (name, value) in overrides.as_object().unwrap() {
-            claims[name] = value.clone();
-        }
+        let token = format!("{message}.{}", BASE64_URL_SAFE_NO_PAD.encode(signature));
+        verify(&config, &provider, &token, &Nonce::new("n".to_owned()))
+    }
 
-        let parts = [json!({"alg": algorithm}), claims];
-        let message = parts
-            .map(|part| BASE64_URL_SAFE_NO_PAD.encode(part.to_string()))
-            .join(".");
+    /// Verifies a token that claims to use `algorithm`, is signed with `secret`, and has `overrides` among its claims.
+    fn check(algorithm: &str, secret: &str, overrides: &Value) -> Result<Value, String> {
+        let message = message(json!({"alg": algorithm}), overrides);
         let signature = CoreHmacKey::new(secret)
             .sign(&CoreJwsSigningAlgorithm::HmacSha256, message.as_bytes())
             .unwrap();
-        let token = format!("{message}.{}", BASE64_URL_SAFE_NO_PAD.encode(signature));
 
-        verify(
-            &config,
-            &serde_json::from_value(provider).unwrap(),
-            &token,
-            &Nonce::new("n".to_owned()),
-        )
+        // A published key is no secret, so it must never verify a MAC.
+        let published = CoreJsonWebKey::new_symmetric(b"other".to_vec());
+        check_with(vec![published], &message, &signature)
+    }
+
+    /// Returns an Ed25519 key whose seed is derived from the first letter of its ID.
+    fn signing_key(id: &str) -> CoreEdDsaPrivateSigningKey {
+        let mut der = hex::decode("302e020100300506032b657004220420").unwrap();
+        der.extend([id.as_bytes()[0]; 32]);
+
+        let der = base64::prelude::BASE64_STANDARD.encode(der);
+        let pem = format!("-----BEGIN PRIVATE KEY-----\n{der}\n-----END PRIVATE KEY-----\n");
+        let id = JsonWebKeyId::new(id.to_owned());
+        CoreEdDsaPrivateSigningKey::from_ed25519_pem(&pem, Some(id)).unwrap()
+    }
+
+    #[test]
+    fn named_key_must_have_signed_every_claim() {
+        let keys = ["old", "new"].map(|id| signing_key(id).as_verification_key());
+        let token = |id: &str, group: &str| {
+            message(
+                json!({"alg": "EdDSA", "kid": id}),
+                &json!({"groups": group}),
+            )
+        };
+        let is_accepted = |presented: String, signed: String| {
+            let signature = signing_key("new")
+                .sign(&CoreJwsSigningAlgorithm::EdDsa, signed.as_bytes())
+                .unwrap();
+            check_with(keys.to_vec(), &presented, &signature).is_ok()
+        };
+
+        assert!(is_accepted(token("new", "duty"), token("new", "duty")));
+        assert!(!is_accepted(token("new", "admin"), token("new", "duty")));
+        assert!(!is_accepted(token("old", "duty"), token("old", "duty")));
+        assert!(!is_accepted(token("other", "duty"), token("other", "duty")));
     }
 
     #[test]
