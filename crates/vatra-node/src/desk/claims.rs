@@ -1,8 +1,11 @@
 //! Claims on alerts, which the site's Raft group grants.
 
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
 use vatra_api_types::{Claim, ClaimedAlert, ServiceError, ServiceErrorKind};
 use vatra_model::schema::response_elements::attribution;
-use vatra_model::{RecordId, WallMs};
+use vatra_model::{NodeKey, RecordId, WallMs};
 use vatra_site::{CLAIM_MS, Command, Outcome, TimeBounds};
 
 use super::Desk;
@@ -11,6 +14,11 @@ use crate::context::outcome_error;
 use crate::read::Disclosed;
 use crate::runtime::clock::wall;
 use crate::site::is_sibling;
+
+/// Maximum time for which a claim waits for the clock of a sibling.
+const CLOCK_TIMEOUT: Duration = Duration::from_secs(2);
+/// Interval between checks for that clock.
+const CLOCK_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Request to claim an alert.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -127,23 +135,10 @@ impl Desk {
     /// Returns bounds on the current time that hold even if this node's clock is wrong, and whether anything confirms
     /// the lower one: another node's clock, or enough uptime for every earlier claim to have expired.
     async fn time_bounds(&self) -> Result<(TimeBounds, bool), ServiceError> {
-        let (replica, _) = self.context.replica_status().await?;
+        let Clocks {
+            siblings, others, ..
+        } = self.wait_for_clocks().await?;
         let trust = self.context.trust();
-        let config = self.context.config();
-        let own = config.certificate.certificate();
-
-        let mut siblings = Vec::new();
-        let mut others = Vec::new();
-        for link in replica.links.iter().filter(|link| link.greeted) {
-            if trust
-                .node(&link.node)
-                .is_some_and(|node| is_sibling(own, node) && !node.is_relay)
-            {
-                siblings.push(link.clock_ahead_ms);
-            } else {
-                others.push(link.clock_ahead_ms);
-            }
-        }
 
         // Offsets are measured when a link is established. The monotonic clock reveals a later jump of the wall clock.
         let now = self.context.clock.now();
@@ -160,6 +155,82 @@ impl Desk {
             time_bounds([now.wall, steady], &siblings, &others),
             is_checked,
         ))
+    }
+
+    /// Waits until enough clocks are known to decide a claim. Fails with `Unavailable` after [`CLOCK_TIMEOUT`].
+    ///
+    /// A quorum does not imply this: Raft uses a link before its hello has arrived, and a command waits for a link that
+    /// does not exist yet.
+    async fn wait_for_clocks(&self) -> Result<Clocks, ServiceError> {
+        let me = self.context.config().certificate.certificate().key;
+        let deadline = Instant::now() + CLOCK_TIMEOUT;
+
+        loop {
+            let clocks = self.clocks().await?;
+            let members = self.context.site().status().members;
+            let is_overdue = Instant::now() >= deadline;
+            if clocks.are_sufficient(me, &members, is_overdue) {
+                return Ok(clocks);
+            }
+
+            if is_overdue {
+                let detail = "no quorum: a majority of this site's nodes is not available";
+                let remedy = "retry once this site's nodes can reach each other; alerts, responses and streams are not affected";
+                let error = ServiceError::new(ServiceErrorKind::Unavailable, detail);
+                return Err(error.with_remedy(remedy));
+            }
+
+            sleep(CLOCK_CHECK_INTERVAL).await;
+        }
+    }
+
+    async fn clocks(&self) -> Result<Clocks, ServiceError> {
+        let (replica, _) = self.context.replica_status().await?;
+        let trust = self.context.trust();
+        let config = self.context.config();
+        let own = config.certificate.certificate();
+
+        let mut clocks = Clocks::default();
+        for link in &replica.links {
+            let is_reading_sibling = trust
+                .node(&link.node)
+                .is_some_and(|node| is_sibling(own, node) && !node.is_relay);
+            match (is_reading_sibling, link.greeted) {
+                (true, true) => clocks.siblings.push(link.clock_ahead_ms),
+                (true, false) => clocks.awaits_sibling = true,
+                (false, true) => clocks.others.push(link.clock_ahead_ms),
+                (false, false) => {}
+            }
+        }
+
+        Ok(clocks)
+    }
+}
+
+/// The offsets of the linked nodes' clocks from this node's, in milliseconds. Each node reports its time in its hello.
+#[derive(Debug, Default)]
+struct Clocks {
+    /// The other reading nodes of the site.
+    siblings: Vec<i64>,
+    /// Relays, and the nodes of other sites.
+    others: Vec<i64>,
+    /// Whether a sibling is linked, but its hello has not been accepted yet.
+    awaits_sibling: bool,
+}
+
+impl Clocks {
+    /// Returns whether the node `me` may propose a claim. `members` lists its group, each with whether it is a voter.
+    fn are_sufficient(&self, me: NodeKey, members: &[(NodeKey, bool)], is_overdue: bool) -> bool {
+        // Of two clocks, one is right, so the bounds enclose the true time whether the other is fast or slow.
+        if !self.siblings.is_empty() {
+            return true;
+        }
+
+        // The only voter must be able to claim without its siblings. They cannot claim without knowing its clock, so
+        // they cannot mistake its claims for expired ones.
+        let voters = members.iter().filter(|(_, is_voter)| *is_voter);
+        let is_only_voter = voters.map(|(key, _)| *key).eq([me]);
+        is_only_voter && (!self.awaits_sibling || is_overdue)
     }
 }
 
@@ -210,6 +281,72 @@ fn api_claim(claim: vatra_site::Claim) -> Claim {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    const ME: NodeKey = NodeKey([1; 32]);
+
+    /// Returns a group with one letter per member, starting with this node: `V` for a voter and `l` for a learner.
+    fn group(roles: &str) -> Vec<(NodeKey, bool)> {
+        let roles = (1..).zip(roles.chars());
+        roles
+            .map(|(number, role)| (NodeKey([number; 32]), role == 'V'))
+            .collect()
+    }
+
+    #[test]
+    fn node_that_needs_a_sibling_to_commit_also_needs_its_clock() {
+        for roles in ["", "lV", "VVV", "lVVV"] {
+            let members = group(roles);
+            for (awaits_sibling, is_overdue) in
+                [(false, false), (false, true), (true, false), (true, true)]
+            {
+                let mut clocks = Clocks {
+                    siblings: Vec::new(),
+                    others: vec![0],
+                    awaits_sibling,
+                };
+                assert!(!clocks.are_sufficient(ME, &members, is_overdue), "{roles}");
+
+                clocks.siblings.push(0);
+                assert!(clocks.are_sufficient(ME, &members, is_overdue), "{roles}");
+            }
+        }
+    }
+
+    #[test]
+    fn only_voter_waits_for_a_pending_hello_but_claims_without_it() {
+        assert!(Clocks::default().are_sufficient(ME, &group("V"), false));
+        assert!(Clocks::default().are_sufficient(ME, &group("Vl"), false));
+
+        let pending = Clocks {
+            awaits_sibling: true,
+            ..Clocks::default()
+        };
+        assert!(!pending.are_sufficient(ME, &group("Vl"), false));
+        assert!(pending.are_sufficient(ME, &group("Vl"), true));
+    }
+
+    #[test]
+    fn claim_is_held_if_the_second_claimant_knows_the_clock_of_the_first() {
+        let now: u64 = 1_800_000_000_000;
+        let claim = |by: &str, clock: u64, siblings: &[i64]| Command::Claim {
+            alert: RecordId([1; 16]),
+            by: by.to_owned(),
+            credential: None,
+            node: "node".to_owned(),
+            at: time_bounds([WallMs(clock); 2], siblings, &[]),
+            takes_over: None,
+        };
+
+        let two_days_ms: i64 = 48 * 3_600_000;
+        for ahead_ms in [-two_days_ms, two_days_ms] {
+            // The first claimant is the only voter, and knows no other clock.
+            let mut state = vatra_site::SiteState::default();
+            state.apply(claim("Olena", now.saturating_add_signed(ahead_ms), &[]));
+
+            let outcome = state.apply(claim("Taras", now, &[ahead_ms]));
+            assert!(matches!(outcome, Outcome::Held(_)), "{ahead_ms}");
+        }
+    }
 
     #[test]
     fn one_wrong_clock_does_not_move_the_bound_that_it_could_abuse() {
