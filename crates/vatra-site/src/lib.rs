@@ -49,6 +49,7 @@ mod messages;
 mod network;
 mod policy;
 mod site;
+mod snapshot_transfer;
 mod state;
 mod state_machine;
 mod supervisor;

@@ -6,17 +6,15 @@ use std::io;
 use std::ops::RangeBounds;
 use std::sync::Arc;
 
-use openraft::storage::{LogFlushed, RaftLogStorage};
-use openraft::{
-    ErrorSubject, ErrorVerb, LogState, OptionalSend, RaftLogReader, StorageError, Vote,
-};
+use openraft::storage::{IOFlushed, RaftLogStorage};
+use openraft::{LogState, OptionalSend, RaftLogReader};
 use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 use vatra_model::Incarnation;
 use vatra_model::codec::{self, DecodeError};
 
-use crate::messages::{Entry, LogId, Types};
+use crate::messages::{Entry, LogId, Types, Vote};
 use crate::site::Host;
 use crate::state::SiteState;
 use crate::state_machine::StoredSnapshot;
@@ -50,7 +48,7 @@ pub(crate) struct RaftIdentity {
 #[derive(Debug, Default)]
 pub(crate) struct PersistentState {
     pub(crate) identity: Option<RaftIdentity>,
-    vote: Option<Vote<u64>>,
+    vote: Option<Vote>,
     purged: Option<LogId>,
     pub(crate) snapshot: Option<StoredSnapshot>,
     entries: BTreeMap<u64, Entry>,
@@ -148,22 +146,13 @@ impl LogStore {
     fn log(&self) -> MutexGuard<'_, PersistentState> {
         self.log.lock()
     }
-
-    async fn write(
-        &self,
-        rows: Vec<RowChange>,
-        subject: ErrorSubject<u64>,
-    ) -> Result<(), StorageError<u64>> {
-        let written = write(&*self.host, rows).await;
-        written.map_err(|error| StorageError::from_io_error(subject, ErrorVerb::Write, error))
-    }
 }
 
 impl RaftLogReader<Types> for LogStore {
     async fn try_get_log_entries<R: RangeBounds<u64> + Clone + Debug + OptionalSend>(
         &mut self,
         range: R,
-    ) -> Result<Vec<Entry>, StorageError<u64>> {
+    ) -> io::Result<Vec<Entry>> {
         Ok(self
             .log()
             .entries
@@ -171,12 +160,16 @@ impl RaftLogReader<Types> for LogStore {
             .map(|(_, entry)| entry.clone())
             .collect())
     }
+
+    async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
+        Ok(self.log().vote)
+    }
 }
 
 impl RaftLogStorage<Types> for LogStore {
     type LogReader = LogStore;
 
-    async fn get_log_state(&mut self) -> Result<LogState<Types>, StorageError<u64>> {
+    async fn get_log_state(&mut self) -> io::Result<LogState<Types>> {
         let log = self.log();
         let last = log.entries.last_key_value().map(|(_, entry)| entry.log_id);
         Ok(LogState {
@@ -189,25 +182,14 @@ impl RaftLogStorage<Types> for LogStore {
         self.clone()
     }
 
-    async fn save_vote(&mut self, vote: &Vote<u64>) -> Result<(), StorageError<u64>> {
-        self.write(
-            vec![(VOTE.to_vec(), Some(codec::encode_serde(vote)))],
-            ErrorSubject::Vote,
-        )
-        .await?;
+    async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
+        let row = (VOTE.to_vec(), Some(codec::encode_serde(vote)));
+        write(&*self.host, vec![row]).await?;
         self.log().vote = Some(*vote);
         Ok(())
     }
 
-    async fn read_vote(&mut self) -> Result<Option<Vote<u64>>, StorageError<u64>> {
-        Ok(self.log().vote)
-    }
-
-    async fn append<I>(
-        &mut self,
-        entries: I,
-        flushed: LogFlushed<Types>,
-    ) -> Result<(), StorageError<u64>>
+    async fn append<I>(&mut self, entries: I, flushed: IOFlushed<Types>) -> io::Result<()>
     where
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
@@ -226,24 +208,19 @@ impl RaftLogStorage<Types> for LogStore {
         self.log()
             .entries
             .extend(entries.into_iter().map(|entry| (entry.log_id.index, entry)));
-        self.write(rows, ErrorSubject::Logs).await?;
-        flushed.log_io_completed(Ok(()));
+        write(&*self.host, rows).await?;
+        flushed.io_completed(Ok(()));
         Ok(())
     }
 
-    async fn truncate(&mut self, from: LogId) -> Result<(), StorageError<u64>> {
-        let removed = self.log().entries.split_off(&from.index);
-        self.write(
-            removed
-                .into_keys()
-                .map(|index| (log_key(index), None))
-                .collect(),
-            ErrorSubject::Logs,
-        )
-        .await
+    async fn truncate_after(&mut self, last_kept: Option<LogId>) -> io::Result<()> {
+        let first_removed = last_kept.map_or(0, |last| last.index + 1);
+        let removed = self.log().entries.split_off(&first_removed);
+        let rows = removed.into_keys().map(|index| (log_key(index), None));
+        write(&*self.host, rows.collect()).await
     }
 
-    async fn purge(&mut self, to: LogId) -> Result<(), StorageError<u64>> {
+    async fn purge(&mut self, to: LogId) -> io::Result<()> {
         let removed: Vec<u64> = {
             let mut log = self.log();
             let kept = log.entries.split_off(&(to.index + 1));
@@ -257,6 +234,6 @@ impl RaftLogStorage<Types> for LogStore {
             .map(|index| (log_key(index), None))
             .collect();
         rows.push((PURGED.to_vec(), Some(codec::encode_serde(&to))));
-        self.write(rows, ErrorSubject::Logs).await
+        write(&*self.host, rows).await
     }
 }

@@ -2,25 +2,29 @@
 //!
 //! They are encoded with bincode, so the order of variants and fields is part of the wire format.
 
-use std::io::Cursor;
+use std::fmt;
 
-use openraft::error::InstallSnapshotError;
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, InstallSnapshotRequest, InstallSnapshotResponse,
-    VoteRequest, VoteResponse,
+    AppendEntriesRequest, SnapshotResponse, StreamAppendResult, VoteRequest, VoteResponse,
+};
+use openraft::type_config::alias::{
+    EntryOf, LogIdOf, SnapshotMetaOf, SnapshotOf, StoredMembershipOf, VoteOf,
 };
 use serde::{Deserialize, Serialize};
 use vatra_model::{NodeKey, WallMs};
 
 use crate::election::Offers;
+use crate::snapshot_transfer::Chunk;
 use crate::state::{Command, Outcome, Revocations, SiteState};
 
 /// A Raft node. Its address is the node key.
 pub(crate) type Node = openraft::BasicNode;
-pub(crate) type Entry = openraft::Entry<Types>;
-pub(crate) type LogId = openraft::LogId<u64>;
-pub(crate) type Snapshot = openraft::Snapshot<Types>;
-pub(crate) type SnapshotMeta = openraft::SnapshotMeta<u64, Node>;
+pub(crate) type Entry = EntryOf<Types>;
+pub(crate) type LogId = LogIdOf<Types>;
+pub(crate) type Vote = VoteOf<Types>;
+pub(crate) type StoredMembership = StoredMembershipOf<Types>;
+pub(crate) type Snapshot = SnapshotOf<Types, Vec<u8>>;
+pub(crate) type SnapshotMeta = SnapshotMetaOf<Types>;
 
 openraft::declare_raft_types!(
     /// The openraft type configuration of a site's group.
@@ -29,10 +33,14 @@ openraft::declare_raft_types!(
         R = Outcome,
         NodeId = u64,
         Node = Node,
-        Entry = openraft::Entry<Types>,
-        SnapshotData = Cursor<Vec<u8>>,
-        AsyncRuntime = openraft::TokioRuntime,
 );
+
+/// openraft writes commands to its diagnostic log, which must contain neither names nor secrets.
+impl fmt::Display for Command {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str("site command")
+    }
+}
 
 /// One message between two nodes of a site.
 #[derive(Debug, Serialize, Deserialize)]
@@ -59,12 +67,17 @@ pub(crate) enum Request {
         request: AppendEntriesRequest<Types>,
     },
     /// Raft `RequestVote` for the member with ID `to`.
-    Vote { to: u64, request: VoteRequest<u64> },
-    /// Raft `InstallSnapshot` (one chunk) for the member with ID `to`.
-    Install {
+    Vote {
         to: u64,
-        request: InstallSnapshotRequest<Types>,
+        request: VoteRequest<Types>,
     },
+    /// Asks the member with ID `to` whether it would grant this vote. Changes nothing on that member.
+    PreVote {
+        to: u64,
+        request: VoteRequest<Types>,
+    },
+    /// Raft `InstallSnapshot` (one chunk) for the member with ID `to`.
+    Install { to: u64, chunk: Chunk },
     /// Returns the receiver's offers to deliver the sinks with these names.
     Offers(Vec<String>),
     /// Asks the receiver to save these revocations. It responds only once they are durable.
@@ -74,12 +87,17 @@ pub(crate) enum Request {
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Response {
     Status(MemberStatus),
-    Joined,
+    /// The request to join has been handled. If it succeeded, the leader's log follows.
+    Join,
     /// The outcome of a command, and the state that it affected.
     Done(Outcome, Box<SiteState>),
-    Append(AppendEntriesResponse<u64>),
-    Vote(VoteResponse<u64>),
-    Install(Result<InstallSnapshotResponse<u64>, InstallSnapshotError>),
+    Append(StreamAppendResult<Types>),
+    /// The response to a vote or a pre-vote.
+    Vote(VoteResponse<Types>),
+    /// The receiver has kept a chunk of a snapshot, and expects the next one.
+    Chunk,
+    /// The response to the last chunk of a snapshot.
+    Install(SnapshotResponse<Types>),
     Offers(Offers),
     Revoked,
 }

@@ -1,27 +1,29 @@
 //! Request-response RPC over the host's links, and the openraft network adapter built on it.
 
 use std::collections::BTreeMap;
-use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use openraft::error::{InstallSnapshotError, RPCError, RaftError, RemoteError, Unreachable};
+use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{Backoff, RPCOption};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, InstallSnapshotRequest, InstallSnapshotResponse,
-    VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, VoteRequest, VoteResponse,
 };
-use openraft::{RaftNetwork, RaftNetworkFactory};
+use openraft::{OptionalSend, RaftNetworkFactory, RaftNetworkV2};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
 use vatra_model::{NodeKey, codec};
 
-use crate::messages::{Node, Packet, Request, Response, Types};
+use crate::messages::{Node, Packet, Request, Response, Snapshot, Types, Vote};
 use crate::site::Host;
+use crate::snapshot_transfer;
 
 /// Delay between attempts to reach an unresponsive member.
 const RETRY: Duration = Duration::from_millis(100);
+/// Minimum time to wait for a member's response. openraft suggests one heartbeat interval, but a leader that discards
+/// the later responses of busy members loses its lease and rejects commands.
+const RESPONSE_TIMEOUT_MIN: Duration = Duration::from_millis(300);
 
 /// An RPC client that matches responses to pending requests.
 pub(crate) struct RpcClient {
@@ -113,92 +115,103 @@ impl RaftNetworkFactory<Types> for Network {
 }
 
 impl Connection {
-    async fn call(&self, request: Request, option: &RPCOption) -> Result<Response, Unreachable> {
-        let silent = || Unreachable::new(&io::Error::from(io::ErrorKind::TimedOut));
+    async fn call(
+        &self,
+        request: Request,
+        option: &RPCOption,
+    ) -> Result<Response, Unreachable<Types>> {
+        let silent = || Unreachable::from_string("the member did not respond");
         let node = self.node.ok_or_else(silent)?;
+        let within = option.hard_ttl().max(RESPONSE_TIMEOUT_MIN);
         self.rpc
-            .call(node, request, option.hard_ttl())
+            .call(node, request, within)
             .await
             .ok_or_else(silent)
     }
-}
 
-fn unexpected() -> Unreachable {
-    Unreachable::new(&io::Error::new(
-        io::ErrorKind::InvalidData,
-        "the response type does not match the request",
-    ))
-}
-
-type CallError<E = openraft::error::Infallible> = RPCError<u64, Node, RaftError<u64, E>>;
-
-impl RaftNetwork<Types> for Connection {
-    async fn append_entries(
-        &mut self,
-        request: AppendEntriesRequest<Types>,
-        option: RPCOption,
-    ) -> Result<AppendEntriesResponse<u64>, CallError> {
-        match self
-            .call(
-                Request::Append {
-                    to: self.id,
-                    request,
-                },
-                &option,
-            )
-            .await?
-        {
-            Response::Append(response) => Ok(response),
+    async fn request_vote(
+        &self,
+        request: Request,
+        option: &RPCOption,
+    ) -> Result<VoteResponse<Types>, RPCError<Types>> {
+        match self.call(request, option).await? {
+            Response::Vote(response) => Ok(response),
             _ => Err(unexpected().into()),
         }
     }
 
-    async fn install_snapshot(
+    async fn send_snapshot(
+        &self,
+        vote: Vote,
+        snapshot: &Snapshot,
+        option: &RPCOption,
+    ) -> Result<SnapshotResponse<Types>, Unreachable<Types>> {
+        for chunk in snapshot_transfer::split(vote, snapshot) {
+            let request = Request::Install { to: self.id, chunk };
+            match self.call(request, option).await? {
+                Response::Chunk => {}
+                Response::Install(response) => return Ok(response),
+                _ => break,
+            }
+        }
+
+        Err(unexpected())
+    }
+}
+
+fn unexpected() -> Unreachable<Types> {
+    Unreachable::from_string("the response type does not match the request")
+}
+
+impl RaftNetworkV2<Types> for Connection {
+    type SnapshotData = Vec<u8>;
+
+    async fn append_entries(
         &mut self,
-        request: InstallSnapshotRequest<Types>,
+        request: AppendEntriesRequest<Types>,
         option: RPCOption,
-    ) -> Result<InstallSnapshotResponse<u64>, CallError<InstallSnapshotError>> {
-        match self
-            .call(
-                Request::Install {
-                    to: self.id,
-                    request,
-                },
-                &option,
-            )
-            .await?
-        {
-            Response::Install(Ok(response)) => Ok(response),
-            // Passing the error on makes openraft restart the transfer from the first chunk.
-            Response::Install(Err(error)) => Err(RPCError::RemoteError(RemoteError::new(
-                self.id,
-                RaftError::APIError(error),
-            ))),
+    ) -> Result<AppendResult<Types>, RPCError<Types>> {
+        let to = self.id;
+        match self.call(Request::Append { to, request }, &option).await? {
+            Response::Append(result) => Ok(result.map_err(Into::into)),
             _ => Err(unexpected().into()),
         }
     }
 
     async fn vote(
         &mut self,
-        request: VoteRequest<u64>,
+        request: VoteRequest<Types>,
         option: RPCOption,
-    ) -> Result<VoteResponse<u64>, CallError> {
-        match self
-            .call(
-                Request::Vote {
-                    to: self.id,
-                    request,
-                },
-                &option,
-            )
-            .await?
-        {
-            Response::Vote(response) => Ok(response),
-            _ => Err(unexpected().into()),
+    ) -> Result<VoteResponse<Types>, RPCError<Types>> {
+        let to = self.id;
+        self.request_vote(Request::Vote { to, request }, &option)
+            .await
+    }
+
+    async fn pre_vote(
+        &mut self,
+        request: VoteRequest<Types>,
+        option: RPCOption,
+    ) -> Result<VoteResponse<Types>, RPCError<Types>> {
+        let to = self.id;
+        self.request_vote(Request::PreVote { to, request }, &option)
+            .await
+    }
+
+    async fn full_snapshot(
+        &mut self,
+        vote: Vote,
+        snapshot: Snapshot,
+        cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
+        option: RPCOption,
+    ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
+        tokio::select! {
+            closed = cancel => Err(closed.into()),
+            response = self.send_snapshot(vote, &snapshot, &option) => Ok(response?),
         }
     }
 
-    fn backoff(&self) -> Backoff {
-        Backoff::new(std::iter::repeat(RETRY))
+    fn backoff(&self) -> Option<Backoff> {
+        Some(Backoff::new(std::iter::repeat(RETRY)))
     }
 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::Raft;
+use openraft::async_runtime::WatchReceiver as _;
 use parking_lot::Mutex;
 use thiserror::Error;
 use tokio::sync::{Semaphore, oneshot, watch};
@@ -18,11 +19,12 @@ use crate::log_store::{PersistentState, Row, RowChange};
 use crate::messages::{Group, MemberStatus, Node, Packet, Request, Response, Types};
 use crate::network::RpcClient;
 use crate::policy;
+use crate::snapshot_transfer::{IncomingSnapshot, Received};
 use crate::state::{
     Command, Outcome, QuarantineRule, QuarantinedOrigin, Revocations, Scope, SiteState,
     StreamPosition, Subscription, Version,
 };
-use crate::state_machine::AppliedState;
+use crate::state_machine::{AppliedState, StateMachine};
 use crate::supervisor::Supervisor;
 
 /// Timeout for committing a command. A leader election takes about half of it.
@@ -129,7 +131,7 @@ pub struct GroupStatus {
 #[derive(Clone)]
 pub(crate) struct Member {
     pub(crate) id: u64,
-    pub(crate) raft: Raft<Types>,
+    pub(crate) raft: Raft<Types, StateMachine>,
 }
 
 /// Returns the node key in a Raft node's address.
@@ -141,7 +143,7 @@ impl Member {
     /// Returns the Raft ID and key of the leader, if one is known.
     pub(crate) fn leader(&self) -> Option<(u64, NodeKey)> {
         let metrics = self.raft.metrics();
-        let metrics = metrics.borrow();
+        let metrics = metrics.borrow_watched();
         let leader = metrics.current_leader?;
         Some((
             leader,
@@ -165,6 +167,7 @@ pub(crate) struct Shared {
     /// The deadline for siblings to become voters of a group that this node has bootstrapped.
     pub(crate) voters_deadline: Mutex<Option<Instant>>,
     member: Mutex<Option<Member>>,
+    incoming_snapshot: Mutex<IncomingSnapshot>,
     request_slots: Arc<Semaphore>,
 }
 
@@ -184,7 +187,7 @@ impl Shared {
         };
 
         let metrics = member.raft.metrics();
-        let metrics = metrics.borrow();
+        let metrics = metrics.borrow_watched();
         let members = metrics.membership_config.membership();
         let voters: Vec<u64> = members.voter_ids().collect();
         members
@@ -218,7 +221,7 @@ impl Shared {
         }
 
         let metrics = member.raft.metrics();
-        let metrics = metrics.borrow();
+        let metrics = metrics.borrow_watched();
 
         // During joint consensus, the first configuration is the old one, which still needs its own majority.
         metrics
@@ -286,13 +289,14 @@ impl Shared {
         Some(match incoming {
             Request::Status => Response::Status(self.member_status(&member)),
             Request::Join { id } => {
-                if !member.is_leader() {
-                    return None;
+                // Raft refuses this while another membership change is in progress, as when two siblings join together.
+                // Respond anyway, so that the sender repeats its request at its next check instead of after a timeout.
+                if member.is_leader() {
+                    let added = raft.add_learner(id, Node::new(from), false);
+                    let _ = timeout(COMMIT_TIMEOUT, added).await;
                 }
 
-                let added = raft.add_learner(id, Node::new(from), false);
-                timeout(COMMIT_TIMEOUT, added).await.ok()?.ok()?;
-                Response::Joined
+                Response::Join
             }
             Request::Propose(command) => {
                 // The proposer of a merge has the merged state already.
@@ -307,19 +311,28 @@ impl Shared {
             Request::Offers(names) => Response::Offers(self.election.offers(self, names)),
             // Raft messages for an earlier ID of this node are ignored, because that member's votes and log are gone.
             Request::Append { to, request } if to == member.id => {
-                Response::Append(raft.append_entries(request).await.ok()?)
+                let result = raft.append_entries(request).await.ok()?;
+                Response::Append(result.map_err(Into::into))
             }
             Request::Vote { to, request } if to == member.id => {
                 Response::Vote(raft.vote(request).await.ok()?)
             }
-            Request::Install { to, request } if to == member.id => {
-                match raft.install_snapshot(request).await {
-                    Ok(response) => Response::Install(Ok(response)),
-                    Err(error) => Response::Install(Err(error.into_api_error()?)),
+            Request::PreVote { to, request } if to == member.id => {
+                Response::Vote(raft.pre_vote(request).await.ok()?)
+            }
+            Request::Install { to, chunk } if to == member.id => {
+                let received = self.incoming_snapshot.lock().receive(chunk);
+                match received {
+                    Received::Partial => Response::Chunk,
+                    Received::Complete(vote, snapshot) => {
+                        Response::Install(raft.install_full_snapshot(vote, snapshot).await.ok()?)
+                    }
+                    Received::Rejected => return None,
                 }
             }
             Request::Append { .. }
             | Request::Vote { .. }
+            | Request::PreVote { .. }
             | Request::Install { .. }
             | Request::Revoke(_) => return None,
         })
@@ -372,6 +385,7 @@ impl Site {
             election: Election::default(),
             voters_deadline: Mutex::default(),
             member: Mutex::default(),
+            incoming_snapshot: Mutex::default(),
             request_slots: Arc::new(Semaphore::new(REQUESTS_MAX)),
         });
 

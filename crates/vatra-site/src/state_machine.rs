@@ -1,21 +1,18 @@
 //! The openraft state machine and its snapshots.
 
-use std::io::Cursor;
+use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
-use openraft::storage::RaftStateMachine;
-use openraft::{
-    EntryPayload, ErrorSubject, ErrorVerb, OptionalSend, RaftSnapshotBuilder, StorageError,
-    StoredMembership,
-};
+use futures::{Stream, TryStreamExt as _};
+use openraft::storage::{EntryResponder, RaftStateMachine};
+use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
 use parking_lot::{Mutex, RwLock};
 use serde::{Deserialize, Serialize};
 use vatra_model::codec;
 
 use crate::ledger::Ledger;
 use crate::log_store::{SNAPSHOT, write};
-use crate::messages::{Entry, LogId, Node, Snapshot, SnapshotMeta, Types};
+use crate::messages::{LogId, Snapshot, SnapshotMeta, StoredMembership, Types};
 use crate::site::Host;
 use crate::state::{Command, Outcome, SiteState};
 
@@ -30,7 +27,7 @@ impl StoredSnapshot {
     fn snapshot(&self) -> Snapshot {
         Snapshot {
             meta: self.meta.clone(),
-            snapshot: Box::new(Cursor::new(self.state.clone())),
+            snapshot: self.state.clone(),
         }
     }
 }
@@ -40,8 +37,9 @@ impl StoredSnapshot {
 pub(crate) struct AppliedState {
     state: RwLock<SiteState>,
     ledger: Arc<Ledger>,
-    /// Whether the Raft log or snapshot contains an obsolete secret of a sink, or the erased name of a claimant.
-    pub(crate) has_obsolete_secret: AtomicBool,
+    /// The index of a log entry that has made the secret of a sink obsolete, or erased the name of a claimant. The log up
+    /// to that entry, and any earlier snapshot, must be deleted.
+    pub(crate) compact_to: Mutex<Option<u64>>,
 }
 
 impl AppliedState {
@@ -49,7 +47,7 @@ impl AppliedState {
         AppliedState {
             state: RwLock::default(),
             ledger,
-            has_obsolete_secret: AtomicBool::new(false),
+            compact_to: Mutex::default(),
         }
     }
 
@@ -62,7 +60,7 @@ impl AppliedState {
         *self.state.write() = state;
     }
 
-    fn apply(&self, command: Command) -> Outcome {
+    fn apply(&self, index: u64, command: Command) -> Outcome {
         let scope = command.scope();
         let mut state = self.state.write();
         let mut before = state.fragment(&scope);
@@ -70,7 +68,7 @@ impl AppliedState {
         let after = state.fragment(&scope);
         drop(state);
         if before.merge(&after).secrets {
-            self.has_obsolete_secret.store(true, Ordering::Relaxed);
+            *self.compact_to.lock() = Some(index);
         }
 
         self.ledger.merge(&after);
@@ -83,7 +81,7 @@ pub(crate) struct StateMachine {
     host: Arc<dyn Host>,
     state: Arc<AppliedState>,
     applied: Option<LogId>,
-    members: StoredMembership<u64, Node>,
+    members: StoredMembership,
     saved: Arc<Mutex<Option<StoredSnapshot>>>,
 }
 
@@ -106,6 +104,7 @@ impl StateMachine {
             .map(|stored| codec::decode_serde(&stored.state, "the site state"))
             .transpose()?;
         applied_state.replace(state.unwrap_or_default());
+        *applied_state.compact_to.lock() = None;
 
         let meta = stored
             .as_ref()
@@ -125,59 +124,57 @@ async fn save(
     host: &dyn Host,
     slot: &Mutex<Option<StoredSnapshot>>,
     stored: StoredSnapshot,
-) -> Result<(), StorageError<u64>> {
+) -> io::Result<()> {
     let row = (SNAPSHOT.to_vec(), Some(codec::encode_serde(&stored)));
-    let written = write(host, vec![row]).await;
-    written.map_err(|error| {
-        StorageError::from_io_error(ErrorSubject::Snapshot(None), ErrorVerb::Write, error)
-    })?;
+    write(host, vec![row]).await?;
     *slot.lock() = Some(stored);
     Ok(())
 }
 
 impl RaftSnapshotBuilder<Types> for PendingSnapshot {
-    async fn build_snapshot(&mut self) -> Result<Snapshot, StorageError<u64>> {
+    type SnapshotData = Vec<u8>;
+
+    async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
         save(&*self.host, &self.saved, self.next.clone()).await?;
         Ok(self.next.snapshot())
     }
 }
 
 impl RaftStateMachine<Types> for StateMachine {
+    type SnapshotData = Vec<u8>;
     type SnapshotBuilder = PendingSnapshot;
 
-    async fn applied_state(
-        &mut self,
-    ) -> Result<(Option<LogId>, StoredMembership<u64, Node>), StorageError<u64>> {
+    async fn applied_state(&mut self) -> io::Result<(Option<LogId>, StoredMembership)> {
         Ok((self.applied, self.members.clone()))
     }
 
-    async fn apply<I>(&mut self, entries: I) -> Result<Vec<Outcome>, StorageError<u64>>
+    async fn apply<S>(&mut self, mut entries: S) -> io::Result<()>
     where
-        I: IntoIterator<Item = Entry> + OptionalSend,
-        I::IntoIter: OptionalSend,
+        S: Stream<Item = io::Result<EntryResponder<Types>>> + Unpin + OptionalSend,
     {
-        let mut outcomes = Vec::new();
-        for entry in entries {
+        while let Some((entry, responder)) = entries.try_next().await? {
             self.applied = Some(entry.log_id);
-            outcomes.push(match entry.payload {
+            let outcome = match entry.payload {
                 EntryPayload::Blank => Outcome::Done,
-                EntryPayload::Normal(command) => self.state.apply(command),
+                EntryPayload::Normal(command) => self.state.apply(entry.log_id.index, command),
                 EntryPayload::Membership(members) => {
                     self.members = StoredMembership::new(Some(entry.log_id), members);
                     Outcome::Done
                 }
-            });
+            };
+
+            if let Some(responder) = responder {
+                responder.send(outcome);
+            }
         }
 
-        Ok(outcomes)
+        Ok(())
     }
 
     async fn get_snapshot_builder(&mut self) -> PendingSnapshot {
-        let last = self.applied.map_or(0, |last| last.index);
         let meta = SnapshotMeta {
             last_log_id: self.applied,
             last_membership: self.members.clone(),
-            snapshot_id: last.to_string(),
         };
 
         let state = self.state.read(codec::encode_serde);
@@ -188,25 +185,13 @@ impl RaftStateMachine<Types> for StateMachine {
         }
     }
 
-    async fn begin_receiving_snapshot(
-        &mut self,
-    ) -> Result<Box<Cursor<Vec<u8>>>, StorageError<u64>> {
-        Ok(Box::default())
-    }
-
-    async fn install_snapshot(
-        &mut self,
-        meta: &SnapshotMeta,
-        snapshot: Box<Cursor<Vec<u8>>>,
-    ) -> Result<(), StorageError<u64>> {
+    async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: Vec<u8>) -> io::Result<()> {
         let stored = StoredSnapshot {
             meta: meta.clone(),
-            state: snapshot.into_inner(),
+            state: snapshot,
         };
-        let state = codec::decode_serde(&stored.state, "the site state").map_err(|error| {
-            let error = std::io::Error::new(std::io::ErrorKind::InvalidData, error);
-            StorageError::from_io_error(ErrorSubject::Snapshot(None), ErrorVerb::Read, error)
-        })?;
+        let state = codec::decode_serde(&stored.state, "the site state")
+            .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
 
         save(&*self.host, &self.saved, stored).await?;
         self.applied = meta.last_log_id;
@@ -215,7 +200,7 @@ impl RaftStateMachine<Types> for StateMachine {
         Ok(())
     }
 
-    async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot>, StorageError<u64>> {
+    async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
         Ok(self.saved.lock().as_ref().map(StoredSnapshot::snapshot))
     }
 }

@@ -5,10 +5,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use openraft::error::{InitializeError, RaftError};
+use openraft::async_runtime::WatchReceiver as _;
+use openraft::errors::{InitializeError, RaftError};
 use openraft::{ChangeMembers, Config, Raft, RaftMetrics, SnapshotPolicy};
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval, sleep, timeout};
 use vatra_model::{Incarnation, NodeKey};
@@ -33,9 +33,6 @@ const ALONE_AFTER: Duration = Duration::from_secs(5);
 const SETTLED_AFTER: Duration = Duration::from_secs(1);
 /// Maximum time that a new group delays commands while its siblings become voters.
 const PROMOTION_TIMEOUT: Duration = Duration::from_secs(2);
-/// Time that a reconnected node waits for the leader before it may start an election. An unnecessary election would end
-/// the leader's term.
-const ELECTION_DELAY: Duration = Duration::from_millis(700);
 /// Time without a link after which a voter may be replaced.
 const VOTER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for a sibling's response to a status request.
@@ -90,8 +87,10 @@ fn config() -> Config {
         max_payload_entries: 16,
         snapshot_policy: SnapshotPolicy::LogsSinceLast(500),
         max_in_snapshot_log_to_keep: 100,
-        snapshot_max_chunk_size: 256 * 1024,
-        enable_elect: false,
+        // A node that returns from a partition or a restart must not depose a healthy leader. A former leader would
+        // otherwise campaign at startup without a pre-vote.
+        enable_pre_vote: Some(true),
+        enable_leader_restore: Some(false),
         ..Config::default()
     }
 }
@@ -217,7 +216,7 @@ impl Supervisor {
         let mut leader = None;
         loop {
             ticks.tick().await;
-            let metrics = monitor.member.raft.metrics().borrow().clone();
+            let metrics = monitor.member.raft.metrics().borrow_watched().clone();
             if metrics.running_state.is_err() {
                 return StopReason::Failed;
             }
@@ -251,7 +250,6 @@ impl Supervisor {
                 return StopReason::Dissolved(reason);
             }
 
-            monitor.allow_elections(&metrics).await;
             if metrics.current_leader == Some(monitor.member.id) {
                 self.shared
                     .election
@@ -268,11 +266,11 @@ impl Supervisor {
         }
     }
 
-    /// Slows the checks and stops Raft's timers while this node leads alone, and speeds up the checks during bootstrap.
+    /// Slows the checks and stops Raft's heartbeat timer while this node leads alone, and speeds up the checks during bootstrap.
     fn adjust_timers(
         &self,
         monitor: &GroupMonitor,
-        metrics: &RaftMetrics<u64, Node>,
+        metrics: &RaftMetrics<Types>,
         siblings: &[Sibling],
         awaits_voters: bool,
         ticks: &mut Interval,
@@ -281,7 +279,6 @@ impl Supervisor {
             && metrics.current_leader == Some(monitor.member.id)
             && metrics.membership_config.nodes().count() == 1
             && self.shared.applied.read(|state| state.founded.is_some());
-        // A single node needs neither heartbeat nor election timers.
         monitor.member.raft.runtime_config().tick(!leads_alone);
 
         if leads_alone && monitor.compact_to.is_none() {
@@ -368,7 +365,7 @@ impl Supervisor {
     fn dissolution_reason(
         &self,
         monitor: &GroupMonitor,
-        metrics: &RaftMetrics<u64, Node>,
+        metrics: &RaftMetrics<Types>,
         statuses: &[MemberStatus],
     ) -> Option<&'static str> {
         let members = metrics.membership_config.membership();
@@ -403,7 +400,7 @@ impl Supervisor {
 
     /// Performs the leader's duties: completes the bootstrap, gives votes to healthy members, and removes members that
     /// are gone.
-    async fn maintain_group(&self, monitor: &GroupMonitor, metrics: &RaftMetrics<u64, Node>) {
+    async fn maintain_group(&self, monitor: &GroupMonitor, metrics: &RaftMetrics<Types>) {
         let raft = &monitor.member.raft;
         if self.shared.applied.read(|state| state.founded.is_none()) {
             return self.complete_bootstrap(monitor).await;
@@ -469,7 +466,7 @@ impl Supervisor {
     }
 
     /// Proposes the items in which the ledger is ahead of the group. After a failure, the next check continues.
-    async fn reconcile(&self, monitor: &mut GroupMonitor, metrics: &RaftMetrics<u64, Node>) {
+    async fn reconcile(&self, monitor: &mut GroupMonitor, metrics: &RaftMetrics<Types>) {
         let count = Some(self.shared.ledger.change_count());
 
         // Entries that are about to be applied would only look like differences.
@@ -489,16 +486,9 @@ impl Supervisor {
     }
 
     /// Replaces the Raft log with a snapshot if it contains an obsolete secret or an erased name.
-    async fn compact_log(&self, monitor: &mut GroupMonitor, metrics: &RaftMetrics<u64, Node>) {
-        if self
-            .shared
-            .applied
-            .has_obsolete_secret
-            .swap(false, Ordering::Relaxed)
-        {
-            // `metrics` may predate the entry that set the flag.
-            monitor.compact_to = monitor.member.raft.metrics().borrow().last_log_index;
-        }
+    async fn compact_log(&self, monitor: &mut GroupMonitor, metrics: &RaftMetrics<Types>) {
+        let requested = self.shared.applied.compact_to.lock().take();
+        monitor.compact_to = monitor.compact_to.max(requested);
 
         let Some(index) = monitor.compact_to else {
             return;
@@ -523,7 +513,7 @@ impl Supervisor {
 }
 
 /// Applies a membership change. A failure or timeout is retried on the next check.
-async fn change_members(raft: &Raft<Types>, changes: ChangeMembers<u64, Node>) {
+async fn change_members(raft: &Raft<Types, StateMachine>, changes: ChangeMembers<u64, Node>) {
     if let Ok(Err(error)) = timeout(CHANGE_TIMEOUT, raft.change_membership(changes, true)).await {
         tracing::warn!(%error, "failed to change the membership of the site's Raft group; retrying");
     }
@@ -536,7 +526,7 @@ impl GroupMonitor {
         id: u64,
         node: &Node,
         is_voter: bool,
-        metrics: &RaftMetrics<u64, Node>,
+        metrics: &RaftMetrics<Types>,
     ) -> Candidate {
         let last = metrics.last_log_index.unwrap_or(0);
         let matched = metrics
@@ -563,7 +553,7 @@ impl GroupMonitor {
 
     /// Returns whether the surveyed IDs match the membership. A stale survey would make a member that has just rejoined
     /// appear to be gone.
-    fn is_survey_current(&self, metrics: &RaftMetrics<u64, Node>) -> bool {
+    fn is_survey_current(&self, metrics: &RaftMetrics<Types>) -> bool {
         let surveyed = |node| key_of(node).and_then(|key| self.ids.get(&key));
         metrics
             .membership_config
@@ -584,30 +574,6 @@ impl GroupMonitor {
             if known.0 != sibling.is_linked {
                 *known = (sibling.is_linked, now);
             }
-        }
-    }
-
-    /// Allows this node to start elections only while it has been linked to a majority of voters for `ELECTION_DELAY`.
-    async fn allow_elections(&self, metrics: &RaftMetrics<u64, Node>) {
-        let members = metrics.membership_config.membership();
-        let voters: BTreeSet<u64> = members.voter_ids().collect();
-        let is_reached = |id: &&u64| {
-            let link = members
-                .get_node(id)
-                .and_then(key_of)
-                .and_then(|key| self.links.get(&key));
-            **id == self.member.id
-                || link.is_some_and(|(is_linked, since)| {
-                    *is_linked && since.elapsed() >= ELECTION_DELAY
-                })
-        };
-        let may_elect = voters.contains(&self.member.id)
-            && voters.iter().filter(is_reached).count() * 2 > voters.len();
-        self.member.raft.runtime_config().elect(may_elect);
-
-        if may_elect && voters.len() == 1 && metrics.current_leader.is_none() {
-            // The only voter need not wait for an election timeout. If Raft has just stopped, the next check notices.
-            let _ = self.member.raft.trigger().elect().await;
         }
     }
 }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
+use vatra_model::wire::SITE_BYTES_MAX;
 use vatra_model::{Incarnation, NodeKey, RecordId, WallMs};
 
 use crate::{
@@ -125,6 +126,7 @@ impl Host for TestHost {
     }
 
     fn send(&self, node: NodeKey, bytes: Vec<u8>) -> bool {
+        assert!(bytes.len() <= SITE_BYTES_MAX, "the message is too large");
         if !self.world.is_linked(&self.me, &node) {
             return false;
         }
@@ -376,6 +378,59 @@ async fn reconnected_follower_does_not_depose_leader() {
             "the leader was deposed"
         );
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn restarted_former_leader_does_not_depose_its_successor() {
+    // Raft IDs are random, and decide between two candidates of the same term.
+    for _ in 0..8 {
+        let world = Arc::<World>::default();
+        let [one, two, three] = start_three(&world).await;
+        assert_eq!(one.status().leader, Some(key(1)));
+        one.stop().await;
+        drop(one);
+        commit(&two, &claim(1, "olena")).await;
+
+        let votes = || [2, 3].map(|number| world.back_up(number)[&b"vote"[..]].clone());
+        let before = votes();
+        let one = world.start(1, 1);
+        sleep(Duration::from_secs(3)).await;
+        assert_eq!(votes(), before, "there was another election");
+        assert_eq!(one.status().leader, three.status().leader);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn partitioned_follower_delays_no_purge_and_catches_up_from_large_snapshot() {
+    let world = Arc::<World>::default();
+    let [one, _two, three] = start_three(&world).await;
+    let has_secret = |number| {
+        let rows = world.back_up(number);
+        rows.values()
+            .any(|bytes| bytes.windows(6).any(|window| window == b"MARKER"))
+    };
+
+    set_sink(&one, "siem", Some("MARKER")).await;
+    wait_until("the follower has the secret", || has_secret(3)).await;
+    world.partitioned.lock().insert(key(3));
+
+    // Together, these exceed the maximum size of a message.
+    let large = "x".repeat(6_000);
+    for number in 0..90 {
+        set_sink(&one, &format!("sink-{number}"), Some(&large)).await;
+    }
+
+    set_sink(&one, "siem", None).await;
+    wait_until("the majority has deleted the secret", || {
+        !has_secret(1) && !has_secret(2)
+    })
+    .await;
+
+    world.partitioned.lock().clear();
+    wait_until("the follower has caught up", || {
+        sinks(&three).len() == 90 && !has_secret(3)
+    })
+    .await;
 }
 
 #[tokio::test(start_paused = true)]
