@@ -100,6 +100,10 @@ impl From<ClientCertificateError> for DraftError {
     }
 }
 
+#[expect(
+    deprecated,
+    reason = "ring is our only provider, although it has no post-quantum key exchange"
+)]
 fn provider() -> Arc<CryptoProvider> {
     Arc::new(ring::default_provider())
 }

@@ -33,6 +33,10 @@ fn main() -> ExitCode {
     }
 
     // Installation fails only if a provider is already installed, and no code has run before this line.
+    #[expect(
+        deprecated,
+        reason = "ring is our only provider, although it has no post-quantum key exchange"
+    )]
     let _ = rustls::crypto::ring::default_provider().install_default();
     install_panic_hook();
     cli::main()

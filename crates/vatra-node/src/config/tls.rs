@@ -198,6 +198,10 @@ impl TlsFiles {
             )
         })?;
 
+        #[expect(
+            deprecated,
+            reason = "ring is our only provider, although it has no post-quantum key exchange"
+        )]
         let provider = Arc::new(ring::default_provider());
         let builder = ServerConfig::builder_with_provider(Arc::clone(&provider))
             .with_protocol_versions(&[&TLS13])

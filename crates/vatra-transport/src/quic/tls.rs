@@ -50,6 +50,10 @@ impl KeyExpectation {
 /// Builds the TLS configuration for incoming connections. Any valid key completes the handshake, and admission is
 /// checked afterwards.
 pub(crate) fn server_config(identity: &Identity) -> Arc<QuicServerConfig> {
+    #[expect(
+        deprecated,
+        reason = "ring is our only provider, although it has no post-quantum key exchange"
+    )]
     let provider = Arc::new(ring::default_provider());
     let mut config = ServerConfig::builder_with_provider(provider.clone())
         .with_protocol_versions(&[&TLS13])
@@ -79,6 +83,10 @@ pub(crate) fn client_config(
     identity: &Identity,
     expected: Arc<KeyExpectation>,
 ) -> Arc<QuicClientConfig> {
+    #[expect(
+        deprecated,
+        reason = "ring is our only provider, although it has no post-quantum key exchange"
+    )]
     let provider = Arc::new(ring::default_provider());
     let algorithms = provider.signature_verification_algorithms;
     let mut config = ClientConfig::builder_with_provider(provider.clone())

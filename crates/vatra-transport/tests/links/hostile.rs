@@ -40,6 +40,10 @@ impl Hostile {
             vec![CertificateDer::from(presented)],
             signer,
         ));
+        #[expect(
+            deprecated,
+            reason = "ring is our only provider, although it has no post-quantum key exchange"
+        )]
         let mut tls =
             rustls::ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
                 .with_protocol_versions(&[&rustls::version::TLS13])
