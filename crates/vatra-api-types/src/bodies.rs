@@ -51,7 +51,7 @@ json_bodies! {
     required QuarantineBody => parse, {"origin": "LT", "reason": "Flood of false alerts"};
     required LoginBody => parse, {"code": "0123456789abcdef0123456789abcdef"};
     required SsoCallback => parse, {"code": "SplxlOBeZQQYbYS6WxSbIA", "state": "af0ifjsldkj"};
-    required RevokeTokenBody => parse, {"name": "siem"};
+    required RevokeTokenBody => parse, {"name": "sso:olena"};
     required CommentBody => parse, {"text": "Do you see these logins too?", "to": "LT"};
     required ClearBody => parse, {"keys": ["ended=cancelled"]};
     required VcardBody => parse, {"text": "BEGIN:VCARD\r\nVERSION:4.0\r\nFN:Duty desk\r\nEND:VCARD\r\n"};
