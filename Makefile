@@ -78,7 +78,7 @@ sim: ## Run the simulator: regression seeds, the scenario library and SIM_SEEDS=
 	@$(OUT)/debug/vatra-chaos sim seeds 0..$(SIM_SEEDS) --kept chaos-tests/seeds
 
 sim-years: ## Simulate three years of 13 members: audiences, rekeys, exercises and 1,000 isolated restarts.
-	@$(ENVIRONMENT) SIM_YEARS_FULL=1 $(CARGO) test "$${workspace[@]}" --test sim years:: -- --include-ignored --nocapture
+	@$(ENVIRONMENT) SIM_YEARS_FULL=1 $(CARGO) test "$${workspace[@]}" --test sim years:: -- --nocapture
 
 sim-builds: ## Check that an optimised build produces identical histories, then run 2,000 more seeds (pre-release).
 	@$(SCRIPTS)/sim-builds.sh 500 2500

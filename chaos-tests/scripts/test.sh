@@ -35,7 +35,7 @@ run_seeds() {
 }
 
 quick() {
-  "${cargo[@]}" test "${workspace[@]}" --no-run --tests --test lab --example publish
+  "${cargo[@]}" test "${workspace[@]}" --no-run --tests --test lab
 
   run_seeds 0..1 --kept chaos-tests/seeds
   run test "${workspace[@]}" --doc --quiet

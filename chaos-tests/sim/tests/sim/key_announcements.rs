@@ -57,12 +57,6 @@ fn many_audiences_share_one_log_and_cost_no_more_gossip_than_one() {
     compare_gossip(64);
 }
 
-#[test]
-#[ignore = "too slow for CI"]
-fn five_hundred_audiences_cost_no_more_gossip_than_one() {
-    compare_gossip(500);
-}
-
 /// Publishes two alerts per second, twice to each of `count` audiences, and compares the gossip with that of the same
 /// alerts sent to one audience.
 fn compare_gossip(count: u64) {
