@@ -71,6 +71,13 @@ impl Driver {
                     .shared
                     .publish_update(update, wall())
                     .unwrap_or(self.published_to);
+
+                // A client may open a stream as soon as it has its reply, and must not be told that it has caught up
+                // before its own write. Returning `false` leaves the wake-up of subscribers until the end of the round.
+                self.shared.durable.send_if_modified(|durable| {
+                    *durable = self.published_to;
+                    false
+                });
             }
             Output::Send { peer, message } => self.send(peer, &message),
             Output::Push {
