@@ -374,7 +374,6 @@ class _AlertViewOptional(TypedDict, total=False):
     related: list[str]
     responses: dict[str, ResponseView]
     revision: int
-    serial: Union[str, None]
     source_states: list[SourceState]
     supersedes: list[str]
     timeline: list[TimelineEntry]
@@ -701,7 +700,6 @@ class _AlertListItemOptional(TypedDict, total=False):
     responses: dict[str, ResponseView]
     revision: int
     same_item: list[SameItem]
-    serial: Union[str, None]
     source_states: list[SourceState]
     supersedes: list[str]
     timeline: list[TimelineEntry]
@@ -806,7 +804,6 @@ class _AlertDetailOptional(TypedDict, total=False):
     related: list[str]
     responses: dict[str, ResponseView]
     revision: int
-    serial: Union[str, None]
     source_states: list[SourceState]
     supersedes: list[str]
     timeline: list[TimelineEntry]
