@@ -109,6 +109,8 @@ pub(crate) struct MemberStatus {
     pub(crate) id: u64,
     /// The group that the node belongs to, if any.
     pub(crate) group: Option<Group>,
+    /// The time of the latest change in the node's ledger, which decides who bootstraps a group.
+    pub(crate) last_change: WallMs,
     /// The counters in the node's ledger, so that the founder of a group continues from the highest fencing token.
     pub(crate) counters: Box<SiteState>,
 }

@@ -204,6 +204,7 @@ impl Shared {
         MemberStatus {
             id: member.id,
             group: founded.map(|founded| Group { founded, leader }),
+            last_change: self.ledger.read(SiteState::last_change),
             counters: Box::new(counters),
         }
     }

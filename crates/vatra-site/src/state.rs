@@ -243,6 +243,21 @@ impl SiteState {
         self.claims.get(&alert).filter(|claim| claim.is_active(now))
     }
 
+    /// Returns the time at which a client last changed a subscription or made or renewed a claim, or 0 if none has.
+    pub(crate) fn last_change(&self) -> WallMs {
+        let changes = self
+            .subscriptions
+            .values()
+            .map(|subscription| subscription.version.generation);
+        let removals = self.removed.values().copied();
+        let claims = self
+            .claims
+            .values()
+            .map(|claim| claim.until.0.saturating_sub(CLAIM_MS));
+
+        WallMs(changes.chain(removals).chain(claims).max().unwrap_or(0))
+    }
+
     /// Returns the part of the state that also applies at the site's relays: token revocations and quarantine rules.
     #[must_use]
     pub fn policy(&self) -> SiteState {

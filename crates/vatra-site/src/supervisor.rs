@@ -1,8 +1,9 @@
 //! Automatic Raft membership: bootstraps or joins the site's group, and maintains its voters (ADR 0053).
 //!
-//! A group is bootstrapped only if all known siblings report there is none, and only by the node with the smallest
-//! key. A node therefore waits for unreachable siblings, because two groups could assign the same alert to two people.
+//! A group is bootstrapped only if all known siblings report there is none, and only by the node with the newest
+//! ledger. A node therefore waits for unreachable siblings, because two groups could assign the same alert to two people.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -238,7 +239,7 @@ impl Supervisor {
                 .surveyed
                 .is_some_and(|at| at.elapsed() < SURVEY_INTERVAL);
             let statuses = if is_member && is_survey_recent && monitor.is_survey_current(&metrics) {
-                Vec::new()
+                BTreeMap::new()
             } else {
                 self.survey(&mut monitor, &siblings).await
             };
@@ -292,7 +293,11 @@ impl Supervisor {
     }
 
     /// Requests the group status of all linked siblings concurrently.
-    async fn survey(&self, monitor: &mut GroupMonitor, siblings: &[Sibling]) -> Vec<MemberStatus> {
+    async fn survey(
+        &self,
+        monitor: &mut GroupMonitor,
+        siblings: &[Sibling],
+    ) -> BTreeMap<NodeKey, MemberStatus> {
         monitor.surveyed = Some(Instant::now());
         monitor.ids.clear();
         let pending: Vec<_> = siblings
@@ -307,14 +312,14 @@ impl Supervisor {
             })
             .collect();
 
-        let mut statuses = Vec::new();
+        let mut statuses = BTreeMap::new();
         for response in pending {
             if let Ok((key, Some(Response::Status(status)))) = response.await {
                 monitor.ids.insert(key, status.id);
                 self.shared
                     .ledger
                     .merge(&status.counters.excerpt(&Scope::Counters));
-                statuses.push(status);
+                statuses.insert(key, status);
             }
         }
 
@@ -326,9 +331,9 @@ impl Supervisor {
         &self,
         monitor: &GroupMonitor,
         siblings: &[Sibling],
-        statuses: &[MemberStatus],
+        statuses: &BTreeMap<NodeKey, MemberStatus>,
     ) {
-        let groups = statuses.iter().filter_map(|status| status.group.as_ref());
+        let groups = statuses.values().filter_map(|status| status.group.as_ref());
         if let Some(oldest) = groups.min_by_key(|group| group.founded) {
             if let Some(leader) = oldest.leader {
                 // The request is repeated on each check until the leader's log arrives, so the response can be ignored.
@@ -345,7 +350,7 @@ impl Supervisor {
         } else {
             statuses.len() == siblings.len()
                 && monitor.last_new_sibling.elapsed() >= SETTLED_AFTER
-                && siblings.iter().all(|sibling| self.shared.me < sibling.key)
+                && self.has_newest_ledger(statuses)
         };
 
         if may_found {
@@ -361,12 +366,25 @@ impl Supervisor {
         }
     }
 
+    /// Returns whether no sibling has a newer ledger than this node. Among equal ledgers, the smallest key wins.
+    ///
+    /// A new group serves clients before the siblings have merged their ledgers into it. A node that has lost its disk
+    /// would therefore grant claims that are held, and replace sinks that exist.
+    fn has_newest_ledger(&self, statuses: &BTreeMap<NodeKey, MemberStatus>) -> bool {
+        let last_change = self.shared.ledger.read(SiteState::last_change);
+        let own_rank = (last_change, Reverse(self.shared.me));
+
+        statuses
+            .iter()
+            .all(|(key, status)| (status.last_change, Reverse(*key)) < own_rank)
+    }
+
     /// Returns the reason to leave the group, if it has permanently lost its quorum or an older group exists.
     fn dissolution_reason(
         &self,
         monitor: &GroupMonitor,
         metrics: &RaftMetrics<Types>,
-        statuses: &[MemberStatus],
+        statuses: &BTreeMap<NodeKey, MemberStatus>,
     ) -> Option<&'static str> {
         let members = metrics.membership_config.membership();
         let voters: Vec<u64> = members.voter_ids().collect();
@@ -378,7 +396,7 @@ impl Supervisor {
             return Some("the group has permanently lost its quorum");
         }
         let ours = self.shared.applied.read(|state| state.founded)?;
-        let mut others = statuses.iter().filter_map(|status| status.group.as_ref());
+        let mut others = statuses.values().filter_map(|status| status.group.as_ref());
         if others.any(|group| group.founded < ours) {
             return Some("an older group exists at this site");
         }

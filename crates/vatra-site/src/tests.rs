@@ -507,6 +507,26 @@ async fn two_node_state_survives_revocation_of_only_voter() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn two_node_state_survives_disk_loss_of_only_voter() {
+    let world = Arc::<World>::default();
+    world.known.lock().extend((1..=2).map(key));
+    let one = world.start(1, 1);
+    let two = world.start(2, 1);
+    commit(&two, &claim(1, "olena")).await;
+    set_sink(&two, "siem", Some("secret")).await;
+
+    one.stop().await;
+    drop(one);
+    world.lose_disk(1);
+    let one = world.start(1, 2);
+
+    // A client that retries is served as soon as the new group exists.
+    let (outcome, _) = commit(&one, &claim(1, "taras")).await;
+    assert!(matches!(outcome, Outcome::Held(current) if current.by == "olena"));
+    wait_until("the first node has the sink", || sinks(&one) == ["secret"]).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn separately_founded_groups_merge() {
     let world = Arc::<World>::default();
     let one = world.start(1, 1);
