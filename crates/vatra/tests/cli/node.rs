@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
 const START_TIMEOUT: Duration = Duration::from_secs(60);
@@ -105,9 +106,13 @@ impl RunningNode {
         self.terminate();
     }
 
+    fn signal(&self, signal: Signal) {
+        // The process may have exited already.
+        let _ = kill_process(Pid::from_child(&self.process), signal);
+    }
+
     fn terminate(&mut self) {
-        let id = self.process.id().to_string();
-        let _ = Command::new("kill").args(["-TERM", &id]).status();
+        self.signal(Signal::TERM);
         let _ = self.process.wait();
     }
 }
@@ -278,9 +283,7 @@ fn node_is_not_healthy_while_starting_or_stopped() {
     succeed(home, PUBLISH);
 
     // At any point during shutdown, doctor must report the node as unhealthy without reporting a store problem.
-    let _ = Command::new("kill")
-        .args(["-TERM", &node.process.id().to_string()])
-        .status();
+    node.signal(Signal::TERM);
     let stopped = vatra(home, "doctor --json --dir lab/ua-1");
     let diagnosis: Value = serde_json::from_str(&stdout(&stopped)).unwrap();
     assert_eq!(diagnosis["healthy"], false, "{diagnosis}");
@@ -314,18 +317,16 @@ fn sigabrt_leaves_crash_marker_and_sigkill_does_not() {
     let home = home.path();
     lab(home);
 
-    for (signal, number, marks) in [("-ABRT", 6, 1), ("-KILL", 9, 0)] {
+    for (signal, marks) in [(Signal::ABORT, 1), (Signal::KILL, 0)] {
         let mut node = RunningNode::start(home);
-        let _ = Command::new("kill")
-            .args([signal, &node.process.id().to_string()])
-            .status();
-        assert_eq!(node.process.wait().unwrap().signal(), Some(number));
+        node.signal(signal);
+        assert_eq!(node.process.wait().unwrap().signal(), Some(signal.as_raw()));
         assert_eq!(
             fs::metadata(home.join("lab/ua-1/crash-marker.aborted"))
                 .unwrap()
                 .len(),
             marks,
-            "{signal}"
+            "{signal:?}"
         );
     }
 }
