@@ -32,9 +32,12 @@ const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// not tried.
 ///
 /// # Errors
-/// Fails if the configuration, a key, the certificate or the charter is invalid.
+/// Fails if the configuration, a key, the certificate or the charter is invalid, or the store is not an ordinary
+/// directory.
 pub fn diagnose_offline(dir: &Path, api_error: Option<&str>) -> anyhow::Result<Diagnosis> {
     let config = NodeConfig::load(dir)?;
+    maintenance::check_store_location(&config.store.path)?;
+
     let store_exists = probe_store(
         &config.store.path,
         api_error.map_or(Duration::ZERO, |_| SHUTDOWN_TIMEOUT),
