@@ -362,7 +362,7 @@ fn placeholder(
     serde_json::from_value(json!({
         "record": record,
         "id": entry.record,
-        "code": entry.record.short(),
+        "code": entry.record.code(),
         "owner": summary.owner,
         "writers": [],
         "kind": summary.alert_kind,
