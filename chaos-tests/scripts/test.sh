@@ -13,11 +13,11 @@ seeds=150
 
 log=$out/test-$1.log
 export VATRA_SKIP_LOG=$out/test-$1.skipped
-status=0
+failed_steps=()
 
 # Runs Cargo with the arguments, and keeps its output for the summary.
 run() {
-  "${cargo[@]}" "$@" 2>&1 | tee -a "$log" || status=1
+  "${cargo[@]}" "$@" 2>&1 | tee -a "$log" || failed_steps+=("cargo $*")
 }
 
 # Runs tests. The arguments select targets and, after `--`, the tests in them.
@@ -31,7 +31,7 @@ run_tests() {
 
 run_seeds() {
   echo "vatra-chaos sim seeds $*"
-  "$out/debug/vatra-chaos" sim seeds "$@" || status=1
+  "$out/debug/vatra-chaos" sim seeds "$@" || failed_steps+=("vatra-chaos sim seeds $*")
 }
 
 quick() {
@@ -70,6 +70,12 @@ summarise() {
   fi
 
   echo "$(($(total passed) - skipped)) passed, $(total '(failed|timed out)') failed, $skipped skipped"
+
+  # A failed seed, a compiler error or a killed test binary is in no runner's count.
+  if [ "${#failed_steps[@]}" -gt 0 ]; then
+    printf 'FAILED: %s\n' "${failed_steps[@]}"
+    return 1
+  fi
 }
 
 mkdir -p "$out"
@@ -78,4 +84,3 @@ mkdir -p "$out"
 
 "$1"
 summarise
-exit "$status"
