@@ -35,6 +35,9 @@ impl Ntfy {
                 "--visitor-request-limit-exempt-hosts",
                 "127.0.0.1",
             ])
+            // With its default cache in memory, ntfy responds with status 500 if a poll coincides with a new message.
+            .arg("--cache-file")
+            .arg(lab.dir().join("ntfy.db"))
             .stderr(Stdio::null())
             .spawn()?;
 
@@ -45,10 +48,11 @@ impl Ntfy {
 
     /// Returns the messages of `topic` whose title contains `part`.
     fn pages(&self, topic: &str, part: &str) -> Result<Vec<Value>> {
-        let lines = Client::new(self.address, "none")
-            .get(&format!("/{topic}/json?poll=1"))?
-            .text;
-        let mut pages: Vec<Value> = lines
+        let response = Client::new(self.address, "none").get(&format!("/{topic}/json?poll=1"))?;
+        anyhow::ensure!(response.status == 200, "ntfy: {}", response.text);
+
+        let mut pages: Vec<Value> = response
+            .text
             .lines()
             .map(serde_json::from_str)
             .collect::<Result<_, _>>()?;
@@ -56,11 +60,15 @@ impl Ntfy {
         Ok(pages)
     }
 
-    fn wait_for(&self, lab: &Lab, topic: &str, part: &str) -> Result<Value> {
+    /// Waits for a message of `topic` whose title contains `part`, and returns all such messages.
+    fn wait_for(&self, lab: &Lab, topic: &str, part: &str) -> Result<Vec<Value>> {
+        let mut pages = Vec::new();
         lab.wait_until(90, &format!("{part:?} on {topic}"), || {
-            Ok(!self.pages(topic, part)?.is_empty())
+            pages = self.pages(topic, part)?;
+            Ok(!pages.is_empty())
         })?;
-        Ok(self.pages(topic, part)?.remove(0))
+
+        Ok(pages)
     }
 }
 
@@ -120,7 +128,7 @@ fn primary_and_then_backup_are_paged_at_a_partitioned_site() -> Result<()> {
     let code = text(&lab.client(0).alert(&id)?, "code");
     lab.node_mut(size).kill()?;
 
-    let first = ntfy.wait_for(&lab, "olena", &code)?;
+    let first = ntfy.wait_for(&lab, "olena", &code)?.remove(0);
     assert!(
         text(&first, "message").starts_with(&format!("TLP:GREEN SEVERE {code}"))
             && first["priority"] == 5,
@@ -130,7 +138,7 @@ fn primary_and_then_backup_are_paged_at_a_partitioned_site() -> Result<()> {
     // The node that has paged fails, which leaves the other one without a quorum.
     let paging = usize::from(vatra(&lab, 0, "sink list")?[0]["sink"]["delivered_by"] != "ua-1");
     lab.node_mut(paging).kill()?;
-    let second = ntfy.wait_for(&lab, "taras", &code)?;
+    let second = ntfy.wait_for(&lab, "taras", &code)?.remove(0);
     assert!(
         second["time"].as_u64() >= first["time"].as_u64().map(|time| time + 8),
         "{first} {second}"
@@ -144,7 +152,7 @@ fn primary_and_then_backup_are_paged_at_a_partitioned_site() -> Result<()> {
     // The isolation reaches the backup one interval after the primary, so a further page about the alert would have too.
     ntfy.wait_for(&lab, "taras", "No other member is reachable")?;
     assert!(
-        ntfy.pages("taras", &code)?
+        ntfy.wait_for(&lab, "taras", &code)?
             .last()
             .is_some_and(|page| page["priority"] == 2)
     );
