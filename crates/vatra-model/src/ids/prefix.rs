@@ -7,12 +7,14 @@ use thiserror::Error;
 
 use super::{RecordId, truncated};
 
-/// Minimum number of hexadecimal digits in a prefix. Output that abbreviates ids shows this many.
+/// Minimum number of hexadecimal digits in a prefix.
 const DIGITS_MIN: usize = 8;
 /// Crockford's Base32 alphabet, which omits letters that are easily misheard or misread.
 const CODE_DIGITS: &[u8; 32] = b"0123456789ABCDEFGHJKMNPQRSTVWXYZ";
 /// Length of a reference code, including the hyphen in the middle.
 const CODE_CHARS: usize = 9;
+/// Number of hexadecimal digits that a reference code stands for.
+const CODE_HEX_DIGITS: usize = 10;
 
 /// A prefix of a record id, parsed from 8 to 32 hexadecimal digits or from a reference code.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,6 +59,11 @@ impl From<RecordId> for RecordPrefix {
 
 impl fmt::Display for RecordPrefix {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        // An error about an unknown code must show the code that the user has typed.
+        if self.digits == CODE_HEX_DIGITS {
+            return f.write_str(&format_code(self.value));
+        }
+
         write!(f, "{:0width$x}", self.value, width = self.digits)
     }
 }
@@ -74,7 +81,7 @@ impl FromStr for RecordPrefix {
                 digits: text.len(),
             })
         } else {
-            code_bits(text).map(|value| RecordPrefix { value, digits: 10 })
+            code_bits(text).map(|value| RecordPrefix { value, digits: CODE_HEX_DIGITS })
         };
         prefix.ok_or_else(|| ParsePrefixError {
             found: truncated(text),
@@ -106,15 +113,18 @@ impl RecordId {
     /// `7F3K-2Q9M`.
     #[must_use]
     pub fn code(&self) -> String {
-        let bits = u128::from_be_bytes(self.0) >> 88;
-        let digit =
-            |index: usize| char::from(CODE_DIGITS[(bits >> (35 - 5 * index)) as usize & 31]);
-        (0..4)
-            .map(digit)
-            .chain(['-'])
-            .chain((4..8).map(digit))
-            .collect()
+        format_code(u128::from_be_bytes(self.0) >> 88)
     }
+}
+
+/// Encodes 40 bits as a reference code.
+fn format_code(bits: u128) -> String {
+    let digit = |index: usize| char::from(CODE_DIGITS[(bits >> (35 - 5 * index)) as usize & 31]);
+    (0..4)
+        .map(digit)
+        .chain(['-'])
+        .chain((4..8).map(digit))
+        .collect()
 }
 
 #[cfg(test)]
@@ -135,7 +145,7 @@ mod tests {
     fn code_parsing_ignores_case_and_confusable_letters() {
         let prefix = |text: &str| text.parse::<RecordPrefix>().unwrap();
         assert_eq!(prefix("108m-sbxh"), prefix("IO8M-SBXH"));
-        assert_eq!(prefix("108M-SBXH").to_string(), "08114cafb1");
+        assert_eq!(prefix("108m-sbxh").to_string(), "108M-SBXH");
     }
 
     #[test]
@@ -165,7 +175,7 @@ mod tests {
             for name in [&text[..digits], &id.code()] {
                 let prefix: RecordPrefix = name.parse().unwrap();
                 prop_assert!(prefix.matches(id));
-                prop_assert!(text.starts_with(&prefix.to_string()));
+                prop_assert_eq!(prefix.to_string().parse(), Ok(prefix));
                 let mut other = id;
                 other.0[0] ^= 1;
                 prop_assert!(!prefix.matches(other));

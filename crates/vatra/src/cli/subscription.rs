@@ -249,8 +249,8 @@ fn issues(item: &NamedSubscription) -> Vec<String> {
     let mut issues = Vec::new();
     for (record, cause) in sink.iter().flat_map(|sink| &sink.dead_letters) {
         issues.push(format!(
-            "{name}: dead letter {:.8} {}",
-            record.to_string(),
+            "{name}: dead letter {} {}",
+            record.code(),
             failure(cause)
         ));
     }

@@ -269,12 +269,12 @@ fn format_event(event: &Event) -> String {
     };
 
     let subject = match event.subject {
-        Some(id) => id.to_string(),
+        Some(id) => id.code(),
         None => "-".to_owned(),
     };
 
     let line = print::sanitize(&format!(
-        "{} {:<16} {:<8} {owner:<5} {:.8} {}",
+        "{} {:<16} {:<8} {owner:<5} {:<9} {}",
         event.time.to_string().get(11..19).unwrap_or("-"),
         event.r#type.strip_prefix("vatra.").unwrap_or(&event.r#type),
         severity.map_or("-", |severity| severity.as_str()),

@@ -143,7 +143,7 @@ fn names(subject: &str, record: RecordPrefix) -> bool {
         .any(|word| word.parse().is_ok_and(|id| record.matches(id)))
 }
 
-/// Formats a table row. Record IDs are shortened. In a list of IDs, the selected `record` is the only one shown.
+/// Formats a table row. Records are shown by their reference codes. In a list of IDs, the selected `record` is the only one shown.
 fn row(line: AuditLine, record: Option<RecordPrefix>) -> Vec<String> {
     let is_list = line
         .subjects
@@ -163,7 +163,7 @@ fn row(line: AuditLine, record: Option<RecordPrefix>) -> Vec<String> {
         }
 
         subjects.push(match subject.parse::<RecordId>() {
-            Ok(id) => id.short(),
+            Ok(id) => id.code(),
             Err(_) => subject.clone(),
         });
     }
