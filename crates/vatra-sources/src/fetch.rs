@@ -27,6 +27,8 @@ use crate::error::PollError;
 pub(crate) const RESPONSE_BYTES_MAX: usize = 64 << 20;
 const REDIRECTS_MAX: usize = 5;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
+/// The `proxy` setting that disregards the environment.
+const NO_PROXY: &str = "none";
 /// Maximum time without data. A MISP server sends nothing until it has completed a search.
 const READ_TIMEOUT: Duration = Duration::from_secs(120);
 /// Maximum duration of one request, including its response.
@@ -87,7 +89,7 @@ pub(crate) struct Fetcher {
 impl Fetcher {
     pub(crate) fn new(config: &SourceConfig) -> Result<Fetcher, DraftError> {
         let url = checked_url(config)?;
-        let proxy = config.proxy.as_deref().map(fixed_proxy).transpose()?;
+        let proxy = config.proxy.as_deref().map(proxy_policy).transpose()?;
         let authorization = match &config.secret {
             Some(secret) => Some(authorization(config.kind, secret)?),
             None => None,
@@ -329,7 +331,11 @@ fn checked_url(config: &SourceConfig) -> Result<Url, DraftError> {
         ));
     }
 
-    let is_local = config.proxy.is_none() && is_loopback(&url);
+    let is_local = config
+        .proxy
+        .as_deref()
+        .is_none_or(|proxy| proxy == NO_PROXY)
+        && is_loopback(&url);
     let needs_tls = (config.secret.is_some() && !is_local) || config.certificate.is_some();
     if needs_tls && url.scheme() == "http" {
         return Err(DraftError::new(
@@ -341,13 +347,17 @@ fn checked_url(config: &SourceConfig) -> Result<Url, DraftError> {
     Ok(url)
 }
 
-fn fixed_proxy(text: &str) -> Result<ProxyPolicy, DraftError> {
+fn proxy_policy(text: &str) -> Result<ProxyPolicy, DraftError> {
+    if text == NO_PROXY {
+        return Ok(ProxyPolicy::Direct);
+    }
+
     let url = http_url("proxy", text)?;
     ProxyPolicy::fixed(url).map_err(|_| {
         DraftError::new(
             "proxy",
             "is not a valid proxy",
-            "use the form http://HOST:PORT",
+            "use the form http://HOST:PORT, or `none`",
         )
     })
 }

@@ -121,7 +121,7 @@ pub struct SourceConfig {
     pub ca: Option<String>,
     /// PEM-encoded client certificate and private key, for mutual TLS.
     pub certificate: Option<String>,
-    /// URL of an HTTP proxy, optionally with credentials. By default, the node's `HTTPS_PROXY`, `HTTP_PROXY` and
+    /// URL of an HTTP proxy, optionally with credentials, or `none`. By default, the node's `HTTPS_PROXY`, `HTTP_PROXY` and
     /// `NO_PROXY` variables apply.
     pub proxy: Option<String>,
     /// Time between polls, from 1 second to 7 days. Defaults to 1 minute for CAP, 5 minutes for MISP servers and TAXII,

@@ -70,7 +70,7 @@ pub(crate) struct AddArgs {
     /// PEM file with a client certificate and private key to present to the source.
     #[arg(long = "client-cert", value_name = "FILE")]
     certificate: Option<PathBuf>,
-    /// HTTP proxy (default: the node's HTTPS_PROXY, HTTP_PROXY and NO_PROXY).
+    /// HTTP proxy, or `none` (default: the node's HTTPS_PROXY, HTTP_PROXY and NO_PROXY).
     #[arg(long, value_name = "URL")]
     proxy: Option<String>,
     /// Time between polls (default: 1m for cap, 5m for misp and taxii, 1h for the others).
