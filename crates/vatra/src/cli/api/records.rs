@@ -61,7 +61,7 @@ impl Api {
     ) -> anyhow::Result<()> {
         for name in ["supersedes", "related"] {
             if let Some(value) = fields.get_mut(name) {
-                self.resolve_alerts(value)
+                self.resolve_alerts(value, false)
                     .with_context(|| format!("invalid {name}"))?;
             }
         }
@@ -70,27 +70,40 @@ impl Api {
     }
 
     /// Resolves the alerts in a list, or in the lists `add` and `remove`. Invalid values are left to the validation.
-    fn resolve_alerts(&self, value: &mut Value) -> anyhow::Result<()> {
+    fn resolve_alerts(&self, value: &mut Value, is_removal: bool) -> anyhow::Result<()> {
         match value {
             Value::String(text) => {
                 if let Ok(prefix) = text.parse() {
-                    *text = self.alert_id(prefix)?.to_string();
+                    *text = self.linked_id(prefix, is_removal)?.to_string();
                 }
             }
             Value::Array(items) => {
                 for item in items {
-                    self.resolve_alerts(item)?;
+                    self.resolve_alerts(item, is_removal)?;
                 }
             }
             Value::Object(lists) => {
-                for list in lists.values_mut() {
-                    self.resolve_alerts(list)?;
+                for (name, list) in lists {
+                    self.resolve_alerts(list, name == "remove")?;
                 }
             }
             _ => {}
         }
 
         Ok(())
+    }
+
+    fn linked_id(&self, prefix: RecordPrefix, is_removal: bool) -> anyhow::Result<RecordId> {
+        let result = self.alert_id(prefix);
+
+        // A link outlives the erasure of the alert that it names.
+        if result.is_err()
+            && is_removal
+            && let Ok(erasure) = self.call(ReadErasure { id: prefix })
+        {
+            return Ok(erasure.id);
+        }
+        result
     }
 
     /// Replaces `text` with a contact's full ID if it is the prefix or reference code of one.
