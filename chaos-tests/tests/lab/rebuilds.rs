@@ -123,6 +123,11 @@ impl LoneNode {
             "the store has not been rebuilt"
         );
         if missing == 0 {
+            let loss = self.loss()?.unwrap_or_default();
+            ensure!(
+                loss["may_be_incomplete"] != true,
+                "nothing is lost, but the report is {loss}"
+            );
             return Ok(unreadable);
         }
 
@@ -132,7 +137,7 @@ impl LoneNode {
         let ranges: Vec<(Value, usize, usize)> = serde_json::from_value(loss["ranges"].clone())?;
         let reported: usize = ranges.iter().map(|(_, from, to)| to - from).sum();
         ensure!(
-            reported >= missing || loss["may_be_incomplete"] == true,
+            reported >= missing,
             "{missing} alerts are lost, but the report is {loss}"
         );
         ensure!(

@@ -1,7 +1,8 @@
 //! Layout of a store directory.
 //!
 //! It contains `FORMAT` (format version and engine), `LOCK` (excludes other processes), `ballast` (reserved space that
-//! is released to open the store on a full disk) and the engine's own file or directory.
+//! is released to open the store on a full disk), `heights` (see [`crate::heights`]) and the engine's own file or
+//! directory.
 //!
 //! Opening an initialised store requires no writes here, so a store can be served from a read-only disk.
 
@@ -20,7 +21,7 @@ use crate::durable_file::{self, create_private_dir};
 use crate::engine::{EngineError, EngineKind};
 
 /// The on-disk format version that this version reads and writes.
-pub const FORMAT_VERSION: u32 = 6;
+pub const FORMAT_VERSION: u32 = 7;
 const FORMAT_HEADER: &str = "vatra store format";
 const FORMAT_BYTES_MAX: u64 = 4096;
 const BALLAST_BYTES: u64 = 4 * 1024 * 1024;
@@ -178,6 +179,11 @@ impl StoreDirectory {
     /// Returns the path of the directory.
     pub(crate) fn path(&self) -> &Path {
         &self.dir
+    }
+
+    /// Returns whether the store has been initialised.
+    pub(crate) fn is_complete(&self) -> bool {
+        self.is_complete
     }
 
     /// Durably marks the store as initialised.

@@ -49,6 +49,7 @@ mod durable_file;
 pub mod engine;
 mod fence;
 pub mod fsck;
+mod heights;
 mod id_filter;
 mod page;
 mod reader;

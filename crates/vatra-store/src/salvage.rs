@@ -5,11 +5,13 @@
 
 mod intact_rows;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+
+use vatra_model::LogId;
 
 use self::intact_rows::IntactRows;
 use crate::directory::{data_path, format_version};
@@ -17,6 +19,7 @@ use crate::engine::journal::Replay;
 use crate::engine::redb_engine::RedbEngine;
 use crate::engine::sled_engine::SledEngine;
 use crate::engine::{Engine, EngineError};
+use crate::heights::{self, Heights};
 use crate::reader::OpenStore;
 use crate::recent::RecentIds;
 use crate::{
@@ -35,6 +38,7 @@ pub struct Salvage {
     reader: Reader,
     damaged: BTreeSet<Space>,
     entry_count: Option<u64>,
+    heights: Option<Heights>,
     files: Vec<PathBuf>,
 }
 
@@ -59,6 +63,7 @@ impl Salvage {
 
         match Salvage::open_engine(dir) {
             Ok(salvage) => Ok(Salvage {
+                heights: raw.heights,
                 files: raw.files,
                 ..salvage
             }),
@@ -98,6 +103,7 @@ impl Salvage {
 
         let empty = Box::new(MemoryDisk::new().open());
         Ok(Salvage {
+            heights: heights::read(dir),
             files,
             ..Salvage::new(empty, None, false)
         })
@@ -137,6 +143,7 @@ impl Salvage {
             reader: Reader { shared },
             damaged,
             entry_count,
+            heights: None,
             files: Vec::new(),
         }
     }
@@ -154,6 +161,11 @@ impl Salvage {
     /// Returns the number of entries that the store had before it was damaged, if that is known.
     pub fn entry_count(&self) -> Option<u64> {
         self.entry_count
+    }
+
+    /// Returns for each log the sequence number after the highest entry that the store has acknowledged, if that is known.
+    pub fn heights(&self) -> Option<&BTreeMap<LogId, u64>> {
+        self.heights.as_ref()
     }
 
     /// Searches the raw files for values that start with `first_byte` and have at most `len_max` bytes.

@@ -16,6 +16,7 @@ use crate::engine::sled_engine::SledEngine;
 use crate::engine::{
     Batch, Direction, Engine, EngineError, EngineKind, Health, KeyRange, MemoryDisk, ReadOnlyReason,
 };
+use crate::heights::HeightsFile;
 use crate::reader::{OpenStore, Reader};
 use crate::recent::RecentIds;
 use crate::rows::{IdRow, parse_position_key};
@@ -55,6 +56,8 @@ pub type StoreHealth = Health;
 pub struct Store {
     shared: Arc<OpenStore>,
     next_position: Position,
+    /// Declared before `directory`, so that it is closed while the store is still locked.
+    heights: Option<HeightsFile>,
     /// The store directory, or `None` for an in-memory store.
     directory: Option<StoreDirectory>,
     ballast_is_missing: bool,
@@ -128,6 +131,9 @@ impl Store {
         ballast_is_missing: bool,
     ) -> Result<Store, EngineError> {
         let recent = load_recent(&*engine)?;
+        let heights = directory
+            .as_ref()
+            .and_then(|directory| HeightsFile::open(directory.path(), &*engine));
         let lock = directory.as_ref().map(StoreDirectory::lock);
         let shared = Arc::new(OpenStore::new(engine, recent, lock));
         let reader = Reader {
@@ -137,6 +143,7 @@ impl Store {
         Ok(Store {
             shared,
             next_position: Position(last.0 + 1),
+            heights,
             directory,
             ballast_is_missing,
         })
@@ -164,6 +171,10 @@ impl Store {
         let mut batch = commit.to_batch(self.next_position)?;
         self.commit_with_ids(&commit.ids, &mut batch)?;
         self.next_position = Position(self.next_position.0 + commit.stream.len() as u64);
+
+        if let Some(heights) = &mut self.heights {
+            heights.record(commit);
+        }
         Ok(())
     }
 
@@ -213,8 +224,13 @@ impl Store {
     ///
     /// # Errors
     /// Fails on an I/O error on either disk, or if the destination is full.
-    pub fn fill_from(self, source: &Snapshot) -> Result<(), EngineError> {
+    pub fn fill_from(mut self, source: &Snapshot) -> Result<(), EngineError> {
         const BATCH_BYTES: usize = 4 << 20;
+
+        // The copy bypasses `commit`, so the next open must derive the heights from the rows.
+        if let Some(heights) = self.heights.take() {
+            heights.remove().map_err(EngineError::Io)?;
+        }
 
         let mut batch = Batch::new();
         let mut written = Ok(());
@@ -294,10 +310,7 @@ fn open_engine(
     options: OpenOptions,
 ) -> Result<Box<dyn Engine>, OpenError> {
     let opened: Result<Box<dyn Engine>, EngineError> = match options.engine {
-        EngineKind::Redb => RedbEngine::open(&directory.data_path(), options.cache_bytes)
-            .map(|engine| CompressingEngine::new(engine, options.compress_entry))
-            .and_then(|engine| JournaledEngine::open(Box::new(engine), directory.path()))
-            .map(|engine| Box::new(engine) as Box<dyn Engine>),
+        EngineKind::Redb => open_redb(directory, options),
         EngineKind::Sled => {
             SledEngine::open(&directory.data_path(), options.cache_bytes).map(|engine| {
                 Box::new(CompressingEngine::new(engine, options.compress_entry)) as Box<dyn Engine>
@@ -309,6 +322,21 @@ fn open_engine(
         dir: directory.path().to_path_buf(),
         source,
     })
+}
+
+fn open_redb(
+    directory: &StoreDirectory,
+    options: OpenOptions,
+) -> Result<Box<dyn Engine>, EngineError> {
+    // In an initialised store, a missing journal is damage and must not be replaced by an empty one.
+    if !directory.is_complete() {
+        JournaledEngine::create_files(directory.path())?;
+    }
+
+    let engine = RedbEngine::open(&directory.data_path(), options.cache_bytes)?;
+    let engine = CompressingEngine::new(engine, options.compress_entry);
+    let engine = JournaledEngine::open(Box::new(engine), directory.path())?;
+    Ok(Box::new(engine))
 }
 
 #[cfg(test)]

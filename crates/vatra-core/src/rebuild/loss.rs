@@ -68,6 +68,9 @@ impl Loss {
             for key in inventory.entries.keys() {
                 expected.insert_entries(key.log, 0, key.seq);
             }
+            for (log, height) in present.heights().into_iter().flatten() {
+                expected.insert_entries(*log, 0, *height);
+            }
             lost = expected.without(&recovered);
         }
 
@@ -81,7 +84,7 @@ impl Loss {
         Ok(Loss {
             ranges: lost.entry_ranges().collect(),
             records,
-            may_be_incomplete: is_short(&lost),
+            may_be_incomplete: is_short(&lost) && present.heights().is_none(),
         })
     }
 }

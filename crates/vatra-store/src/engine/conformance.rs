@@ -21,6 +21,9 @@ fn redb(path: &Path) -> Box<dyn Engine> {
 }
 
 fn journaled(path: &Path) -> Box<dyn Engine> {
+    if !path.join("store.redb").exists() {
+        JournaledEngine::create_files(path).unwrap();
+    }
     Box::new(JournaledEngine::open(redb(path), path).unwrap())
 }
 

@@ -94,7 +94,15 @@ struct Signal {
 }
 
 impl JournaledEngine {
-    /// Opens or creates the journal files in `dir`, and replays them into the engine.
+    /// Creates empty journal files in `dir`, replacing any that exist.
+    pub(crate) fn create_files(dir: &Path) -> Result<(), EngineError> {
+        for name in FILE_NAMES {
+            file::create(&dir.join(name)).map_err(from_io)?;
+        }
+        Ok(())
+    }
+
+    /// Opens the journal files in `dir`, and replays them into the engine.
     pub(crate) fn open(
         engine: Box<dyn Engine>,
         dir: &Path,
@@ -202,9 +210,16 @@ fn replay(mut records: Vec<&Record>) -> Replay {
 /// An unreadable file is fatal: if it became readable later, its replay would overwrite newer rows.
 fn open_file(dir: &Path, name: &str) -> Result<(JournalFile, Vec<Record>), EngineError> {
     let path = dir.join(name);
-    let named =
-        |error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", path.display()));
-    JournalFile::open(&path).map_err(|error| from_io(named(error)))
+    JournalFile::open(&path).map_err(|error| {
+        let detail = format!("{}: {error}", path.display());
+        if error.kind() == io::ErrorKind::InvalidData {
+            return EngineError::Corrupt {
+                location: "the write-ahead log",
+                detail,
+            };
+        }
+        from_io(io::Error::new(error.kind(), detail))
+    })
 }
 
 impl Inner {

@@ -361,7 +361,9 @@ fn bit_flips_at_rest_are_detected_and_never_served() {
         let bit = usize::try_from(rng >> 20).unwrap() % (used * 8);
         let dir = temp.path().join("flipped");
         std::fs::create_dir_all(&dir).unwrap();
-        std::fs::copy(intact.join("FORMAT"), dir.join("FORMAT")).unwrap();
+        for name in ["FORMAT", "journal-a", "journal-b"] {
+            std::fs::copy(intact.join(name), dir.join(name)).unwrap();
+        }
 
         let mut flipped = bytes.clone();
         flipped[bit / 8] ^= 1 << (bit % 8);

@@ -1,11 +1,12 @@
 //! A write-ahead log file: a sequence of commit records, each with a number and a checksum.
 //!
-//! The file is zero-filled once, so that an append changes no metadata and its fsync writes only the data. Each reuse
-//! of the file mixes a new salt into the checksums, so stale records past the end are never mistaken for commits.
+//! The file is filled once, so that an append changes no metadata and its fsync writes only the data. Each reuse of the
+//! file mixes a new salt into the checksums, so stale records past the end are never mistaken for commits.
 
 use std::fs::{File, OpenOptions};
 use std::hash::{BuildHasher, Hasher, RandomState};
 use std::io::{self, Read};
+use std::ops::Range;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
@@ -18,6 +19,12 @@ use crate::space::Space;
 
 /// Size of a journal file in bytes.
 pub(super) const JOURNAL_BYTES: u64 = 1024 * 1024;
+
+/// The value of unused bytes. It is not zero, because a file system replaces lost data with zeros, and lost commits must
+/// not look like unused space.
+const FILL: u8 = 0xff;
+/// The smallest unit in which a disk loses data, in bytes.
+const SECTOR_BYTES: usize = 512;
 
 /// Magic bytes at the start of a file that contains commits. The salt follows.
 const MAGIC: &[u8; 8] = b"vatra-j1";
@@ -44,18 +51,20 @@ pub(super) struct Record {
 }
 
 impl JournalFile {
-    /// Opens or creates the file and reads its commits. An unwritable file opens successfully but accepts no appends.
+    /// Opens the file and reads its commits. An unwritable file opens successfully but accepts no appends.
+    ///
+    /// Fails with `InvalidData` if the file is missing or damaged.
     pub(super) fn open(path: &Path) -> io::Result<(JournalFile, Vec<Record>)> {
         let bytes = read_file(path)?;
         let (records, len) = read_records(&bytes);
         if is_damaged(&bytes, len, records.last()) {
             return Err(io::Error::new(
                 io::ErrorKind::InvalidData,
-                "a durable commit is damaged",
+                "the file is missing or damaged",
             ));
         }
 
-        let file = prepare(path, bytes.len() as u64);
+        let file = open_for_writing(path);
         if let Err(error) = &file {
             tracing::warn!(file = %path.display(), %error, "failed to open the write-ahead log for writing; committing directly to the engine");
         }
@@ -137,7 +146,7 @@ impl JournalFile {
         Ok(())
     }
 
-    /// Overwrites the stale records in a cleared file with zeros.
+    /// Overwrites the stale records in a cleared file.
     pub(super) fn wipe(&mut self) -> io::Result<()> {
         if !self.is_clear() {
             return Err(io::Error::other(
@@ -147,25 +156,30 @@ impl JournalFile {
 
         // Drop the handle first, so that the file is reopened after a failure.
         self.file = None;
-        self.file = Some(prepare(&self.path, 0)?);
+        let file = open_for_writing(&self.path)?;
+        fill(&file)?;
+        self.file = Some(file);
         Ok(())
     }
 
-    /// Durably discards all commits by zeroing the file header.
+    /// Durably discards all commits by overwriting the file header.
     pub(super) fn clear(&mut self) -> io::Result<()> {
         if self.len == 0 {
-            // Retry an earlier failed allocation: disk space may be available now.
-            self.file = self.file.take().or_else(|| prepare(&self.path, 0).ok());
+            // The disk may have become writable since the file was opened.
+            self.file = self
+                .file
+                .take()
+                .or_else(|| open_for_writing(&self.path).ok());
             return Ok(());
         }
 
         let file = match self.file.take() {
             Some(file) => file,
-            None => prepare(&self.path, JOURNAL_BYTES)?,
+            None => open_for_writing(&self.path)?,
         };
 
         // The handle is only restored on success, so that the file is reopened after a failure.
-        file.write_all_at(&[0; FILE_HEADER_BYTES], 0)?;
+        file.write_all_at(&[FILL; FILE_HEADER_BYTES], 0)?;
         file.sync_data()?;
         self.file = Some(file);
         self.len = 0;
@@ -214,29 +228,53 @@ fn read_file(path: &Path) -> io::Result<Vec<u8>> {
     }
 }
 
-/// Returns whether the records stop at offset `end` because of damage. A torn append is never followed by a valid record.
+/// Returns whether the records stop at offset `end` because of damage.
+///
+/// A torn append is not damage. It leaves the previous content of some sectors, and is never followed by a valid record.
 fn is_damaged(bytes: &[u8], end: u64, last: Option<&Record>) -> bool {
     let mut header = FieldReader(bytes);
     let (Some(magic), Some(salt)) = (header.take(), header.u64()) else {
-        return false;
+        return true;
     };
+    if bytes.len() as u64 != JOURNAL_BYTES {
+        return true;
+    }
     if magic != *MAGIC {
         return magic
             .iter()
             .zip(MAGIC)
-            .any(|(found, expected)| *found != 0 && found != expected);
+            .any(|(found, expected)| *found != FILL && found != expected);
     }
 
     // Testing the number first avoids a checksum at almost every offset.
     let numbers = last.map_or(1..u64::from(u32::MAX), |last| {
         last.number + 1..last.number + JOURNAL_BYTES
     });
-    (end as usize..bytes.len().saturating_sub(RECORD_HEADER_BYTES)).any(|at| {
+    let end = end as usize;
+    let has_later_record = (end..bytes.len().saturating_sub(RECORD_HEADER_BYTES)).any(|at| {
         FieldReader(&bytes[at + 4..])
             .u64()
             .is_some_and(|number| numbers.contains(&number))
             && read_record(&mut FieldReader(&bytes[at..]), salt).is_some()
-    })
+    });
+
+    has_later_record || has_zeroed_sector(bytes, end, &numbers)
+}
+
+/// Returns whether a sector of the invalid record at offset `at` is all zeros. `numbers` are those that it may have.
+fn has_zeroed_sector(bytes: &[u8], at: usize, numbers: &Range<u64>) -> bool {
+    // Stale records can contain zeros, so look no further than the record is known to reach.
+    let mut header = FieldReader(&bytes[at..]);
+    let len = match (header.take(), header.u64()) {
+        (Some(len), Some(number)) if numbers.contains(&number) => u32::from_be_bytes(len) as usize,
+        _ => 0,
+    };
+
+    let start = at - at % SECTOR_BYTES;
+    let end = (at + RECORD_HEADER_BYTES + len).next_multiple_of(SECTOR_BYTES);
+    bytes[start..end.min(bytes.len())]
+        .chunks(SECTOR_BYTES)
+        .any(|sector| *sector == [0; SECTOR_BYTES])
 }
 
 /// Parses the valid records of a file, stopping at a torn or corrupt one. Also returns their end offset.
@@ -285,34 +323,29 @@ fn new_salt() -> u64 {
     RandomState::new().build_hasher().finish()
 }
 
-/// Opens the file for writing, and zero-fills it from offset `len` to its full size.
-fn prepare(path: &Path, len: u64) -> io::Result<File> {
+/// Creates a clear file, or clears the existing one.
+pub(super) fn create(path: &Path) -> io::Result<()> {
     let file = OpenOptions::new()
         .write(true)
         .create(true)
-        .truncate(false)
+        .truncate(true)
         .mode(0o600)
         .open(path)?;
-    if len < JOURNAL_BYTES {
-        if let Err(error) = zero_fill(&file, len) {
-            // Release the partial allocation.
-            let _ = file.set_len(len);
-            return Err(error);
-        }
-        sync_parent(path)?;
-    }
-
-    Ok(file)
+    fill(&file)?;
+    sync_parent(path)
 }
 
-/// Writes zeros from offset `from` to the journal's full size, and syncs the file.
-fn zero_fill(file: &File, from: u64) -> io::Result<()> {
+fn open_for_writing(path: &Path) -> io::Result<File> {
+    OpenOptions::new().write(true).open(path)
+}
+
+/// Marks the whole file as unused, and syncs it.
+fn fill(file: &File) -> io::Result<()> {
     // Write page by page. One large write makes the kernel allocate large folios, and each fsync would have to
     // process a whole one.
-    let zeros = [0; 4096];
-    for at in (from..JOURNAL_BYTES).step_by(zeros.len()) {
-        let len = zeros.len().min((JOURNAL_BYTES - at) as usize);
-        file.write_all_at(&zeros[..len], at)?;
+    let page = [FILL; 4096];
+    for at in (0..JOURNAL_BYTES).step_by(page.len()) {
+        file.write_all_at(&page, at)?;
     }
 
     file.sync_all()
@@ -337,6 +370,7 @@ mod tests {
     fn replay_stops_at_first_invalid_record() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("journal");
+        create(&path).unwrap();
         let numbers = || {
             JournalFile::open(&path)
                 .unwrap()
@@ -359,7 +393,6 @@ mod tests {
         }
 
         // Reuse the file for fewer commits, so that well-formed stale records follow them.
-        let len = file.len();
         file.clear().unwrap();
         assert_eq!(numbers(), [0_u64; 0]);
 
@@ -373,16 +406,45 @@ mod tests {
         bytes[(file.len() - 1) as usize] ^= 1;
         std::fs::write(&path, &bytes).unwrap();
         assert_eq!(numbers(), [6]);
+    }
 
-        bytes.truncate(len as usize / 8);
-        std::fs::write(&path, &bytes).unwrap();
-        assert!(numbers().len() < 2);
+    #[test]
+    fn missing_truncated_or_zeroed_commits_are_damage() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("journal");
+        let is_damaged = || match JournalFile::open(&path) {
+            Ok(_) => false,
+            Err(error) => error.kind() == io::ErrorKind::InvalidData && !salvage(&path).1,
+        };
+        assert!(is_damaged(), "a missing file");
+
+        create(&path).unwrap();
+        let (mut file, _) = JournalFile::open(&path).unwrap();
+        for (number, bytes) in (1..).zip([3_000, 100, 900, 9_000]) {
+            file.append(number, &batch(bytes)).unwrap();
+        }
+        let intact = std::fs::read(&path).unwrap();
+        let used = file.len() as usize;
+
+        for start in (0..used + 2 * SECTOR_BYTES).step_by(SECTOR_BYTES) {
+            let mut bytes = intact.clone();
+            bytes[start..start + SECTOR_BYTES].fill(0);
+            std::fs::write(&path, &bytes).unwrap();
+
+            // The sector after the last commit may have held the start of another.
+            let may_have_commit = start < used + RECORD_HEADER_BYTES;
+            assert_eq!(is_damaged(), may_have_commit, "zeros at {start}");
+
+            std::fs::write(&path, &intact[..start]).unwrap();
+            assert!(is_damaged(), "truncation at {start}");
+        }
     }
 
     #[test]
     fn failed_append_requires_clear_before_reuse() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("journal");
+        create(&path).unwrap();
         let (mut file, _) = JournalFile::open(&path).unwrap();
 
         // Make writes fail with a read-only handle.
