@@ -2,21 +2,25 @@
 //!
 //! Syslog has no acknowledgements, and data written to a connection that has just failed is lost silently. Each batch
 //! therefore uses its own connection, and counts as delivered once the receiver has read it to the end and closed its
-//! side.
+//! side. A receiver that closes first has not read to the end.
 
 use std::io::ErrorKind;
 use std::ops::Deref;
+use std::time::Duration;
 
 use serde_json::Value;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::time::{Instant, timeout};
 use url::Url;
 
 use crate::config::is_encrypted;
-use crate::connect::Endpoint;
+use crate::connect::{Endpoint, Stream};
 use crate::message::{Envelope, SendError};
 
 /// The `local0` facility.
 const FACILITY: u8 = 16;
+/// Time that a receiver has to refuse a batch, in addition to a round trip. It delays the next batch, but not this one.
+const REFUSAL_TIMEOUT: Duration = Duration::from_millis(200);
 
 pub(crate) fn default_port(url: &Url) -> u16 {
     if is_encrypted(url) { 6514 } else { 514 }
@@ -39,10 +43,27 @@ pub(crate) async fn send(
         .iter()
         .map(|message| frame(line(node, message)))
         .collect();
-    let mut stream = endpoint.connect(default_port(&endpoint.url), true).await?;
-    stream.write_all(frames.as_bytes()).await?;
-    stream.shutdown().await?;
 
+    let started = Instant::now();
+    let mut stream = endpoint.connect(default_port(&endpoint.url), true).await?;
+    let round_trip = started.elapsed();
+    stream.write_all(frames.as_bytes()).await?;
+    stream.flush().await?;
+
+    // syslog-ng closes without a reset when it cannot parse a frame, and so does a proxy whose server is down. Once this
+    // side has closed, that would look like a success.
+    if let Ok(closed) = timeout(REFUSAL_TIMEOUT + round_trip, wait_for_close(&mut stream)).await {
+        closed?;
+        return Err(SendError::Unavailable(
+            "the receiver closed the connection early; check that it expects this framing (RFC 6587)".to_owned(),
+        ));
+    }
+
+    stream.shutdown().await?;
+    wait_for_close(&mut stream).await
+}
+
+async fn wait_for_close(stream: &mut Box<dyn Stream>) -> Result<(), SendError> {
     match stream.read(&mut [0]).await {
         Ok(0) => Ok(()),
         // Not every receiver sends a TLS close_notify. A receiver that left data unread would reset the connection
