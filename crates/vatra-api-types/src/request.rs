@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use url::form_urlencoded;
 
 use crate::limits::PARAMETERS_MAX;
-use crate::{OperationSpec, Problem, Route, Schemas, bodies};
+use crate::{OperationSpec, Problem, RequestClass, Route, Schemas, bodies};
 
 /// A request as it is sent or received.
 #[derive(Clone, Debug)]
@@ -69,7 +69,11 @@ impl RawRequest {
 
     /// Rejects the query parameters that no part has consumed, and a `POST` body other than `{}` that none has.
     pub(crate) fn finish(&mut self) -> Result<(), Problem> {
-        self.query.finish()?;
+        // A load balancer would take a rejection for a failure of every node, and show the reason to nobody.
+        if self.route.class != RequestClass::Probe {
+            self.query.finish()?;
+        }
+
         if self.route.method == Method::POST {
             bodies::reject_fields(self)
         } else {

@@ -436,10 +436,10 @@ routes! {
     /// Check that the process is running (liveness probe)
     GET "/livez" OPEN Live {} -> Raw => node::live, class: Probe, describe: |spec| spec.text("The process is running");
 
-    /// Check that the node is serving, optionally within a maximum lag (readiness probe)
+    /// Check that the node can store alerts (readiness probe)
     GET "/readyz" OPEN Ready {
-        /// Maximum replication lag behind any member, in seconds, at which the node counts as ready
-        max_lag: Option<u64>,
+        /// Also require that the node reaches another member
+        connected: bool,
     } -> Raw => node::ready, class: Probe, describe: |spec| spec.text("The node is ready");
 }
 

@@ -3,22 +3,18 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use axum::body::HttpBody as _;
 use axum::extract::Request;
 use axum::http::StatusCode;
 use bytes::Bytes;
-use futures::FutureExt as _;
-use futures::future::{BoxFuture, Shared};
-use parking_lot::Mutex;
 use prometheus_client::registry::Registry;
 use tokio::sync::Semaphore;
 use vatra_api_types::limits::{BODY_BYTES_MAX, BULK_LARGE_GROUPS_IN_FLIGHT};
 use vatra_api_types::{Endpoint, Problem, Query, RawRequest};
 use vatra_model::pacing::Rate;
 use vatra_node::Caller;
-use vatra_node::admin::Readiness;
 use vatra_node::config::{ACCESS_FILE, NodeConfig};
 use vatra_node::read::RecordReader;
 use vatra_node::{NodeHandle, wall};
@@ -201,7 +197,6 @@ impl Api {
                 bundle_bytes_max: config.bundle_bytes_max.into(),
                 pools,
                 large_groups: Semaphore::new(BULK_LARGE_GROUPS_IN_FLIGHT),
-                readiness: Mutex::default(),
                 metrics,
                 registry,
                 config,
@@ -236,27 +231,7 @@ impl Api {
             self.shared.save_access_state().await;
         }
     }
-
-    /// Returns the node's readiness. Probes are unauthenticated and not rate limited, so the result is cached.
-    pub(crate) fn readiness(&self) -> ReadinessCheck {
-        let mut latest = self.shared.readiness.lock();
-        match &*latest {
-            Some((at, check)) if at.elapsed() < READINESS_CACHE_TTL => check.clone(),
-            _ => {
-                let api = self.clone();
-                let check = async move { api.shared.node.admin().readiness().await }
-                    .boxed()
-                    .shared();
-                latest.insert((Instant::now(), check)).1.clone()
-            }
-        }
-    }
 }
-
-/// Time for which a readiness result is cached.
-const READINESS_CACHE_TTL: Duration = Duration::from_secs(1);
-
-type ReadinessCheck = Shared<BoxFuture<'static, Readiness>>;
 
 pub(crate) struct ApiState {
     pub(crate) node: NodeHandle,
@@ -265,7 +240,6 @@ pub(crate) struct ApiState {
     pub(crate) bundle_bytes_max: AtomicU64,
     pub(crate) metrics: ApiMetrics,
     pub(crate) registry: Arc<Registry>,
-    readiness: Mutex<Option<(Instant, ReadinessCheck)>>,
     pub(crate) pools: Pools,
     /// Limits how many bulk groups with very large lines are processed concurrently.
     pub(crate) large_groups: Semaphore,

@@ -30,11 +30,8 @@ const PUBLISH_TIMEOUT: Duration = Duration::from_secs(60);
 /// Time to wait for the reason why a node has refused an upload.
 const REFUSAL_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Time to wait for a node that may replace an isolated one. Local alerts wait meanwhile.
+/// Time to wait for a node that may replace one that is isolated or not ready. Local alerts wait meanwhile.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// A lag that every connected node satisfies.
-const ANY_LAG_SECONDS: u64 = 1_000_000_000;
 pub(crate) const RETRY_DELAY: Duration = Duration::from_millis(250);
 
 /// Optional settings of a [`Client`].
@@ -348,24 +345,25 @@ impl Client {
             .fetch_update(Ordering::Relaxed, Ordering::Relaxed, next);
     }
 
-    /// Makes another node than the one at `isolated` the current one, if it reaches other members and accepts the token.
-    /// Returns whether there is such a node.
-    pub(crate) async fn leave_isolated(&self, isolated: &str) -> bool {
+    /// Makes another node than the one at `current` the current one, if it passes `probe` and accepts the token. Returns
+    /// whether there is such a node.
+    pub(crate) async fn move_from(&self, current: &str, probe: &Ready) -> bool {
         for (index, url) in self.nodes.iter().enumerate() {
-            if url == isolated {
+            if url == current {
                 continue;
             }
 
             let node = self.only(url);
             let probe = async {
-                node.download(Ready {
-                    max_lag: Some(ANY_LAG_SECONDS),
-                })
-                .await?;
+                node.download(Ready { ..*probe }).await?;
                 node.send(ReadMe {}).await
             };
             if matches!(timeout(PROBE_TIMEOUT, probe).await, Ok(Ok(_))) {
-                tracing::warn!(from = isolated, to = url, "leaving a node that is isolated");
+                tracing::warn!(
+                    from = current,
+                    to = url,
+                    "leaving a node that may be missing alerts"
+                );
                 self.current.store(index, Ordering::Relaxed);
                 return true;
             }

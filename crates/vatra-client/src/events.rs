@@ -4,19 +4,19 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use tokio::time::sleep;
-use vatra_api_types::routes::{AcknowledgeStream, FollowStreamLines};
+use vatra_api_types::routes::{AcknowledgeStream, FollowStreamLines, Ready};
 use vatra_api_types::{AcknowledgeBody, Event, EventData, LastEventId, StreamParameters};
 
 use crate::client::RETRY_DELAY;
 use crate::{Client, Error, LineStream};
 
-/// Minimum interval between searches for a node that is not isolated.
+/// Minimum interval between searches for a better node.
 const PROBE_INTERVAL: Duration = Duration::from_secs(4);
 
 /// An event stream that resumes after its last event, on any node of the site.
 ///
-/// Events are delivered at least once, and in order for each record. The stream leaves a node that is isolated from
-/// the other members if another node is not.
+/// Events are delivered at least once, and in order for each record. The stream prefers a node that can store alerts
+/// and, among those, one that reaches another member.
 #[derive(Debug)]
 pub struct Events {
     client: Client,
@@ -24,12 +24,20 @@ pub struct Events {
     node: Client,
     query: StreamParameters,
     stream: Option<LineStream<Event>>,
-    /// Whether the last checkpoint reported that its node is isolated.
-    is_isolated: bool,
+    /// The condition of the node, if the last event was a checkpoint.
+    condition: Condition,
     /// The time before which the other nodes are not probed again.
     next_probe: Instant,
     /// Whether the latest acknowledgement has failed. The node may then hold back further events.
     has_lost_ack: AtomicBool,
+}
+
+/// What a checkpoint says about its node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Condition {
+    Good,
+    Isolated,
+    NotReady,
 }
 
 impl Events {
@@ -39,7 +47,7 @@ impl Events {
             client,
             query,
             stream: None,
-            is_isolated: false,
+            condition: Condition::Good,
             next_probe: Instant::now(),
             has_lost_ack: AtomicBool::new(false),
         }
@@ -82,13 +90,13 @@ impl Events {
     /// # Errors
     /// Fails if the stream cannot be opened or has ended. The next call reconnects.
     pub async fn try_next(&mut self) -> Result<Event, Error> {
-        if self.is_isolated && self.next_probe <= Instant::now() {
-            if self.client.leave_isolated(self.node.url()).await {
+        if self.condition != Condition::Good && self.next_probe <= Instant::now() {
+            if self.find_better_node().await {
                 self.stream = None;
             }
             self.next_probe = Instant::now() + PROBE_INTERVAL;
         }
-        self.is_isolated = false;
+        self.condition = Condition::Good;
         if self.has_lost_ack.swap(false, Ordering::Relaxed) {
             self.stream = None;
         }
@@ -103,8 +111,11 @@ impl Events {
         };
         let error = match stream.next().await {
             Ok(Some(event)) => {
-                self.is_isolated =
-                    matches!(event.data, EventData::Checkpoint { isolated: true, .. });
+                self.condition = match event.data {
+                    EventData::Checkpoint { ready: false, .. } => Condition::NotReady,
+                    EventData::Checkpoint { isolated: true, .. } => Condition::Isolated,
+                    _ => Condition::Good,
+                };
                 self.query.last_event_id = Some(LastEventId(event.cursor.0.clone()));
                 if self.node.url() != stream.url() {
                     self.node = self.client.only(stream.url());
@@ -123,6 +134,24 @@ impl Events {
 
         self.stream = None;
         Err(error)
+    }
+
+    async fn find_better_node(&self) -> bool {
+        let current = self.node.url();
+        if self
+            .client
+            .move_from(current, &Ready { connected: true })
+            .await
+        {
+            return true;
+        }
+
+        // An isolated node still has the alerts of its own site.
+        self.condition == Condition::NotReady
+            && self
+                .client
+                .move_from(current, &Ready { connected: false })
+                .await
     }
 
     /// Returns the last event as it was received, including its newline. It is empty after an error.

@@ -246,10 +246,6 @@ impl NodeCore {
             }
         }
 
-        self.metrics
-            .writable
-            .set(i64::from(matches!(self.health(), Health::Writable)));
-
         let is_writable = self.is_writable();
         if is_writable == self.disk.is_reported_writable {
             return;

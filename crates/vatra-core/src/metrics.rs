@@ -3,7 +3,6 @@
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
-use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 use vatra_projection::metrics::ProjectorMetrics;
 use vatra_replica::Reject;
@@ -21,8 +20,6 @@ pub struct CoreMetrics {
     pub projector: ProjectorMetrics,
     /// Entries written to the store.
     pub stored: Counter,
-    /// 1 if the store accepts writes, and 0 if it is read-only.
-    pub writable: Gauge,
     /// Events re-emitted after an entry was repaired.
     pub reemitted: Counter,
     rejects: Family<Reason, Counter>,
@@ -44,17 +41,11 @@ impl CoreMetrics {
         );
 
         registry.register(
-            "vatra_store_writable",
-            "Whether the store accepts writes (1) or is read-only (0)",
-            self.writable.clone(),
-        );
-        registry.register(
             "vatra_events_reemitted",
             "Events re-emitted after an entry was repaired",
             self.reemitted.clone(),
         );
 
-        self.writable.set(1);
         // Prometheus cannot detect an increase in a series that did not exist before.
         for reason in REJECT_REASONS {
             self.rejects.get_or_create(&Reason { reason }).inc_by(0);

@@ -7,6 +7,7 @@ mod bundles;
 mod doctor;
 mod drills;
 mod logs;
+mod monitor;
 mod quarantine;
 mod recovery;
 mod reload;
@@ -15,14 +16,16 @@ mod token_revocations;
 
 use std::sync::Arc;
 
+use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 use vatra_api_types::{ReloadResult, ServiceError, ServiceErrorKind};
 use vatra_transport::Mesh;
 
 pub use self::logs::LogsQuery;
+pub use self::monitor::Readiness;
+use self::monitor::Report;
 pub use self::reload::ConfigListener;
 pub(crate) use self::reload::{RELOADS_QUEUED_MAX, ReloadReply, Reloader};
-pub use self::status::Readiness;
 use crate::bundles::Bundles;
 use crate::caller::Caller;
 use crate::context::Context;
@@ -48,6 +51,10 @@ pub struct Admin {
     pub(crate) reloads: mpsc::Sender<ReloadReply>,
     /// Software version and build.
     pub(crate) version: &'static str,
+    /// The last health check that has succeeded.
+    pub(crate) last_report: Mutex<Option<Report>>,
+    /// Held while a health check reads from the disk.
+    pub(crate) check_lock: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl Admin {

@@ -21,6 +21,7 @@ use vatra_stream::StoreId;
 use crate::audit::AuditWriter;
 use crate::config::NodeConfig;
 use crate::errors::{service_error, shutdown_error, store_read_error};
+use crate::health::NodeHealth;
 use crate::runtime::clock::Clock;
 use crate::runtime::driver::{DriverHandle, DriverInput};
 use crate::runtime::links::Links;
@@ -140,20 +141,15 @@ impl Context {
         *self.driver.durable.borrow()
     }
 
-    /// Returns the state of replication and of the store. Fails instead of waiting for a stalled disk.
-    pub(crate) async fn replica_status(&self) -> Result<(ReplicaStatus, Health), ServiceError> {
-        let mut response = self
-            .driver
-            .query(|core, now| (core.replica().status(now), core.health()))
-            .ok_or_else(shutdown_error)?;
+    /// Returns the findings of the latest health check.
+    pub(crate) fn health(&self) -> &NodeHealth {
+        &self.driver.health
+    }
 
-        loop {
-            match tokio::time::timeout(STALL_CHECK_INTERVAL, &mut response).await {
-                Ok(response) => return response.map_err(|_| shutdown_error()),
-                // The driver can be blocked on the disk for minutes.
-                Err(_) => self.driver.disk.check()?,
-            }
-        }
+    /// Returns the state of replication and of the store.
+    pub(crate) async fn replica_status(&self) -> Result<(ReplicaStatus, Health), ServiceError> {
+        self.query(|core, now| (core.replica().status(now), core.health()))
+            .await
     }
 
     /// Runs `read` on the driver thread.
@@ -161,32 +157,37 @@ impl Context {
         &self,
         read: impl FnOnce(&Replica) -> T + Send + 'static,
     ) -> Result<T, ServiceError> {
-        self.query(|core| read(core.replica())).await
+        self.query(|core, _| read(core.replica())).await
     }
 
     /// Returns the current end of the stream and the log heights that it covers.
     pub(crate) async fn stream_point(&self) -> Result<StreamPoint, ServiceError> {
-        let point = self.query(NodeCore::stream_point).await?;
+        let point = self.query(|core, _| core.stream_point()).await?;
         point.map_err(|error| store_read_error(&error.into()))
     }
 
     /// Checks that this node could seal a new record for `readers`.
     pub(crate) async fn check_readers(&self, readers: Readers) -> Result<(), ServiceError> {
         let checked = self
-            .query(move |core| core.check_readers(&readers, true))
+            .query(move |core, _| core.check_readers(&readers, true))
             .await?;
         checked.map_err(service_error)
     }
 
+    /// Runs `read` on the driver thread. Fails instead of waiting for a stalled disk, which can block the driver for hours.
     async fn query<T: Send + 'static>(
         &self,
-        read: impl FnOnce(&NodeCore) -> T + Send + 'static,
+        read: impl FnOnce(&NodeCore, Now) -> T + Send + 'static,
     ) -> Result<T, ServiceError> {
-        let response = self
-            .driver
-            .query(|core, _| read(core))
-            .ok_or_else(shutdown_error)?;
-        response.await.map_err(|_| shutdown_error())
+        self.driver.disk.check()?;
+        let mut response = self.driver.query(read).ok_or_else(shutdown_error)?;
+
+        loop {
+            match tokio::time::timeout(STALL_CHECK_INTERVAL, &mut response).await {
+                Ok(response) => return response.map_err(|_| shutdown_error()),
+                Err(_) => self.driver.disk.check()?,
+            }
+        }
     }
 
     /// Submits operations to the core, and returns their results once they are durable.

@@ -2,11 +2,13 @@
 
 mod audit_sinks;
 mod connectors;
+mod ownership;
 mod paging;
 mod scheduler;
 mod sink_changes;
 mod sinks;
 mod subscriptions;
+mod turn;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,6 +19,7 @@ pub(crate) use self::connectors::{
     Connectors, USE_READING_NODE, Update, forbidden, source_key, source_name, successor,
 };
 pub use self::subscriptions::{OpenedSubscription, SubscriptionAction};
+pub(crate) use self::turn::Turn;
 use crate::context::Context;
 use crate::desk::Desk;
 use crate::read::Catalog;

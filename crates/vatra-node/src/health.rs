@@ -17,6 +17,7 @@ pub mod mesh_metrics;
 pub mod metrics;
 mod network;
 mod peers;
+mod published;
 mod quota;
 mod records;
 mod recovery;
@@ -33,7 +34,8 @@ pub(crate) use self::facts::{
     directory_size, free_space, old_copies,
 };
 pub(crate) use self::limits::LimitUsage;
-pub(crate) use self::network::NetworkFacts;
+pub(crate) use self::network::{ISOLATED_AFTER_MS, NetworkFacts};
+pub(crate) use self::published::{NodeHealth, failed_check, prevents_storing};
 pub(crate) use self::quota::QuotaFacts;
 pub(crate) use self::roster::RosterContact;
 pub(crate) use self::sealing::SealingFacts;
@@ -69,7 +71,7 @@ pub(crate) fn diagnose(facts: &Facts) -> Diagnosis {
     sealing::check(&facts.sealing, &mut findings);
     sinks::check(&facts.subscriptions, &mut findings);
     sinks::check_site_state(facts, &mut findings);
-    sources::check(&facts.sources, &mut findings);
+    sources::check(&facts.sources, facts.at, &mut findings);
 
     if facts.lacks_site_quorum && !facts.is_in_grace_period() {
         let message = "this node cannot reach a majority of its site; alerts and streams still work, but claims are rejected";

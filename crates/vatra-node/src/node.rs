@@ -39,7 +39,7 @@ pub struct Node {
     runtime: NodeRuntime,
     handle: NodeHandle,
     reloader: Arc<Reloader>,
-    /// The reloader, and the scheduler of sinks and sources.
+    /// The reloader, the health monitor, and the scheduler of sinks and sources.
     tasks: JoinSet<()>,
 }
 
@@ -106,10 +106,15 @@ impl Node {
             listener: Mutex::default(),
         });
         let sources = handle.0.sources.clone();
-        let poll_source =
-            move |key, generation, config| sources.clone().poll(key, generation, config);
+        let poll_source = move |key, generation, config, turn| {
+            sources.clone().poll(key, generation, config, turn)
+        };
+
+        // Without findings, the node would claim to be ready and connected.
+        handle.0.admin.publish_findings().await;
 
         let mut tasks = JoinSet::new();
+        tasks.spawn(handle.0.admin.clone().monitor());
         tasks.spawn(reloader.clone().run(reload_requests, revocations));
         tasks.spawn_on(
             handle.0.subscriptions.clone().run_connectors(poll_source),
@@ -278,6 +283,8 @@ impl NodeHandle {
             sources: sources.clone(),
             reloads,
             version,
+            last_report: Mutex::default(),
+            check_lock: Arc::default(),
         });
 
         NodeHandle(Arc::new(Features {

@@ -231,15 +231,18 @@ async fn fence_write_failure_makes_node_read_only_until_retry_succeeds() {
         "{rejected:?}"
     );
 
-    wait_until("the metric reports read-only", || {
-        ua.shared.metrics.core.writable.get() == 0
-    })
-    .await;
+    let health = || {
+        ua.shared
+            .query(|core, _| core.health())
+            .expect("the driver runs")
+    };
+    assert_ne!(health().await, Ok(vatra_store::Health::Writable));
+
     std::fs::remove_dir(&fence).expect("directory is empty");
-    wait_until("the fence write is retried", || {
-        ua.shared.metrics.core.writable.get() == 1
-    })
-    .await;
+    let recovered = async { while health().await != Ok(vatra_store::Health::Writable) {} };
+    tokio::time::timeout(std::time::Duration::from_secs(60), recovered)
+        .await
+        .expect("the fence write is retried");
     assert!(call(&ua, vec![draft("with a fence")]).await[0].is_ok());
 
     ua.stop().await;

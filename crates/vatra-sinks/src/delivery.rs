@@ -31,12 +31,15 @@ use crate::webhook::Webhook;
 pub const DEAD_LETTERS_MAX: usize = 25;
 /// Number of rejections after which a record becomes a dead letter.
 const REJECTIONS_MAX: u32 = 4;
-/// Interval between redelivery attempts for dead letters.
-const REDELIVERY_INTERVAL: Duration = Duration::from_secs(300);
-/// Interval between redelivery attempts for dead letters that withdraw a record.
-const WITHDRAWAL_INTERVAL: Duration = Duration::from_secs(10);
-/// Timeout of one delivery attempt.
-const SEND_TIMEOUT: Duration = Duration::from_secs(20);
+/// Minimum interval between redelivery attempts for a dead letter.
+const REDELIVERY_INTERVAL_MIN: Duration = Duration::from_secs(2);
+/// Maximum interval between them.
+const REDELIVERY_INTERVAL_MAX: Duration = Duration::from_secs(300);
+/// Maximum interval between them for a dead letter that withdraws a record.
+const WITHDRAWAL_INTERVAL_MAX: Duration = Duration::from_secs(10);
+/// Timeout of one delivery attempt. It is the lowest that Standard Webhooks recommends, because another node takes over
+/// only after a failed attempt.
+const SEND_TIMEOUT: Duration = Duration::from_secs(15);
 /// Delay between attempts. The maximum is short so that alerts flow again soon after the receiver recovers.
 const BACKOFF: Backoff = Backoff {
     min_ms: 250,
@@ -123,6 +126,15 @@ impl From<StreamError> for SinkStopReason {
     }
 }
 
+/// The outcome of one attempt to reach another system.
+#[derive(Clone, Copy, Debug)]
+pub struct Attempt {
+    /// The time at which the attempt began.
+    pub started: Instant,
+    /// Whether the other system accepted the request.
+    pub is_success: bool,
+}
+
 enum Transport {
     Webhook(Box<Webhook>),
     Syslog(Endpoint),
@@ -138,6 +150,7 @@ pub struct Sink {
     is_for_people: bool,
     node: String,
     on_sent: Box<dyn Fn(RecordId, Tlp) + Send + Sync>,
+    on_attempt: Box<dyn Fn(Attempt) + Send + Sync>,
     is_permitted: Box<dyn Fn() -> bool + Send + Sync>,
 }
 
@@ -163,6 +176,7 @@ impl Sink {
                 || config.preset == Some(SinkPreset::Slack),
             node: node.to_owned(),
             on_sent: Box::new(|_, _| ()),
+            on_attempt: Box::new(|_| ()),
             is_permitted: Box::new(|| true),
         })
     }
@@ -187,6 +201,15 @@ impl Sink {
         }
     }
 
+    /// Sets a function to call after each attempt, except when the receiver rejects a dead letter again.
+    #[must_use]
+    pub fn on_attempt(self, on_attempt: impl Fn(Attempt) + Send + Sync + 'static) -> Sink {
+        Sink {
+            on_attempt: Box::new(on_attempt),
+            ..self
+        }
+    }
+
     /// Delivers the dead letters in `progress`, then the events of `subscription`, and keeps `progress` up to date.
     ///
     /// The future may be dropped at any time. An event that was in flight is sent again when delivery resumes from
@@ -200,24 +223,24 @@ impl Sink {
         progress: &watch::Sender<Progress>,
     ) -> Result<Infallible, SinkStopReason> {
         let mut subscription = subscription.flash_first().without_lag_timeout();
-        let mut redeliver_at = Instant::now();
-        let mut withdraw_at = Instant::now();
+
+        // The dead letters of an earlier run have no entry, so they are due at once.
+        let mut redeliver_at = BTreeMap::<RecordId, Instant>::new();
         loop {
-            if redeliver_at.min(withdraw_at) <= Instant::now() {
-                let is_all_due = redeliver_at <= Instant::now();
-                let mut dead = progress.borrow().report.dead_letters.clone();
-                dead.retain(|_, failure| is_all_due || failure.withdrawal.is_some());
-                for (record, failure) in dead {
+            let dead_letters = progress.borrow().report.dead_letters.clone();
+            redeliver_at.retain(|record, _| dead_letters.contains_key(record));
+            for (record, failure) in dead_letters {
+                if redeliver_at
+                    .get(&record)
+                    .is_none_or(|at| *at <= Instant::now())
+                {
                     self.redeliver(record, &failure, &subscription, progress)
                         .await?;
-                }
-
-                withdraw_at = Instant::now() + WITHDRAWAL_INTERVAL;
-                if is_all_due {
-                    redeliver_at = Instant::now() + REDELIVERY_INTERVAL;
+                    redeliver_at.insert(record, Instant::now() + redelivery_delay(&failure, now()));
                 }
             }
 
+            // An idle subscription yields a checkpoint every few seconds, so the dead letters keep being retried.
             let mut items = vec![subscription.next().await?.ok_or(SinkStopReason::Closed)?];
             // Syslog opens one connection per batch, so add all events that are ready. The subscription buffers a
             // bounded number.
@@ -230,6 +253,12 @@ impl Sink {
             let batch = self.messages(&items);
             self.send(batch, &subscription, progress).await?;
             progress.send_modify(|progress| progress.position = subscription.position());
+
+            for record in progress.borrow().report.dead_letters.keys() {
+                redeliver_at
+                    .entry(*record)
+                    .or_insert(Instant::now() + REDELIVERY_INTERVAL_MIN);
+            }
         }
     }
 
@@ -263,7 +292,14 @@ impl Sink {
                 Transport::Email(email) => email.send_page(first).await,
             }
         };
-        match timeout(SEND_TIMEOUT, sent).await {
+        let started = Instant::now();
+        let result = timeout(SEND_TIMEOUT, sent).await;
+        (self.on_attempt)(Attempt {
+            started,
+            is_success: matches!(result, Ok(Ok(()))),
+        });
+
+        match result {
             Ok(Ok(())) => Ok(()),
             Ok(Err(SendError::Unavailable(reason) | SendError::Rejected(reason))) => Err(reason),
             Ok(Err(SendError::Gone)) => Err("HTTP 410 Gone".to_owned()),
@@ -401,7 +437,24 @@ impl Sink {
                     Transport::Email(email) => email.send(first).await,
                 }
             };
-            let reason = match timeout(SEND_TIMEOUT, sent).await {
+            let started = Instant::now();
+            let result = timeout(SEND_TIMEOUT, sent).await;
+
+            // A record that every node fails to deliver must not keep moving the sink between them.
+            let is_rejected_again = matches!(result, Ok(Err(SendError::Rejected(_))))
+                && progress
+                    .borrow()
+                    .report
+                    .dead_letters
+                    .contains_key(&first.record);
+            if !is_rejected_again {
+                (self.on_attempt)(Attempt {
+                    started,
+                    is_success: matches!(result, Ok(Ok(()))),
+                });
+            }
+
+            let reason = match result {
                 Ok(Ok(())) => break,
                 Ok(Err(SendError::Gone)) => return Err(SinkStopReason::Gone),
                 Ok(Err(SendError::Rejected(reason))) => {
@@ -441,6 +494,20 @@ impl Sink {
         });
         Ok(())
     }
+}
+
+/// Returns the time until a dead letter is retried: a tenth of its age, within bounds.
+///
+/// A receiver that is restarting rejects records just as one does that objects to their content. Only time tells them
+/// apart.
+fn redelivery_delay(failure: &Failure, now: WallMs) -> Duration {
+    let age = Duration::from_millis(now.0.saturating_sub(failure.since.0));
+    let delay_max = if failure.withdrawal.is_some() {
+        WITHDRAWAL_INTERVAL_MAX
+    } else {
+        REDELIVERY_INTERVAL_MAX
+    };
+    (age / 10).clamp(REDELIVERY_INTERVAL_MIN, delay_max)
 }
 
 /// Returns whether a person should be notified. Bulk alerts are left out, because one import can create thousands.

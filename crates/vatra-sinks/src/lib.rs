@@ -55,6 +55,6 @@ mod webhook;
 
 pub use allowlist::check_destinations;
 pub use config::{SinkConfig, SinkKind};
-pub use delivery::{DEAD_LETTERS_MAX, Failure, Progress, Report, Sink, SinkStopReason};
+pub use delivery::{Attempt, DEAD_LETTERS_MAX, Failure, Progress, Report, Sink, SinkStopReason};
 
 pub use paging::{DeskState, Pager, PagerReport};

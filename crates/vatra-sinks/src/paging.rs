@@ -30,6 +30,8 @@ const SAVED_PAGES_MAX: usize = 32;
 pub struct DeskState {
     /// The open items of every label, most important first, and without telephone numbers.
     pub items: Vec<AttentionItem>,
+    /// Whether open items may be missing, because the node's disk has failed. No page is closed meanwhile.
+    pub is_partial: bool,
     /// The people of this member who are on shift.
     pub people: Vec<OnShift>,
     /// Whether the sink may receive their names.
@@ -60,11 +62,18 @@ impl Pager {
             .attention
             .as_ref()
             .map_or(1, |policy| policy.escalate_seconds);
+        let schedule = Schedule::new(u64::from(seconds) * 1000, saved.pages);
+
+        // A failure lasts until the page is delivered, whichever node tries.
+        let errors = Report {
+            failing: saved.failing.filter(|_| schedule.has_failures()),
+            ..Report::default()
+        };
         Pager {
             sink,
             composer: Composer { config, origin },
-            schedule: Schedule::new(u64::from(seconds) * 1000, saved.pages),
-            errors: Report::default(),
+            schedule,
+            errors,
         }
     }
 
@@ -77,6 +86,7 @@ impl Pager {
                 || (wants_all && item.kind != AttentionKind::Corrected && item.tlp <= config.tlp)
         });
 
+        self.schedule.may_close = !desk.is_partial;
         let Some(notice) = self.schedule.next(&desk.items, now()) else {
             return false;
         };

@@ -3,6 +3,9 @@
 //! Not every node can deliver every sink, and delivery must continue without a quorum, so Raft does not decide this.
 //! Each node polls its siblings for their offers, and the best offer wins. An offer includes the version of the sink,
 //! so a node also learns that its own copy is outdated before its Raft log has caught up.
+//!
+//! A node that fails to deliver goes to the back of the queue for that sink, and stays there until the others have failed
+//! too (ADR 0111). The queue is ordered by a Lamport counter, so it needs no clocks.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -42,8 +45,6 @@ pub enum Deliverer {
     Outdated,
     /// The offers of some siblings are still pending.
     Undecided,
-    /// This node was restored from a backup and has not been able to rejoin its site, so its sinks may be outdated.
-    Unconfirmed,
 }
 
 /// A node's version of a sink, and its ability to deliver that version.
@@ -52,6 +53,9 @@ pub(crate) struct Offer {
     version: Version,
     /// The node's rank for this sink, or `None` if it has not evaluated this version yet.
     rank: Option<u8>,
+    /// The node's place in the queue: 0 if it has never handed this version over, and otherwise higher than the place
+    /// of every node that did so earlier.
+    place: u32,
 }
 
 /// The offers of one node.
@@ -63,6 +67,15 @@ pub(crate) struct Offers {
     last_leader_term: u64,
 }
 
+/// A node's claim to a sink. The highest wins, and earlier fields take precedence.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Bid {
+    rank: u8,
+    place: Reverse<u32>,
+    last_leader_term: u64,
+    node: Reverse<NodeKey>,
+}
+
 #[derive(Debug, Default)]
 struct Polls {
     /// This node's offers, each with the time at which it first evaluated that version.
@@ -71,8 +84,6 @@ struct Polls {
     siblings: BTreeMap<NodeKey, (Offers, Instant)>,
     /// Whether this node has received offers from enough siblings since it started, or has stopped waiting for them.
     is_ready: bool,
-    /// Whether this node is still waiting for them after the startup timeout, because it was restored.
-    is_overdue: bool,
 }
 
 /// The offers of this node and of its siblings.
@@ -96,18 +107,35 @@ impl Election {
         let mut polls = self.polls();
         let mut own = BTreeMap::new();
         for (name, (version, rank)) in ranks {
-            let since = match polls.own.get(&name) {
-                Some((known, since)) if known.version == version => *since,
-                _ => Instant::now(),
+            let (place, since) = match polls.own.get(&name) {
+                Some((known, since)) if known.version == version => (known.place, *since),
+                _ => (0, Instant::now()),
             };
             let offer = Offer {
                 version,
                 rank: Some(rank),
+                place,
             };
             own.insert(name, (offer, since));
         }
 
         polls.own = own;
+    }
+
+    /// Moves this node to the back of the queue for the sink `name`.
+    pub(crate) fn hand_over(&self, name: &str) {
+        let mut polls = self.polls();
+        let last_place = polls
+            .siblings
+            .values()
+            .filter_map(|(offers, _)| offers.sinks.get(name))
+            .map(|offer| offer.place)
+            .max()
+            .unwrap_or(0);
+
+        if let Some((own, _)) = polls.own.get_mut(name) {
+            own.place = own.place.max(last_place.saturating_add(1));
+        }
     }
 
     /// Returns this node's offers for the sinks that a sibling asked about.
@@ -116,20 +144,14 @@ impl Election {
         let polls = self.polls();
         let offer = |name: String| {
             let version = shared.ledger.read(|state| state.version(&name));
-            let own = polls
-                .own
-                .get(&name)
-                .filter(|(offer, _)| offer.version == version);
-            (
-                name,
-                own.map_or(
-                    Offer {
-                        version,
-                        rank: None,
-                    },
-                    |(offer, _)| *offer,
-                ),
-            )
+            let offer = match polls.own.get(&name) {
+                Some((offer, _)) if offer.version == version => *offer,
+                _ => Offer {
+                    version,
+                    ..Offer::default()
+                },
+            };
+            (name, offer)
         };
 
         Offers {
@@ -141,18 +163,19 @@ impl Election {
     pub(crate) fn deliverer(&self, me: NodeKey, name: &str) -> Deliverer {
         let polls = self.polls();
         if !polls.is_ready {
-            return if polls.is_overdue {
-                Deliverer::Unconfirmed
-            } else {
-                Deliverer::Undecided
-            };
+            return Deliverer::Undecided;
         }
 
         let Some((own, since)) = polls.own.get(name) else {
             return Deliverer::Undecided;
         };
 
-        let own_bid = (own.rank.unwrap_or(0), polls.last_leader_term, Reverse(me));
+        let own_bid = Bid {
+            rank: own.rank.unwrap_or(0),
+            place: Reverse(own.place),
+            last_leader_term: polls.last_leader_term,
+            node: Reverse(me),
+        };
         let mut best = own_bid;
         let mut is_pending = false;
         for (key, (offers, received_at)) in &polls.siblings {
@@ -165,29 +188,38 @@ impl Election {
                 return Deliverer::Outdated;
             }
 
-            let bid = |rank| (rank, offers.last_leader_term, Reverse(*key));
+            let bid = |rank| Bid {
+                rank,
+                place: Reverse(offer.place),
+                last_leader_term: offers.last_leader_term,
+                node: Reverse(*key),
+            };
             if let Some(rank) = offer.rank
                 && offer.version == own.version
             {
                 best = best.max(bid(rank));
-            } else if own_bid.0 == 0 || bid(own_bid.0) > own_bid {
+            } else if own_bid.rank == 0 || bid(own_bid.rank) > own_bid {
                 is_pending = true;
             }
         }
 
-        match best {
-            (1.., _, Reverse(key)) if key != me => Deliverer::Sibling(key),
-            _ if is_pending && since.elapsed() < EVALUATION_TIMEOUT => Deliverer::Undecided,
-            (0, ..) => Deliverer::NoCandidate,
-            _ => Deliverer::Me,
+        let Reverse(winner) = best.node;
+        if best.rank > 0 && winner != me {
+            Deliverer::Sibling(winner)
+        } else if is_pending && since.elapsed() < EVALUATION_TIMEOUT {
+            Deliverer::Undecided
+        } else if best.rank == 0 {
+            Deliverer::NoCandidate
+        } else {
+            Deliverer::Me
         }
     }
 }
 
 /// Polls the siblings for their offers while the site has sinks. Never returns.
 ///
-/// A node that `is_restored` from a backup delivers nothing until it has joined a group, however long that takes.
-pub(crate) async fn poll_siblings(shared: Arc<Shared>, is_restored: bool) {
+/// If a node that `is_just_restored` from a backup cannot join a group, its sinks become unconfirmed.
+pub(crate) async fn poll_siblings(shared: Arc<Shared>, is_just_restored: bool) {
     let started = Instant::now();
     let mut changes = shared.ledger.subscriptions.subscribe();
     loop {
@@ -223,13 +255,18 @@ pub(crate) async fn poll_siblings(shared: Arc<Shared>, is_restored: bool) {
             .collect();
         let responding_voters = voters.iter().filter(|voter| responders.contains(voter));
         let has_majority = responding_voters.count() * 2 > voters.len();
-        let may_proceed_alone =
-            started.elapsed() >= STARTUP_TIMEOUT && !(is_restored && voters.is_empty());
+        let is_overdue = started.elapsed() >= STARTUP_TIMEOUT;
+
+        // The site may have removed a sink while this node was down.
+        if is_just_restored && is_overdue && voters.is_empty() && !shared.election.polls().is_ready
+        {
+            shared.ledger.mark_unconfirmed();
+        }
+
         {
             let mut polls = shared.election.polls();
             polls.siblings.retain(|key, _| linked.contains(key));
-            polls.is_ready |= (has_majority && all_responded) || may_proceed_alone;
-            polls.is_overdue = started.elapsed() >= STARTUP_TIMEOUT;
+            polls.is_ready |= (has_majority && all_responded) || is_overdue;
         }
         shared.election.polled.send_replace(());
         // Poll again after either a change or the interval.

@@ -100,6 +100,16 @@ impl Ledger {
         changes
     }
 
+    /// Marks every subscription as unconfirmed, until a current copy agrees with it or an administrator approves it.
+    pub(crate) fn mark_unconfirmed(&self) {
+        for subscription in self.state.write().subscriptions.values_mut() {
+            subscription.is_unconfirmed = true;
+        }
+
+        self.mark_changed();
+        self.subscriptions.send_replace(());
+    }
+
     /// Applies a [`Command::Acknowledge`]. Returns whether its generation is current.
     pub(crate) fn acknowledge(&self, command: Command) -> bool {
         let is_current = self.state.write().apply(command) == Outcome::Done;

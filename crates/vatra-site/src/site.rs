@@ -285,6 +285,11 @@ impl Shared {
             return (is_saved && is_kept).then_some(Response::Revoked);
         }
 
+        // So must offers, because Raft stops while the disk fails.
+        if let Request::Offers(names) = incoming {
+            return Some(Response::Offers(self.election.offers(self, names)));
+        }
+
         let member = self.member()?;
         let raft = &member.raft;
         Some(match incoming {
@@ -309,7 +314,6 @@ impl Shared {
                 let excerpt = self.applied.read(|state| state.excerpt(&scope));
                 Response::Done(outcome, Box::new(excerpt))
             }
-            Request::Offers(names) => Response::Offers(self.election.offers(self, names)),
             // Raft messages for an earlier ID of this node are ignored, because that member's votes and log are gone.
             Request::Append { to, request } if to == member.id => {
                 let result = raft.append_entries(request).await.ok()?;
@@ -335,6 +339,7 @@ impl Shared {
             | Request::Vote { .. }
             | Request::PreVote { .. }
             | Request::Install { .. }
+            | Request::Offers(_)
             | Request::Revoke(_) => return None,
         })
     }
@@ -395,7 +400,10 @@ impl Site {
         tasks.spawn(ledger.keep_saved(host));
         tasks.spawn(policy::push(shared.clone()));
         tasks.spawn(Supervisor::new(shared.clone(), incarnation).run());
-        tasks.spawn(election::poll_siblings(shared.clone(), is_restored));
+        tasks.spawn(election::poll_siblings(
+            shared.clone(),
+            is_restored && !is_current,
+        ));
         Site {
             shared,
             tasks: Mutex::new(tasks),
@@ -675,6 +683,11 @@ impl Site {
     /// cannot deliver the sink. Among the others, one with the highest rank is selected.
     pub fn offer(&self, ranks: BTreeMap<String, (Version, u8)>) {
         self.shared.election.set_ranks(ranks);
+    }
+
+    /// Yields the sink `name` to the sibling of the same rank that has gone longest without doing so, if there is one.
+    pub fn hand_over(&self, name: &str) {
+        self.shared.election.hand_over(name);
     }
 
     /// Returns the node that delivers the sink `name`, according to the latest offers.

@@ -703,6 +703,26 @@ async fn best_offer_delivers_whichever_node_leads() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn handed_over_sink_returns_only_after_every_sibling_has_had_it() {
+    let world = Arc::<World>::default();
+    let sites = start_three(&world).await;
+    let version = set_sink(&sites[0], "siem", Some("secret")).await;
+    for site in &sites {
+        site.offer(BTreeMap::from([("siem".to_owned(), (version, 2))]));
+    }
+
+    let mut turns = Vec::new();
+    for _ in 0..6 {
+        sleep(Duration::from_secs(60)).await;
+        let selected =
+            Vec::from_iter((0..3).filter(|&it| sites[it].deliverer("siem") == Deliverer::Me));
+        sites[selected[0]].hand_over("siem");
+        turns.extend(selected);
+    }
+    assert_eq!(turns, [0, 1, 2, 0, 1, 2]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn node_that_missed_a_removal_never_delivers_after_restart() {
     let world = Arc::<World>::default();
     let [one, two, three] = start_three(&world).await;
@@ -727,17 +747,23 @@ async fn node_that_missed_a_removal_never_delivers_after_restart() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn restored_node_delivers_nothing_until_it_reaches_its_site() {
+async fn restored_node_distrusts_its_sinks_until_it_reaches_its_site() {
     let world = Arc::<World>::default();
     let [one, two, three] = start_three(&world).await;
     let version = set_sink(&three, "siem", Some("secret")).await;
+    set_sink(&three, "pager", Some("kept")).await;
     world.partitioned.lock().insert(key(3));
     set_sink(&one, "siem", None).await;
 
     let three = world.restore(3, three, world.back_up(3), false).await;
     three.offer(BTreeMap::from([("siem".to_owned(), (version, 2))]));
-    sleep(Duration::from_secs(60)).await;
-    assert_eq!(three.deliverer("siem"), Deliverer::Unconfirmed);
+    while !three.read(|state| state.subscriptions["siem"].is_unconfirmed) {
+        assert_eq!(three.deliverer("siem"), Deliverer::Undecided);
+        sleep(Duration::from_millis(1)).await;
+    }
+
+    world.partitioned.lock().clear();
+    wait_until("the kept sink is confirmed", || sinks(&three) == ["kept"]).await;
     drop(two);
 }
 

@@ -640,6 +640,7 @@ mod tests {
 
         let checkpoint = encode(LocalEvent::Checkpoint {
             is_caught_up: true,
+            is_ready: true,
             is_isolated: false,
             at: Position(9),
         });

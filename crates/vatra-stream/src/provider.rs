@@ -124,6 +124,11 @@ pub trait EventProvider: Send + Sync + 'static {
         None
     }
 
+    /// Returns whether the node can store new records. Must not read from disk.
+    fn is_ready(&self) -> bool {
+        true
+    }
+
     /// Returns whether the node reaches no other member. Must not read from disk.
     fn is_isolated(&self) -> bool {
         false

@@ -129,6 +129,7 @@ mod tests {
         };
         LocalEvent::Checkpoint {
             is_caught_up: true,
+            is_ready: true,
             is_isolated: false,
             at: Position(position),
         }

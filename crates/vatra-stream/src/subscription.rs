@@ -431,10 +431,14 @@ impl Subscription {
     fn checkpoint(&self) -> Item {
         let provider = &self.shared.provider;
         // In this order, so that the position covers everything that the recovery has stored.
-        let is_caught_up = !provider.is_recovering() && self.at >= *provider.durable().borrow();
+        let is_current = !provider.is_recovering() && self.at >= *provider.durable().borrow();
+
+        // A node that cannot store does not know which alerts it has missed.
+        let is_ready = provider.is_ready();
         Item::Checkpoint(self.encode(LocalEvent::Checkpoint {
             at: self.at,
-            is_caught_up,
+            is_caught_up: is_current && is_ready,
+            is_ready,
             is_isolated: provider.is_isolated(),
         }))
     }

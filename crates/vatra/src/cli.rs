@@ -100,8 +100,9 @@ enum Command {
     /// Release or reject alerts submitted over TAXII.
     #[command(subcommand)]
     Inbox(inbox::InboxCommand),
-    /// Show node status: member reachability, replication lag, forks, store and digest.
-    Status,
+    /// Show node status: member reachability, replication lag, forks, store and digest. Exits with 1 unless the node is
+    /// healthy.
+    Status(status::StatusArgs),
     /// Diagnose a running or stopped node and suggest fixes.
     Doctor(doctor::DoctorArgs),
     /// Print the digests of this node's records (equal digests mean equal data).
@@ -197,7 +198,7 @@ fn run(cli: Cli) -> anyhow::Result<ExitCode> {
         Command::Exercise(command) => exercise::run(command, &target, &mut out)?,
         Command::Erase(args) => erase::run(args, &target, &mut out)?,
         Command::Audit(command) => audit::run(command, &target, &mut out)?,
-        Command::Status => status::status(&target, &mut out)?,
+        Command::Status(args) => status::status(&args, &target, &mut out)?,
         Command::Doctor(args) => doctor::run(&args, &target, &mut out)?,
         Command::Digest => status::digest(&target, &mut out)?,
         Command::Quarantine(command) => quarantine::run(&command, &target.connect()?, &mut out)?,

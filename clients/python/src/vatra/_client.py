@@ -35,12 +35,10 @@ SILENCE_MAX = 15
 PAUSE = 0.25
 # Default time in seconds for which a request is retried.
 RETRY_SECONDS = 60
-# Time in seconds to wait for a node that may replace an isolated one. Local alerts wait meanwhile.
+# Time in seconds to wait for a node that may replace one that is isolated or not ready. Local alerts wait meanwhile.
 PROBE_TIMEOUT = 1
 # Minimum interval in seconds between searches for such a node.
 PROBE_INTERVAL = 4
-# A lag in seconds that every connected node satisfies.
-ANY_LAG = 10**9
 # Time in seconds after which continuing failures are logged as warnings.
 ROUTINE_FAILURE_MAX = 3
 UNAVAILABLE = (OSError, http.client.HTTPException)
@@ -197,7 +195,7 @@ class Site:
                         yield event
 
                         # Without an acknowledgement, the node may hold back further events.
-                        if self._has_lost_ack or self._leave_if_isolated(event):
+                        if self._has_lost_ack or self._move_to_better_node(event):
                             break
                     else:
                         raise ConnectionError("the stream was closed")
@@ -238,26 +236,40 @@ class Site:
                     raise
                 self._fail_over(error)
 
-    def _leave_if_isolated(self, event: Event) -> bool:
-        """Switches to a node that reaches other members, if `event` reports that the current one does not."""
-        if not event["data"].get("isolated") or time.monotonic() < self._next_probe:
+    def _move_to_better_node(self, event: Event) -> bool:
+        """Switches to another node, if `event` reports that the current one may be missing alerts."""
+        is_ready = event["data"].get("ready", True)
+        is_good = is_ready and not event["data"].get("isolated")
+        if is_good or time.monotonic() < self._next_probe:
             return False
 
+        # An isolated node still has the alerts of its own site, unlike one that cannot store.
+        if self._move_to("/readyz?connected=true") or (
+            not is_ready and self._move_to("/readyz")
+        ):
+            return True
+
+        self._next_probe = time.monotonic() + PROBE_INTERVAL
+        return False
+
+    def _move_to(self, probe: str) -> bool:
+        """Switches to another node that passes `probe` and accepts the token. Returns whether there is one."""
         for node in self.nodes[1:]:
             try:
-                for path in (f"/readyz?max_lag={ANY_LAG}", "/api/v1/me"):
+                for path in (probe, "/api/v1/me"):
                     self._send_to(node, PROBE_TIMEOUT, "GET", path, None, {}).close()
             except (OSError, http.client.HTTPException, Refused):
                 continue
 
             logger.warning(
-                "%s is isolated; moving to %s", self.nodes[0].netloc, node.netloc
+                "%s may be missing alerts; moving to %s",
+                self.nodes[0].netloc,
+                node.netloc,
             )
             self.nodes.remove(node)
             self.nodes.insert(0, node)
             return True
 
-        self._next_probe = time.monotonic() + PROBE_INTERVAL
         return False
 
     def _fail_over(self, error: Exception) -> None:

@@ -982,6 +982,7 @@ class EventData3(TypedDict):
     caught_up: bool
     isolated: bool
     position: int
+    ready: bool
 
 
 EventData5 = TypedDict("EventData5", {"from": str, "to": str})

@@ -65,8 +65,12 @@ pub enum AttentionKind {
     Isolated,
     /// Our roster has a period without a shift in the next three days, which starts at `at`.
     Uncovered,
-    /// The sink that `title` names cannot deliver its pages.
+    /// The sink that `title` names is paused, or cannot deliver its pages.
     PageFailed,
+    /// The source of public warnings that `title` names is paused or failing.
+    FeedFailed,
+    /// This node cannot store alerts, so it may be missing some.
+    NodeFailed,
 }
 
 /// One item of the attention list.
@@ -189,6 +193,16 @@ impl AttentionItem {
         self.alert.is_some() && self.kind != AttentionKind::Removed
     }
 
+    /// Returns `false` while the cause of an item about the site is too recent to alarm anybody.
+    #[must_use]
+    pub fn is_due(&self, now: WallMs) -> bool {
+        let has_grace_period = matches!(
+            self.kind,
+            AttentionKind::Isolated | AttentionKind::NodeFailed
+        );
+        !has_grace_period || self.at <= now
+    }
+
     /// Describes the item in a few English words, which contain no text of the alert.
     #[must_use]
     pub fn headline(&self) -> String {
@@ -213,6 +227,8 @@ impl AttentionItem {
             AttentionKind::Isolated => "No other member is reachable".to_owned(),
             AttentionKind::Uncovered => "A shift is not covered".to_owned(),
             AttentionKind::PageFailed => "Pages are not being delivered".to_owned(),
+            AttentionKind::FeedFailed => "Public warnings are not being imported".to_owned(),
+            AttentionKind::NodeFailed => "This node cannot store alerts".to_owned(),
             AttentionKind::Ended => format!("Alert {}", self.status),
             AttentionKind::Reopened => "Alert is active despite its ending".to_owned(),
             AttentionKind::Question => format!("Message from {member}"),

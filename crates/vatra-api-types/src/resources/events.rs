@@ -58,8 +58,10 @@ pub enum EventData {
     /// Payload of `vatra.checkpoint`.
     Checkpoint {
         position: Position,
-        /// Whether the events so far give the current state of the node, and the node is not recovering.
+        /// Whether the events so far give the current state of the node, and the node is ready and not recovering.
         caught_up: bool,
+        /// Whether the node can store new records. If not, another node of the site may have newer alerts.
+        ready: bool,
         /// Whether the node reaches no other member. Another node of the site may have newer alerts.
         isolated: bool,
     },

@@ -73,6 +73,9 @@ pub struct RevokeTokenBody {
     /// Name of a token of this node, or `sso:NAME` for the sessions of a person. At most 64 characters.
     #[schemars(with = "Line")]
     pub name: String,
+    /// Whether the caller takes over the sinks and sources that the token has created, so that they keep running.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub keep: bool,
 }
 
 /// A revocation that is in effect on this node, and how far it has spread in the site.
@@ -92,4 +95,19 @@ pub struct TokenRevocation {
     pub unconfirmed: Vec<String>,
     /// The site's relay-only nodes. They never confirm a revocation, and apply it once they link to a reading node.
     pub relays: Vec<String>,
+    /// The sinks and sources that a token of this name has created.
+    pub created: Vec<CreatedConnector>,
+}
+
+/// A sink or source that a revoked token has created.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct CreatedConnector {
+    /// Name of the sink or source.
+    pub name: String,
+    /// Whether it is a source.
+    pub source: bool,
+    /// Scheme, host and port of the other system.
+    pub address: String,
+    /// Whether the caller has taken it over. Otherwise it is paused until an administrator approves it.
+    pub kept: bool,
 }

@@ -186,6 +186,9 @@ pub struct SinkStatus {
     /// Whether the sink receives the audit log instead of records. `failing` and `undeliverable` then describe only
     /// this node.
     pub audit: bool,
+    /// Whether the sink pages people about attention items instead of receiving records.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub pager: bool,
     /// Whether the sink can receive sealed records. If not, it was created on a relay-only node, and only that node
     /// delivers it.
     pub sealed: bool,

@@ -251,7 +251,7 @@ pub(crate) async fn revoke(
     let revocation = call
         .node()
         .admin()
-        .revoke_token(&call.caller, &name, &sessions)
+        .revoke_token(&call.caller, &name, &sessions, body.keep)
         .await?;
     call.api.shared.save_access_state().await;
 

@@ -3,7 +3,6 @@
 mod metrics;
 
 use std::sync::LazyLock;
-use std::time::Duration;
 
 use axum::http::StatusCode;
 use vatra_api_types::routes::{
@@ -20,9 +19,6 @@ use vatra_node::admin::LogsQuery;
 use self::metrics::{Format, sink_metrics, source_metrics, status_metrics};
 use crate::context::Call;
 use crate::response::{Handled, JSON, Reply};
-
-/// Maximum time that a readiness probe waits for the node.
-const READINESS_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(crate) async fn status(call: Call, _: ReadStatus) -> Handled<StatusResponse> {
     let status = call.node().admin().status(&call.caller).await?;
@@ -117,14 +113,8 @@ pub(crate) async fn metrics(call: Call, _: ReadMetrics) -> Handled<Raw> {
         .metrics
         .update_stream_stats(shared.node.stream_stats());
 
-    // Serve the registered metrics even if the node cannot report its status.
-    let status = call
-        .node()
-        .admin()
-        .status(&call.caller)
-        .await
-        .map(|status| status_metrics(&status))
-        .unwrap_or_default();
+    // A scrape without the findings would look healthy, so it fails instead.
+    let status = status_metrics(&call.node().admin().status(&call.caller).await?);
     let format = Format::negotiate(call.request.headers());
     let sinks = sink_metrics(call.node().subscriptions().list());
     let sources = source_metrics(call.node().sources().list());
@@ -139,28 +129,19 @@ pub(crate) async fn live(_: Call, _: Live) -> Handled<Raw> {
     Ok(Reply::encoded("text/plain", "live\n"))
 }
 
-pub(crate) async fn ready(call: Call, Ready { max_lag }: Ready) -> Handled<Raw> {
-    let Ok(readiness) = tokio::time::timeout(READINESS_TIMEOUT, call.api.readiness()).await else {
+pub(crate) async fn ready(call: Call, Ready { connected }: Ready) -> Handled<Raw> {
+    // Anybody can call this, so the response has only the code of a finding.
+    let readiness = call.node().admin().readiness();
+    if let Some(code) = readiness.failure {
+        return Err(not_ready(format!("the node cannot store alerts: {code}")));
+    }
+    if connected && readiness.is_isolated {
         return Err(not_ready(
-            "timed out waiting for the node's readiness state".to_owned(),
+            "the node is isolated from all other members".to_owned(),
         ));
-    };
-
-    let behind = readiness.behind_seconds;
-    if !readiness.is_serving {
-        return Err(not_ready("the node is not serving requests".to_owned()));
     }
 
-    match max_lag {
-        Some(max) if behind > max => Err(not_ready(format!(
-            "replication lag is {behind} s, which exceeds max_lag of {max} s"
-        ))),
-        Some(_) if readiness.is_isolated => Err(not_ready(
-            "the node is isolated from all other members, so its replication lag is unknown"
-                .to_owned(),
-        )),
-        _ => Ok(Reply::encoded("text/plain", "ready\n")),
-    }
+    Ok(Reply::encoded("text/plain", "ready\n"))
 }
 
 fn not_ready(detail: String) -> Problem {

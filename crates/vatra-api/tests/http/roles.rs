@@ -182,33 +182,24 @@ fn probes_expose_only_health() {
     assert_eq!(anonymous.get("/readyz").text(), "ready\n".to_owned());
     wait_until("the node reports that it has no links", || {
         anonymous
-            .get("/readyz?max_lag=3600")
+            .get("/readyz?connected=true")
             .text()
             .contains("isolated")
     });
 
-    let bad = anonymous.get("/readyz?max_lag=soon");
+    let bad = anonymous.get("/readyz?connected=soon");
     assert_eq!(bad.status, 400);
-    assert_eq!(bad.problem_field().as_deref(), Some("max_lag"));
+    assert_eq!(bad.problem_field().as_deref(), Some("connected"));
 }
 
 #[test]
-fn lagging_node_is_not_ready_beyond_maximum_lag() {
+fn lagging_node_is_ready_and_connected() {
     let (server, _peers) = Server::start_lagging();
     let anonymous = server.with_token("");
-    wait_until("the lag exceeds one second", || {
-        anonymous.get("/readyz?max_lag=3600").status == 200
-            && anonymous
-                .get("/readyz?max_lag=1")
-                .text()
-                .contains("exceeds")
+    wait_until("the node reaches its peer", || {
+        anonymous.get("/readyz?connected=true").status == 200
     });
-
-    let behind = anonymous.get("/readyz?max_lag=1");
-    assert_eq!(behind.status, 503);
-    assert_eq!(behind.problem_field(), None);
-    assert_eq!(anonymous.get("/readyz?max_lag=3600").status, 200);
-    assert_eq!(anonymous.get("/readyz").status, 200);
+    assert_eq!(anonymous.get("/readyz?added_by=balancer").status, 200);
 }
 
 #[test]

@@ -81,7 +81,10 @@ impl FromStr for RecordPrefix {
                 digits: text.len(),
             })
         } else {
-            code_bits(text).map(|value| RecordPrefix { value, digits: CODE_HEX_DIGITS })
+            code_bits(text).map(|value| RecordPrefix {
+                value,
+                digits: CODE_HEX_DIGITS,
+            })
         };
         prefix.ok_or_else(|| ParsePrefixError {
             found: truncated(text),

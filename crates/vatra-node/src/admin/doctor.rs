@@ -16,7 +16,6 @@ use crate::caller::Caller;
 use crate::config::keys::Purpose;
 use crate::config::{NodeConfig, NotAdmitted};
 use crate::desk::own_contacts;
-use crate::errors::read_store;
 use crate::health::deletions::{DeletionFacts, open_deletions};
 use crate::health::{
     self, ApiCertificate, Facts, RevokedEntries, SealingFacts, SharedKey, StoreFacts,
@@ -29,7 +28,21 @@ use crate::runtime::names::name_of;
 
 impl Admin {
     /// Runs all health checks. They name only records that the caller sees.
+    ///
+    /// If the checks cannot run, returns the last findings with a critical one that says so.
     pub async fn diagnose(self: &Arc<Self>, caller: &Caller) -> Result<Diagnosis, ServiceError> {
+        let failure = match self.driver.health.check_failure() {
+            Some(failure) => failure,
+            None => match self.run_all_checks(caller).await {
+                Ok(diagnosis) => return Ok(diagnosis),
+                Err(error) => health::failed_check(&self.driver.disk, &error.detail),
+            },
+        };
+
+        Ok(self.outdated_report(failure)?.diagnosis)
+    }
+
+    async fn run_all_checks(self: &Arc<Self>, caller: &Caller) -> Result<Diagnosis, ServiceError> {
         let (replica, health) = self.context.replica_status().await?;
         let admin = self.clone();
         let reader = self.catalog.reader(caller);
@@ -40,7 +53,7 @@ impl Admin {
                 let member = admin.context.member;
                 let config = admin.context.config();
 
-                let incarnations = Incarnations::read(views, &own_logs(&replica))?;
+                let incarnations = Incarnations::of(views, &replica)?;
                 let mut facts = admin.facts(&replica, health, incarnations);
                 facts.revoked = admin.revoked(&replica)?;
                 facts.contacts = own_contacts(records, member)?;
@@ -64,15 +77,6 @@ impl Admin {
                 Ok(health::diagnose(&facts))
             })
             .await
-    }
-
-    pub(super) async fn incarnations(
-        &self,
-        replica: &ReplicaStatus,
-    ) -> Result<Incarnations, ServiceError> {
-        let views = self.driver.views.clone();
-        let logs = own_logs(replica);
-        read_store(move || Incarnations::read(&views, &logs)).await
     }
 
     /// Collects the facts that are available without scanning the store or the disk.
@@ -284,6 +288,10 @@ pub(super) struct Incarnations {
 }
 
 impl Incarnations {
+    pub(super) fn of(views: &Views, replica: &ReplicaStatus) -> anyhow::Result<Incarnations> {
+        Incarnations::read(views, &own_logs(replica))
+    }
+
     fn read(views: &Views, own_logs: &[(LogId, u64)]) -> anyhow::Result<Incarnations> {
         let local = incarnations::read(&views.reader)?;
         let written = |(log, height): &(LogId, u64)| {

@@ -1,8 +1,10 @@
-//! The node's status report and readiness.
+//! The node's status report.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::Ordering;
+use std::sync::Arc;
+use std::time::Duration;
 
+use tokio::time::timeout;
 use vatra_api_types::{
     FrontierStatus, IncarnationStatus, ServiceError, SiteGroup, SiteMember, Status, StoreState,
     StoreStatus, SuppressionStatus,
@@ -10,37 +12,33 @@ use vatra_api_types::{
 use vatra_model::schema::enums::Tlp;
 use vatra_model::view::Digest;
 use vatra_projection::suppression::WHOLE_ENTRY;
+use vatra_replica::ReplicaStatus;
 use vatra_store::{FORMAT_VERSION, Health};
 
 use super::Admin;
 use super::doctor::Incarnations;
+use super::monitor::Report;
 use crate::caller::Caller;
 use crate::health;
 use crate::mesh::behind;
 
 /// Maximum number of suppressed changes in a status response.
 const SUPPRESSIONS_SHOWN_MAX: usize = 20;
-
-/// Readiness of a node.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Readiness {
-    /// Whether the node is serving reads and streams.
-    pub is_serving: bool,
-    /// Whether the node reaches no other member, and so cannot know how far it is behind.
-    pub is_isolated: bool,
-    /// Largest replication lag behind any member, in seconds.
-    pub behind_seconds: u64,
-}
+/// Maximum time for counting the changes that a quarantine withholds.
+const COUNT_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Admin {
     /// Returns the node's status. Its counts exclude the records above the caller's clearance.
-    pub async fn status(&self, caller: &Caller) -> Result<Status, ServiceError> {
-        let mut status = self.report().await?;
+    ///
+    /// While the disk hangs, this is the last status before that, with a critical issue that says so.
+    pub async fn status(self: &Arc<Self>, caller: &Caller) -> Result<Status, ServiceError> {
+        let mut status = self.report().await?.status;
+
         // A store that cannot be read must not hide the status that reports it.
-        let origins = self
-            .quarantined()
-            .await
-            .unwrap_or_else(|_| self.quarantined_origins());
+        let origins = match timeout(COUNT_TIMEOUT, self.quarantined()).await {
+            Ok(Ok(origins)) => origins,
+            _ => self.quarantined_origins(),
+        };
         status.quarantined = origins
             .into_iter()
             .map(|it| (it.origin, it.withheld))
@@ -59,46 +57,21 @@ impl Admin {
         Ok(status)
     }
 
-    /// Returns whether the node is serving, and how far it is behind.
-    pub async fn readiness(&self) -> Readiness {
-        let Ok(status) = self.report().await else {
-            return Readiness {
-                is_serving: false,
-                is_isolated: false,
-                behind_seconds: 0,
-            };
-        };
-
-        let behind_seconds = status
-            .behind
-            .values()
-            .map(|lag| lag.seconds)
-            .max()
-            .unwrap_or(0);
-        Readiness {
-            is_serving: true,
-            is_isolated: self.driver.is_isolated.load(Ordering::Relaxed),
-            behind_seconds,
-        }
-    }
-
-    async fn report(&self) -> Result<Status, ServiceError> {
-        let (replica, health) = self.context.replica_status().await?;
+    /// Evaluates the node's health. Blocks on the disk.
+    pub(super) fn evaluate(&self, replica: &ReplicaStatus, health: Health) -> Report {
         let state = *self.driver.state.borrow();
 
-        let incarnations = self.incarnations(&replica).await.unwrap_or_else(|error| {
-            tracing::error!(?error, "failed to read incarnations");
-            Incarnations::default()
-        });
+        // The store's own findings report a failure to read.
+        let incarnations = Incarnations::of(&self.driver.views, replica).unwrap_or_default();
         let local_incarnations = incarnations
             .local
             .iter()
             .cloned()
             .map(incarnation_status)
             .collect();
-        let diagnosis = health::diagnose(&self.facts(&replica, health, incarnations));
+        let diagnosis = health::diagnose(&self.facts(replica, health, incarnations));
 
-        Ok(Status {
+        let status = Status {
             node: replica.node,
             name: self.context.name.clone(),
             member: replica.member,
@@ -111,15 +84,15 @@ impl Admin {
             alerts: state.alerts,
             contacts: state.contacts,
             position: self.context.last_position(),
-            links: self.mesh.links(&replica),
+            links: self.mesh.links(replica),
             behind: replica
                 .behind
                 .iter()
                 .map(|(member, lag)| (*member, behind(lag)))
                 .collect(),
-            members: self.mesh.members(&replica),
+            members: self.mesh.members(replica),
             incarnations: local_incarnations,
-            forks: self.mesh.forks(&replica),
+            forks: self.mesh.forks(replica),
             suppressed: self.context.suppressed_changes().by_member().values().sum(),
             suppressions: self.suppressed_changes(),
             charter_epoch: replica.charter_epoch,
@@ -129,13 +102,14 @@ impl Admin {
             quarantined: BTreeMap::new(),
             state: diagnosis.state,
             healthy: diagnosis.healthy,
-            issues: diagnosis.issues(),
+            issues: diagnosis.clone().issues(),
             frontier: FrontierStatus {
                 logs: replica.logs.len() as u64,
                 entries: replica.logs.iter().map(|log| log.head.height).sum(),
                 hash: hex::encode(replica.frontier_hash),
             },
-        })
+        };
+        Report { status, diagnosis }
     }
 
     fn store_status(&self, health: &Health) -> StoreStatus {

@@ -19,6 +19,9 @@ impl Admin {
     /// `sessions` are the clearances of this node's sessions of that name. Returns once the revocation is durable and in
     /// effect on this node, and the linked siblings have confirmed it or timed out. Repeating it is harmless.
     ///
+    /// With `keep`, the caller first takes over the sinks and sources of the token, which would otherwise be paused. If
+    /// that fails, nothing is revoked.
+    ///
     /// # Errors
     /// Fails with `Invalid` if this node has no such token. Fails with `NotCleared` if a match has a higher clearance
     /// than the caller, or if no session matches and the caller may not revoke those of other nodes.
@@ -27,6 +30,7 @@ impl Admin {
         caller: &Caller,
         name: &str,
         sessions: &[Tlp],
+        keep: bool,
     ) -> Result<TokenRevocation, ServiceError> {
         self.context.check_site_authority()?;
 
@@ -36,6 +40,18 @@ impl Admin {
         } else {
             token_revocation(caller, name, &self.context.config().api, now)?
         };
+
+        let mut created = Vec::new();
+        if keep {
+            created = self
+                .subscriptions
+                .take_over(caller, name)
+                .await
+                .map_err(|error| ServiceError {
+                    detail: format!("nothing was revoked: {}", error.detail),
+                    ..error
+                })?;
+        }
         self.revoke_locally(&revoked).await?;
 
         let mut result = TokenRevocation {
@@ -46,6 +62,7 @@ impl Admin {
             confirmed: Vec::new(),
             unconfirmed: Vec::new(),
             relays: Vec::new(),
+            created,
         };
 
         let confirmations = self.context.site().confirm_revocations(&revoked).await;
@@ -62,6 +79,12 @@ impl Admin {
         for relay in relays(&trust, config.certificate.certificate()) {
             result.relays.push(name_of(&trust, &relay));
         }
+
+        let paused = self
+            .subscriptions
+            .paused_with(name, &result.unconfirmed)
+            .await;
+        result.created.extend(paused);
         Ok(result)
     }
 

@@ -4,10 +4,12 @@
 //! subscription, so the routes for subscriptions cannot reach it. `site::sink_trust` explains why a node that bypasses
 //! the checks here still cannot make another node deliver sealed records.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use vatra_api_types::{ServiceError, ServiceErrorKind};
+use vatra_model::WallMs;
 use vatra_site::{
     Command, Outcome, SETTINGS_BYTES_MAX, SUBSCRIPTIONS_MAX, StreamPosition, Subscription, Version,
 };
@@ -19,6 +21,8 @@ use crate::site::sink_trust::{Connector, Inspection, Settings, SinkAuthority, Si
 
 /// Number of attempts to change a subscription that other clients are changing at the same time.
 const ATTEMPTS_MAX: usize = 5;
+/// What being ready adds to the rank of a node. It outweighs any difference in [`Inspection::rank`].
+const READY_BONUS: u8 = 2;
 /// Prefix of the keys of sources among the site's subscriptions.
 const KEY_PREFIX: &str = "source:";
 /// Remedy for a request that needs the member's sealing key.
@@ -71,6 +75,12 @@ impl Connectors {
         self.inspector.inspect(&self.authority(), name, sink)
     }
 
+    /// Returns whether `name` is a sink or source that waits for an administrator's approval.
+    pub(crate) fn is_on_hold(&self, name: &str) -> bool {
+        self.find(name)
+            .is_ok_and(|known| known.is_sink() && self.inspect(name, &known).hold.is_some())
+    }
+
     /// Inspects all sinks and sources, applies the automatic changes that they need, and offers to run those that this
     /// node can.
     pub(super) async fn offer(&self) -> Vec<(String, Subscription, Arc<Inspection>)> {
@@ -92,10 +102,18 @@ impl Connectors {
             inspected.push((name, sink, inspection));
         }
 
-        let offers = inspected
-            .iter()
-            .map(|(name, sink, inspection)| (name.clone(), (sink.version, inspection.rank)));
-        site.offer(offers.collect());
+        // A node that cannot store misses new alerts. It still offers, because the last node must page about its failure.
+        let is_ready = self.context.health().is_ready();
+        let mut offers = BTreeMap::new();
+        for (name, sink, inspection) in &inspected {
+            let bonus = if is_ready && inspection.rank > 0 {
+                READY_BONUS
+            } else {
+                0
+            };
+            offers.insert(name.clone(), (sink.version, inspection.rank + bonus));
+        }
+        site.offer(offers);
 
         self.inspector.remember(&inspected).await;
         inspected
@@ -188,6 +206,30 @@ impl Connectors {
         Ok(())
     }
 
+    /// Like [`Connectors::update`], for a `change` that resumes a sink or source. The approval of one that is on hold needs
+    /// no quorum, because the last node of a site must be able to page.
+    pub(crate) async fn resume(
+        &self,
+        name: &str,
+        change: impl Fn(Option<&Subscription>, Version) -> Result<Update, ServiceError>,
+    ) -> Result<Subscription, ServiceError> {
+        let site = self.context.site();
+        if !site.is_cut_off() || !self.is_on_hold(name) {
+            return self.update(name, change).await;
+        }
+
+        // The lowest possible version yields to any change or removal that the majority has made meanwhile.
+        let known = self.find(name)?;
+        let based_on = known.version.generation;
+        if let Update::Put(new) = change(Some(&known), Version::after(based_on, WallMs(0)))?
+            && !site.put_locally(name, based_on, new)
+        {
+            return Err(conflict_error(name));
+        }
+
+        self.find(name)
+    }
+
     /// Changes a subscription with compare-and-swap. `change` receives the current subscription and the next version.
     /// Returns the resulting subscription, or its last state if it was removed.
     pub(crate) async fn update(
@@ -243,11 +285,7 @@ impl Connectors {
             }
         }
 
-        Err(ServiceError::new(
-            ServiceErrorKind::Conflict,
-            format!("subscription {name} is being changed by another client"),
-        )
-        .with_remedy("retry the request"))
+        Err(conflict_error(name))
     }
 }
 
@@ -288,6 +326,11 @@ pub(super) fn not_found_error(name: &str) -> ServiceError {
         format!("this site has no subscription named {name}"),
     )
     .with_remedy("run `vatra subscription list` to see the existing subscriptions")
+}
+
+fn conflict_error(name: &str) -> ServiceError {
+    let detail = format!("subscription {name} is being changed by another client");
+    ServiceError::new(ServiceErrorKind::Conflict, detail).with_remedy("retry the request")
 }
 
 fn check_size(name: &str, subscription: &Subscription) -> Result<(), ServiceError> {

@@ -3,18 +3,20 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
-use tokio::time::sleep;
-use vatra_api_types::{AttentionKind, ServiceError, ServiceErrorKind, TestPage};
-use vatra_sinks::{Pager, PagerReport, Sink, SinkConfig};
+use tokio::time::{Instant, sleep, timeout};
+use vatra_api_types::{AttentionKind, Failure, ServiceError, ServiceErrorKind, TestPage};
+use vatra_sinks::{Attempt, DeskState, Pager, PagerReport, Sink, SinkConfig};
 use vatra_site::StreamPosition;
 use vatra_stream::{Filter, Origin};
 
-use super::{Subscriptions, forbidden};
+use super::{Subscriptions, Turn, forbidden};
 use crate::caller::Caller;
 use crate::runtime::clock::wall;
 
 /// Interval at which the attention list is evaluated.
 const INTERVAL: Duration = Duration::from_millis(500);
+/// Time after which a pager continues without the attention list. A read from a hung disk may never return.
+const READ_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Subscriptions {
     /// Sends a test page from this node to the people on shift, and returns the outcome for each.
@@ -57,6 +59,7 @@ impl Subscriptions {
         sink: Sink,
         config: &SinkConfig,
         filter: Filter,
+        turn: &Turn,
     ) -> Infallible {
         let mut saved = self
             .connectors
@@ -68,16 +71,45 @@ impl Subscriptions {
             config,
             serde_json::from_str(&saved).unwrap_or_default(),
         );
+
+        let read_desk = || Box::pin(self.desk.state_for_sink(config, filter.clone()));
+        let mut read = read_desk();
+        let mut desk = DeskState::default();
+        let mut read_failure: Option<Failure> = None;
         loop {
-            // A failed read is logged where it occurs.
-            let mut is_busy = false;
-            if let Ok(mut desk) = self.desk.state_for_sink(config, filter.clone()).await {
-                desk.items
-                    .retain(|item| item.kind != AttentionKind::PageFailed || item.title != name);
-                is_busy = pager.step(desk).await;
+            // An unfinished read is continued, because a new one would block another thread.
+            let started = Instant::now();
+            let result = timeout(READ_TIMEOUT, &mut read).await;
+            if result.is_ok() {
+                read = read_desk();
             }
 
-            let report = serde_json::json!(pager.report()).to_string();
+            if let Ok(Ok(current)) = result {
+                desk = current;
+                if read_failure.take().is_some() {
+                    turn.restart();
+                }
+            } else {
+                desk.items = self.desk.items_without_store();
+                desk.is_partial = true;
+                turn.record(Attempt {
+                    started,
+                    is_success: false,
+                });
+                read_failure.get_or_insert_with(|| Failure {
+                    since: wall(),
+                    reason: "this node cannot read its attention list".to_owned(),
+                    withdrawal: None,
+                });
+            }
+
+            desk.items
+                .retain(|item| item.kind != AttentionKind::PageFailed || item.title != name);
+            let is_busy = pager.step(desk.clone()).await;
+
+            let mut report = pager.report();
+            report.failing = report.failing.or(read_failure.clone());
+            let report = serde_json::json!(report).to_string();
             if report != saved {
                 let place = StreamPosition {
                     at: wall(),

@@ -9,12 +9,13 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use tokio::task::{AbortHandle, JoinSet};
+use tokio::time::Instant;
 use tracing::Instrument;
 use vatra_api_types::SourceConfig;
 use vatra_site::{Deliverer, Subscription};
 
-use super::Subscriptions;
 use super::connectors::source_name;
+use super::{Subscriptions, Turn};
 use crate::audit::AuditEvent;
 use crate::site::sink_trust::{Inspection, ROLLED_BACK, Settings};
 
@@ -22,10 +23,11 @@ impl Subscriptions {
     /// Starts and stops sinks and sources as they change and as nodes come and go. Never returns; dropping the future
     /// stops them all.
     ///
-    /// `poll_source` receives the key, the generation and the settings of a source, and returns the task that polls it.
+    /// `poll_source` receives the key, the generation, the settings and this node's turn of a source, and returns the
+    /// task that polls it.
     pub(crate) async fn run_connectors<F>(
         self: Arc<Self>,
-        poll_source: impl Fn(String, u64, SourceConfig) -> F,
+        poll_source: impl Fn(String, u64, SourceConfig, Arc<Turn>) -> F,
     ) where
         F: Future<Output = ()> + Send + 'static,
     {
@@ -36,18 +38,32 @@ impl Subscriptions {
 
         let mut tasks = JoinSet::new();
         let mut running = BTreeMap::<(String, u64), AbortHandle>::new();
+        let mut turns = BTreeMap::<(String, u64), Arc<Turn>>::new();
         loop {
             self.pause_after_rollback();
 
             let mut stale = std::mem::take(&mut running);
+            let mut earlier_turns = std::mem::take(&mut turns);
             for (name, sink, inspection) in self.connectors.offer().await {
                 // A changed sink has a new generation, so it gets a new task.
                 let generation = sink.version.generation;
                 let id = (name.clone(), generation);
                 let task = stale.remove(&id).filter(|task| !task.is_finished());
 
+                let turn = earlier_turns.remove(&id).unwrap_or_default();
+                turns.insert(id.clone(), turn.clone());
+                if task.is_none() {
+                    turn.restart();
+                } else if turn.end_if_over(Instant::now()) {
+                    site.hand_over(&name);
+                }
+
                 if !self.is_selected(&name, &inspection, task.is_some()) {
                     if let Some(task) = task {
+                        // Otherwise the job would follow a disk that keeps failing and recovering.
+                        if !self.context.health().is_ready() {
+                            site.hand_over(&name);
+                        }
                         stale.insert(id, task);
                     }
                     continue;
@@ -61,13 +77,15 @@ impl Subscriptions {
                     (Some(task), _) => task,
                     (None, Some(source)) => {
                         let span = tracing::warn_span!("source", name = source_name(&name));
-                        tasks.spawn(poll_source(name, generation, source.clone()).instrument(span))
+                        tasks.spawn(
+                            poll_source(name, generation, source.clone(), turn).instrument(span),
+                        )
                     }
                     (None, None) => {
                         let span = tracing::warn_span!("sink", name);
                         tasks.spawn(
                             self.clone()
-                                .run_sink(name, sink, inspection)
+                                .run_sink(name, sink, inspection, turn)
                                 .instrument(span),
                         )
                     }
@@ -88,7 +106,8 @@ impl Subscriptions {
             }
             while tasks.try_join_next().is_some() {}
 
-            // While there are sinks, the site polls for offers continuously, which also covers changes to the charter.
+            // While there are sinks, the site polls for offers continuously, which also covers changes to the charter,
+            // to the health of this node and to its turns.
             tokio::select! {
                 Ok(()) = changes.changed() => {}
                 Ok(()) = offers.changed() => {}
@@ -111,7 +130,7 @@ impl Subscriptions {
             Deliverer::Undecided => is_running && is_able,
             // Every node that can forwards its own audit log.
             Deliverer::Sibling(_) => is_able && config.is_some_and(|config| config.audit),
-            Deliverer::NoCandidate | Deliverer::Outdated | Deliverer::Unconfirmed => false,
+            Deliverer::NoCandidate | Deliverer::Outdated => false,
         }
     }
 

@@ -169,8 +169,6 @@ impl Subscriptions {
 
         let obstacle = if !is_running {
             None
-        } else if deliverer == Deliverer::Unconfirmed {
-            Some("delivery waits until the restored node has rejoined its site".to_owned())
         } else if deliverer == Deliverer::NoCandidate || summary.audit {
             inspection.obstacle.clone()
         } else {
@@ -205,10 +203,7 @@ impl Subscriptions {
                     .trust()
                     .node(&key)
                     .map(|node| node.node.clone()),
-                Deliverer::NoCandidate
-                | Deliverer::Outdated
-                | Deliverer::Undecided
-                | Deliverer::Unconfirmed => None,
+                Deliverer::NoCandidate | Deliverer::Outdated | Deliverer::Undecided => None,
             }
         } else {
             None
@@ -219,6 +214,7 @@ impl Subscriptions {
             receiver: summary.receiver,
             tlp: summary.tlp,
             audit: summary.audit,
+            pager: summary.pager,
             sealed: !self.context.config().is_relay_only,
             created_by: SinkCreator {
                 node: inspection.creator.clone(),

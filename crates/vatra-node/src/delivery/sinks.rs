@@ -7,13 +7,13 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 use vatra_model::Position;
-use vatra_sinks::{Progress, Sink, SinkConfig, SinkStopReason};
+use vatra_sinks::{Attempt, Progress, Sink, SinkConfig, SinkStopReason};
 use vatra_site::Subscription;
 use vatra_stream::{Cursor, Filter, ResumePoint, Start};
 
-use super::Subscriptions;
 use super::sink_changes::audit_subjects;
 use super::subscriptions::report;
+use super::{Subscriptions, Turn};
 use crate::audit::AuditEvent;
 use crate::caller::Caller;
 use crate::read::RecordReader;
@@ -36,6 +36,7 @@ impl Subscriptions {
         name: String,
         subscription: Subscription,
         inspection: Arc<Inspection>,
+        turn: Arc<Turn>,
     ) {
         let Some(config) = inspection
             .opened
@@ -70,6 +71,7 @@ impl Subscriptions {
             generation: subscription.version.generation,
             config,
             settings: &inspection.settings,
+            turn,
             reader: self.catalog.reader(&Caller::of_sink(&name, config.tlp)),
             progress: watch::Sender::new(Progress {
                 position,
@@ -93,6 +95,7 @@ struct SinkTask<'a> {
     generation: u64,
     config: &'a SinkConfig,
     settings: &'a Settings,
+    turn: Arc<Turn>,
     reader: RecordReader,
     progress: watch::Sender<Progress>,
 }
@@ -109,6 +112,10 @@ impl SinkTask<'_> {
             };
             self.progress.send_modify(|progress| {
                 progress.report.record_failure(&reason);
+            });
+            self.turn.record(Attempt {
+                started: Instant::now(),
+                is_success: false,
             });
 
             let position = self.progress.borrow().position;
@@ -136,6 +143,7 @@ impl SinkTask<'_> {
                 sink,
                 self.config,
                 self.filter()?,
+                &self.turn,
             );
             match paging.await {}
         }
@@ -165,7 +173,9 @@ impl SinkTask<'_> {
                     .is_some_and(|sink| connectors.inspect(&name, &sink).rank > 0)
         };
 
-        Ok(self.reader.audit_deliveries(sink).only_while(is_permitted))
+        let turn = self.turn.clone();
+        let sink = self.reader.audit_deliveries(sink).only_while(is_permitted);
+        Ok(sink.on_attempt(move |attempt| turn.record(attempt)))
     }
 
     fn filter(&self) -> anyhow::Result<Filter> {

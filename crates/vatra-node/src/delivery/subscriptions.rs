@@ -310,7 +310,11 @@ impl Subscriptions {
                 Ok(Update::Put(Box::new(new)))
             }
         };
-        let subscription = self.connectors.update(&name, control).await?;
+        let subscription = if action == SubscriptionAction::Resume {
+            self.connectors.resume(&name, control).await?
+        } else {
+            self.connectors.update(&name, control).await?
+        };
         Ok(self.describe(&name, &subscription))
     }
 

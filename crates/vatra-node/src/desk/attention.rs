@@ -12,11 +12,9 @@ mod site_items;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use vatra_api_types::{
-    Attention, AttentionItem, AttentionKind, OnCall, Reachability, ServiceError,
-};
+use vatra_api_types::{Attention, AttentionItem, AttentionKind, OnCall, ServiceError};
+use vatra_model::MemberCode;
 use vatra_model::view::ContactView;
-use vatra_model::{MemberCode, WallMs};
 use vatra_sinks::{DeskState, SinkConfig};
 use vatra_stream::Filter;
 
@@ -33,14 +31,14 @@ use crate::runtime::clock::wall;
 pub(super) struct Situation {
     pub(super) frontiers: MemberFrontiers,
     pub(super) unreachable: Vec<MemberCode>,
-    /// The time since which no other member has been reachable.
-    isolated_since: Option<WallMs>,
+    /// Whether the node knows what other members have. It does not while its driver waits for the disk.
+    pub(super) is_known: bool,
 }
 
 impl Desk {
     /// Returns this member's open attention items that the caller sees.
     pub async fn attention(&self, caller: &Caller) -> Result<Attention, ServiceError> {
-        let situation = self.situation().await?;
+        let situation = self.situation_if_known().await;
         let desk = self.clone();
         let reader = self.catalog.reader(caller);
         reader
@@ -78,7 +76,7 @@ impl Desk {
         config: &SinkConfig,
         filter: Filter,
     ) -> Result<DeskState, ServiceError> {
-        let situation = self.situation().await?;
+        let situation = self.situation_if_known().await;
         let desk = self.clone();
         let scope = SinkScope {
             filter,
@@ -105,6 +103,7 @@ impl Desk {
                 let may_name_people = sendable.on_call(wall()).value.people == people;
                 Ok(DeskState {
                     items,
+                    is_partial: !situation.is_known,
                     people,
                     may_name_people,
                 })
@@ -112,22 +111,29 @@ impl Desk {
             .await
     }
 
-    pub(super) async fn situation(&self) -> Result<Situation, ServiceError> {
-        let (frontiers, status) =
-            tokio::try_join!(self.mesh.member_frontiers(), self.context.replica_status())?;
-        let mut others = self.mesh.members(&status.0);
-        others.retain(|status| status.member != self.context.member);
+    /// Returns the items that follow from the node's health alone, whether or not they have been cleared.
+    pub(crate) fn items_without_store(&self) -> Vec<AttentionItem> {
+        self.site_items(&[], &BTreeMap::new(), wall())
+    }
 
-        let count = others.len();
-        others.retain(|status| status.reachability == Reachability::Unreachable);
-        let latest_loss = others
-            .iter()
-            .map(|status| status.since.unwrap_or(self.context.started.wall))
-            .max();
+    pub(super) async fn situation(&self) -> Result<Situation, ServiceError> {
+        let (frontiers, unreachable) = tokio::try_join!(
+            self.mesh.member_frontiers(),
+            self.mesh.unreachable_members()
+        )?;
         Ok(Situation {
             frontiers,
-            unreachable: others.iter().map(|status| status.member).collect(),
-            isolated_since: latest_loss.filter(|_| others.len() == count),
+            unreachable,
+            is_known: true,
+        })
+    }
+
+    /// Like [`Desk::situation`], but does not fail, because the list must show that the disk hangs.
+    async fn situation_if_known(&self) -> Situation {
+        self.situation().await.unwrap_or_else(|_| Situation {
+            frontiers: self.mesh.unknown_frontiers(),
+            unreachable: Vec::new(),
+            is_known: false,
         })
     }
 
@@ -154,14 +160,14 @@ impl Desk {
         let mut attention = evaluation.run(&mut index, &cleared)?;
         let contacts = index.contacts(records)?;
         drop(index);
+        attention.truncated |= !situation.is_known;
 
         for excess in &excess {
             attention.items.extend(evaluation.over_budget(excess)?);
         }
-        for item in self.site_items(situation, &contacts, &cleared, now) {
-            // A sink also gets an isolation that is not due yet, so that a restart does not look like its end.
-            let is_due = item.kind != AttentionKind::Isolated || item.at <= now || sink.is_some();
-            if is_due && records.shows(item.tlp) {
+        for item in self.site_items(&contacts, &cleared, now) {
+            // A sink also gets the items that are not due yet, so that a restart does not look like the end of their cause.
+            if (item.is_due(now) || sink.is_some()) && records.shows(item.tlp) {
                 attention.items.push(item);
             }
         }

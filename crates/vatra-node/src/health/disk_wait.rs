@@ -26,6 +26,10 @@ pub struct DiskWait {
 }
 
 impl DiskWait {
+    /// What to do about a stalled write.
+    pub(crate) const REMEDY: &str =
+        "check the disk and the system log; the node resumes automatically when the disk recovers";
+
     pub(crate) fn new(metrics: &Metrics) -> DiskWait {
         DiskWait {
             since: Mutex::default(),
@@ -40,16 +44,18 @@ impl DiskWait {
         *self.since.lock()
     }
 
+    /// Returns the duration of the write in progress, if it exceeds the stall threshold.
+    pub(crate) fn stalled_for(&self) -> Option<Duration> {
+        let waited = self.write_started_at()?.elapsed();
+        (waited > STALL_THRESHOLD).then_some(waited)
+    }
+
     /// Checks that the disk is responsive.
     ///
     /// # Errors
     /// Fails if the current write has taken longer than the stall threshold.
     pub(crate) fn check(&self) -> Result<(), ServiceError> {
-        let Some(waited) = self
-            .write_started_at()
-            .map(|since| since.elapsed())
-            .filter(|waited| *waited > STALL_THRESHOLD)
-        else {
+        let Some(waited) = self.stalled_for() else {
             return Ok(());
         };
 
@@ -57,8 +63,7 @@ impl DiskWait {
             "a disk write has been stalled for {} s; reads still work",
             waited.as_secs()
         );
-        Err(ServiceError::new(ServiceErrorKind::Unavailable, detail)
-            .with_remedy("check the disk and the system log; the node resumes automatically when the disk recovers"))
+        Err(ServiceError::new(ServiceErrorKind::Unavailable, detail).with_remedy(DiskWait::REMEDY))
     }
 }
 

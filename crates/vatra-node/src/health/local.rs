@@ -325,7 +325,7 @@ fn check_traffic(facts: &Facts, findings: &mut Findings) {
             traffic.commits_failed
         );
         let remedy = "check the disk, and search the node's log for `failed to commit batch`";
-        findings.add(finding(Warning, "commits-failed", message, remedy));
+        findings.add(finding(Note, "commits-failed", message, remedy));
     }
 
     if traffic.queued >= QUEUE_LENGTH_HIGH {

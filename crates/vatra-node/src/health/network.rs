@@ -7,9 +7,9 @@ use vatra_model::WallMs;
 use super::{Facts, FindingExt, Findings, finding};
 use crate::config::NodeConfig;
 
-/// Time without any other member from which a node counts as isolated, in milliseconds. It outlasts a failover and the
+/// Time without any other member from which isolation is critical, in milliseconds. It outlasts a failover and the
 /// restart of a node's only peer.
-const ISOLATED_AFTER_MS: u64 = 30_000;
+pub(crate) const ISOLATED_AFTER_MS: u64 = 30_000;
 
 /// The state of a running node's links and listeners.
 #[derive(Clone, Debug, Default)]
@@ -84,7 +84,7 @@ pub(super) fn check(facts: &Facts, findings: &mut Findings) {
     }
 }
 
-/// Reports a node that reaches no other member, unless a drill is partly the cause.
+/// Reports a node that reaches no other member. That is only a note at first, or if a drill is partly the cause.
 fn check_isolation(facts: &Facts, findings: &mut Findings) {
     let others = || {
         facts
@@ -92,31 +92,43 @@ fn check_isolation(facts: &Facts, findings: &mut Findings) {
             .iter()
             .filter(|member| member.reachability != Reachability::Own)
     };
-    if !others()
-        .all(|member| member.reachability == Reachability::Unreachable && !facts.cuts_off(member))
-    {
+    if !others().all(|member| member.reachability == Reachability::Unreachable) {
         return;
     }
 
-    let since = others()
+    // A federation of one member has no such time.
+    let Some(since) = others()
         .filter_map(|member| member.since.or(facts.running_since))
-        .max();
-    if since.is_some_and(|since| facts.at.0.saturating_sub(since.0) >= ISOLATED_AFTER_MS) {
-        let message =
-            "this node cannot reach any other member; its alerts stay local, and it receives none";
+        .max()
+    else {
+        return;
+    };
 
-        // A peer's drill changes only the remedy, so that no other node can silence this finding.
-        let remedy = if others().all(|member| {
-            member
-                .reason
-                .as_ref()
-                .is_some_and(|reason| reason.contains("drill"))
-        }) {
-            "pass on urgent alerts by telephone; the other members report a link drill, so ask them when it ends"
-        } else {
-            "pass on urgent alerts by telephone; check this host's uplink, firewall and DNS, using the errors in the \
-             member-unreachable findings"
-        };
-        findings.add(finding(Critical, "isolated", message, remedy).since(since));
-    }
+    let is_own_drill = others().any(|member| facts.cuts_off(member));
+    let is_lasting = since.plus(ISOLATED_AFTER_MS) <= facts.at;
+    let severity = if is_lasting && !is_own_drill {
+        Critical
+    } else {
+        Note
+    };
+
+    // A peer's drill changes only the remedy, so that no other node can silence this finding.
+    let is_peers_drill = others().all(|member| {
+        member
+            .reason
+            .as_ref()
+            .is_some_and(|reason| reason.contains("drill"))
+    });
+    let remedy = if is_own_drill {
+        "pass on urgent alerts by telephone, or end the drill with `vatra link heal`"
+    } else if is_peers_drill {
+        "pass on urgent alerts by telephone; the other members report a link drill, so ask them when it ends"
+    } else {
+        "pass on urgent alerts by telephone; check this host's uplink, firewall and DNS, using the errors in the \
+         member-unreachable findings"
+    };
+
+    let message =
+        "this node cannot reach any other member; its alerts stay local, and it receives none";
+    findings.add(finding(severity, "isolated", message, remedy).since(Some(since)));
 }

@@ -29,8 +29,18 @@ pub(super) fn check_site_state(facts: &Facts, findings: &mut Findings) {
 pub(super) fn check(subscriptions: &[NamedSubscription], findings: &mut Findings) {
     for subscription in subscriptions {
         let name = &subscription.name;
-        if let Some(reason) = &subscription.paused {
-            findings.add(paused_finding(subscription, reason));
+        let stopped = match (&subscription.paused, &subscription.sink) {
+            (Some(reason), _) => Some(paused_finding(subscription, reason)),
+            (None, Some(sink)) => failing_finding(name, sink),
+            (None, None) => None,
+        };
+        if let Some(mut stopped) = stopped {
+            // Nothing else wakes anybody while a pager is stopped.
+            if subscription.sink.as_ref().is_some_and(|sink| sink.pager) {
+                stopped.code = "pager-stopped".into();
+                stopped.severity = IssueSeverity::Critical;
+            }
+            findings.add(stopped);
         }
 
         if subscription.incomplete {
@@ -51,8 +61,12 @@ pub(super) fn check(subscriptions: &[NamedSubscription], findings: &mut Findings
 
         if subscription.paused.is_none()
             && let Some(sink) = &subscription.sink
+            && !sink.dead_letters.is_empty()
         {
-            check_delivery(name, sink, findings);
+            let count = sink.dead_letters.len();
+            let message = format!("the receiver of sink {name} has rejected {count} records");
+            let remedy = "see the reasons with `vatra sink list`, fix the cause, and run";
+            findings.add(resumable_warning(name, "dead-letters", message, remedy));
         }
     }
 }
@@ -78,42 +92,30 @@ fn paused_finding(subscription: &NamedSubscription, reason: &str) -> Finding {
     }
 }
 
-fn check_delivery(name: &str, sink: &SinkStatus, findings: &mut Findings) {
-    match &sink.failing {
-        Some(Failure { reason, .. }) if sink.undeliverable => {
-            let message = if sink.audit {
-                format!("this node cannot forward its audit log to sink {name}: {reason}")
-            } else {
-                format!("no reachable node can deliver sink {name}; on this node, {reason}")
-            };
-
-            let remedy = "start a node that can deliver it, correct the cause, or add the sink again with `vatra sink add \
-                 --replace`; no events are lost";
-            findings.add(
-                finding(
-                    IssueSeverity::Warning,
-                    "sink-undeliverable",
-                    message,
-                    remedy,
-                )
-                .about(name),
-            );
-        }
-        Some(Failure { reason, since, .. }) => {
-            let message = format!("sink {name} cannot deliver to {}: {reason}", sink.receiver);
-            let remedy = "fix the receiver; no events are lost. To retry immediately, run";
-            findings
-                .add(resumable_warning(name, "sink-failing", message, remedy).since(Some(*since)));
-        }
-        None => {}
+fn failing_finding(name: &str, sink: &SinkStatus) -> Option<Finding> {
+    let Failure { reason, since, .. } = sink.failing.as_ref()?;
+    if !sink.undeliverable {
+        let message = format!("sink {name} cannot deliver to {}: {reason}", sink.receiver);
+        let remedy = "fix the receiver; no events are lost. To retry immediately, run";
+        return Some(resumable_warning(name, "sink-failing", message, remedy).since(Some(*since)));
     }
 
-    let count = sink.dead_letters.len();
-    if count > 0 {
-        let message = format!("the receiver of sink {name} has rejected {count} records");
-        let remedy = "see the reasons with `vatra sink list`, fix the cause, and run";
-        findings.add(resumable_warning(name, "dead-letters", message, remedy));
-    }
+    let message = if sink.audit {
+        format!("this node cannot forward its audit log to sink {name}: {reason}")
+    } else {
+        format!("no reachable node can deliver sink {name}; on this node, {reason}")
+    };
+    let remedy = "start a node that can deliver it, correct the cause, or add the sink again with `vatra sink add \
+         --replace`; no events are lost";
+    Some(
+        finding(
+            IssueSeverity::Warning,
+            "sink-undeliverable",
+            message,
+            remedy,
+        )
+        .about(name),
+    )
 }
 
 /// Creates a warning about the subscription `name`, whose remedy ends with the command that resumes it.

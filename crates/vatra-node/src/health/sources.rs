@@ -1,12 +1,18 @@
 //! Diagnostic rules for sources. The messages name no item, because every token can read them.
 
-use vatra_api_types::{IssueSeverity, NoticeKind, SourceStatus};
+use vatra_api_types::{IssueSeverity, NoticeKind, SourceKind, SourceStatus};
+use vatra_model::WallMs;
 
 use super::{FindingExt, Findings, finding};
 
-pub(super) fn check(sources: &[SourceStatus], findings: &mut Findings) {
+/// Time for which a feed of public warnings may fail before that is critical, in milliseconds. Public servers often fail
+/// for a few minutes, which must not wake anybody.
+const FEED_FAILURE_GRACE_MS: u64 = 10 * 60_000;
+
+pub(super) fn check(sources: &[SourceStatus], now: WallMs, findings: &mut Findings) {
     for SourceStatus {
         name,
+        kind,
         origin,
         paused,
         stalled,
@@ -15,9 +21,15 @@ pub(super) fn check(sources: &[SourceStatus], findings: &mut Findings) {
         ..
     } in sources
     {
-        let mut warn = |code, message: String, remedy: String, since| {
+        let mut warn = |code, message: String, remedy: String, since: Option<WallMs>| {
+            let is_passing = since.is_some_and(|since| now < since.plus(FEED_FAILURE_GRACE_MS));
+            let (severity, code) = match kind {
+                SourceKind::Cap if is_passing => (IssueSeverity::Warning, "feed-stopped"),
+                SourceKind::Cap => (IssueSeverity::Critical, "feed-stopped"),
+                _ => (IssueSeverity::Warning, code),
+            };
             findings.add(
-                finding(IssueSeverity::Warning, code, message, remedy)
+                finding(severity, code, message, remedy)
                     .about(name)
                     .since(since),
             );

@@ -458,7 +458,7 @@ fn traffic_counters_produce_findings() {
     check(|facts| facts.traffic.panics = 1, &[(Critical, "faults")]);
     check(
         |facts| facts.traffic.commits_failed = 1,
-        &[(Warning, "commits-failed")],
+        &[(Note, "commits-failed")],
     );
     check(
         |facts| facts.traffic.queued = 10_000,
@@ -613,7 +613,8 @@ fn node_without_links_is_starting_during_grace_period() {
 
         change(&mut facts);
         let diagnosis = diagnose(&facts);
-        (diagnosis.state, diagnosis.healthy, diagnosis.findings.len())
+        let others = diagnosis.findings.iter().filter(|it| it.code != "isolated");
+        (diagnosis.state, diagnosis.healthy, others.count())
     };
 
     assert_eq!(

@@ -3,9 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 use vatra_api_types::{ImportCounts, SourceConfig, SourceKind};
 use vatra_formats::origin::federation_id;
+use vatra_sinks::Attempt;
 use vatra_sources::{Cursor, Inventory, PollError, Source};
 
 use super::Sources;
@@ -13,13 +14,19 @@ use super::intake::Intake;
 use super::source_report::{RETRY_AFTER_MAX, Report};
 use crate::audit::AuditEvent;
 use crate::caller::Caller;
-use crate::delivery::source_name;
+use crate::delivery::{Turn, source_name};
 use crate::read::ImportScope;
 use crate::runtime::clock::wall;
 
 impl Sources {
     /// Polls the source `key` on its schedule until it leaves `generation`. Dropping the future cancels the poll.
-    pub(crate) async fn poll(self: Arc<Self>, key: String, generation: u64, config: SourceConfig) {
+    pub(crate) async fn poll(
+        self: Arc<Self>,
+        key: String,
+        generation: u64,
+        config: SourceConfig,
+        turn: Arc<Turn>,
+    ) {
         let name = source_name(&key).unwrap_or(&key);
         let interval = Duration::from_secs(config.effective_interval_seconds().into());
 
@@ -52,12 +59,23 @@ impl Sources {
                 caller: &caller,
                 report,
             };
+            let started = Instant::now();
             let result = self.poll_once(&mut cursor, &mut intake).await;
             self.log_poll(&intake, result.is_ok());
 
             intake.report.generation = generation;
             intake.report.finish(&result, interval, wall());
             intake.save(&cursor).await;
+
+            // A server that has sent its index, or has asked for a pause, would treat a sibling no better.
+            let is_success = match &result {
+                Ok(()) => true,
+                Err(error) => error.is_partial || error.retry_after.is_some(),
+            };
+            turn.record(Attempt {
+                started,
+                is_success,
+            });
         }
     }
 

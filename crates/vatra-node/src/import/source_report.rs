@@ -21,8 +21,9 @@ const PROBLEM_RETENTION_MS: u64 = 7 * 24 * 3_600_000;
 const ITEM_BYTES_MAX: usize = 120;
 /// Maximum length of a reason, in bytes.
 const REASON_BYTES_MAX: usize = 280;
-/// Delay after the first failure, unless the polling interval is shorter. It doubles with each further failure.
-const BACKOFF_MIN: Duration = Duration::from_secs(30);
+/// Delay after the first failure, unless the polling interval is shorter. It doubles with each further failure. It is
+/// longer than a handover takes, so that a sibling makes the next attempt.
+const BACKOFF_MIN: Duration = Duration::from_secs(15);
 /// Maximum delay after a failure, unless the polling interval is longer.
 const BACKOFF_MAX: Duration = Duration::from_secs(15 * 60);
 /// Maximum delay that a server can request.
@@ -173,14 +174,14 @@ mod tests {
 
         let mut error = PollError::temporary("down");
         let delays = Vec::from_iter((0..100).map(|_| delay_seconds(Err(error.clone()))));
-        assert_eq!(&delays[..7], &[30, 60, 120, 240, 480, 900, 900][..]);
+        assert_eq!(&delays[..7], &[15, 30, 60, 120, 240, 480, 900][..]);
         assert_eq!(delays[99], 900);
 
         error.is_partial = true;
         assert_eq!(delay_seconds(Err(error.clone())), 300);
         assert_eq!(
             [delay_seconds(Ok(())), delay_seconds(Err(error.clone()))],
-            [300, 30]
+            [300, 15]
         );
 
         error.retry_after = Some(Duration::MAX);

@@ -199,7 +199,7 @@ impl Sources {
             Ok(Update::Put(Box::new(new)))
         };
 
-        let source = self.connectors.update(&key, restart).await?;
+        let source = self.connectors.resume(&key, restart).await?;
         self.describe(&key, &source)
     }
 
@@ -278,10 +278,6 @@ impl Sources {
                 None,
             ),
             Deliverer::NoCandidate => (None, inspection.obstacle.clone()),
-            Deliverer::Unconfirmed => (
-                None,
-                Some("polling waits until the restored node has rejoined its site".to_owned()),
-            ),
             Deliverer::Outdated | Deliverer::Undecided => (None, None),
         };
 

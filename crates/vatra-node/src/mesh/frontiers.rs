@@ -16,6 +16,7 @@ use super::MeshView;
 type Heights = BTreeMap<LogId, u64>;
 
 /// This node's knowledge of every node's frontier and of the links between nodes.
+#[derive(Default)]
 struct KnownFrontiers {
     own: Heights,
     heights: BTreeMap<NodeKey, Heights>,
@@ -64,7 +65,16 @@ pub(crate) struct MemberFrontiers {
 impl MeshView {
     pub(crate) async fn member_frontiers(&self) -> Result<MemberFrontiers, ServiceError> {
         let as_of = self.context.last_position();
-        let mut known = self.context.query_replica(KnownFrontiers::of).await?;
+        let known = self.context.query_replica(KnownFrontiers::of).await?;
+        Ok(self.by_member(known, as_of))
+    }
+
+    /// Returns frontiers by which no other member is known to have any entry.
+    pub(crate) fn unknown_frontiers(&self) -> MemberFrontiers {
+        self.by_member(KnownFrontiers::default(), Position(0))
+    }
+
+    fn by_member(&self, mut known: KnownFrontiers, as_of: Position) -> MemberFrontiers {
         let trust = self.context.trust();
         let own = self.context.member;
 
@@ -82,14 +92,14 @@ impl MeshView {
             members.push((member.code, nodes));
         }
 
-        Ok(MemberFrontiers {
+        MemberFrontiers {
             members,
             own,
             are_complete,
             as_of,
             trust,
             origins: self.context.origins().clone(),
-        })
+        }
     }
 
     /// Returns the topology of the mesh and the number of entries that each node is missing.

@@ -20,6 +20,7 @@ use vatra_stream::{
     StoredEvent,
 };
 
+use crate::health::NodeHealth;
 use crate::runtime::driver::DriverHandle;
 use crate::runtime::recent_events::RecentEvents;
 
@@ -156,7 +157,7 @@ pub(super) struct NodeEvents {
     listing: Arc<RwLock<Listing>>,
 
     node_changes: watch::Receiver<NodeChangeCounts>,
-    is_isolated: Arc<AtomicBool>,
+    health: Arc<NodeHealth>,
     is_recovering: Arc<AtomicBool>,
 }
 
@@ -170,7 +171,7 @@ impl NodeEvents {
             listing: driver.listing.clone(),
 
             node_changes: driver.node_changes.subscribe(),
-            is_isolated: driver.is_isolated.clone(),
+            health: driver.health.clone(),
             is_recovering: driver.is_recovering.clone(),
         }
     }
@@ -223,8 +224,12 @@ impl EventProvider for NodeEvents {
         Some(self.node_changes.clone())
     }
 
+    fn is_ready(&self) -> bool {
+        self.health.is_ready()
+    }
+
     fn is_isolated(&self) -> bool {
-        self.is_isolated.load(Ordering::Relaxed)
+        self.health.is_isolated()
     }
 
     fn is_recovering(&self) -> bool {

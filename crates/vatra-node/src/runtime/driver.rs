@@ -27,6 +27,7 @@ use vatra_transport::{LinkId, Mesh};
 
 use self::neighbours::Neighbours;
 use crate::audit::AuditWriter;
+use crate::health::NodeHealth;
 use crate::health::disk_wait::DiskWait;
 use crate::health::metrics::Metrics;
 use crate::runtime::address_book::AddressBook;
@@ -134,8 +135,8 @@ pub(crate) struct DriverHandle {
     pub(crate) has_unchecked_sinks: AtomicBool,
     /// Whether the listing may still be older than what clients have seen.
     pub(crate) is_recovering: Arc<AtomicBool>,
-    /// Whether the federation has other members, and this node reaches none of them.
-    pub(crate) is_isolated: Arc<AtomicBool>,
+    /// The findings of the latest health check.
+    pub(crate) health: Arc<NodeHealth>,
 }
 
 impl DriverHandle {
@@ -214,7 +215,6 @@ impl DriverHandle {
 struct AnnouncedState {
     links: Vec<NodeKey>,
     reachable: BTreeSet<NodeKey>,
-    is_writable: bool,
     charter: [u8; 32],
     /// The frontier hash that each node has announced.
     frontiers: BTreeMap<NodeKey, [u8; 32]>,
@@ -302,9 +302,6 @@ impl Driver {
             if review_due <= Instant::now() {
                 review_due = Instant::now() + std::time::Duration::from_secs(1);
                 self.shared.metrics.set_quota(self.core.replica());
-                self.shared
-                    .is_isolated
-                    .store(self.is_isolated(), Ordering::Relaxed);
             }
 
             self.shared.pulse.send_replace(Instant::now());
@@ -336,18 +333,6 @@ impl Driver {
         self.clock
             .instant(self.core.deadline(self.clock.now()))
             .min(Instant::now() + HOUSEKEEPING_INTERVAL)
-    }
-
-    fn is_isolated(&self) -> bool {
-        let replica = self.core.replica();
-        let trust = replica.trust();
-        let is_foreign = |node| {
-            trust
-                .member(node)
-                .is_some_and(|member| member != self.core.member())
-        };
-        let reachable = replica.reachable();
-        trust.charter().current().members.len() > 1 && !reachable.iter().any(is_foreign)
     }
 
     fn round(&mut self, items: impl Iterator<Item = DriverInput>) {
@@ -503,7 +488,6 @@ impl Driver {
         let now = AnnouncedState {
             links: self.neighbours.links.keys().copied().collect(),
             reachable: replica.reachable(),
-            is_writable: self.core.is_writable(),
             charter: replica.trust().charter().state_hash(),
             frontiers: replica.announced_frontiers(),
         };

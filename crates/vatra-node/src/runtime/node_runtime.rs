@@ -209,7 +209,7 @@ impl NodeRuntime {
             site,
             has_unchecked_sinks: false.into(),
             is_recovering: Arc::new(core.recovery().is_recovering.into()),
-            is_isolated: Arc::default(),
+            health: Arc::default(),
         });
 
         let address_book = AddressBook::load(reader)?;

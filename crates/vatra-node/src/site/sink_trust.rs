@@ -130,6 +130,8 @@ pub(crate) struct SinkSummary {
     pub(crate) tlp: Tlp,
     /// Whether the sink receives the audit log instead of records.
     pub(crate) audit: bool,
+    /// Whether the sink receives attention items instead of records.
+    pub(crate) pager: bool,
 
     /// Certificate of the creating node, in base64.
     certificate: String,
@@ -152,6 +154,10 @@ pub(crate) struct OpenedSink {
 }
 
 impl OpenedSink {
+    pub(crate) fn connector(&self) -> &Connector {
+        &self.config
+    }
+
     /// Returns the configuration of a sink, or `None` for a source.
     pub(crate) fn config(&self) -> Option<&SinkConfig> {
         if let Connector::Sink(config) = &self.config {
@@ -193,7 +199,7 @@ pub(crate) struct Inspection {
 
 impl Inspection {
     /// Returns the decrypted sink, if this node trusts it.
-    fn trusted(&self) -> Option<&OpenedSink> {
+    pub(crate) fn trusted(&self) -> Option<&OpenedSink> {
         self.opened.as_ref().filter(|opened| opened.is_trusted)
     }
 }
@@ -254,6 +260,7 @@ impl SinkAuthority {
             proxy: config.proxy(),
             tlp: config.tlp(),
             audit: matches!(config, Connector::Sink(sink) if sink.audit),
+            pager: matches!(config, Connector::Sink(sink) if sink.attention.is_some()),
 
             certificate: String::new(),
             token: token.name.clone(),

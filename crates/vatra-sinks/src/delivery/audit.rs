@@ -13,7 +13,7 @@ impl Sink {
     /// Each line is the `data` of one event of the type `vatra.audit.logged`, whose `id` is the hash of the line.
     ///
     /// # Errors
-    /// Returns the reason if the receiver accepted nothing within 20 seconds. The caller must retry: a line is never
+    /// Returns the reason if the receiver accepted nothing within 15 seconds. The caller must retry: a line is never
     /// skipped, because the receiver could then no longer verify the hash chain.
     pub async fn send_audit_lines(
         &mut self,

@@ -116,7 +116,7 @@ impl EventProvider for Alerts {
 }
 
 /// A request that reached the receiver.
-struct Attempt {
+struct Received {
     number: u64,
     webhook_id: String,
     at: Instant,
@@ -126,7 +126,7 @@ struct Attempt {
 struct Delivery {
     /// The receiver's socket. It refuses connections until [`Delivery::listen`] is called.
     socket: Option<TcpSocket>,
-    attempts: Arc<Mutex<Vec<Attempt>>>,
+    attempts: Arc<Mutex<Vec<Received>>>,
     progress: watch::Receiver<Progress>,
     sink: JoinHandle<SinkStopReason>,
     _hub: Hub,
@@ -184,7 +184,7 @@ impl Delivery {
                 let number = serde_json::from_slice::<Value>(&body).unwrap()["data"]["number"]
                     .as_u64()
                     .unwrap();
-                attempts.lock().push(Attempt {
+                attempts.lock().push(Received {
                     number,
                     webhook_id,
                     at: Instant::now(),
@@ -309,6 +309,22 @@ async fn repeatedly_rejected_record_becomes_dead_letter() {
     );
     assert_eq!(letters, [(record(1), "HTTP 422 Unprocessable Entity")]);
     assert_eq!(progress.report.failing, None);
+}
+
+#[tokio::test]
+async fn alert_that_was_rejected_during_a_brief_outage_is_delivered_soon() {
+    let mut delivery = Delivery::with_responses(1, &[500, 500, 403, 403]);
+    let progress = delivery.wait_for(|progress| progress.delivered == 1).await;
+    assert_eq!(progress.report, Report::default());
+}
+
+#[test]
+fn dead_letter_is_retried_less_often_as_it_ages() {
+    let failure = &dead_letters(1..=1).dead_letters[&record(1)];
+    let delay_at = |seconds: u64| redelivery_delay(failure, failure.since.plus(seconds * 1000));
+
+    let delays = [5, 600, 86_400].map(|seconds| delay_at(seconds).as_secs());
+    assert_eq!(delays, [2, 60, 300]);
 }
 
 #[tokio::test]

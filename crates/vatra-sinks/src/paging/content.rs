@@ -210,6 +210,7 @@ mod tests {
         };
         let desk = DeskState {
             items: Vec::new(),
+            is_partial: false,
             people: names.iter().map(on_shift).collect(),
             may_name_people: true,
         };

@@ -70,7 +70,7 @@ pub(super) struct Page {
     is_urgent: bool,
     #[serde(skip)]
     attempted_at: u64,
-    #[serde(skip)]
+    /// The number of failed attempts since the last delivered event.
     failures: u32,
     /// The versions of the items of a shared page when it was last delivered, and now.
     #[serde(skip)]
@@ -87,6 +87,8 @@ pub(super) struct Page {
 
 pub(super) struct Schedule {
     interval_ms: u64,
+    /// Whether a page whose items are absent is closed.
+    pub(super) may_close: bool,
     pages: BTreeMap<String, Page>,
     /// The origin and the opening time of recently closed pages.
     closed: Vec<(String, u64)>,
@@ -96,6 +98,7 @@ impl Schedule {
     pub(super) fn new(interval_ms: u64, pages: BTreeMap<String, Page>) -> Schedule {
         Schedule {
             interval_ms,
+            may_close: true,
             pages,
             closed: Vec::new(),
         }
@@ -121,7 +124,7 @@ impl Schedule {
         let mut due = Vec::new();
         for (id, page) in &mut self.pages {
             let items = by_page.get(id).map_or(&[][..], Vec::as_slice);
-            if items.is_empty() && flooded.contains(&page.origin) {
+            if items.is_empty() && (!self.may_close || flooded.contains(&page.origin)) {
                 continue;
             }
 
@@ -193,7 +196,7 @@ impl Schedule {
                 item.alert.is_some()
             ));
             if !self.pages.contains_key(&id) {
-                if item.kind == AttentionKind::Isolated && item.at.0 > now {
+                if !item.is_due(WallMs(now)) {
                     continue;
                 }
 

@@ -50,8 +50,10 @@ pub enum LocalEvent {
     Checkpoint {
         /// Last position processed for the subscriber.
         at: Position,
-        /// Whether the subscriber has the state of the node, and the node is not recovering.
+        /// Whether the subscriber has the state of the node, and the node is ready and not recovering.
         is_caught_up: bool,
+        /// Whether the node can store new records.
+        is_ready: bool,
         /// Whether the node reaches no other member.
         is_isolated: bool,
     },
@@ -93,10 +95,11 @@ impl LocalEvent {
             LocalEvent::Checkpoint {
                 at,
                 is_caught_up,
+                is_ready,
                 is_isolated,
             } => {
                 let data = format!(
-                    r#"{{"position":{at},"caught_up":{is_caught_up},"isolated":{is_isolated}}}"#
+                    r#"{{"position":{at},"caught_up":{is_caught_up},"ready":{is_ready},"isolated":{is_isolated}}}"#
                 );
                 ("checkpoint", at, data)
             }

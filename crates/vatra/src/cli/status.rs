@@ -1,11 +1,13 @@
 //! `vatra status` and `vatra digest`.
 
+use clap::Args;
 use serde_json::json;
-use vatra_api_types::routes::{ListAudiences, ReadStatus};
+use vatra_api_types::routes::{ListAudiences, Live, ReadStatus};
 use vatra_api_types::{
     CutStatus, Issue, LinkState, LinkStatus, MemberStatus, Reachability, ReplicationLag, RunState,
     SiteMember, Status, StoreStatus,
 };
+use vatra_client::blocking::wait;
 use vatra_model::WallMs;
 
 use super::exit::Exit;
@@ -15,12 +17,34 @@ use super::target::Target;
 /// Width of an issue's text in columns, excluding the list marker.
 const ISSUE_WIDTH: usize = 96;
 
+#[derive(Debug, Args)]
+pub(crate) struct StatusArgs {
+    /// Check only that the process responds (GET /livez), as the health check of a container must.
+    #[arg(long)]
+    live: bool,
+}
+
 /// Prints a node's status: overall health, then members, then node details and links.
-pub(crate) fn status(target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
+pub(crate) fn status(
+    args: &StatusArgs,
+    target: &Target,
+    out: &mut Printer,
+) -> anyhow::Result<Exit> {
+    if args.live {
+        wait(target.connect_without_token()?.download(Live {}))?;
+        out.json_or_line(&json!({"live": true}), "live")?;
+        return Ok(Exit::Success);
+    }
+
     let response = target.maintain(&target.connect()?, |api| api.call(ReadStatus {}))?;
+    let exit = if response.status.healthy {
+        Exit::Success
+    } else {
+        Exit::Failure
+    };
     if out.is_json() {
         out.json(&response)?;
-        return Ok(Exit::Success);
+        return Ok(exit);
     }
 
     let status = &response.status;
@@ -61,7 +85,7 @@ pub(crate) fn status(target: &Target, out: &mut Printer) -> anyhow::Result<Exit>
 
     out.line("")?;
     print_links(status, out)?;
-    Ok(Exit::Success)
+    Ok(exit)
 }
 
 fn print_links(status: &Status, out: &mut Printer) -> anyhow::Result<()> {
@@ -160,6 +184,8 @@ fn member_row(member: &MemberStatus) -> Vec<String> {
     if entries > 0 {
         let noun = if entries == 1 { "entry" } else { "entries" };
         behind = Some(format!("{entries} {noun}, {}", duration(seconds)));
+    } else if reachability == Reachability::Unreachable {
+        behind = Some("unknown".to_owned());
     }
     let mut forked = None;
     if forks > 0 {
@@ -441,7 +467,7 @@ mod tests {
                 since: None,
                 ..unreachable
             }),
-            "LT | unreachable | - | - | - | - | -"
+            "LT | unreachable | - | unknown | - | - | -"
         );
     }
 

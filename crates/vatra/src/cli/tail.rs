@@ -341,7 +341,7 @@ mod tests {
         tail.handle_event(
             &event(
                 "vatra.checkpoint",
-                &json!({"position": 7, "caught_up": true, "isolated": false}),
+                &json!({"position": 7, "caught_up": true, "ready": true, "isolated": false}),
             ),
             b"",
         )
@@ -376,7 +376,7 @@ mod tests {
             "vatra.alert.left",
             &json!({"id": ID, "kind": "alert"}),
         ));
-        assert!(line.contains("01234567 no longer visible"), "{line}");
+        assert!(line.contains("04HM-ASW9 no longer visible"), "{line}");
     }
 
     #[test]

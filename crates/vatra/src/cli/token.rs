@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use vatra_api::AccessState;
 use vatra_api_types::routes::RevokeToken;
-use vatra_api_types::{RevokeTokenBody, TokenRevocation};
+use vatra_api_types::{CreatedConnector, RevokeTokenBody, TokenRevocation};
 use vatra_client::Error;
 use vatra_model::schema::enums::Tlp;
 use vatra_model::{MemberCode, WallMs};
@@ -35,7 +35,8 @@ pub(crate) enum TokenCommand {
     Add(AddArgs),
     /// List tokens with their permissions, expiry and last use, and the people who are signed in.
     List,
-    /// Revoke a token permanently at every node of the site, and end the sessions and streams opened with it.
+    /// Revoke a token permanently at every node of the site, and end the sessions and streams opened with it. The sinks and
+    /// sources that it has created are paused.
     Remove(RemoveArgs),
 }
 
@@ -70,6 +71,10 @@ pub(crate) struct AddArgs {
 pub(crate) struct RemoveArgs {
     /// Name of a token of this node, or sso:NAME to end the sessions of that person.
     name: String,
+    /// Keep the token's sinks and sources running, under your own token. Do not use this for a token that may have been
+    /// stolen.
+    #[arg(long)]
+    keep: bool,
 }
 
 fn roles() -> impl TypedValueParser<Value = TokenRole> {
@@ -91,7 +96,7 @@ pub(crate) fn run(
     match command {
         TokenCommand::Add(args) => add(args, target, out),
         TokenCommand::List => list(target, out),
-        TokenCommand::Remove(args) => remove(&args.name, target, out),
+        TokenCommand::Remove(args) => remove(&args, target, out),
     }
 }
 
@@ -276,10 +281,12 @@ fn token_rows(target: &Target) -> anyhow::Result<Vec<Value>> {
     Ok(rows)
 }
 
-fn remove(name: &str, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
+fn remove(args: &RemoveArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
+    let name = &args.name;
     let request = || RevokeToken {
         body: RevokeTokenBody {
-            name: name.to_owned(),
+            name: name.clone(),
+            keep: args.keep,
         },
     };
 
@@ -296,6 +303,7 @@ fn remove(name: &str, target: &Target, out: &mut Printer) -> anyhow::Result<Exit
     // With `--api`, the directory may belong to another node than the one that has failed.
     if let (Some(dir), None) = (&target.dir, &target.api)
         && !name.starts_with(SSO_PREFIX)
+        && !args.keep
     {
         let identity = ConfigFile::read(dir)?.identity()?;
         let is_relay = identity.certificate.certificate().is_relay;
@@ -329,6 +337,9 @@ fn finish_removal(
         revocation.sessions
     );
     out.json_or_line(revocation, &line)?;
+    for connector in &revocation.created {
+        report_connector(connector);
+    }
 
     let mut exit = Exit::Success;
     if !revocation.unconfirmed.is_empty() {
@@ -370,6 +381,28 @@ fn finish_removal(
         exit = Exit::Partial;
     }
     Ok(exit)
+}
+
+/// Says what has become of a sink or source of the revoked token.
+fn report_connector(connector: &CreatedConnector) {
+    let name = print::sanitize(&connector.name);
+    let address = print::sanitize(&connector.address);
+    let (kind, resume) = if connector.source {
+        ("source", format!("vatra source run {name} --approve"))
+    } else {
+        ("sink", format!("vatra sink resume {name}"))
+    };
+
+    if connector.kept {
+        print::note(&format!(
+            "{kind} {name} ({address}) now belongs to your token"
+        ));
+    } else {
+        print::warning(&format!(
+            "{kind} {name} ({address}) is paused, because the token created it"
+        ));
+        print::hint(&format!("if you recognise it, resume it with `{resume}`"));
+    }
 }
 
 /// Records the revocation of a token in the directory of a node that is not reachable, or is relay-only.
@@ -417,6 +450,9 @@ fn remove_in_files(
             "other nodes that list the token still accept it until this node runs and links to them",
         );
     }
+    print::note(
+        "the sinks and sources that the token has created will be paused; `vatra doctor` lists them and how to resume them",
+    );
     print::hint("to revoke it there now, run this command on a running reading node that lists it");
     Ok(Exit::Partial)
 }

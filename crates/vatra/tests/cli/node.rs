@@ -93,7 +93,11 @@ impl RunningNode {
             process: command.spawn().expect("failed to run vatra"),
         };
         let deadline = Instant::now() + START_TIMEOUT;
-        while vatra(home, &format!("status --dir {dir}")).status.code() != Some(0) {
+        while vatra(home, &format!("status --live --dir {dir}"))
+            .status
+            .code()
+            != Some(0)
+        {
             let log = || fs::read_to_string(home.join("log")).unwrap_or_default();
             assert!(Instant::now() < deadline, "node did not start: {}", log());
             std::thread::sleep(Duration::from_millis(50));
@@ -272,7 +276,9 @@ fn node_is_not_healthy_while_starting_or_stopped() {
     lab(home);
     let node = RunningNode::start(home);
     // The lab's other node is not running, so this node never gets a link.
-    assert!(succeed(home, "status --dir lab/ua-1").starts_with("STARTING"));
+    let status = vatra(home, "status --dir lab/ua-1");
+    assert_eq!(status.status.code(), Some(1));
+    assert!(stdout(&status).starts_with("STARTING"));
     let doctor = vatra(home, "doctor --dir lab/ua-1");
     assert_eq!(doctor.status.code(), Some(1));
     assert!(
@@ -345,7 +351,7 @@ fn corrupt_store_fails_backup_and_restore() {
     // The log, the status and doctor all show the same ID for the new incarnation.
     let node = RunningNode::start(home);
     let status: Value =
-        serde_json::from_str(&succeed(home, "status --json --dir lab/ua-1")).unwrap();
+        serde_json::from_str(&stdout(&vatra(home, "status --json --dir lab/ua-1"))).unwrap();
     let incarnation = status["incarnation"].as_str().unwrap().to_owned();
     let doctor = stdout(&vatra(home, "doctor --dir lab/ua-1"));
     node.stop();
@@ -611,7 +617,7 @@ fn revoked_node_reports_revocation_and_remedy() {
     assert_eq!(assert_reports_revocation(PUBLISH), Some(1));
     assert_eq!(assert_reports_revocation("doctor --dir lab/ua-1"), Some(1));
     let status: Value =
-        serde_json::from_str(&succeed(home, "status --json --dir lab/ua-1")).unwrap();
+        serde_json::from_str(&stdout(&vatra(home, "status --json --dir lab/ua-1"))).unwrap();
     assert_eq!(status["issues"][0]["code"], "key-revoked", "{status}");
 
     ua.stop();

@@ -51,6 +51,8 @@ const SITE_PAGES = {
   isolated: '#/mesh',
   uncovered: '#/roster',
   page_failed: '#/integrations',
+  feed_failed: '#/integrations',
+  node_failed: '#/mesh',
 };
 
 /**

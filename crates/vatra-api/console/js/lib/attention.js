@@ -113,6 +113,10 @@ export function headline(item) {
       return t('attention.uncovered');
     case 'page_failed':
       return t('attention.pageFailed');
+    case 'feed_failed':
+      return t('attention.feedFailed');
+    case 'node_failed':
+      return t('attention.nodeFailed');
     case 'ended':
       return t('alert.inactive', { status });
     case 'reopened':

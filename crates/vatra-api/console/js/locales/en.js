@@ -706,6 +706,8 @@ export const MESSAGES = {
   'attention.isolated': 'No other member is reachable',
   'attention.uncovered': 'A shift is not covered',
   'attention.pageFailed': 'Pages are not being delivered',
+  'attention.feedFailed': 'Public warnings are not being imported',
+  'attention.nodeFailed': 'This node cannot store alerts',
   'attention.requestUndelivered': 'Our request has not reached {member}',
   'attention.reopened': 'Active despite its ending',
   'attention.question': 'Message from {member}',

@@ -786,6 +786,8 @@ export const MESSAGES = {
   'attention.isolated': 'Немає зв’язку з жодним іншим учасником',
   'attention.uncovered': 'На зміну нікого не призначено',
   'attention.pageFailed': 'Виклики черговому не доставляються',
+  'attention.feedFailed': 'Публічні попередження не імпортуються',
+  'attention.nodeFailed': 'Цей вузол не може зберігати оповіщення',
   'attention.requestUndelivered': 'Наш запит не доставлено до {member}',
   'attention.reopened': 'Активне попри завершення',
   'attention.question': 'Повідомлення від {member}',

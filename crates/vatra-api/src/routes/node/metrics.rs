@@ -214,22 +214,24 @@ fn register_members(registry: &mut Registry, status: &Status) {
         registry.register(name, help, family);
     };
 
+    // The lag behind an unreachable member is unknown, and not zero.
     let behind = |amount: fn(&ReplicationLag) -> u64| -> Vec<(String, u64)> {
         status
-            .behind
+            .members
             .iter()
-            .map(|(member, behind)| (member.to_string(), amount(behind)))
+            .filter(|member| member.reachability != Reachability::Unreachable)
+            .map(|member| (member.member.to_string(), amount(&member.behind)))
             .collect()
     };
 
     by_member(
         "behind_seconds",
-        "Time for which this node has been missing entries of the member, in seconds",
+        "Time for which this node has been missing entries of a reachable member, in seconds",
         behind(|b| b.seconds),
     );
     by_member(
         "behind_entries",
-        "Entries of the member that this node is missing",
+        "Entries of a reachable member that this node is missing",
         behind(|b| b.entries),
     );
 

@@ -327,6 +327,7 @@ impl Evaluation<'_> {
         let undelivered = derived
             .deliveries
             .iter()
+            .filter(|_| self.situation.is_known)
             .filter(|delivery| is_late || self.situation.unreachable.contains(&delivery.to));
         let undelivered = undelivered.map(|delivery| &delivery.item);
 

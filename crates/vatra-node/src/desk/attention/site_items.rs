@@ -2,87 +2,110 @@
 
 use std::collections::BTreeMap;
 
-use vatra_api_types::{AttentionItem, AttentionKind};
+use vatra_api_types::{AttentionItem, AttentionKind, Finding, IssueSeverity};
 use vatra_model::WallMs;
 use vatra_model::view::ContactView;
-use vatra_sinks::PagerReport;
 
-use super::Situation;
 use crate::desk::Desk;
 use crate::desk::roster::MemberRoster;
+use crate::health::{ISOLATED_AFTER_MS, prevents_storing};
 
-/// Time for which a node may reach no other member without an item. A restart of the only peer takes less.
-const ISOLATION_GRACE_MS: u64 = 30_000;
+/// Time for which a node may fail to store without an item. A sibling takes over its pagers in less.
+const NODE_FAILURE_GRACE_MS: u64 = 10_000;
 /// Time after which a cleared item about a gap in the roster returns, so that the next shift sees it: 12 hours.
 const UNCOVERED_REMINDER_MS: u64 = 12 * 3_600_000;
 
 impl Desk {
-    /// Returns the items whose topics have not been `cleared` since their cause began.
+    /// Returns the items whose topics have not been `cleared` since their cause began, including those that are not due.
     ///
     /// The nodes of a member notice a cause at different times, so the topic identifies an item, and not the whole key.
     pub(super) fn site_items(
         &self,
-        situation: &Situation,
         contacts: &[ContactView],
         cleared: &BTreeMap<String, WallMs>,
         now: WallMs,
     ) -> Vec<AttentionItem> {
-        let own = self.context.member;
-        let open = |kind, topic: &str, since: WallMs| {
-            if cleared.get(topic).is_some_and(|at| *at >= since) {
-                return None;
-            }
-
-            Some(AttentionItem {
-                code: self.context.name.clone(),
-                urgent: true,
-                ..AttentionItem::new(kind, format!("{topic}="), own, since)
-            })
-        };
+        let is_open =
+            |item: &AttentionItem, since| cleared.get(item.topic()).is_none_or(|at| *at < since);
 
         let mut items = Vec::new();
-        if let Some(since) = situation.isolated_since
-            && let Some(item) = open(AttentionKind::Isolated, "isolated", since)
-        {
-            items.push(AttentionItem {
-                at: since.plus(ISOLATION_GRACE_MS),
-                ..item
-            });
-        }
-
-        let reminded = WallMs(now.0.saturating_sub(UNCOVERED_REMINDER_MS));
-        if let Some(gap) = MemberRoster::new(own, contacts.iter()).first_gap(now)
-            && let Some(item) = open(AttentionKind::Uncovered, "uncovered", reminded)
-        {
-            // Whole minutes keep the item the same from one request to the next.
-            items.push(AttentionItem {
-                at: WallMs(gap.from.0 / 60_000 * 60_000),
-                urgent: false,
-                ..item
-            });
-        }
-
-        self.context.site().read(|state| {
-            for (name, sink) in &state.subscriptions {
-                if let Ok(PagerReport {
-                    failing: Some(failure),
-                    ..
-                }) = serde_json::from_str(&sink.report)
-                    && let Some(item) = open(
-                        AttentionKind::PageFailed,
-                        &format!("page_failed:{name}"),
-                        failure.since,
-                    )
-                {
-                    items.push(AttentionItem {
-                        title: name.clone(),
-                        text: Some(failure.reason),
-                        ..item
-                    });
-                }
+        let findings = self.context.health().findings();
+        let storage_failure = findings.iter().find(|finding| prevents_storing(finding));
+        for finding in findings.iter() {
+            let since = finding.since.unwrap_or(now);
+            let is_storage_failure = storage_failure == Some(finding);
+            if let Some(item) = self.item_of(finding, is_storage_failure, since)
+                && is_open(&item, since)
+            {
+                items.push(item);
             }
-        });
+        }
+
+        if let Some(gap) = MemberRoster::new(self.context.member, contacts.iter()).first_gap(now) {
+            // Whole minutes keep the item the same from one request to the next.
+            let at = WallMs(gap.from.0 / 60_000 * 60_000);
+            let item = AttentionItem {
+                urgent: false,
+                ..self.site_item(AttentionKind::Uncovered, "uncovered", at)
+            };
+
+            if is_open(&item, WallMs(now.0.saturating_sub(UNCOVERED_REMINDER_MS))) {
+                items.push(item);
+            }
+        }
 
         items
+    }
+
+    /// Returns the item for a finding that the desk must know about.
+    fn item_of(
+        &self,
+        finding: &Finding,
+        is_storage_failure: bool,
+        since: WallMs,
+    ) -> Option<AttentionItem> {
+        let name = finding.subject.clone().unwrap_or_default();
+        let item = match &*finding.code {
+            "isolated" => {
+                let at = since.plus(ISOLATED_AFTER_MS);
+                return Some(self.site_item(AttentionKind::Isolated, "isolated", at));
+            }
+            "pager-stopped" => self.site_item(
+                AttentionKind::PageFailed,
+                &format!("page_failed:{name}"),
+                since,
+            ),
+            "feed-stopped" => AttentionItem {
+                urgent: finding.severity == IssueSeverity::Critical,
+                ..self.site_item(
+                    AttentionKind::FeedFailed,
+                    &format!("feed_failed:{name}"),
+                    since,
+                )
+            },
+            _ if is_storage_failure => {
+                let topic = format!("node_failed:{}", self.context.name);
+                self.site_item(
+                    AttentionKind::NodeFailed,
+                    &topic,
+                    since.plus(NODE_FAILURE_GRACE_MS),
+                )
+            }
+            _ => return None,
+        };
+
+        Some(AttentionItem {
+            title: name,
+            text: Some(finding.message.clone()),
+            ..item
+        })
+    }
+
+    fn site_item(&self, kind: AttentionKind, topic: &str, at: WallMs) -> AttentionItem {
+        AttentionItem {
+            code: self.context.name.clone(),
+            urgent: true,
+            ..AttentionItem::new(kind, format!("{topic}="), self.context.member, at)
+        }
     }
 }

@@ -1,0 +1,129 @@
+//! The health check of a running node. It runs every second, and for each request for the status.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::{sleep, timeout};
+use vatra_api_types::{Diagnosis, Finding, ServiceError, ServiceErrorKind, Status, StoreState};
+
+use super::Admin;
+use crate::health;
+use crate::runtime::clock::wall;
+
+/// Interval between checks.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// Time after which a check has failed. A driver that does not respond for that long stores nothing either.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The result of a health check.
+#[derive(Clone)]
+pub(crate) struct Report {
+    pub(super) status: Status,
+    pub(super) diagnosis: Diagnosis,
+}
+
+/// Whether a node can serve its clients.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Readiness {
+    /// The code of the finding that prevents the node from storing alerts, or `None` if it is ready.
+    pub failure: Option<String>,
+    /// Whether the node reaches no other member.
+    pub is_isolated: bool,
+}
+
+impl Admin {
+    /// Returns the node's readiness according to the latest health check. Does not block.
+    #[must_use]
+    pub fn readiness(&self) -> Readiness {
+        let health = &self.driver.health;
+        Readiness {
+            failure: health.storage_failure().map(|it| it.code.into_owned()),
+            is_isolated: health.is_isolated(),
+        }
+    }
+
+    /// Keeps the published findings up to date. Never returns.
+    pub(crate) async fn monitor(self: Arc<Self>) {
+        loop {
+            sleep(CHECK_INTERVAL).await;
+            self.publish_findings().await;
+        }
+    }
+
+    pub(crate) async fn publish_findings(self: &Arc<Self>) {
+        let findings = match self.check().await {
+            Ok(report) => report.diagnosis.findings,
+            Err(failure) => match self.outdated_report(failure.clone()) {
+                Ok(report) => report.diagnosis.findings,
+                Err(_) => vec![failure],
+            },
+        };
+
+        if self.driver.health.publish(findings, wall()) {
+            self.driver
+                .node_changes
+                .send_modify(|changes| changes.status += 1);
+        }
+    }
+
+    /// Runs a health check. If that is not possible, returns the last one with a finding that says so.
+    ///
+    /// Fails only if no check has ever succeeded.
+    pub(super) async fn report(self: &Arc<Self>) -> Result<Report, ServiceError> {
+        // While checks fail, only the monitor waits for them.
+        if let Some(failure) = self.driver.health.check_failure() {
+            return self.outdated_report(failure);
+        }
+
+        self.check()
+            .await
+            .or_else(|failure| self.outdated_report(failure))
+    }
+
+    async fn check(self: &Arc<Self>) -> Result<Report, Finding> {
+        let evaluate = async {
+            let (replica, store) = self
+                .context
+                .replica_status()
+                .await
+                .map_err(|it| it.detail)?;
+
+            // A read from a hung disk cannot be cancelled. The lock keeps such reads from taking one thread after another.
+            let lock = self.check_lock.clone().lock_owned().await;
+            let admin = self.clone();
+            let task = tokio::task::spawn_blocking(move || {
+                let _lock = lock;
+                let report = admin.evaluate(&replica, store);
+                *admin.last_report.lock() = Some(report.clone());
+                report
+            });
+            task.await.map_err(|error| error.to_string())
+        };
+
+        let error = match timeout(CHECK_TIMEOUT, evaluate).await {
+            Ok(Ok(report)) => return Ok(report),
+            Ok(Err(error)) => error,
+            Err(_) => format!("no result within {} s", CHECK_TIMEOUT.as_secs()),
+        };
+        Err(health::failed_check(&self.driver.disk, &error))
+    }
+
+    /// Returns the last successful check, with the `failure` of the current one as its first finding.
+    pub(super) fn outdated_report(&self, failure: Finding) -> Result<Report, ServiceError> {
+        let Some(mut report) = self.last_report.lock().clone() else {
+            let error = ServiceError::new(ServiceErrorKind::Unavailable, failure.message);
+            return Err(error.with_remedy(failure.remedy));
+        };
+
+        report.status.store.state = StoreState::ReadOnly;
+        report.status.store.reason = Some(failure.code.to_string());
+
+        report.diagnosis.at = wall();
+        report.diagnosis.healthy = false;
+        report.diagnosis.findings.insert(0, failure);
+
+        report.status.healthy = false;
+        report.status.issues = report.diagnosis.clone().issues();
+        Ok(report)
+    }
+}

@@ -1,0 +1,139 @@
+//! The sinks and sources that a token has created, which stop when it is revoked.
+
+use std::time::Duration;
+
+use tokio::time::timeout;
+use vatra_api_types::{CreatedConnector, ServiceError, ServiceErrorKind};
+use vatra_site::Subscription;
+
+use super::Subscriptions;
+use super::connectors::{
+    USE_READING_NODE, Update, forbidden, not_found_error, source_name, successor,
+};
+use crate::audit::AuditEvent;
+use crate::caller::Caller;
+use crate::site::sink_trust::Settings;
+
+/// Time that a sibling has to pause what a revoked token has created there.
+const PAUSE_TIMEOUT: Duration = Duration::from_secs(2);
+
+impl Subscriptions {
+    /// Makes `caller` the creator of the sinks and sources of the token `token`, except those that wait for approval.
+    /// Returns them.
+    ///
+    /// Fails without a quorum, or if the caller could not have created one of them.
+    pub(crate) async fn take_over(
+        &self,
+        caller: &Caller,
+        token: &str,
+    ) -> Result<Vec<CreatedConnector>, ServiceError> {
+        if caller.name() == token || caller.is_host() {
+            let detail = "sinks and sources can be kept only with another admin token that is cleared for them";
+            return Err(ServiceError::new(ServiceErrorKind::Invalid, detail)
+                .with_field("keep")
+                .with_remedy("repeat the request with such a token"));
+        }
+
+        let mut kept = Vec::new();
+        for (key, connector) in self.created_by(token) {
+            if self.connectors.is_on_hold(&key) {
+                continue;
+            }
+
+            let take_over = |known: Option<&Subscription>, version| {
+                let known = known.ok_or_else(|| not_found_error(&key))?;
+                self.connectors.check_may_change(caller, &key, known)?;
+
+                // The sink may have changed since it was listed, and only an explicit approval may end a hold.
+                let inspection = self.connectors.inspect(&key, known);
+                let Some(opened) = inspection.trusted().filter(|_| inspection.hold.is_none())
+                else {
+                    let detail = format!("this node cannot take over {key}");
+                    return Err(forbidden(detail).with_remedy(USE_READING_NODE));
+                };
+
+                let mut new = successor(Some(known), version, &known.place);
+                let filter = inspection.settings.filter.clone();
+                self.connectors
+                    .create(caller, &key, &mut new, filter, opened.connector())?;
+                Ok(Update::Put(Box::new(new)))
+            };
+            self.connectors.update(&key, take_over).await?;
+
+            let subjects = vec![
+                key,
+                format!("to={}", connector.address),
+                format!("from={token}"),
+            ];
+            let event = AuditEvent::done(caller.actor(), "takeOver", subjects);
+            self.context.audit().record(event);
+            kept.push(CreatedConnector {
+                kept: true,
+                ..connector
+            });
+        }
+
+        Ok(kept)
+    }
+
+    /// Returns the sinks and sources that the revocation of the token `token` has paused.
+    ///
+    /// Only the node that created a sink can tell whether its token is the revoked one. The sinks of the nodes that are
+    /// `unconfirmed` are therefore listed by the token's name alone.
+    pub(crate) async fn paused_with(
+        &self,
+        token: &str,
+        unconfirmed: &[String],
+    ) -> Vec<CreatedConnector> {
+        let mut created = self.created_by(token);
+        let is_paused = |key: &str| {
+            let Ok(known) = self.connectors.find(key) else {
+                return false;
+            };
+
+            let inspection = self.connectors.inspect(key, &known);
+            let creator = format!("{}/{}", self.context.member, inspection.creator);
+            inspection.hold.is_some() || unconfirmed.contains(&creator)
+        };
+
+        let mut changes = self.context.site().subscription_changes();
+        let all_paused = async {
+            while !created.iter().all(|(key, _)| is_paused(key)) && changes.changed().await.is_ok()
+            {
+            }
+        };
+        let _may_be_another_token = timeout(PAUSE_TIMEOUT, all_paused).await;
+
+        created.retain(|(key, _)| is_paused(key));
+        created
+            .into_iter()
+            .map(|(_, connector)| connector)
+            .collect()
+    }
+
+    /// Returns the sinks and sources that any node's token named `token` has created, with their keys.
+    fn created_by(&self, token: &str) -> Vec<(String, CreatedConnector)> {
+        let mut created = Vec::new();
+        for (key, known) in self
+            .context
+            .site()
+            .read(|state| state.subscriptions.clone())
+        {
+            // An audit sink outlives its token.
+            if let Some(summary) = Settings::of(&known).sink
+                && summary.token == token
+                && !summary.audit
+            {
+                let connector = CreatedConnector {
+                    name: source_name(&key).unwrap_or(&key).to_owned(),
+                    source: source_name(&key).is_some(),
+                    address: summary.receiver,
+                    kept: false,
+                };
+                created.push((key, connector));
+            }
+        }
+
+        created
+    }
+}

@@ -1,0 +1,87 @@
+//! When a node that fails to deliver a sink, or to poll a source, lets a sibling try (ADR 0111).
+
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::time::Instant;
+use vatra_sinks::Attempt;
+
+/// Time for which a node keeps failing before it hands over. It outlasts the restart of a receiver.
+const TURN: Duration = Duration::from_secs(10);
+/// The same time for a node that has the job back, which suggests that the receiver is down for every node.
+const REPEATED_TURN: Duration = Duration::from_secs(30);
+/// Time after a handover for which a turn counts as repeated.
+const REPETITION_WINDOW: Duration = Duration::from_secs(300);
+
+/// This node's recent attempts for one sink or source.
+#[derive(Debug, Default)]
+pub(crate) struct Turn(Mutex<Failures>);
+
+#[derive(Debug, Default)]
+struct Failures {
+    /// The start of the first attempt that has failed since the last success or handover.
+    since: Option<Instant>,
+    /// The time of the last handover since the last success.
+    handed_over_at: Option<Instant>,
+}
+
+impl Turn {
+    pub(crate) fn record(&self, attempt: Attempt) {
+        let mut failures = self.0.lock();
+        if attempt.is_success {
+            *failures = Failures::default();
+        } else {
+            failures.since.get_or_insert(attempt.started);
+        }
+    }
+
+    /// Returns whether the node must hand over at `now`. If so, its next turn begins.
+    pub(super) fn end_if_over(&self, now: Instant) -> bool {
+        let mut failures = self.0.lock();
+        let is_repeated = failures
+            .handed_over_at
+            .is_some_and(|at| now < at + REPETITION_WINDOW);
+        let length = if is_repeated { REPEATED_TURN } else { TURN };
+
+        let is_over = failures.since.is_some_and(|since| since + length <= now);
+        if is_over {
+            failures.since = None;
+            failures.handed_over_at = Some(now);
+        }
+        is_over
+    }
+
+    /// Forgets the failures of a task that is no longer running.
+    pub(super) fn restart(&self) {
+        self.0.lock().since = None;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn first_turn_is_short_and_repeated_turns_are_long() {
+        let start = Instant::now();
+        let at = |seconds| start + Duration::from_secs(seconds);
+        let turn = Turn::default();
+        let attempt = |seconds, is_success| {
+            turn.record(Attempt {
+                started: at(seconds),
+                is_success,
+            });
+        };
+
+        attempt(0, false);
+        attempt(8, true);
+        assert!(!turn.end_if_over(at(100)), "the receiver has restarted");
+
+        for (first_failure, length) in [(100, 10), (130, 30), (220, 30), (1_000, 10)] {
+            attempt(first_failure, false);
+            attempt(first_failure + 5, false);
+            assert!(!turn.end_if_over(at(first_failure + length - 1)));
+            assert!(turn.end_if_over(at(first_failure + length)));
+        }
+    }
+}

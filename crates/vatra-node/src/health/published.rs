@@ -1,0 +1,155 @@
+//! The findings of the latest health check, and what follows from them (ADR 0111).
+//!
+//! Readiness, stream checkpoints, the selection of the delivering node and the desk's items about the site all read
+//! them here. Reading needs neither the disk nor the driver, because either may be what has failed.
+
+use std::sync::Arc;
+
+use parking_lot::RwLock;
+use vatra_api_types::{Finding, IssueSeverity};
+use vatra_model::WallMs;
+
+use super::disk_wait::DiskWait;
+use super::finding;
+
+/// The findings that take the place of a health check that could not run.
+const CHECK_FAILURES: [&str; 2] = ["store-stalled", "health-unknown"];
+/// The other findings that prevent a node from storing new alerts.
+const STORAGE_FAILURES: [&str; 3] = ["store-read-only", "key-revoked", "not-admitted"];
+
+/// The findings of a running node, each with the time since which it has applied.
+#[derive(Debug, Default)]
+pub(crate) struct NodeHealth(RwLock<Arc<[Finding]>>);
+
+impl NodeHealth {
+    /// Replaces the findings. Returns whether a warning or a critical finding has appeared or disappeared.
+    pub(crate) fn publish(&self, mut findings: Vec<Finding>, now: WallMs) -> bool {
+        let previous = self.findings();
+        for finding in &mut findings {
+            let earlier = previous.iter().find(|other| is_same(finding, other));
+            let first_seen = earlier.and_then(|other| other.since).unwrap_or(now);
+
+            // A time in the future is from before the clock was set back, and would postpone the alarm.
+            let stated = finding.since.filter(|since| *since <= now);
+            finding.since = Some(stated.unwrap_or(first_seen.min(now)));
+        }
+
+        let has_changed = !issues(&findings).eq(issues(&previous));
+        *self.0.write() = findings.into();
+        has_changed
+    }
+
+    pub(crate) fn findings(&self) -> Arc<[Finding]> {
+        self.0.read().clone()
+    }
+
+    /// Returns the finding that prevents the node from storing new alerts, if there is one.
+    pub(crate) fn storage_failure(&self) -> Option<Finding> {
+        self.0
+            .read()
+            .iter()
+            .find(|it| prevents_storing(it))
+            .cloned()
+    }
+
+    /// Returns the reason why the latest health check could not run, if it could not.
+    pub(crate) fn check_failure(&self) -> Option<Finding> {
+        let findings = self.0.read();
+        let failure = findings
+            .iter()
+            .find(|it| CHECK_FAILURES.contains(&&*it.code));
+        failure.cloned()
+    }
+
+    /// Returns whether the node can store new alerts.
+    pub(crate) fn is_ready(&self) -> bool {
+        self.storage_failure().is_none()
+    }
+
+    /// Returns whether the federation has other members, and the node reaches none of them.
+    pub(crate) fn is_isolated(&self) -> bool {
+        self.0
+            .read()
+            .iter()
+            .any(|finding| finding.code == "isolated")
+    }
+}
+
+/// Returns whether a node that has `finding` cannot store new alerts.
+pub(crate) fn prevents_storing(finding: &Finding) -> bool {
+    CHECK_FAILURES.contains(&&*finding.code) || STORAGE_FAILURES.contains(&&*finding.code)
+}
+
+/// Returns the finding for a health check that has failed with `error`.
+pub(crate) fn failed_check(disk: &DiskWait, error: &str) -> Finding {
+    if let Some(stalled) = disk.stalled_for() {
+        let message = format!(
+            "a disk write has been stalled for {} s, so the node stores no alerts; any other findings are from before that",
+            stalled.as_secs()
+        );
+        return finding(
+            IssueSeverity::Critical,
+            "store-stalled",
+            message,
+            DiskWait::REMEDY,
+        );
+    }
+
+    let message = format!(
+        "the node cannot check its health, and may be storing no alerts: {error}; any other findings are from before that"
+    );
+    let remedy = "check the disk and the load of the host; if this finding persists, restart the node and report a bug";
+    finding(IssueSeverity::Critical, "health-unknown", message, remedy)
+}
+
+fn is_same(one: &Finding, other: &Finding) -> bool {
+    one.code == other.code && one.subject == other.subject
+}
+
+fn issues(findings: &[Finding]) -> impl Iterator<Item = (&str, Option<&str>)> {
+    let issues = findings
+        .iter()
+        .filter(|it| it.severity != IssueSeverity::Note);
+    issues.map(|it| (&*it.code, it.subject.as_deref()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::health::FindingExt;
+
+    fn critical(code: &'static str) -> Finding {
+        finding(IssueSeverity::Critical, code, "", "")
+    }
+
+    #[test]
+    fn only_failures_to_store_affect_readiness() {
+        let health = NodeHealth::default();
+        for (code, is_ready) in [
+            ("isolated", true),
+            ("disk-low", true),
+            ("pager-stopped", true),
+            ("store-read-only", false),
+            ("store-stalled", false),
+            ("health-unknown", false),
+        ] {
+            assert!(health.publish(vec![critical(code)], WallMs(1)));
+            assert_eq!(health.is_ready(), is_ready, "{code}");
+        }
+    }
+
+    #[test]
+    fn finding_keeps_its_start_and_never_starts_in_the_future() {
+        let health = NodeHealth::default();
+        let since_at = |now, stated: Option<u64>| {
+            let finding = critical("store-stalled").since(stated.map(WallMs));
+            health.publish(vec![finding], WallMs(now));
+            health.findings()[0].since
+        };
+
+        assert_eq!(since_at(1_000, None), Some(WallMs(1_000)));
+        assert_eq!(since_at(2_000, None), Some(WallMs(1_000)));
+        assert_eq!(since_at(500, Some(1_000)), Some(WallMs(500)));
+        assert_eq!(since_at(600, Some(1_000)), Some(WallMs(500)));
+    }
+}
