@@ -72,7 +72,7 @@ wait_until 'docker exec pl-2 vatra alert list --dir pl-2 | grep "From Ukraine"'
 
 step "partition one node, then heal"
 docker network disconnect vatra-lab pl-2
-wait_until 'docker exec ua-1 vatra status --dir ua-1 | grep "4 of 5 links up"'
+wait_until '{ docker exec ua-1 vatra status --dir ua-1 || true; } | grep "4 of 5 links up"'
 publish ua-1 ua-1 "Written during the partition"
 docker network connect --ip 10.41.0.16 vatra-lab pl-2
 wait_until 'docker exec pl-2 vatra alert list --dir pl-2 | grep "Written during the partition"'

@@ -39,7 +39,7 @@ services:
     <<: *node
     container_name: ua-1
     command: node run --dir ua-1
-    healthcheck: {test: [CMD, vatra, status, --dir, ua-1]}
+    healthcheck: {test: [CMD, vatra, status, --live, --dir, ua-1]}
     ports: ["127.0.0.1:4101:4101"]
     networks: {mesh: {ipv4_address: 10.41.0.11}}
 
@@ -47,7 +47,7 @@ services:
     <<: *node
     container_name: ua-2
     command: node run --dir ua-2
-    healthcheck: {test: [CMD, vatra, status, --dir, ua-2]}
+    healthcheck: {test: [CMD, vatra, status, --live, --dir, ua-2]}
     ports: ["127.0.0.1:4103:4103"]
     networks: {mesh: {ipv4_address: 10.41.0.12}}
 
@@ -55,7 +55,7 @@ services:
     <<: *node
     container_name: lt-1
     command: node run --dir lt-1
-    healthcheck: {test: [CMD, vatra, status, --dir, lt-1]}
+    healthcheck: {test: [CMD, vatra, status, --live, --dir, lt-1]}
     ports: ["127.0.0.1:4105:4105"]
     networks: {mesh: {ipv4_address: 10.41.0.13}}
 
@@ -63,7 +63,7 @@ services:
     <<: *node
     container_name: lt-2
     command: node run --dir lt-2
-    healthcheck: {test: [CMD, vatra, status, --dir, lt-2]}
+    healthcheck: {test: [CMD, vatra, status, --live, --dir, lt-2]}
     ports: ["127.0.0.1:4107:4107"]
     networks: {mesh: {ipv4_address: 10.41.0.14}}
 
@@ -71,7 +71,7 @@ services:
     <<: *node
     container_name: pl-1
     command: node run --dir pl-1
-    healthcheck: {test: [CMD, vatra, status, --dir, pl-1]}
+    healthcheck: {test: [CMD, vatra, status, --live, --dir, pl-1]}
     ports: ["127.0.0.1:4109:4109"]
     networks: {mesh: {ipv4_address: 10.41.0.15}}
 
@@ -79,7 +79,7 @@ services:
     <<: *node
     container_name: pl-2
     command: node run --dir pl-2
-    healthcheck: {test: [CMD, vatra, status, --dir, pl-2]}
+    healthcheck: {test: [CMD, vatra, status, --live, --dir, pl-2]}
     ports: ["127.0.0.1:4111:4111"]
     networks: {mesh: {ipv4_address: 10.41.0.16}}
 

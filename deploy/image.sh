@@ -39,7 +39,7 @@ cat > "$work/image/config.json" <<JSON
     "Env": ["PATH=/usr/bin"],
     "Entrypoint": ["vatra"],
     "Cmd": ["node", "run", "--dir", "node"],
-    "Healthcheck": {"Test": ["CMD", "vatra", "status", "--dir", "node"], "Interval": 10000000000},
+    "Healthcheck": {"Test": ["CMD", "vatra", "status", "--live", "--dir", "node"], "Interval": 10000000000},
     "StopSignal": "SIGTERM",
     "Labels": {
       "org.opencontainers.image.version": "$version",

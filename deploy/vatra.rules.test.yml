@@ -7,19 +7,18 @@ tests:
   - name: transient and expected conditions fire no alerts
     interval: 1m
     input_series:
-      # The node is down for a minute while an upgrade restarts it.
+      # The node misses one scrape while an upgrade restarts it.
       - {series: 'up{job="vatra", instance="kyiv-1"}', values: '1x9 0 1x50'}
       - {series: 'process_cpu_seconds_total{job="vatra", instance="kyiv-1"}', values: '100+1x9 _ 1+1x50'}
       # A link is down for ten minutes.
       - {series: 'vatra_finding{job="vatra", instance="kyiv-1", code="link-down", severity="warning"}', values: '_x9 1x10 stale'}
-      # LT is unreachable for five minutes, and two critical findings clear by the next scrape.
-      - {series: 'vatra_finding{job="vatra", instance="kyiv-1", code="member-unreachable", severity="warning"}', values: '_x29 1x4 stale'}
-      - {series: 'vatra_finding{job="vatra", instance="kyiv-1", code="behind", severity="warning"}', values: '_x29 1x3 stale'}
+      # LT is unreachable, a sink fails, and there are two critical findings. All of them clear by the next scrape.
+      - {series: 'vatra_finding{job="vatra", instance="kyiv-1", code="member-unreachable", severity="warning"}', values: '_x29 1 stale'}
+      - {series: 'vatra_finding{job="vatra", instance="kyiv-1", code="sink-failing", severity="warning"}', values: '_x29 1 stale'}
       - {series: 'vatra_finding{job="vatra", instance="kyiv-1", code="store-read-only", severity="critical"}', values: '_x29 1 stale'}
       - {series: 'vatra_finding{job="vatra", instance="kyiv-1", code="twin", severity="critical"}', values: '_x29 1 stale'}
       # A drill partitions LT for the rest of the hour, which produces no finding.
       - {series: 'vatra_member_reachable{job="vatra", instance="kyiv-1", member="LT"}', values: '0x60'}
-      - {series: 'vatra_behind_seconds{job="vatra", instance="kyiv-1", member="LT"}', values: '0+60x60'}
       # A burst fills a queue, one subscriber is slow, and a limit is reached during catch-up.
       - {series: 'vatra_pushes_shed_total{job="vatra", instance="kyiv-1"}', values: '0x20 500x40'}
       - {series: 'vatra_api_stream_lagged_total{job="vatra", instance="kyiv-1"}', values: '0x20 1x40'}
@@ -29,8 +28,8 @@ tests:
       - {series: 'vatra_forks_total{job="vatra", instance="kyiv-1"}', values: '2x60'}
     promql_expr_test:
       - {expr: 'count_over_time(ALERTS{alertstate="firing"}[1h])', eval_time: 1h, exp_samples: []}
-      # Guard against a vacuous test: nine rules were pending.
-      - {expr: 'count(count by (alertname) (count_over_time(ALERTS[1h])))', eval_time: 1h, exp_samples: [{labels: '{}', value: 9}]}
+      # Guard against a vacuous test: eight rules were pending.
+      - {expr: 'count(count by (alertname) (count_over_time(ALERTS[1h])))', eval_time: 1h, exp_samples: [{labels: '{}', value: 8}]}
 
   - name: a down node and a restarting node fire critical alerts
     interval: 1m
@@ -97,7 +96,6 @@ tests:
       - {series: 'vatra_finding{job="vatra", instance="kyiv-1", code="behind", severity="warning"}', values: '1x30'}
       - {series: 'vatra_member_reachable{job="vatra", instance="kyiv-1", member="LT"}', values: '0x30'}
       - {series: 'vatra_member_reachable{job="vatra", instance="kyiv-1", member="PL"}', values: '1x30'}
-      - {series: 'vatra_behind_seconds{job="vatra", instance="kyiv-1", member="LT"}', values: '0x30'}
       - {series: 'vatra_behind_seconds{job="vatra", instance="kyiv-1", member="PL"}', values: '60+60x30'}
     promql_expr_test:
       - expr: *firing
@@ -114,7 +112,7 @@ tests:
               summary: "kyiv-1 has been missing alerts from PL for 21m 0s"
               description: "Run `vatra status --dir DIR` to see which links are up and when catch-up is expected to finish."
 
-  - name: a node that reaches no other member fires one critical alert
+  - name: a node that reaches no other member fires a critical alert at once
     interval: 1m
     input_series:
       - {series: 'up{job="vatra", instance="pl-1"}', values: '1x25'}
@@ -124,8 +122,26 @@ tests:
       - {series: 'vatra_finding{job="vatra", instance="pl-1", code="isolated", severity="critical"}', values: '1x25'}
     promql_expr_test:
       - expr: *firing
-        eval_time: 6m
-        exp_samples: [{labels: '{alertname="VatraIsolated", severity="critical", instance="pl-1"}', value: 1}]
+        eval_time: 0m
+        exp_samples: [{labels: '{alertname="VatraIsolated", severity="critical", instance="pl-1", code="isolated"}', value: 1}]
+
+  - name: a stopped pager or sink is critical, and other gaps in delivery are warnings
+    interval: 1m
+    input_series:
+      - {series: 'up{job="vatra", instance="pl-1"}', values: '1x25'}
+      - {series: 'vatra_finding{job="vatra", instance="pl-1", code="pager-stopped", severity="critical"}', values: '1x25'}
+      - {series: 'vatra_finding{job="vatra", instance="pl-1", code="sink-failing", severity="warning"}', values: '1x25'}
+      - {series: 'vatra_finding{job="vatra", instance="pl-1", code="dead-letters", severity="warning"}', values: '1x25'}
+      - {series: 'vatra_finding{job="vatra", instance="pl-1", code="feed-stopped", severity="warning"}', values: '1x25'}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 1m
+        exp_samples: &delivery
+          - {labels: '{alertname="VatraDeliveryStopped", severity="critical", instance="pl-1", code="pager-stopped"}', value: 1}
+          - {labels: '{alertname="VatraDeliveryStopped", severity="critical", instance="pl-1", code="sink-failing"}', value: 1}
+          - {labels: '{alertname="VatraDeliveryIncomplete", severity="warning", instance="pl-1", code="dead-letters"}', value: 1}
+          - {labels: '{alertname="VatraFeedStopped", severity="warning", instance="pl-1", code="feed-stopped"}', value: 1}
+      - {expr: *firing, eval_time: 20m, exp_samples: *delivery}
 
   - name: a divergence fires only its own rule
     interval: 1m

@@ -4,12 +4,15 @@
 # `critical` should page the on-call operator: the node is not accepting, storing or replicating alerts, or soon will not be.
 # `warning` can wait until working hours. A node exports the results of its health checks as `vatra_finding`, with the same
 # thresholds as `vatra doctor`. Codes that have a dedicated rule are excluded from VatraCritical and VatraWarning.
+#
+# A fault that keeps urgent alerts from the site fires a rule within 90 seconds, if nodes are scraped at least every 15 seconds.
 groups:
   - name: vatra
+    interval: 10s
     rules:
       - alert: VatraNodeDown
         expr: up{job="vatra"} == 0
-        for: 2m
+        for: 30s
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} is not responding"
@@ -29,23 +32,43 @@ groups:
           description: "Check the last ERROR in its log: `journalctl -u vatra@NAME -p err`."
 
       - alert: VatraCritical
-        expr: vatra_finding{severity="critical", code!~"store-read-only|disk-low|api-certificate.*|isolated"} > 0
-        for: 1m
+        expr: vatra_finding{severity="critical", code!~"store-read-only|store-stalled|disk-low|api-certificate.*|isolated|pager-stopped|feed-stopped"} > 0
+        for: 30s
         annotations:
           summary: "{{ $labels.instance }} is not accepting, storing or replicating alerts, or soon will not be: {{ $labels.code }}"
           description: "Run `vatra doctor --dir DIR` on its host for the cause and the remedy."
       - alert: VatraWarning
-        expr: vatra_finding{severity="warning", code!~"disk-low|api-certificate.*|clock|peer-clock|member-unreachable|behind|diverged"} > 0
+        expr: vatra_finding{severity="warning", code!~"disk-low|api-certificate.*|clock|peer-clock|member-unreachable|behind|diverged|sink-.*|dead-letters|paused|feed-stopped"} > 0
         for: 15m
         annotations:
           summary: "{{ $labels.instance }} needs operator attention, but is still processing alerts: {{ $labels.code }}"
           description: "Run `vatra doctor --dir DIR` on its host for the cause and the remedy."
       - alert: VatraDisk
-        expr: vatra_finding{code=~"store-read-only|disk-low"} > 0
-        for: 1m
+        expr: vatra_finding{code=~"store-read-only|store-stalled|disk-low"} > 0
+        for: 30s
         annotations:
-          summary: "The disk of {{ $labels.instance }} {{ if eq $labels.code \"disk-low\" }}is nearly full{{ else }}is rejecting writes, so the node cannot publish{{ end }}"
+          summary: "The disk of {{ $labels.instance }} {{ if eq $labels.code \"disk-low\" }}is nearly full{{ else }}is rejecting or delaying writes, so the node stores no alerts{{ end }}"
           description: "Free space on the disk that contains the store. If there is free space, run `vatra doctor --dir DIR` to see why writes fail."
+      # By the time this fires, the site's other nodes have tried too.
+      - alert: VatraDeliveryStopped
+        expr: vatra_finding{code=~"pager-stopped|sink-.*"} > 0
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "A {{ if eq $labels.code \"pager-stopped\" }}pager{{ else }}sink{{ end }} at the site of {{ $labels.instance }} is receiving no alerts"
+          description: "Run `vatra sink list --dir DIR` for the cause. Undelivered alerts remain in the store."
+      - alert: VatraDeliveryIncomplete
+        expr: vatra_finding{code=~"dead-letters|paused"} > 0
+        for: 30s
+        annotations:
+          summary: "A sink or subscription at the site of {{ $labels.instance }} {{ if eq $labels.code \"paused\" }}is paused{{ else }}has rejected some alerts{{ end }}"
+          description: "Run `vatra subscription list --dir DIR` for the cause. Undelivered alerts remain in the store."
+      - alert: VatraFeedStopped
+        expr: vatra_finding{code="feed-stopped"} > 0
+        for: 30s
+        annotations:
+          summary: "The site of {{ $labels.instance }} is not importing a feed of public warnings"
+          description: "Run `vatra source list --dir DIR` for the cause."
       - alert: VatraCertificate
         expr: vatra_finding{code=~"api-certificate.*"} > 0
         for: 5m
@@ -59,25 +82,22 @@ groups:
           summary: "{{ if eq $labels.code \"clock\" }}The clock of {{ $labels.instance }} is wrong{{ else }}The clocks of {{ $labels.instance }} and of another node differ{{ end }} by more than 5 minutes"
           description: "Check that NTP is running: `timedatectl`. Alerts are still accepted, but their timestamps are wrong."
 
-      # Every other member is unreachable, and no drill on this node is the cause.
+      # The finding appears 30 seconds after the last member was lost, unless a drill on this node is the cause.
       - alert: VatraIsolated
-        expr: count by (job, instance) (vatra_member_reachable) == on (job, instance) vatra_finding{code="member-unreachable"}
-        for: 5m
-        labels: {severity: critical}
+        expr: vatra_finding{code="isolated"} > 0
         annotations:
           summary: "{{ $labels.instance }} cannot reach any other member: its alerts stay local, and it receives none"
           description: "Pass on urgent alerts by telephone. Run `vatra doctor --dir DIR` on its host to see why each connection fails."
       # The finding signals that action is needed, and is absent during a drill. The other metric identifies the member.
       - alert: VatraMemberUnreachable
         expr: vatra_member_reachable == 0 and on (job, instance) vatra_finding{code="member-unreachable"}
-        for: 10m
+        for: 30s
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} cannot reach {{ $labels.member }}, either directly or through relays"
           description: "Call {{ $labels.member }} and ask whether its nodes are running. Until it is reachable, report severe alerts to it by telephone."
       - alert: VatraBehind
         expr: vatra_behind_seconds > 0 and on (job, instance) vatra_finding{code="behind"}
-        for: 5m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has been missing alerts from {{ $labels.member }} for {{ $value | humanizeDuration }}"
@@ -123,10 +143,3 @@ groups:
         annotations:
           summary: "The latest backup of {{ $labels.instance }} was made {{ $value | humanizeDuration }} ago"
           description: "Run `systemctl status vatra-backup@NAME.timer vatra-backup@NAME.service` on its host to see why backups have stopped."
-      - alert: VatraSinkFails
-        expr: vatra_sink_failing + vatra_sink_paused + vatra_sink_dead_letters > 0
-        for: 10m
-        labels: {severity: warning}
-        annotations:
-          summary: "The sink {{ $labels.sink }} at the site of {{ $labels.instance }} is not receiving all its alerts"
-          description: "Run `vatra sink list --dir DIR` for the cause. Undelivered alerts remain in the store."
