@@ -202,10 +202,6 @@ def main():
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--vatra", required=True, help="path to the vatra binary")
     args = parser.parse_args()
-    subprocess.run(["promtool", "check", "rules", RULES], check=True)
-    subprocess.run(
-        ["promtool", "test", "rules", DEPLOY / "vatra.rules.test.yml"], check=True
-    )
 
     # atexit handlers run in reverse order, so the directory is removed after all processes have exited.
     home = tempfile.mkdtemp()

@@ -8,7 +8,8 @@ source "$(dirname "${BASH_SOURCE[0]}")/environment.sh"
 
 chaos_packages=(iproute2 nftables libnbd-bin libfaketime e2fsprogs fuse3 mount procps)
 browser_packages=(chromium chromium-driver)
-peer_packages=(openssl rsyslog rsyslog-gnutls tinyproxy-bin nginx unbound strace age zstd curl)
+peer_packages=(openssl rsyslog rsyslog-gnutls tinyproxy-bin nginx unbound prometheus strace age zstd curl)
+syslog_ng_libraries=(libglib2.0-0 libivykis0 libjson-c5 libnet1 libpcre3 libwrap0)
 installer_packages=(python3-venv)
 if ! command -v npm >/dev/null; then
   installer_packages+=(npm)
@@ -16,9 +17,11 @@ fi
 
 # Everything that `make test-all` runs.
 install_tests() {
-  "$scripts/setup.sh" "${chaos_packages[@]}" "${browser_packages[@]}" "${peer_packages[@]}" "${installer_packages[@]}"
+  "$scripts/setup.sh" "${chaos_packages[@]}" "${browser_packages[@]}" "${peer_packages[@]}" "${installer_packages[@]}" \
+    "${syslog_ng_libraries[@]}"
   install_clients
   install_ntfy
+  install_syslog_ng
 }
 
 install_chaos() {
@@ -81,6 +84,25 @@ install_ntfy() {
 
   rm -rf "$download"
   test -e "$directory/$package" || test -z "${CI:-}"
+}
+
+# Debian's package conflicts with rsyslog, so it is only unpacked.
+install_syslog_ng() {
+  local directory=$tools/clients/syslog-ng
+  if [[ -e $directory/usr/sbin/syslog-ng ]]; then
+    return
+  fi
+
+  echo "unpacking Debian's syslog-ng-core into $directory"
+  local download
+  download=$(mktemp -d)
+  mkdir -p "$directory"
+  if ! (cd "$download" && apt-get download -qq syslog-ng-core 2>/dev/null && dpkg-deb -x ./*.deb "$directory"); then
+    echo "failed to download syslog-ng-core: it requires current package lists (apt-get update)" >&2
+  fi
+
+  rm -rf "$download"
+  test -e "$directory/usr/sbin/syslog-ng" || test -z "${CI:-}"
 }
 
 install_console() {

@@ -6,10 +6,12 @@
 pub mod binary;
 pub mod cli;
 pub mod client;
+pub mod faults;
 pub mod feed_consumers;
 pub mod hosts;
 pub mod node;
 pub mod ports;
+pub mod prometheus;
 pub mod receiver;
 pub mod stream;
 pub mod stream_consumer;

@@ -19,6 +19,7 @@ pub struct Receiver {
 
 struct State {
     status_of: fn(&str) -> u16,
+    keeps_connections: bool,
     accepted: Vec<String>,
 }
 
@@ -35,6 +36,7 @@ impl Receiver {
             address: listener.local_addr()?,
             state: Arc::new(Mutex::new(State {
                 status_of: |_| 200,
+                keeps_connections: true,
                 accepted: Vec::new(),
             })),
         };
@@ -76,9 +78,15 @@ impl Receiver {
                 self.state().accepted.push(body);
             }
 
-            stream
-                .write_all(format!("HTTP/1.1 {status} \r\nContent-Length: 0\r\n\r\n").as_bytes())
-                .ok()?;
+            let connection = if self.state().keeps_connections {
+                "keep-alive"
+            } else {
+                "close"
+            };
+            let response = format!(
+                "HTTP/1.1 {status} \r\nConnection: {connection}\r\nContent-Length: 0\r\n\r\n"
+            );
+            stream.write_all(response.as_bytes()).ok()?;
         }
     }
 
@@ -103,6 +111,11 @@ impl Receiver {
     /// Sets the function that maps a request body to the response status. Status 0 closes the connection instead.
     pub fn respond_with(&self, status_of: fn(&str) -> u16) {
         self.state().status_of = status_of;
+    }
+
+    /// Makes the sender open a new connection for each request.
+    pub fn close_after_each_response(&self) {
+        self.state().keeps_connections = false;
     }
 
     /// Returns the number of accepted events.

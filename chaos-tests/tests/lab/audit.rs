@@ -256,9 +256,15 @@ fn every_read_path_logs_restricted_records() -> Result<()> {
         .expect_code(0)?
         .stdout;
     assert!(
-        ["reader", "127.0.0.1", "listAlerts", "backup", &red[..8]]
-            .iter()
-            .all(|text| table.contains(text)),
+        [
+            "reader",
+            "127.0.0.1",
+            "listAlerts",
+            "backup",
+            &red.parse::<vatra_model::RecordId>()?.code()
+        ]
+        .iter()
+        .all(|text| table.contains(text)),
         "{table}"
     );
     assert!(!lab.cli(0).run(["audit", "export"])?.stdout.contains(SECRET));

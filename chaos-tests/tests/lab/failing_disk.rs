@@ -2,15 +2,14 @@
 //! recovers automatically.
 
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
-use std::time::Duration;
+use std::process::Command;
 
 use anyhow::{Context, ensure};
 use chaos_tests::corpus::Corpus;
+use chaos_tests::lab::faults::{FLUSHES, FailingCalls, set_writable};
 use chaos_tests::lab::{Lab, LabConfig, Start};
 use chaos_tests::prerequisites::{has_programs, skip};
 use parking_lot::{Mutex, MutexGuard};
-use rustix::process::{Pid, Resource, Rlimit, getrlimit, prlimit};
 use serde_json::Value;
 use vatra_projection::incarnations::describe_reason;
 use vatra_replica::IncarnationReason;
@@ -21,19 +20,6 @@ const SECONDS_MAX: u64 = 20;
 fn serialise_tests() -> MutexGuard<'static, ()> {
     static LOCK: Mutex<()> = Mutex::new(());
     LOCK.lock()
-}
-
-/// Allows or forbids all file writes of a process through `RLIMIT_FSIZE`. `None` selects the current process.
-///
-/// Lowering and restoring the soft limit of one's own processes needs no privileges.
-fn set_writable(pid: Option<u32>, is_allowed: bool) -> anyhow::Result<()> {
-    let pid = pid
-        .map(|pid| Pid::from_raw(i32::try_from(pid)?).context("the process ID must be positive"))
-        .transpose()?;
-    let maximum = getrlimit(Resource::Fsize).maximum;
-    let current = if is_allowed { maximum } else { Some(0) };
-    prlimit(pid, Resource::Fsize, Rlimit { current, maximum })?;
-    Ok(())
 }
 
 /// Returns the status that node 1 reports for the only node of `member`.
@@ -279,62 +265,7 @@ fn node_starts_on_read_only_mount_and_recovers_after_remount() -> anyhow::Result
     Ok(())
 }
 
-const FLUSHES: &str = "fsync,fdatasync";
 const FLUSHES_AND_READS: &str = "fsync,fdatasync,pread64";
-
-/// Makes selected system calls of a process fail with `EIO`, using strace. The fault ends on drop.
-struct FailingCalls(Child);
-
-impl FailingCalls {
-    fn begin(pid: u32, calls: &str) -> anyhow::Result<FailingCalls> {
-        let mut strace = Command::new("strace");
-        strace.args([
-            "-f",
-            "-qq",
-            "-o",
-            "/dev/null",
-            "-e",
-            &format!("trace={calls}"),
-        ]);
-        strace.args([
-            "-e",
-            &format!("inject={calls}:error=EIO"),
-            "-p",
-            &pid.to_string(),
-        ]);
-
-        let mut strace = strace
-            .stdin(Stdio::null())
-            .stderr(Stdio::null())
-            .spawn()
-            .context("strace")?;
-        let tracer = format!("TracerPid:\t{}", strace.id());
-        loop {
-            // strace attaches to one thread at a time. A thread whose status is unreadable has exited.
-            let threads = std::fs::read_dir(format!("/proc/{pid}/task"))?.flatten();
-            let mut statuses = threads
-                .filter_map(|thread| std::fs::read_to_string(thread.path().join("status")).ok());
-            if statuses.all(|status| status.lines().any(|line| line == tracer)) {
-                return Ok(FailingCalls(strace));
-            }
-
-            ensure!(
-                strace.try_wait()?.is_none(),
-                "strace is not permitted to attach to another process"
-            );
-            std::thread::sleep(Duration::from_millis(5));
-        }
-    }
-}
-
-impl Drop for FailingCalls {
-    fn drop(&mut self) {
-        let pid = Pid::from_child(&self.0);
-        // On SIGTERM, strace detaches from the process. It may also have exited already.
-        let _ = rustix::process::kill_process(pid, rustix::process::Signal::TERM);
-        let _ = self.0.wait();
-    }
-}
 
 #[test]
 fn fsync_failures_lose_no_acknowledged_write() -> anyhow::Result<()> {
@@ -347,17 +278,19 @@ fn fsync_failures_lose_no_acknowledged_write() -> anyhow::Result<()> {
     let mut lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
     let mut acknowledged = vec![lab.client(0).publish(&corpus.alert(1))?.id];
     for (round, calls) in (0..).zip([FLUSHES, FLUSHES, FLUSHES_AND_READS, FLUSHES]) {
-        let failing =
-            match FailingCalls::begin(lab.node(0).pid().context("the node is not running")?, calls)
-            {
-                Ok(failing) => failing,
-                Err(error) => {
-                    skip(format_args!(
-                        "cannot inject fsync failures on this host ({error:#})"
-                    ));
-                    return Ok(());
-                }
-            };
+        let failing = match FailingCalls::begin(
+            lab.node(0).pid().context("the node is not running")?,
+            calls,
+            "error=EIO",
+        ) {
+            Ok(failing) => failing,
+            Err(error) => {
+                skip(format_args!(
+                    "cannot inject fsync failures on this host ({error:#})"
+                ));
+                return Ok(());
+            }
+        };
 
         for _ in 0..3 {
             if calls == FLUSHES {

@@ -41,6 +41,7 @@ mod flood;
 mod forks;
 mod founding;
 mod full_disk;
+mod health;
 mod imports;
 mod incarnations;
 mod indicators;

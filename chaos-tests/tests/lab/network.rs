@@ -507,8 +507,8 @@ fn dials_to_silent_members_stay_within_budget() -> anyhow::Result<()> {
         wan.nft("forward", "drop")?;
         lab.start(UA)?;
 
-        // Isolation is reported only after the initial period that is exempt from the budget.
-        wait_doctor(&lab, UA, 60, &["isolated"])?;
+        // Isolation is critical only after the initial period that is exempt from the budget.
+        wait_doctor(&lab, UA, 60, &["isolated", "critical"])?;
         wan.nft("forward", "counter drop")?;
 
         let took = lab.wait_until(90, "dial traffic", || {

@@ -120,8 +120,9 @@ fn rejected_record_is_dead_lettered_and_redelivered() -> anyhow::Result<()> {
         lab.client(0).publish(&alert("Plain", "minor"))?.id,
         rejected,
     ];
+    let code = text(&lab.client(0).alert(&ids[1])?, "code");
     lab.wait_until(SECONDS_MAX, "dead letter", || {
-        Ok(receiver.has(&ids[..1]) && sink(&lab, "list")?.contains(&ids[1][..8]))
+        Ok(receiver.has(&ids[..1]) && sink(&lab, "list")?.contains(&code))
     })?;
     lab.node_mut(0).kill()?;
     lab.start(0)?;

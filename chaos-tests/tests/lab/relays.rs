@@ -61,7 +61,7 @@ fn cut_and_heal(directions: &[Direction]) -> anyhow::Result<()> {
     ids.extend(publish(&lab, &corpus, 0, 100..120)?);
     ids.extend(publish(&lab, &corpus, 1, 200..220)?);
     for (index, other) in [(0, "LT"), (1, "UA")] {
-        let output = lab.cli(index).run(["status"])?.expect_code(0)?.stdout;
+        let output = lab.cli(index).run(["status"])?.expect_code(1)?.stdout;
         ensure!(
             output.starts_with("UNHEALTHY"),
             "the status does not start by reporting the cut: {output}"

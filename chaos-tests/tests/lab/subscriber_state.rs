@@ -60,7 +60,7 @@ fn subscriber_leaves_an_isolated_node_only_for_a_better_one() -> Result<()> {
     for (isolated, publisher) in [(0, 2), (1, 1)] {
         site.run(isolated, "link cut all --for 5m --reason test")?;
         site.wait("the isolation", || {
-            Ok(site.client(isolated).get("/readyz?max_lag=600")?.status == 503)
+            Ok(site.client(isolated).get("/readyz?connected=true")?.status == 503)
         })?;
 
         site.client(publisher).publish(&alert("Later", "green"))?;
@@ -93,7 +93,7 @@ fn subscriber_recovers_from_a_visit_to_a_sibling_without_a_quorum() -> Result<()
     // After a restart, the `created` event has the current state, so that of the sibling is no duplicate.
     site.while_stopped(0, |_| Ok(()))?;
     site.wait("the return of the quorum", || {
-        let is_ready = site.client(0).get("/readyz?max_lag=600")?.status == 200;
+        let is_ready = site.client(0).get("/readyz?connected=true")?.status == 200;
         Ok(is_ready && site.client(0).status()?["site_group"]["has_quorum"] == true)
     })?;
 

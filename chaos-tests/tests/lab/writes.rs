@@ -236,7 +236,7 @@ fn cli_accepts_id_prefixes_and_reference_codes() -> anyhow::Result<()> {
     ensure!(
         unknown
             .stderr
-            .contains("no alert matches ID ffffffffff on this node"),
+            .contains("no alert matches ID ZZZZ-ZZZZ on this node"),
         "{}",
         unknown.stderr
     );

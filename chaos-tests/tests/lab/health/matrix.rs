@@ -1,0 +1,236 @@
+//! No silent failure: within 90 seconds of a fault, an urgent alert reaches the site's subscriber, webhook and pager, or
+//! a page or a shipped Prometheus rule reports that it cannot.
+//!
+//! Each fault strikes the node that delivers. The test also requires the outcome that the manual states for it.
+
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, bail, ensure};
+use chaos_tests::lab::faults::{FLUSHES, FailingCalls, set_writable};
+use chaos_tests::lab::prometheus::Prometheus;
+use chaos_tests::lab::receiver::Receiver;
+use chaos_tests::lab::stream_consumer::StreamConsumer;
+use chaos_tests::lab::text;
+use chaos_tests::prerequisites::{has_programs, skip};
+
+use self::Fault::*;
+use self::Outcome::*;
+use super::{add_pager, deliverer};
+use crate::site_lab::{SiteLab, alert, has_seen};
+
+const GUARANTEE_SECONDS: u64 = 90;
+/// The time in which work must move, which is 20 seconds, with an allowance for unoptimised nodes on a busy host.
+const MOVE_TIME_MAX: Duration = Duration::from_secs(30);
+/// A pattern that matches the name of no metric.
+const NO_METRIC: &str = "none";
+
+#[derive(Clone, Copy, Debug)]
+enum Fault {
+    HungDisk,
+    FullDisk,
+    FailingDisk,
+    FrozenProcess,
+    LostRoute,
+    Isolation,
+    /// All nodes but one die. A site of one node loses that.
+    LostQuorum,
+    Restore,
+    RemovedToken,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Outcome {
+    Delivered,
+    /// The pager has sent an attention item of this kind.
+    Page(&'static str),
+    /// This rule is firing.
+    Rule(&'static str),
+}
+
+macro_rules! matrix {
+    ($($name:ident: $size:literal, $fault:expr => $expected:expr;)*) => {
+        $(#[test]
+        fn $name() -> Result<()> {
+            run($size, $fault, &$expected, NO_METRIC)
+        })*
+    };
+}
+
+matrix! {
+    one_node_with_hung_disk: 1, HungDisk => [Page("node_failed"), Rule("VatraDisk")];
+    one_node_with_full_disk: 1, FullDisk => [Page("node_failed")];
+    one_node_with_failing_disk: 1, FailingDisk => [Page("node_failed")];
+    one_node_frozen: 1, FrozenProcess => [Rule("VatraNodeDown")];
+    one_node_without_route: 1, LostRoute => [Rule("VatraDeliveryStopped")];
+    one_node_isolated: 1, Isolation => [Page("isolated"), Rule("VatraIsolated")];
+    one_node_dead: 1, LostQuorum => [Rule("VatraNodeDown")];
+    one_node_restored: 1, Restore => [Delivered];
+    one_node_with_removed_token: 1, RemovedToken => [Rule("VatraDeliveryStopped")];
+
+    three_nodes_with_hung_disk: 3, HungDisk => [Delivered];
+    three_nodes_with_full_disk: 3, FullDisk => [Delivered];
+    three_nodes_with_failing_disk: 3, FailingDisk => [Delivered];
+    three_nodes_with_one_frozen: 3, FrozenProcess => [Delivered];
+    three_nodes_with_one_without_route: 3, LostRoute => [Delivered];
+    three_nodes_isolated: 3, Isolation => [Page("isolated")];
+    three_nodes_without_quorum: 3, LostQuorum => [Delivered];
+    three_nodes_with_one_restored: 3, Restore => [Delivered];
+    three_nodes_with_removed_token: 3, RemovedToken => [Rule("VatraDeliveryStopped")];
+}
+
+#[test]
+fn scrape_without_findings_is_detected_as_a_silent_failure() {
+    if !has_programs(&["prometheus", "strace"]) {
+        return;
+    }
+
+    let expected = [Rule("VatraDeliveryStopped")];
+    let error = run(1, RemovedToken, &expected, "vatra_finding").unwrap_err();
+    assert!(error.to_string().starts_with("silent failure"), "{error:#}");
+}
+
+fn run(size: usize, fault: Fault, expected: &[Outcome], dropped_metrics: &str) -> Result<()> {
+    if !has_programs(&["prometheus", "strace"]) {
+        return Ok(());
+    }
+
+    let mut site = SiteLab::start(size)?;
+    let watchers = Watchers::start(&site, dropped_metrics)?;
+    let first = site.client(size).publish(&alert("Before", "green"))?.id;
+    site.wait("the first delivery", || Ok(watchers.have("Before", &first)))?;
+
+    let victim = deliverer(&site, "pager")?;
+    let _tracer = match inject(&mut site, victim, fault) {
+        Err(error) if error.to_string().contains("not permitted to attach") => {
+            skip(format_args!(
+                "cannot inject faults on this host ({error:#})"
+            ));
+            return Ok(());
+        }
+        injected => injected?,
+    };
+
+    let began = Instant::now();
+    let id = site.client(size).publish(&alert("Evacuate", "green"))?.id;
+    let observed = |outcome: &Outcome| -> Result<bool> {
+        Ok(match outcome {
+            Delivered => watchers.have("Evacuate", &id),
+            Page(kind) => watchers.site_pages().contains(*kind),
+            Rule(name) => watchers.prometheus.firing()?.contains(*name),
+        })
+    };
+
+    let waited = site
+        .lab
+        .wait_until(GUARANTEE_SECONDS, &format!("{expected:?}"), || {
+            for outcome in expected {
+                if !observed(outcome)? {
+                    return Ok(false);
+                }
+            }
+            Ok(true)
+        });
+
+    let is_reported =
+        !watchers.site_pages().is_empty() || !watchers.prometheus.firing()?.is_empty();
+    if !observed(&Delivered)? && !is_reported {
+        bail!(
+            "silent failure: {GUARANTEE_SECONDS} s after {fault:?}, the alert is neither delivered nor reported"
+        );
+    }
+    waited?;
+
+    let elapsed = began.elapsed();
+    println!("{size} nodes, {fault:?}: {expected:?} after {elapsed:.1?}");
+    ensure!(
+        expected != [Delivered] || elapsed <= MOVE_TIME_MAX,
+        "the work took {elapsed:?} to move"
+    );
+    Ok(())
+}
+
+/// Injects `fault` at the node `victim`. A fault in system calls lasts until the result is dropped.
+fn inject(site: &mut SiteLab, victim: usize, fault: Fault) -> Result<Option<FailingCalls>> {
+    let pid = site
+        .lab
+        .node(victim)
+        .pid()
+        .context("the node is not running")?;
+    match fault {
+        HungDisk => return FailingCalls::begin(pid, FLUSHES, "delay_enter=600s").map(Some),
+        FailingDisk => return FailingCalls::begin(pid, FLUSHES, "error=EIO").map(Some),
+        // The mesh uses UDP, and is not affected.
+        LostRoute => return FailingCalls::begin(pid, "connect", "error=ENETUNREACH").map(Some),
+        FullDisk => set_writable(Some(pid), false)?,
+        FrozenProcess => site.lab.node(victim).pause()?,
+        Isolation => drop(site.run(site.size, "link cut all --for 5m --reason test")?),
+        LostQuorum => {
+            site.lab.node_mut(victim).kill()?;
+            site.lab.node_mut((victim + 1) % site.size).kill()?;
+        }
+        Restore => {
+            let restore = site.back_up(victim, "backup")?;
+            site.while_stopped(victim, |site| site.run(victim, &restore).map(drop))?;
+        }
+        RemovedToken => drop(site.run(victim, "token remove integrator")?),
+    }
+
+    Ok(None)
+}
+
+/// Everything that must get an urgent alert, and the monitoring.
+struct Watchers {
+    webhook: Receiver,
+    pager: Receiver,
+    subscriber: StreamConsumer,
+    prometheus: Prometheus,
+}
+
+impl Watchers {
+    fn start(site: &SiteLab, dropped_metrics: &str) -> Result<Watchers> {
+        let nodes = Vec::from_iter(0..site.size);
+        let integrator = &site.token_on(&nodes, "integrator", "admin", "red")?[0];
+
+        // A lost route does not affect a connection that is open already.
+        let webhook = Receiver::start()?;
+        let pager = Receiver::start()?;
+        webhook.close_after_each_response();
+        pager.close_after_each_response();
+        site.add_sink(integrator, "webhook", &webhook, "green")?;
+        add_pager(site, integrator, &pager)?;
+
+        // The subscriber starts at the node that the fault will strike.
+        let clients = site.token_on(&nodes, "service", "subscriber", "green")?;
+        let mut urls = Vec::from_iter(clients.iter().map(|client| client.url()));
+        urls.rotate_left(deliverer(site, "pager")?);
+        let urls = Vec::from_iter(urls.iter().map(String::as_str));
+        let client = vatra_client::Client::new(&urls, clients[0].token())?;
+
+        Ok(Watchers {
+            webhook,
+            pager,
+            subscriber: StreamConsumer::start(&client, Some("service"), ""),
+            prometheus: Prometheus::start(&site.lab, site.size, dropped_metrics)?,
+        })
+    }
+
+    /// Returns whether the webhook, the pager and the subscriber all have an alert.
+    fn have(&self, title: &str, id: &str) -> bool {
+        has_seen(&self.webhook, title)
+            && has_seen(&self.pager, title)
+            && self.subscriber.held().iter().any(|line| line.contains(id))
+    }
+
+    /// Returns the kinds of the items about the site that have paged.
+    fn site_pages(&self) -> BTreeSet<String> {
+        let mut kinds = BTreeSet::new();
+        for event in self.pager.events() {
+            let item = &event["data"]["item"];
+            if item.is_object() && item["alert"].is_null() {
+                kinds.insert(text(item, "kind"));
+            }
+        }
+        kinds
+    }
+}
