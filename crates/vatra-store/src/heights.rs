@@ -1,10 +1,11 @@
 //! The height of each log, kept in a file outside the storage engine (ADR 0111).
 //!
-//! Damage can destroy the newest entries together with every trace of them in the engine. This file then tells a rebuild
-//! whether anything is missing.
+//! Damage can destroy the newest entries together with every trace of them in the engine. This file then reveals the
+//! loss when the store is opened, and tells the rebuild what is missing.
 //!
 //! It is updated before a commit is acknowledged, but without fsync. It is therefore complete if the store was closed,
-//! or if the machine has not restarted since, because the page cache outlives the process.
+//! or if the machine has not restarted since, because the page cache outlives the process. Otherwise
+//! its heights are lower bounds.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File, OpenOptions};
@@ -19,7 +20,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::commit::Commit;
 use crate::corruption::verify_checksum;
 use crate::durable_file;
-use crate::engine::{Direction, Engine, EngineError, KeyRange};
+use crate::engine::{Direction, Engine, EngineError, EngineSnapshot, KeyRange};
 use crate::rows::{FieldReader, entry_key, parse_entry_key};
 use crate::space::Space;
 
@@ -31,6 +32,52 @@ const CLOSED: [u8; 16] = *b"vatra closed   \n";
 
 /// For each log, the sequence number after its highest stored entry.
 pub(crate) type Heights = BTreeMap<LogId, u64>;
+
+/// The content of the file.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct Recorded {
+    pub(crate) heights: Heights,
+    /// Whether it covers every acknowledged entry.
+    pub(crate) is_complete: bool,
+}
+
+impl Recorded {
+    /// Reads the file of the store in `dir`. A file that is missing or damaged has no heights, and is not complete.
+    pub(crate) fn read(dir: &Path) -> Recorded {
+        let bytes = fs::read(dir.join(FILE_NAME)).unwrap_or_default();
+        Recorded::decode(&bytes).unwrap_or_default()
+    }
+
+    fn decode(bytes: &[u8]) -> Option<Recorded> {
+        let mut slots = bytes.chunks_exact(SLOT_BYTES).map(decode_slot);
+        let (boot, count) = slots.next()??;
+
+        let mut heights = Heights::new();
+        for _ in 0..count {
+            let (log, height) = slots.next()??;
+            heights.insert(LogId(log), height);
+        }
+
+        Some(Recorded {
+            heights,
+            is_complete: boot == CLOSED || Some(boot) == boot_id(),
+        })
+    }
+
+    /// Returns a log whose highest entry is absent from `snapshot`. An entry that is only corrupt can be repaired in
+    /// place, and does not count.
+    pub(crate) fn truncated_log(&self, snapshot: &dyn EngineSnapshot) -> Option<LogId> {
+        for (log, height) in &self.heights {
+            if let Some(last) = height.checked_sub(1)
+                && let Ok(None) = snapshot.get(Space::Entries, &entry_key(*log, Seq(last)))
+            {
+                return Some(*log);
+            }
+        }
+
+        None
+    }
+}
 
 /// The file of an open store. Its first slot has the boot ID and the number of logs, and each further slot has one log.
 #[derive(Debug)]
@@ -44,15 +91,33 @@ pub(crate) struct HeightsFile {
 }
 
 impl HeightsFile {
-    /// Writes the file for the store in `dir`. Returns `None` if the heights cannot be determined.
-    pub(crate) fn open(dir: &Path, engine: &dyn Engine) -> Option<HeightsFile> {
-        let path = dir.join(FILE_NAME);
+    /// Checks the store in `dir` against its file, and writes that again. Returns `None` if the heights cannot be
+    /// determined.
+    ///
+    /// Fails with [`EngineError::Corrupt`] if the store lacks an entry that it has acknowledged.
+    pub(crate) fn open(
+        dir: &Path,
+        engine: &dyn Engine,
+    ) -> Result<Option<HeightsFile>, EngineError> {
+        let snapshot = engine.snapshot()?;
+        let recorded = Recorded::read(dir);
+        if let Some(log) = recorded.truncated_log(&*snapshot) {
+            return Err(EngineError::Corrupt {
+                location: Space::Entries.name(),
+                detail: format!("the newest entries of log {log} are missing"),
+            });
+        }
 
-        // A complete file takes precedence, because the engine may already be damaged.
-        let heights = read(dir).or_else(|| scan(engine).ok());
+        // A scan can fail on a damaged page, and a rebuild then needs the recorded heights.
+        let heights = match scan(&*snapshot, recorded.heights.clone()) {
+            Ok(scanned) => Some(scanned),
+            Err(_) => recorded.is_complete.then_some(recorded.heights),
+        };
+
+        let path = dir.join(FILE_NAME);
         let (Some(heights), Some(boot)) = (heights, boot_id()) else {
             let _may_be_absent = fs::remove_file(&path);
-            return None;
+            return Ok(None);
         };
 
         let mut slots = BTreeMap::new();
@@ -69,11 +134,11 @@ impl HeightsFile {
 
         // On a read-only disk the old file stays correct, and the first commit replaces it.
         heights.file = heights.create().ok();
-        Some(heights)
+        Ok(Some(heights))
     }
 
-    /// Records the entries of a commit that has become durable.
-    pub(crate) fn record(&mut self, commit: &Commit) {
+    /// Records the entries of a commit that has become durable in `engine`.
+    pub(crate) fn record(&mut self, commit: &Commit, engine: &dyn Engine) {
         let count = self.slots.len();
         let mut changed = BTreeSet::new();
         for (log, _) in &commit.logs {
@@ -87,6 +152,19 @@ impl HeightsFile {
             if let Some((_, height)) = self.slots.get_mut(&entry.log) {
                 *height = entry.seq.0.saturating_add(1).max(*height);
                 changed.insert(entry.log);
+            }
+        }
+
+        for (log, seq) in &commit.deleted.entries {
+            if let Some((_, height)) = self.slots.get_mut(log)
+                && height.checked_sub(1) == Some(seq.0)
+            {
+                // If the read fails, so will others, and their findings report that.
+                let stored = engine
+                    .snapshot()
+                    .and_then(|rows| stored_height(&*rows, *log));
+                *height = stored.unwrap_or(0);
+                changed.insert(*log);
             }
         }
 
@@ -150,64 +228,49 @@ impl Drop for HeightsFile {
     }
 }
 
-/// Reads the heights of the store in `dir`. Returns `None` if the file is missing, damaged or may be outdated.
-pub(crate) fn read(dir: &Path) -> Option<Heights> {
-    let bytes = fs::read(dir.join(FILE_NAME)).ok()?;
-    let mut slots = bytes.chunks_exact(SLOT_BYTES).map(decode_slot);
-
-    let (boot, count) = slots.next()??;
-    if boot != CLOSED && Some(boot) != boot_id() {
-        return None;
-    }
-
-    let mut heights = Heights::new();
-    for _ in 0..count {
-        let (log, height) = slots.next()??;
-        heights.insert(LogId(log), height);
-    }
-    Some(heights)
-}
-
-/// Determines the heights from the rows of `engine`.
-fn scan(engine: &dyn Engine) -> Result<Heights, EngineError> {
-    let snapshot = engine.snapshot()?;
-
-    let mut heights = Heights::new();
+/// Raises `heights` to those of the logs in `snapshot`.
+fn scan(snapshot: &dyn EngineSnapshot, mut heights: Heights) -> Result<Heights, EngineError> {
     snapshot.scan(
         Space::Logs,
         KeyRange::ALL,
         Direction::Forward,
         &mut |key, _| {
             if let Ok(log) = key.try_into() {
-                heights.insert(LogId(log), 0);
+                heights.entry(LogId(log)).or_default();
             }
             ControlFlow::Continue(())
         },
     )?;
 
     for (log, height) in &mut heights {
-        let first = entry_key(*log, Seq(0));
-        let last = entry_key(*log, Seq(u64::MAX));
-        let range = KeyRange {
-            from: Some(&first),
-            to: Some(&last),
-        };
-
-        snapshot.scan(
-            Space::Entries,
-            range,
-            Direction::Reverse,
-            &mut |key, stored| match parse_entry_key(key) {
-                Some((_, seq)) if verify_checksum(Space::Entries, key, stored).is_ok() => {
-                    *height = seq.0.saturating_add(1);
-                    ControlFlow::Break(())
-                }
-                _ => ControlFlow::Continue(()),
-            },
-        )?;
+        *height = stored_height(snapshot, *log)?.max(*height);
     }
-
     Ok(heights)
+}
+
+/// Returns the sequence number after the highest intact entry of `log`.
+fn stored_height(snapshot: &dyn EngineSnapshot, log: LogId) -> Result<u64, EngineError> {
+    let first = entry_key(log, Seq(0));
+    let last = entry_key(log, Seq(u64::MAX));
+    let range = KeyRange {
+        from: Some(&first),
+        to: Some(&last),
+    };
+
+    let mut height = 0;
+    snapshot.scan(
+        Space::Entries,
+        range,
+        Direction::Reverse,
+        &mut |key, stored| match parse_entry_key(key) {
+            Some((_, seq)) if verify_checksum(Space::Entries, key, stored).is_ok() => {
+                height = seq.0.saturating_add(1);
+                ControlFlow::Break(())
+            }
+            _ => ControlFlow::Continue(()),
+        },
+    )?;
+    Ok(height)
 }
 
 fn encode_slot(id: [u8; 16], number: u64) -> [u8; SLOT_BYTES] {
@@ -240,6 +303,12 @@ mod tests {
     use crate::{EntryRow, OpenOptions, Store};
 
     const LOG: LogId = LogId([1; 16]);
+
+    /// Returns the heights if they are complete.
+    fn read(dir: &Path) -> Option<Heights> {
+        let recorded = Recorded::read(dir);
+        recorded.is_complete.then_some(recorded.heights)
+    }
 
     fn commit_entry(store: &mut Store, seq: u64) {
         let entry = EntryRow {
@@ -278,6 +347,29 @@ mod tests {
 
         let _store = open();
         assert_eq!(read(dir.path()), Some([(LOG, 2)].into()));
+    }
+
+    #[test]
+    fn missing_entry_prevents_opening_unless_it_was_deleted() {
+        let dir = tempfile::tempdir().unwrap();
+        let open = || Store::open(dir.path(), OpenOptions::default());
+
+        let mut store = open().unwrap();
+        commit_entry(&mut store, 0);
+        commit_entry(&mut store, 1);
+        let mut deletion = Commit::default();
+        deletion.deleted.entries.push((LOG, Seq(1)));
+        store.commit(&deletion).unwrap();
+        drop(store);
+        drop(open().unwrap());
+
+        // redb takes an empty file for a new database.
+        fs::write(dir.path().join("store.redb"), []).unwrap();
+        assert!(open().is_err());
+
+        let salvage = crate::Salvage::open(dir.path()).unwrap();
+        assert!(salvage.damaged().contains(&Space::Entries));
+        assert_eq!(salvage.heights(), Some(&[(LOG, 1)].into()));
     }
 
     #[test]

@@ -15,11 +15,11 @@ use vatra_model::LogId;
 
 use self::intact_rows::IntactRows;
 use crate::directory::{data_path, format_version};
+use crate::engine::EngineError;
 use crate::engine::journal::Replay;
 use crate::engine::redb_engine::RedbEngine;
 use crate::engine::sled_engine::SledEngine;
-use crate::engine::{Engine, EngineError};
-use crate::heights::{self, Heights};
+use crate::heights::{Heights, Recorded};
 use crate::reader::OpenStore;
 use crate::recent::RecentIds;
 use crate::{
@@ -102,36 +102,42 @@ impl Salvage {
         files.sort();
 
         let empty = Box::new(MemoryDisk::new().open());
+        let recorded = Recorded::read(dir);
         Ok(Salvage {
-            heights: heights::read(dir),
+            heights: recorded.is_complete.then_some(recorded.heights),
             files,
-            ..Salvage::new(empty, None, false)
+            ..Salvage::new(IntactRows::new(empty, None), false)
         })
     }
 
     /// Opens the store on a simulated disk.
     pub fn open_memory(disk: &MemoryDisk) -> Salvage {
-        Salvage::new(Box::new(disk.open()), None, true)
+        Salvage::new(IntactRows::new(Box::new(disk.open()), None), true)
     }
 
     fn open_engine(dir: &Path) -> Result<Salvage, EngineError> {
         let sled = data_path(dir, EngineKind::Sled);
-        if sled.exists() {
+        let (rows, is_current) = if sled.exists() {
             let engine = SledEngine::open_unchecked(&sled, CACHE_BYTES_DEFAULT)?;
             let is_current = !engine.has_lost_commits();
-            return Ok(Salvage::new(Box::new(engine), None, is_current));
-        }
+            (IntactRows::new(Box::new(engine), None), is_current)
+        } else {
+            let path = data_path(dir, EngineKind::Redb);
+            let engine = RedbEngine::open_read_only(&path, CACHE_BYTES_DEFAULT)?;
+            let journal = Replay::salvage(dir);
+            let is_current =
+                journal.is_complete && path.metadata().is_ok_and(|file| file.len() > 0);
+            (IntactRows::new(Box::new(engine), Some(journal)), is_current)
+        };
 
-        let path = data_path(dir, EngineKind::Redb);
-        let engine = RedbEngine::open_read_only(&path, CACHE_BYTES_DEFAULT)?;
-        let journal = Replay::salvage(dir);
-        let is_current = journal.is_complete && path.metadata().is_ok_and(|file| file.len() > 0);
-        Ok(Salvage::new(Box::new(engine), Some(journal), is_current))
+        let is_truncated = rows
+            .raw()
+            .is_ok_and(|raw| Recorded::read(dir).truncated_log(&*raw).is_some());
+        Ok(Salvage::new(rows, is_current && !is_truncated))
     }
 
     /// `is_current` says that no whole commit is known to be missing.
-    fn new(engine: Box<dyn Engine>, journal: Option<Replay>, is_current: bool) -> Salvage {
-        let rows = IntactRows::new(engine, journal);
+    fn new(rows: IntactRows, is_current: bool) -> Salvage {
         let damaged = Space::ALL
             .into_iter()
             .filter(|space| !is_current || !rows.are_all_intact(*space))

@@ -131,9 +131,10 @@ impl Store {
         ballast_is_missing: bool,
     ) -> Result<Store, EngineError> {
         let recent = load_recent(&*engine)?;
-        let heights = directory
-            .as_ref()
-            .and_then(|directory| HeightsFile::open(directory.path(), &*engine));
+        let heights = match &directory {
+            Some(directory) => HeightsFile::open(directory.path(), &*engine)?,
+            None => None,
+        };
         let lock = directory.as_ref().map(StoreDirectory::lock);
         let shared = Arc::new(OpenStore::new(engine, recent, lock));
         let reader = Reader {
@@ -173,7 +174,7 @@ impl Store {
         self.next_position = Position(self.next_position.0 + commit.stream.len() as u64);
 
         if let Some(heights) = &mut self.heights {
-            heights.record(commit);
+            heights.record(commit, &*self.shared.engine);
         }
         Ok(())
     }

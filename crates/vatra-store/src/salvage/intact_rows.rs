@@ -42,7 +42,7 @@ impl IntactRows {
     }
 
     /// Takes a new snapshot. An error can invalidate the previous one.
-    fn raw(&self) -> Result<Box<dyn EngineSnapshot>, EngineError> {
+    pub(super) fn raw(&self) -> Result<Box<dyn EngineSnapshot>, EngineError> {
         let base = self.engine.snapshot()?;
         Ok(match &*self.journal {
             Some(journal) => journal.overlay(base),
