@@ -1,5 +1,7 @@
 //! Structured logging to standard error.
 
+mod writer;
+
 use std::io::{self, Write};
 
 use tracing::{Level, Metadata};
@@ -7,6 +9,8 @@ use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::prelude::*;
 use tracing_subscriber::{Registry, fmt, reload};
 use vatra_node::config::LogLevel;
+
+use self::writer::LogWriter;
 
 /// Environment variable that sets the log filter, such as `info` or `vatra=debug`.
 const LOG_ENV_VAR: &str = "VATRA_LOG";
@@ -39,21 +43,26 @@ impl LogControl {
 /// Standard error. If it is connected to the systemd journal, each line starts with its priority (sd-daemon(3)).
 struct Stderr {
     is_journal: bool,
+    writer: LogWriter,
 }
 
 /// The writer for one log line.
-struct Line {
+struct Line<'a> {
+    writer: &'a LogWriter,
     prefix: &'static str,
 }
 
-impl fmt::MakeWriter<'_> for Stderr {
-    type Writer = Line;
+impl<'a> fmt::MakeWriter<'a> for Stderr {
+    type Writer = Line<'a>;
 
-    fn make_writer(&self) -> Line {
-        Line { prefix: "" }
+    fn make_writer(&'a self) -> Line<'a> {
+        Line {
+            writer: &self.writer,
+            prefix: "",
+        }
     }
 
-    fn make_writer_for(&self, metadata: &Metadata<'_>) -> Line {
+    fn make_writer_for(&'a self, metadata: &Metadata<'_>) -> Line<'a> {
         let prefix = match *metadata.level() {
             _ if !self.is_journal => "",
             Level::ERROR => "<3>",
@@ -61,13 +70,17 @@ impl fmt::MakeWriter<'_> for Stderr {
             Level::INFO => "<6>",
             _ => "<7>",
         };
-        Line { prefix }
+        Line {
+            writer: &self.writer,
+            prefix,
+        }
     }
 }
 
-impl Write for Line {
+impl Write for Line<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        io::stderr().write_all(&[std::mem::take(&mut self.prefix).as_bytes(), bytes].concat())?;
+        let prefix = std::mem::take(&mut self.prefix);
+        self.writer.write([prefix.as_bytes(), bytes].concat());
         Ok(bytes.len())
     }
 
@@ -103,6 +116,7 @@ pub(crate) fn start(format: LogFormat, level: LogLevel) -> anyhow::Result<LogCon
     let lines = fmt::layer()
         .with_writer(Stderr {
             is_journal: is_journal(),
+            writer: LogWriter::start(io::stderr())?,
         })
         // Reporting a failed write would panic if standard error is a file on a full disk.
         .log_internal_errors(false)
