@@ -31,6 +31,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
 const NO_PROXY: &str = "none";
 /// Maximum time without data. A MISP server sends nothing until it has completed a search.
 const READ_TIMEOUT: Duration = Duration::from_secs(120);
+/// The same for a feed of public warnings, whose failure must be noticed in time.
+const WARNINGS_READ_TIMEOUT: Duration = Duration::from_secs(15);
 /// Maximum duration of one request, including its response.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(600);
 
@@ -82,6 +84,7 @@ pub(crate) struct Fetcher {
     own: Client,
     foreign_tls: ClientConfig,
     foreign_proxy: ProxyPolicy,
+    read_timeout: Duration,
     /// The client for the other origin that was used last, pinned to the addresses that were checked.
     foreign: Option<(Origin, Client)>,
 }
@@ -96,8 +99,12 @@ impl Fetcher {
         };
         let (own_tls, foreign_tls) = tls_configs(config)?;
 
+        let read_timeout = match config.kind {
+            SourceKind::Cap => WARNINGS_READ_TIMEOUT,
+            _ => READ_TIMEOUT,
+        };
         let own_proxy = proxy.clone().unwrap_or(ProxyPolicy::default_for(&url));
-        let own = client_builder(own_tls, own_proxy)
+        let own = client_builder(own_tls, own_proxy, read_timeout)
             .build()
             .map_err(|error| {
                 DraftError::new("url", describe(error), "check the TLS and proxy settings")
@@ -109,6 +116,7 @@ impl Fetcher {
             own,
             foreign_tls,
             foreign_proxy: proxy.unwrap_or(ProxyPolicy::Environment),
+            read_timeout,
             foreign: None,
         })
     }
@@ -207,10 +215,14 @@ impl Fetcher {
             )));
         }
 
-        let client = client_builder(self.foreign_tls.clone(), self.foreign_proxy.clone())
-            .resolve_to_addrs(url.host_str().unwrap_or_default(), &addresses)
-            .build()
-            .map_err(network_error)?;
+        let client = client_builder(
+            self.foreign_tls.clone(),
+            self.foreign_proxy.clone(),
+            self.read_timeout,
+        )
+        .resolve_to_addrs(url.host_str().unwrap_or_default(), &addresses)
+        .build()
+        .map_err(network_error)?;
         self.foreign = Some((url.origin(), client.clone()));
         Ok(client)
     }
@@ -396,10 +408,10 @@ fn authorization(kind: SourceKind, secret: &str) -> Result<HeaderValue, DraftErr
     Ok(value)
 }
 
-fn client_builder(tls: ClientConfig, proxy: ProxyPolicy) -> ClientBuilder {
+fn client_builder(tls: ClientConfig, proxy: ProxyPolicy, read_timeout: Duration) -> ClientBuilder {
     http::client_builder(tls, proxy)
         .connect_timeout(CONNECT_TIMEOUT)
-        .read_timeout(READ_TIMEOUT)
+        .read_timeout(read_timeout)
         .timeout(REQUEST_TIMEOUT)
         .user_agent(concat!("vatra/", env!("CARGO_PKG_VERSION")))
 }
