@@ -19,14 +19,14 @@ const RETRY_MS: u64 = 1_050;
 ///
 /// Writes do not overlap. The implementation for `()` ignores them.
 pub trait DiskObserver: Send + Sync {
-    /// Called before a commit or a write to the fence.
+    /// Called before a commit or a write to another file, such as the fence.
     fn write_started(&self) {}
 
     /// Called after a commit.
     fn commit_finished(&self, _is_durable: bool) {}
 
-    /// Called after a write to the fence, whether or not it succeeded.
-    fn fence_write_finished(&self) {}
+    /// Called after a write to another file, whether or not it succeeded.
+    fn file_write_finished(&self) {}
 }
 
 impl DiskObserver for () {}
@@ -120,7 +120,7 @@ impl NodeDisk {
         let begun = self
             .fence
             .record_start(incarnation.number, incarnation.boot);
-        self.observer.fence_write_finished();
+        self.observer.file_write_finished();
 
         let _ = self.record_fence_result(begun, now);
     }
@@ -135,7 +135,7 @@ impl NodeDisk {
     ) -> Result<(), ReadOnlyReason> {
         self.observer.write_started();
         let raised = self.fence.raise(incarnation, seq);
-        self.observer.fence_write_finished();
+        self.observer.file_write_finished();
 
         self.record_fence_result(raised, now)
     }
@@ -144,7 +144,7 @@ impl NodeDisk {
     pub(crate) fn save_erasures(&mut self, list: &[u8]) -> Result<(), FenceError> {
         self.observer.write_started();
         let saved = self.fence.save_erasures(list);
-        self.observer.fence_write_finished();
+        self.observer.file_write_finished();
         saved
     }
 

@@ -32,6 +32,8 @@ use crate::site::is_sibling;
 
 /// Interval at which a request that is waiting for the driver checks for a stalled disk.
 const STALL_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// Time without a round after which the driver counts as blocked. An idle driver runs one every second.
+const DRIVER_SILENCE_MAX: Duration = Duration::from_secs(5);
 
 /// The node's identity and configuration, and access to its core, its site and its audit log.
 ///
@@ -179,14 +181,32 @@ impl Context {
         &self,
         read: impl FnOnce(&NodeCore, Now) -> T + Send + 'static,
     ) -> Result<T, ServiceError> {
-        self.driver.disk.check()?;
+        self.check_driver()?;
         let mut response = self.driver.query(read).ok_or_else(shutdown_error)?;
 
         loop {
             match tokio::time::timeout(STALL_CHECK_INTERVAL, &mut response).await {
                 Ok(response) => return response.map_err(|_| shutdown_error()),
-                Err(_) => self.driver.disk.check()?,
+                Err(_) => self.check_driver()?,
             }
+        }
+    }
+
+    /// Checks that the driver is not blocked, by a write or by anything else.
+    fn check_driver(&self) -> Result<(), ServiceError> {
+        self.driver.disk.check()?;
+
+        // The pulse alone is also old for a moment after the process has been suspended.
+        let is_silent = self.driver.pulse.borrow().elapsed() > DRIVER_SILENCE_MAX;
+        match self.health().check_failure() {
+            Some(failure) if is_silent => {
+                let error = ServiceError::new(
+                    ServiceErrorKind::Unavailable,
+                    "the node's core does not respond",
+                );
+                Err(error.with_remedy(failure.remedy))
+            }
+            _ => Ok(()),
         }
     }
 
@@ -197,7 +217,7 @@ impl Context {
         options: CallOptions,
         queue: Queue,
     ) -> Result<Vec<LocalResult>, ServiceError> {
-        self.driver.disk.check()?;
+        self.check_driver()?;
 
         // No byte weight is needed, because both the number and the size of operations are already bounded.
         let changes = ops.iter().map(LocalOp::change_count).sum();
@@ -231,7 +251,7 @@ impl Context {
     pub(crate) async fn propose(&self, command: Command) -> Result<Outcome, ServiceError> {
         self.site().write(command).await.map_err(|error: NoMajority| {
             ServiceError::new(ServiceErrorKind::Unavailable, error.to_string()).with_remedy(
-                "retry once this site's nodes can reach each other; alerts, responses and streams are not affected",
+                "retry once this site's nodes can store and reach each other; alerts, responses and streams are not affected",
             )
         })
     }

@@ -85,7 +85,7 @@ impl DiskObserver for DiskWait {
         }
     }
 
-    fn fence_write_finished(&self) {
+    fn file_write_finished(&self) {
         *self.since.lock() = None;
     }
 }

@@ -21,6 +21,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use signal_hook::consts::SIGABRT;
+use vatra_core::DiskObserver;
 use vatra_model::EntryHash;
 use vatra_projection::crash_marker::CrashMarker;
 use vatra_store::replace_file;
@@ -109,6 +110,8 @@ pub(crate) struct CrashMarkerFile {
     isolated_remaining: usize,
     /// Whether the previous process aborted.
     follows_abort: bool,
+    /// On a frozen file system, the update of this file is the first write that blocks.
+    pub(crate) observer: Arc<dyn DiskObserver>,
 }
 
 impl Default for CrashMarkerFile {
@@ -124,6 +127,7 @@ impl Default for CrashMarkerFile {
             unattributed_crashes: 0,
             isolated_remaining: 0,
             follows_abort: false,
+            observer: Arc::new(()),
         }
     }
 }
@@ -156,7 +160,12 @@ impl CrashMarkerFile {
         let Some(file) = self.file.as_ref().filter(|_| is_changed) else {
             return;
         };
-        if let Err(error) = file.write_all_at(&encode(note, self.boot), ACTIVITY_OFFSET) {
+
+        self.observer.write_started();
+        let written = file.write_all_at(&encode(note, self.boot), ACTIVITY_OFFSET);
+        self.observer.file_write_finished();
+
+        if let Err(error) = written {
             tracing::warn!(file = %self.path.display(), %error, "failed to update the crash marker; poison-entry detection is suspended");
             self.file = None;
         }

@@ -34,6 +34,9 @@ pub(crate) fn start_core(
     let current_charter = newest_charter(&store.reader(), &config.charter)?;
     NotAdmitted::check(&current_charter, &config.certificate).map_err(StartError::NotAdmitted)?;
 
+    let mut crash_marker = CrashMarkerFile::open(&crash_marker_path(config));
+    crash_marker.observer = disk_wait.clone();
+
     let core_config = CoreConfig {
         secret: config.key.secret(),
         certificate: config.certificate.clone(),
@@ -46,7 +49,7 @@ pub(crate) fn start_core(
         software: version.to_owned(),
         seed: random()?,
         sealing: config.sealing.clone(),
-        crash_marker: Box::new(CrashMarkerFile::open(&crash_marker_path(config))),
+        crash_marker: Box::new(crash_marker),
         disk_observer: disk_wait,
         metrics: metrics.core.clone(),
         first_start,
