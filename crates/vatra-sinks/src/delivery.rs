@@ -37,6 +37,8 @@ const REDELIVERY_INTERVAL_MIN: Duration = Duration::from_secs(2);
 const REDELIVERY_INTERVAL_MAX: Duration = Duration::from_secs(300);
 /// Maximum interval between them for a dead letter that withdraws a record.
 const WITHDRAWAL_INTERVAL_MAX: Duration = Duration::from_secs(10);
+/// Time for which the rejection of a dead letter counts as a failure of this node, in milliseconds. It lets five nodes try.
+const REJECTION_DOUBT_MS: u64 = 60_000;
 /// Timeout of one delivery attempt. It is the lowest that Standard Webhooks recommends, because another node takes over
 /// only after a failed attempt.
 const SEND_TIMEOUT: Duration = Duration::from_secs(15);
@@ -201,7 +203,7 @@ impl Sink {
         }
     }
 
-    /// Sets a function to call after each attempt, except when the receiver rejects a dead letter again.
+    /// Sets a function to call after each attempt, except when the receiver rejects an old dead letter again.
     #[must_use]
     pub fn on_attempt(self, on_attempt: impl Fn(Attempt) + Send + Sync + 'static) -> Sink {
         Sink {
@@ -440,14 +442,16 @@ impl Sink {
             let started = Instant::now();
             let result = timeout(SEND_TIMEOUT, sent).await;
 
-            // A record that every node fails to deliver must not keep moving the sink between them.
-            let is_rejected_again = matches!(result, Ok(Err(SendError::Rejected(_))))
-                && progress
-                    .borrow()
-                    .report
-                    .dead_letters
-                    .contains_key(&first.record);
-            if !is_rejected_again {
+            // A receiver may reject only this node. But a record that it rejects from all must not keep moving the sink.
+            let rejected_since = progress
+                .borrow()
+                .report
+                .dead_letters
+                .get(&first.record)
+                .map(|it| it.since);
+            let is_hopeless = matches!(result, Ok(Err(SendError::Rejected(_))))
+                && rejected_since.is_some_and(|since| since.plus(REJECTION_DOUBT_MS) < now());
+            if !is_hopeless {
                 (self.on_attempt)(Attempt {
                     started,
                     is_success: matches!(result, Ok(Ok(()))),

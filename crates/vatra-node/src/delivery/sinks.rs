@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 use vatra_model::Position;
 use vatra_sinks::{Attempt, Progress, Sink, SinkConfig, SinkStopReason};
 use vatra_site::Subscription;
@@ -188,7 +188,15 @@ impl SinkTask<'_> {
         let mut saved_at = Instant::now();
 
         while progress.changed().await.is_ok() {
-            sleep(self.checkpoint_interval()).await;
+            // A new failure is saved at once, because a handover may end this task.
+            let has_new_failure = |current: &Progress| {
+                current.report.failing.is_some() && saved.report.failing.is_none()
+            };
+            let _ = timeout(
+                self.checkpoint_interval(),
+                progress.wait_for(has_new_failure),
+            )
+            .await;
 
             let current = progress.borrow_and_update().clone();
             let has_changed =

@@ -10,6 +10,8 @@ use vatra_sinks::Attempt;
 const TURN: Duration = Duration::from_secs(10);
 /// The same time for a node that has the job back, which suggests that the receiver is down for every node.
 const REPEATED_TURN: Duration = Duration::from_secs(30);
+/// Time that the report of a failure has to reach the site's state before its task is ended.
+const REPORT_DELAY: Duration = Duration::from_secs(1);
 /// Time after a handover for which a turn counts as repeated.
 const REPETITION_WINDOW: Duration = Duration::from_secs(300);
 
@@ -21,6 +23,8 @@ pub(crate) struct Turn(Mutex<Failures>);
 struct Failures {
     /// The start of the first attempt that has failed since the last success or handover.
     since: Option<Instant>,
+    /// The time at which that attempt ended.
+    noticed_at: Option<Instant>,
     /// The time of the last handover since the last success.
     handed_over_at: Option<Instant>,
 }
@@ -30,8 +34,9 @@ impl Turn {
         let mut failures = self.0.lock();
         if attempt.is_success {
             *failures = Failures::default();
-        } else {
-            failures.since.get_or_insert(attempt.started);
+        } else if failures.since.is_none() {
+            failures.since = Some(attempt.started);
+            failures.noticed_at = Some(Instant::now());
         }
     }
 
@@ -43,7 +48,10 @@ impl Turn {
             .is_some_and(|at| now < at + REPETITION_WINDOW);
         let length = if is_repeated { REPEATED_TURN } else { TURN };
 
-        let is_over = failures.since.is_some_and(|since| since + length <= now);
+        let is_reported = failures
+            .noticed_at
+            .is_some_and(|at| at + REPORT_DELAY <= now);
+        let is_over = is_reported && failures.since.is_some_and(|since| since + length <= now);
         if is_over {
             failures.since = None;
             failures.handed_over_at = Some(now);
