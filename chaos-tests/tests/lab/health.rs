@@ -219,6 +219,55 @@ fn removed_token_lists_what_it_pauses_unless_that_is_kept() -> Result<()> {
 }
 
 #[test]
+fn token_is_identified_by_its_hash_even_while_the_creating_node_is_down() -> Result<()> {
+    let mut site = SiteLab::start(3)?;
+    let stolen = Receiver::start()?;
+    let namesake = Receiver::start()?;
+    let thief = &site.token_on(&[0, 2], "alice", "admin", "red")?[1];
+    site.add_sink(thief, "stolen", &stolen, "red")?;
+    site.add_sink(
+        &site.token(1, "alice", "admin", "red")?,
+        "namesake",
+        &namesake,
+        "red",
+    )?;
+    site.wait("both sinks", || {
+        Ok(site.subscription(0, "namesake")?.is_object())
+    })?;
+
+    site.lab.node_mut(2).stop()?;
+    let warnings = site.remove_token_partially(0, "alice")?;
+    assert!(
+        warnings.contains("sink stolen") && !warnings.contains("namesake"),
+        "{warnings}"
+    );
+    site.wait("the pause at the sibling", || {
+        Ok(site.subscription(1, "stolen")?["sink"]["needs_approval"] == true)
+    })?;
+
+    site.deliver(&namesake, "Sealed", "red")?;
+    assert!(!has_seen(&stolen, "Sealed"));
+    Ok(())
+}
+
+#[test]
+fn receiver_that_never_responds_is_reported_before_every_node_has_tried() -> Result<()> {
+    let site = SiteLab::start(3)?;
+    let listener = TcpListener::bind("127.0.0.1:0")?;
+    let url = format!("http://{}/", listener.local_addr()?);
+    site.run(
+        0,
+        &format!("sink add webhook soar --url {url} --allow-private"),
+    )?;
+    site.client(3).publish(&alert("Evacuate", "green"))?;
+
+    // Three attempts take 45 seconds.
+    site.lab
+        .wait_until(40, "the finding", || site.reports(0, "sink-failing"))
+        .map(drop)
+}
+
+#[test]
 fn source_moves_to_a_node_that_reaches_its_server() -> Result<()> {
     if !has_programs(&["strace"]) {
         return Ok(());

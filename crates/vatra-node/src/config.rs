@@ -25,7 +25,7 @@ mod tokens;
 mod values;
 pub(crate) mod warninglists;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::{self, Read};
 use std::net::SocketAddr;
@@ -136,12 +136,15 @@ pub struct ApiConfig {
     pub session_hours: u32,
     /// The people whose sessions the site has revoked. Set only in a running node.
     pub revoked_people: BTreeMap<String, WallMs>,
+    /// The hashes that the site has revoked, in hexadecimal, whichever nodes define them. Set only in a running node.
+    pub revoked_hashes: BTreeSet<String>,
 }
 
 impl ApiConfig {
     /// Withdraws the tokens and sessions that the site has revoked.
     pub(crate) fn apply_revocations(&mut self, revoked: &Revocations) {
         self.revoked_people = revoked.people.clone();
+        self.revoked_hashes = revoked.tokens.keys().cloned().collect();
 
         let tokens = self
             .tokens

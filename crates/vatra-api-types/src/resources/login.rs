@@ -95,7 +95,7 @@ pub struct TokenRevocation {
     pub unconfirmed: Vec<String>,
     /// The site's relay-only nodes. They never confirm a revocation, and apply it once they link to a reading node.
     pub relays: Vec<String>,
-    /// The sinks and sources that a token of this name has created.
+    /// The sinks and sources that the token has created.
     pub created: Vec<CreatedConnector>,
 }
 

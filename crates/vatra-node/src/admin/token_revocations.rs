@@ -41,11 +41,12 @@ impl Admin {
             token_revocation(caller, name, &self.context.config().api, now)?
         };
 
+        let sha256 = revoked.tokens.keys().next().cloned();
         let mut created = Vec::new();
-        if keep {
+        if keep && let Some(sha256) = &sha256 {
             created = self
                 .subscriptions
-                .take_over(caller, name)
+                .take_over(caller, name, sha256)
                 .await
                 .map_err(|error| ServiceError {
                     detail: format!("nothing was revoked: {}", error.detail),
@@ -54,10 +55,15 @@ impl Admin {
         }
         self.revoke_locally(&revoked).await?;
 
+        if let Some(sha256) = &sha256 {
+            let paused = self.subscriptions.created_by(sha256).into_iter();
+            created.extend(paused.map(|(_, connector)| connector));
+        }
+
         let mut result = TokenRevocation {
             name: name.to_owned(),
             revoked: revoked.people.values().copied().max().unwrap_or(now),
-            sha256: revoked.tokens.keys().next().cloned(),
+            sha256,
             sessions: sessions.len(),
             confirmed: Vec::new(),
             unconfirmed: Vec::new(),
@@ -79,12 +85,6 @@ impl Admin {
         for relay in relays(&trust, config.certificate.certificate()) {
             result.relays.push(name_of(&trust, &relay));
         }
-
-        let paused = self
-            .subscriptions
-            .paused_with(name, &result.unconfirmed)
-            .await;
-        result.created.extend(paused);
         Ok(result)
     }
 

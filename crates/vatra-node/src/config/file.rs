@@ -222,6 +222,7 @@ impl ConfigFile {
             session_hours,
             revoked_tokens: Vec::new(),
             revoked_people: Default::default(),
+            revoked_hashes: Default::default(),
         })
     }
 

@@ -1,8 +1,5 @@
 //! The sinks and sources that a token has created, which stop when it is revoked.
 
-use std::time::Duration;
-
-use tokio::time::timeout;
 use vatra_api_types::{CreatedConnector, ServiceError, ServiceErrorKind};
 use vatra_site::Subscription;
 
@@ -14,18 +11,16 @@ use crate::audit::AuditEvent;
 use crate::caller::Caller;
 use crate::site::sink_trust::Settings;
 
-/// Time that a sibling has to pause what a revoked token has created there.
-const PAUSE_TIMEOUT: Duration = Duration::from_secs(2);
-
 impl Subscriptions {
-    /// Makes `caller` the creator of the sinks and sources of the token `token`, except those that wait for approval.
-    /// Returns them.
+    /// Makes `caller` the creator of the sinks and sources of the token `token`, whose hash is `sha256`, except those that
+    /// wait for approval. Returns them.
     ///
     /// Fails without a quorum, or if the caller could not have created one of them.
     pub(crate) async fn take_over(
         &self,
         caller: &Caller,
         token: &str,
+        sha256: &str,
     ) -> Result<Vec<CreatedConnector>, ServiceError> {
         if caller.name() == token || caller.is_host() {
             let detail = "sinks and sources can be kept only with another admin token that is cleared for them";
@@ -35,7 +30,7 @@ impl Subscriptions {
         }
 
         let mut kept = Vec::new();
-        for (key, connector) in self.created_by(token) {
+        for (key, connector) in self.created_by(sha256) {
             if self.connectors.is_on_hold(&key) {
                 continue;
             }
@@ -76,43 +71,8 @@ impl Subscriptions {
         Ok(kept)
     }
 
-    /// Returns the sinks and sources that the revocation of the token `token` has paused.
-    ///
-    /// Only the node that created a sink can tell whether its token is the revoked one. The sinks of the nodes that are
-    /// `unconfirmed` are therefore listed by the token's name alone.
-    pub(crate) async fn paused_with(
-        &self,
-        token: &str,
-        unconfirmed: &[String],
-    ) -> Vec<CreatedConnector> {
-        let mut created = self.created_by(token);
-        let is_paused = |key: &str| {
-            let Ok(known) = self.connectors.find(key) else {
-                return false;
-            };
-
-            let inspection = self.connectors.inspect(key, &known);
-            let creator = format!("{}/{}", self.context.member, inspection.creator);
-            inspection.hold.is_some() || unconfirmed.contains(&creator)
-        };
-
-        let mut changes = self.context.site().subscription_changes();
-        let all_paused = async {
-            while !created.iter().all(|(key, _)| is_paused(key)) && changes.changed().await.is_ok()
-            {
-            }
-        };
-        let _may_be_another_token = timeout(PAUSE_TIMEOUT, all_paused).await;
-
-        created.retain(|(key, _)| is_paused(key));
-        created
-            .into_iter()
-            .map(|(_, connector)| connector)
-            .collect()
-    }
-
-    /// Returns the sinks and sources that any node's token named `token` has created, with their keys.
-    fn created_by(&self, token: &str) -> Vec<(String, CreatedConnector)> {
+    /// Returns the sinks and sources that the token with the hash `sha256` has created at any node, with their keys.
+    pub(crate) fn created_by(&self, sha256: &str) -> Vec<(String, CreatedConnector)> {
         let mut created = Vec::new();
         for (key, known) in self
             .context
@@ -121,7 +81,7 @@ impl Subscriptions {
         {
             // An audit sink outlives its token.
             if let Some(summary) = Settings::of(&known).sink
-                && summary.token == token
+                && summary.token_sha256 == sha256
                 && !summary.audit
             {
                 let connector = CreatedConnector {

@@ -137,9 +137,9 @@ pub(crate) struct SinkSummary {
     certificate: String,
     /// Name of the creating token.
     pub(crate) token: String,
-    /// Keyed hash of that token, so that a new token with the same name does not inherit the sink. Only the creating
-    /// node can check it, but it can do so even without the sealing key.
-    token_tag: String,
+    /// SHA-256 hash of that token in hexadecimal. A new token with the same name does not inherit the sink, and every node
+    /// can tell that the token was revoked, even while the creating node is down.
+    pub(crate) token_sha256: String,
 }
 
 /// A sink that this node has decrypted and authenticated.
@@ -217,10 +217,6 @@ fn signed_bytes(name: &str, settings: &str, payload: &[u8]) -> Vec<u8> {
     codec::encode_serde(&(name, settings, payload))
 }
 
-fn token_tag(own: &OwnKey, token: &TokenConfig) -> String {
-    hex::encode(&own.settings.tag(&token.sha256)[..16])
-}
-
 fn tagged_bytes(name: &str, sink: &Subscription) -> Vec<u8> {
     codec::encode_serde(&(
         name,
@@ -264,7 +260,7 @@ impl SinkAuthority {
 
             certificate: String::new(),
             token: token.name.clone(),
-            token_tag: token_tag(&self.own[0], token),
+            token_sha256: hex::encode(token.sha256),
         };
 
         let settings = Settings {
@@ -292,9 +288,6 @@ impl SinkAuthority {
     ) {
         if let Some(summary) = &mut settings.sink {
             summary.certificate = BASE64_STANDARD.encode(self.config.certificate.encode());
-            if let Some(token) = self.creating_token(summary) {
-                summary.token_tag = token_tag(&self.own[0], token);
-            }
         }
 
         sink.settings = settings.encode();
@@ -311,10 +304,7 @@ impl SinkAuthority {
         let tokens = &self.config.api.tokens;
         let token = tokens.iter().find(|token| token.name == summary.token)?;
 
-        let is_same = self
-            .own
-            .iter()
-            .any(|own| token_tag(own, token) == summary.token_tag);
+        let is_same = hex::encode(token.sha256) == summary.token_sha256;
         let is_permitted = token.role == TokenRole::Admin && token.tlp >= summary.tlp;
         (is_same && is_permitted).then_some(token)
     }
@@ -455,7 +445,14 @@ impl SinkAuthority {
                 "the key of node {}, which created it, was revoked",
                 creator.node
             ))
-        } else if inspection.has_revoked_token || sink.paused.as_deref() == Some(TOKEN_REVOKED) {
+        } else if inspection.has_revoked_token
+            || self
+                .config
+                .api
+                .revoked_hashes
+                .contains(&summary.token_sha256)
+            || sink.paused.as_deref() == Some(TOKEN_REVOKED)
+        {
             Some(TOKEN_REVOKED.to_owned())
         } else if sink.paused.as_deref() == Some(ROLLED_BACK) {
             sink.paused.clone()

@@ -344,7 +344,7 @@ fn finish_removal(
     let mut exit = Exit::Success;
     if !revocation.unconfirmed.is_empty() {
         print::warning(&format!(
-            "not confirmed by {}, which may accept {name} until linked to a node that has the revocation",
+            "not confirmed by {}, which may accept {name} and run its sinks until linked to a node that has the revocation",
             revocation.unconfirmed.join(", ")
         ));
         print::hint(
