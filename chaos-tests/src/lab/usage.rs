@@ -16,6 +16,8 @@ pub struct Usage {
     pub rss_peak_bytes: u64,
     /// Current resident memory.
     pub rss_bytes: u64,
+    /// The part of the resident memory that is not backed by files.
+    pub anonymous_bytes: u64,
 }
 
 /// Reads the usage of process `pid` from `/proc`.
@@ -36,6 +38,9 @@ pub fn of_process(pid: u32) -> anyhow::Result<Usage> {
             * 1024,
         rss_bytes: named_number(&status, "VmRSS:")
             .context("VmRSS is missing from /proc/PID/status")?
+            * 1024,
+        anonymous_bytes: named_number(&status, "RssAnon:")
+            .context("RssAnon is missing from /proc/PID/status")?
             * 1024,
     })
 }

@@ -385,3 +385,19 @@ fn index_is_rebuilt_when_missing_corrupt_or_from_another_store() -> Result<()> {
     );
     Ok(())
 }
+
+#[test]
+fn memory_does_not_grow_with_the_number_of_index_commits() -> Result<()> {
+    let lab = Lab::running(&LabConfig::of(&["UA"]))?;
+    let before = lab.node(UA).usage()?.anonymous_bytes;
+
+    // Each search commits the index on a new thread, which glibc assigns to another arena.
+    for _ in 0..30 {
+        lab.client(UA).publish(&alert("Substation", "green"))?;
+        assert!(!search(&lab, lab.client(UA), "substation")?.is_empty());
+    }
+
+    let grown = lab.node(UA).usage()?.anonymous_bytes.saturating_sub(before);
+    assert!(grown < 30 << 20, "memory grew by {grown} bytes");
+    Ok(())
+}

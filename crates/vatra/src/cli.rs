@@ -162,6 +162,14 @@ fn command() -> clap::Command {
 pub(crate) fn main() -> ExitCode {
     let mut command = command();
     let matches = command.get_matches_mut();
+    if matches
+        .subcommand_matches("node")
+        .and_then(|node| node.subcommand_name())
+        == Some("run")
+    {
+        crate::daemon::allocator::restart_with_settings();
+    }
+
     // Keys, tokens and decrypted alerts must not end up in a core dump.
     if let Err(error) = vatra_node::privileges::disable_core_dumps() {
         print::warning(&format!("failed to disable core dumps: {error}"));

@@ -1,5 +1,6 @@
 //! The node's process: it starts the node and then the HTTP server, notifies the service manager, and shuts both down.
 
+pub(crate) mod allocator;
 mod logging;
 mod repair;
 mod server;
