@@ -38,6 +38,8 @@ pub struct MeshTotals {
     pub packets_rejected: u64,
     /// Number of incoming handshakes that failed, timed out or exceeded a limit.
     pub handshakes_rejected: u64,
+    /// Number of received copies of flash frames that were redundant, malformed or over the limit.
+    pub copies_dropped: u64,
 }
 
 #[derive(Debug, Default)]
@@ -50,6 +52,7 @@ pub(crate) struct Counters {
     pub(crate) rejected: AtomicU64,
     pub(crate) packets_rejected: AtomicU64,
     pub(crate) handshakes_rejected: AtomicU64,
+    pub(crate) copies_dropped: AtomicU64,
 }
 
 #[derive(Debug, Default)]
@@ -104,6 +107,7 @@ impl Counters {
             rejected: self.rejected.load(Ordering::Relaxed),
             packets_rejected: self.packets_rejected.load(Ordering::Relaxed),
             handshakes_rejected: self.handshakes_rejected.load(Ordering::Relaxed),
+            copies_dropped: self.copies_dropped.load(Ordering::Relaxed),
         }
     }
 }

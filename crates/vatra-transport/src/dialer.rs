@@ -11,7 +11,7 @@
 //! Attempts to peers that have been unreachable for a while share a byte budget, which stretches their intervals. Later
 //! attempts rotate through the alternative routes instead of trying all of them; see [`Effort`].
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use rand::rngs::SmallRng;
@@ -34,11 +34,14 @@ const STEADY_INTERVAL: Duration = Duration::from_secs(1);
 const STEADY_PERIOD: Duration = Duration::from_secs(30);
 const INTERVAL_MAX: Duration = Duration::from_secs(5);
 
+/// Mean interval between attempts to a peer for which an urgent message is waiting. The budget still applies.
+const URGENT_INTERVAL: Duration = Duration::from_millis(800);
+
 /// Minimum age of a schedule before [`Dialer::reset_backoff`] restarts it.
 const BACKOFF_AGE_MIN: Duration = Duration::from_secs(5);
 
-/// Maximum number of concurrent attempts per peer.
-const ATTEMPTS_PER_PEER_MAX: usize = 4;
+/// Maximum number of concurrent attempts per peer. An urgent schedule needs this many while nothing responds.
+const ATTEMPTS_PER_PEER_MAX: usize = 6;
 
 /// Initial and minimum values of the adaptive limit on concurrent attempts.
 const IN_FLIGHT_START: usize = 16;
@@ -93,6 +96,8 @@ pub(crate) struct Dialer {
     in_flight_allowed: usize,
     in_flight_max: usize,
     targets: BTreeMap<Destination, Target>,
+    /// The peers for which an urgent message is waiting.
+    urgent: BTreeSet<NodeKey>,
     /// Number of attempts still in flight to destinations that are no longer targets.
     orphans: BTreeMap<Destination, usize>,
     /// Time until which the budget has been spent. It is in the past while there is unused budget.
@@ -134,6 +139,7 @@ impl Dialer {
             in_flight_allowed: IN_FLIGHT_START.min(in_flight_max),
             in_flight_max,
             targets: BTreeMap::new(),
+            urgent: BTreeSet::new(),
             orphans: BTreeMap::new(),
             spent_until: None,
             unprobed_at: None,
@@ -297,6 +303,16 @@ impl Dialer {
         }
     }
 
+    /// Replaces the set of peers for which an urgent message is waiting. Those that are new to it are due now.
+    pub(crate) fn set_urgent(&mut self, now: Instant, urgent: BTreeSet<NodeKey>) {
+        let previous = std::mem::replace(&mut self.urgent, urgent);
+        for node in self.urgent.difference(&previous) {
+            if let Some(target) = self.targets.get_mut(&Destination::Node(*node)) {
+                target.backoff.next = target.backoff.next.min(now);
+            }
+        }
+    }
+
     /// Returns the attempts to start now. Peers with no attempt in flight come first, then the most overdue.
     pub(crate) fn due(&mut self, now: Instant) -> Vec<Attempt> {
         let mut due: Vec<(bool, Instant, Destination)> = self
@@ -340,7 +356,8 @@ impl Dialer {
             }
 
             target.in_flight += 1;
-            target.backoff.attempted(now, &mut self.rng);
+            let is_urgent = matches!(&to, Destination::Node(node) if self.urgent.contains(node));
+            target.backoff.attempted(now, is_urgent, &mut self.rng);
             self.in_flight += 1;
             attempts.push(Attempt {
                 to,
@@ -414,11 +431,13 @@ impl Backoff {
         self.next <= self.exempt_until
     }
 
-    fn attempted(&mut self, now: Instant, rng: &mut SmallRng) {
+    fn attempted(&mut self, now: Instant, is_urgent: bool, rng: &mut SmallRng) {
         self.attempts += 1;
         self.next = if self.attempts < QUICK_ATTEMPTS {
             // Use a fixed grid, so that a late timer does not delay the following attempts.
             (self.since + QUICK_INTERVAL * self.attempts).max(now + QUICK_INTERVAL / 2)
+        } else if is_urgent {
+            now + URGENT_INTERVAL.mul_f64(rng.random_range(0.9..1.1))
         } else if now.saturating_duration_since(self.since) < STEADY_PERIOD {
             // Add ±25% jitter, so that nodes that lost the same path do not dial in lockstep.
             now + STEADY_INTERVAL.mul_f64(rng.random_range(0.75..1.25))

@@ -138,6 +138,14 @@ impl Mesh {
         self.inner.shared.change(|desired| desired.peers = peers);
     }
 
+    /// Replaces the set of peers for which an urgent message is waiting. While they have no link, they are dialled about
+    /// every second instead of backing off.
+    pub fn set_urgent(&self, urgent: BTreeSet<NodeKey>) {
+        if self.inner.shared.desired().urgent != urgent {
+            self.inner.shared.change(|desired| desired.urgent = urgent);
+        }
+    }
+
     /// Cuts peers off for a drill: closes their links and rejects new connections in both directions until they are
     /// healed.
     pub fn cut(&self, affected: PeerSet) {
@@ -277,6 +285,7 @@ pub(crate) struct MeshState {
 pub(crate) struct DesiredState {
     pub(crate) admission: Admission,
     pub(crate) peers: Vec<PeerAddress>,
+    pub(crate) urgent: BTreeSet<NodeKey>,
     pub(crate) cut: Cut,
     pub(crate) shutdown: bool,
 }

@@ -3,6 +3,7 @@
 //! A handshake can succeed on a path that cannot sustain a link, for example if a middlebox throttles UDP flows after
 //! their first packets. Without this history, the nodes would keep choosing that path.
 
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use crate::connection::Transport;
@@ -26,6 +27,8 @@ pub(crate) struct PathHistory {
     quic_failures: u32,
     /// Whether the last connection that timed out used TCP.
     has_tcp_timed_out: bool,
+    /// The remote address and the minimum RTT of the last connection.
+    pub(crate) last_path: Option<(SocketAddr, Duration)>,
 }
 
 impl PathHistory {

@@ -13,7 +13,6 @@ use quinn::{
     ClientConfig, ConnectionError, EndpointConfig, Incoming, RecvStream, Runtime as _, SendStream,
     ServerConfig, TokioRuntime, TransportConfig, VarInt,
 };
-use tokio::io::{Join, join};
 use vatra_model::NodeKey;
 
 use crate::connection::{
@@ -26,10 +25,12 @@ use crate::lane::Lane;
 
 mod congestion;
 mod socket;
+mod stream;
 mod tls;
 
 pub(crate) use socket::ProbeSize;
 use socket::{ExpectedSender, ProbingSocket};
+use stream::{Opener, QuicStream};
 
 /// QUIC idle timeout, after which a connection is dropped without notifying the peer. Longer than the timeout of
 /// [`crate::liveness`] on any path.
@@ -40,9 +41,13 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 const LANE_WINDOW_BYTES: u32 = 1 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = Lane::COUNT as u32 * LANE_WINDOW_BYTES + (64 << 10);
 
-/// Size of the datagram receive buffer, in bytes. Datagrams are only liveness probes and are never read, so the oldest
-/// are overwritten.
-const DATAGRAM_BUFFER_BYTES: usize = 64;
+/// Size of the datagram buffer in each direction, in bytes. When it is full, the oldest datagrams are dropped.
+const DATAGRAM_BUFFER_BYTES: usize = 16 << 10;
+/// The datagram that probes a link's liveness. It is shorter than any copy.
+const PROBE: Bytes = Bytes::from_static(&[0]);
+
+/// Lower bound of the RTT that a handshake assumes. A small probe underestimates the time that full packets take.
+const INITIAL_RTT_MIN: Duration = Duration::from_millis(100);
 
 /// A UDP socket with a QUIC endpoint. Clones refer to the same socket.
 #[derive(Clone)]
@@ -59,8 +64,7 @@ impl QuicEndpoint {
         identity: &Identity,
         totals: Arc<Counters>,
     ) -> io::Result<QuicEndpoint> {
-        let mut server = ServerConfig::with_crypto(tls::server_config(identity));
-        server.transport_config(transport_config()).migration(false);
+        let server = server_config(identity, None);
         QuicEndpoint::bind(address, Some(server), identity, totals)
     }
 
@@ -91,15 +95,18 @@ impl QuicEndpoint {
     }
 
     /// Performs the handshake with the node at `remote`, which must have the key `expected` if that is given.
+    ///
+    /// `rtt` is the round-trip time of the path, if it is known.
     pub(crate) async fn connect(
         &self,
         remote: SocketAddr,
         expected: Option<NodeKey>,
         introduction: Introduction,
+        rtt: Option<Duration>,
     ) -> Result<Authenticated, DialError> {
         let expectation = tls::KeyExpectation::new(self.identity.node(), expected);
         let mut config = ClientConfig::new(tls::client_config(&self.identity, expectation.clone()));
-        config.transport_config(transport_config());
+        config.transport_config(transport_config(rtt));
 
         let sender = self.socket.expect(remote);
         let connecting = self
@@ -127,10 +134,15 @@ impl QuicEndpoint {
         }
     }
 
-    /// Performs the handshake of an incoming connection.
-    pub(crate) async fn accept(self, incoming: Incoming) -> io::Result<Authenticated> {
+    /// Performs the handshake of an incoming connection. `rtt` is the round-trip time of the path, if it is known.
+    pub(crate) async fn accept(
+        self,
+        incoming: Incoming,
+        rtt: Option<Duration>,
+    ) -> io::Result<Authenticated> {
         let sender = self.socket.expect(incoming.remote_address());
-        let connection = incoming.accept()?.await?;
+        let config = Arc::new(server_config(&self.identity, rtt));
+        let connection = incoming.accept_with(config)?.await?;
         let node = tls::peer_key(&connection)
             .ok_or_else(|| io::Error::other("the peer presented no key"))?;
         let handshake = connection
@@ -154,6 +166,7 @@ impl QuicEndpoint {
         let connection = Arc::new(QuicConnection {
             connection,
             endpoint: self.endpoint.clone(),
+            totals: self.socket.totals.clone(),
             _sender: sender,
         });
         Authenticated {
@@ -166,8 +179,21 @@ impl QuicEndpoint {
     }
 }
 
-fn transport_config() -> Arc<TransportConfig> {
+fn server_config(identity: &Identity, rtt: Option<Duration>) -> ServerConfig {
+    let mut config = ServerConfig::with_crypto(tls::server_config(identity));
+    config
+        .transport_config(transport_config(rtt))
+        .migration(false);
+    config
+}
+
+fn transport_config(rtt: Option<Duration>) -> Arc<TransportConfig> {
     let mut transport = TransportConfig::default();
+    if let Some(rtt) = rtt {
+        // With the default of RFC 9002, section 6.2.2, every lost handshake packet costs a second.
+        transport.initial_rtt(rtt.max(INITIAL_RTT_MIN));
+    }
+
     // Allow one stream more than there are lanes, so that a peer that opens it gets a protocol error instead of
     // blocking.
     transport
@@ -179,6 +205,7 @@ fn transport_config() -> Arc<TransportConfig> {
         .max_concurrent_bidi_streams(VarInt::from_u32(Lane::COUNT as u32 + 1))
         .max_concurrent_uni_streams(VarInt::from_u32(0))
         .datagram_receive_buffer_size(Some(DATAGRAM_BUFFER_BYTES))
+        .datagram_send_buffer_size(DATAGRAM_BUFFER_BYTES)
         .congestion_controller_factory(Arc::new(congestion::Factory))
         .stream_receive_window(VarInt::from_u32(LANE_WINDOW_BYTES))
         .receive_window(VarInt::from_u32(CONNECTION_WINDOW_BYTES));
@@ -188,16 +215,39 @@ fn transport_config() -> Arc<TransportConfig> {
 struct QuicConnection {
     connection: quinn::Connection,
     endpoint: quinn::Endpoint,
+    totals: Arc<Counters>,
     _sender: ExpectedSender,
+}
+
+impl QuicConnection {
+    fn stream(
+        &self,
+        halves: Result<(SendStream, RecvStream), ConnectionError>,
+        opener: Opener,
+    ) -> io::Result<Box<dyn Stream>> {
+        let stream = QuicStream::new(
+            self.connection.clone(),
+            halves?,
+            opener,
+            self.totals.clone(),
+        );
+        Ok(Box::new(stream))
+    }
 }
 
 impl Connection for QuicConnection {
     fn open(&self) -> BoxFuture<'_, io::Result<Box<dyn Stream>>> {
-        self.connection.open_bi().map(boxed_stream).boxed()
+        self.connection
+            .open_bi()
+            .map(|halves| self.stream(halves, Opener::Local))
+            .boxed()
     }
 
     fn accept(&self) -> BoxFuture<'_, io::Result<Box<dyn Stream>>> {
-        self.connection.accept_bi().map(boxed_stream).boxed()
+        self.connection
+            .accept_bi()
+            .map(|halves| self.stream(halves, Opener::Peer))
+            .boxed()
     }
 
     fn stats(&self) -> PathStats {
@@ -212,8 +262,8 @@ impl Connection for QuicConnection {
     }
 
     fn probe(&self) {
-        // If the send buffer is full, other traffic is already in flight.
-        drop(self.connection.send_datagram(Bytes::from_static(&[0])));
+        // This fails only if the connection has ended, which its streams report.
+        drop(self.connection.send_datagram(PROBE));
     }
 
     fn close(&self, code: CloseCode) -> BoxFuture<'static, ()> {
@@ -233,20 +283,5 @@ impl Connection for QuicConnection {
             ConnectionError::LocallyClosed => CloseCause::Local,
             error => CloseCause::Failed(error.to_string()),
         })
-    }
-}
-
-fn boxed_stream(
-    opened: Result<(SendStream, RecvStream), ConnectionError>,
-) -> io::Result<Box<dyn Stream>> {
-    let (send, receive) = opened?;
-    Ok(Box::new(join(receive, send)))
-}
-
-impl Stream for Join<RecvStream, SendStream> {
-    fn set_lane(&mut self, lane: Lane) {
-        // Streams with higher values are sent first. This fails only if the stream has ended, which the next write
-        // reports.
-        let _ = self.writer().set_priority(-i32::from(lane as u8));
     }
 }

@@ -325,7 +325,7 @@ impl Race {
             self.bind(remote, LocalEnd::NewPort)?
         };
         if self.effort.skips_probe {
-            let handshake = endpoint.connect(remote, self.expected, self.introduction());
+            let handshake = endpoint.connect(remote, self.expected, self.introduction(), None);
             return timeout(self.effort.response_timeout, handshake)
                 .await
                 .unwrap_or(Err(DialError::Timeout));
@@ -343,6 +343,12 @@ impl Race {
             .map_err(|_| DialError::Timeout)??;
         if !self.prefers_tcp {
             preferred.rtt.send_replace(Some(rtt));
+        }
+
+        // When a path returns, the probes of both nodes and of overlapping attempts all succeed. If the first handshake
+        // brings the link up, this attempt is cancelled.
+        if self.current.is_none() && endpoint.socket.is_connecting(remote) {
+            sleep(HANDSHAKE_HEAD_START + 4 * rtt).await;
         }
 
         self.quic_handshake(&endpoint, remote, rtt).await
@@ -400,7 +406,7 @@ impl Race {
 
         match timeout(
             self.handshake_timeout(rtt),
-            endpoint.connect(remote, self.expected, self.introduction()),
+            endpoint.connect(remote, self.expected, self.introduction(), Some(rtt)),
         )
         .await
         {

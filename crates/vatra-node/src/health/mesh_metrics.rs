@@ -99,6 +99,11 @@ impl Collector for MeshCollector {
                 "Incoming handshakes that failed or exceeded a limit",
                 totals.handshakes_rejected,
             ),
+            (
+                "vatra_mesh_dropped_copies",
+                "Copies of flash frames that were redundant or malformed",
+                totals.copies_dropped,
+            ),
         ] {
             let counter = ConstCounter::new(value);
             counter.encode(encoder.encode_descriptor(

@@ -404,3 +404,25 @@ fn expedited_peer_is_dialled_at_once() {
     );
     assert_eq!(due, [Destination::Node(key(2))]);
 }
+
+#[test]
+fn urgent_peer_is_dialled_every_second_within_the_budget() {
+    for peers in [1, 20] {
+        let mut world = World::new(peers, 64);
+        world.attempt_duration = 4_250 * MS;
+        world.advance(120 * SECOND);
+        world.attempts.clear();
+
+        let urgent = (1..=peers).map(key).collect();
+        world.dialer.set_urgent(world.now, urgent);
+        let dialled = world.advance(100 * SECOND);
+        let cost = |attempt: &Attempt| attempt.effort.cost_bytes(&attempt.addresses);
+        let bytes: u32 = world.attempts.iter().map(cost).sum();
+        assert!(dialled.len() >= 100, "{} attempts", dialled.len());
+        assert!(bytes <= 112 * BUDGET_BYTES_PER_SECOND, "{bytes} bytes");
+
+        world.dialer.set_urgent(world.now, BTreeSet::new());
+        let later = world.advance(100 * SECOND).len();
+        assert!(later <= 26 * usize::from(peers), "{later} attempts");
+    }
+}

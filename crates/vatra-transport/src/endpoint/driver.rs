@@ -607,6 +607,7 @@ impl Driver {
         if self.admitted.contains(&state.link.node) {
             let history = self.histories.entry(state.link.node).or_default();
             history.record(state.link.transport, state.since.elapsed(), has_timed_out);
+            history.last_path = Some((state.link.remote, state.connection.stats().min_rtt));
         }
 
         self.dialer

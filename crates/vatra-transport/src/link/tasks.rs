@@ -46,7 +46,7 @@ pub(crate) struct Report {
 pub(crate) enum TaskEvent {
     /// The peer opened a stream.
     Opened(PeerStream),
-    /// The peer accepted this lane's outbound stream.
+    /// This node opened this lane's outbound stream.
     OutboundReady(Lane),
     /// This node accepted this lane's inbound stream.
     InboundReady(Lane),
@@ -74,7 +74,7 @@ pub(crate) async fn accept_streams(
     report(&reports, link, TaskEvent::Failed(lost(&error.to_string()))).await;
 }
 
-/// Opens the outbound stream of a lane, performs the hello handshake as `process`, then writes the lane's queued frames.
+/// Opens the outbound stream of a lane, sends the hello as `process`, then writes the lane's queued frames.
 pub(crate) async fn run_outbound(
     connection: Arc<dyn Connection>,
     link: Arc<Link>,
@@ -84,26 +84,27 @@ pub(crate) async fn run_outbound(
     hello_timeout: Duration,
     reports: ReportSender,
 ) {
-    let handshake = async {
-        let mut stream = connection
-            .open()
-            .await
-            .map_err(|error| lost(&error.to_string()))?;
-        stream.set_lane(lane);
-        send_hello(&link, lane, process, stream, hello_timeout).await
+    let stream = match send_hello(&*connection, &link, lane, process).await {
+        Ok(stream) => stream,
+        Err(failure) => return report(&reports, link.id, TaskEvent::Failed(failure)).await,
     };
-    let failure = match handshake.await {
-        Ok((stream, response)) => {
-            if let Some(response) = response {
-                link.set_seen_at(response.seen_at);
-            }
-            if let Some(holders) = response.and_then(|response| response.holders) {
+    report(&reports, link.id, TaskEvent::OutboundReady(lane)).await;
+
+    // Waiting for the response would delay the first frame by a round trip. The peer's own hello shows that it is
+    // compatible, and the link is not up before that has arrived.
+    let (reader, writer) = tokio::io::split(stream);
+    let response = async {
+        if let Some(response) = read_hello_response(lane, reader, hello_timeout).await? {
+            link.set_seen_at(response.seen_at);
+            if let Some(holders) = response.holders {
                 report(&reports, link.id, TaskEvent::KeyShared(holders)).await;
             }
-            report(&reports, link.id, TaskEvent::OutboundReady(lane)).await;
-            write_lane(&link, lane, queue, stream).await
         }
-        Err(failure) => failure,
+        Ok(())
+    };
+    let failure = tokio::select! {
+        Err(failure) = response => failure,
+        failure = write_lane(&link, lane, queue, writer) => failure,
     };
     report(&reports, link.id, TaskEvent::Failed(failure)).await;
 }
@@ -162,22 +163,35 @@ fn hello_failure(error: &HelloError) -> DownReason {
     protocol(error.to_string())
 }
 
-/// Sends the hello and waits for the peer to accept it.
-async fn send_hello<S: AsyncRead + AsyncWrite + Unpin>(
+/// Opens the outbound stream of a lane, and writes the hello to it.
+async fn send_hello(
+    connection: &dyn Connection,
     link: &Link,
     lane: Lane,
     process: ProcessId,
-    mut stream: S,
-    hello_timeout: Duration,
-) -> Result<(S, Option<HelloResponse>), DownReason> {
+) -> Result<Box<dyn Stream>, DownReason> {
+    let mut stream = connection
+        .open()
+        .await
+        .map_err(|error| lost(&error.to_string()))?;
+    stream.set_lane(lane);
+
     let hello = [Bytes::from(encode_hello_from(process, lane))];
-    let exchange = async {
-        write_frames(&mut stream, &mut Vec::new(), &hello).await?;
-        FrameReader::new(&mut stream, HELLO_RESPONSE_BYTES_MAX)
-            .next()
-            .await
-    };
-    let reply = match timeout(hello_timeout, exchange).await {
+    write_frames(&mut stream, &mut Vec::new(), &hello)
+        .await
+        .map_err(|error| down_reason(lane, error))?;
+    link.count_sent(lane, 1, (hello[0].len() + FRAME_HEADER_BYTES) as u64);
+    Ok(stream)
+}
+
+/// Waits for the peer to accept the hello.
+async fn read_hello_response(
+    lane: Lane,
+    stream: impl AsyncRead + Unpin,
+    hello_timeout: Duration,
+) -> Result<Option<HelloResponse>, DownReason> {
+    let mut reader = FrameReader::new(stream, HELLO_RESPONSE_BYTES_MAX);
+    let reply = match timeout(hello_timeout, reader.next()).await {
         Ok(Ok(Some(reply))) => reply,
         Ok(Ok(None)) => return Err(lost(&format!("{lane}: the peer dropped the stream"))),
         Ok(Err(error)) => return Err(down_reason(lane, error)),
@@ -189,9 +203,7 @@ async fn send_hello<S: AsyncRead + AsyncWrite + Unpin>(
         }
     };
 
-    let response = check_accept(&reply, lane).map_err(|error| hello_failure(&error))?;
-    link.count_sent(lane, 1, (hello[0].len() + FRAME_HEADER_BYTES) as u64);
-    Ok((stream, response))
+    check_accept(&reply, lane).map_err(|error| hello_failure(&error))
 }
 
 /// Reads the peer's hello and accepts it.

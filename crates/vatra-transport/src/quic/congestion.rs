@@ -42,6 +42,9 @@ const MIN_RTT_TTL: Duration = Duration::from_secs(30);
 /// Time for which the sender may be application-limited before its rate samples are discarded.
 const RATE_TTL: Duration = Duration::from_secs(30);
 
+/// Time after the loss of a packet for which a path counts as lossy.
+const LOSSY_PERIOD: Duration = Duration::from_secs(60);
+
 /// Packets up to this size fit in any path, in bytes.
 const SMALL_PACKET_BYTES: u64 = 400;
 /// The packet size that QUIC requires of a path, in bytes. quinn handles the loss of larger packets by lowering the MTU.
@@ -87,6 +90,13 @@ pub(crate) fn mark_established(connection: &Connection) {
 /// If this persists while small packets arrive, the path is an MTU black hole (RFC 8899, section 4.3).
 pub(crate) fn retransmitting_since(connection: &Connection) -> Option<Instant> {
     controller(connection)?.large_packets.failing_since
+}
+
+/// Returns whether the path has recently lost a packet that this node sent.
+pub(crate) fn is_lossy(connection: &Connection) -> bool {
+    controller(connection)
+        .and_then(|controller| controller.lost_at)
+        .is_some_and(|at| at.elapsed() < LOSSY_PERIOD)
 }
 
 fn controller(connection: &Connection) -> Option<Box<BdpController>> {
@@ -150,6 +160,8 @@ struct BdpController {
     min_rtt: Option<MinRtt>,
     /// Time of the last round that was not application-limited.
     saturated_at: Instant,
+    /// Time at which the last loss was detected.
+    lost_at: Option<Instant>,
     large_packets: LargePackets,
     phase: Arc<Phase>,
 }
@@ -160,6 +172,7 @@ struct Round {
     since: Instant,
     delivered: u64,
     lost: u64,
+    highest_rtt: Duration,
     is_over: bool,
 }
 
@@ -179,6 +192,7 @@ impl Round {
             since,
             delivered: 0,
             lost: 0,
+            highest_rtt: Duration::ZERO,
             is_over: false,
         }
     }
@@ -195,6 +209,7 @@ impl BdpController {
             headroom_scale: 1.0,
             min_rtt: None,
             saturated_at: now,
+            lost_at: None,
             large_packets: LargePackets::default(),
             phase: Arc::default(),
         }
@@ -208,7 +223,10 @@ impl BdpController {
         self.large_packets.acknowledged(bytes);
         self.round.delivered += bytes;
         self.round.is_over |= sent >= self.round.since;
-        self.update_min_rtt(now, now.saturating_duration_since(sent));
+
+        let rtt = now.saturating_duration_since(sent);
+        self.round.highest_rtt = self.round.highest_rtt.max(rtt);
+        self.update_min_rtt(now, rtt);
     }
 
     /// Updates the minimum RTT with a sample, starting or finishing a probe if the estimate has expired.
@@ -255,7 +273,10 @@ impl BdpController {
         }
 
         let Round {
-            delivered, lost, ..
+            delivered,
+            lost,
+            highest_rtt,
+            ..
         } = std::mem::replace(&mut self.round, Round::new(now));
         let rate = delivered as f64 / took;
         if now.saturating_duration_since(self.saturated_at) >= RATE_TTL {
@@ -283,8 +304,14 @@ impl BdpController {
         } else {
             (self.headroom_scale + 0.125).min(1.0)
         };
+
+        // Waiting until the rate stops growing would queue a whole round trip of data in front of new alerts. Growing
+        // delay reveals the bottleneck earlier (RFC 9406).
+        let has_queue = self.min_rtt.is_some_and(|min_rtt| {
+            highest_rtt > min_rtt.time.mul_f64(1.0 + HEADROOM) + 2 * HEADROOM_TIME
+        });
         self.startup = match self.startup {
-            Some(_) if is_lossy => None,
+            Some(_) if is_lossy || has_queue => None,
             Some((best, _)) if rate >= best * 1.25 => Some((rate, 0)),
             Some((best, rounds)) if rounds + 1 < ROUNDS_WITHOUT_GROWTH => Some((best, rounds + 1)),
             _ => None,
@@ -345,7 +372,12 @@ impl Controller for BdpController {
                 ..BdpController::new(now, u16::try_from(self.mtu).unwrap_or(u16::MAX))
             };
         }
+
         self.round.lost += lost_bytes;
+        // An ECN mark is a congestion event without loss.
+        if lost_bytes > 0 {
+            self.lost_at = Some(now);
+        }
     }
 
     fn on_mtu_update(&mut self, new_mtu: u16) {

@@ -87,6 +87,11 @@ impl ProbingSocket {
         }
     }
 
+    /// Returns whether the socket has a connection or a handshake with `address`.
+    pub(crate) fn is_connecting(&self, address: SocketAddr) -> bool {
+        self.state().senders.contains_key(&canonical(address))
+    }
+
     /// Sends one probe and returns its round-trip time. Never completes if the probe or its response is lost.
     pub(crate) async fn probe(&self, remote: SocketAddr, size: ProbeSize) -> io::Result<Duration> {
         let destination = match (self.inner.local_addr()?, remote) {

@@ -129,7 +129,10 @@ async fn unexpected_and_unknown_keys_are_rejected() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn node_with_only_tcp_links_learns_its_address() {
     let (a, _b) = pair(Transport::Tcp).await;
-    assert_eq!(a.mesh.links()[0].seen_at, Some(a.mesh.local_address()));
+    eventually("the peer reports the address", || {
+        a.mesh.links()[0].seen_at == Some(a.mesh.local_address())
+    })
+    .await;
 }
 
 #[tokio::test]

@@ -175,3 +175,30 @@ async fn cut_is_signalled_immediately_on_congested_link() {
         cut.elapsed()
     );
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn flash_frames_are_copied_only_after_a_loss_and_arrive_once() {
+    let (a, mut b, relay) = pair_over_relay(70, 71).await;
+    let b_key = b.key();
+    let b_mesh = b.mesh.clone();
+
+    // Frames of several packets, whose copies must be put together.
+    let mut exchange = async |numbers: std::ops::Range<usize>| {
+        for number in numbers {
+            let text = format!("{number:03}").repeat(10 * number);
+            a.send(b_key, Lane::Flash, &text).expect("linked");
+            assert_eq!(text_from(&mut b.events.urgent).await.1, text);
+        }
+    };
+
+    exchange(1..20).await;
+    assert_eq!(b_mesh.totals().copies_dropped, 0);
+
+    relay.lose_one_in(5, 0);
+    exchange(20..120).await;
+    eventually("a redundant copy arrives", || {
+        b_mesh.totals().copies_dropped > 0
+    })
+    .await;
+    assert!(b.events.urgent.try_recv().is_none());
+}

@@ -55,6 +55,8 @@ impl Driver {
         self.histories
             .retain(|node, _| self.admitted.contains(node));
         self.plan_dials();
+        self.dialer
+            .set_urgent(Instant::now(), self.desired.urgent.clone());
         self.dialer.expedite(
             Instant::now(),
             self.admitted

@@ -8,6 +8,7 @@ use tokio::net::{TcpListener, TcpStream};
 
 use super::Driver;
 use crate::config::ServerConfigProvider;
+use crate::connection::canonical;
 use crate::counters::increment;
 
 /// Pause after a failure to accept a connection, which usually means that the process has no file descriptors left.
@@ -90,7 +91,14 @@ impl Driver {
             if pending >= pending_max {
                 handshakes.evict();
             }
-            return handshakes.start(sender, self.network.listener.clone().accept(incoming));
+
+            let remote = canonical(incoming.remote_address());
+            let rtt = self
+                .histories
+                .values()
+                .filter_map(|history| history.last_path)
+                .find_map(|(address, rtt)| (address == remote).then_some(rtt));
+            return handshakes.start(sender, self.network.listener.clone().accept(incoming, rtt));
         } else {
             incoming.ignore();
         }
