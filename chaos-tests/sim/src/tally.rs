@@ -21,6 +21,12 @@ pub struct Tally {
     pub deliveries: u64,
     /// Total size of the delivered entries, in bytes.
     pub delivered_bytes: u64,
+    /// The flash entries among the copies.
+    pub flash_copies: u64,
+    /// The flash entries among the deliveries.
+    pub flash_deliveries: u64,
+    /// Total size of the delivered flash entries, in bytes.
+    pub flash_delivered_bytes: u64,
     /// Entries that became durable at their origin.
     pub written: u64,
     /// Total packed size of all frames sent, in bytes.

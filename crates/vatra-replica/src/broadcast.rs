@@ -2,6 +2,7 @@
 //!
 //! An announcement (`Have`) carries only heights. A peer requests the entries if no push delivers them in time.
 
+mod flash;
 mod stranded;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,6 +18,7 @@ use crate::peer::{Peer, Peers};
 use crate::replica::Replica;
 use crate::writes::Ingress;
 
+pub(crate) use flash::{RecentFlash, SecondRouteBudget};
 pub use stranded::UNSOLICITED;
 pub(crate) use stranded::{StrandedEntries, StrandedProgress};
 
@@ -33,11 +35,12 @@ const ANNOUNCE_FLASH_GAP_MS: u64 = 250;
 /// Maximum number of heights in one announcement.
 const ANNOUNCE_LOGS_MAX: usize = 1024;
 
-/// The parts of a replica that broadcasting borrows. It mutates only the peers' queues and the tree cache.
+/// The parts of a replica that broadcasting borrows. It mutates only the peers' queues, the tree cache and the budget.
 struct Broadcaster<'r> {
     topology: &'r mut Topology,
     peers: &'r mut Peers,
     logs: &'r Logs,
+    second_route_budget: &'r mut SecondRouteBudget,
 }
 
 impl Replica {
@@ -49,13 +52,13 @@ impl Replica {
         ingresses: &[Ingress],
         effects: &mut Vec<Effect>,
     ) {
-        let received = entries
-            .iter()
-            .zip(ingresses)
-            .filter(|(_, ingresses)| **ingresses != Ingress::Local);
-        for (entry, _) in received {
-            if let Some(state) = self.logs.get(&entry.header().log) {
-                self.fetch.rates.record(now.mono, state.member(), 1);
+        for (entry, ingress) in entries.iter().zip(ingresses) {
+            if *ingress != Ingress::Local {
+                if let Some(state) = self.logs.get(&entry.header().log) {
+                    self.fetch.rates.record(now.mono, state.member(), 1);
+                }
+            } else if entry.header().class == Class::Flash {
+                self.recent_flash.record(now, entry);
             }
         }
 
@@ -64,6 +67,7 @@ impl Replica {
             topology,
             peers: &mut self.peers,
             logs: &self.logs,
+            second_route_budget: &mut self.second_route_budget,
         }
         .broadcast(now, entries, ingresses, effects);
 
@@ -130,7 +134,7 @@ impl Broadcaster<'_> {
     ) {
         let mut pushes: Vec<(Class, Vec<NodeKey>, Vec<Arc<CheckedEntry>>)> = Vec::new();
         for (entry, ingress) in entries.iter().zip(ingress) {
-            let targets = self.push_targets(entry, *ingress);
+            let targets = self.push_targets(now, entry, *ingress);
             self.announce(now, entry, &targets, *ingress);
             if targets.is_empty() {
                 continue;
@@ -159,10 +163,11 @@ impl Broadcaster<'_> {
         self.announce_closed_gaps(now, entries, ingress);
     }
 
-    /// Returns our children in the origin's tree that are not known to have `entry`.
+    /// Returns our children in the origin's tree that are not known to have `entry`. For a flash entry, these include
+    /// the nodes whose second route leads through this node.
     ///
     /// An entry that was fetched or imported from a file is pushed only if it is urgent.
-    fn push_targets(&mut self, entry: &CheckedEntry, ingress: Ingress) -> Vec<NodeKey> {
+    fn push_targets(&mut self, now: Now, entry: &CheckedEntry, ingress: Ingress) -> Vec<NodeKey> {
         let header = entry.header();
         let is_pushed = ingress.is_along_tree()
             || header.class.is_urgent()
@@ -179,12 +184,30 @@ impl Broadcaster<'_> {
                 })
         };
 
-        self.topology
-            .children(&state.origin())
-            .iter()
-            .filter(|child| is_missing(child))
-            .copied()
-            .collect()
+        let children = self.topology.children(&state.origin());
+        let mut targets = Vec::from_iter(children.first.iter().copied().filter(is_missing));
+        if header.class != Class::Flash {
+            return targets;
+        }
+
+        // After a partition, a flash entry can arrive before the beacons that put this node in its origin's tree. Behind
+        // a backlog, no height covers the entry, so the nodes beyond this one would not ask for it.
+        if !children.is_in_tree
+            && let Some(sender) = ingress.peer()
+        {
+            targets = self.topology.children_beyond(&sender);
+            targets.retain(is_missing);
+            return targets;
+        }
+
+        let second = Vec::from_iter(children.second.iter().copied().filter(is_missing));
+        if ingress.is_along_tree()
+            && !second.is_empty()
+            && self.second_route_budget.spend(now, state.origin(), entry)
+        {
+            targets.extend(second);
+        }
+        targets
     }
 
     /// Queues an announcement for peers that may be missing `entry` and do not get it by push.

@@ -75,7 +75,9 @@ impl Replica {
             (None, _) => Ingress::File,
             (Some(peer), None) => Ingress::Pushed(peer),
             (Some(peer), Some(_))
-                if requested.is_some_and(|want| want.classes == WantClasses::Routine) =>
+                if requested.is_some_and(|want| {
+                    matches!(want.classes, WantClasses::Routine | WantClasses::Expedited)
+                }) =>
             {
                 Ingress::Expedited(peer)
             }
@@ -384,6 +386,6 @@ fn is_requested(requested: Option<Want>, entry: &CheckedEntry) -> bool {
 }
 
 /// Returns the approximate number of bytes that an entry uses of a request's budget.
-fn entry_bytes(entry: &CheckedEntry) -> u64 {
+pub(crate) fn entry_bytes(entry: &CheckedEntry) -> u64 {
     u64::from(entry.header().changes_len) + ENTRY_OVERHEAD_BYTES
 }

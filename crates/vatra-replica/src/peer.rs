@@ -28,6 +28,7 @@ use outgoing::Outgoing;
 use path::Path;
 use requests::Requests;
 pub(crate) use requests::{BUDGET_MAX, BUDGET_MIN, OpenRequest};
+pub(crate) use responder::AHEAD_OF_REQUEST;
 
 /// Maximum duration of a request that keeps making progress, in milliseconds. Four link timeouts are added to it.
 const REQUEST_MS_MAX: u64 = 60_000;
@@ -233,7 +234,8 @@ impl Peers {
 
     pub(crate) fn next_request_id(&mut self) -> u32 {
         let request = self.next_request;
-        self.next_request = self.next_request.wrapping_add(1).max(1);
+        // 0 and the highest ID have special meanings.
+        self.next_request = request % (AHEAD_OF_REQUEST - 1) + 1;
         request
     }
 

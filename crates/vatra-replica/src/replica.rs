@@ -7,7 +7,7 @@ use vatra_model::{
     EntryHash, Frontier, Head, Hlc, Incarnation, LogId, MonoMs, Secret, Seq, WallMs,
 };
 
-use crate::broadcast::StrandedEntries;
+use crate::broadcast::{RecentFlash, SecondRouteBudget, StrandedEntries};
 use crate::divergence::Divergence;
 use crate::fetch::Fetch;
 use crate::fork::Forks;
@@ -68,6 +68,8 @@ pub struct Replica {
     pub(crate) fetch: Fetch,
     pub(crate) forks: Forks,
     pub(crate) stranded: StrandedEntries,
+    pub(crate) recent_flash: RecentFlash,
+    pub(crate) second_route_budget: SecondRouteBudget,
     pub(crate) divergence: Divergence,
     /// The time of the next full anti-entropy pass.
     backstop: MonoMs,
@@ -101,6 +103,8 @@ impl Replica {
             fetch: Fetch::default(),
             forks: Forks::default(),
             stranded: StrandedEntries::default(),
+            recent_flash: RecentFlash::default(),
+            second_route_budget: SecondRouteBudget::default(),
             divergence: Divergence::default(),
             backstop: now.mono,
             skipped_logs: Vec::new(),

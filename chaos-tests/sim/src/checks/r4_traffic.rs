@@ -1,7 +1,7 @@
 //! R4: traffic amplification and idle traffic.
 //!
-//! In a healthy mesh, each node receives an alert about once, at little more than the alert's size. An idle metered
-//! link carries almost no traffic.
+//! In a healthy mesh, each node receives an alert about once, at little more than the alert's size. It may receive a
+//! flash alert once more, by a second route. An idle metered link carries almost no traffic.
 
 use vatra_replica::Cost;
 
@@ -22,9 +22,9 @@ const DELIVERIES_MIN: u64 = 10;
 pub struct Amplification {
     /// Entries delivered to a node that did not have them yet.
     pub deliveries: u64,
-    /// Copies transmitted per delivery.
+    /// Copies transmitted per delivery, without the second copies of flash entries.
     pub copies: f64,
-    /// Bytes of entry frames per delivered byte.
+    /// Bytes of entry frames per delivered byte, without the second copies of flash entries.
     pub bytes: f64,
 }
 
@@ -35,10 +35,19 @@ pub fn amplification(before: &Tally, after: &Tally) -> Option<Amplification> {
     let framed = |tally: &Tally| tally.frame_bytes - tally.control_bytes;
     let framed = framed(after) - framed(before);
     let needed = after.delivered_bytes - before.delivered_bytes;
+    let copies = after.copies - before.copies;
+
+    // Only copies that were really received are excused, and no more than one for each delivery.
+    let flash = after.flash_deliveries - before.flash_deliveries;
+    let flash_bytes = after.flash_delivered_bytes - before.flash_delivered_bytes;
+    let flash_copies = after.flash_copies - before.flash_copies;
+    let second_copies = flash_copies.saturating_sub(flash).min(flash);
+    let second_bytes = second_copies * flash_bytes / flash.max(1);
+
     (deliveries >= DELIVERIES_MIN).then(|| Amplification {
         deliveries,
-        copies: (after.copies - before.copies) as f64 / deliveries as f64,
-        bytes: framed as f64 / needed.max(1) as f64,
+        copies: (copies - second_copies) as f64 / deliveries as f64,
+        bytes: framed.saturating_sub(second_bytes) as f64 / needed.max(1) as f64,
     })
 }
 

@@ -432,7 +432,7 @@ pub const INVARIANTS: &[Invariant] = &[
     ),
     invariant(
         "R4",
-        "efficiency: a healthy mesh sends each alert to each node about once",
+        "efficiency: a node gets each alert about once, or twice if it is flash",
         "copies and bytes per delivery (at most 1.5), and traffic on idle metered links (at most 1,000 bit/s, \
              both directions together), after all nodes are healed; skipped if a member was Byzantine",
     ),

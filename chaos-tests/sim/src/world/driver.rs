@@ -212,6 +212,10 @@ impl World {
             } else {
                 self.tally.deliveries += 1;
                 self.tally.delivered_bytes += entry_bytes(entry) as u64;
+                if entry.header().class == Class::Flash {
+                    self.tally.flash_deliveries += 1;
+                    self.tally.flash_delivered_bytes += entry_bytes(entry) as u64;
+                }
                 self.latencies.delivered(index, self.now_us, (log, seq));
             }
 

@@ -3,9 +3,9 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
-use vatra_model::codec;
 use vatra_model::limits::FRAME_INFLATED_BYTES_MAX;
 use vatra_model::wire::{EntriesFrame, Message};
+use vatra_model::{Class, codec};
 use vatra_replica::{Input, Reject, UNSOLICITED};
 
 use crate::checks::o4_no_panic;
@@ -90,6 +90,9 @@ impl World {
 
         let count = received.entries.len() as u64;
         self.tally.copies += count;
+        for entry in &received.entries {
+            self.tally.flash_copies += u64::from(entry.header().class == Class::Flash);
+        }
         if let Some(request) = received.request {
             let requests = self.monitor.requests.entry((to, from)).or_default();
             requests.on_entries(request);

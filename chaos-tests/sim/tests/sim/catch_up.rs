@@ -4,7 +4,8 @@
 use vatra_model::wire::Message;
 use vatra_model::{Class, LogId};
 use vatra_replica::{Cost, Input};
-use vatra_sim::{Setup, Shape, Topology, World, seeds};
+use vatra_sim::rng::SimRng;
+use vatra_sim::{Setup, Shape, Topology, World, seeds, workload};
 
 /// Creates a partitioned world in which node 1 is missing `entries` entries of node 0.
 fn backlog(seed: u64, entries: u64, shape: Shape) -> World {
@@ -102,6 +103,92 @@ fn urgent_entry_inside_backlog_is_fetched_first() {
         );
         world.converge(120_000);
     }
+}
+
+/// Publishes a flash alert at node 0, and returns its position.
+fn publish_flash(world: &mut World) -> (LogId, u64) {
+    world.publish(0, Class::Flash);
+    world.run_for(20);
+
+    let replica = world.nodes[0].replica().expect("the node is running");
+    let log = replica.own_log();
+    (log, world.nodes[0].disk.durable().height(&log) - 1)
+}
+
+#[test]
+fn flash_overtakes_a_few_large_entries_after_a_heal() {
+    for seed in seeds(315, 2) {
+        // A restarted node does not remember its flash entries, so only catch-up can put them first.
+        for (is_restarted, round_trips_max) in [(false, 1), (true, 3)] {
+            let mut world = backlog(seed, 0, Shape::SATELLITE);
+            let member = world.nodes[0].site.member;
+            let mut rng = SimRng::new(seed, "backlog");
+            for _ in 0..3 {
+                let alert = |number| workload::alert(&mut rng, member, Class::Routine, number);
+                let alerts = (0..250).map(alert).collect();
+                world.submit(0, alerts);
+                world.run_for(50);
+            }
+
+            let (log, seq) = publish_flash(&mut world);
+            assert!((3..8).contains(&seq), "seed {seed}: {seq} entries");
+            if is_restarted {
+                world.restart(0);
+            }
+
+            world.heal_all();
+            world
+                .run_until(20_000, |world| world.is_up(0, 1) && world.is_up(1, 0))
+                .expect("the nodes connect");
+            let elapsed_ms = world
+                .run_until(60_000, |world| stores(world, 1, log, seq))
+                .expect("the flash arrives");
+
+            let earlier = (0..seq).filter(|seq| stores(&world, 1, log, *seq)).count();
+            assert_eq!(
+                earlier, 0,
+                "seed {seed}: routine entries arrived first (P9)"
+            );
+            assert!(
+                elapsed_ms <= 600 * round_trips_max,
+                "seed {seed}: the flash took {elapsed_ms} ms"
+            );
+            world.converge(120_000);
+        }
+    }
+}
+
+#[test]
+fn flash_does_not_wait_until_a_dead_link_is_detected() {
+    for seed in seeds(317, 3) {
+        let mut world = World::new(Setup::new(seed, 3));
+        world.run_for(10_000);
+        world.cut(0, 1);
+
+        let (log, seq) = publish_flash(&mut world);
+        world.run_for(60);
+        assert!(stores(&world, 1, log, seq), "seed {seed}");
+    }
+}
+
+#[test]
+fn flash_is_awaited_until_the_peer_confirms_it() {
+    let awaiting = |world: &World| {
+        let replica = world.nodes[0].replica().expect("the node is running");
+        replica
+            .nodes_awaiting_flash(world.nodes[0].now(world.now_us()))
+            .len()
+    };
+
+    let mut world = backlog(319, 1, Shape::NEAR);
+    assert_eq!(awaiting(&world), 0);
+    publish_flash(&mut world);
+    assert_eq!(awaiting(&world), 1);
+
+    world.heal_all();
+    world
+        .run_until(30_000, |world| awaiting(world) == 0)
+        .expect("the peer confirms the flash");
 }
 
 #[test]

@@ -203,6 +203,7 @@ fn delivery_after_partition(severity: &str, patch: Option<Value>) -> u64 {
 #[test]
 fn escalations_cancellations_and_routine_alerts_overtake_files() {
     let flash_ms = delivery_after_partition("extreme", None);
+    let priority_ms = delivery_after_partition("moderate", None);
     let patches = [
         Some(json!({"severity": "extreme"})),
         Some(json!({"status": "cancelled"})),
@@ -210,10 +211,15 @@ fn escalations_cancellations_and_routine_alerts_overtake_files() {
     ];
     let times_ms = patches.map(|patch| delivery_after_partition("minor", patch));
 
-    println!("flash: {flash_ms} ms; raised, cancelled and routine: {times_ms:?} ms");
+    println!(
+        "flash: {flash_ms} ms; priority: {priority_ms} ms; raised, cancelled and routine: {times_ms:?} ms"
+    );
     let [raised_ms, cancelled_ms, routine_ms] = times_ms;
-    assert!(raised_ms.max(cancelled_ms) <= 2 * flash_ms);
+
+    // A flash alert is sent without a request, whereas the earlier changes of an edited alert must be requested.
+    assert!(2 * flash_ms <= priority_ms);
+    assert!(raised_ms.max(cancelled_ms) <= 2 * priority_ms);
 
     // A requester learns from the first response that the backlog consists of files. Each part takes a second.
-    assert!(routine_ms <= flash_ms + 2_000);
+    assert!(routine_ms <= priority_ms + 2_000);
 }

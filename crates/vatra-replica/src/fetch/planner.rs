@@ -1,7 +1,7 @@
 //! Anti-entropy planner: decides which missing range to request from which peer.
 //!
 //! Each range is requested from one peer at a time. It moves to another peer only when the first stalls or finishes its
-//! response (see `responses`). For a large gap, the urgent entries are requested first. A *sweep* then requests the
+//! response (see `responses`). The urgent entries of a gap are requested first. A *sweep* then requests the
 //! remaining classes, newest first, so that no entry is transferred twice. See ADR 0018.
 
 use std::collections::BTreeSet;
@@ -65,7 +65,9 @@ impl FetchState {
         let to = range.to;
         if from < to {
             match state {
-                Some(state) => self.sweeps.extend(coalesce_gaps(state.gaps(from, to))),
+                Some(state) => self
+                    .sweeps
+                    .extend(coalesce_gaps(state.gaps(from, to).collect())),
                 None => self.sweeps.push(SeqRange::new(from, to)),
             }
             self.swept_to = to;
@@ -512,8 +514,14 @@ impl Fetcher<'_> {
     }
 }
 
-/// Merges gaps that are separated by fewer than `STORED_RUN_MIN` stored entries.
-fn coalesce_gaps(gaps: impl Iterator<Item = SeqRange>) -> Vec<SeqRange> {
+/// If there are many gaps, merges those that are separated by fewer than `STORED_RUN_MIN` stored entries.
+///
+/// Merging saves requests, but transfers the stored entries again unless they are urgent, and they may be large.
+fn coalesce_gaps(gaps: Vec<SeqRange>) -> Vec<SeqRange> {
+    if gaps.len() <= GAPS_MAX {
+        return gaps;
+    }
+
     let mut sweeps: Vec<SeqRange> = Vec::new();
     for gap in gaps {
         match sweeps.last_mut() {

@@ -13,8 +13,6 @@ use super::planner::accepted_height;
 use super::ranges::{Ranges, without};
 use crate::peer::{OpenRequest, Peer};
 
-/// Number of missing entries from which a gap always gets an urgent pass, however small the entries are.
-const URGENT_PASS_MIN: u64 = 32;
 /// Number of entries at the newest end of a gap that are searched for flash entries first, so that a new alert does not
 /// wait for old ones.
 const FRESH_ENTRIES: u64 = 16;
@@ -133,8 +131,7 @@ impl UrgentCoverage {
 impl Fetcher<'_> {
     /// Returns the newest range whose urgent entries should be requested from a peer: flash first, then priority, then routine.
     ///
-    /// A range qualifies if it is large, if one response would not cover it, if non-urgent requests are in flight,
-    /// or if the log's origin is over its quota.
+    /// Even a short range qualifies, because one entry can hold hundreds of alerts.
     pub(crate) fn urgent_range(
         &self,
         log: &LogId,
@@ -144,15 +141,6 @@ impl Fetcher<'_> {
         let peer = self.peers.get(key)?;
         let height = accepted_height(self.logs.get(log));
         let fetch = self.fetch.states.get(log)?;
-        let mut wants = self.peers.iter().flat_map(|(_, peer)| peer.requests.iter());
-
-        // Even a small in-flight request can take long if its entries are large and the link is slow.
-        let busy = wants.any(|in_flight| !in_flight.want.classes.is_urgent());
-        let min_entries = if busy || self.logs.is_blocked(log) {
-            1
-        } else {
-            URGENT_PASS_MIN.min(peer.requests.entries_per_request() + 1)
-        };
 
         let in_flight = self.blocking_requests(log, peer);
         let member = self.trust.member(key);
@@ -171,14 +159,12 @@ impl Fetcher<'_> {
                 .map(Want::range)
                 .chain(fetch.urgent.covered(class, member, is_last));
             let gaps = excluded.fold(vec![SeqRange::new(height, top)], without);
-            gaps.into_iter()
-                .filter(|gap| !gap.is_empty() && gap.len() >= min_entries)
-                .max()
+            gaps.into_iter().filter(|gap| !gap.is_empty()).max()
         };
 
         let flash = open(Class::Flash);
         let priority = open(Class::Priority);
-        let is_backlog = |range: &SeqRange| range.to == top && range.len() >= URGENT_PASS_MIN;
+        let is_backlog = |range: &SeqRange| range.to == top && range.len() >= 2 * FRESH_ENTRIES;
         let flash = flash
             .map(|range| {
                 if is_backlog(&range) {

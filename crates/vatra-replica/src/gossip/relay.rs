@@ -223,7 +223,7 @@ impl Gossiper<'_> {
             .accept_pulse(pulse.clone(), signed, now.mono);
 
         let children = self.gossip.topology(me, self.peers).children(&node);
-        for child in children.iter().filter(|child| **child != peer) {
+        for child in children.first.iter().filter(|child| **child != peer) {
             // Do not spend metered bandwidth on idle pulses.
             let wants = |peer: &Peer| has_update || peer.path.cost() != Cost::Metered;
             self.peers.queue_gossip(now, child, PULSE_HOLD_MS, |peer| {

@@ -460,7 +460,7 @@ impl Gossiper<'_> {
         };
 
         self.gossip.schedule.pulse = Some(SignedPulse::sign(&pulse, &self.identity.secret));
-        for child in children.iter() {
+        for child in children.first.iter() {
             self.peers
                 .queue_gossip(now, child, 0, |peer| peer.outgoing.pulses.insert(me));
         }

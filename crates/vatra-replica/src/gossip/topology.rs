@@ -3,6 +3,9 @@
 //! Every node runs Dijkstra's algorithm on the same beacons, and so computes the same tree rooted at each origin. While
 //! nodes have different beacons, a tree edge may be missing or duplicated. Announcements and catch-up repair missed
 //! pushes, and duplicates are harmless.
+//!
+//! A tree also gives each node a second parent, if there is one. Flash entries use both, so that they do not wait until a
+//! dead link is detected.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
@@ -47,7 +50,25 @@ pub(crate) struct Topology {
     /// The neighbours for which the local node is a watcher (see `WATCHERS`).
     watched: Vec<usize>,
     /// The local node's children in each origin's tree, computed on demand.
-    children: BTreeMap<NodeKey, Arc<[NodeKey]>>,
+    children: BTreeMap<NodeKey, Arc<Children>>,
+}
+
+/// The neighbours to which a node forwards the entries of one origin.
+#[derive(Debug, Default)]
+pub(crate) struct Children {
+    /// Those whose shortest path from the origin leads through the node.
+    pub(crate) first: Vec<NodeKey>,
+    /// Those whose second route leads through the node.
+    pub(crate) second: Vec<NodeKey>,
+    /// Whether the origin's tree contains the node.
+    pub(crate) is_in_tree: bool,
+}
+
+/// The shortest paths from one origin. The vectors have an item for each node.
+struct Tree {
+    origin: usize,
+    parents: Vec<Option<usize>>,
+    distances: Vec<u64>,
 }
 
 /// The links that each node reports: neighbour, round-trip time in milliseconds and cost. If a neighbour is listed
@@ -159,7 +180,7 @@ impl Topology {
     }
 
     /// Returns the neighbours to which this node forwards entries written by `origin`.
-    pub(crate) fn children(&mut self, origin: &NodeKey) -> Arc<[NodeKey]> {
+    pub(crate) fn children(&mut self, origin: &NodeKey) -> Arc<Children> {
         if let Some(children) = self.children.get(origin) {
             return children.clone();
         }
@@ -168,17 +189,37 @@ impl Topology {
             self.children.clear();
         }
 
-        let parents = self
-            .index_of(origin)
-            .map(|origin| self.parents(origin))
-            .unwrap_or_default();
-        let of_me = parents
-            .iter()
-            .zip(&self.nodes)
-            .filter(|(parent, _)| parent.is_some() && **parent == self.me);
-        let children: Arc<[NodeKey]> = of_me.map(|(_, child)| *child).collect();
+        let Some(tree) = self.index_of(origin).map(|origin| self.tree(origin)) else {
+            return Arc::default();
+        };
+        let children = Arc::new(Children {
+            first: self.own_children(&tree.parents),
+            second: self.own_children(&self.second_parents(&tree)),
+            is_in_tree: self.me.is_some_and(|me| tree.distances[me] < u64::MAX),
+        });
         self.children.insert(*origin, children.clone());
         children
+    }
+
+    /// Returns this node's children in its own tree that are not linked to `sender`.
+    pub(crate) fn children_beyond(&mut self, sender: &NodeKey) -> Vec<NodeKey> {
+        let Some(me) = self.me.map(|me| self.nodes[me]) else {
+            return Vec::new();
+        };
+
+        let mut children = self.children(&me).first.clone();
+        children.retain(|child| !self.linked(sender, child));
+        children
+    }
+
+    /// Returns the nodes whose item in `parents` is the local node.
+    fn own_children(&self, parents: &[Option<usize>]) -> Vec<NodeKey> {
+        parents
+            .iter()
+            .zip(&self.nodes)
+            .filter(|(parent, _)| parent.is_some() && **parent == self.me)
+            .map(|(_, child)| *child)
+            .collect()
     }
 
     /// Returns whether this node must announce heights to a neighbour. Every node watches a neighbour that has no links
@@ -202,7 +243,7 @@ impl Topology {
     pub(crate) fn reachable(&self, from: &NodeKey) -> BTreeSet<NodeKey> {
         let parents = self
             .index_of(from)
-            .map(|from| self.parents(from))
+            .map(|from| self.tree(from).parents)
             .unwrap_or_default();
         parents
             .iter()
@@ -246,9 +287,8 @@ impl Topology {
             .map(|(.., neighbour)| neighbour)
     }
 
-    /// Runs Dijkstra's algorithm from `origin` and returns each node's parent. Ties go to the parent with the smaller
-    /// key, so that all nodes agree.
-    fn parents(&self, origin: usize) -> Vec<Option<usize>> {
+    /// Runs Dijkstra's algorithm from `origin`. Ties go to the parent with the smaller key, so that all nodes agree.
+    fn tree(&self, origin: usize) -> Tree {
         let mut parents: Vec<Option<usize>> = vec![None; self.nodes.len()];
         let mut distances = vec![u64::MAX; self.nodes.len()];
         distances[origin] = 0;
@@ -273,7 +313,65 @@ impl Topology {
             }
         }
 
-        parents
+        Tree {
+            origin,
+            parents,
+            distances,
+        }
+    }
+
+    /// Returns for each node an unmetered neighbour that the origin reaches without any node of the first route.
+    fn second_parents(&self, tree: &Tree) -> Vec<Option<usize>> {
+        let mut nearest_first = Vec::new();
+        for (node, parent) in tree.parents.iter().enumerate() {
+            nearest_first.extend(parent.map(|parent| (node, parent)));
+        }
+        nearest_first.sort_by_key(|(node, _)| tree.distances[*node]);
+
+        // A branch is named after its first hop. Paths in different branches share only the origin.
+        let mut branches = vec![tree.origin; self.nodes.len()];
+        for &(node, parent) in &nearest_first {
+            branches[node] = if parent == tree.origin {
+                node
+            } else {
+                branches[parent]
+            };
+        }
+
+        let mut second_parents: Vec<Option<usize>> = vec![None; self.nodes.len()];
+        for &(node, parent) in nearest_first.iter().rev() {
+            // In a ring, the only other route to a node leads through its child.
+            let is_disjoint = |via: usize| {
+                let is_child = tree.parents[via] == Some(node);
+                branches[via] != branches[node] || (is_child && second_parents[via].is_some())
+            };
+
+            // The links between two sites usually fail together, so a route through a third site is better.
+            let is_remote = !self.are_siblings(tree.origin, node);
+            let rank = |edge: &&Edge| {
+                let is_at_either_site =
+                    edge.cost == Cost::Lan || self.are_siblings(tree.origin, edge.to);
+                let distance = tree.distances[edge.to].saturating_add(edge.weight);
+                (is_remote && is_at_either_site, distance, edge.to)
+            };
+
+            let best = self.edges[node]
+                .iter()
+                .filter(|edge| {
+                    edge.cost != Cost::Metered && edge.to != parent && is_disjoint(edge.to)
+                })
+                .min_by_key(rank);
+            second_parents[node] = best.map(|edge| edge.to);
+        }
+
+        second_parents
+    }
+
+    fn are_siblings(&self, a: usize, b: usize) -> bool {
+        let edges = &self.edges[a];
+        edges
+            .binary_search_by_key(&b, |edge| edge.to)
+            .is_ok_and(|found| edges[found].cost == Cost::Lan)
     }
 }
 
@@ -333,7 +431,57 @@ mod tests {
     fn children(reported: &ReportedLinks, origin: u8, of: u8) -> Vec<NodeKey> {
         let mut topology = Topology::default();
         topology.rebuild(key(of), reported.clone());
-        topology.children(&key(origin)).to_vec()
+        topology.children(&key(origin)).first.clone()
+    }
+
+    /// Returns the nodes that send `node` a second copy of the flash entries of node 1.
+    fn second_parents(reported: &ReportedLinks, node: u8) -> Vec<u8> {
+        let is_parent = |parent: &NodeKey| {
+            let mut topology = Topology::default();
+            topology.rebuild(*parent, reported.clone());
+            topology.children(&key(1)).second.contains(&key(node))
+        };
+        let parents = reported.keys().copied().filter(is_parent);
+        parents.map(|parent| parent.0[0]).collect()
+    }
+
+    fn set_cost(reported: &mut ReportedLinks, a: u8, b: u8, cost: Cost) {
+        for (from, to) in [(a, b), (b, a)] {
+            let links = reported.entry(key(from)).or_default();
+            links.push((key(to), (1, cost)));
+        }
+    }
+
+    #[test]
+    fn second_route_goes_the_other_way_round_a_ring() {
+        let ring = map(&[(1, 2, 5), (2, 3, 5), (3, 4, 5), (4, 1, 5)]);
+        assert_eq!(second_parents(&ring, 1), [0; 0]);
+        assert_eq!(second_parents(&ring, 2), [3]);
+        assert_eq!(second_parents(&ring, 3), [4]);
+        assert_eq!(second_parents(&ring, 4), [3]);
+
+        let chain = map(&[(1, 2, 5), (2, 3, 5)]);
+        assert_eq!(second_parents(&chain, 2), [0; 0]);
+    }
+
+    #[test]
+    fn second_route_avoids_metered_links() {
+        let mut reported = map(&[(1, 2, 5), (1, 3, 5)]);
+        set_cost(&mut reported, 2, 3, Cost::Metered);
+        assert_eq!(second_parents(&reported, 2), [0; 0]);
+    }
+
+    #[test]
+    fn second_route_prefers_a_third_site() {
+        // Nodes 1 and 2 are one site, nodes 3 and 4 another, and node 5 is far from both.
+        let between_sites = [(1, 3, 10), (1, 4, 10), (2, 3, 10), (2, 4, 10)];
+        let to_third_site = [(1, 5, 90), (2, 5, 90), (3, 5, 90), (4, 5, 90)];
+        let mut reported = map(&[between_sites, to_third_site].concat());
+        set_cost(&mut reported, 1, 2, Cost::Lan);
+        set_cost(&mut reported, 3, 4, Cost::Lan);
+
+        assert_eq!(second_parents(&reported, 3), [5]);
+        assert_eq!(second_parents(&reported, 4), [5]);
     }
 
     #[test]

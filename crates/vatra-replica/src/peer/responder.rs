@@ -12,6 +12,9 @@ use crate::replica::Replica;
 /// Time after a request for which a peer counts towards sharing the response rate, in milliseconds.
 const REQUESTER_WINDOW_MS: u64 = 10_000;
 
+/// The request ID of a response that is sent before the peer asks for it.
+pub(crate) const AHEAD_OF_REQUEST: u32 = u32::MAX;
+
 /// Maximum number of statement entries sent ahead of one response.
 const STATEMENTS_AHEAD_MAX: usize = 4;
 
@@ -36,7 +39,7 @@ impl Peer {
         };
         for (log, from) in needed.filter(is_missing).take(count_max) {
             let want = Want {
-                request: u32::MAX,
+                request: AHEAD_OF_REQUEST,
                 log,
                 from,
                 to: from.saturating_add(1),
@@ -105,12 +108,17 @@ impl Replica {
             return Ok(());
         }
 
+        self.respond(peer, want, effects);
+        Ok(())
+    }
+
+    /// Sends a range to a peer, after the statements that it needs to accept the range.
+    pub(crate) fn respond(&mut self, peer: NodeKey, want: Want, effects: &mut Vec<Effect>) {
         if let Some(state) = self.logs.get(&want.log)
             && let Some(requester) = self.peers.get_mut(&peer)
         {
             requester.send_statements(peer, state, &want, STATEMENTS_AHEAD_MAX, effects);
         }
         effects.push(Effect::Serve { peer, want });
-        Ok(())
     }
 }

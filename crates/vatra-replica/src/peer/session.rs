@@ -6,7 +6,7 @@ use vatra_model::limits::CLOCK_SKEW_FLAG_MS;
 use vatra_model::wire::{Beacon, Hello, MESSAGE_LOGS_MAX, Message, PROTOCOL_VERSION};
 use vatra_model::{NodeKey, WallMs};
 
-use super::Peer;
+use super::{AHEAD_OF_REQUEST, Peer};
 use crate::gossip::Cost;
 use crate::input::{Effect, Event, Now, Reject};
 use crate::replica::Replica;
@@ -37,6 +37,11 @@ impl Replica {
             peer,
             message: Message::Hello(hello),
         });
+
+        // The transport has authenticated the key, so a known node need not wait until its hello has arrived.
+        if self.trust.node(&peer).is_some() {
+            self.send_recent_flash(peer, effects);
+        }
     }
 
     pub(crate) fn link_down(&mut self, now: Now, peer: NodeKey) {
@@ -122,6 +127,11 @@ impl Replica {
                 let reason = reason.chars().filter(|c| !c.is_control()).collect();
                 effects.push(Effect::Event(Event::RejectedByPeer { peer, reason }));
             }
+            // It completes no request, and may overtake the hello because it uses another lane.
+            Message::Done {
+                request: AHEAD_OF_REQUEST,
+                ..
+            } => {}
             _ if !state.greeted && !is_awaited => {
                 return Err(Reject::Unexpected("message before hello"));
             }

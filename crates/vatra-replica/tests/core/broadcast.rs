@@ -103,15 +103,31 @@ fn only_urgent_fetched_entries_are_pushed() {
 }
 
 #[test]
+fn flash_entry_is_pushed_on_before_its_origin_is_in_the_topology() {
+    let mut node = Node::new(0);
+    let mut writer = Node::new(9);
+    let log = writer.replica.own_log();
+    writer.publish(Class::Routine, 2);
+    writer.publish(Class::Flash, 1);
+    for peer in [1, 3] {
+        node.greet(peer, &Frontier::default());
+    }
+
+    let flash = writer.sent(&node, 1, Some(7), &[(log, 3)]);
+    assert_eq!(pushed_to(&node.act([flash])), [key(3)]);
+}
+
+#[test]
 fn flash_announcements_start_promptly_and_repeat_every_250_ms() {
     let mut node = Node::new(0);
     let mut writer = Node::new(9);
     let log = writer.replica.own_log();
     writer.publish(Class::Flash, 50);
 
-    // The writer is not in the topology and has no tree, so peer 3 gets only announcements.
-    for peer in [1, 3] {
+    // The writer has no tree, and peer 3 is linked to the sender, so it gets only announcements.
+    for (peer, other) in [(1, 3), (3, 1)] {
         node.greet(peer, &Frontier::default());
+        node.act([beacon(&node, peer, &[(0, 5), (other, 5)])]);
     }
 
     let mut announced_at_ms = Vec::new();

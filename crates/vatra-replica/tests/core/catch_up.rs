@@ -407,22 +407,17 @@ fn busy_peer_is_retried_after_backoff() {
     );
 
     let retried = wants(&node.run_for(1_100));
-    let classes = |requests: &[(vatra_model::NodeKey, Want)]| {
+    let contents = |requests: &[(vatra_model::NodeKey, Want)]| {
         requests
             .iter()
-            .map(|(_, want)| want.classes)
+            .map(|(_, want)| (want.log, want.classes, want.from, want.to))
             .collect::<Vec<_>>()
     };
+    assert!(first.iter().any(|(_, want)| want.log == log));
     assert_eq!(
-        classes(&retried),
-        classes(&first),
+        contents(&retried),
+        contents(&first),
         "the same requests are repeated in the same order"
-    );
-    assert!(
-        retried
-            .iter()
-            .all(|(_, want)| want.log == log && want.to == 40),
-        "{retried:?}"
     );
 }
 

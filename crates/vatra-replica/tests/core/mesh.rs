@@ -158,6 +158,37 @@ fn shapes(count: u8) -> Vec<(&'static str, Vec<(u8, u8)>)> {
 }
 
 #[test]
+fn flash_entries_take_one_more_route_within_a_budget() {
+    for (name, links) in shapes(8) {
+        let mut mesh = Mesh::new(8, &links);
+        let mut publish = |changes: Vec<Vec<u8>>| {
+            mesh.copies.clear();
+            let effects = mesh.nodes[0].act([Input::Publish {
+                token: 0,
+                readers: None,
+                class: Class::Flash,
+                changes,
+            }]);
+            mesh.perform(0, effects);
+            mesh.settle();
+            assert_eq!(mesh.copies.len(), 7, "{name}");
+            mesh.copies.values().copied().max()
+        };
+
+        // The first publication writes more than one entry.
+        publish(vec![vec![1]]);
+
+        let has_second_routes = matches!(name, "ring" | "full mesh");
+        let small = publish(vec![vec![1; 100]]);
+        assert_eq!(small, Some(1 + u64::from(has_second_routes)), "{name}");
+
+        // The budget has room for only one of these.
+        publish(vec![vec![1; 60_000]]);
+        assert_eq!(publish(vec![vec![2; 60_000]]), Some(1), "{name}");
+    }
+}
+
+#[test]
 fn each_node_receives_one_copy_in_every_topology() {
     for count in [3, 5, 8, 12] {
         for (name, links) in shapes(count) {
@@ -165,7 +196,7 @@ fn each_node_receives_one_copy_in_every_topology() {
             for writer in [0, count / 2, count - 1] {
                 mesh.copies.clear();
                 let before = mesh.nodes[usize::from(writer)].entries.len();
-                let effects = mesh.nodes[usize::from(writer)].publish(Class::Flash, 2);
+                let effects = mesh.nodes[usize::from(writer)].publish(Class::Priority, 2);
                 mesh.perform(writer, effects);
                 mesh.settle();
 

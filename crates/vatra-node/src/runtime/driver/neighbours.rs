@@ -67,6 +67,10 @@ impl Driver {
         self.save_address_book(now);
         self.announce_node_changes();
 
+        let mut awaiting = self.core.replica().nodes_awaiting_flash(self.clock.now());
+        awaiting.retain(|node| !self.neighbours.links.contains_key(node));
+        self.mesh.set_urgent(awaiting);
+
         let has_settled = self.neighbours.selected_during_startup
             && self.neighbours.started_at.elapsed() >= STARTUP_PERIOD;
         if has_settled || self.core.replica().reachable() != self.neighbours.reachable.1 {
