@@ -34,7 +34,7 @@ const STEADY_INTERVAL: Duration = Duration::from_secs(1);
 const STEADY_PERIOD: Duration = Duration::from_secs(30);
 const INTERVAL_MAX: Duration = Duration::from_secs(5);
 
-/// Mean interval between attempts to a peer for which an urgent message is waiting. The budget still applies.
+/// Mean interval between attempts to a silent peer for which an urgent message is waiting. The budget still applies.
 const URGENT_INTERVAL: Duration = Duration::from_millis(800);
 
 /// Minimum age of a schedule before [`Dialer::reset_backoff`] restarts it.
@@ -83,6 +83,8 @@ pub(crate) enum Outcome {
     Connected,
     /// The peer responded, but the handshake did not complete in time.
     TimedOut,
+    /// Nothing responded, so the attempt cost no handshake.
+    Silent,
     /// The attempt failed in another way, which gives no information about load.
     Failed,
 }
@@ -118,6 +120,8 @@ struct Target {
     backoff: Backoff,
     /// Number of handshakes that have timed out since the last connection.
     timeouts: u32,
+    /// Whether the last attempt that ended got no response.
+    is_silent: bool,
 }
 
 #[derive(Debug)]
@@ -208,6 +212,7 @@ impl Dialer {
             lag,
             backoff,
             timeouts: 0,
+            is_silent: false,
         };
         self.targets.insert(to, target);
     }
@@ -259,11 +264,12 @@ impl Dialer {
             Outcome::TimedOut => {
                 (self.in_flight_allowed - 1).max(IN_FLIGHT_MIN.min(self.in_flight_max))
             }
-            Outcome::Failed => self.in_flight_allowed,
+            Outcome::Silent | Outcome::Failed => self.in_flight_allowed,
         };
 
         if let Some(target) = self.targets.get_mut(to) {
             target.in_flight = target.in_flight.saturating_sub(1);
+            target.is_silent = outcome == Outcome::Silent;
             target.timeouts = if outcome == Outcome::TimedOut {
                 target.timeouts.saturating_add(1)
             } else {
@@ -356,7 +362,10 @@ impl Dialer {
             }
 
             target.in_flight += 1;
-            let is_urgent = matches!(&to, Destination::Node(node) if self.urgent.contains(node));
+
+            // The budget does not count handshakes, so a peer that responds and then refuses the link must back off.
+            let is_urgent = target.is_silent
+                && matches!(&to, Destination::Node(node) if self.urgent.contains(node));
             target.backoff.attempted(now, is_urgent, &mut self.rng);
             self.in_flight += 1;
             attempts.push(Attempt {

@@ -138,7 +138,7 @@ impl Mesh {
         self.inner.shared.change(|desired| desired.peers = peers);
     }
 
-    /// Replaces the set of peers for which an urgent message is waiting. While they have no link, they are dialled about
+    /// Replaces the set of peers for which an urgent message is waiting. While they do not respond, they are dialled about
     /// every second instead of backing off.
     pub fn set_urgent(&self, urgent: BTreeSet<NodeKey>) {
         if self.inner.shared.desired().urgent != urgent {

@@ -410,6 +410,7 @@ fn urgent_peer_is_dialled_every_second_within_the_budget() {
     for peers in [1, 20] {
         let mut world = World::new(peers, 64);
         world.attempt_duration = 4_250 * MS;
+        world.outcome = Outcome::Silent;
         world.advance(120 * SECOND);
         world.attempts.clear();
 
@@ -425,4 +426,15 @@ fn urgent_peer_is_dialled_every_second_within_the_budget() {
         let later = world.advance(100 * SECOND).len();
         assert!(later <= 26 * usize::from(peers), "{later} attempts");
     }
+}
+
+#[test]
+fn urgent_peer_that_refuses_the_link_backs_off() {
+    let mut world = World::new(1, 64);
+    world.outcome = Outcome::Connected;
+    world.dialer.set_urgent(world.now, [key(1)].into());
+    world.advance(120 * SECOND);
+
+    let attempts = world.advance(100 * SECOND).len();
+    assert!(attempts <= 26, "{attempts} attempts");
 }

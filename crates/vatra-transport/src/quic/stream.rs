@@ -27,6 +27,9 @@ use crate::lane::Lane;
 const COPIED_BYTES_MAX: usize = 4 << 10;
 /// Delay of a copy. It puts the copy in another packet, and beyond a short burst of loss.
 const COPY_DELAY: Duration = Duration::from_millis(10);
+/// Datagram size below which a peer gets no copies, in bytes. quinn counts its own overhead against the limit that it
+/// advertises, and closes the connection if a datagram near a small limit arrives.
+const DATAGRAM_BYTES_MIN: usize = 512;
 /// Size of the offset that starts a copy, in bytes.
 const OFFSET_BYTES: usize = size_of::<u64>();
 /// Maximum number of copies that wait for the bytes before them.
@@ -81,7 +84,7 @@ impl QuicStream {
             .max_datagram_size()
             .unwrap_or(0)
             .saturating_sub(OFFSET_BYTES);
-        if capacity == 0 {
+        if capacity < DATAGRAM_BYTES_MIN {
             return;
         }
 

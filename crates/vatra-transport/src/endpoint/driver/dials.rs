@@ -178,18 +178,24 @@ impl Driver {
                 DialError::HandshakeTimeout | DialError::PacketSize
             )
         };
+        let is_silent = |failure: &DialFailure| {
+            matches!(failure.cause, DialError::Timeout | DialError::Refused)
+        };
+        let other = failures.iter().find_map(|failure| match failure.cause {
+            DialError::WrongKey(node) => Some((node, failure.remote)),
+            _ => None,
+        });
+
         let outcome = if failures.iter().any(is_slow) {
             Outcome::TimedOut
+        } else if other.is_none() && failures.iter().any(is_silent) {
+            Outcome::Silent
         } else {
             Outcome::Failed
         };
         self.dialer.attempt_ended(&to, outcome);
         increment(&self.shared.totals.dials_failed);
 
-        let other = failures.iter().find_map(|failure| match failure.cause {
-            DialError::WrongKey(node) => Some((node, failure.remote)),
-            _ => None,
-        });
         match (&to, other) {
             (Destination::Address(address), Some((own, _))) => {
                 return self.record_learned_key(address.clone(), own);
