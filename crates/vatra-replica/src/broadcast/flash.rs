@@ -97,20 +97,24 @@ impl Replica {
             if is_confirmed || bytes > HEAD_START_BYTES_MAX {
                 break;
             }
-            missing.push(entry);
+            missing.push(*entry);
         }
 
-        let (Some(newest), Some(oldest)) = (missing.first(), missing.last()) else {
-            return;
-        };
-        let want = Want {
-            request: AHEAD_OF_REQUEST,
-            log: newest.log,
-            from: oldest.seq.0,
-            to: newest.seq.0 + 1,
-            classes: WantClasses::Flash,
-            budget: BUDGET_MAX,
-        };
-        self.respond(key, want, effects);
+        // A response is in ascending order, and the newest entry must not wait for the others on a very slow link.
+        let (newest, older) = missing.split_at(missing.len().min(1));
+        for entries in [newest, older] {
+            let (Some(last), Some(first)) = (entries.first(), entries.last()) else {
+                continue;
+            };
+            let want = Want {
+                request: AHEAD_OF_REQUEST,
+                log: first.log,
+                from: first.seq.0,
+                to: last.seq.0 + 1,
+                classes: WantClasses::Flash,
+                budget: BUDGET_MAX,
+            };
+            self.respond(key, want, effects);
+        }
     }
 }
