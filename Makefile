@@ -97,10 +97,10 @@ bench: ## Benchmark latency, throughput, many clients, search and partition reco
 	$(BUILD_RELEASE)
 	@$(OUT)/release/vatra-chaos bench --json bench-out/bench.json $(BENCH_ARGS)
 
-bench-peers: ## Benchmark against NATS JetStream in alternating runs. BENCH_ARGS="--runs 5".
-	@$(SCRIPTS)/setup.sh python3-venv
-	$(BUILD_RELEASE) --bin vatra
-	@$(SCRIPTS)/bench-peers.sh $(OUT)/release/vatra $(BENCH_ARGS)
+bench-peers: ## Benchmark against NATS JetStream, on bad links and on loopback. BENCH_ARGS="--runs 5" applies to loopback.
+	@$(SCRIPTS)/setup.sh python3-venv iproute2 openssl
+	$(BUILD_RELEASE)
+	@$(SCRIPTS)/bench-peers.sh $(OUT)/release $(BENCH_ARGS)
 
 bench-compare: ## Benchmark against the optimised build of BASE=COMMIT in alternating runs. BENCH_ARGS="--scenario bulk".
 	@git rev-parse --verify --quiet "$(BASE)^{commit}" >/dev/null || { echo "BASE must name a commit, as in: make bench-compare BASE=HEAD~1" >&2; exit 1; }
@@ -108,11 +108,11 @@ bench-compare: ## Benchmark against the optimised build of BASE=COMMIT in altern
 	$(BUILD_RELEASE) --bin vatra
 	@$(SCRIPTS)/bench-compare.sh "$(BASE)" $(BENCH_ARGS)
 
-bench-chart: ## Redraw the chart on the benchmark page from that page's tables.
+bench-chart: ## Redraw the charts on the benchmark page from that page's tables.
 	@$(SCRIPTS)/setup.sh python3-venv
 	python3 -m venv $(OUT)/chart
 	$(OUT)/chart/bin/pip install --quiet --disable-pip-version-check --no-compile matplotlib==3.10.3
-	$(OUT)/chart/bin/python chaos-tests/clients/bench_chart.py docs/internals/benchmarks.md docs/images/benchmarks.png
+	$(OUT)/chart/bin/python chaos-tests/clients/bench_chart.py docs/internals/benchmarks.md docs/images
 
 install: ## Install vatra, its manual, manual pages, shell completions and systemd units under PREFIX.
 	@$(SCRIPTS)/setup.sh

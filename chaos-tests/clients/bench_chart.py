@@ -1,6 +1,6 @@
-"""Draws the comparison with NATS JetStream from the tables of the benchmark page. Run by `make bench-chart`.
+"""Draws the comparisons with NATS JetStream from the tables of the benchmark page. Run by `make bench-chart`.
 
-Usage: bench_chart.py PAGE IMAGE
+Usage: bench_chart.py PAGE IMAGE_DIRECTORY
 """
 
 import pathlib
@@ -9,15 +9,19 @@ import textwrap
 
 from matplotlib.figure import Figure
 
-HEADER = "| Measurement | NATS | Vatra | Ratio | Range of ratios |"
+# The name of each image, and the start of the tables that it shows.
+CHARTS = {
+    "bad-links.png": "| Time until an urgent alert is delivered | NATS |",
+    "benchmarks.png": "| Measurement | NATS |",
+}
 COLUMNS = 3
 
 
-def read_rows(page):
-    """Returns the cells of each row in the tables that start with HEADER."""
+def read_rows(page, header):
+    """Returns the cells of each row in the tables that start with `header`."""
     rows = []
     for block in page.split("\n\n"):
-        if block.startswith(HEADER):
+        if block.startswith(header):
             for line in block.splitlines()[2:]:
                 rows.append([cell.strip() for cell in line.strip("|").split("|")])
 
@@ -25,34 +29,39 @@ def read_rows(page):
 
 
 def draw(axes, row):
-    name, nats, vatra, ratio, spread = row
+    name, nats, vatra, ratio, *spread = row
     values = [float(cell.split()[0].replace(",", "")) for cell in (nats, vatra)]
     bars = axes.barh(["NATS", "Vatra"], values, color=["#9aa3ad", "#c8501e"])
     axes.bar_label(bars, [nats, vatra], padding=4)
 
     better = "Higher" if "per second" in name else "Lower"
     axes.set_title(textwrap.fill(name, 30), loc="left", fontsize=10, weight="bold")
-    axes.set_xlabel(
-        f"{better} is better. Ratio {ratio} ({spread})", loc="left", fontsize=9
-    )
+    caption = f"{better} is better. Ratio {ratio}"
+    if spread:
+        caption += f" ({spread[0]})"
+    axes.set_xlabel(caption, loc="left", fontsize=9)
     axes.set_xlim(0, 1.3 * max(values))
     axes.set_xticks([])
     axes.spines[["top", "right", "bottom"]].set_visible(False)
 
 
-def main():
-    page = pathlib.Path(sys.argv[1])
-    rows = read_rows(page.read_text(encoding="utf-8"))
-    if not rows:
-        sys.exit(f"{page} has no table with the header {HEADER}")
-
+def save_chart(rows, path):
     lines = (len(rows) + COLUMNS - 1) // COLUMNS
     figure = Figure(figsize=(10, 1.8 * lines), layout="constrained")
     figure.get_layout_engine().set(hspace=0.15)
     for number, row in enumerate(rows, start=1):
         draw(figure.add_subplot(lines, COLUMNS, number), row)
 
-    figure.savefig(sys.argv[2], dpi=110)
+    figure.savefig(path, dpi=110)
+
+
+def main():
+    page = pathlib.Path(sys.argv[1])
+    for name, header in CHARTS.items():
+        rows = read_rows(page.read_text(encoding="utf-8"), header)
+        if not rows:
+            sys.exit(f"{page} has no table that starts with {header}")
+        save_chart(rows, pathlib.Path(sys.argv[2], name))
 
 
 if __name__ == "__main__":

@@ -1,12 +1,13 @@
 //! End-to-end benchmarks against real node processes.
 //!
 //! Each scenario has its own module and runs in a fresh [`Lab`]. The `figure` module defines the measurements and their
-//! targets. `mesh-scale` uses the simulator instead, and prints its own results.
+//! targets. `mesh-scale` uses the simulator instead. It prints its own results, as does `links`.
 
 mod figure;
 mod heal;
 mod host;
 mod latency;
+mod links;
 mod members;
 mod mesh_scale;
 mod report;
@@ -56,6 +57,8 @@ pub enum Scenario {
     All,
     /// Traffic per delivery and idle traffic in simulated meshes of several sizes and topologies.
     MeshScale,
+    /// Urgent alerts across lossy, slow and cut links, beside NATS. Needs `nats-server` and network namespaces.
+    Links,
 }
 
 impl Scenario {
@@ -88,6 +91,14 @@ type Samples = BTreeMap<Figure, Vec<f64>>;
 
 /// Runs the selected benchmarks, prints a table of results and optionally writes a JSON report.
 pub fn run(options: &Options) -> anyhow::Result<()> {
+    if options.scenario == Scenario::Links {
+        ensure!(
+            options.json.is_none(),
+            "this benchmark prints its own results, and does not support --json"
+        );
+        return links::run(options.runs);
+    }
+
     let corpus = Corpus::load()?;
     let bench = Bench {
         options,

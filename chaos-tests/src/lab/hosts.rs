@@ -191,6 +191,9 @@ impl Host {
 
 /// Copies bytes in both directions until both have ended.
 fn forward(client: &TcpStream, server: &TcpStream) -> io::Result<()> {
+    client.set_nodelay(true)?;
+    server.set_nodelay(true)?;
+
     let copy = |mut from: &TcpStream, mut to: &TcpStream| {
         let copied = io::copy(&mut from, &mut to).map(drop);
         to.shutdown(Shutdown::Write).and(copied)
