@@ -209,12 +209,7 @@ impl Disk {
     /// Applies a batch to the durable contents. Its entries replace any corrupt rows at their sequence numbers.
     fn make_durable(&mut self, batch: &Batch) {
         self.durable.apply(batch);
-        for entry in batch
-            .entries
-            .iter()
-            .filter(|entry| !batch.strays.contains(&entry.hash()))
-        {
-            let slot = (entry.header().log, entry.header().seq.0);
+        for slot in rewritten_slots(batch) {
             self.unreadable.remove(&slot);
             self.corrupt.remove(&slot);
         }
@@ -223,19 +218,24 @@ impl Disk {
     /// Returns a backup of the disk, including the unsynced batch.
     #[must_use]
     pub fn backup(&self) -> Backup {
-        let mut image = self.durable.clone();
-        if let Some(batch) = &self.unsynced {
-            image.apply(batch);
-        }
-
-        Backup {
-            image,
+        let mut backup = Backup {
+            image: self.durable.clone(),
             rows: Some(self.rows.image()),
             corrupt: self.corrupt.clone(),
             unreadable: self.unreadable.clone(),
             has_corrupt_index: self.has_corrupt_index,
             fence: self.fence.copy(),
+        };
+
+        if let Some(batch) = &self.unsynced {
+            backup.image.apply(batch);
+            for slot in rewritten_slots(batch) {
+                backup.unreadable.remove(&slot);
+                backup.corrupt.remove(&slot);
+            }
         }
+
+        backup
     }
 
     /// Replaces the store with a backup and leaves the fence unchanged.
@@ -250,6 +250,7 @@ impl Disk {
         self.has_corrupt_index = backup.has_corrupt_index;
         self.corrupt = backup.corrupt;
         self.unreadable = backup.unreadable;
+        self.adopt_rewritten_rows();
         self.torn = None;
     }
 
@@ -581,4 +582,13 @@ impl Image {
     pub fn is_stray(&self, log: &LogId, seq: u64) -> bool {
         self.forks.get(log).is_some_and(|fork| seq >= fork.seq)
     }
+}
+
+/// Returns the positions at which `batch` writes an entry, and thereby replaces a corrupt row.
+fn rewritten_slots(batch: &Batch) -> impl Iterator<Item = (LogId, u64)> {
+    batch
+        .entries
+        .iter()
+        .filter(|entry| !batch.strays.contains(&entry.hash()))
+        .map(|entry| (entry.header().log, entry.header().seq.0))
 }
