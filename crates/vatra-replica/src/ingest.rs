@@ -10,6 +10,7 @@ use vatra_model::{CheckedEntry, Class, LogId, NodeKey};
 use crate::fetch::accepted_height;
 use crate::input::{Effect, Event, IncarnationReason, Now, Reject};
 use crate::log::InsertOutcome;
+use crate::peer::AHEAD_OF_REQUEST;
 use crate::replica::Replica;
 use crate::trust::CheckedLog;
 use crate::writes::{Ingress, Placement};
@@ -42,9 +43,15 @@ impl Replica {
         peer: Option<NodeKey>,
         request: Option<u32>,
         logs: Vec<CheckedLog>,
-        entries: Vec<Arc<CheckedEntry>>,
+        mut entries: Vec<Arc<CheckedEntry>>,
         effects: &mut Vec<Effect>,
     ) {
+        // A node whose disk was rolled back learns that from a frontier. Until then, it would pass an alert to sinks that
+        // have since been removed. Catch-up fetches these entries.
+        if request == Some(AHEAD_OF_REQUEST) && !self.has_compared_own_log {
+            entries.retain(|entry| entry.header().class != Class::Flash);
+        }
+
         let received = entries.len() as u64;
         let received_bytes = entries.iter().map(|entry| entry_bytes(entry)).sum();
         let (entries, pruned) = self.register_logs(peer, logs, entries, effects);

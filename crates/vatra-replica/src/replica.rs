@@ -69,6 +69,8 @@ pub struct Replica {
     pub(crate) forks: Forks,
     pub(crate) stranded: StrandedEntries,
     pub(crate) recent_flash: RecentFlash,
+    /// Whether this process has compared its own log with the frontier of a peer.
+    pub(crate) has_compared_own_log: bool,
     pub(crate) second_route_budget: SecondRouteBudget,
     pub(crate) divergence: Divergence,
     /// The time of the next full anti-entropy pass.
@@ -104,6 +106,7 @@ impl Replica {
             forks: Forks::default(),
             stranded: StrandedEntries::default(),
             recent_flash: RecentFlash::default(),
+            has_compared_own_log: false,
             second_route_budget: SecondRouteBudget::default(),
             divergence: Divergence::default(),
             backstop: now.mono,

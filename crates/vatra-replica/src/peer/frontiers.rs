@@ -215,6 +215,7 @@ impl Replica {
         self.fetcher().retry_repairs_with(now, peer);
         if !is_partial || theirs.0.contains_key(&self.own_log()) {
             self.identity.confirm();
+            self.has_compared_own_log = true;
         }
 
         self.fetch.invalidate_plan();

@@ -313,6 +313,7 @@ impl Replica {
                 .record_equal_frontier(now, peer, frontier.clone());
             self.fetcher().retry_repairs_with(now, peer);
             self.identity.confirm();
+            self.has_compared_own_log = true;
         } else if looks_equal_to_peer {
             self.peers.request_frontier(peer, effects);
         }

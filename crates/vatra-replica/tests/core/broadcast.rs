@@ -118,6 +118,25 @@ fn flash_entry_is_pushed_on_before_its_origin_is_in_the_topology() {
 }
 
 #[test]
+fn head_start_is_ignored_until_a_frontier_could_have_revealed_a_rollback() {
+    let mut node = Node::new(0);
+    let mut writer = Node::new(9);
+    let log = writer.replica.own_log();
+    writer.publish(Class::Flash, 1);
+
+    node.act([Input::LinkUp {
+        peer: key(1),
+        cost: Cost::Wan,
+    }]);
+    node.act([writer.sent(&node, 1, Some(u32::MAX), &[(log, 1)])]);
+    assert!(!node.replica.has_entry(&log, vatra_model::Seq(1)));
+
+    node.greet(2, &node.replica.frontier());
+    node.act([writer.sent(&node, 1, Some(u32::MAX), &[(log, 1)])]);
+    assert!(node.replica.has_entry(&log, vatra_model::Seq(1)));
+}
+
+#[test]
 fn flash_announcements_start_promptly_and_repeat_every_250_ms() {
     let mut node = Node::new(0);
     let mut writer = Node::new(9);
