@@ -46,6 +46,7 @@ pub struct Metrics {
     pub(crate) commit_seconds: Histogram,
     pub(crate) queued: Gauge,
     pub(crate) rejected_logs: Gauge,
+    pub(crate) second_routes_refused: Counter,
     pub(crate) search_backlog: Gauge,
     quota_used: Family<Member, Gauge>,
     quota_node_used: Family<Member, Gauge>,
@@ -164,6 +165,11 @@ impl Metrics {
                 registry,
                 "vatra_logs_rejected",
                 "Number of peer logs that this node does not accept",
+            ),
+            second_routes_refused: register_metric(
+                registry,
+                "vatra_second_routes_refused",
+                "Flash entries that took only one route because their origin had used up its budget",
             ),
             search_backlog: register_metric(
                 registry,

@@ -299,6 +299,14 @@ impl Driver {
                 .rejected_logs
                 .set(gauge(self.core.replica().rejected_logs()));
 
+            let refused = &self.shared.metrics.second_routes_refused;
+            refused.inc_by(
+                self.core
+                    .replica()
+                    .second_routes_refused()
+                    .saturating_sub(refused.get()),
+            );
+
             if review_due <= Instant::now() {
                 review_due = Instant::now() + std::time::Duration::from_secs(1);
                 self.shared.metrics.set_quota(self.core.replica());

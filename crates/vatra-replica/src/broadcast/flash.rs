@@ -54,27 +54,44 @@ impl RecentFlash {
     }
 }
 
-/// For each origin, the time until which its rate on second routes is spent.
+/// The limit on each origin's traffic on second routes.
 #[derive(Debug, Default)]
-pub(crate) struct SecondRouteBudget(BTreeMap<NodeKey, MonoMs>);
+pub(crate) struct SecondRouteBudget {
+    /// For each origin, the time until which its rate is spent.
+    spent_until: BTreeMap<NodeKey, MonoMs>,
+    /// Number of entries that their origins could not afford.
+    refused: u64,
+}
 
 impl SecondRouteBudget {
     /// Charges `entry` to its origin. Returns `false`, and charges nothing, if the origin cannot afford it.
     pub(super) fn spend(&mut self, now: Now, origin: NodeKey, entry: &CheckedEntry) -> bool {
-        self.0.retain(|_, spent_until| *spent_until > now.mono);
+        self.spent_until
+            .retain(|_, spent_until| *spent_until > now.mono);
 
         let cost_ms = entry_bytes(entry) / SECOND_ROUTE_BYTES_PER_MS;
-        let spent_until = self.0.get(&origin).unwrap_or(&now.mono).plus(cost_ms);
+        let spent_until = self
+            .spent_until
+            .get(&origin)
+            .unwrap_or(&now.mono)
+            .plus(cost_ms);
         if spent_until > now.mono.plus(SECOND_ROUTE_BURST_MS) {
+            self.refused += 1;
             return false;
         }
 
-        self.0.insert(origin, spent_until);
+        self.spent_until.insert(origin, spent_until);
         true
     }
 }
 
 impl Replica {
+    /// Returns the number of flash entries that took no second route because their origin had used up its budget.
+    #[must_use]
+    pub fn second_routes_refused(&self) -> u64 {
+        self.second_route_budget.refused
+    }
+
     /// Returns the nodes that have not confirmed the newest flash entry of this node. The driver dials them more often.
     #[must_use]
     pub fn nodes_awaiting_flash(&self, now: Now) -> BTreeSet<NodeKey> {

@@ -185,6 +185,12 @@ fn flash_entries_take_one_more_route_within_a_budget() {
         // The budget has room for only one of these.
         publish(vec![vec![1; 60_000]]);
         assert_eq!(publish(vec![vec![2; 60_000]]), Some(1), "{name}");
+
+        let refused = mesh
+            .nodes
+            .iter()
+            .map(|node| node.replica.second_routes_refused());
+        assert_eq!(refused.sum::<u64>() > 0, has_second_routes, "{name}");
     }
 }
 
