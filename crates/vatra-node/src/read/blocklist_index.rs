@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
@@ -29,6 +29,10 @@ use crate::runtime::clock::wall;
 use crate::runtime::driver::DriverHandle;
 use crate::site::sink_trust::Settings;
 
+/// Time for which the request for a file updates the index. The update continues after the request has timed out.
+pub(super) const FILE_WAIT: Duration = Duration::from_secs(120);
+/// Time for which a person waits for the index.
+const INTERACTIVE_WAIT: Duration = Duration::from_millis(200);
 /// Time that the attention list may spend on the index.
 const ATTENTION_WAIT: Duration = Duration::from_millis(100);
 /// The attention list reuses a result for this multiple of the time that it took, which limits its share of a core.
@@ -41,6 +45,7 @@ pub(crate) struct BlocklistIndex {
     driver: Arc<DriverHandle>,
     warninglists: Mutex<Warninglists>,
     state: Mutex<State>,
+    is_updating_in_background: AtomicBool,
     /// The latest result of [`BlocklistIndex::excess`] for each clearance, and the time until which it is reused.
     recent_excess: Mutex<BTreeMap<Tlp, (Instant, Vec<Excess>)>>,
 }
@@ -71,6 +76,7 @@ impl BlocklistIndex {
             driver,
             warninglists: Mutex::new(warninglists),
             state: Mutex::default(),
+            is_updating_in_background: AtomicBool::new(false),
             recent_excess: Mutex::default(),
         }
     }
@@ -165,6 +171,43 @@ impl BlocklistIndex {
         }
 
         urls.iter().filter_map(|url| host_of(url)).collect()
+    }
+
+    /// Returns the part of the index that `records` may see, for a person who is waiting.
+    ///
+    /// Returns `None` if the index is far behind. It is then updated in the background, for the next request.
+    pub(super) fn select_promptly(
+        self: &Arc<Self>,
+        records: &VisibleRecords<'_>,
+    ) -> anyhow::Result<Option<Arc<Selection>>> {
+        let selected = self.select(records, Realm::Operations, INTERACTIVE_WAIT)?;
+        if selected.is_none() && !self.is_updating_in_background.swap(true, Ordering::AcqRel) {
+            tokio::spawn(self.clone().update_in_background());
+        }
+
+        Ok(selected.map(|(_, selection)| selection))
+    }
+
+    /// Updates the index in short steps, so that neither a request nor a shutdown waits for all of it.
+    async fn update_in_background(self: Arc<Self>) {
+        let started = Instant::now();
+        while started.elapsed() < FILE_WAIT {
+            let index = self.clone();
+            let step = tokio::task::spawn_blocking(move || {
+                let node = Caller::unrestricted("node");
+                let records = VisibleRecords::new(&index.driver, &node);
+                index.select(&records, Realm::Operations, INTERACTIVE_WAIT)
+            });
+
+            // The next request meets the same error, and reports it.
+            let is_incomplete = matches!(step.await, Ok(Ok(None)));
+            if !is_incomplete {
+                break;
+            }
+        }
+
+        self.is_updating_in_background
+            .store(false, Ordering::Release);
     }
 
     /// Updates the index, and returns its generation and the part of it that `records` may see.

@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
-use std::time::Duration;
 
 use vatra_api_types::{Blocking, Problem, ServiceError, ServiceErrorKind, ValueListing};
 use vatra_formats::export::blocklist::{Decision, File, Format, Policy, Reason, Selection};
@@ -15,16 +14,12 @@ use vatra_projection::listing::ListRow;
 use vatra_search::{Hit, Relation};
 use vatra_stream::Filter;
 
-use super::blocklist_index::{BlocklistIndex, segment_of};
+use super::blocklist_index::{BlocklistIndex, FILE_WAIT, segment_of};
 use super::reader::RecordReader;
 use super::visibility::Realm;
 use super::visible_records::VisibleRecords;
 use crate::runtime::clock::wall;
 
-/// Time for which the request for a file updates the index. The update continues after the request has timed out.
-const FILE_WAIT: Duration = Duration::from_secs(120);
-/// Time for which a person waits for the index.
-pub(super) const INTERACTIVE_WAIT: Duration = Duration::from_secs(2);
 /// Size in bytes at which a chunk of a file ends.
 const CHUNK_BYTES: usize = 256 << 10;
 /// The reason why the lists for real consumers omit the values of an exercise.
@@ -146,12 +141,12 @@ impl Iterator for BlocklistChunks {
 
 /// Returns the decisions on `indicators` of `alert` by their IDs, or none while the index is being built.
 pub(super) fn listings(
-    index: &BlocklistIndex,
+    index: &Arc<BlocklistIndex>,
     records: &VisibleRecords<'_>,
     alert: &AlertView,
     indicators: &[Indicator],
 ) -> anyhow::Result<BTreeMap<String, Vec<ValueListing>>> {
-    let Some((_, selection)) = index.select(records, Realm::Operations, INTERACTIVE_WAIT)? else {
+    let Some(selection) = index.select_promptly(records)? else {
         return Ok(BTreeMap::new());
     };
     let segment = records.row(alert.id).map(|row| segment_of(&row));

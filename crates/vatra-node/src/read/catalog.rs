@@ -27,7 +27,7 @@ pub(crate) struct Catalog {
     pub(super) context: Arc<Context>,
     pub(super) driver: Arc<DriverHandle>,
     pub(super) hub: Hub,
-    pub(crate) blocklists: BlocklistIndex,
+    pub(crate) blocklists: Arc<BlocklistIndex>,
     pub(super) imports: ImportIndex,
 }
 
@@ -46,7 +46,7 @@ impl Catalog {
         let hub = Hub::start(Arc::new(events), origin, limits);
 
         Catalog {
-            blocklists: BlocklistIndex::new(context.clone(), driver.clone()),
+            blocklists: Arc::new(BlocklistIndex::new(context.clone(), driver.clone())),
             context,
             driver,
             hub,

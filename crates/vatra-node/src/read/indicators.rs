@@ -1,6 +1,7 @@
 //! Paging through an alert's indicators: first those of the core section, then those of each part.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use vatra_api_types::limits::PAGE_BYTES_MAX;
 use vatra_api_types::{IndicatorCursor, IndicatorPage};
@@ -30,7 +31,7 @@ impl VisibleRecords<'_> {
         &self,
         id: RecordId,
         query: &IndicatorsQuery,
-        index: &BlocklistIndex,
+        index: &Arc<BlocklistIndex>,
     ) -> anyhow::Result<Option<IndicatorPage>> {
         let snapshot = self.snapshot()?;
         let Some(View::Alert(alert)) = self.views.user_view(&snapshot, id)? else {

@@ -21,9 +21,8 @@ use vatra_projection::listing::{ListRow, Listing};
 use vatra_search::{Hit, IndexError, Lookup, Query, Relation, Value, sighted_indicators};
 
 use super::blocklist_index::BlocklistIndex;
-use super::blocklists::{INTERACTIVE_WAIT, blocking};
+use super::blocklists::blocking;
 use super::query::{ListQuery, LookupQuery};
-use super::visibility::Realm;
 use super::visible_records::VisibleRecords;
 use crate::runtime::search_index::IndexSnapshot;
 
@@ -83,7 +82,7 @@ impl VisibleRecords<'_> {
     pub(super) fn look_up(
         &self,
         query: &LookupQuery,
-        index: &BlocklistIndex,
+        index: &Arc<BlocklistIndex>,
     ) -> anyhow::Result<LookupResult> {
         let IndexSnapshot {
             searchers,
@@ -95,9 +94,8 @@ impl VisibleRecords<'_> {
             unrecognised: Vec::new(),
             index_behind: is_behind,
         };
-        let selected = index.select(self, Realm::Operations, INTERACTIVE_WAIT)?;
         let mut matcher = Matcher {
-            blocklists: selected.map(|(_, selection)| selection),
+            blocklists: index.select_promptly(self)?,
             records: self,
             query,
             sightings: BTreeMap::new(),
