@@ -6,12 +6,11 @@
 use std::fmt;
 
 use minicbor::{Decoder, Encoder};
-use sha2::{Digest, Sha256};
 use vatra_model::certificate::{CERTIFICATE_BYTES_MAX, SignedCertificate};
 use vatra_model::keys::LABEL_BUNDLE;
 use vatra_model::{
-    ChangeError, EntryHash, LogId, MemberCode, Public, Secret, SignatureBytes, VerifyError, WallMs,
-    cbor,
+    ChangeError, EntryHash, LogId, MemberCode, Public, Secret, Sha256, SignatureBytes, VerifyError,
+    WallMs, cbor,
 };
 
 /// Maximum length of [`Manifest::software`] in bytes.
@@ -106,7 +105,7 @@ impl Manifest {
     /// Signs the manifest and returns the CBOR-encoded statement and the bundle id.
     pub(crate) fn sign(&self, secret: &Secret) -> (Vec<u8>, BundleId) {
         let body = self.encode();
-        let id = BundleId(Sha256::digest(&body).into());
+        let id = BundleId(Sha256::digest(&body));
         (sign_statement(&body, LABEL_BUNDLE, secret), id)
     }
 
@@ -204,7 +203,7 @@ impl SignedManifest {
             .map_err(StatementError::Signature)?;
 
         Ok(SignedManifest {
-            id: BundleId(Sha256::digest(body).into()),
+            id: BundleId(Sha256::digest(body)),
             manifest,
             certificate,
             public,

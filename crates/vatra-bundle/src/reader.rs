@@ -4,13 +4,12 @@ use std::collections::BTreeMap;
 use std::io::Read;
 use std::sync::Arc;
 
-use sha2::{Digest, Sha256};
 use vatra_model::certificate::{NodeCertificate, SignedCertificate};
 use vatra_model::charter::{AdmitError, Charter};
 use vatra_model::codec;
 use vatra_model::pack::Packer;
 use vatra_model::wire::{EntriesFrame, LogDescriptor, Run};
-use vatra_model::{CheckedEntry, EntryError, ForkProof, LogId, Public, Seq};
+use vatra_model::{CheckedEntry, EntryError, ForkProof, LogId, Public, Seq, Sha256};
 
 use crate::error::ReadError;
 use crate::manifest::{BundleId, Manifest, SignedManifest, StatementError, Trailer};
@@ -109,7 +108,7 @@ impl<R: Read> BundleReader<R> {
         }
 
         let second = expect_section(&mut sections, SECTION_CHARTER)?;
-        if <[u8; 32]>::from(Sha256::digest(&second.payload)) != manifest.manifest.charter_hash {
+        if Sha256::digest(&second.payload) != manifest.manifest.charter_hash {
             return Err(ReadError::ContentMismatch { what: "charter" });
         }
 

@@ -5,7 +5,7 @@
 
 use std::io::{self, ErrorKind, Read, Write};
 
-use sha2::{Digest, Sha256};
+use vatra_model::Sha256;
 use vatra_model::charter::CHARTER_BYTES_MAX;
 use vatra_model::keys::LABEL_BUNDLE;
 use vatra_model::limits::{FRAME_BYTES_MAX, FRAME_INFLATED_BYTES_MAX};
@@ -54,7 +54,7 @@ fn initial_hash() -> Chain {
     hash.update(LABEL_BUNDLE.as_bytes());
     hash.update(BUNDLE_MAGIC);
     hash.update([FORMAT_VERSION]);
-    hash.finalize().into()
+    hash.finalize()
 }
 
 fn next_hash(chain: &Chain, head: &[u8; 5], payload: &[u8]) -> Chain {
@@ -62,7 +62,7 @@ fn next_hash(chain: &Chain, head: &[u8; 5], payload: &[u8]) -> Chain {
     hash.update(chain);
     hash.update(head);
     hash.update(payload);
-    hash.finalize().into()
+    hash.finalize()
 }
 
 /// Returns the maximum payload size for a section kind, or `None` for an unknown mandatory kind.

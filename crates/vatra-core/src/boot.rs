@@ -3,11 +3,10 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use sha2::{Digest, Sha256};
 use vatra_model::certificate::{NodeCertificate, SignedCertificate};
 use vatra_model::charter::Charter;
 use vatra_model::limits::STRAYS_MAX;
-use vatra_model::{Head, Incarnation, LogId, Secret, Seq, codec, schema};
+use vatra_model::{Head, Incarnation, LogId, Secret, Seq, Sha256, codec, schema};
 use vatra_projection::crash_marker::CrashMarker;
 use vatra_projection::entry_codec::unpack_header;
 use vatra_projection::incarnations::{self, IncarnationInfo, IncarnationRequest};

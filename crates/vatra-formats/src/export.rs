@@ -18,14 +18,13 @@ pub(crate) mod fixtures;
 use std::collections::BTreeMap;
 
 use serde_json::Value;
-use sha2::{Digest, Sha256};
 use uuid::Builder;
 pub use uuid::Uuid;
 use vatra_model::schema::alert_elements::Indicator;
 use vatra_model::schema::alert_text::AlertText;
 use vatra_model::schema::enums::{AlertStatus, Sector, Tlp};
 use vatra_model::view::AlertView;
-use vatra_model::{MemberCode, RecordId, WallMs};
+use vatra_model::{MemberCode, RecordId, Sha256, WallMs};
 
 use self::inventory::{ElementKind, Inventory, Salt};
 

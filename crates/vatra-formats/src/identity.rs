@@ -5,11 +5,10 @@
 
 use std::collections::BTreeSet;
 
-use sha2::{Digest as _, Sha256};
 use vatra_model::change::{Create, IdSeed, record_id};
 use vatra_model::schema::alert_elements::Indicator;
 use vatra_model::view::AlertView;
-use vatra_model::{Audience, MemberCode, RecordId, RecordKind};
+use vatra_model::{Audience, MemberCode, RecordId, RecordKind, Sha256};
 
 use crate::import::cap::Lineage;
 

@@ -54,11 +54,10 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use serde::de::IgnoredAny;
-use sha2::{Digest as _, Sha256};
 use thiserror::Error;
 use vatra_model::draft::AlertDraft;
 use vatra_model::schema::enums::{AlertKind, Sector, Tlp};
-use vatra_model::{Class, MemberCode, WallMs};
+use vatra_model::{Class, MemberCode, Sha256, WallMs};
 
 pub use detect::{DETECT_HEAD_BYTES, detect};
 pub use json::{ITEMS_MAX, NESTING_MAX};

@@ -17,10 +17,10 @@ mod sealing_key;
 mod terms;
 
 use minicbor::Encoder;
-use sha2::{Digest, Sha256};
 use thiserror::Error;
 
 use self::own_revocation::Insertion;
+use crate::Sha256;
 use crate::certificate::{CertificateError, SignedCertificate};
 use crate::change::ChangeError;
 use crate::ids::{MemberCode, NodeKey};
@@ -346,7 +346,7 @@ impl Charter {
             hash.update(encoded(|e| rekey.encode(e)));
         }
 
-        hash.finalize().into()
+        hash.finalize()
     }
 
     /// Returns the hash of the first epoch, which identifies the federation.

@@ -9,11 +9,11 @@ mod compressed;
 use std::sync::Arc;
 
 use bincode::{Decode, Encode};
-use sha2::{Digest, Sha256};
 use thiserror::Error;
 
 use self::compressed::CompressionCache;
 pub use self::compressed::{CompressedChanges, ENCODED_CHANGES_BYTES_MAX, SMALL_CHANGES_BYTES_MAX};
+use crate::Sha256;
 use crate::class::Class;
 use crate::ids::{ChangeId, EntryHash, KeyId, LogId, Realm, Seq};
 use crate::keys::{LABEL_ENTRY, Public, SIGNATURE_LEN, Secret, SignatureBytes, VerifyError};
@@ -210,7 +210,7 @@ impl EntryHeader {
     /// Returns the SHA-256 hash of the encoded header, which identifies the entry.
     #[must_use]
     pub fn hash(&self) -> EntryHash {
-        EntryHash(Sha256::digest(self.encode()).into())
+        EntryHash(Sha256::digest(self.encode()))
     }
 }
 
@@ -232,7 +232,7 @@ pub enum Slot {
 impl Slot {
     fn hash(&self) -> [u8; 32] {
         match self {
-            Slot::Present(bytes) => crate::ids::sha256(&[bytes]),
+            Slot::Present(bytes) => Sha256::digest(bytes),
             Slot::Erased(hash) => *hash,
         }
     }
@@ -316,7 +316,7 @@ pub fn changes_root(changes: &[Slot]) -> [u8; 32] {
     for change in changes {
         root.update(change.hash());
     }
-    root.finalize().into()
+    root.finalize()
 }
 
 impl Entry {
@@ -343,7 +343,7 @@ impl Entry {
             changes,
         };
         Ok(CheckedEntry {
-            hash: EntryHash(Sha256::digest(bytes).into()),
+            hash: EntryHash(Sha256::digest(bytes)),
             entry,
             compressed: CompressionCache::default(),
         })
@@ -411,7 +411,7 @@ impl Entry {
         origin.verify(LABEL_ENTRY, &bytes, &self.signature)?;
 
         Ok(CheckedEntry {
-            hash: EntryHash(Sha256::digest(bytes).into()),
+            hash: EntryHash(Sha256::digest(bytes)),
             entry: self,
             compressed: CompressionCache::default(),
         })

@@ -6,9 +6,9 @@
 //! it, on any branch, are strays.
 
 use bincode::{Decode, Encode};
-use sha2::{Digest, Sha256};
 use thiserror::Error;
 
+use crate::Sha256;
 use crate::entry::{Entry, EntryError, EntryHeader, HEADER_LEN};
 use crate::ids::{EntryHash, LogId, digest16};
 use crate::keys::{LABEL_ENTRY, Public, SignatureBytes};
@@ -44,7 +44,7 @@ impl SignedHeader {
     /// Returns the entry hash.
     #[must_use]
     pub fn hash(&self) -> EntryHash {
-        EntryHash(Sha256::digest(self.header).into())
+        EntryHash(Sha256::digest(self.header))
     }
 
     /// Verifies the origin's signature and returns the decoded header.
@@ -149,7 +149,7 @@ pub fn fork_head<'s>(
         hash.update(stray.0);
     }
 
-    EntryHash(hash.finalize().into())
+    EntryHash(hash.finalize())
 }
 
 /// Returns the synthetic log id under which a store keeps a stray: `SHA-256("vatra stray v1" || log || entry

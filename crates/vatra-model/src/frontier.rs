@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use bincode::{Decode, Encode};
-use sha2::{Digest, Sha256};
 
+use crate::Sha256;
 use crate::ids::{EntryHash, LogId};
 
 /// The gap-free prefix of one log, given by its length and the hash of its last entry.
@@ -49,7 +49,7 @@ impl Frontier {
             hash.update(head.head.0);
         }
 
-        hash.finalize().into()
+        hash.finalize()
     }
 
     /// Merges `other` by taking the higher head of each log, which yields the least upper bound of the two frontiers.

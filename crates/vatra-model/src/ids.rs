@@ -10,10 +10,10 @@ use std::str::FromStr;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
-use sha2::{Digest, Sha256};
 use thiserror::Error;
 
 pub use self::prefix::{ParsePrefixError, RecordPrefix};
+use crate::Sha256;
 use crate::schema::string_schemas::inline_schema;
 
 /// Failure to parse an identifier.
@@ -189,20 +189,6 @@ impl Realm {
     pub const OPS: Realm = Realm(*b"ops\0\0\0\0\0");
 }
 
-/// Hashes the concatenation of `parts` with SHA-256.
-///
-/// Use this for bulk data: ring has vectorised code for CPUs without SHA extensions.
-pub(crate) fn sha256(parts: &[&[u8]]) -> [u8; 32] {
-    let mut hash = ring::digest::Context::new(&ring::digest::SHA256);
-    for part in parts {
-        hash.update(part);
-    }
-    hash.finish()
-        .as_ref()
-        .try_into()
-        .expect("SHA-256 has 32 bytes")
-}
-
 /// Returns the first 16 bytes of the SHA-256 hash of a domain-separation label followed by `parts`.
 pub(crate) fn digest16(label: &str, parts: &[&[u8]]) -> [u8; 16] {
     let mut hash = Sha256::new();
@@ -211,7 +197,7 @@ pub(crate) fn digest16(label: &str, parts: &[&[u8]]) -> [u8; 16] {
         hash.update(part);
     }
 
-    let full: [u8; 32] = hash.finalize().into();
+    let full = hash.finalize();
     let mut short = [0; 16];
     short.copy_from_slice(&full[..16]);
     short

@@ -61,6 +61,8 @@
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 
+pub mod sha256;
+
 pub mod ids;
 
 pub mod class;
@@ -112,4 +114,5 @@ pub use ids::{
 };
 pub use keys::{InjectedScheme, Public, Scheme, Secret, SignatureBytes, VerifyError};
 pub use range::SeqRange;
+pub use sha256::Sha256;
 pub use time::{Hlc, MonoMs, WallMs};

@@ -28,8 +28,8 @@ use std::fmt;
 
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
-use sha2::{Digest as _, Sha256};
 
+use crate::Sha256;
 use crate::audience::Audience;
 use crate::change::RecordKind;
 use crate::ids::{ChangeId, MemberCode, RecordId};

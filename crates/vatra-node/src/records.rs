@@ -13,12 +13,11 @@ mod publication;
 
 use std::sync::Arc;
 
-use sha2::{Digest as _, Sha256};
 use tokio::sync::Semaphore;
 use vatra_api_types::{IfMatch, Role, ServiceError, ServiceErrorKind, WriteResult};
 use vatra_core::local::{self, CallOptions, LocalOp};
-use vatra_model::MemberCode;
 use vatra_model::schema::enums::Tlp;
+use vatra_model::{MemberCode, Sha256};
 
 pub use self::alerts::CloseAction;
 pub use self::attachments::File;
@@ -142,7 +141,7 @@ pub fn idempotent_nonce(caller: &Caller, key: &str, line: u64) -> [u8; 16] {
     }
 
     hash.update(line.to_le_bytes());
-    let full: [u8; 32] = hash.finalize().into();
+    let full = hash.finalize();
     let mut nonce = [0; 16];
     nonce.copy_from_slice(&full[..16]);
     nonce

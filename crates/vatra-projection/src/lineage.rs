@@ -8,9 +8,8 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use sha2::{Digest, Sha256};
 use vatra_model::limits::PREDECESSORS_MAX;
-use vatra_model::{Change, LogId, MemberCode, NodeKey, Seq};
+use vatra_model::{Change, LogId, MemberCode, NodeKey, Seq, Sha256};
 use vatra_store::Snapshot;
 
 use crate::origins::OriginInfo;

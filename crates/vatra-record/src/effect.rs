@@ -1,6 +1,6 @@
 //! Maps operations to their effect under the schema's merge rules.
 
-use sha2::{Digest as _, Sha256};
+use vatra_model::Sha256;
 use vatra_model::change::{Op, TLP, Value};
 use vatra_model::schema::enums::{AlertStatus, Tlp};
 use vatra_model::schema::{Join, Rule, SectionSchema, SetJoin};

@@ -9,10 +9,9 @@ use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 
-use sha2::{Digest, Sha256};
 use vatra_model::change::{ActorId, Initiator};
 use vatra_model::schema::enums::{AlertStatus, Tlp};
-use vatra_model::{ChangeId, Hlc, MemberCode, Value, WallMs};
+use vatra_model::{ChangeId, Hlc, MemberCode, Sha256, Value, WallMs};
 
 use crate::budget::Usage;
 use crate::effect::KeyHash;

@@ -12,13 +12,12 @@ mod response;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use sha2::{Digest as _, Sha256};
 use vatra_model::change::{ISSUED_AT, IdSeed, MODIFIED_AT, RecordKind, Value, wall_time};
 use vatra_model::schema::SectionSchema;
 use vatra_model::schema::enums::{AlertStatus, Tlp};
 use vatra_model::time::WallMs;
 use vatra_model::view::{MergedFields, View, WallUs};
-use vatra_model::{ChangeId, Hlc, RecordId, SectionId};
+use vatra_model::{ChangeId, Hlc, RecordId, SectionId, Sha256};
 
 use crate::authority::Identity;
 use crate::effect::FieldKey;
@@ -267,7 +266,7 @@ fn modified_at(id: RecordId, core: &SectionMeta) -> WallUs {
     for head in &core.heads {
         hash.update(head.0);
     }
-    let [high, low, ..]: [u8; 32] = hash.finalize().into();
+    let [high, low, ..]: [u8; 32] = hash.finalize();
     WallUs::new(core.newest_at, u16::from_be_bytes([high, low]))
 }
 

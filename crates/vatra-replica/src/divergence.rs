@@ -5,9 +5,8 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use sha2::{Digest, Sha256};
 use vatra_model::wire::StateDigest;
-use vatra_model::{MonoMs, NodeKey, schema};
+use vatra_model::{MonoMs, NodeKey, Sha256, schema};
 
 use crate::{Now, Replica};
 

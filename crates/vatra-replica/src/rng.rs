@@ -1,6 +1,6 @@
 //! Deterministic pseudo-random numbers, derived from a seed that the driver supplies.
 
-use sha2::{Digest, Sha256};
+use vatra_model::Sha256;
 
 /// A deterministic pseudo-random number generator (SHA-256 in counter mode).
 #[derive(Clone, Debug)]
@@ -22,7 +22,7 @@ impl SeededRng {
         hash.update(self.seed);
         hash.update(self.counter.to_le_bytes());
         self.counter += 1;
-        let bytes: [u8; 32] = hash.finalize().into();
+        let bytes = hash.finalize();
         u64::from_le_bytes(*bytes.first_chunk().expect("a SHA-256 hash has 32 bytes"))
     }
 

@@ -4,10 +4,8 @@
 //! A counter nonce would be reused after a store is restored or a host is cloned. With a synthetic nonce, two
 //! ciphertexts under one key reveal only whether their plaintexts are equal.
 
-use hkdf::Hkdf;
 use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, Nonce, UnboundKey};
-use ring::hmac;
-use sha2::Sha256;
+use ring::{hkdf, hmac};
 use subtle::ConstantTimeEq;
 use thiserror::Error;
 use vatra_model::limits::CHANGE_BYTES_MAX;
@@ -36,6 +34,15 @@ pub enum OpenError {
     Unreadable,
 }
 
+/// The number of bytes that HKDF derives.
+struct OutputLength(usize);
+
+impl hkdf::KeyType for OutputLength {
+    fn len(&self) -> usize {
+        self.0
+    }
+}
+
 /// An HMAC key for deriving nonces and an AEAD key for encryption.
 pub(crate) struct Cipher {
     nonces: hmac::Key,
@@ -46,9 +53,12 @@ impl Cipher {
     /// Derives both keys with HKDF-SHA-256 (RFC 5869).
     pub(crate) fn derive(salt: &[u8], secret: &[u8; 32], info: &str) -> Cipher {
         let mut keys = Zeroizing::new([0; 64]);
-        Hkdf::<Sha256>::new(Some(salt), secret)
-            .expand(info.as_bytes(), &mut *keys)
+        hkdf::Salt::new(hkdf::HKDF_SHA256, salt)
+            .extract(secret)
+            .expand(&[info.as_bytes()], OutputLength(keys.len()))
+            .and_then(|output| output.fill(&mut *keys))
             .expect("64 bytes is a valid HKDF output length");
+
         Cipher {
             nonces: keyed(&keys[..32]),
             aead_key: Zeroizing::new(*keys.last_chunk().expect("there are 64 bytes")),

@@ -3,13 +3,12 @@
 use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
 use ed25519_dalek::{Signer, SigningKey};
-use hmac::{Hmac, KeyInit, Mac};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::client::conn::http1::{SendRequest, handshake};
 use hyper::header::{HeaderName, HeaderValue};
 use hyper::{HeaderMap, Request, StatusCode};
 use hyper_util::rt::TokioIo;
-use sha2::Sha256;
+use ring::hmac;
 use url::Position;
 use vatra_api_types::SinkPreset;
 use vatra_egress::address::{host, is_public};
@@ -40,7 +39,7 @@ const RESERVED_HEADERS: [&str; 8] = [
 ];
 
 enum Key {
-    Shared(Box<Hmac<Sha256>>),
+    Shared(Box<hmac::Key>),
     Private(Box<SigningKey>),
 }
 
@@ -51,7 +50,7 @@ impl Key {
 
         match (kind, bytes.len()) {
             ("whsec", 24..=64) => {
-                let key = Hmac::new_from_slice(&bytes).ok()?;
+                let key = hmac::Key::new(hmac::HMAC_SHA256, &bytes);
                 Some(Key::Shared(Box::new(key)))
             }
             // The Ed25519 seed, optionally followed by the public key.
@@ -66,8 +65,8 @@ impl Key {
     fn sign(&self, content: &[u8]) -> String {
         match self {
             Key::Shared(key) => {
-                let tag = Hmac::clone(key).chain_update(content).finalize();
-                format!("v1,{}", BASE64_STANDARD.encode(tag.into_bytes()))
+                let tag = hmac::sign(key, content);
+                format!("v1,{}", BASE64_STANDARD.encode(tag))
             }
             Key::Private(key) => {
                 let signature = key.sign(content);

@@ -9,10 +9,9 @@ use std::ops::Range;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
-use sha2::{Digest, Sha256};
 pub use vatra_model::event::EventType;
 use vatra_model::view::Summary;
-use vatra_model::{ChangeId, Class, MemberCode, NodeKey, Position, RecordId, WallMs};
+use vatra_model::{ChangeId, Class, MemberCode, NodeKey, Position, RecordId, Sha256, WallMs};
 
 pub use self::local::{LocalEvent, NodeChange, NodeChangeCounts};
 use crate::Doubt;

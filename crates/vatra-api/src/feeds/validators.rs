@@ -2,8 +2,8 @@
 
 use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE, ETAG, IF_NONE_MATCH};
 use axum::http::{HeaderMap, HeaderName};
-use sha2::{Digest, Sha256};
 use vatra_formats::export::tlp_label;
+use vatra_model::Sha256;
 use vatra_model::schema::enums::Tlp;
 
 /// Response header with the strictest TLP label of the records in a file. Index files have no other place for it.

@@ -15,13 +15,12 @@ use axum::http::header::{AUTHORIZATION, HeaderMap};
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use parking_lot::{Mutex, RwLock};
-use sha2::{Digest as _, Sha256};
 use tokio::sync::watch;
 use vatra_api_types::routes::Operation;
 use vatra_api_types::{Problem, Query, Role};
 use vatra_model::pacing::{Rate, TokenBucket};
 use vatra_model::schema::enums::Tlp;
-use vatra_model::{MemberCode, MonoMs, WallMs};
+use vatra_model::{MemberCode, MonoMs, Sha256, WallMs};
 use vatra_node::Caller;
 
 use vatra_node::config::OidcConfig;
@@ -329,7 +328,7 @@ impl Authenticator {
     ) -> Result<Option<(String, WallMs)>, Problem> {
         let secret = random_secret()?;
         let created = wall();
-        let sha256: [u8; 32] = Sha256::digest(&secret).into();
+        let sha256 = Sha256::digest(&secret);
         self.update(created, |state| {
             let session = Session {
                 name: name.to_owned(),
@@ -434,7 +433,7 @@ impl Authenticator {
     pub(crate) fn authenticate(&self, headers: &HeaderMap) -> Result<Caller, Problem> {
         let state = self.state.read();
         let now = wall();
-        let sha256: [u8; 32] = Sha256::digest(state.secret(headers)?).into();
+        let sha256 = Sha256::digest(state.secret(headers)?);
         let Some(entry) = state
             .entries
             .get(&sha256)
@@ -458,12 +457,7 @@ impl Authenticator {
 
     /// Describes for the audit log why a request was rejected with 401.
     pub(crate) fn failure_reason(&self, headers: &HeaderMap) -> &'static str {
-        let is_expired = |token: &[u8]| {
-            self.state
-                .read()
-                .expiry(Sha256::digest(token).into())
-                .is_some()
-        };
+        let is_expired = |token: &[u8]| self.state.read().expiry(Sha256::digest(token)).is_some();
         match headers.contains_key(AUTHORIZATION) {
             true if bearer(headers).is_ok_and(is_expired) => "expired token",
             true => "invalid token",

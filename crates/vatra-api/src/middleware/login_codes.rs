@@ -6,8 +6,8 @@
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use sha2::{Digest as _, Sha256};
 use subtle::ConstantTimeEq as _;
+use vatra_model::Sha256;
 
 /// Lifetime of a login code.
 pub(crate) const CODE_TTL: Duration = Duration::from_secs(60);
@@ -31,14 +31,14 @@ impl LoginCodes {
         }
 
         pending.push(PendingLogin {
-            sha256: Sha256::digest(code).into(),
+            sha256: Sha256::digest(code),
             token,
             expires_at: now + CODE_TTL,
         });
     }
 
     pub(crate) fn redeem(&self, code: &str, now: Instant) -> Option<Requester> {
-        let presented: [u8; 32] = Sha256::digest(code).into();
+        let presented = Sha256::digest(code);
         let mut pending = self.0.lock();
         pending.retain(|login| login.expires_at > now);
         let index = pending

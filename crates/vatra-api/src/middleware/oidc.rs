@@ -25,11 +25,11 @@ use openidconnect::{
     Scope,
 };
 use serde_json::Value;
-use sha2::{Digest as _, Sha256};
 use subtle::ConstantTimeEq as _;
 use tokio::sync::{Mutex, Semaphore};
 use vatra_egress::http::{ProxyPolicy, client_builder};
 use vatra_egress::tls::ServerSettings;
+use vatra_model::Sha256;
 use vatra_node::config::OidcConfig;
 
 /// Timeout for one request to the provider.

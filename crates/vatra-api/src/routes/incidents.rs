@@ -4,7 +4,6 @@ use axum::http::header::{
     CONTENT_DISPOSITION, CONTENT_SECURITY_POLICY, CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS,
 };
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
-use sha2::{Digest as _, Sha256};
 use vatra_api_types::routes::{
     AddComment, ClearAttention, ClearSiteAttention, DownloadAttachment, ListAttachments,
     ListComments, ListRelatedAlerts, ReadAttention, UploadAttachment,
@@ -13,6 +12,7 @@ use vatra_api_types::{
     Attachments, Attention, CommentBody, Comments, IfMatch, Problem, Raw, RelatedAlerts,
     WriteResult,
 };
+use vatra_model::Sha256;
 use vatra_model::draft::{CommentDraft, ResponseDraft};
 use vatra_model::file::FILE_BYTES_MAX;
 use vatra_node::records::{File, idempotent_nonce};

@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use axum::http::header::SET_COOKIE;
-use sha2::{Digest as _, Sha256};
 use vatra_api_types::routes::{
     BeginSso, CompleteSso, Login, OfferLogin, Operation, ReadLoginOptions, RevokeToken, SignOut,
 };
@@ -12,6 +11,7 @@ use vatra_api_types::{
     LoginBody, LoginCode, LoginOptions, LoginToken, Problem, SessionEnd, SsoCallback, SsoRedirect,
     TokenRevocation,
 };
+use vatra_model::Sha256;
 use vatra_node::audit::{AuditClass, AuditEvent};
 use vatra_node::config::OidcConfig;
 use vatra_node::{NAME_CHARS_MAX, SSO_PREFIX, is_valid_name, wall};

@@ -7,13 +7,13 @@ use std::time::{Duration, Instant};
 
 use prometheus_client::registry::Registry;
 use serde_json::Value;
-use sha2::{Digest as _, Sha256};
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use vatra_api::{Api, ApiConfig, ApiMetrics, ServerConfig, Token, serve};
 use vatra_api_types::Role;
+use vatra_model::Sha256;
 use vatra_model::schema::enums::Tlp;
 use vatra_node::Node;
 use vatra_node::config::{NodeConfig, PeerConfig};
@@ -61,7 +61,7 @@ impl Default for TestConfig {
 /// Returns a token whose secret is `token-{name}`.
 fn token(name: &str, role: Role, tlp: Tlp) -> Token {
     let sha256 = Sha256::digest(format!("token-{name}"));
-    Token::new(name, sha256.into(), role, tlp)
+    Token::new(name, sha256, role, tlp)
 }
 
 /// A running test server, stopped on drop.

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
-use sha2::{Digest as _, Sha256};
 use vatra_api_types::{Access, Role, Route, routes::ROUTES};
+use vatra_model::Sha256;
 
 use crate::harness::{Server, TestConfig, wait_until};
 

@@ -1,8 +1,8 @@
 //! Malicious bundles: oversized lengths, decompression bombs, and repeated or missing sections.
 
 use proptest::prelude::*;
-use sha2::{Digest, Sha256};
 use vatra_bundle::{BUNDLE_MAGIC, CHUNK_BYTES_MAX, FORMAT_VERSION, ReadError, ReadLimits};
+use vatra_model::Sha256;
 use vatra_model::keys::LABEL_BUNDLE;
 use vatra_model::pack::Packer;
 
@@ -22,7 +22,7 @@ impl Forger {
         hash.update(LABEL_BUNDLE.as_bytes());
         hash.update(&bytes);
         Forger {
-            chain: hash.finalize().into(),
+            chain: hash.finalize(),
             bytes,
         }
     }
@@ -53,7 +53,7 @@ impl Forger {
             hash.update(part);
         }
 
-        self.chain = hash.finalize().into();
+        self.chain = hash.finalize();
         for part in [&head, payload, &self.chain] {
             self.bytes.extend_from_slice(part);
         }

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use sha2::{Digest, Sha256};
 use vatra_bundle::{
     BundleItem, BundleReader, BundleWriter, LogRange, Manifest, ReadError, ReadLimits, WriteSummary,
 };
@@ -13,7 +12,7 @@ use vatra_model::charter::{
 use vatra_model::wire::LogDescriptor;
 use vatra_model::{
     CheckedEntry, Class, Entry, EntryDraft, EntryHash, Hlc, Incarnation, LogId, Realm, Secret, Seq,
-    WallMs,
+    Sha256, WallMs,
 };
 
 /// Limits that no test bundle exceeds.
@@ -167,7 +166,7 @@ pub(crate) fn manifest(charter: &Charter, entries: &[Entry]) -> Manifest {
         certificate: certificate(0).encode(),
         created: WallMs(1_764_000_000_000),
         charter_epoch: charter.current().epoch,
-        charter_hash: Sha256::digest(charter.encode()).into(),
+        charter_hash: Sha256::digest(charter.encode()),
         software: "test".into(),
         receiver: None,
         logs,

@@ -8,7 +8,7 @@ use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signat
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::{CertificateError, DigitallySignedStruct, SignatureScheme};
-use sha2::{Digest as _, Sha256};
+use vatra_model::Sha256;
 use vatra_model::draft::DraftError;
 
 use super::{Roots, parse_certificates, provider};

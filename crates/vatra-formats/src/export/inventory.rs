@@ -6,12 +6,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 
-use sha2::{Digest, Sha256};
 use uuid::Uuid;
 use vatra_model::schema::alert_elements::{Indicator, read_element, write_element};
 use vatra_model::schema::enums::Tlp;
 use vatra_model::view::Summary;
-use vatra_model::{MemberCode, Op, RecordId, Value};
+use vatra_model::{MemberCode, Op, RecordId, Sha256, Value};
 
 use super::{misp, prefixed_uuid};
 
@@ -31,8 +30,7 @@ impl Salt {
         Salt(
             Sha256::new_with_prefix("vatra export salt v1")
                 .chain_update(create)
-                .finalize()
-                .into(),
+                .finalize(),
         )
     }
 }

@@ -7,7 +7,7 @@ mod table;
 
 use std::collections::BTreeMap;
 
-use sha2::{Digest as _, Sha256};
+use vatra_model::Sha256;
 use vatra_model::schema::INDICATORS_TOTAL_MAX;
 use vatra_model::schema::alert_elements::Indicator;
 use vatra_model::schema::enums::{AlertKind, Severity};

@@ -1,6 +1,6 @@
 //! Importer for Vatra alert drafts in NDJSON, one object per line.
 
-use sha2::{Digest as _, Sha256};
+use vatra_model::Sha256;
 use vatra_model::draft::{AlertDraft, DraftError};
 
 use crate::import::json::{self, ITEMS_MAX, NESTING_MAX};

@@ -5,7 +5,7 @@ use calcard::vcard::{
     VCardType, VCardValue,
 };
 use calcard::{Entry, Parser};
-use sha2::{Digest as _, Sha256};
+use vatra_model::Sha256;
 use vatra_model::draft::{ContactDraft, DraftError};
 use vatra_model::schema::alert_elements::Keyed;
 use vatra_model::schema::contact_elements::{Email, Phone};

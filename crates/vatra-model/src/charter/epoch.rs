@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use minicbor::encode::Write;
 use minicbor::{Decoder, Encoder};
-use sha2::{Digest, Sha256};
 
 use super::{
     CHARTER_BYTES_MAX, CHARTER_NAME_BYTES_MAX, CharterError, Cutoff, GROUP_NAME_BYTES_MAX,
@@ -15,7 +14,7 @@ use crate::erasure::{ChangeRef, ERASED_MAX};
 use crate::ids::{MemberCode, NodeKey, RootKey};
 use crate::keys::{LABEL_CHARTER, Public, Secret, SignatureBytes};
 use crate::limits::MEMBERS_MAX;
-use crate::{RecordId, cbor, codec};
+use crate::{RecordId, Sha256, cbor, codec};
 
 /// The role of a member in the federation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -669,7 +668,7 @@ impl SignedEpoch {
         let body = epoch.encode();
         Ok(SignedEpoch {
             epoch,
-            hash: Sha256::digest(&body).into(),
+            hash: Sha256::digest(&body),
             body,
             signatures: BTreeMap::new(),
         })
@@ -699,7 +698,7 @@ impl SignedEpoch {
         let body = d
             .bytes()
             .map_err(|_| CharterError::Malformed { what: "body" })?;
-        Ok(Sha256::digest(body).into())
+        Ok(Sha256::digest(body))
     }
 
     /// Signs the epoch with a root key.
@@ -797,7 +796,7 @@ impl SignedEpoch {
 
         Ok(SignedEpoch {
             epoch: CharterEpoch::decode(&body)?,
-            hash: Sha256::digest(&body).into(),
+            hash: Sha256::digest(&body),
             body,
             signatures,
         })

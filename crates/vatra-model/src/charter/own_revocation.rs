@@ -8,10 +8,10 @@ use std::cmp::Ordering;
 
 use minicbor::encode::Write;
 use minicbor::{Decoder, Encoder};
-use sha2::{Digest, Sha256};
 
 use super::epoch::{CharterMember, Revocation, decode_code, expect_array};
 use super::{CharterError, OWN_REVOCATIONS_BYTES_MAX, OWN_REVOCATIONS_MAX, encoded};
+use crate::Sha256;
 use crate::cbor;
 use crate::ids::MemberCode;
 use crate::keys::{LABEL_REVOCATION, Public, Secret, SignatureBytes};
@@ -40,7 +40,7 @@ impl OwnRevocation {
         };
         let bytes = encoded(|e| own.encode(e));
         OwnRevocation {
-            hash: Sha256::digest(&bytes).into(),
+            hash: Sha256::digest(&bytes),
             encoded_bytes: bytes.len(),
             ..own
         }

@@ -4,8 +4,8 @@ use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
 
+use crate::Sha256;
 use serde::{Deserialize, Serialize};
-use sha2::{Digest, Sha256};
 use thiserror::Error;
 
 /// An X-Wing public key: an ML-KEM-768 encapsulation key followed by an X25519 key (draft-connolly-cfrg-xwing-kem).
@@ -32,7 +32,7 @@ impl SealingPublicKey {
     #[must_use]
     pub fn new(bytes: [u8; SealingPublicKey::LEN]) -> SealingPublicKey {
         SealingPublicKey {
-            id: Sha256::digest(bytes).into(),
+            id: Sha256::digest(bytes),
             bytes: Arc::new(bytes),
         }
     }

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use sha2::{Digest as _, Sha256};
 
+use crate::Sha256;
 use crate::audience::{self, Audience};
 use crate::change::{Create, IdSeed, RecordKind, Value};
 use crate::class::Class;

@@ -2,8 +2,8 @@
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use sha2::{Digest as _, Sha256};
 
+use crate::Sha256;
 use crate::change::{Op, Value};
 use crate::draft::ops::Ops;
 use crate::draft::{DraftError, Patched, SetPatch, json};

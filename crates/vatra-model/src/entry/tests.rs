@@ -74,7 +74,7 @@ fn unauthorised_omission_is_not_permitted() {
     let mut entry = Entry::sign(&draft(0), vec![b"one".to_vec(), b"two".to_vec()], &secret())
         .expect("small")
         .into_entry();
-    entry.changes[0] = Slot::Erased(Sha256::digest(b"one").into());
+    entry.changes[0] = Slot::Erased(Sha256::digest(b"one"));
     assert_eq!(
         changes_root(&entry.changes),
         entry.header.changes_root,

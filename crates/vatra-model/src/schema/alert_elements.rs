@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde::de::{DeserializeOwned, Error as _};
 use serde::{Deserialize, Deserializer, Serialize};
-use sha2::{Digest as _, Sha256};
 
+use crate::Sha256;
 use crate::change::{Op, Value};
 use crate::schema::alert_text::AlertText;
 use crate::schema::check::{self, CheckResult, DraftError};

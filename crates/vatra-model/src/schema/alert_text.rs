@@ -1,7 +1,6 @@
 //! The text of an alert in one language, which is either its original or a translation.
 
-use sha2::{Digest as _, Sha256};
-
+use crate::Sha256;
 use crate::exercise::TITLE_PREFIX;
 
 /// The fields of an alert that are translated together.

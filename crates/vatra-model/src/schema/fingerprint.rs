@@ -2,7 +2,7 @@
 
 use std::sync::{LazyLock, OnceLock};
 
-use sha2::{Digest, Sha256};
+use crate::Sha256;
 
 use super::{ALERT, CONTACT, PART, RESPONSE, enums};
 
@@ -29,7 +29,7 @@ pub fn fingerprint() -> [u8; 32] {
             }
         }
 
-        hash.finalize().into()
+        hash.finalize()
     });
 
     *FINGERPRINT

@@ -1,13 +1,11 @@
 //! What is urgent for people, and which changes they must acknowledge again (ADR 0108).
 
-use sha2::{Digest as _, Sha256};
-
 use super::AlertView;
-use crate::Class;
 use crate::exercise::TITLE_PREFIX;
 use crate::schema::alert_elements::write_element;
 use crate::schema::enums::{AlertKind, Severity, Urgency};
 use crate::schema::response_elements::Answered;
+use crate::{Class, Sha256};
 
 /// The fields whose changes are material. So are a rise in severity and becoming urgent.
 pub const MATERIAL_FIELDS: [&str; 5] = ["instruction", "title", "body", "areas", "countries"];

@@ -9,7 +9,7 @@ use xxhash_rust::xxh3::xxh3_128;
 
 use crate::schema::string_schemas::inline_schema;
 
-use crate::ids::RecordId;
+use crate::{RecordId, Sha256};
 
 /// Sum of the digest items of all views, as a big-endian integer modulo 2^256.
 ///
@@ -33,7 +33,9 @@ impl Digest {
     #[must_use]
     pub fn item(record: RecordId, canonical: &[u8]) -> [u8; 32] {
         let content = xxh3_128(canonical).to_be_bytes();
-        crate::ids::sha256(&[&record.0, &content])
+        Sha256::new_with_prefix(record.0)
+            .chain_update(content)
+            .finalize()
     }
 
     /// Adds an item to the digest.

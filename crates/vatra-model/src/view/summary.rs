@@ -2,15 +2,13 @@
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 
-use sha2::{Digest as _, Sha256};
-
 use super::AttentionLevel;
-use crate::Audience;
 use crate::change::RecordKind;
 use crate::class::Class;
 use crate::ids::MemberCode;
 use crate::schema::enums::{AlertKind, AlertStatus, ContactStatus, Severity, Tlp};
 use crate::view::{AlertView, ContactView, Contents, PartView, View};
+use crate::{Audience, Sha256};
 
 /// The fields of a view that are stored in an index row.
 ///
@@ -82,11 +80,10 @@ impl ItemTag {
             .chain(&alert.writers)
             .flat_map(MemberCode::padded)
             .collect();
-        let hash: [u8; 32] = Sha256::new()
+        let hash = Sha256::new()
             .chain_update(Sha256::digest(members))
             .chain_update(name)
-            .finalize()
-            .into();
+            .finalize();
         let mut tag = [0; 8];
         tag.copy_from_slice(&hash[..8]);
         Some(ItemTag(tag))

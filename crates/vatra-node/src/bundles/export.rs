@@ -9,7 +9,6 @@ use std::ops::Range;
 
 use anyhow::Context;
 use bytes::{Bytes, BytesMut};
-use sha2::{Digest, Sha256};
 use tokio::sync::mpsc;
 use vatra_api_types::{ServiceError, ServiceErrorKind};
 use vatra_bundle::{BundleWriter, LogRange, Manifest, SignedReceipt, WriteError, signer_remedy};
@@ -17,7 +16,7 @@ use vatra_core::LogInventory;
 use vatra_model::charter::LogEnd;
 use vatra_model::pack::Packer;
 use vatra_model::wire::LogDescriptor;
-use vatra_model::{Class, Entry, ForkProof, Frontier, Head, LogId, MemberCode, Seq};
+use vatra_model::{Class, Entry, ForkProof, Frontier, Head, LogId, MemberCode, Seq, Sha256};
 use vatra_projection::entry_codec::{unpack_entry, unpack_header};
 use vatra_projection::strays;
 use vatra_replica::Trust;
@@ -124,7 +123,7 @@ impl Bundles {
             certificate: self.certificate.encode(),
             created: wall(),
             charter_epoch: trust.charter().current().epoch,
-            charter_hash: Sha256::digest(&charter).into(),
+            charter_hash: Sha256::digest(&charter),
             software: concat!("vatra ", env!("CARGO_PKG_VERSION")).to_owned(),
             receiver: request.receiver,
             logs: ranges,

@@ -299,7 +299,7 @@ fn branch_of_lt(config: &NodeConfig, count: usize, fork_seq: u64) -> (LogDescrip
 
 /// Builds a bundle from LT's node that contains `entries` in the given order.
 fn bundle_of_lt(config: &NodeConfig, descriptor: &LogDescriptor, entries: &[&Entry]) -> Vec<u8> {
-    use sha2::{Digest, Sha256};
+    use vatra_model::Sha256;
 
     let charter = config.charter.encode();
     let range = LogRange {
@@ -313,7 +313,7 @@ fn bundle_of_lt(config: &NodeConfig, descriptor: &LogDescriptor, entries: &[&Ent
         certificate: config.certificate.encode(),
         created: WallMs(0),
         charter_epoch: 1,
-        charter_hash: Sha256::digest(&charter).into(),
+        charter_hash: Sha256::digest(&charter),
         software: "test".into(),
         receiver: None,
         logs: vec![range],

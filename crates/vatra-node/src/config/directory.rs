@@ -7,11 +7,10 @@ use std::path::{Path, PathBuf};
 use anyhow::Context;
 use base64::Engine as _;
 use base64::prelude::{BASE64_STANDARD, BASE64_URL_SAFE_NO_PAD};
-use sha2::{Digest, Sha256};
 use vatra_model::certificate::{
     CERTIFICATE_BYTES_MAX, NodeCertificate, SignedCertificate, check_name,
 };
-use vatra_model::{MemberCode, NodeKey, WallMs};
+use vatra_model::{MemberCode, NodeKey, Sha256, WallMs};
 use vatra_transport::DialAddress;
 
 use vatra_store::replace_file;

@@ -3,8 +3,7 @@
 use std::io;
 use std::path::Path;
 
-use sha2::{Digest, Sha256};
-use vatra_model::NodeKey;
+use vatra_model::{NodeKey, Sha256};
 use vatra_seal::SettingsKey;
 use vatra_store::replace_file;
 
@@ -27,7 +26,6 @@ pub(super) fn local_secret(key: &Key) -> [u8; 32] {
         .chain_update("vatra local secret v1")
         .chain_update(key.seed())
         .finalize()
-        .into()
 }
 
 fn read_lines(dir: &Path) -> io::Result<Vec<String>> {

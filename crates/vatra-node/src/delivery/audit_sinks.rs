@@ -7,9 +7,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, anyhow};
-use sha2::{Digest, Sha256};
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
+use vatra_model::Sha256;
 use vatra_model::pacing::Backoff;
 use vatra_sinks::{Report, Sink, SinkConfig};
 use vatra_site::Subscription;

@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
-use sha2::{Digest as _, Sha256};
 use vatra_api_types::{
     AttachmentStatus, Attachments, IfMatch, ServiceError, ServiceErrorKind, WriteResult,
 };
@@ -15,7 +14,7 @@ use vatra_model::draft::DraftError;
 use vatra_model::file::{CHUNK_BYTES, StoredFile};
 use vatra_model::schema::alert_elements::{Attachment, Element as _};
 use vatra_model::view::AlertView;
-use vatra_model::{MemberCode, RecordId};
+use vatra_model::{MemberCode, RecordId, Sha256};
 
 use super::Records;
 use crate::caller::Caller;
@@ -175,7 +174,7 @@ fn prepare(owner: MemberCode, file: &File) -> Result<Upload, DraftError> {
 
     let file = StoredFile {
         owner,
-        sha256: Sha256::digest(content).into(),
+        sha256: Sha256::digest(content),
         size: content.len(),
     };
     let attachment = Attachment {

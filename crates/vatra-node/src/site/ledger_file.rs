@@ -6,7 +6,7 @@
 use std::io;
 use std::path::Path;
 
-use sha2::{Digest, Sha256};
+use vatra_model::Sha256;
 use vatra_model::codec;
 use vatra_site::{Revocations, SavedLedger, SiteState};
 use vatra_store::replace_file;

@@ -1,10 +1,9 @@
 //! The content of an attention event, within the clearance of its sink.
 
 use serde_json::json;
-use sha2::{Digest as _, Sha256};
 use vatra_api_types::AttentionItem;
 use vatra_model::schema::enums::Tlp;
-use vatra_model::{RecordId, WallMs};
+use vatra_model::{RecordId, Sha256, WallMs};
 use vatra_stream::Origin;
 
 use super::recipients::{Recipient, listed_address};

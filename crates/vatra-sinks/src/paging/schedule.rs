@@ -4,11 +4,10 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
-use sha2::{Digest as _, Sha256};
 use vatra_api_types::limits::ATTENTION_KIND_ITEMS_MAX;
 use vatra_api_types::{AttentionItem, AttentionKind};
-use vatra_model::WallMs;
 use vatra_model::schema::enums::ShiftDuty;
+use vatra_model::{Sha256, WallMs};
 
 use super::recipients::{BACKUP, BOTH, PRIMARY, Recipient};
 

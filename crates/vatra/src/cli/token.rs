@@ -7,13 +7,12 @@ use anyhow::Context;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
-use sha2::{Digest, Sha256};
 use vatra_api::AccessState;
 use vatra_api_types::routes::RevokeToken;
 use vatra_api_types::{CreatedConnector, RevokeTokenBody, TokenRevocation};
 use vatra_client::Error;
 use vatra_model::schema::enums::Tlp;
-use vatra_model::{MemberCode, WallMs};
+use vatra_model::{MemberCode, Sha256, WallMs};
 use vatra_node::SSO_PREFIX;
 use vatra_node::config::directory::{lock_files, random_token};
 use vatra_node::config::revocations::{self, Revocations};
@@ -129,7 +128,7 @@ fn add(args: AddArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit
         Some(sha256) => (None, sha256),
         None => {
             let token = random_token()?;
-            let sha256 = Sha256::digest(&token).into();
+            let sha256 = Sha256::digest(&token);
             (Some(token), sha256)
         }
     };

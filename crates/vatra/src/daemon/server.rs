@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use prometheus_client::registry::Registry;
-use sha2::{Digest, Sha256};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
 use vatra_api::{Api, ApiConfig, ApiMetrics, ServeError, ServerConfig, Token};
 use vatra_api_types::Role;
 use vatra_api_types::routes::Operation;
+use vatra_model::Sha256;
 use vatra_model::schema::enums::Tlp;
 use vatra_node::Node;
 use vatra_node::config::directory::random_token;
@@ -67,7 +67,7 @@ pub(super) fn create_helper_token(config: &NodeConfig) -> Option<Token> {
 
     let token = Token::new(
         HELPER_TOKEN_NAME,
-        Sha256::digest(secret).into(),
+        Sha256::digest(secret),
         Role::Admin,
         Tlp::Red,
     );

@@ -6,7 +6,7 @@ use vatra_node::config::GroupRule;
 const HOUR: u64 = 3_600_000;
 
 fn token(name: &str, text: &str, role: Role) -> Token {
-    Token::new(name, Sha256::digest(text).into(), role, Tlp::Green)
+    Token::new(name, Sha256::digest(text), role, Tlp::Green)
 }
 
 fn config(tokens: &[Token]) -> AccessConfig {

@@ -4,8 +4,8 @@ use std::sync::{Arc, LazyLock};
 
 use regex::{Regex, RegexBuilder};
 use serde::Deserialize;
-use sha2::{Digest as _, Sha256};
 use thiserror::Error;
+use vatra_model::Sha256;
 use vatra_model::observable::{Observable, ValueType};
 
 use super::ValueSet;
@@ -136,7 +136,7 @@ impl Warninglist {
             values: values.into_iter().collect(),
             patterns,
             pattern_types,
-            hash: Sha256::digest(json).into(),
+            hash: Sha256::digest(json),
         })
     }
 

@@ -7,9 +7,8 @@ use std::sync::Arc;
 
 use ipnet::IpNet;
 use serde_json::json;
-use sha2::{Digest as _, Sha256};
 use vatra_model::schema::enums::Tlp;
-use vatra_model::{RecordId, WallMs};
+use vatra_model::{RecordId, Sha256, WallMs};
 
 use super::selection::Item;
 use super::{Format, Reason, Selection, key};

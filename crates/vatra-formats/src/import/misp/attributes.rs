@@ -3,10 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::value::RawValue;
-use sha2::{Digest as _, Sha256};
-use vatra_model::WallMs;
 use vatra_model::schema::alert_elements::{Indicator, Reference};
 use vatra_model::schema::enums::Handling;
+use vatra_model::{Sha256, WallMs};
 
 use crate::import::builder::{DraftBuilder, comment};
 use crate::import::json::{Fields, elements, parse_object, scalar};

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use sha2::{Digest as _, Sha256};
+use vatra_model::Sha256;
 use vatra_model::schema::INDICATORS_TOTAL_MAX;
 
 use crate::import::stix::bundle::Bundle;

@@ -6,14 +6,13 @@
 use std::cell::LazyCell;
 use std::collections::BTreeSet;
 
-use sha2::{Digest as _, Sha256};
 use vatra_api_types::{AttentionItem, AttentionKind};
 use vatra_formats::export::blocklist::Excess;
 use vatra_model::observable::{Observable, defang};
 use vatra_model::schema::enums::{AlertStatus, Assistance, Severity};
 use vatra_model::schema::response_elements::Answered;
 use vatra_model::view::{AlertView, AttentionLevel, MATERIAL_FIELDS, ResponseView};
-use vatra_model::{MemberCode, WallMs};
+use vatra_model::{MemberCode, Sha256, WallMs};
 use vatra_projection::views::RecordEntry;
 
 use super::diff::{truncated, word_diff};

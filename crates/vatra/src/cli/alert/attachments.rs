@@ -6,12 +6,11 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, ensure};
 use clap::Args;
 use indicatif::HumanBytes;
-use sha2::{Digest as _, Sha256};
 use vatra_api_types::AttachmentStatus;
 use vatra_api_types::routes::{DownloadAttachment, ListAttachments, UploadAttachment};
 use vatra_client::blocking::{body_from, wait};
-use vatra_model::RecordPrefix;
 use vatra_model::file::FILE_BYTES_MAX;
+use vatra_model::{RecordPrefix, Sha256};
 use vatra_node::privileges::as_owner;
 
 use super::{IdArgs, print_write_result};

@@ -13,14 +13,13 @@ use std::time::Duration;
 use anyhow::Context;
 use clap::Args;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
-use sha2::{Digest as _, Sha256};
 use vatra_api_types::routes::{ImportItems, ReadCharter};
 use vatra_api_types::{ImportRequest, ItemContent};
 use vatra_formats::import::{
     DETECT_HEAD_BYTES, Format, INPUT_BYTES_MAX, ImportDefaults, check_syntax, detect, import,
 };
 use vatra_formats::origin::federation_id;
-use vatra_model::MemberCode;
+use vatra_model::{MemberCode, Sha256};
 
 use self::batch::Batch;
 use self::tally::Tally;

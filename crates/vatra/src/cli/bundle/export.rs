@@ -6,12 +6,11 @@ use std::path::Path;
 use anyhow::Context;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use serde_json::json;
-use sha2::{Digest, Sha256};
 use vatra_api_types::ReceiptFile;
 use vatra_api_types::routes::{ExportBundle, ReadCharter};
 use vatra_bundle::{RECEIPT_BYTES_MAX, ReceiptError};
 use vatra_client::blocking::{Reader, wait};
-use vatra_model::MemberCode;
+use vatra_model::{MemberCode, Sha256};
 use vatra_node::privileges::as_owner;
 use vatra_seal::SealedWriter;
 
@@ -183,7 +182,7 @@ fn copy(response: &mut impl Read, file: &mut impl Write) -> anyhow::Result<[u8; 
     }
 
     bar.finish_and_clear();
-    Ok(sha256.finalize().into())
+    Ok(sha256.finalize())
 }
 
 fn progress_spinner() -> ProgressBar {
