@@ -412,9 +412,7 @@ impl Part for Filters {
                 "exercise" => "Match alerts of the exercise with this name",
                 "min_severity" => "Minimum severity",
                 "external_id" => "Id of the alert at its source. A trailing `*` matches by prefix",
-                "place" => {
-                    "Countries or ISO 3166-2 subdivisions. A record whose place is unknown always matches"
-                }
+                "place" => "Country codes. A record whose place is unknown always matches",
                 "awaiting" => {
                     "Match active alerts that one of these members has not acknowledged since their last material change"
                 }
@@ -466,7 +464,7 @@ fn filter_schema(name: &str) -> Value {
         "record" => to_strings(&["alert", "contact"]),
         "realm" => to_strings(&["ops", "exercise"]),
         "exercise" => return json!({"type": "string", "pattern": NAME_PATTERN}),
-        "place" => to_strings(&["[A-Z]{2}(-[A-Z0-9]{1,3})?"]),
+        "place" => to_strings(&["[A-Z]{2}"]),
         "owner" | "awaiting" => to_strings(&["[A-Z][A-Z0-9]{1,7}"]),
         _ => {
             return json!({"type": "string", "minLength": 1, "x-max-bytes": FILTER_VALUE_BYTES_MAX});

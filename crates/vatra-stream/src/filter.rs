@@ -465,29 +465,18 @@ struct ResponseFields {
 }
 
 impl ViewFields<'_> {
-    /// Returns `false` only if the record is known to concern other places than this country or subdivision.
-    fn may_affect(&self, place: &str) -> bool {
-        let country = place.split('-').next().unwrap_or(place);
-        let codes = self.areas.iter().flat_map(|area| &area.codes);
-        let subdivisions = Vec::from_iter(codes.filter(|code| code.starts_with(country)));
-        if subdivisions
-            .iter()
-            .any(|code| *code == place || place == country)
-        {
+    /// Returns `false` only if the record is known to concern other countries than `country`.
+    fn may_affect(&self, country: &str) -> bool {
+        let mut subdivisions = self.areas.iter().flat_map(|area| &area.codes);
+        if subdivisions.any(|code| code.starts_with(country)) {
             return true;
         }
-
-        // An area without a code can be anywhere in the listed countries.
-        let is_vague = self.areas.is_empty() || self.areas.iter().any(|area| area.codes.is_empty());
-        if self.countries.is_empty() {
-            return is_vague;
+        if !self.countries.is_empty() {
+            return self.countries.iter().any(|listed| listed == country);
         }
 
-        let is_listed = self
-            .countries
-            .iter()
-            .any(|code| code == country || code == "EU");
-        is_listed && (is_vague || subdivisions.is_empty())
+        // An area without a code can be anywhere.
+        self.areas.is_empty() || self.areas.iter().any(|area| area.codes.is_empty())
     }
 
     fn has_external_id(&self, wanted: &str) -> bool {
@@ -580,23 +569,15 @@ fn parse_condition(field: &'static str, value: &str) -> Result<Condition, Filter
     })
 }
 
+/// Parses a country code. Subdivisions are refused: they nest, so their codes do not show whether two of them overlap.
 fn parse_place(text: &str) -> Result<String, FilterError> {
-    let (country, subdivision) = text.split_once('-').unwrap_or((text, "0"));
-    let is_country = country.len() == 2 && country.bytes().all(|byte| byte.is_ascii_uppercase());
-    let is_subdivision = (1..=3).contains(&subdivision.len())
-        && subdivision
-            .bytes()
-            .all(|byte| byte.is_ascii_uppercase() || byte.is_ascii_digit());
-    if is_country && is_subdivision {
+    if text.len() == 2 && text.bytes().all(|byte| byte.is_ascii_uppercase()) {
         return Ok(text.to_owned());
     }
 
     Err(FilterError::BadValue {
         field: "place",
-        reason: format!(
-            "must be a code such as UA or UA-63, not {:?}",
-            excerpt(text)
-        ),
+        reason: format!("must be a country code such as UA, not {:?}", excerpt(text)),
     })
 }
 

@@ -227,22 +227,22 @@ fn earlier_match_is_assumed_only_for_changed_fields() {
 #[test]
 fn place_excludes_only_what_is_known_to_be_elsewhere() {
     let table = [
-        ("{}", "UA UA-63 UA-30 LT"),
-        (r#"{"areas": [{}]}"#, "UA UA-63 UA-30 LT"),
-        (r#"{"countries": ["UA"]}"#, "UA UA-63 UA-30"),
-        (r#"{"areas": [{"codes": ["UA-63"]}]}"#, "UA UA-63"),
+        ("{}", "UA LT"),
+        (r#"{"areas": [{}]}"#, "UA LT"),
+        (r#"{"countries": ["UA"]}"#, "UA"),
+        (r#"{"areas": [{"codes": ["UA-63"]}]}"#, "UA"),
         (
             r#"{"countries": ["LT", "UA"], "areas": [{"codes": ["UA-63"]}]}"#,
-            "UA UA-63 LT",
+            "UA LT",
         ),
         (
             r#"{"countries": ["UA"], "areas": [{"codes": ["UA-63"]}, {}]}"#,
-            "UA UA-63 UA-30",
+            "UA",
         ),
     ];
 
     for (view, expected) in table {
-        let mut places = vec!["UA", "UA-63", "UA-30", "LT"];
+        let mut places = vec!["UA", "LT"];
         places.retain(|place| {
             Filter::parse([("place", *place)])
                 .unwrap()
@@ -250,5 +250,5 @@ fn place_excludes_only_what_is_known_to_be_elsewhere() {
         });
         assert_eq!(places.join(" "), expected, "{view}");
     }
-    assert!(Filter::parse([("place", "Kharkiv")]).is_err());
+    assert!(Filter::parse([("place", "LT-57")]).is_err());
 }

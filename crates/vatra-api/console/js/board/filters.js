@@ -43,9 +43,8 @@ const PERIOD_HOURS = {
   '30d': 30 * 24,
 };
 
-const PLACE = '[A-Z]{2}(-[A-Z0-9]{1,3})?';
-/** The pattern of a list of countries and subdivisions. */
-export const PLACES = `${PLACE}(,${PLACE})*`;
+/** The pattern of a list of countries. */
+export const PLACES = '[A-Z]{2}(,[A-Z]{2})*';
 
 /** Returns the valid values of each filter. */
 export const filterOptions = () => ({
