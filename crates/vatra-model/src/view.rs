@@ -14,7 +14,7 @@ mod standing;
 mod summary;
 
 pub use alert::{AlertView, Contents, ResponseView};
-pub use attention::{AttentionLevel, MATERIAL_FIELDS};
+pub use attention::{AttentionLevel, IMPORT_NOTES_HEADING, MATERIAL_FIELDS};
 pub use contact::ContactView;
 pub use digest::{Digest, ParseDigestError};
 pub use part::PartView;

@@ -16,6 +16,7 @@ use vatra_model::schema::enums::{
     Action, AlertKind, AlertStatus, Certainty, Handling, Sector, Severity, Tlp, Urgency,
 };
 use vatra_model::schema::{ELEMENTS_MAX, INDICATORS_TOTAL_MAX, LINE_CHARS_MAX, check};
+use vatra_model::view::IMPORT_NOTES_HEADING;
 use vatra_model::{Class, MemberCode, WallMs};
 
 use super::cap::fit_areas;
@@ -623,7 +624,13 @@ impl DraftBuilder {
         };
 
         let mut body = cut("description", &self.body, limits.body);
-        push_paragraph(&mut body, &notes.join("\n"));
+        let notes = notes.join("\n");
+        if !notes.trim().is_empty() {
+            push_paragraph(
+                &mut body,
+                &format!("{IMPORT_NOTES_HEADING}{}", notes.trim()),
+            );
+        }
         draft.body = non_empty(body);
         draft.instruction = non_empty(cut("instruction", &self.instruction, limits.instruction));
 

@@ -393,6 +393,7 @@ impl AlertDraft {
             modified_at: self.source_modified,
             source: self.source.clone(),
             document: self.source_document.clone(),
+            ended: self.source_status.is_some_and(AlertStatus::is_terminal),
         }
     }
 

@@ -163,6 +163,17 @@ impl ResponseDraft {
             ops.remove("cleared", "changed".to_owned());
         }
 
+        // It also covers the status. Without that, a later edit would announce the same ending again.
+        let status = alert.status.as_str();
+        let is_status_notable =
+            alert.status.is_terminal() || alert.cancel_disputed || cleared("ended").is_some();
+        if self.acknowledged.as_new().is_some()
+            && is_status_notable
+            && cleared("ended").is_none_or(|known| known != status)
+        {
+            ops.element("cleared", "ended".to_owned(), &status.to_owned());
+        }
+
         if let Some(comment) = self.new_comment(alert, member, now)? {
             ops.element("comments", comment.id.clone(), &comment);
         }

@@ -347,6 +347,9 @@ pub struct SourceState {
     /// Opaque fingerprint of the document in which that source delivered it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub document: Option<String>,
+    /// Whether the item had ended at its source in this version.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub ended: bool,
 }
 
 impl SourceState {
@@ -365,8 +368,14 @@ impl SourceState {
 }
 
 impl Element for SourceState {
-    const FIELDS: &'static [&'static str] =
-        &["hash", "number", "modified_at", "source", "document"];
+    const FIELDS: &'static [&'static str] = &[
+        "hash",
+        "number",
+        "modified_at",
+        "source",
+        "document",
+        "ended",
+    ];
 
     fn check(&self) -> CheckResult {
         check::optional(&self.source, |text| check::line("source", text))?;
@@ -525,7 +534,7 @@ mod tests {
                 "title":"a","body":"b","source":"c","outdated":true}"#,
         );
         assert_fields::<SourceState>(
-            r#"{"hash":"a","number":1,"source":"b","document":"c","modified_at":"2026-01-01T00:00:00Z"}"#,
+            r#"{"hash":"a","number":1,"source":"b","document":"c","ended":true,"modified_at":"2026-01-01T00:00:00Z"}"#,
         );
     }
 }

@@ -20,7 +20,32 @@ pub struct AlertText<'a> {
     pub is_outdated: bool,
 }
 
-impl AlertText<'_> {
+impl<'a> AlertText<'a> {
+    /// Chooses the text for pages, lists and mail, whose own words are English: a current English translation if there
+    /// is one, and otherwise this original. What the translation lacks is taken from the original.
+    #[must_use]
+    pub fn preferred(self, translations: impl IntoIterator<Item = AlertText<'a>>) -> AlertText<'a> {
+        if self.is_english() {
+            return self;
+        }
+
+        let mut translations = translations.into_iter();
+        match translations.find(|text| text.is_english() && !text.is_outdated) {
+            Some(english) => AlertText {
+                event: english.event.or(self.event),
+                body: english.body.or(self.body),
+                instruction: english.instruction.or(self.instruction),
+                ..english
+            },
+            None => self,
+        }
+    }
+
+    fn is_english(&self) -> bool {
+        let language = self.lang.and_then(|tag| tag.split('-').next());
+        language.is_some_and(|language| language.eq_ignore_ascii_case("en"))
+    }
+
     /// Returns the 16 hexadecimal digits by which a translation names the text that it was made from.
     #[must_use]
     pub fn fingerprint(&self) -> String {

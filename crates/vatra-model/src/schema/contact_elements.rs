@@ -255,7 +255,8 @@ pub struct Shift {
     /// Identifier, unique within the contact.
     #[schemars(with = "Id")]
     pub id: String,
-    /// Person on duty: the record id of a roster contact, or a name.
+    /// Person on duty: the record id of a contact. The node replaces the name or e-mail address of a contact with its id.
+    /// A shift with any other text covers nothing.
     #[schemars(with = "Line")]
     pub person: String,
     /// Start of the shift.

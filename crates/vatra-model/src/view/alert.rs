@@ -215,6 +215,12 @@ impl AlertView {
         }
     }
 
+    /// Returns the text that pages, lists and mail show: see [`AlertText::preferred`].
+    #[must_use]
+    pub fn preferred_text(&self) -> AlertText<'_> {
+        self.text().preferred(self.translated_texts())
+    }
+
     /// Returns the translations, including outdated ones.
     pub fn translated_texts(&self) -> impl Iterator<Item = AlertText<'_>> {
         self.translations.iter().map(|(lang, text)| text.text(lang))

@@ -1,6 +1,6 @@
 //! Application of a single change to its record, and emission of the resulting events.
 
-use vatra_model::{Change, Position, RecordId};
+use vatra_model::{Change, Position, RecordId, SectionId};
 use vatra_record::{ApplyOutcome, MissingDependency, Record, view_of_create};
 use vatra_store::IdRow;
 
@@ -156,6 +156,16 @@ impl Projector {
 
         let result = match record.missing_dependency(authored) {
             Some(dependency) => {
+                // A response to a record that is already erased emits no event, but it decides whether the responder's
+                // desk is told of the removal. Reporting the record again makes the desk look.
+                let is_response = matches!(section_of(change), SectionId::Response(_));
+                if is_response
+                    && !state.is_visible()
+                    && self.views.residue(&round.snapshot, record_id)?.is_some()
+                {
+                    round.out.hidden.push(record_id);
+                }
+
                 state.add_pending(record_id, dependency, pending());
                 self.restrict_and_emit(round, &mut state, record_id, pending(), change);
                 Ok(())

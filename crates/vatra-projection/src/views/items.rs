@@ -28,7 +28,7 @@ pub struct ListItem {
     json: Arc<[u8]>,
     /// A tag that identifies this version of the record's core section.
     pub version: String,
-    /// The title, if the record is an alert.
+    /// The title in the preferred language, if the record is an alert.
     pub title: String,
     /// The local time at which this node first stored the record.
     pub received_at: Option<WallMs>,
@@ -217,7 +217,7 @@ impl Views {
             version: view.version_tag(),
             title: view
                 .as_alert()
-                .map(|alert| alert.title.clone())
+                .map(|alert| alert.preferred_text().title.to_owned())
                 .unwrap_or_default(),
 
             received_at,
