@@ -75,6 +75,36 @@ json_bodies! {
     optional DiscardBody => parse;
 }
 
+/// A notification from Prometheus Alertmanager, which the importer of that format parses.
+#[derive(Clone, Debug)]
+pub struct AlertmanagerBody(pub Bytes);
+
+impl Part for AlertmanagerBody {
+    fn describe(_: &'static str, _: &str, spec: &mut OperationSpec<'_>) {
+        let alerts = json!({"type": "array", "items": {"type": "object"}});
+        let schema =
+            json!({"type": "object", "required": ["alerts"], "properties": {"alerts": alerts}});
+        spec.body(
+            true,
+            "The payload that Alertmanager sends, in version 4.",
+            JSON,
+            schema,
+        );
+    }
+
+    fn encode(&self, _: &str, request: &mut RawRequest) -> Result<(), Problem> {
+        request.body = self.0.clone();
+        request
+            .headers
+            .insert(CONTENT_TYPE, HeaderValue::from_static(JSON));
+        Ok(())
+    }
+
+    fn decode(_: &'static str, request: &mut RawRequest) -> Result<AlertmanagerBody, Problem> {
+        required(request).map(AlertmanagerBody)
+    }
+}
+
 fn describe<T: JsonSchema>(is_required: bool, examples: &[Value], spec: &mut OperationSpec<'_>) {
     let schema = spec.schemas.request::<T>();
     let content = spec.body(

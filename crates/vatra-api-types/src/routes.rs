@@ -308,6 +308,17 @@ routes! {
     /// Import the items of a converted document, under the same rules as those of a source
     POST "/api/v1/imports" WRITE ImportItems { body: ImportRequest } -> ImportReport => sources::import;
 
+    /// Receive a notification from the webhook of Prometheus Alertmanager
+    POST "/api/v1/imports/alertmanager" WRITE ImportAlarms {
+        /// TLP label of the alerts. Defaults to `amber`, or to the token's clearance if that is lower
+        tlp: Option<String>,
+        /// Readers, separated by commas: member codes, `@group` or `@all`, or `@federation` to publish unsealed. Defaults to this member
+        to: Option<String>,
+        /// Affected sectors, separated by commas. Defaults to `digital-infrastructure`
+        sector: Option<String>,
+        body: AlertmanagerBody,
+    } -> ImportReport => sources::import_alarms;
+
     /// List the submissions in the inbox
     GET "/api/v1/inbox" WRITE ListSubmissions {} -> Submissions => submissions::list;
 

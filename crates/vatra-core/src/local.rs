@@ -305,6 +305,8 @@ pub struct UpsertOptions {
     pub only: Option<&'static [&'static str]>,
     /// Whether the alert may belong to another source.
     pub takes_over: bool,
+    /// Whether an ending at the source is recorded even if a person has already ended the alert.
+    pub records_ending: bool,
 }
 
 impl UpsertOptions {

@@ -98,12 +98,30 @@ impl NodeCore {
             return Ok(None);
         }
         check_writer(self.me.member, &alert.writers)?;
-        check_open(alert)?;
+
+        // An alarm can fire again only after its source has ended it, so that must be known.
+        let is_late_ending = options.records_ending && state.ended && check_open(alert).is_err();
+        if !is_late_ending {
+            check_open(alert)?;
+        }
 
         let loaded = self
             .views()
             .record(snapshot, alert.id)?
             .ok_or(LocalError::NotFound(alert.id))?;
+        if is_late_ending {
+            if alert.newest_source_state().is_some_and(|known| known.ended) {
+                return Ok(None);
+            }
+
+            let ops = vec![source_state_op(alert, state)];
+            let change = Change::Edit(edit(&loaded, self.editor(), SectionId::Core, ops)?);
+            return Ok(Some(Writes::one(
+                Class::Routine,
+                change.with_initiator(Initiator::Import),
+            )));
+        }
+
         let is_partial = options.is_partial;
         if is_partial {
             merge_partial(&mut create.ops, alert);

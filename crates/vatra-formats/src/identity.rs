@@ -8,12 +8,15 @@ use std::collections::BTreeSet;
 use vatra_model::change::{Create, IdSeed, record_id};
 use vatra_model::schema::alert_elements::Indicator;
 use vatra_model::view::AlertView;
-use vatra_model::{Audience, MemberCode, RecordId, RecordKind, Sha256};
+use vatra_model::{Audience, MemberCode, RecordId, RecordKind, Sha256, WallMs};
 
 use crate::import::cap::Lineage;
 
 /// Suffix of the external ID of an alert whose item has returned to its source after it was withdrawn as absent.
 pub const RELISTED_SUFFIX: &str = "#relisted";
+
+/// Separates the ID of an item that can fire again from the number of one occurrence.
+const OCCURRENCE_SEPARATOR: &str = "#occurrence-";
 
 /// Returns a 64-bit hash of an item's ID or of a link, for indexes that must not hold the text.
 #[must_use]
@@ -26,12 +29,27 @@ pub fn fingerprint(text: &str) -> u64 {
 /// Returns the ID of the item from which `alert` was created, or `None` if it was not imported.
 #[must_use]
 pub fn item_of(alert: &AlertView) -> Option<&str> {
-    Some(
-        alert
-            .external_id
-            .as_deref()?
-            .trim_end_matches(RELISTED_SUFFIX),
-    )
+    let id = alert.external_id.as_deref()?;
+    let id = id
+        .split_once(OCCURRENCE_SEPARATOR)
+        .map_or(id, |(item, _)| item);
+    Some(id.trim_end_matches(RELISTED_SUFFIX))
+}
+
+/// Returns the external ID of the occurrence of `item` that has the number `start`.
+#[must_use]
+pub fn occurrence_id(item: &str, start: WallMs) -> String {
+    format!("{item}{OCCURRENCE_SEPARATOR}{}", start.0)
+}
+
+/// Returns the number by which the occurrences of one item are ordered. It is 0 for an ID without one.
+#[must_use]
+pub fn occurrence_of(alert: &AlertView) -> WallMs {
+    let id = alert.external_id.as_deref().unwrap_or_default();
+    let number = id
+        .split_once(OCCURRENCE_SEPARATOR)
+        .and_then(|(_, number)| number.parse().ok());
+    WallMs(number.unwrap_or(0))
 }
 
 /// Returns the IDs of all items that make up `alert`, which must include the indicators of its parts.
@@ -44,6 +62,9 @@ pub fn items_of(alert: &AlertView) -> BTreeSet<String> {
     let mut items = BTreeSet::from([item.to_owned()]);
     if let Some(lineage) = Lineage::of_alert(alert) {
         items.extend(lineage.ids());
+    } else {
+        // After an erasure, this tells a repeat of the alarm from its next occurrence.
+        items.extend(alert.onset.map(|start| occurrence_id(item, start)));
     }
     if is_loose(item) {
         items.extend(stix_ids(&alert.indicators));

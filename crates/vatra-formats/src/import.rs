@@ -31,6 +31,7 @@
 //!   create a desk note. Sources therefore do not accept it.
 //! - **Exercises** are rejected, because an import creates real alerts.
 
+pub mod alertmanager;
 mod builder;
 pub mod cap;
 mod csaf;

@@ -3,6 +3,7 @@
 //! All three convert their documents with [`admit`], and pass the items to the `pipeline`. `plan` decides what an item
 //! changes (ADR 0105).
 
+mod alarms;
 mod inbox;
 mod intake;
 mod inventory;
@@ -13,6 +14,7 @@ mod report;
 mod source_report;
 mod sources;
 
+pub use self::alarms::AlarmSettings;
 pub use self::inbox::Inbox;
 pub use self::pipeline::Imports;
 pub use self::report::{add_left_out, admit};

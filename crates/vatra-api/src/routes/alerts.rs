@@ -77,15 +77,10 @@ pub(crate) async fn put(
     draft.external_id = Some(id.0);
     draft.check()?;
 
-    let alert = NewAlert {
-        draft,
-        nonce: None,
-        on_existing: OnExisting::Update,
-    };
     let written = call
         .node()
-        .records()
-        .create_alert(&call.caller, alert, if_match)
+        .imports()
+        .put_alert(&call.caller, draft, if_match)
         .await?;
     Ok(located(Reply::json(&written), "/api/v1/alerts", &written))
 }

@@ -1,8 +1,11 @@
 //! Handlers for sources and imports.
 
-use vatra_api_types::routes::{ImportItems, ListSources, PutSource, RemoveSource, RunSource};
+use vatra_api_types::routes::{
+    ImportAlarms, ImportItems, ListSources, PutSource, RemoveSource, RunSource,
+};
 use vatra_api_types::{ImportReport, Problem, SourceList, SourceStatus};
 use vatra_node::Caller;
+use vatra_node::import::AlarmSettings;
 
 use crate::context::Call;
 use crate::response::{Handled, Reply};
@@ -64,6 +67,49 @@ pub(crate) async fn import(call: Call, ImportItems { body }: ImportItems) -> Han
         .node()
         .imports()
         .import_file(&call.caller, body)
+        .await?;
+    Ok(Reply::json(&report))
+}
+
+/// Takes no slot of the pool for bulk imports, because an alarm must not wait for a catalogue.
+pub(crate) async fn import_alarms(
+    call: Call,
+    ImportAlarms {
+        tlp,
+        to,
+        sector,
+        body,
+    }: ImportAlarms,
+) -> Handled<ImportReport> {
+    let list = |text: Option<String>| {
+        Vec::from_iter(
+            text.iter()
+                .flat_map(|text| text.split(','))
+                .map(str::to_owned),
+        )
+    };
+
+    let mut settings = AlarmSettings {
+        audience: list(to),
+        ..AlarmSettings::default()
+    };
+    if let Some(name) = tlp {
+        settings.tlp = Some(
+            name.parse()
+                .map_err(|error| Problem::parameter("tlp", format!("{error}")))?,
+        );
+    }
+    for name in list(sector) {
+        settings.sectors.push(
+            name.parse()
+                .map_err(|error| Problem::parameter("sector", format!("{error}")))?,
+        );
+    }
+
+    let report = call
+        .node()
+        .imports()
+        .import_alarms(&call.caller, &body.0, settings)
         .await?;
     Ok(Reply::json(&report))
 }

@@ -130,7 +130,13 @@ impl Api {
             .await;
         let mut response = match outcome {
             Ok(Ok(response)) => response,
-            Ok(Err(problem)) => {
+            Ok(Err(mut problem)) => {
+                // Alertmanager retries after 503 within a second, but after 429 only at its next group interval.
+                if route.operation == Operation::ImportAlarms
+                    && problem.status == StatusCode::TOO_MANY_REQUESTS
+                {
+                    problem = Problem::busy(&problem.detail);
+                }
                 if problem.status.is_server_error() {
                     tracing::warn!(route = route.path, method = %route.method, %problem, "request failed");
                 }

@@ -32,9 +32,9 @@ const CANCEL_REMEDY: &str = "review the alert, and withdraw it with `vatra alert
 
 /// The import pipeline of a node.
 pub struct Imports {
-    context: Arc<Context>,
-    catalog: Arc<Catalog>,
-    records: Arc<Records>,
+    pub(super) context: Arc<Context>,
+    pub(super) catalog: Arc<Catalog>,
+    pub(super) records: Arc<Records>,
 }
 
 /// Where items come from. The default is a file or a TAXII client.
@@ -147,7 +147,7 @@ impl Import<'_> {
 
             // Messages without a common reference can still belong to one warning.
             let related = related_items(&item);
-            if is_warning(&item)
+            if item.external_id.starts_with("cap:")
                 || wave.len() == WAVE_ITEMS_MAX
                 || !wave_items.is_disjoint(&related)
             {

@@ -2,6 +2,7 @@
 //!
 //! This module does no I/O. The core checks every write again, and merges it with local edits.
 
+pub(super) mod alarms;
 mod areas;
 mod indicators;
 mod warnings;
@@ -12,6 +13,7 @@ use std::sync::Arc;
 use vatra_api_types::{ImportItem, ItemContent, ItemWithdrawal, ServiceError, ServiceErrorKind};
 use vatra_core::local::{LocalError, check_source};
 use vatra_formats::identity::{self, RELISTED_SUFFIX, item_of};
+use vatra_formats::import::alertmanager;
 use vatra_formats::import::cap::Lineage;
 use vatra_model::draft::AlertDraft;
 use vatra_model::schema::enums::{AlertStatus, Tlp};
@@ -97,6 +99,9 @@ impl Planner<'_> {
     /// Plans the import of the item `id`. Fails with the reason if it is not imported.
     pub(super) fn plan(&self, id: &str, content: ItemContent) -> Result<Plan, ServiceError> {
         match content {
+            ItemContent::Alert(draft) if id.starts_with(alertmanager::PREFIX) => {
+                self.plan_alarm(id, *draft)
+            }
             ItemContent::Alert(draft) => match Lineage::of_draft(&draft) {
                 Some(lineage) => self.plan_message(&draft, &lineage),
                 None => self.plan_version(id, *draft),

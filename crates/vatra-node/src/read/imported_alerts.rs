@@ -9,6 +9,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use vatra_api_types::ServiceError;
 use vatra_formats::identity::{self, fingerprint};
+use vatra_formats::import::alertmanager;
 use vatra_model::schema::enums::AlertKind;
 use vatra_model::view::{AlertView, View};
 use vatra_model::{MemberCode, Position, RecordId};
@@ -27,7 +28,7 @@ pub(super) struct ImportIndex {
 /// The alerts that a lookup considers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ImportScope {
-    /// Those of the kinds that a CAP message can have.
+    /// Those of the kinds that a CAP message or an alarm can have.
     Warnings,
     All,
 }
@@ -35,7 +36,7 @@ pub(crate) enum ImportScope {
 impl ImportScope {
     /// Returns the scope that has the holders of the item `external_id`.
     pub(crate) fn of(external_id: &str) -> ImportScope {
-        if external_id.starts_with("cap:") {
+        if external_id.starts_with("cap:") || external_id.starts_with(alertmanager::PREFIX) {
             ImportScope::Warnings
         } else {
             ImportScope::All

@@ -328,6 +328,7 @@ fn create_op(member: MemberCode, mut alert: NewAlert) -> Result<LocalOp, Service
     let class = alert.draft.class();
     let mut options = UpsertOptions {
         is_partial: alert.draft.source_partial,
+        records_ending: alert.on_existing == OnExisting::Update,
         ..UpsertOptions::default()
     };
     if let OnExisting::Import { only, takes_over } = alert.on_existing {

@@ -1,0 +1,190 @@
+//! Importer for the webhook of Prometheus Alertmanager, in version 4 of its payload.
+//!
+//! Each alarm is an item whose ID is a hash of its labels. A notification describes its present state, and is repeated
+//! while the alarm fires. `onset` is the start of the alarm, which distinguishes one occurrence from the next.
+
+use std::collections::BTreeMap;
+
+use serde::Deserialize;
+use vatra_model::schema::alert_elements::Reference;
+use vatra_model::schema::enums::{AlertKind, AlertStatus, Severity, Tlp, Urgency};
+use vatra_model::{Class, Sha256, WallMs};
+
+use super::builder::DraftBuilder;
+use super::text::push_paragraph;
+use super::{ImportDefaults, ImportProblem, Imported, ItemLocation, timestamps};
+
+/// Prefix of the external ID of every alarm.
+pub const PREFIX: &str = "alertmanager:";
+
+const HOUR_MS: u64 = 3_600_000;
+/// Time after which an alert expires unless its alarm is repeated. An alarm that resolves while it is silenced is never
+/// reported as resolved.
+const LIFETIME_MS: u64 = 24 * HOUR_MS;
+/// Time for which a notification may have been under way, in retries or from another replica of Alertmanager.
+const TRANSIT_MS: u64 = 10_000;
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Notification {
+    alerts: Vec<Alarm>,
+    #[serde(default)]
+    truncated_alerts: u64,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Alarm {
+    status: Status,
+    labels: BTreeMap<String, String>,
+    #[serde(default)]
+    annotations: BTreeMap<String, String>,
+    starts_at: String,
+    #[serde(default)]
+    ends_at: String,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum Status {
+    Firing,
+    Resolved,
+}
+
+/// Converts a notification that has arrived at `now` to one item for each alarm, labelled `tlp`.
+///
+/// The draft of a resolved alarm has the status `resolved`, and `expires` is the time at which it ended.
+///
+/// # Errors
+/// Fails if the notification or any alarm in it is invalid. The problem gives the position.
+pub fn read(
+    bytes: &[u8],
+    tlp: Tlp,
+    defaults: &ImportDefaults,
+    now: WallMs,
+) -> Result<Vec<Imported>, ImportProblem> {
+    let notification: Notification = serde_json::from_slice(bytes).map_err(|error| {
+        ImportProblem::new(
+            "",
+            format!("the body is not a notification of Alertmanager: {error}"),
+        )
+        .with_remedy("send the payload of a `webhook_configs` receiver unchanged")
+    })?;
+
+    let mut items = Vec::new();
+    for (index, alarm) in notification.alerts.iter().enumerate() {
+        let labels = Sha256::digest(serde_json::json!(alarm.labels).to_string());
+        let external_id = format!("{PREFIX}{}", hex::encode(&labels[..16]));
+
+        let mut builder =
+            build(alarm, &external_id, tlp, now).map_err(|problem| ImportProblem {
+                field: format!("alerts[{index}].{}", problem.field),
+                ..problem
+            })?;
+        if notification.truncated_alerts > 0 {
+            builder.add_omission(&format!(
+                "Alertmanager has left out {} alarms of this group; set max_alerts to 0.",
+                notification.truncated_alerts
+            ));
+        }
+
+        let location = ItemLocation::Item(index + 1);
+        let item = Imported::built(
+            location,
+            external_id,
+            Ok(builder),
+            defaults,
+            &mut BTreeMap::new(),
+        );
+        if let Err(problem) = item.result {
+            let field = format!("alerts[{index}].{}", problem.field);
+            return Err(ImportProblem { field, ..problem }.with_remedy("correct the alerting rule"));
+        }
+        items.push(item);
+    }
+
+    Ok(items)
+}
+
+fn build(
+    alarm: &Alarm,
+    external_id: &str,
+    tlp: Tlp,
+    now: WallMs,
+) -> Result<DraftBuilder, ImportProblem> {
+    let started = time("startsAt", &alarm.starts_at)?;
+    let severity = severity(alarm.labels.get("severity"));
+    let annotation = |name: &str| {
+        alarm
+            .annotations
+            .get(name)
+            .filter(|text| !text.trim().is_empty())
+    };
+    let title = annotation("summary").or(alarm.labels.get("alertname"));
+
+    let mut builder = DraftBuilder::new(external_id, AlertKind::Outage, severity, tlp);
+    builder.set_title(title.map_or("Alarm without a name", String::as_str));
+    builder.event = alarm.labels.get("alertname").cloned();
+    builder.onset = Some(started);
+    builder.class = Class::Routine;
+    if severity >= Severity::Severe {
+        builder.urgency = Some(Urgency::Immediate);
+        builder.class = Class::Priority;
+    }
+
+    let labels = alarm
+        .labels
+        .iter()
+        .map(|(name, value)| format!("- {name}: {value}"));
+    push_paragraph(
+        &mut builder.body,
+        annotation("description").map_or("", String::as_str),
+    );
+    push_paragraph(&mut builder.body, &Vec::from_iter(labels).join("\n"));
+    push_paragraph(
+        &mut builder.instruction,
+        annotation("instruction").map_or("", String::as_str),
+    );
+    if let Some(url) = annotation("runbook_url") {
+        builder.add_reference(Reference {
+            source: Some("Runbook".to_owned()),
+            url: Some(url.clone()),
+            id: None,
+            hash: None,
+        });
+    }
+
+    // A notification has no date. These make a resolution newer than a firing notification that it has overtaken.
+    match alarm.status {
+        Status::Firing => {
+            builder.modified = Some(WallMs(now.0.saturating_sub(TRANSIT_MS)));
+
+            // With whole hours, frequent repeats change nothing.
+            builder.expires = Some(WallMs(now.0.next_multiple_of(HOUR_MS) + LIFETIME_MS));
+        }
+        Status::Resolved => {
+            builder.modified = Some(now);
+            builder.expires = Some(time("endsAt", &alarm.ends_at)?.max(started));
+            builder.status = Some(AlertStatus::Resolved);
+        }
+    }
+
+    Ok(builder)
+}
+
+fn time(field: &str, text: &str) -> Result<WallMs, ImportProblem> {
+    timestamps::parse(text).ok_or_else(|| {
+        ImportProblem::new(field, "is not a time")
+            .with_remedy("use RFC 3339, as in 2026-12-20T06:00:00Z")
+    })
+}
+
+/// Converts the conventional values of the label `severity`. Vatra's own names are accepted too.
+fn severity(label: Option<&String>) -> Severity {
+    match label.map(|label| label.to_ascii_lowercase()).as_deref() {
+        Some("critical" | "page") => Severity::Severe,
+        Some("info" | "none") => Severity::Minor,
+        Some(other) => Severity::find(other).unwrap_or(Severity::Moderate),
+        None => Severity::Moderate,
+    }
+}
