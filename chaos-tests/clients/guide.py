@@ -289,6 +289,8 @@ def paging():
         f"vatra contact add --name Desk --role duty-officer --tlp green --json {KYIV}"
     )
     words["DESK"] = json.loads(desk)["id"]
+    for officer in ("Olena Koval", "Taras Bondar"):
+        sh(f"vatra contact add --name '{officer}' --tlp green {KYIV}")
     pathlib.Path("recipients.txt").write_text(blocks("paging.md", "text")[0])
     pathlib.Path("rota.ics").write_text(
         "BEGIN:VCALENDAR\nBEGIN:VEVENT\nUID:1\nSUMMARY:Olena Koval\n"
@@ -332,7 +334,7 @@ def daily_operation():
         "access.md", {"vatra node reload": lambda: configure("access.md", "[api.oidc]")}
     )
     play("bundles.md")
-    play("console.md", {"duty clear": end_alert})
+    play("console.md", {"alert ack": end_alert})
     play("monitoring.md", {"alert reach": lambda: publish("kyiv-1")})
     paging()
     play("quarantine.md")

@@ -1,7 +1,7 @@
 //! The part of the runtime that every feature of the node may use.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use tokio::sync::{oneshot, watch};
@@ -136,6 +136,11 @@ impl Context {
     /// Returns the flag that is set while the sinks of a node that was rolled back have not been paused.
     pub(crate) fn has_unchecked_sinks(&self) -> &AtomicBool {
         &self.driver.has_unchecked_sinks
+    }
+
+    /// Returns whether the store was lost or replaced, and has not caught up yet.
+    pub(crate) fn is_recovering(&self) -> bool {
+        self.driver.is_recovering.load(Ordering::Acquire)
     }
 
     /// Returns the position of the last durable event.

@@ -3,6 +3,7 @@
 mod attention;
 mod board;
 mod claims;
+mod contacts;
 mod duty;
 mod federation;
 mod index;

@@ -11,6 +11,7 @@ use lettre::{AsyncSmtpTransport, AsyncTransport, Tokio1Executor};
 use url::Url;
 use vatra_egress::address::host;
 use vatra_model::draft::DraftError;
+use vatra_model::schema::alert_text::AlertText;
 
 use crate::config::SinkConfig;
 use crate::defang::defang;
@@ -30,6 +31,8 @@ pub(crate) struct Email {
 struct Content {
     subject: String,
     body: String,
+    /// The address of the console. It is the administrator's, so it is not defanged.
+    link: Option<String>,
 }
 
 impl Email {
@@ -76,6 +79,7 @@ impl Email {
         let content = Content {
             subject: field("headline"),
             body: field("message") + "\n",
+            link: page.field("link").map(str::to_owned),
         };
         self.send_text(
             page.attribute("id"),
@@ -138,12 +142,17 @@ impl Email {
         }
 
         let id = |name: &str| format!("<{name}@{}>", self.from.email.domain());
+        let mut body = defang(&content.body);
+        if let Some(link) = &content.link {
+            body += &format!("\n{link}\n");
+        }
+
         let mail = builder
             .from(self.from.clone())
             .message_id(Some(id(name)))
             .references(id(thread))
             .subject(defang(&content.subject))
-            .singlepart(SinglePart::plain(defang(&content.body)))?;
+            .singlepart(SinglePart::plain(body))?;
         Ok(mail.formatted())
     }
 }
@@ -228,16 +237,22 @@ fn compose(message: &Message) -> Content {
         .flatten()
         .filter(|(_, translation)| translation["outdated"] != true)
         .collect();
-    let english_title = translations
-        .iter()
-        .find(|(lang, _)| lang.split('-').next() == Some("en"))
-        .and_then(|(_, translation)| translation["title"].as_str());
+    let original = AlertText {
+        lang: message.field("lang"),
+        title,
+        ..AlertText::default()
+    };
+    let preferred = original.preferred(translations.iter().map(|(lang, translation)| AlertText {
+        lang: Some(lang),
+        title: translation["title"].as_str().unwrap_or_default(),
+        ..AlertText::default()
+    }));
 
     let is_open = matches!(field("tlp"), "clear" | "green") && data.get("audience").is_none();
-    let subject = match english_title {
-        _ if !is_open => summary,
-        Some(english) => format!("{heading} / {english}"),
-        None => heading.clone(),
+    let subject = if is_open {
+        format!("{summary}: {}", preferred.title)
+    } else {
+        summary
     };
 
     let mut paragraphs = vec![heading];
@@ -277,5 +292,6 @@ fn compose(message: &Message) -> Content {
     Content {
         subject,
         body: paragraphs.join("\n\n"),
+        link: None,
     }
 }

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use vatra_api_types::{AttentionItem, AttentionKind, Failure, OnShift, TestPage};
-use vatra_model::WallMs;
+use vatra_model::{RecordId, WallMs};
 use vatra_stream::Origin;
 
 use self::content::Composer;
@@ -30,7 +30,8 @@ const SAVED_PAGES_MAX: usize = 32;
 pub struct DeskState {
     /// The open items of every label, most important first, and without telephone numbers.
     pub items: Vec<AttentionItem>,
-    /// Whether open items may be missing, because the node's disk has failed. No page is closed meanwhile.
+    /// Whether open items may be missing, because the node's disk has failed or it is catching up. No page is closed
+    /// meanwhile.
     pub is_partial: bool,
     /// The people of this member who are on shift.
     pub people: Vec<OnShift>,
@@ -57,7 +58,13 @@ pub struct Pager {
 impl Pager {
     /// Creates the pager of a sink that has [`SinkConfig::attention`], and continues the pages of `saved`.
     #[must_use]
-    pub fn new(sink: Sink, config: SinkConfig, origin: Origin, saved: PagerReport) -> Pager {
+    pub fn new(
+        sink: Sink,
+        config: SinkConfig,
+        origin: Origin,
+        console_url: String,
+        saved: PagerReport,
+    ) -> Pager {
         let seconds = config
             .attention
             .as_ref()
@@ -71,25 +78,54 @@ impl Pager {
         };
         Pager {
             sink,
-            composer: Composer { config, origin },
+            composer: Composer {
+                config,
+                origin,
+                console_url,
+            },
             schedule,
             errors,
         }
     }
 
+    /// Makes the pager only close its pages from now on, because another node has taken over.
+    pub fn step_down(&mut self) {
+        self.schedule.may_open = false;
+    }
+
+    /// Returns whether a page has been sent and not closed.
+    #[must_use]
+    pub fn has_open_pages(&self) -> bool {
+        self.schedule.has_pages()
+    }
+
     /// Sends the most important event that is due, and returns whether there was one. A failed event becomes due again.
-    pub async fn step(&mut self, mut desk: DeskState) -> bool {
+    ///
+    /// `is_removed` tells whether an alert has been erased, retracted or quarantined.
+    pub async fn step(
+        &mut self,
+        mut desk: DeskState,
+        is_removed: impl Fn(RecordId) -> bool,
+    ) -> bool {
         let config = &self.composer.config;
         let wants_all = config.attention.as_ref().is_some_and(|policy| policy.all);
+        for item in &mut desk.items {
+            self.schedule.continue_after_cancellation(item);
+        }
         desk.items.retain(|item| {
             item.urgent
                 || (wants_all && item.kind != AttentionKind::Corrected && item.tlp <= config.tlp)
         });
 
         self.schedule.may_close = !desk.is_partial;
-        let Some(notice) = self.schedule.next(&desk.items, now()) else {
+        let Some(mut notice) = self.schedule.next(&desk.items, now()) else {
             return false;
         };
+
+        // The officer may have acted on the page without acknowledging it, and then gets no item about the removal.
+        if let (Action::Closed, &[alert]) = (notice.action, &notice.alerts[..]) {
+            notice.is_withdrawal = notice.is_announcement && is_removed(alert);
+        }
 
         // An earlier failure is over, so a new one must be reported even if that has been cleared.
         if !self.schedule.has_failures() {
@@ -97,16 +133,13 @@ impl Pager {
         }
 
         let mut recipients = recipients(config, &desk, notice.duties);
-        let page = self.schedule.page(&notice);
-        if notice.action == Action::Closed {
-            // The shift may have changed since the page.
-            for earlier in &page.paged {
-                if recipients.iter().all(|it| it.address != earlier.address) {
-                    recipients.push(earlier.clone());
-                }
+        for earlier in self.schedule.earlier_recipients(&notice) {
+            if recipients.iter().all(|it| it.address != earlier.address) {
+                recipients.push(earlier);
             }
         }
 
+        let page = self.schedule.page(&notice);
         let mut is_delivered = true;
         for recipient in recipients {
             let event = self.composer.compose(&notice, &recipient, now());
@@ -150,6 +183,9 @@ impl Pager {
             page: format!("test-{at}"),
             action: Action::Test,
             item: None,
+            alerts: Vec::new(),
+            is_announcement: false,
+            is_withdrawal: false,
             others: 0,
             level: 0,
             version: 0,

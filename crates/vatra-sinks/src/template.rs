@@ -26,14 +26,15 @@ const SLACK: &str = r#"{"text": {{ headline ~ ": " ~ (data.title or data.name or
 
 const SPLUNK_HEC: &str = r#"{"time": {{ time }}, "host": {{ node }}, "source": "vatra", "sourcetype": "_json", "event": {{ event }} }"#;
 
-const SLACK_PAGE: &str = r#"{"text": {{ data.message|chat }} }"#;
+const SLACK_PAGE: &str = r#"{"text": {{ data.message|chat ~ "\n" ~ data.link }} }"#;
 
 /// A message for ntfy's JSON interface. Priority 5 can override "do not disturb", and 2 is silent.
 const NTFY: &str = r#"{
     "topic": {{ data.address }},
     "title": {{ headline }},
     "message": {{ data.message }},
-    "priority": {{ 2 if data.action == "closed" else 5 if data.urgent else 3 }}
+    "click": {{ data.link }},
+    "priority": {{ 5 if data.urgent else 2 if data.action == "closed" else 3 }}
 }"#;
 
 /// An event for the PagerDuty Events API v2.
@@ -41,6 +42,7 @@ const PAGERDUTY: &str = r#"{
     "routing_key": {{ data.address }},
     "dedup_key": {{ event.subject }},
     "event_action": {{ "resolve" if data.action == "closed" else "trigger" }},
+    "links": [{"href": {{ data.link }}, "text": "Open in Vatra"}],
     "payload": {
         "summary": {{ data.message }},
         "source": {{ node }},

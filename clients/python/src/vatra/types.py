@@ -278,6 +278,7 @@ class _SourceStateRequired(TypedDict):
 
 class _SourceStateOptional(TypedDict, total=False):
     document: Union[str, None]
+    ended: bool
     modified_at: Union[str, None]
     source: Union[str, None]
 

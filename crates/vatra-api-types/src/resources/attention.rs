@@ -1,5 +1,7 @@
 //! The attention list: what the people of a member must read or act on (ADR 0081).
 
+use std::collections::BTreeMap;
+
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use vatra_model::schema::ELEMENTS_MAX;
@@ -35,7 +37,7 @@ pub struct WaitingDrafts {
 )]
 #[serde(rename_all = "snake_case")]
 pub enum AttentionKind {
-    /// Another member published an alert that needs an acknowledgement, or one of our sources an urgent one.
+    /// Another member published an alert that needs an acknowledgement, or one of our systems an urgent one.
     New,
     /// An alert has had a material change after we acknowledged or cleared it.
     Changed,
@@ -51,11 +53,13 @@ pub enum AttentionKind {
     Conflict,
     /// `member` addressed a comment to us.
     Question,
+    /// `member` has replied to our question or request.
+    Answer,
     /// `member` requests assistance.
     Assistance,
     /// `member` has not acknowledged our alert in time.
     Overdue,
-    /// `member` does not have the current version of our alert, or our request to it.
+    /// `member` lacks the current version of our alerts, or our requests. The item is on the most important of them.
     Undelivered,
     /// `member` reports indicators of our alert as false positives.
     FalsePositive,
@@ -65,12 +69,78 @@ pub enum AttentionKind {
     Isolated,
     /// Our roster has a period without a shift in the next three days, which starts at `at`.
     Uncovered,
+    /// No pager has an address for the people that `text` names, who have a shift in the next three days.
+    NoPagerAddress,
     /// The sink that `title` names is paused, or cannot deliver its pages.
     PageFailed,
     /// The source of public warnings that `title` names is paused or failing.
     FeedFailed,
     /// This node cannot store alerts, so it may be missing some.
     NodeFailed,
+}
+
+/// The action that closes an attention item.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum AttentionAction {
+    /// Acknowledge the alert.
+    Acknowledge,
+    /// Add a comment that is addressed to `member`.
+    Reply,
+    /// Telephone, and record the call in a desk note.
+    Call,
+    /// Choose one of the conflicting values.
+    Settle,
+    /// Clear the item.
+    Clear,
+}
+
+/// How often an item of an urgent alert, or about the site, wakes somebody.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Paging {
+    /// It is only listed.
+    Never,
+    /// It pages the primary once.
+    Once,
+    /// It pages the primary, then the backup, and then both, until it is closed.
+    Escalating,
+}
+
+impl AttentionKind {
+    /// Returns how an item of this kind pages, and what closes it. `status` is that of its alert.
+    ///
+    /// This is the table in `docs/concepts/attention.md`.
+    #[must_use]
+    pub fn rule(self, status: AlertStatus) -> (Paging, AttentionAction) {
+        use AlertStatus::{Active, Cancelled, Superseded};
+        use AttentionAction::{Acknowledge, Call, Clear, Reply, Settle};
+        use AttentionKind as Kind;
+        use Paging::{Escalating, Never, Once};
+
+        match (self, status) {
+            (Kind::New, Active) => (Escalating, Acknowledge),
+            (Kind::New, _) => (Never, Acknowledge),
+            (Kind::Changed, _) => (Escalating, Acknowledge),
+            (Kind::Corrected, _) => (Never, Acknowledge),
+            (Kind::Ended, Cancelled) => (Escalating, Acknowledge),
+            (Kind::Ended, Superseded) => (Once, Acknowledge),
+            (Kind::Ended, _) => (Never, Acknowledge),
+            (Kind::Reopened, _) => (Escalating, Acknowledge),
+            (Kind::Removed, _) => (Escalating, Clear),
+            (Kind::Conflict, _) => (Once, Settle),
+            (Kind::Question | Kind::Assistance, Active) => (Escalating, Reply),
+            (Kind::Question | Kind::Assistance, _) => (Never, Reply),
+            (Kind::Answer, Active) => (Once, Clear),
+            (Kind::Answer, _) => (Never, Clear),
+            (Kind::Overdue, _) => (Escalating, Call),
+            (Kind::Undelivered, AlertStatus::Resolved) => (Never, Call),
+            (Kind::Undelivered, _) => (Escalating, Call),
+            (Kind::FalsePositive | Kind::OverBudget, _) => (Never, Clear),
+            (Kind::Isolated, _) => (Escalating, Call),
+            (Kind::Uncovered | Kind::NoPagerAddress, _) => (Never, Clear),
+            (Kind::PageFailed | Kind::FeedFailed | Kind::NodeFailed, _) => (Escalating, Clear),
+        }
+    }
 }
 
 /// One item of the attention list.
@@ -88,8 +158,12 @@ pub struct AttentionItem {
     pub code: String,
     /// Member that owns the alert.
     pub owner: MemberCode,
-    /// Whether the item sounds the alarm and pages the person on call, until someone reacts.
+    /// Whether the item sounds the alarm and pages the person on call.
     pub urgent: bool,
+    /// Whether it does so again and again, until it is closed.
+    pub escalates: bool,
+    /// What closes the item.
+    pub action: AttentionAction,
     /// Whether the alert belongs to an exercise. Only a sink with a filter for exercises gets such items.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub exercise: bool,
@@ -101,7 +175,7 @@ pub struct AttentionItem {
     pub tlp: Tlp,
     /// Whether the alert has an audience.
     pub sealed: bool,
-    /// Title of the alert.
+    /// Title of the alert, in English if it has a current translation.
     pub title: String,
     /// The member that asks, or that must be called.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -122,6 +196,9 @@ pub struct AttentionItem {
     /// The first number on which to call `member`. Absent in the events of a sink.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub phone: Option<String>,
+    /// For an `undelivered` or `isolated` item, what must be passed on by telephone: one item for each alert and member.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub calls: Vec<AttentionItem>,
 }
 
 /// A run of text in a diff.
@@ -157,6 +234,8 @@ impl AttentionItem {
             code: String::new(),
             owner,
             urgent: false,
+            escalates: false,
+            action: kind.rule(AlertStatus::Active).1,
             exercise: false,
             severity: Severity::Unknown,
             status: AlertStatus::Active,
@@ -169,6 +248,24 @@ impl AttentionItem {
             fields: Vec::new(),
             diff: Vec::new(),
             phone: None,
+            calls: Vec::new(),
+        }
+    }
+
+    /// Sets whether the cause of the item is urgent. Its [rule](AttentionKind::rule) decides what follows from that.
+    pub fn set_urgent(&mut self, is_urgent: bool) {
+        let (paging, _) = self.kind.rule(self.status);
+        self.urgent = is_urgent && paging != Paging::Never;
+        self.escalates = is_urgent && paging == Paging::Escalating;
+    }
+
+    /// Returns the items that this one stands for: its `calls`, or else itself.
+    #[must_use]
+    pub fn parts(&self) -> &[AttentionItem] {
+        if self.calls.is_empty() {
+            std::slice::from_ref(self)
+        } else {
+            &self.calls
         }
     }
 
@@ -226,16 +323,21 @@ impl AttentionItem {
             AttentionKind::Conflict => format!("Conflicting edits of {}", self.fields.join(", ")),
             AttentionKind::Isolated => "No other member is reachable".to_owned(),
             AttentionKind::Uncovered => "A shift is not covered".to_owned(),
+            AttentionKind::NoPagerAddress => "A person on shift has no pager address".to_owned(),
             AttentionKind::PageFailed => "Pages are not being delivered".to_owned(),
             AttentionKind::FeedFailed => "Public warnings are not being imported".to_owned(),
             AttentionKind::NodeFailed => "This node cannot store alerts".to_owned(),
             AttentionKind::Ended => format!("Alert {}", self.status),
             AttentionKind::Reopened => "Alert is active despite its ending".to_owned(),
             AttentionKind::Question => format!("Message from {member}"),
+            AttentionKind::Answer => format!("Reply from {member}"),
             AttentionKind::Assistance => format!("{member} requests assistance"),
             AttentionKind::FalsePositive => format!("{member} reports a false positive"),
             AttentionKind::OverBudget => format!("{member} has exceeded its blocklist budget"),
             AttentionKind::Overdue => format!("{member} has not acknowledged"),
+            AttentionKind::Undelivered if self.calls.len() > 1 => {
+                format!("Not delivered to {member}")
+            }
             AttentionKind::Undelivered if !self.fields.is_empty() => {
                 format!("Our request has not reached {member}")
             }
@@ -249,6 +351,10 @@ impl AttentionItem {
     /// Returns the diff, text or telephone number as plain text, in the notation of `git diff --word-diff`. May be empty.
     #[must_use]
     pub fn detail(&self) -> String {
+        if !self.calls.is_empty() {
+            return self.call_lines().join("\n");
+        }
+
         let span = |span: &DiffSpan| match span {
             DiffSpan::Same(text) => text.clone(),
             DiffSpan::Removed(text) => format!("[-{text}-]"),
@@ -261,5 +367,73 @@ impl AttentionItem {
             None if self.diff.is_empty() => self.text.clone().unwrap_or_default(),
             None => self.diff.iter().map(span).collect(),
         }
+    }
+
+    /// Returns one line for each member in `calls`, with its number and the references to pass on.
+    fn call_lines(&self) -> Vec<String> {
+        let mut by_member = BTreeMap::<_, Vec<_>>::new();
+        for call in &self.calls {
+            by_member
+                .entry(call.member.unwrap_or(call.owner))
+                .or_default()
+                .push(call);
+        }
+
+        let mut lines = Vec::new();
+        for (member, calls) in by_member {
+            let mut line = format!("Call {member}");
+            if let Some(phone) = &calls[0].phone {
+                line += &format!(" on {phone}");
+                line.extend(calls[0].text.as_ref().map(|note| format!(" ({note})")));
+            }
+
+            let mut codes = Vec::from_iter(calls.iter().map(|call| call.code.as_str()));
+            codes.dedup();
+            lines.push(format!("{line} about {}", codes.join(", ")));
+        }
+
+        lines
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn manual_has_the_rule_of_every_kind() {
+        let manual = include_str!("../../../../docs/concepts/attention.md");
+        let (_, table) = manual.split_once("| Kind | Cause | Wakes |").unwrap();
+
+        let mut listed = BTreeSet::new();
+        for row in table.lines().skip(2).take_while(|row| !row.is_empty()) {
+            let cells = Vec::from_iter(row.split('|').map(str::trim));
+            let (name, status) = cells[1].split_once(", ").unwrap_or((cells[1], "active"));
+            let kind: AttentionKind =
+                serde_json::from_value(json!(name.trim_matches('`'))).unwrap();
+
+            let paging = match cells[3..5] {
+                ["Yes", "Yes"] => Paging::Escalating,
+                ["Yes", "No"] => Paging::Once,
+                _ => Paging::Never,
+            };
+            let action = serde_json::from_value(json!(cells[5].to_lowercase())).unwrap();
+            assert_eq!(
+                kind.rule(AlertStatus::find(status).unwrap()),
+                (paging, action),
+                "{row}"
+            );
+            listed.insert(kind);
+        }
+
+        let schema = schemars::schema_for!(AttentionKind);
+        assert_eq!(
+            listed.len(),
+            schema.get("oneOf").unwrap().as_array().unwrap().len()
+        );
     }
 }

@@ -236,6 +236,8 @@ pub struct OnCall {
 /// A person who is on shift.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct OnShift {
+    /// Id of the person's contact.
+    pub contact: RecordId,
     /// Name of the person.
     pub name: String,
     /// Whether the person is the primary or the backup.
@@ -274,7 +276,7 @@ pub struct NoteBody {
     /// The alert that it is about. The note gets its label. Any other note is TLP:AMBER, or has the clearance of its
     /// author if that is lower.
     pub alert: Option<RecordId>,
-    /// The telephone call that it records.
+    /// The telephone call that it records. One that was answered closes the attention items that ask for it.
     pub call: Option<CallOutcome>,
 }
 
@@ -311,7 +313,7 @@ pub struct DeskNote {
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RotaBody {
-    /// An iCalendar file (RFC 5545). Each event is a shift of the person that its summary names.
+    /// An iCalendar file (RFC 5545). Each event is a shift of the one contact whose name or address is in its summary.
     pub text: String,
     /// Whether to return the result without storing it.
     #[serde(default)]
@@ -321,10 +323,10 @@ pub struct RotaBody {
 /// The result of importing a rota.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct Rota {
-    /// The current and future shifts of the file, which replace those of the previous import.
+    /// The current and future shifts of the file, which replace those of the previous import. Here, `person` is a name.
     pub shifts: Vec<Shift>,
     /// The periods from now on that none of the contact's shifts covers. The last one has no end.
     pub gaps: Vec<Period>,
-    /// What was left out, and the people who are not in the roster.
+    /// What was left out.
     pub warnings: Vec<String>,
 }

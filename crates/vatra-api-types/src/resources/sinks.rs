@@ -119,10 +119,31 @@ pub struct PagingPolicy {
     /// Seconds after which the backup is paged, and then both people again, until someone reacts.
     #[schemars(range(min = 1, max = 86_400))]
     pub escalate_seconds: u32,
-    /// The address of each person, by their name in the roster, or else by `primary` or `backup`. An address is an ntfy
+    /// The address of each person, by the name, e-mail address or ID of their contact, or else by `primary` or `backup`. An address is an ntfy
     /// topic, a PagerDuty routing key, one of the sink's e-mail recipients, or any text for a template.
     #[serde(default)]
     pub recipients: BTreeMap<String, String>,
+    /// The key in `recipients` of each contact. The node sets this when it stores the sink.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub contacts: BTreeMap<RecordId, String>,
+    /// Address of the console, to which pages link. Defaults to the redirect URL of single sign-on, and then to the
+    /// address of the node's API.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub console_url: Option<String>,
+}
+
+impl PagingPolicy {
+    /// Returns the IDs of the contacts, and the duties, that have an address.
+    pub fn addressees(&self) -> impl Iterator<Item = String> {
+        let duties = self
+            .recipients
+            .keys()
+            .filter(|name| ShiftDuty::find(name).is_some());
+        self.contacts
+            .keys()
+            .map(RecordId::to_string)
+            .chain(duties.cloned())
+    }
 }
 
 /// The result of a test page.

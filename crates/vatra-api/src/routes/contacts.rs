@@ -37,7 +37,7 @@ pub(crate) async fn create(
     let nonce = key.map(|key| idempotent_nonce(&call.caller, &key.0, 0));
     let written = call
         .node()
-        .records()
+        .desk()
         .create_contact(&call.caller, NewContact { draft, nonce })
         .await?;
     Ok(located(Reply::json(&written), "/api/v1/contacts", &written))
@@ -68,7 +68,7 @@ pub(crate) async fn update(
 ) -> Handled<WriteResult> {
     let outcome = call
         .node()
-        .records()
+        .desk()
         .update_contact(&call.caller, id, body, if_match.clone())
         .await;
     update_reply(call.reader(), id, RecordKind::Contact, &if_match, outcome).await

@@ -72,13 +72,12 @@ pub(crate) async fn add_comment(
     };
     draft.check()?;
 
-    Ok(Reply::json(
-        &call
-            .node()
-            .records()
-            .respond(&call.caller, id, draft, IfMatch::default())
-            .await?,
-    ))
+    let written = call
+        .node()
+        .desk()
+        .add_comment(&call.caller, id, draft)
+        .await?;
+    Ok(Reply::json(&written))
 }
 
 pub(crate) async fn related(

@@ -3,9 +3,11 @@
 //! `calcard` parses the file and expands recurrence rules in local time. Zones and overrides are applied here, by UID
 //! and instant. A recurring shift starts and ends by the wall clock, so that a clock change leaves no hour uncovered.
 
+mod titles;
 mod zones;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use calcard::common::PartialDateTime;
 use calcard::common::timezone::Tz;
@@ -14,15 +16,13 @@ use calcard::icalendar::{
     ICalendarProperty as Property, ICalendarStatus, ICalendarValue as Value,
 };
 use calcard::{Entry, Parser};
-use jiff::civil::DateTime;
+use jiff::civil::{DateTime, Time};
 use jiff::tz::TimeZone;
 use jiff::{SignedDuration, Timestamp};
 use vatra_model::WallMs;
 use vatra_model::draft::DraftError;
-use vatra_model::schema::check;
-use vatra_model::schema::contact_elements::Shift;
-use vatra_model::schema::enums::ShiftDuty;
 
+pub use self::titles::{Names, NoShift};
 use self::zones::Zones;
 
 /// Start of the ID of every imported shift.
@@ -31,27 +31,34 @@ pub const ID_PREFIX: &str = "rota-";
 const HORIZON_MS: u64 = 366 * 24 * 3_600_000;
 /// Maximum number of occurrences, including past ones, that are computed for one file.
 const OCCURRENCES_MAX: usize = 500_000;
-/// Words in a summary or category that give the duty. The rest of the summary is the person.
-const DUTIES: [(&str, ShiftDuty); 7] = [
-    ("backup", ShiftDuty::Backup),
-    ("secondary", ShiftDuty::Backup),
-    ("резерв", ShiftDuty::Backup),
-    ("резервний", ShiftDuty::Backup),
-    ("primary", ShiftDuty::Primary),
-    ("on call", ShiftDuty::Primary),
-    ("основний", ShiftDuty::Primary),
-];
 
-/// Returns the shifts that end after `now` and start within a year, in order. Times without a zone are in `zone`.
+/// One occurrence of an event.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Event {
+    /// Its start.
+    pub from: WallMs,
+    /// Its end.
+    pub to: WallMs,
+    /// Its `SUMMARY`, which may be empty.
+    pub title: Arc<str>,
+    /// Its `CATEGORIES`, separated by commas.
+    pub categories: Arc<str>,
+    /// The line of the file at which the event begins.
+    pub line: usize,
+}
+
+/// Returns the events that end after `now` and start within a year, in order, except those with the status `CANCELLED`.
+///
+/// Times without a zone are in the calendar's `X-WR-TIMEZONE`, or else in `zone`.
 ///
 /// # Errors
 /// Fails if the file or any of its events is invalid. The error gives the line.
-pub fn read(text: &str, zone: Option<&str>, now: WallMs) -> Result<Vec<Shift>, DraftError> {
+pub fn read(text: &str, zone: Option<&str>, now: WallMs) -> Result<Vec<Event>, DraftError> {
     let text = text.trim_start_matches('\u{feff}');
     let calendar = parse(text)?;
     let mut expansion = Expansion {
         zones: Zones::of(&calendar),
-        default_zone: zone,
+        default_zone: calendar_zone(&calendar).or(zone),
         horizon: now.plus(HORIZON_MS),
         budget: OCCURRENCES_MAX,
     };
@@ -67,27 +74,28 @@ pub fn read(text: &str, zone: Option<&str>, now: WallMs) -> Result<Vec<Shift>, D
         Vec::from_iter(events.zip(lines.map(|(number, _)| number).chain(std::iter::repeat(1))));
     events.sort_by_key(|(event, _)| !event.is_recurrence_override());
 
-    let mut overridden = BTreeMap::<_, BTreeSet<WallMs>>::new();
-    let mut shifts = Vec::new();
+    let mut overridden = BTreeMap::<_, Vec<LocalTime>>::new();
+    let mut occurrences = Vec::new();
     for (event, line) in events {
         let replaced = overridden.entry(event.uid()).or_default();
-        let found = expansion
-            .shifts_of(event, replaced)
+        let mut found = expansion
+            .expand(event, line, replaced)
             .map_err(|problem| invalid(line, &format!("the event {problem}")))?;
-        shifts.extend(
-            found
-                .into_iter()
-                .filter(|shift| shift.to > now && shift.from < expansion.horizon),
-        );
+
+        found.retain(|event| event.to > now && event.from < expansion.horizon);
+        occurrences.append(&mut found);
     }
 
-    shifts.sort_by_key(|shift| (shift.from, shift.duty, shift.person.clone()));
-    shifts.dedup();
-    for (number, shift) in shifts.iter_mut().enumerate() {
-        shift.id = format!("{ID_PREFIX}{number:03}");
-    }
+    occurrences.sort();
+    Ok(occurrences)
+}
 
-    Ok(shifts)
+fn calendar_zone(calendar: &ICalendar) -> Option<&str> {
+    let entries = &calendar.components.first()?.entries;
+    let entry = entries
+        .iter()
+        .find(|entry| entry.name.as_str().eq_ignore_ascii_case("X-WR-TIMEZONE"))?;
+    entry.values.first()?.as_text()
 }
 
 fn parse(text: &str) -> Result<ICalendar, DraftError> {
@@ -167,26 +175,19 @@ struct Expansion<'a> {
 
 impl Expansion<'_> {
     /// Expands one event. An override adds its original start to `replaced`, and a series omits those.
-    fn shifts_of(
+    fn expand(
         &mut self,
         event: &ICalendarComponent,
-        replaced: &mut BTreeSet<WallMs>,
-    ) -> Result<Vec<Shift>, String> {
-        let mut excluded = BTreeSet::from_iter(
-            self.times(event, &Property::Exdate)?
-                .iter()
-                .map(LocalTime::instant),
-        );
+        line: usize,
+        replaced: &mut Vec<LocalTime>,
+    ) -> Result<Vec<Event>, String> {
+        let mut omitted = self.times(event, &Property::Exdate)?;
         match event.property(&Property::RecurrenceId) {
             Some(id) if id.has_parameter(&ICalendarParameterName::Range) => {
                 return Err("uses RANGE, which is not supported".to_owned());
             }
-            Some(_) => replaced.extend(
-                self.times(event, &Property::RecurrenceId)?
-                    .iter()
-                    .map(LocalTime::instant),
-            ),
-            None => excluded.extend(replaced.iter()),
+            Some(_) => replaced.extend(self.times(event, &Property::RecurrenceId)?),
+            None => omitted.extend(replaced.iter().cloned()),
         }
         if event.status() == Some(&ICalendarStatus::Cancelled) {
             return Ok(Vec::new());
@@ -197,22 +198,33 @@ impl Expansion<'_> {
             .pop()
             .ok_or("has no DTSTART")?;
         let length = self.length(event, &first)?;
-        let (person, duty) = person_of(event)?;
+
+        // Exchange names a day of an all-day series by its midnight in a zone that need not be ours.
+        let mut excluded = BTreeSet::new();
+        for time in omitted {
+            let is_day = is_whole_day(event) && time.clock.time() == Time::midnight();
+            excluded.insert(if is_day {
+                first.instant_of(time.clock)
+            } else {
+                time.instant()
+            });
+        }
 
         let mut starts = self.times(event, &Property::Rdate)?;
         starts.extend(self.recurrences(event, &first)?);
         starts.push(first);
         starts.retain(|start| excluded.insert(start.instant()));
 
-        let shift = |start: LocalTime| Shift {
-            id: String::new(),
-            person: person.clone(),
+        let title = Arc::<str>::from(texts_of(event, &Property::Summary));
+        let categories = Arc::<str>::from(texts_of(event, &Property::Categories));
+        let occurrence = |start: LocalTime| Event {
             from: start.instant(),
             to: start.instant_of(start.clock.saturating_add(length)),
-            duty: Some(duty),
-            note: None,
+            title: title.clone(),
+            categories: categories.clone(),
+            line,
         };
-        Ok(starts.into_iter().map(shift).collect())
+        Ok(starts.into_iter().map(occurrence).collect())
     }
 
     /// Returns the length of an event on the wall clock of its start.
@@ -221,9 +233,6 @@ impl Expansion<'_> {
         event: &ICalendarComponent,
         start: &LocalTime,
     ) -> Result<SignedDuration, String> {
-        let is_whole_day = value_of(event, &Property::Dtstart)
-            .and_then(Value::as_partial_date_time)
-            .is_some_and(|time| !time.has_time());
         let length = match (
             self.times(event, &Property::Dtend)?.pop(),
             value_of(event, &Property::Duration),
@@ -238,7 +247,7 @@ impl Expansion<'_> {
             (None, Some(Value::Duration(duration))) => {
                 SignedDuration::from_secs(duration.as_seconds())
             }
-            (None, None) if is_whole_day => SignedDuration::from_hours(24),
+            (None, None) if is_whole_day(event) => SignedDuration::from_hours(24),
             (None, _) => return Err("has no valid DTEND or DURATION".to_owned()),
         };
 
@@ -273,13 +282,18 @@ impl Expansion<'_> {
         // The expansion is in local time, but this limit is usually in UTC.
         let mut last = self.horizon;
         if let Some(mut until) = rule.until.take() {
+            let is_midnight_elsewhere = is_whole_day(event) && until.second == Some(0);
             until.hour.get_or_insert(23);
             until.minute.get_or_insert(59);
-            last = last.min(
-                local_time(&until, Some(first.zone.clone()))
-                    .ok_or(INVALID)?
-                    .instant(),
-            );
+            let until = local_time(&until, Some(first.zone.clone())).ok_or(INVALID)?;
+
+            // Exchange ends an all-day series at the midnight of its last day, in a zone that need not be ours.
+            let tolerance_ms = if is_midnight_elsewhere {
+                12 * 3_600_000
+            } else {
+                0
+            };
+            last = last.min(until.instant().plus(tolerance_ms));
         }
 
         let start = value_of(event, &Property::Dtstart)
@@ -379,43 +393,14 @@ fn local_time(time: &PartialDateTime, zone: Option<TimeZone>) -> Option<LocalTim
     })
 }
 
-/// Reads a summary such as `Olena Koval`, `Backup: Olena Koval` or `On Call - Olena Koval - Secondary`.
-fn person_of(event: &ICalendarComponent) -> Result<(String, ShiftDuty), String> {
-    let duty_in = |text: &str| {
-        let words = format!(" {} ", text.to_lowercase().replace(['-', '_', ','], " "));
-        DUTIES
-            .iter()
-            .find(|(word, _)| words.contains(&format!(" {word} ")))
-            .map(|(_, duty)| *duty)
-    };
+fn is_whole_day(event: &ICalendarComponent) -> bool {
+    let start = value_of(event, &Property::Dtstart).and_then(Value::as_partial_date_time);
+    start.is_some_and(|time| !time.has_time())
+}
 
-    let summary = value_of(event, &Property::Summary)
-        .and_then(Value::as_text)
-        .unwrap_or_default();
-    let parts = summary
-        .split(" - ")
-        .flat_map(|part| part.split([':', '(', ')', '[', ']', '–', '—']));
-    let parts = Vec::from_iter(parts.map(str::trim).filter(|part| !part.is_empty()));
-    let person = match parts.iter().find(|part| duty_in(part).is_none()) {
-        Some(name) => (*name).to_owned(),
-        None => {
-            let words = summary
-                .split([' ', ','])
-                .filter(|word| !word.is_empty() && duty_in(word).is_none());
-            Vec::from_iter(words).join(" ")
-        }
-    };
-    check::line("", &person).map_err(|_| "names nobody in its SUMMARY")?;
-
-    let categories = event
-        .properties(&Property::Categories)
-        .flat_map(|entry| &entry.values)
-        .filter_map(Value::as_text);
-    let duty = categories
-        .chain(parts.iter().copied())
-        .filter_map(duty_in)
-        .max();
-    Ok((person, duty.unwrap_or(ShiftDuty::Primary)))
+fn texts_of(event: &ICalendarComponent, name: &Property) -> String {
+    let values = event.properties(name).flat_map(|entry| &entry.values);
+    Vec::from_iter(values.filter_map(Value::as_text)).join(", ")
 }
 
 #[cfg(test)]
@@ -434,13 +419,12 @@ mod tests {
         let now = crate::import::timestamps::parse("2026-10-24T20:00:00Z").unwrap();
 
         let shifts = read(&text, None, now).map_err(|error| error.problem)?;
-        let describe = |shift: &Shift| {
+        let describe = |shift: &Event| {
             format!(
-                "{} {}h {} {}",
+                "{} {}h {}",
                 &shift.from.to_string()[8..13],
                 (shift.to.0 - shift.from.0) / 3_600_000,
-                shift.duty.unwrap(),
-                shift.person
+                shift.title
             )
         };
         Ok(shifts.iter().map(describe).collect())
@@ -451,11 +435,7 @@ mod tests {
 
     #[test]
     fn shifts_follow_the_wall_clock() {
-        let expected = [
-            "24T17 13h primary Ada",
-            "25T18 12h primary Ada",
-            "26T18 12h primary Ada",
-        ];
+        let expected = ["24T17 13h Ada", "25T18 12h Ada", "26T18 12h Ada"];
         let old_series = NIGHTS.replace(":2026", ":2020");
         let from_outlook = NIGHTS.replace("Europe/Vilnius", "FLE Standard Time");
         for event in [NIGHTS, &old_series, &from_outlook] {
@@ -484,15 +464,30 @@ mod tests {
     }
 
     #[test]
-    fn duty_is_separated_from_the_name() {
-        for summary in [
-            "On Call - Bo Li - soc-secondary",
-            "Backup Bo Li",
-            "Bo Li\\, backup",
-        ] {
-            let shifts = rota(&[&NIGHTS.replace("Ada", summary)]).unwrap();
-            assert_eq!(shifts[0], "24T17 13h backup Bo Li");
-        }
+    fn calendars_of_exchange_need_no_zone_of_the_desk() {
+        let at = |text| crate::import::timestamps::parse(text).unwrap();
+        let starts = |content: &str| {
+            let text = format!("BEGIN:VCALENDAR|{content}|END:VCALENDAR|").replace('|', "\r\n");
+            let events = read(&text, Some("Europe/Warsaw"), at("2026-12-01T00:00:00Z")).unwrap();
+            Vec::from_iter(
+                events
+                    .iter()
+                    .map(|event| event.from.to_string()[8..13].to_owned()),
+            )
+        };
+
+        let fixed_zone = "BEGIN:VTIMEZONE|TZID:tzone://Microsoft/Utc|BEGIN:STANDARD|DTSTART:16010101T000000|\
+            TZOFFSETFROM:+0000|TZOFFSETTO:+0000|END:STANDARD|END:VTIMEZONE|BEGIN:VEVENT|DURATION:PT12H|\
+            DTSTART;TZID=\"tzone://Microsoft/Utc\":20261210T060000|END:VEVENT";
+        assert_eq!(starts(fixed_zone), ["10T06"]);
+
+        let calendar_zone = "X-WR-TIMEZONE:Europe/Kyiv|BEGIN:VEVENT|DURATION:PT12H|DTSTART:20261210T080000|END:VEVENT";
+        assert_eq!(starts(calendar_zone), ["10T06"]);
+
+        // The organiser is in Kyiv, and has cancelled the second of three days.
+        let whole_days = "BEGIN:VEVENT|UID:a|DTSTART;VALUE=DATE:20261210|RRULE:FREQ=DAILY;UNTIL=20261211T220000Z|END:VEVENT|\
+            BEGIN:VEVENT|UID:a|RECURRENCE-ID;TZID=Europe/Kyiv:20261211T000000|STATUS:CANCELLED|END:VEVENT";
+        assert_eq!(starts(whole_days), ["09T23", "11T23"]);
     }
 
     #[test]
@@ -506,11 +501,7 @@ mod tests {
         let moved_away = "UID:b|RECURRENCE-ID:20261026T180000Z|SUMMARY:Bo|DTSTART:20260101T180000Z|DURATION:PT12H";
         assert_eq!(
             rota(&[&backup, NIGHTS, swapped, cancelled, moved_away]).unwrap(),
-            [
-                "24T17 13h primary Ada",
-                "25T18 12h primary Cy",
-                "25T18 12h backup Bo"
-            ]
+            ["24T17 13h Ada", "25T18 12h Backup: Bo", "25T18 12h Cy"]
         );
     }
 
@@ -522,7 +513,6 @@ mod tests {
             ("DAILY", "OFTEN"),
             ("25T08", "24T08"),
             ("1024T", "1324T"),
-            ("SUMMARY:Ada|", ""),
         ] {
             let problem = rota(&[NIGHTS, &NIGHTS.replace(old, new)]).unwrap_err();
             assert!(problem.contains("line 10"), "{old}: {problem}");

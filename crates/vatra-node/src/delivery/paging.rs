@@ -52,6 +52,8 @@ impl Subscriptions {
     }
 
     /// Pages until the future is dropped, and keeps the state of the pages in the sink's report.
+    ///
+    /// Once another node has taken over, it only closes its own pages. That node may not know them, after a split.
     pub(super) async fn run_pager(
         &self,
         name: &str,
@@ -105,12 +107,19 @@ impl Subscriptions {
 
             desk.items
                 .retain(|item| item.kind != AttentionKind::PageFailed || item.title != name);
-            let is_busy = pager.step(desk.clone()).await;
+            if turn.is_displaced() {
+                pager.step_down();
+            }
+            let is_removed = |alert| self.catalog.unchecked_summary(alert).is_none();
+            let is_busy = pager.step(desk.clone(), is_removed).await;
+            if turn.is_displaced() && !pager.has_open_pages() {
+                return std::future::pending().await;
+            }
 
             let mut report = pager.report();
             report.failing = report.failing.or(read_failure.clone());
             let report = serde_json::json!(report).to_string();
-            if report != saved {
+            if report != saved && !turn.is_displaced() {
                 let place = StreamPosition {
                     at: wall(),
                     ..StreamPosition::default()
@@ -133,6 +142,27 @@ impl Subscriptions {
             member: self.context.member,
             node: self.context.key,
         };
-        Pager::new(sink, config.clone(), origin, saved)
+        Pager::new(
+            sink,
+            config.clone(),
+            origin,
+            self.console_url(config),
+            saved,
+        )
+    }
+
+    /// Returns the address of the console to which the pages of a sink link.
+    fn console_url(&self, sink: &SinkConfig) -> String {
+        let api = &self.context.config().api;
+        let chosen = sink
+            .attention
+            .as_ref()
+            .and_then(|policy| policy.console_url.clone());
+        let of_sign_on = api.oidc.as_ref().map(|oidc| oidc.redirect_url.clone());
+
+        chosen.or(of_sign_on).unwrap_or_else(|| match &api.tls {
+            Some(tls) if !tls.listen.ip().is_unspecified() => format!("https://{}/", tls.listen),
+            _ => format!("http://{}/", api.listen),
+        })
     }
 }

@@ -38,11 +38,13 @@ impl Subscriptions {
 
         let mut tasks = JoinSet::new();
         let mut running = BTreeMap::<(String, u64), AbortHandle>::new();
+        let mut displaced = BTreeMap::<(String, u64), AbortHandle>::new();
         let mut turns = BTreeMap::<(String, u64), Arc<Turn>>::new();
         loop {
             self.pause_after_rollback();
 
             let mut stale = std::mem::take(&mut running);
+            let mut earlier_displaced = std::mem::take(&mut displaced);
             let mut earlier_turns = std::mem::take(&mut turns);
             for (name, sink, inspection) in self.connectors.offer().await {
                 // A changed sink has a new generation, so it gets a new task.
@@ -58,15 +60,35 @@ impl Subscriptions {
                     site.hand_over(&name);
                 }
 
+                let mut closing = earlier_displaced.remove(&id);
                 if !self.is_selected(&name, &inspection, task.is_some()) {
                     if let Some(task) = task {
                         // Otherwise the job would follow a disk that keeps failing and recovering.
                         if !self.context.health().is_ready() {
                             site.hand_over(&name);
                         }
-                        stale.insert(id, task);
+
+                        if inspection
+                            .settings
+                            .sink
+                            .as_ref()
+                            .is_some_and(|sink| sink.pager)
+                        {
+                            turn.set_displaced(true);
+                            self.audit_stop(name);
+                            closing = Some(task);
+                        } else {
+                            stale.insert(id.clone(), task);
+                        }
                     }
+
+                    displaced.extend(closing.map(|task| (id, task)));
                     continue;
+                }
+
+                if let Some(closing) = closing {
+                    closing.abort();
+                    turn.set_displaced(false);
                 }
 
                 let source = inspection
@@ -97,13 +119,10 @@ impl Subscriptions {
                 task.abort();
                 if source_name(&name).is_none() {
                     self.clean_up_audit_sink(&name);
-                    self.context.audit().record(AuditEvent::done(
-                        "node".into(),
-                        "stopSink",
-                        vec![name],
-                    ));
+                    self.audit_stop(name);
                 }
             }
+            earlier_displaced.values().for_each(AbortHandle::abort);
             while tasks.try_join_next().is_some() {}
 
             // While there are sinks, the site polls for offers continuously, which also covers changes to the charter,
@@ -115,6 +134,12 @@ impl Subscriptions {
                 else => return,
             }
         }
+    }
+
+    fn audit_stop(&self, name: String) {
+        self.context
+            .audit()
+            .record(AuditEvent::done("node".into(), "stopSink", vec![name]));
     }
 
     /// Returns whether this node should run the sink or source `name`.

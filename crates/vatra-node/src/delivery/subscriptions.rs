@@ -81,7 +81,7 @@ impl Subscriptions {
         &self,
         caller: &Caller,
         name: String,
-        request: SubscriptionRequest,
+        mut request: SubscriptionRequest,
     ) -> Result<NamedSubscription, ServiceError> {
         if let Some(token) = &request.token
             && self
@@ -99,8 +99,11 @@ impl Subscriptions {
             .with_field("token")
             .with_remedy("run `vatra token list` to see the available tokens"));
         }
-        if let Some(config) = &request.sink {
+        if let Some(config) = &mut request.sink {
             self.check_new_sink(config)?;
+            if let Some(policy) = &mut config.attention {
+                self.desk.resolve_recipients(caller, policy).await?;
+            }
         }
 
         let place = self.initial_place(request.from_start).await?;

@@ -1,5 +1,6 @@
 //! When a node that fails to deliver a sink, or to poll a source, lets a sibling try (ADR 0111).
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -17,7 +18,11 @@ const REPETITION_WINDOW: Duration = Duration::from_secs(300);
 
 /// This node's recent attempts for one sink or source.
 #[derive(Debug, Default)]
-pub(crate) struct Turn(Mutex<Failures>);
+pub(crate) struct Turn {
+    failures: Mutex<Failures>,
+    /// Whether another node has the job, while the task of this one closes its pages.
+    is_displaced: AtomicBool,
+}
 
 #[derive(Debug, Default)]
 struct Failures {
@@ -31,7 +36,7 @@ struct Failures {
 
 impl Turn {
     pub(crate) fn record(&self, attempt: Attempt) {
-        let mut failures = self.0.lock();
+        let mut failures = self.failures.lock();
         if attempt.is_success {
             *failures = Failures::default();
         } else if failures.since.is_none() {
@@ -42,7 +47,7 @@ impl Turn {
 
     /// Returns whether the node must hand over at `now`. If so, its next turn begins.
     pub(super) fn end_if_over(&self, now: Instant) -> bool {
-        let mut failures = self.0.lock();
+        let mut failures = self.failures.lock();
         let is_repeated = failures
             .handed_over_at
             .is_some_and(|at| now < at + REPETITION_WINDOW);
@@ -59,9 +64,17 @@ impl Turn {
         is_over
     }
 
+    pub(super) fn set_displaced(&self, is_displaced: bool) {
+        self.is_displaced.store(is_displaced, Ordering::Relaxed);
+    }
+
+    pub(super) fn is_displaced(&self) -> bool {
+        self.is_displaced.load(Ordering::Relaxed)
+    }
+
     /// Forgets the failures of a task that is no longer running.
     pub(super) fn restart(&self) {
-        self.0.lock().since = None;
+        self.failures.lock().since = None;
     }
 }
 

@@ -3,6 +3,7 @@
 //! The items of an alert are derived from replicated state, so all nodes of a member agree on them and they survive a
 //! restore. They are cached until the alert changes. Conditions on the clock or the mesh are applied per request.
 
+mod calls;
 mod diff;
 mod evaluation;
 mod history;
@@ -12,12 +13,14 @@ mod site_items;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use vatra_api_types::{Attention, AttentionItem, AttentionKind, OnCall, ServiceError};
-use vatra_model::MemberCode;
+use vatra_api_types::{Attention, AttentionItem, IfMatch, ServiceError, WriteResult};
+use vatra_model::draft::ResponseDraft;
 use vatra_model::view::ContactView;
+use vatra_model::{MemberCode, RecordId, WallMs};
 use vatra_sinks::{DeskState, SinkConfig};
 use vatra_stream::Filter;
 
+pub(super) use self::calls::add_phones;
 pub(super) use self::evaluation::Derived;
 use self::evaluation::{Evaluation, SinkScope};
 use super::Desk;
@@ -26,6 +29,9 @@ use crate::caller::Caller;
 use crate::mesh::MemberFrontiers;
 use crate::read::{Disclosed, VisibleRecords};
 use crate::runtime::clock::wall;
+
+/// Time for which a recovering node holds its pages about older alerts. Their acknowledgements may still be on the way.
+const RECOVERY_HOLD_MS: u64 = 45_000;
 
 /// The state of the mesh that the list depends on.
 pub(super) struct Situation {
@@ -44,26 +50,56 @@ impl Desk {
         reader
             .read("readAttention", move |records| {
                 let mut attention = desk.open_items(records, &situation, None)?;
-                let contacts = desk.current_index(records).contacts(records)?;
-                add_phones(&mut attention.items, |member| {
-                    Some(
-                        MemberRoster::new(member, contacts.iter())
-                            .on_call(wall())
-                            .value,
-                    )
-                });
+                let members = calls::members_to_call(&attention.items);
+                let on_call = desk.on_call_at(records, &situation, members)?;
+                add_phones(&mut attention.items, &on_call.value);
 
-                let labels = BTreeMap::from_iter(
-                    attention
-                        .items
-                        .iter()
-                        .filter_map(|item| Some((item.alert?, item.tlp))),
-                );
+                let shown = attention.items.iter().flat_map(AttentionItem::parts);
+                let labels =
+                    BTreeMap::from_iter(shown.filter_map(|item| Some((item.alert?, item.tlp))));
                 Ok(Disclosed {
                     value: attention,
                     records: labels.into_iter().collect(),
                 })
             })
+            .await
+    }
+
+    /// Adds the comment of `draft` to an alert. If it is addressed to a member, the same write closes that member's open
+    /// questions and its request for assistance.
+    pub async fn add_comment(
+        &self,
+        caller: &Caller,
+        id: RecordId,
+        mut draft: ResponseDraft,
+    ) -> Result<WriteResult, ServiceError> {
+        if let Some(to) = draft.comment.as_ref().and_then(|comment| comment.to) {
+            let own = self.context.member;
+            let mut items = self
+                .catalog
+                .reader(caller)
+                .read_unaudited(move |records| evaluation::requests(records, id, own))
+                .await?;
+
+            items.retain(|item| item.member == Some(to));
+            let keys = items.iter().filter_map(|item| item.key.split_once('='));
+            draft.cleared = keys
+                .map(|(topic, value)| (topic.to_owned(), value.to_owned()))
+                .collect();
+        }
+
+        self.records
+            .respond(caller, id, draft, IfMatch::default())
+            .await
+    }
+
+    /// Returns the open items that the caller sees, for a write that concerns them.
+    async fn current_items(&self, caller: &Caller) -> Result<Vec<AttentionItem>, ServiceError> {
+        let situation = self.situation().await?;
+        let desk = self.clone();
+        self.catalog
+            .reader(caller)
+            .read_unaudited(move |records| Ok(desk.open_items(records, &situation, None)?.items))
             .await
     }
 
@@ -81,6 +117,8 @@ impl Desk {
         let scope = SinkScope {
             filter,
             clearance: config.tlp,
+            is_urgent_only: config.attention.as_ref().is_none_or(|policy| !policy.all),
+            held_before: self.start_of_recovery(),
         };
         let is_whole = config.whole;
 
@@ -89,21 +127,22 @@ impl Desk {
             .read_unaudited(move |records| {
                 let items = desk.open_items(records, &situation, Some(&scope))?.items;
 
-                let contacts = desk.current_index(records).contacts(records)?;
+                let own = desk.context.member;
+                let contacts = desk.contacts(records, own)?;
+                let contacts = contacts.iter().map(AsRef::as_ref);
                 let may_send = |contact: &&ContactView| {
                     contact.tlp <= scope.clearance && (is_whole || contact.audience.is_none())
                 };
 
-                let own = desk.context.member;
-                let people = MemberRoster::new(own, contacts.iter())
+                let people = MemberRoster::new(own, contacts.clone())
                     .on_call(wall())
                     .value
                     .people;
-                let sendable = MemberRoster::new(own, contacts.iter().filter(may_send));
+                let sendable = MemberRoster::new(own, contacts.filter(may_send));
                 let may_name_people = sendable.on_call(wall()).value.people == people;
                 Ok(DeskState {
                     items,
-                    is_partial: !situation.is_known,
+                    is_partial: !situation.is_known || scope.held_before.is_some(),
                     people,
                     may_name_people,
                 })
@@ -113,7 +152,20 @@ impl Desk {
 
     /// Returns the items that follow from the node's health alone, whether or not they have been cleared.
     pub(crate) fn items_without_store(&self) -> Vec<AttentionItem> {
-        self.site_items(&[], &BTreeMap::new(), wall())
+        let now = wall();
+        let mut items = self.site_items(&[], &BTreeMap::new(), now);
+        items.extend(
+            self.isolated_since()
+                .map(|since| self.isolation_item(since)),
+        );
+        items
+    }
+
+    /// Returns the time at which the node started, while it holds its pages about what is older.
+    fn start_of_recovery(&self) -> Option<WallMs> {
+        let started = self.context.started;
+        let is_recent = self.context.clock.now().mono.since(started.mono) < RECOVERY_HOLD_MS;
+        (is_recent && self.context.is_recovering()).then_some(started.wall)
     }
 
     pub(super) async fn situation(&self) -> Result<Situation, ServiceError> {
@@ -145,7 +197,13 @@ impl Desk {
         sink: Option<&SinkScope>,
     ) -> anyhow::Result<Attention> {
         let now = wall();
-        let excess = self.catalog.blocklists.excess(records)?;
+
+        // No budget wakes anybody, so a page does not wait for the blocklists.
+        let excess = if sink.is_some_and(|sink| sink.is_urgent_only) {
+            Vec::new()
+        } else {
+            self.catalog.blocklists.excess(records)?
+        };
         let evaluation = Evaluation {
             records,
             situation,
@@ -156,46 +214,32 @@ impl Desk {
         };
 
         let mut index = self.current_index(records);
-        let cleared = index.cleared_topics(records);
+        let cleared = index.notes.cleared_topics(records);
         let mut attention = evaluation.run(&mut index, &cleared)?;
-        let contacts = index.contacts(records)?;
         drop(index);
         attention.truncated |= !situation.is_known;
 
         for excess in &excess {
             attention.items.extend(evaluation.over_budget(excess)?);
         }
-        for item in self.site_items(&contacts, &cleared, now) {
-            // A sink also gets the items that are not due yet, so that a restart does not look like the end of their cause.
-            if (item.is_due(now) || sink.is_some()) && records.shows(item.tlp) {
-                attention.items.push(item);
-            }
-        }
 
+        let contacts = self.contacts(records, self.context.member)?;
+        let mut site_items = self.site_items(&contacts, &cleared, now);
+        site_items.retain(|item| records.shows(item.tlp));
+        attention.items.extend(site_items);
+
+        let isolation = self
+            .isolation(situation, &cleared, now)
+            .filter(|item| records.shows(item.tlp));
+        calls::combine(&mut attention.items, isolation, now);
+
+        // A sink also gets the items that are not due yet, so that a restart does not look like the end of their cause.
+        attention
+            .items
+            .retain(|item| item.is_due(now) || sink.is_some());
         attention
             .items
             .sort_by_key(|item| Reverse((item.urgent, item.alert.is_none(), item.severity)));
         Ok(attention)
-    }
-}
-
-/// Adds the number to call to the items that ask for a call.
-pub(super) fn add_phones(
-    items: &mut [AttentionItem],
-    on_call: impl Fn(MemberCode) -> Option<OnCall>,
-) {
-    let mut calls = BTreeMap::new();
-    for item in items {
-        if matches!(
-            item.kind,
-            AttentionKind::Overdue | AttentionKind::Undelivered
-        ) && let Some(member) = item.member
-            && let Some(call) = calls.entry(member).or_insert_with(|| on_call(member))
-            && let Some(phone) = call.phones.first()
-        {
-            item.phone = Some(phone.number.clone());
-            item.text.clone_from(&phone.comment);
-            item.tlp = item.tlp.max(call.tlp.unwrap_or(item.tlp));
-        }
     }
 }

@@ -4,14 +4,15 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use vatra_api_types::limits::DUTY_ALERTS_MAX;
-use vatra_api_types::{AttentionKind, DutyAlert, DutyReport, ServiceError};
+use vatra_api_types::{AttentionItem, DutyAlert, DutyReport, ServiceError};
 use vatra_model::WallMs;
 use vatra_model::schema::enums::Tlp;
 use vatra_projection::listing::ListRow;
 
+use super::Desk;
 use super::attention::{Situation, add_phones};
 use super::index::{Next, is_open_incident};
-use super::{Desk, roster};
+use super::notes::load_notes;
 use crate::caller::Caller;
 use crate::read::{Disclosed, VisibleRecords};
 use crate::runtime::clock::wall;
@@ -47,7 +48,13 @@ impl Desk {
         let mut attention = self.open_items(records, situation, None)?;
 
         // No limit applies to the alerts that have an item or an assignee.
-        let mut named = BTreeSet::from_iter(attention.items.iter().filter_map(|item| item.alert));
+        let mut named = BTreeSet::from_iter(
+            attention
+                .items
+                .iter()
+                .flat_map(AttentionItem::parts)
+                .filter_map(|item| item.alert),
+        );
         let claimed = self.context.site().read(|state| {
             Vec::from_iter(
                 state
@@ -84,11 +91,11 @@ impl Desk {
             }
             Ok(Next::Continue)
         })?;
-        let notes = index.desk_notes(records, |note| {
-            note.at >= since || note.alert.is_some_and(|id| named.contains(&id))
-        });
-        let mut on_call = roster::on_call(&index.contacts(records)?, situation, at);
+        let notes = index.notes.select(records, since, &named);
         drop(index);
+
+        let notes = load_notes(records, notes);
+        let mut on_call = self.on_call_at(records, situation, situation.frontiers.readers(None))?;
 
         rows.sort_by_key(|row| {
             Reverse((
@@ -103,10 +110,7 @@ impl Desk {
             incidents.extend(self.incident(records, situation, row)?);
         }
 
-        let undelivered = attention
-            .items
-            .iter()
-            .filter(|item| item.kind == AttentionKind::Undelivered);
+        let undelivered = attention.items.iter().flat_map(|item| &item.calls);
         let undelivered = BTreeSet::from_iter(undelivered.filter_map(|item| item.alert));
         let not_reached = incidents
             .iter()
@@ -117,13 +121,7 @@ impl Desk {
         let mut disclosed = on_call.records;
         disclosed.extend(incidents.iter().map(|alert| (alert.id, alert.tlp)));
         disclosed.extend(notes.iter().map(|note| (note.id, note.tlp)));
-        add_phones(&mut attention.items, |member| {
-            on_call
-                .value
-                .iter()
-                .find(|call| call.member == member)
-                .cloned()
-        });
+        add_phones(&mut attention.items, &on_call.value);
         on_call
             .value
             .retain(|call| call.member != self.context.member);

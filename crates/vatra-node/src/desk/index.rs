@@ -4,17 +4,17 @@
 //! is open and not what is stored. Each owner has its own queues, so that its flood cannot displace another's alerts.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::sync::Arc;
 
 use parking_lot::MutexGuard;
 use vatra_model::schema::enums::{AlertKind, Severity, Tlp};
-use vatra_model::view::{AttentionLevel, ContactView};
+use vatra_model::view::AttentionLevel;
 use vatra_model::{MemberCode, Position, RecordKind};
 use vatra_projection::listing::{JournalMark, ListRow};
 
 use super::Desk;
 use super::attention::Derived;
-use super::notes::StoredNote;
+use super::contacts::CachedContact;
+use super::notes::Notes;
 use crate::config::AttentionConfig;
 use crate::read::VisibleRecords;
 
@@ -30,10 +30,10 @@ pub(super) struct DeskIndex {
     pub(super) derived: HashMap<Position, Derived>,
     /// The alerts that may be open incidents.
     pub(super) incidents: Queues,
-    /// This member's notes, each once it has been read.
-    pub(super) notes: BTreeMap<Position, Option<StoredNote>>,
-    /// The contacts within each clearance.
-    pub(super) contacts: BTreeMap<Tlp, Arc<[ContactView]>>,
+    /// This member's notes.
+    pub(super) notes: Notes,
+    /// The contacts of each member.
+    pub(super) contacts: BTreeMap<MemberCode, BTreeMap<Position, CachedContact>>,
 }
 
 impl Desk {
@@ -50,10 +50,13 @@ impl Desk {
             Some(changed) if index.inputs == inputs => {
                 for created in changed {
                     index.derived.remove(&created);
-                    index.notes.remove(&created);
-                    match records.unchecked_row(created) {
-                        Some(row) => index.insert(&row, own),
-                        None => index.contacts.clear(),
+                    index.notes.remove(created);
+                    for contacts in index.contacts.values_mut() {
+                        contacts.remove(&created);
+                    }
+
+                    if let Some(row) = records.unchecked_row(created) {
+                        index.insert(&row, own);
                     }
                 }
             }
@@ -75,14 +78,26 @@ impl DeskIndex {
     fn insert(&mut self, row: &ListRow, own: MemberCode) {
         let summary = &row.summary;
         match summary.alert_kind {
-            None if summary.record_kind == RecordKind::Contact => self.contacts.clear(),
-            Some(AlertKind::Note) if summary.owner == own && !summary.is_feed_item() => {
-                self.notes.insert(row.created, None);
+            None if summary.record_kind == RecordKind::Contact
+                && !row.is_hidden
+                && !summary.is_exercise =>
+            {
+                let contacts = self.contacts.entry(summary.owner).or_default();
+                contacts.insert(row.created, CachedContact::default());
+            }
+            Some(AlertKind::Note)
+                if summary.owner == own && !summary.is_feed_item() && !row.is_hidden =>
+            {
+                self.notes.insert(row.created);
             }
             None | Some(AlertKind::Note) => {}
             Some(_) => {
                 let queue = Queue::of(row);
-                if queue.has_activity || summary.attention > AttentionLevel::None {
+
+                // An edited alert may have been urgent, and a removed one may have responses that its summary lacks.
+                let has_history =
+                    (row.latest != row.created || row.is_hidden) && !summary.is_feed_item();
+                if queue.has_activity || summary.attention > AttentionLevel::None || has_history {
                     self.unsettled
                         .0
                         .entry(queue)

@@ -7,36 +7,54 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use vatra_api_types::{CallOutcome, DeskNote, IfMatch, NoteBody, ServiceError, WriteResult};
 use vatra_core::local::LocalError;
-use vatra_model::WallMs;
 use vatra_model::draft::{AlertDraft, ResponseDraft};
 use vatra_model::exercise::TITLE_PREFIX;
 use vatra_model::schema::NOTE_BYTES_MAX;
 use vatra_model::schema::check;
 use vatra_model::schema::enums::{AlertKind, AlertStatus, Sector, Severity, Tlp};
 use vatra_model::view::AlertView;
+use vatra_model::{Position, RecordId, WallMs};
 
 use super::Desk;
-use super::index::DeskIndex;
 use crate::caller::Caller;
 use crate::errors::service_error;
 use crate::read::VisibleRecords;
 use crate::records::{NewAlert, OnExisting};
 
-/// Number of the newest notes that are considered.
-const NOTES_MAX: usize = 2_000;
 /// Classification of a note whose lines are the keys of cleared attention items.
 const CLEARED: &str = "desk:cleared";
 /// Starts of the classification of a note about a call. The member's code follows.
 const REACHED: &str = "reached:";
 const NOT_REACHED: &str = "not-reached:";
 
-pub(super) struct StoredNote {
-    note: DeskNote,
-    is_clearing: bool,
+/// The index of this member's notes. It has no limit, so it keeps the text only of those that clear items.
+#[derive(Default)]
+pub(super) struct Notes {
+    /// The notes that no request has read since they changed.
+    unread: BTreeSet<Position>,
+    written: BTreeMap<Position, WrittenNote>,
+    clearings: BTreeMap<Position, Clearing>,
+}
+
+/// What decides whether a person's note belongs in a handover.
+struct WrittenNote {
+    id: RecordId,
+    at: WallMs,
+    alert: Option<RecordId>,
+}
+
+struct Clearing {
+    topics: Vec<String>,
+    /// The time by the author's clock.
+    at: WallMs,
+    /// The time at which this node stored the note, before any correction of its clock.
+    stored_at: Option<WallMs>,
 }
 
 impl Desk {
-    /// Stores a note. Fails with `NotFound` if the caller does not see the alert that it is about.
+    /// Stores a note, and closes the items that ask for the call that it records.
+    ///
+    /// Fails with `NotFound` if the caller does not see the alert that it is about.
     pub async fn add_note(
         &self,
         caller: &Caller,
@@ -65,7 +83,12 @@ impl Desk {
             draft.classification.push(format!("{outcome}{member}"));
         }
 
-        self.store_note(caller, draft).await
+        let written = self.store_note(caller, draft).await?;
+        if let Some(call) = note.call {
+            self.record_call(caller, call, note.alert).await?;
+        }
+
+        Ok(written)
     }
 
     /// Clears attention items that have no alert in which to record that.
@@ -75,6 +98,9 @@ impl Desk {
         keys: Vec<String>,
     ) -> Result<WriteResult, ServiceError> {
         ResponseDraft::clearing(&keys)?;
+        if keys.iter().any(|key| key.starts_with("isolated=")) {
+            self.silence_calls(caller).await?;
+        }
 
         let mut draft = self.note_draft(keys.join("\n"), Tlp::Green);
         draft.classification.push(CLEARED.to_owned());
@@ -114,25 +140,34 @@ impl Desk {
     }
 }
 
-impl DeskIndex {
-    /// Returns the notes that the caller sees and that `is_wanted` accepts, oldest first.
-    pub(super) fn desk_notes(
+impl Notes {
+    pub(super) fn insert(&mut self, created: Position) {
+        self.unread.insert(created);
+    }
+
+    pub(super) fn remove(&mut self, created: Position) {
+        self.unread.remove(&created);
+        self.written.remove(&created);
+        self.clearings.remove(&created);
+    }
+
+    /// Returns the notes that were written `since` then or are about one of `alerts`. [`load_notes`] reads them.
+    pub(super) fn select(
         &mut self,
         records: &VisibleRecords<'_>,
-        is_wanted: impl Fn(&DeskNote) -> bool,
-    ) -> Vec<DeskNote> {
-        let notes = self
-            .stored_notes(records)
-            .filter(|it| !it.is_clearing)
-            .map(|it| &it.note);
+        since: WallMs,
+        alerts: &BTreeSet<RecordId>,
+    ) -> Vec<RecordId> {
+        self.read_new(records);
 
-        // A note is withheld with its alert if that is erased or gets a stricter label.
-        let shown = notes.filter(|note| {
-            is_wanted(note) && note.alert.is_none_or(|id| records.row(id).is_some())
-        });
-        let mut notes = Vec::from_iter(shown.cloned());
-        notes.sort_by_key(|note| (note.at, note.id));
-        notes
+        let is_wanted = |note: &&WrittenNote| {
+            note.at >= since || note.alert.is_some_and(|id| alerts.contains(&id))
+        };
+        self.written
+            .values()
+            .filter(is_wanted)
+            .map(|note| note.id)
+            .collect()
     }
 
     /// Returns the time at which each topic was last cleared with [`Desk::clear_site_items`].
@@ -140,69 +175,105 @@ impl DeskIndex {
         &mut self,
         records: &VisibleRecords<'_>,
     ) -> BTreeMap<String, WallMs> {
+        self.read_new(records);
+
         let mut topics = BTreeMap::new();
-        for StoredNote { note, .. } in self.stored_notes(records).filter(|it| it.is_clearing) {
-            for (topic, _) in note.text.lines().filter_map(|key| key.split_once('=')) {
-                topics.entry(topic.to_owned()).or_insert(note.at);
+        for (created, clearing) in &self.clearings {
+            let Some(row) = records.unchecked_row(*created) else {
+                continue;
+            };
+
+            // A note from a clock that was ahead would otherwise clear what has not happened yet.
+            let at = clearing
+                .at
+                .min(records.corrected_arrival(&row, clearing.stored_at));
+            for topic in &clearing.topics {
+                let latest = topics.entry(topic.clone()).or_insert(at);
+                *latest = at.max(*latest);
             }
         }
 
         topics
     }
 
-    /// Returns the notes that the caller sees, newest first.
-    fn stored_notes(&mut self, records: &VisibleRecords<'_>) -> impl Iterator<Item = &StoredNote> {
-        while self.notes.len() > NOTES_MAX {
-            self.notes.pop_first();
-        }
-        for (created, stored) in &mut self.notes {
-            if stored.is_none()
-                && let Some(row) = records.unchecked_row(*created)
-                && !row.is_hidden
-                && records.shows(row.summary.tlp)
-                && let Ok(Some(alert)) = records.alert(row.record)
-            {
-                *stored = Some(StoredNote::of(records, *alert));
-            }
-        }
+    /// Indexes the unread notes that the caller sees.
+    fn read_new(&mut self, records: &VisibleRecords<'_>) {
+        self.unread.retain(|&created| {
+            let row = records
+                .unchecked_row(created)
+                .filter(|row| records.shows(row.summary.tlp));
+            let Some((row, Ok(Some(note)))) = row.map(|row| (row, records.alert(row.record)))
+            else {
+                return true;
+            };
 
-        self.notes
-            .values()
-            .rev()
-            .flatten()
-            .filter(|it| records.shows(it.note.tlp))
+            if note
+                .classification
+                .first()
+                .is_some_and(|code| code == CLEARED)
+            {
+                let keys = note.body.as_deref().unwrap_or_default().lines();
+                let clearing = Clearing {
+                    topics: keys
+                        .filter_map(|key| Some(key.split_once('=')?.0.to_owned()))
+                        .collect(),
+                    at: note.issued_at,
+                    stored_at: records
+                        .list_item(&row)
+                        .ok()
+                        .flatten()
+                        .and_then(|item| item.received_at),
+                };
+                self.clearings.insert(created, clearing);
+            } else {
+                let written = WrittenNote {
+                    id: note.id,
+                    at: note.issued_at,
+                    alert: note.noted_alert(),
+                };
+                self.written.insert(created, written);
+            }
+            false
+        });
     }
 }
 
-impl StoredNote {
-    fn of(records: &VisibleRecords<'_>, alert: AlertView) -> StoredNote {
-        // Any contributor can publish or edit a note as an alert, so none of its fields can be trusted to name the author.
-        let mut authors = BTreeSet::new();
-        for (entry, index) in records.changes_of(&alert) {
-            authors.extend(entry.token_name(index));
-        }
+/// Reads those of the notes `ids` that the caller sees, and returns them oldest first.
+pub(super) fn load_notes(records: &VisibleRecords<'_>, ids: Vec<RecordId>) -> Vec<DeskNote> {
+    let alerts = ids
+        .into_iter()
+        .filter_map(|id| records.alert(id).ok().flatten());
+    let mut notes = Vec::from_iter(alerts.map(|alert| note_of(records, *alert)));
 
-        let code = alert.classification.first().map_or("", String::as_str);
-        let called = code
-            .strip_prefix(REACHED)
-            .or(code.strip_prefix(NOT_REACHED))
-            .and_then(|member| member.parse().ok());
+    // A note is withheld with its alert if that is erased or gets a stricter label.
+    notes.retain(|note| note.alert.is_none_or(|id| records.row(id).is_some()));
+    notes.sort_by_key(|note| (note.at, note.id));
+    notes
+}
 
-        let note = DeskNote {
-            id: alert.id,
-            at: alert.issued_at,
-            by: Vec::from_iter(authors).join(", "),
-            tlp: alert.tlp,
-            alert: alert.noted_alert(),
-            text: alert.body.unwrap_or_default(),
-            call: called.map(|member| CallOutcome {
-                member,
-                reached: code.starts_with(REACHED),
-            }),
-        };
-        StoredNote {
-            note,
-            is_clearing: code == CLEARED,
-        }
+fn note_of(records: &VisibleRecords<'_>, alert: AlertView) -> DeskNote {
+    // Any contributor can publish or edit a note as an alert, so none of its fields can be trusted to name the author.
+    let mut authors = BTreeSet::new();
+    for (entry, index) in records.changes_of(&alert) {
+        authors.extend(entry.token_name(index));
+    }
+
+    let code = alert.classification.first().map_or("", String::as_str);
+    let called = code
+        .strip_prefix(REACHED)
+        .or(code.strip_prefix(NOT_REACHED))
+        .and_then(|member| member.parse().ok());
+
+    DeskNote {
+        id: alert.id,
+        at: alert.issued_at,
+        by: Vec::from_iter(authors).join(", "),
+        tlp: alert.tlp,
+        alert: alert.noted_alert(),
+        text: alert.body.unwrap_or_default(),
+        call: called.map(|member| CallOutcome {
+            member,
+            reached: code.starts_with(REACHED),
+        }),
     }
 }

@@ -1,26 +1,24 @@
 //! The members' rosters, and whom to call at each member.
 
-use std::collections::HashMap;
-use std::sync::Arc;
+use std::collections::{HashMap, HashSet};
 
 use vatra_api_types::{OnCall, OnShift, Period, ServiceError, ServiceErrorKind};
+use vatra_formats::import::icalendar::ID_PREFIX;
 use vatra_model::schema::contact_elements::{Phone, Shift};
 use vatra_model::schema::enums::{ContactRole, ContactStatus, PhoneUsage, ShiftDuty};
-use vatra_model::view::{ContactView, View};
+use vatra_model::view::ContactView;
 use vatra_model::{MemberCode, RecordId, RecordKind, WallMs};
 
 use super::Desk;
 use super::attention::Situation;
-use super::index::DeskIndex;
+use super::contacts::load;
 use crate::caller::Caller;
 use crate::health::RosterContact;
 use crate::read::{Disclosed, ListQuery, Page, ViewJson, VisibleRecords};
 use crate::runtime::clock::wall;
 
-/// Maximum number of contacts examined per member, newest first. This exceeds the size of any realistic roster.
-const CONTACTS_MAX: usize = 2_000;
 /// Period for which coverage is checked: three days.
-const COVERAGE_MS: u64 = 3 * 24 * 3_600_000;
+pub(super) const COVERAGE_MS: u64 = 3 * 24 * 3_600_000;
 
 /// One page of a member's contacts.
 #[derive(Clone, Debug)]
@@ -39,10 +37,34 @@ impl Desk {
         self.catalog
             .reader(caller)
             .read("readOnCall", move |records| {
-                let contacts = desk.current_index(records).contacts(records)?;
-                Ok(on_call(&contacts, &situation, wall()))
+                desk.on_call_at(records, &situation, situation.frontiers.readers(None))
             })
             .await
+    }
+
+    /// Returns who is on call at each of `members`.
+    pub(super) fn on_call_at(
+        &self,
+        records: &VisibleRecords<'_>,
+        situation: &Situation,
+        members: impl IntoIterator<Item = MemberCode>,
+    ) -> anyhow::Result<Disclosed<Vec<OnCall>>> {
+        let mut calls = Disclosed {
+            value: Vec::new(),
+            records: Vec::new(),
+        };
+        for member in members {
+            let contacts = self.contacts(records, member)?;
+            let call =
+                MemberRoster::new(member, contacts.iter().map(AsRef::as_ref)).on_call(wall());
+            calls.value.push(OnCall {
+                unreachable: situation.unreachable.contains(&member),
+                ..call.value
+            });
+            calls.records.extend(call.records);
+        }
+
+        Ok(calls)
     }
 
     /// Lists a member's contacts. `query` must already filter by owner. Fails with `NotFound` for an unknown member.
@@ -83,11 +105,22 @@ pub(crate) fn own_contacts(
     records: &VisibleRecords<'_>,
     member: MemberCode,
 ) -> anyhow::Result<Vec<RosterContact>> {
-    let mut contacts = load_contacts(records)?;
+    let mut ids = Vec::new();
+    records.scan_contacts(|row| {
+        if row.summary.owner == member && !row.summary.is_exercise {
+            ids.push(row.record);
+        }
+    });
+
+    let mut contacts = Vec::new();
+    for id in ids {
+        contacts.extend(load(records, id)?);
+    }
+
     let has_gap = MemberRoster::new(member, contacts.iter())
         .first_gap(wall())
         .is_some();
-    contacts.retain(|contact| contact.owner == member && contact.status == ContactStatus::Active);
+    contacts.retain(|contact| contact.status == ContactStatus::Active);
 
     let dates = contacts.into_iter().map(|contact| RosterContact {
         record: contact.id,
@@ -100,80 +133,28 @@ pub(crate) fn own_contacts(
     Ok(dates.collect())
 }
 
-/// Returns the contacts of all members, including those who have left.
-fn load_contacts(records: &VisibleRecords<'_>) -> anyhow::Result<Vec<ContactView>> {
-    let mut counts: HashMap<MemberCode, usize> = HashMap::new();
-    let mut ids = Vec::new();
-    records.scan_contacts(|row| {
-        let count = counts.entry(row.summary.owner).or_default();
-        if !row.summary.is_exercise && *count < CONTACTS_MAX {
-            *count += 1;
-            ids.push(row.record);
-        }
-    });
-
-    let mut contacts = Vec::new();
-    for id in ids {
-        match records.view(id) {
-            Ok(Some(View::Contact(contact))) => contacts.push(*contact),
-            Err(error) if error.is_io() => return Err(error.into()),
-            // One corrupt contact must not stop the pages.
-            _ => {}
-        }
-    }
-
-    Ok(contacts)
-}
-
-impl DeskIndex {
-    /// Returns the contacts that the caller sees, including those who have left.
-    pub(super) fn contacts(
-        &mut self,
-        records: &VisibleRecords<'_>,
-    ) -> anyhow::Result<Arc<[ContactView]>> {
-        if let Some(contacts) = self.contacts.get(&records.clearance()) {
-            return Ok(contacts.clone());
-        }
-
-        let contacts = Arc::<[_]>::from(load_contacts(records)?);
-        self.contacts.insert(records.clearance(), contacts.clone());
-        Ok(contacts)
-    }
-}
-
-/// Returns who is on call at each member.
-pub(super) fn on_call(
-    contacts: &[ContactView],
-    situation: &Situation,
-    at: WallMs,
-) -> Disclosed<Vec<OnCall>> {
-    let mut calls = Disclosed {
-        value: Vec::new(),
-        records: Vec::new(),
-    };
-    for member in situation.frontiers.readers(None) {
-        let call = MemberRoster::new(member, contacts.iter()).on_call(at);
-        calls.value.push(OnCall {
-            unreachable: situation.unreachable.contains(&member),
-            ..call.value
-        });
-        calls.records.extend(call.records);
-    }
-
-    calls
-}
-
 /// The contacts of one member. This is the only place that decides who is on call.
 pub(super) struct MemberRoster<'a> {
     member: MemberCode,
     contacts: Vec<&'a ContactView>,
+    by_id: HashMap<RecordId, &'a ContactView>,
 }
 
-/// A shift that somebody can serve, the contact that lists it, and the contact of its person if there is one.
-struct Staffed<'a> {
-    shift: &'a Shift,
-    desk: &'a ContactView,
-    person: Option<&'a ContactView>,
+/// A shift that somebody can serve, the contact that lists it, and the contact of its person.
+pub(super) struct Staffed<'a> {
+    pub(super) shift: &'a Shift,
+    pub(super) desk: &'a ContactView,
+    pub(super) person: &'a ContactView,
+}
+
+impl Staffed<'_> {
+    pub(super) fn duty(&self) -> ShiftDuty {
+        self.shift.duty.unwrap_or(ShiftDuty::Primary)
+    }
+
+    fn is_imported(&self) -> bool {
+        self.shift.id.starts_with(ID_PREFIX)
+    }
 }
 
 impl<'a> MemberRoster<'a> {
@@ -181,20 +162,15 @@ impl<'a> MemberRoster<'a> {
         member: MemberCode,
         contacts: impl Iterator<Item = &'a ContactView>,
     ) -> MemberRoster<'a> {
+        let contacts = Vec::from_iter(contacts);
         MemberRoster {
             member,
-            contacts: contacts.filter(|contact| contact.owner == member).collect(),
+            by_id: contacts
+                .iter()
+                .map(|contact| (contact.id, *contact))
+                .collect(),
+            contacts,
         }
-    }
-
-    /// Returns the contacts that the `person` of a shift stands for, which is an ID, a name or an e-mail address.
-    pub(super) fn named(&self, person: &str) -> impl Iterator<Item = &'a ContactView> {
-        let id = person.parse::<RecordId>().ok();
-        self.contacts.iter().copied().filter(move |contact| {
-            Some(contact.id) == id
-                || contact.name == person
-                || contact.emails.iter().any(|email| email.address == person)
-        })
     }
 
     /// Returns the first period in the next three days that no shift covers, unless the member has no shifts at all.
@@ -219,6 +195,12 @@ impl<'a> MemberRoster<'a> {
 
     pub(super) fn on_call(&self, at: WallMs) -> Disclosed<OnCall> {
         let mut current = self.staffed(at, at);
+
+        // Someone who enters a shift by hand is correcting the imported rota.
+        let by_hand = current.iter().filter(|it| !it.is_imported());
+        let overridden = HashSet::<_>::from_iter(by_hand.map(|it| (it.desk.id, it.duty())));
+        current.retain(|it| !it.is_imported() || !overridden.contains(&(it.desk.id, it.duty())));
+
         current.sort_by_key(|it| {
             (
                 it.shift.duty == Some(ShiftDuty::Backup),
@@ -227,35 +209,38 @@ impl<'a> MemberRoster<'a> {
             )
         });
 
+        let desks = HashSet::<_>::from_iter(current.iter().map(|it| it.desk.id));
         let callable = self
             .contacts
             .iter()
             .copied()
             .filter(|contact| contact.valid_at(at) && !contact.phones.is_empty());
-        let desk = callable.min_by_key(|contact| {
-            (
-                current.iter().all(|it| it.desk.id != contact.id),
-                rank(contact.role),
-            )
-        });
+        let desk =
+            callable.min_by_key(|contact| (!desks.contains(&contact.id), rank(contact.role)));
 
         let mut sources = Vec::from_iter(desk);
         let mut people = Vec::new();
-        for Staffed {
-            shift,
-            desk,
-            person,
-        } in current
-        {
-            sources.extend(person.into_iter().chain([desk]));
+        let mut listed = HashSet::new();
+        for staffed in current {
+            let Staffed {
+                shift,
+                desk,
+                person,
+            } = staffed;
+            if !listed.insert((person.id, staffed.duty())) {
+                continue;
+            }
+
+            sources.extend([person, desk]);
             people.push(OnShift {
-                name: person.map_or(&shift.person, |it| &it.name).clone(),
-                duty: shift.duty.unwrap_or(ShiftDuty::Primary),
+                contact: person.id,
+                name: person.name.clone(),
+                duty: staffed.duty(),
                 until: shift.to,
-                phones: person.map(numbers).unwrap_or_default(),
+                phones: numbers(person),
                 emails: person
+                    .emails
                     .iter()
-                    .flat_map(|it| &it.emails)
                     .map(|email| email.address.clone())
                     .collect(),
             });
@@ -264,15 +249,9 @@ impl<'a> MemberRoster<'a> {
         // Call the person on shift, then the desk, then the backups. Fax numbers come last.
         let mut lists = Vec::from_iter(people.iter().map(|person| person.phones.clone()));
         lists.insert(lists.len().min(1), desk.map(numbers).unwrap_or_default());
-        let mut phones: Vec<Phone> = Vec::new();
-        for phone in lists.concat() {
-            if phones
-                .iter()
-                .all(|other| other.number != phone.number || other.comment != phone.comment)
-            {
-                phones.push(phone);
-            }
-        }
+        let mut phones = lists.concat();
+        let mut known = HashSet::new();
+        phones.retain(|phone| known.insert((phone.number.clone(), phone.comment.clone())));
         phones.sort_by_key(|phone| phone.usage == Some(PhoneUsage::Fax));
 
         let value = OnCall {
@@ -296,8 +275,8 @@ impl<'a> MemberRoster<'a> {
         }
     }
 
-    /// Returns the shifts that overlap the period, except those of contacts who are not active then.
-    fn staffed(&self, from: WallMs, to: WallMs) -> Vec<Staffed<'a>> {
+    /// Returns the shifts that overlap the period, except those whose person is not an active contact then.
+    pub(super) fn staffed(&self, from: WallMs, to: WallMs) -> Vec<Staffed<'a>> {
         let mut staffed = Vec::new();
         for desk in &self.contacts {
             for shift in desk
@@ -307,16 +286,11 @@ impl<'a> MemberRoster<'a> {
             {
                 let start = shift.from.max(from);
 
-                // The oldest match wins, so that adding a contact does not take over somebody's shift.
-                let person = self
-                    .named(&shift.person)
-                    .filter(|person| person.valid_at(start))
-                    .min_by_key(|person| person.issued_at);
-                let is_free_text = || {
-                    self.named(&shift.person).next().is_none()
-                        && shift.person.parse::<RecordId>().is_err()
-                };
-                if desk.valid_at(start) && (person.is_some() || is_free_text()) {
+                let person = shift.person.parse().ok().and_then(|id| self.by_id.get(&id));
+                if let Some(person) = person
+                    && person.valid_at(start)
+                    && desk.valid_at(start)
+                {
                     staffed.push(Staffed {
                         shift,
                         desk,

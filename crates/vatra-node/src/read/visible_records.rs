@@ -232,21 +232,21 @@ impl<'a> VisibleRecords<'a> {
         }
     }
 
-    /// Returns whether `member` may have changed a record that is now hidden. In doubt, it has.
-    pub(crate) fn may_have_changed(&self, record: RecordId, member: MemberCode) -> bool {
+    /// Returns whether `member` has changed a record that is now hidden, or `None` if its changes are unknown.
+    pub(crate) fn has_changed(&self, record: RecordId, member: MemberCode) -> Option<bool> {
         let changes = self
-            .snapshot()
-            .ok()
-            .and_then(|snapshot| self.views.changes_of(&snapshot, record).ok())
-            .unwrap_or_default();
-        changes.is_empty()
-            || changes
-                .iter()
-                .any(|(entry, _)| entry.origin.member == member)
-    }
+            .views
+            .changes_of(&*self.snapshot().ok()?, record)
+            .ok()?;
+        if changes.is_empty() {
+            return None;
+        }
 
-    pub(crate) fn clearance(&self) -> Tlp {
-        self.scope.clearance()
+        Some(
+            changes
+                .iter()
+                .any(|(entry, _)| entry.origin.member == member),
+        )
     }
 
     /// Returns the time at which this node stored the record of `row`.

@@ -20,7 +20,7 @@ use base64::prelude::BASE64_STANDARD;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use url::Url;
-use vatra_api_types::{SourceConfig, SourceKind};
+use vatra_api_types::{PagingPolicy, SourceConfig, SourceKind};
 use vatra_model::certificate::SignedCertificate;
 use vatra_model::schema::enums::Tlp;
 use vatra_model::{Public, WallMs, codec};
@@ -132,6 +132,9 @@ pub(crate) struct SinkSummary {
     pub(crate) audit: bool,
     /// Whether the sink receives attention items instead of records.
     pub(crate) pager: bool,
+    /// The IDs of the contacts, and the duties, for which a pager has an address.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) recipients: Vec<String>,
 
     /// Certificate of the creating node, in base64.
     certificate: String,
@@ -257,6 +260,14 @@ impl SinkAuthority {
             tlp: config.tlp(),
             audit: matches!(config, Connector::Sink(sink) if sink.audit),
             pager: matches!(config, Connector::Sink(sink) if sink.attention.is_some()),
+            recipients: match config {
+                Connector::Sink(sink) => sink
+                    .attention
+                    .iter()
+                    .flat_map(PagingPolicy::addressees)
+                    .collect(),
+                Connector::Source(_) => Vec::new(),
+            },
 
             certificate: String::new(),
             token: token.name.clone(),

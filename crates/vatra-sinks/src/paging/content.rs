@@ -6,7 +6,7 @@ use vatra_model::schema::enums::Tlp;
 use vatra_model::{RecordId, Sha256, WallMs};
 use vatra_stream::Origin;
 
-use super::recipients::{Recipient, listed_address};
+use super::recipients::Recipient;
 use super::schedule::{Action, Notice};
 use crate::SinkConfig;
 use crate::defang::defang;
@@ -18,6 +18,8 @@ const MESSAGE_CHARS_MAX: usize = 900;
 pub(super) struct Composer {
     pub(super) config: SinkConfig,
     pub(super) origin: Origin,
+    /// The address of the console, without a fragment.
+    pub(super) console_url: String,
 }
 
 impl Composer {
@@ -54,12 +56,7 @@ impl Composer {
         } = notice;
         let action = notice.action.as_str();
 
-        // A template or a gateway can route by the name, and a contributor can put any text on a shift. A page therefore
-        // has only a name that the administrator has listed.
-        let name = recipient
-            .person
-            .as_deref()
-            .filter(|name| listed_address(&self.config, name).is_some());
+        let name = recipient.person.as_deref();
         let person = name.map(|name| json!({"name": name}));
 
         let id = Sha256::digest(
@@ -79,6 +76,9 @@ impl Composer {
         } else {
             ""
         };
+        let is_urgent = notice.action == Action::Test
+            || notice.is_withdrawal
+            || notice.item.as_ref().is_some_and(|item| item.urgent);
         let label = item.as_ref().map_or(Tlp::Green, |item| item.tlp);
 
         let event = json!({
@@ -95,7 +95,8 @@ impl Composer {
                 "action": action,
                 "headline": headline,
                 "message": message,
-                "urgent": notice.action == Action::Test || notice.item.as_ref().is_some_and(|item| item.urgent),
+                "link": self.link(item.as_ref()),
+                "urgent": is_urgent,
                 "level": level,
                 "others": notice.others,
                 "item": item,
@@ -105,6 +106,18 @@ impl Composer {
             },
         });
         Envelope { event }
+    }
+
+    /// Returns the address at which to act on `item`. The board lists the items that have no page of their own.
+    fn link(&self, item: Option<&AttentionItem>) -> String {
+        let console = &self.console_url;
+        match item
+            .filter(|item| item.has_content())
+            .and_then(|item| item.alert)
+        {
+            Some(alert) => format!("{console}#/alert/{alert}"),
+            None => format!("{console}#/board"),
+        }
     }
 
     /// Returns the alert of which the event for `notice` has any content.
@@ -120,6 +133,11 @@ impl Composer {
         let mut headline = match &notice.item {
             None if notice.action == Action::Test => {
                 return "TLP:GREEN TEST Test page from Vatra. No action is needed.".to_owned();
+            }
+            None if notice.is_withdrawal => {
+                return format!(
+                    "TLP:GREEN WITHDRAWN {reference} The alert was erased, retracted or quarantined"
+                );
             }
             None => return format!("TLP:GREEN CLOSED {reference} No longer waits for a reaction"),
             Some(item) if item.alert.is_none() => format!(
@@ -155,8 +173,16 @@ impl Composer {
         if item.tlp > self.config.tlp {
             return None;
         }
+
+        // These only add references to the text, so they need no audit.
+        let mut item = item.clone();
+        item.calls.retain(|call| call.tlp <= self.config.tlp);
+        for call in &mut item.calls {
+            call.title.clear();
+            call.key.clear();
+        }
         if self.config.whole || !item.sealed {
-            return Some(item.clone());
+            return Some(item);
         }
 
         // The key has a hash of the content.
@@ -165,7 +191,7 @@ impl Composer {
             title: String::new(),
             text: None,
             diff: Vec::new(),
-            ..item.clone()
+            ..item
         })
     }
 }
@@ -176,6 +202,8 @@ fn label_text(tlp: Tlp) -> String {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+
     use serde_json::Value;
     use vatra_api_types::OnShift;
     use vatra_model::NodeKey;
@@ -187,10 +215,12 @@ mod tests {
 
     /// Returns the data of the pages to primaries with these `names`, whose contacts name other destinations.
     fn pages(kind: &str, listed: Value, names: &[&str]) -> Vec<Value> {
+        let olena = RecordId([1; 16]);
+        let contacts = BTreeMap::from_iter(listed.get("Olena").map(|_| (olena, "Olena")));
         let config = json!({
             "kind": kind, "url": "https://gateway.example", "tlp": "red",
             "to": ["olena@cert.example", "other@cert.example"],
-            "attention": {"escalate_seconds": 60, "recipients": listed},
+            "attention": {"escalate_seconds": 60, "recipients": listed, "contacts": contacts},
         });
         let composer = Composer {
             config: serde_json::from_value(config).unwrap(),
@@ -198,9 +228,15 @@ mod tests {
                 member: "UA".parse().unwrap(),
                 node: NodeKey([1; 32]),
             },
+            console_url: String::new(),
         };
 
         let on_shift = |name: &&str| OnShift {
+            contact: if *name == "Olena" {
+                olena
+            } else {
+                RecordId([2; 16])
+            },
             name: (*name).to_owned(),
             duty: ShiftDuty::Primary,
             until: WallMs(1),
@@ -217,6 +253,9 @@ mod tests {
             page: "page".to_owned(),
             action: Action::Test,
             item: None,
+            alerts: Vec::new(),
+            is_announcement: false,
+            is_withdrawal: false,
             others: 0,
             level: 0,
             version: 0,

@@ -1,10 +1,11 @@
 //! The addresses to which a page goes.
 //!
 //! The roster says who is on shift, and the sink's settings say where to reach them. Any contributor can edit the roster,
-//! and all members read it, so a name is all that is taken from it.
+//! and all members read it, so the ID of a contact is all that is taken from it.
 
 use url::Url;
 use vatra_api_types::SinkPreset;
+use vatra_model::RecordId;
 use vatra_model::draft::DraftError;
 use vatra_model::schema::enums::ShiftDuty;
 
@@ -18,7 +19,7 @@ pub(super) const BOTH: &[ShiftDuty] = &[ShiftDuty::Primary, ShiftDuty::Backup];
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Recipient {
     pub(super) duty: ShiftDuty,
-    /// The name of the person on shift, if the sink may know it.
+    /// The name under which the administrator has listed the person on shift, if the sink may know it.
     pub(super) person: Option<String>,
     pub(super) address: Option<String>,
     /// Whether the sink has no address for the person or the duty.
@@ -51,7 +52,7 @@ pub(super) fn recipients(
 
         for person in people {
             let duty = person.map_or(duty, |person| person.duty);
-            let name = person.map(|person| &person.name);
+            let name = person.and_then(|person| listed_name(config, person.contact));
             let own_address = name.and_then(|name| listed_address(config, name));
             let address = own_address.or(listed_address(config, duty.as_str()));
             let new = Recipient {
@@ -70,8 +71,12 @@ pub(super) fn recipients(
     recipients
 }
 
+fn listed_name(config: &SinkConfig, contact: RecordId) -> Option<&String> {
+    config.attention.as_ref()?.contacts.get(&contact)
+}
+
 /// Returns the address that the administrator has listed for `name`, which is a person or a duty.
-pub(super) fn listed_address<'a>(config: &'a SinkConfig, name: &str) -> Option<&'a String> {
+fn listed_address<'a>(config: &'a SinkConfig, name: &str) -> Option<&'a String> {
     config.attention.as_ref()?.recipients.get(name)
 }
 
@@ -118,6 +123,16 @@ pub(crate) fn check_policy(config: &SinkConfig) -> Result<(), DraftError> {
             "correct it",
         ));
     }
+    if let Some(url) = &policy.console_url
+        && !Url::parse(url)
+            .is_ok_and(|url| matches!(url.scheme(), "http" | "https") && url.fragment().is_none())
+    {
+        return Err(DraftError::new(
+            "console_url",
+            "is not the address of a console",
+            "use a URL such as https://vatra.cert.example/",
+        ));
+    }
     if is_pagerduty && config.secrets.len() != 1 {
         return Err(DraftError::new(
             "secrets",
@@ -152,7 +167,7 @@ pub(crate) fn check_policy(config: &SinkConfig) -> Result<(), DraftError> {
         };
         return Err(DraftError::new(
             "recipients",
-            format!("has an invalid address for {name:.80}"),
+            format!("has an invalid address for \"{name:.80}\""),
             remedy,
         ));
     }

@@ -6,7 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 use vatra_api_types::limits::ATTENTION_KIND_ITEMS_MAX;
 use vatra_api_types::{AttentionItem, AttentionKind};
-use vatra_model::schema::enums::ShiftDuty;
+use vatra_model::RecordId;
+use vatra_model::schema::enums::{AlertStatus, ShiftDuty};
 use vatra_model::{Sha256, WallMs};
 
 use super::recipients::{BACKUP, BOTH, PRIMARY, Recipient};
@@ -19,6 +20,8 @@ const UPDATE_INTERVAL_MS: u64 = 30_000;
 const BACKOFF_STEPS_MAX: u32 = 5;
 /// Number of attempts to close a page.
 const CLOSE_ATTEMPTS_MAX: u32 = 100;
+/// Time for which someone who was paged about an alert may still be acting on it: a shift of 12 hours.
+const ACTING_MS: u64 = 12 * 3_600_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Action {
@@ -46,6 +49,12 @@ pub(super) struct Notice {
     pub(super) action: Action,
     /// The most important item of the page.
     pub(super) item: Option<AttentionItem>,
+    /// The alerts of all its items. For a closing, they are those that it had last.
+    pub(super) alerts: Vec<RecordId>,
+    /// Whether the page announced an urgent alert.
+    pub(super) is_announcement: bool,
+    /// Whether the page is closed because its alert is gone.
+    pub(super) is_withdrawal: bool,
     /// The number of its other items.
     pub(super) others: usize,
     /// The number of escalation intervals that have passed.
@@ -68,6 +77,8 @@ pub(super) struct Page {
     #[serde(skip)]
     is_urgent: bool,
     #[serde(skip)]
+    escalates: bool,
+    #[serde(skip)]
     attempted_at: u64,
     /// The number of failed attempts since the last delivered event.
     failures: u32,
@@ -76,6 +87,10 @@ pub(super) struct Page {
     announced: BTreeMap<String, u16>,
     #[serde(skip)]
     items: BTreeMap<String, u16>,
+    #[serde(skip)]
+    alerts: Vec<RecordId>,
+    #[serde(skip)]
+    is_announcement: bool,
     /// The IDs of the events that a retry need not repeat.
     #[serde(skip)]
     pub(super) accepted: Vec<String>,
@@ -88,9 +103,19 @@ pub(super) struct Schedule {
     interval_ms: u64,
     /// Whether a page whose items are absent is closed.
     pub(super) may_close: bool,
+    /// Whether pages are opened and escalated.
+    pub(super) may_open: bool,
     pages: BTreeMap<String, Page>,
+    /// Who has been paged about each alert, and when. The rate of pages bounds its size.
+    informed: BTreeMap<RecordId, Informed>,
     /// The origin and the opening time of recently closed pages.
     closed: Vec<(String, u64)>,
+}
+
+#[derive(Default)]
+struct Informed {
+    recipients: Vec<Recipient>,
+    at: u64,
 }
 
 impl Schedule {
@@ -98,18 +123,23 @@ impl Schedule {
         Schedule {
             interval_ms,
             may_close: true,
+            may_open: true,
             pages,
+            informed: BTreeMap::new(),
             closed: Vec::new(),
         }
     }
 
     /// Updates the pages from the open `items`, which are sorted by importance, and returns the next event.
     pub(super) fn next(&mut self, items: &[AttentionItem], WallMs(now): WallMs) -> Option<Notice> {
+        self.informed
+            .retain(|_, it| now.abs_diff(it.at) < ACTING_MS);
         let by_page = self.assign(items, now);
 
         // An item can be missing from a full list although it is open.
-        let is_full =
-            |items: &Vec<_>| items.len() + PAGES_PER_ORIGIN_MAX >= ATTENTION_KIND_ITEMS_MAX;
+        let is_full = |items: &[&AttentionItem]| {
+            items.len() + PAGES_PER_ORIGIN_MAX >= ATTENTION_KIND_ITEMS_MAX
+        };
         let flooded = BTreeSet::from_iter(
             by_page
                 .iter()
@@ -117,7 +147,9 @@ impl Schedule {
                 .map(|(id, _)| id),
         );
         self.pages.retain(|id, page| {
-            by_page.contains_key(id) || page.sent.is_some() || !page.paged.is_empty()
+            (self.may_open && by_page.contains_key(id))
+                || page.sent.is_some()
+                || !page.paged.is_empty()
         });
 
         let mut due = Vec::new();
@@ -127,8 +159,10 @@ impl Schedule {
                 continue;
             }
 
-            page.update(items, now);
-            if let Some(notice) = page.notice(id, items, self.interval_ms, now) {
+            page.update(items, is_full(items), now);
+            if let Some(notice) = page.notice(id, items, self.interval_ms, now)
+                && (self.may_open || notice.action == Action::Closed)
+            {
                 due.push((
                     (page.failures, Reverse(page.is_urgent), page.attempted_at),
                     notice,
@@ -139,6 +173,55 @@ impl Schedule {
         due.into_iter()
             .min_by_key(|(rank, _)| *rank)
             .map(|(_, notice)| notice)
+    }
+
+    /// Keeps `item` urgent if it announces an alert that was cancelled while its page was open. The officer may have
+    /// acted on the page without acknowledging it.
+    pub(super) fn continue_after_cancellation(&self, item: &mut AttentionItem) {
+        if item.kind != AttentionKind::New || item.status != AlertStatus::Cancelled {
+            return;
+        }
+
+        let paging = AttentionItem {
+            urgent: true,
+            escalates: true,
+            ..item.clone()
+        };
+        if self
+            .pages
+            .get(&item_id(&paging))
+            .is_some_and(|page| page.sent.is_some())
+        {
+            *item = paging;
+        }
+    }
+
+    /// Returns those who must get `notice` because of an earlier event, even if their shift has ended.
+    pub(super) fn earlier_recipients(&mut self, notice: &Notice) -> Vec<Recipient> {
+        if notice.action == Action::Closed {
+            return self.page(notice).paged.clone();
+        }
+
+        let item = notice
+            .item
+            .as_ref()
+            .filter(|_| notice.action == Action::Opened);
+        item.map(|item| self.acting_on(item).to_vec())
+            .unwrap_or_default()
+    }
+
+    /// Returns those who may be following the earlier orders that `item` replaces.
+    fn acting_on(&self, item: &AttentionItem) -> &[Recipient] {
+        let has_new_orders = match item.kind {
+            AttentionKind::Changed => item.fields.iter().any(|field| field == "instruction"),
+            AttentionKind::New | AttentionKind::Ended | AttentionKind::Removed => true,
+            _ => false,
+        };
+
+        match item.alert.and_then(|alert| self.informed.get(&alert)) {
+            Some(informed) if item.urgent && has_new_orders => &informed.recipients,
+            _ => &[],
+        }
     }
 
     pub(super) fn page(&mut self, notice: &Notice) -> &mut Page {
@@ -157,11 +240,30 @@ impl Schedule {
             page.accepted.clear();
         }
 
+        let paged = page.paged.clone();
         let is_over = notice.action == Action::Closed
             && (is_delivered || page.failures >= CLOSE_ATTEMPTS_MAX);
         if is_over && let Some(page) = self.pages.remove(&notice.page) {
             self.closed.push((page.origin, page.opened_at));
         }
+
+        for alert in &notice.alerts {
+            let informed = self.informed.entry(*alert).or_default();
+            informed.at = now;
+            for recipient in &paged {
+                if informed
+                    .recipients
+                    .iter()
+                    .all(|it| it.address != recipient.address)
+                {
+                    informed.recipients.push(recipient.clone());
+                }
+            }
+        }
+    }
+
+    pub(super) fn has_pages(&self) -> bool {
+        !self.pages.is_empty()
     }
 
     pub(super) fn has_failures(&self) -> bool {
@@ -188,9 +290,10 @@ impl Schedule {
         for item in items {
             let mut id = item_id(item);
             let origin = hash(&format!(
-                "{} {} {} {}",
+                "{} {} {} {} {}",
                 item.origin(),
                 item.urgent,
+                item.escalates,
                 item.exercise,
                 item.alert.is_some()
             ));
@@ -203,8 +306,13 @@ impl Schedule {
                     .pages
                     .get(&origin)
                     .is_some_and(|page| page.items.contains_key(&id));
-                if is_shared || self.recent_pages(&origin, item.urgent, now) >= PAGES_PER_ORIGIN_MAX
-                {
+                let is_excess = is_shared
+                    || self.recent_pages(&origin, item.urgent, now) >= PAGES_PER_ORIGIN_MAX;
+
+                // A shared page shows only its first item. A flood cannot use this, as it needs our acknowledgements.
+                let replaces_orders =
+                    item.kind != AttentionKind::New && !self.acting_on(item).is_empty();
+                if is_excess && !replaces_orders {
                     id.clone_from(&origin);
                 }
             }
@@ -236,7 +344,7 @@ impl Schedule {
 }
 
 impl Page {
-    fn update(&mut self, items: &[&AttentionItem], now: u64) {
+    fn update(&mut self, items: &[&AttentionItem], is_full: bool, now: u64) {
         // The clock of this node, or of the one that opened the page, may have been ahead.
         self.opened_at = self.opened_at.min(now);
         self.items = items
@@ -244,8 +352,21 @@ impl Page {
             .map(|item| (item_id(item), version_of(item)))
             .collect();
         self.is_urgent = items.iter().any(|item| item.urgent);
+        self.escalates = items.iter().any(|item| item.escalates);
+
+        // A shared page can get its next item before it is closed. Nobody has been asked to react to that one yet.
+        let is_answered = !self.announced.is_empty()
+            && self.announced.keys().all(|id| !self.items.contains_key(id));
+        if is_answered && !items.is_empty() && !is_full {
+            self.opened_at = now;
+            self.sent = None;
+            self.announced.clear();
+        }
 
         if let Some(first) = items.first() {
+            self.alerts = items.iter().filter_map(|item| item.alert).collect();
+            self.is_announcement = first.kind == AttentionKind::New && first.urgent;
+
             let realm = if first.exercise { "EXERCISE " } else { "" };
             self.reference = format!("{realm}{:.20}", first.code);
         }
@@ -264,7 +385,7 @@ impl Page {
         }
 
         let sent_level = self.sent.map(|(level, _)| level);
-        let level = if self.is_urgent {
+        let level = if self.escalates {
             (now - self.opened_at) / interval_ms
         } else {
             sent_level.unwrap_or(0)
@@ -298,6 +419,9 @@ impl Page {
             page: id.to_owned(),
             action,
             item: items.first().copied().cloned(),
+            alerts: self.alerts.clone(),
+            is_announcement: self.is_announcement,
+            is_withdrawal: false,
             others: items.len().saturating_sub(1),
             level,
             version,
@@ -309,12 +433,18 @@ impl Page {
 }
 
 fn item_id(item: &AttentionItem) -> String {
-    match item.alert {
-        // A feed that stays over its budget moves the item from alert to alert.
-        Some(alert) if item.kind != AttentionKind::OverBudget => {
-            hash(&format!("{alert} {} {}", item.topic(), item.urgent))
+    match (item.kind, item.alert) {
+        // These items are about a member, and move from alert to alert.
+        (AttentionKind::Undelivered, _) => {
+            hash(&format!("undelivered {:?} {}", item.member, item.urgent))
         }
-        _ => hash(&format!("{} {}", item.origin(), item.topic())),
+        (AttentionKind::OverBudget, _) | (_, None) => hash(&format!(
+            "{} {} {}",
+            item.origin(),
+            item.topic(),
+            item.urgent
+        )),
+        (_, Some(alert)) => hash(&format!("{alert} {} {}", item.topic(), item.urgent)),
     }
 }
 
@@ -334,8 +464,6 @@ fn hash(text: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use vatra_model::RecordId;
-
     use super::*;
 
     const MINUTE: u64 = 60_000;
@@ -345,6 +473,7 @@ mod tests {
             alert: Some(RecordId([number; 16])),
             code: owner.to_owned(),
             urgent: true,
+            escalates: true,
             ..AttentionItem::new(
                 AttentionKind::New,
                 format!("new={version}"),
@@ -395,6 +524,87 @@ mod tests {
             );
             saved = serde_json::to_string(&schedule.saved(32)).unwrap();
         }
+    }
+
+    #[test]
+    fn item_that_does_not_escalate_pages_once() {
+        let mut schedule = Schedule::new(5 * MINUTE, BTreeMap::new());
+        let items = [AttentionItem {
+            escalates: false,
+            ..item(1, "UA", "a")
+        }];
+
+        assert_eq!(
+            events(&mut schedule, &items, 1, true),
+            ["Opened UA+0 [Primary]"]
+        );
+        assert_eq!(events(&mut schedule, &items, 60, true), [""; 0]);
+    }
+
+    #[test]
+    fn displaced_pager_closes_only_the_pages_of_closed_items() {
+        let mut schedule = Schedule::new(5 * MINUTE, BTreeMap::new());
+        events(
+            &mut schedule,
+            &[item(1, "UA", "a"), item(2, "LT", "a")],
+            1,
+            true,
+        );
+
+        schedule.may_open = false;
+        let items = [item(2, "LT", "b"), item(3, "PL", "a")];
+        assert_eq!(
+            events(&mut schedule, &items, 60, true),
+            ["Closed UA+0 [Primary]"]
+        );
+        assert_eq!(
+            events(&mut schedule, &items[1..], 61, true),
+            ["Closed LT+0 [Primary]"]
+        );
+        assert!(!schedule.has_pages());
+    }
+
+    #[test]
+    fn shared_page_starts_anew_once_its_items_are_closed() {
+        let mut schedule = Schedule::new(5 * MINUTE, BTreeMap::new());
+        let mut items = Vec::from_iter((0..4).map(|number| item(number, "PL", "a")));
+        events(&mut schedule, &items, 1, true);
+        events(&mut schedule, &items, 11, true);
+
+        items[3] = item(4, "PL", "a");
+        assert_eq!(
+            events(&mut schedule, &items, 12, true),
+            ["Opened PL+0 [Primary]"]
+        );
+    }
+
+    #[test]
+    fn new_instruction_has_its_own_page_and_reaches_whoever_was_paged() {
+        let mut schedule = Schedule::new(60 * MINUTE, BTreeMap::new());
+        let olena = Recipient {
+            duty: ShiftDuty::Primary,
+            person: None,
+            address: Some("olena".to_owned()),
+            is_default: false,
+        };
+        let notice = schedule
+            .next(&[item(9, "PL", "a")], WallMs(MINUTE))
+            .unwrap();
+        schedule.page(&notice).paged.push(olena.clone());
+        schedule.finish(&notice, true, WallMs(MINUTE));
+
+        let mut items = Vec::from_iter((0..5).map(|number| item(number, "PL", "a")));
+        events(&mut schedule, &items, 2, true);
+        items.push(AttentionItem {
+            kind: AttentionKind::Changed,
+            key: "changed=b".to_owned(),
+            fields: vec!["instruction".to_owned()],
+            ..item(9, "PL", "b")
+        });
+
+        let notice = schedule.next(&items, WallMs(3 * MINUTE)).unwrap();
+        assert_eq!(notice.item.as_ref(), items.last());
+        assert_eq!(schedule.earlier_recipients(&notice), [olena]);
     }
 
     #[test]

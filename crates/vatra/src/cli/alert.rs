@@ -40,6 +40,8 @@ pub(crate) enum AlertCommand {
     Update(publish::UpdateArgs),
     /// Change the recipients or lower the label of this member's alert, by replacing it with a new alert.
     Readdress(publish::ReaddressArgs),
+    /// Acknowledge one or more alerts, which stops their pages.
+    Ack(respond::AckArgs),
     /// Record this member's response to an alert.
     Respond(respond::RespondArgs),
     /// Add a comment to an alert, optionally as a question to one member.
@@ -95,6 +97,7 @@ pub(crate) fn run(
         AlertCommand::Indicators(args) => indicators::run(&args, target, out),
         AlertCommand::Update(args) => publish::update(&args, target, out),
         AlertCommand::Readdress(args) => publish::readdress(&args, target, out),
+        AlertCommand::Ack(args) => respond::acknowledge(&args, target, out),
         AlertCommand::Respond(args) => respond::run(&args, target, out),
         AlertCommand::Comment(args) => thread::comment(args, target, out),
         AlertCommand::Comments(args) => thread::comments(&args, target, out),

@@ -375,7 +375,7 @@ fn row(contact: &Stored<ContactView>) -> Vec<String> {
             },
         print::truncate(&tlp::contact_name(contact), 30),
         contact.role.map_or("-", |role| role.as_str()).to_owned(),
-        Vec::from_iter(contact.phones.iter().map(|phone| phone.number.as_str())).join(", "),
+        Vec::from_iter(contact.phones.iter().map(|phone| phone.number.as_str())).join("\n"),
         Vec::from_iter(contact.emails.iter().map(|email| email.address.as_str())).join(", "),
     ]
 }

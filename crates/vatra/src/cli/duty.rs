@@ -7,8 +7,8 @@ use vatra_api_types::routes::{
     AddNote, ClearAttention, ClearSiteAttention, ReadAttention, ReadDuty,
 };
 use vatra_api_types::{
-    Attention, AttentionItem, AttentionKind, CallOutcome, ClearBody, DeskNote, DutyAlert,
-    DutyReport, NoteBody, OnCall, WaitingDrafts,
+    Attention, AttentionAction, AttentionItem, AttentionKind, CallOutcome, ClearBody, DeskNote,
+    DutyAlert, DutyReport, NoteBody, OnCall, WaitingDrafts,
 };
 use vatra_formats::export::tlp_label;
 use vatra_model::schema::response_elements::attribution;
@@ -96,6 +96,14 @@ fn clear(
     let id = id.map(|id| api.alert_id(id)).transpose()?;
     let mut attention = api.call(ReadAttention {})?;
     attention.inbox.clear();
+    if id.is_some() {
+        attention.items = attention
+            .items
+            .iter()
+            .flat_map(AttentionItem::parts)
+            .cloned()
+            .collect();
+    }
     attention.items.retain(|item| {
         item.alert.filter(|_| item.has_content()) == id
             && (keys.is_empty() || keys.contains(&item.key))
@@ -138,8 +146,43 @@ fn add_note(args: &NoteArgs, api: &Api, out: &mut Printer) -> anyhow::Result<()>
             reached: args.reached.is_some(),
         }),
     };
-    let written = api.call(AddNote { body })?;
+    let may_close = body.call.is_some();
+    let written = show_closed(may_close, api, out, || api.call(AddNote { body }))?;
     Ok(out.json_or_line(&written, &format!("stored note {}", written.id))?)
+}
+
+/// Runs `write` and, if it `may_close` items, prints those that it has closed. One may have arrived unseen.
+pub(super) fn show_closed<T>(
+    may_close: bool,
+    api: &Api,
+    out: &mut Printer,
+    write: impl FnOnce() -> Result<T, vatra_client::Error>,
+) -> anyhow::Result<T> {
+    if !may_close || out.is_json() {
+        return Ok(write()?);
+    }
+
+    let before = api.call(ReadAttention {})?.items;
+    let written = write()?;
+    let after = api.call(ReadAttention {})?.items;
+
+    let open = Vec::from_iter(
+        after
+            .iter()
+            .flat_map(AttentionItem::parts)
+            .map(|item| (item.alert, &item.key)),
+    );
+    let mut closed = Vec::from_iter(before.iter().flat_map(AttentionItem::parts));
+    closed.retain(|item| item.alert.is_some() && !open.contains(&(item.alert, &item.key)));
+
+    if !closed.is_empty() {
+        out.line(&print::bold("Closed"))?;
+    }
+    for item in closed {
+        show_item(item, out)?;
+    }
+
+    Ok(written)
 }
 
 /// Describes where we stand with an incident.
@@ -209,12 +252,34 @@ fn attention_heading(attention: &Attention) -> String {
     }
 }
 
-/// Returns the detail of an item on one line.
-fn detail_line(item: &AttentionItem) -> String {
-    truncate(
-        &print::sanitize(&Vec::from_iter(item.detail().split_whitespace()).join(" ")),
-        DETAIL_CHARS,
-    )
+/// Returns the detail of an item on one line, or on one for each member to call.
+fn detail_lines(item: &AttentionItem) -> Vec<String> {
+    let detail = item.detail();
+    if !item.calls.is_empty() {
+        return detail
+            .lines()
+            .map(|line| truncate(&print::sanitize(line), DETAIL_CHARS))
+            .collect();
+    }
+
+    let line = print::sanitize(&Vec::from_iter(detail.split_whitespace()).join(" "));
+    Vec::from_iter((!line.is_empty()).then(|| truncate(&line, DETAIL_CHARS)))
+}
+
+/// Returns the command that closes an item.
+fn closing_command(item: &AttentionItem) -> String {
+    let code = &item.code;
+    let member = item
+        .member
+        .map_or("MEMBER".to_owned(), |member| member.to_string());
+    match item.action {
+        AttentionAction::Acknowledge => format!("vatra alert ack {code}"),
+        AttentionAction::Reply => format!("vatra alert comment {code} TEXT --ask {member}"),
+        AttentionAction::Call => format!("vatra duty note TEXT --reached {member}"),
+        AttentionAction::Settle => format!("vatra alert update {code}"),
+        AttentionAction::Clear if item.has_content() => format!("vatra duty clear {code}"),
+        AttentionAction::Clear => "vatra duty clear".to_owned(),
+    }
 }
 
 fn show_item(item: &AttentionItem, out: &mut Printer) -> std::io::Result<()> {
@@ -222,19 +287,19 @@ fn show_item(item: &AttentionItem, out: &mut Printer) -> std::io::Result<()> {
         &print::sanitize(&labelled(item.tlp, &item.title)),
         TITLE_CHARS,
     );
+    let separator = if title.is_empty() { "" } else { ": " };
     out.line(&format!(
-        "{}  {}  {}: {title}",
+        "{}  {}  {}{separator}{title}",
         short_minutes(item.at),
         item.code,
         print::severity(item.severity, &item.headline())
     ))?;
 
-    let detail = detail_line(item);
-    if detail.is_empty() {
-        Ok(())
-    } else {
-        out.line(&format!("{:24}{detail}", ""))
+    for line in detail_lines(item) {
+        out.line(&format!("{:24}{line}", ""))?;
     }
+
+    Ok(())
 }
 
 fn show(duty: &DutyReport, out: &mut Printer) -> anyhow::Result<()> {
@@ -285,6 +350,7 @@ fn show_attention(attention: &Attention, out: &mut Printer) -> anyhow::Result<()
 
     for item in attention.items.iter().take(LINES_MAX) {
         show_item(item, out)?;
+        out.line(&format!("{:24}To close: {}", "", closing_command(item)))?;
     }
     let more = attention.items.len().saturating_sub(LINES_MAX);
     if more > 0 {
@@ -396,7 +462,7 @@ fn handover(duty: &DutyReport) -> String {
 }
 
 fn item_line(item: &AttentionItem) -> String {
-    match detail_line(item).as_str() {
+    match detail_lines(item).join("; ").as_str() {
         "" => item.headline(),
         detail => format!("{}: {}", item.headline(), escape_markdown(detail)),
     }

@@ -126,6 +126,15 @@ fn format_table(
         first.set_constraint(ColumnConstraint::ContentWidth);
     }
 
+    // Half of a telephone number looks like a whole one.
+    if let Some(index) = headings
+        .iter()
+        .position(|heading| heading.starts_with("phone"))
+        && let Some(phones) = table.column_mut(index)
+    {
+        phones.set_constraint(ColumnConstraint::ContentWidth);
+    }
+
     let text = table.to_string();
     let lines: Vec<&str> = text.lines().map(str::trim_end).collect();
     lines.join("\n")
@@ -315,6 +324,19 @@ mod tests {
         let id = "ab".repeat(16);
         let text = table(&["id", "title"], vec![vec![id.clone(), "word ".repeat(60)]]);
         assert!(text.contains(&id), "{text}");
+
+        let number = "+380 44 555 01 00";
+        let words = "word ".repeat(60);
+        let row = vec![
+            id,
+            number.to_owned(),
+            words.clone(),
+            words.clone(),
+            words.clone(),
+            words,
+        ];
+        let text = table(&["id", "phone", "a", "b", "c", "d"], vec![row]);
+        assert!(text.contains(number), "{text}");
     }
 
     #[test]

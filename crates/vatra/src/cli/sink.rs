@@ -106,9 +106,12 @@ pub(crate) struct AddArgs {
     /// Attention: time after which the backup is paged, and then both people again (default: 5m).
     #[arg(long = "escalate-after", value_name = "DURATION", value_parser = humantime::parse_duration)]
     escalate_seconds: Option<Duration>,
-    /// Attention: file with one `NAME = ADDRESS` per line. NAME is a person of the roster, `primary` or `backup`.
+    /// Attention: file with one `NAME = ADDRESS` per line. NAME is a contact's name, e-mail address or ID, `primary` or `backup`.
     #[arg(long = "recipients-file", value_name = "FILE")]
     recipients: Option<PathBuf>,
+    /// Attention: address of the console, to which pages link (default: that of single sign-on, or of the node's API).
+    #[arg(long, value_name = "URL")]
+    console_url: Option<String>,
 }
 
 fn kind_parser() -> impl TypedValueParser<Value = SinkKind> {
@@ -145,18 +148,29 @@ pub(crate) fn run(command: SinkCommand, api: &Api, out: &mut Printer) -> anyhow:
         .map(read)
         .transpose()?
         .unwrap_or_default();
-    let recipients = args.recipients.as_ref().map(read).transpose()?;
+    let recipients = match &args.recipients {
+        Some(path) => parse_recipients(&read_bounded(path, FILE_BYTES_MAX)?)?,
+        None => Vec::new(),
+    };
     let attention = match args.attention {
         Some(items) => Some(PagingPolicy {
             all: items == "all",
             escalate_seconds: args.escalate_seconds.map_or(300, |time| {
                 u32::try_from(time.as_secs()).unwrap_or(u32::MAX)
             }),
-            recipients: parse_recipients(&recipients.unwrap_or_default())?,
+            recipients: recipients
+                .iter()
+                .map(|it| (it.name.clone(), it.address.clone()))
+                .collect(),
+            contacts: BTreeMap::new(),
+            console_url: args.console_url,
         }),
-        None if recipients.is_some() || args.escalate_seconds.is_some() => {
+        None if args.recipients.is_some()
+            || args.escalate_seconds.is_some()
+            || args.console_url.is_some() =>
+        {
             return Err(usage(
-                "--escalate-after and --recipients-file require --attention",
+                "--escalate-after, --recipients-file and --console-url require --attention",
             ));
         }
         None => None,
@@ -191,22 +205,55 @@ pub(crate) fn run(command: SinkCommand, api: &Api, out: &mut Printer) -> anyhow:
         preset: args.preset,
         attention,
     };
-    subscription::add(args.new, None, Some(sink), api, out)
+    subscription::add(args.new, None, Some(sink), api, out).map_err(|error| {
+        // The node quotes the recipient that it refuses, but does not know the file.
+        let message = format!("{error:#}");
+        match recipients
+            .iter()
+            .find(|it| message.contains(&format!("\"{}\"", it.name)))
+        {
+            Some(refused) => error.context(format!("--recipients-file: line {}", refused.line)),
+            None => error,
+        }
+    })
 }
 
-fn parse_recipients(text: &str) -> anyhow::Result<BTreeMap<String, String>> {
-    let mut recipients = BTreeMap::new();
-    for (number, line) in (1..).zip(text.lines().map(str::trim)) {
-        if line.is_empty() || line.starts_with('#') {
+/// One line of a recipients file.
+struct Recipient {
+    line: usize,
+    name: String,
+    address: String,
+}
+
+fn parse_recipients(bytes: &[u8]) -> anyhow::Result<Vec<Recipient>> {
+    let text = str::from_utf8(bytes).context("--recipients-file is not valid UTF-8")?;
+
+    let mut recipients = Vec::<Recipient>::new();
+    for (line, text) in (1..).zip(text.trim_start_matches('\u{feff}').lines().map(str::trim)) {
+        if text.is_empty() || text.starts_with('#') {
             continue;
         }
 
-        let (name, address) = line.split_once('=').ok_or_else(|| {
-            usage(format!(
-                "--recipients-file: line {number} is not of the form NAME = ADDRESS"
-            ))
-        })?;
-        recipients.insert(name.trim().to_owned(), address.trim().to_owned());
+        let (name, address) = text.split_once('=').unwrap_or_default();
+        let name = name.trim().to_owned();
+        let address = address.trim().to_owned();
+        if name.is_empty() || address.is_empty() {
+            return Err(usage(format!(
+                "--recipients-file: line {line} is invalid; write NAME = ADDRESS"
+            )));
+        }
+        if let Some(first) = recipients.iter().find(|it| it.name == name) {
+            let first = first.line;
+            return Err(usage(format!(
+                "--recipients-file: line {line} repeats the name of line {first}; remove one"
+            )));
+        }
+
+        recipients.push(Recipient {
+            line,
+            name,
+            address,
+        });
     }
 
     Ok(recipients)

@@ -30,7 +30,11 @@ pub(super) fn labelled_record(tlp: Tlp, audience: Option<&Audience>, text: &str)
 
 /// Returns the title of an alert with its label.
 pub(super) fn alert_title(alert: &AlertView) -> String {
-    labelled_record(alert.tlp, alert.audience.as_ref(), &alert.title)
+    labelled_record(
+        alert.tlp,
+        alert.audience.as_ref(),
+        alert.preferred_text().title,
+    )
 }
 
 /// Returns the name of a contact with its label.

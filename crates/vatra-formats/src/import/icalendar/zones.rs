@@ -1,6 +1,6 @@
 //! The time zones of a calendar (RFC 5545, section 3.6.5).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use calcard::icalendar::timezone::TzResolver;
 use calcard::icalendar::{
@@ -12,7 +12,7 @@ use jiff::tz::TimeZone;
 use super::value_of;
 
 pub(super) struct Zones<'a> {
-    /// The zones with daylight saving time that the file defines. The value is `None` if the rules are not supported.
+    /// The zones that the file defines. The value is `None` if the rules are not supported.
     defined: BTreeMap<&'a str, Option<TimeZone>>,
     aliases: TzResolver<&'a str>,
 }
@@ -21,18 +21,26 @@ impl<'a> Zones<'a> {
     pub(super) fn of(calendar: &'a ICalendar) -> Zones<'a> {
         let mut defined = BTreeMap::new();
         for zone in calendar.timezones() {
+            let Some(id) = value_of(zone, &Property::Tzid).and_then(Value::as_text) else {
+                continue;
+            };
+            let observances = zone
+                .component_ids
+                .iter()
+                .filter_map(|id| calendar.components.get(*id as usize));
             let current = |kind: ComponentType| {
-                zone.component_ids
-                    .iter()
-                    .filter_map(|id| calendar.components.get(*id as usize))
+                observances
+                    .clone()
                     .rfind(|it| it.component_type == kind && recurs_forever(it))
             };
 
-            if let Some(id) = value_of(zone, &Property::Tzid).and_then(Value::as_text)
-                && let Some(standard) = current(ComponentType::Standard)
+            let offsets = BTreeSet::from_iter(observances.clone().filter_map(posix_offset));
+            if let Some(standard) = current(ComponentType::Standard)
                 && let Some(daylight) = current(ComponentType::Daylight)
             {
                 defined.insert(id, from_observances(standard, daylight));
+            } else if let [offset] = &Vec::from_iter(offsets)[..] {
+                defined.insert(id, TimeZone::posix(&format!("STD{offset}")).ok());
             }
         }
 

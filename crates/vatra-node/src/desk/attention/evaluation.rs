@@ -8,7 +8,7 @@ use vatra_api_types::{Attention, AttentionItem, AttentionKind, ExerciseStatus};
 use vatra_formats::export::blocklist::Excess;
 use vatra_model::schema::enums::Tlp;
 use vatra_model::view::AttentionLevel;
-use vatra_model::{MemberCode, Position, WallMs};
+use vatra_model::{MemberCode, Position, RecordId, WallMs};
 use vatra_projection::listing::ListRow;
 use vatra_stream::Filter;
 
@@ -37,6 +37,8 @@ pub(in crate::desk) struct Derived {
     deliveries: Vec<Delivery>,
     /// The time at which the alert ended or expires.
     ends_at: Option<WallMs>,
+    /// The time since which its content has been known, by the clock of its author.
+    known_since: WallMs,
     /// The name of its exercise.
     exercise: Option<String>,
 }
@@ -60,6 +62,9 @@ impl Derived {
 pub(in crate::desk) struct SinkScope {
     pub(super) filter: Filter,
     pub(super) clearance: Tlp,
+    pub(super) is_urgent_only: bool,
+    /// The items whose cause is older than this are omitted.
+    pub(super) held_before: Option<WallMs>,
 }
 
 pub(super) struct Evaluation<'a> {
@@ -150,6 +155,7 @@ impl Evaluation<'_> {
                 } else {
                     attention.items.push(AttentionItem {
                         urgent,
+                        escalates: urgent && item.escalates,
                         ..item.clone()
                     });
                 }
@@ -246,10 +252,21 @@ impl Evaluation<'_> {
         } else {
             alert.expires
         };
+
+        // The repeat of an alarm creates its alert again at a restored node.
+        let modified_at = alert.modified_at.to_ms();
+        let known_since = match alert.onset {
+            Some(onset) if alert.owner == self.own && alert.external_id.is_some() => {
+                onset.min(modified_at)
+            }
+            _ => modified_at,
+        };
+
         Ok(Some(Derived {
             items,
             deliveries: rules.deliveries(&readers),
             ends_at,
+            known_since,
             exercise: alert.exercise.as_ref().map(|it| it.name.clone()),
         }))
     }
@@ -257,28 +274,33 @@ impl Evaluation<'_> {
     /// Derives the item for an alert that has been erased or retracted, if it is another member's and we responded.
     fn removal(&self, row: &ListRow) -> Derived {
         let summary = &row.summary;
-        if summary.owner == self.own
-            || !summary.contents.has_responses
-            || !self.records.may_have_changed(row.record, self.own)
-        {
+        let has_responded = || {
+            let has_changed = self.records.has_changed(row.record, self.own);
+            has_changed.unwrap_or(summary.contents.has_responses)
+        };
+        if summary.owner == self.own || !has_responded() {
             return Derived::default();
         }
 
         let key = format!("{}=", removal_topic(row));
-        let item = AttentionItem {
+        let mut item = AttentionItem {
             alert: Some(row.record),
             code: row.record.code(),
-            urgent: summary.attention == AttentionLevel::Urgent && !summary.status.is_terminal(),
             exercise: summary.is_exercise,
             severity: summary.severity,
             tlp: summary.tlp,
             sealed: summary.is_sealed,
             ..AttentionItem::new(AttentionKind::Removed, key, summary.owner, row.latest_at)
         };
+        item.set_urgent(
+            summary.attention == AttentionLevel::Urgent && !summary.status.is_terminal(),
+        );
+
         Derived {
             items: vec![item],
             deliveries: Vec::new(),
             ends_at: Some(row.latest_at),
+            known_since: WallMs(0),
             exercise: None,
         }
     }
@@ -343,14 +365,26 @@ impl Evaluation<'_> {
             .filter(is_due)
             .chain(undelivered.clone());
 
+        // The time of these items is that of their arrival here, which says nothing about their age.
+        let held_before = self.sink.and_then(|sink| sink.held_before);
+        let is_held = |item: &AttentionItem| match item.kind {
+            AttentionKind::New | AttentionKind::Removed => Some(derived.known_since) < held_before,
+            _ => Some(item.at) < held_before,
+        };
+
         // The label may have been raised since the row was read.
-        items.filter(|item| self.records.shows(item.tlp)).collect()
+        items
+            .filter(|item| self.records.shows(item.tlp) && !is_held(item))
+            .collect()
     }
 
     /// Returns whether the sink receives the items of an alert. One that `has_moved` since we acknowledged it may have
     /// left the sink's place, where people still act on it.
     fn is_selected(&self, row: &ListRow, has_moved: bool) -> anyhow::Result<bool> {
-        let Some(SinkScope { filter, clearance }) = self.sink else {
+        let Some(SinkScope {
+            filter, clearance, ..
+        }) = self.sink
+        else {
             return Ok(true);
         };
 
@@ -368,6 +402,26 @@ impl Evaluation<'_> {
         let item = self.records.list_item(row)?;
         Ok(item.is_some_and(|item| filter.matches_view(&item.at(self.now).1)))
     }
+}
+
+/// Returns the open questions, answers and requests for assistance of the alert `id`.
+pub(super) fn requests(
+    records: &VisibleRecords<'_>,
+    id: RecordId,
+    own: MemberCode,
+) -> anyhow::Result<Vec<AttentionItem>> {
+    let Some(alert) = records.alert(id)? else {
+        return Ok(Vec::new());
+    };
+
+    let read_history: &dyn Fn() -> History = &|| History::read(records, &alert);
+    let rules = Rules {
+        alert: &alert,
+        own,
+        received_at: alert.issued_at,
+        history: LazyCell::new(read_history),
+    };
+    Ok(rules.requests())
 }
 
 fn removal_topic(row: &ListRow) -> String {

@@ -2,9 +2,9 @@
 
 use std::collections::HashMap;
 
-use vatra_model::change::{Op, Value};
-use vatra_model::schema::enums::Severity;
-use vatra_model::view::{AlertView, MATERIAL_FIELDS};
+use vatra_model::change::{Initiator, Op, Value};
+use vatra_model::schema::enums::{Severity, Urgency};
+use vatra_model::view::{AlertView, AttentionLevel, MATERIAL_FIELDS};
 use vatra_model::{Change, LogId, MemberCode, SectionId, Seq, WallMs};
 
 use crate::read::VisibleRecords;
@@ -28,6 +28,8 @@ pub(super) struct Write {
     /// Identifies the change on every node.
     pub(super) id: String,
     pub(super) member: MemberCode,
+    /// Whether it copies another system, so that nobody at `member` need have read it.
+    pub(super) is_imported: bool,
     pub(super) at: WallMs,
     /// The name of the field, `cleared:TOPIC` or `comments:ID`.
     pub(super) field: String,
@@ -52,12 +54,12 @@ impl History {
 
             let member = entry.origin.member;
             let at = change.authored_at(entry.entry.header.hlc);
-            let ops = match change {
-                Change::Create(create) => create.ops,
+            let (initiator, ops) = match change {
+                Change::Create(create) => (create.initiator, create.ops),
                 Change::Edit(edit)
                     if [SectionId::Core, SectionId::Response(member)].contains(&edit.section) =>
                 {
-                    edit.ops
+                    (edit.initiator, edit.ops)
                 }
                 _ => continue,
             };
@@ -82,6 +84,9 @@ impl History {
                     _ => continue,
                 };
                 let text = match value {
+                    Value::Text(text) if field == "body" => {
+                        Some(alert.without_import_notes(&text).into_owned())
+                    }
                     Value::Text(text) => Some(text),
                     Value::Int(number) => Some(number.to_string()),
                     _ => None,
@@ -91,6 +96,7 @@ impl History {
                     order,
                     id: entry.change_id(index).short(),
                     member,
+                    is_imported: initiator == Initiator::Import,
                     at,
                     field,
                     text,
@@ -178,6 +184,37 @@ impl History {
             .rfind(|write| write.text.as_deref() != current)?
             .text
             .as_deref()
+    }
+
+    /// Returns the order of the first version of `alert` that was urgent.
+    pub(super) fn first_urgent_version(&self, alert: &AlertView) -> Option<usize> {
+        let mut severity = Severity::Unknown;
+        let mut urgency = None;
+        for change in self.0.chunk_by(|one, next| one.order == next.order) {
+            for write in change {
+                let text = write.text.as_deref().unwrap_or_default();
+                match write.field.as_str() {
+                    "severity" => severity = Severity::find(text).unwrap_or(severity),
+                    "urgency" => urgency = Urgency::find(text),
+                    _ => {}
+                }
+            }
+
+            if alert.attention_level_with(severity, urgency) == AttentionLevel::Urgent {
+                return Some(change[0].order);
+            }
+        }
+
+        None
+    }
+
+    /// Returns whether the change that made `write` has also closed a question or a request of `member`.
+    pub(super) fn answers(&self, write: &Write, member: MemberCode) -> bool {
+        let question = format!("cleared:question:{member}:");
+        let request = format!("cleared:assistance:{member}");
+
+        let mut siblings = self.0.iter().filter(|other| other.order == write.order);
+        siblings.any(|other| other.field.starts_with(&question) || other.field == request)
     }
 
     /// Returns the last write by `member` to one of `fields`.

@@ -6,7 +6,7 @@
 use std::cell::LazyCell;
 use std::collections::BTreeSet;
 
-use vatra_api_types::{AttentionItem, AttentionKind};
+use vatra_api_types::{AttentionAction, AttentionItem, AttentionKind};
 use vatra_formats::export::blocklist::Excess;
 use vatra_model::observable::{Observable, defang};
 use vatra_model::schema::enums::{AlertStatus, Assistance, Severity};
@@ -21,6 +21,8 @@ use crate::config::AttentionConfig;
 
 /// Maximum number of one member's open questions that are listed per alert. Earlier ones appear as these are cleared.
 const QUESTIONS_MAX: usize = 5;
+/// Prefix under which the key of an item is stored when somebody has tried to make its call.
+pub(super) const ATTEMPT_PREFIX: &str = "attempted:";
 
 /// One alert, as seen from the desk of the member `own`.
 pub(super) struct Rules<'a> {
@@ -33,12 +35,11 @@ pub(super) struct Rules<'a> {
 }
 
 impl Rules<'_> {
-    /// Returns the items about the changes that other members, or our sources, have made to the alert.
+    /// Returns the items about the changes that other members, or our systems, have made to the alert.
     pub(super) fn changes(&self) -> Vec<AttentionItem> {
         let alert = self.alert;
         let seen = self.last_seen();
-        let is_polled = alert.source().is_some() && (seen.is_some() || alert.is_urgent());
-        let is_received = alert.owner != self.own || is_polled;
+        let is_received = alert.owner != self.own || self.is_from_own_system();
         if !is_received && alert.writers.len() == 1 {
             return Vec::new();
         }
@@ -66,7 +67,14 @@ impl Rules<'_> {
 
     fn new_alert(&self) -> Option<AttentionItem> {
         let alert = self.alert;
-        if alert.attention_level() == AttentionLevel::None {
+        let is_urgent = self.has_urgent_orders();
+        if alert.attention_level() == AttentionLevel::None && !is_urgent {
+            return None;
+        }
+
+        // An alarm that flaps would leave an item each time.
+        let is_own_all_clear = alert.owner == self.own && alert.status == AlertStatus::Resolved;
+        if is_own_all_clear || self.has_own_ending() {
             return None;
         }
 
@@ -77,16 +85,51 @@ impl Rules<'_> {
             at = at.max(write.at);
         }
 
-        let item = self.item(
+        let mut item = self.item(
             AttentionKind::New,
             format!("new={}.{}", self.content_key(), alert.status),
             None,
         );
-        Some(AttentionItem {
-            at,
-            text: alert.instruction.as_deref().map(truncated),
-            ..item
+        item.at = at;
+        item.text = alert.preferred_text().instruction.map(truncated);
+        item.set_urgent(is_urgent);
+        Some(item)
+    }
+
+    /// Returns whether the alert is urgent, or countermands a version that was.
+    fn has_urgent_orders(&self) -> bool {
+        self.alert.is_urgent() || self.replaces_urgent_instruction(0)
+    }
+
+    /// Returns whether a person at this member has ended the alert.
+    fn has_own_ending(&self) -> bool {
+        let alert = self.alert;
+
+        // A source withdraws an item with the same request as a person.
+        if !alert.status.is_terminal() || alert.source().is_some() {
+            return false;
+        }
+
+        let last = self.history.changes("status", None).pop();
+        last.is_some_and(|write| {
+            write.text.as_deref() == Some(alert.status.as_str()) && !self.is_news(write)
         })
+    }
+
+    /// Returns whether the alert was once urgent, and has got a new instruction since then and since the write `from`.
+    ///
+    /// Whoever was paged about it may be following the old instruction, however low the severity is now.
+    fn replaces_urgent_instruction(&self, from: usize) -> bool {
+        // Most alerts have never been edited, so their history need not be read.
+        if self.alert.revision == 0 && self.alert.source_states.len() <= 1 {
+            return false;
+        }
+        let Some(urgent) = self.history.first_urgent_version(self.alert) else {
+            return false;
+        };
+
+        let mut writes = self.history.changes("instruction", None).into_iter();
+        writes.any(|write| write.order > urgent && write.order >= from)
     }
 
     /// Returns the item for the material changes since `seen`, which the owner of a shared alert may lack.
@@ -116,17 +159,18 @@ impl Rules<'_> {
             .min(self.last_reaction() + 1)
             .min(concurrent.unwrap_or(usize::MAX))
             .max(1);
-        let is_changed = |field: &str| {
-            writes
-                .iter()
-                .any(|write| write.order >= first_unseen && write.field == field)
-        };
+        let unread = writes
+            .iter()
+            .copied()
+            .filter(|write| write.order >= first_unseen && self.is_news(write));
+        let unread = Vec::from_iter(unread);
+        let is_changed = |field: &str| unread.iter().any(|write| write.field == field);
         let mut item = self.item(
             AttentionKind::Changed,
             format!("changed={}", self.content_key()),
             None,
         );
-        self.describe_change(&mut item, first_unseen, is_changed);
+        self.describe_change(&mut item, first_unseen, &unread);
 
         let mut earlier = Vec::from_iter(seen.map(|seen| seen.severity));
         if is_changed("severity") {
@@ -139,7 +183,7 @@ impl Rules<'_> {
         item.previous_severity = earlier
             .into_iter()
             .find(|severity| *severity < alert.severity);
-        item.at = last.map_or(item.at, |write| write.at);
+        item.at = unread.last().map_or(item.at, |write| write.at);
 
         let became_urgent = alert.is_urgent() && seen.is_some_and(|seen| !seen.urgent);
         if is_changed("urgency") || (became_urgent && item.previous_severity.is_none()) {
@@ -147,7 +191,9 @@ impl Rules<'_> {
         }
 
         // New orders that come with a lower severity or urgency still replace urgent ones.
-        item.urgent |= seen.is_some_and(|seen| seen.urgent);
+        let was_urgent =
+            seen.is_some_and(|seen| seen.urgent) || self.replaces_urgent_instruction(first_unseen);
+        item.set_urgent(alert.is_urgent() || was_urgent);
         Some(item)
     }
 
@@ -159,46 +205,57 @@ impl Rules<'_> {
         }
 
         let mut item = self.open_item(AttentionKind::Corrected, key, write.member)?;
-        self.describe_change(&mut item, write.order, |field| {
-            self.history
-                .changes(field, None)
+        let mut corrected = Vec::from_iter(
+            MATERIAL_FIELDS
                 .iter()
-                .any(|other| other.order == write.order)
-        });
+                .flat_map(|field| self.history.changes(field, None)),
+        );
+        corrected.retain(|other| other.order == write.order);
+        self.describe_change(&mut item, write.order, &corrected);
         Some(AttentionItem {
             at: write.at,
             ..item
         })
     }
 
-    /// Sets the changed fields of `item`, and the diff of the first one since the write `order`.
-    fn describe_change(
-        &self,
-        item: &mut AttentionItem,
-        order: usize,
-        is_changed: impl Fn(&str) -> bool,
-    ) {
+    /// Sets the fields of `item` that the `unread` writes have changed, and the diff of the first since the write `order`.
+    fn describe_change(&self, item: &mut AttentionItem, order: usize, unread: &[&Write]) {
         let alert = self.alert;
+        let last_of = |field: &str| unread.iter().rfind(|write| write.field == field);
         item.fields = MATERIAL_FIELDS
             .into_iter()
-            .filter(|field| is_changed(field))
+            .filter(|field| last_of(field).is_some())
             .map(str::to_owned)
             .collect();
-        item.text = alert.instruction.as_deref().map(truncated);
+        item.text = alert.preferred_text().instruction.map(truncated);
 
-        let current = match item.fields.first().map(String::as_str) {
-            Some("instruction") => alert.instruction.as_deref(),
-            Some("title") => Some(alert.title.as_str()),
-            Some("body") => alert.body.as_deref(),
+        let body = alert
+            .body
+            .as_deref()
+            .map(|body| alert.without_import_notes(body));
+        let field = item.fields.first().map_or("", String::as_str);
+        let mut current = match field {
+            "instruction" => alert.instruction.as_deref(),
+            "title" => Some(alert.title.as_str()),
+            "body" => body.as_deref(),
             _ => return,
         };
-        let earlier = self.history.text_before(&item.fields[0], order, current);
+
+        // If we have edited the same field meanwhile, its current value may be our own.
+        let own = self.history.last_by(self.own, &[field]);
+        if own.is_some_and(|own| own.order >= order && !self.is_news(own)) {
+            current = last_of(field).and_then(|write| write.text.as_deref());
+        }
+
+        let earlier = self.history.text_before(field, order, current);
         item.diff = word_diff(earlier.unwrap_or_default(), current.unwrap_or_default());
     }
 
     /// Returns the item for an active alert that is back although we cleared its removal at `cleared_at`.
     pub(super) fn return_after_removal(&self, cleared_at: WallMs) -> Option<AttentionItem> {
-        if self.alert.status.is_terminal() {
+        let acknowledgement = self.response().and_then(|it| it.acknowledged.as_ref());
+        if self.alert.status.is_terminal() || acknowledgement.is_some_and(|it| it.at >= cleared_at)
+        {
             return None;
         }
 
@@ -252,24 +309,17 @@ impl Rules<'_> {
             return Some(self.item(AttentionKind::Reopened, format!("ended={status}"), None));
         }
 
-        let last = self
-            .history
-            .changes("status", None)
-            .pop()
-            .filter(|it| it.text.as_deref() == Some(status));
-        let is_known = known == status || last.is_some_and(|it| !self.is_news(it));
-        if is_known {
+        if known == status || self.has_own_ending() {
             return None;
         }
 
-        let item = self.item(AttentionKind::Ended, format!("ended={status}"), None);
-        Some(AttentionItem {
-            text: self.reason_for_ending(),
-            ..item
-        })
+        let mut item = self.item(AttentionKind::Ended, format!("ended={status}"), None);
+        item.text = self.reason_for_ending();
+        item.set_urgent(self.history.first_urgent_version(alert).is_some() || alert.is_urgent());
+        Some(item)
     }
 
-    /// Returns the questions and assistance requests that other members address to us.
+    /// Returns the questions, answers and assistance requests that other members address to us.
     pub(super) fn requests(&self) -> Vec<AttentionItem> {
         let mut items = Vec::new();
         for (&member, response) in self
@@ -285,7 +335,9 @@ impl Rules<'_> {
                 let key = format!("assistance:{member}={}", last.map_or("", |it| &it.id));
                 let at = last.map_or(response.modified_at, |it| it.at);
                 let text = response.assistance_text.as_deref();
-                if let Some(item) = self.open_item(AttentionKind::Assistance, key, member) {
+                if !self.has_ended_since(last)
+                    && let Some(item) = self.open_item(AttentionKind::Assistance, key, member)
+                {
                     items.push(AttentionItem {
                         at,
                         text: text.map(truncated),
@@ -303,13 +355,28 @@ impl Rules<'_> {
             questions.sort_by_key(|comment| std::cmp::Reverse((comment.number, comment.at)));
 
             let open = questions.into_iter().filter_map(|comment| {
+                let write = self
+                    .history
+                    .last_by(member, &[&format!("comments:{}", comment.id)]);
+                if self.has_ended_since(write) {
+                    return None;
+                }
+
+                // If an answer needed a reply too, two desks would wake each other forever.
+                let (kind, topic) = match write {
+                    Some(write) if self.history.answers(write, self.own) => {
+                        (AttentionKind::Answer, "answer")
+                    }
+                    _ => (AttentionKind::Question, "question"),
+                };
+
                 // With the hash, a question returns to the list if a modified node replaces its text.
-                let key = format!(
-                    "question:{member}:{}={}",
-                    comment.id,
-                    hex::encode(&Sha256::digest(&comment.text)[..8])
-                );
-                let item = self.open_item(AttentionKind::Question, key, member)?;
+                let hash = hex::encode(&Sha256::digest(&comment.text)[..8]);
+                let item = self.open_item(
+                    kind,
+                    format!("{topic}:{member}:{}={hash}", comment.id),
+                    member,
+                )?;
                 Some(AttentionItem {
                     at: comment.at,
                     text: Some(truncated(&comment.text)),
@@ -320,6 +387,23 @@ impl Rules<'_> {
         }
 
         items
+    }
+
+    /// Returns whether the alert has ended after `request` was made, which closes that request.
+    fn has_ended_since(&self, request: Option<&Write>) -> bool {
+        if !self.alert.status.is_terminal() {
+            return false;
+        }
+
+        // The removal of its owner ends an alert without a write.
+        let ending = self
+            .history
+            .changes("status", None)
+            .pop()
+            .filter(|_| self.alert.end_reason.is_none());
+        request
+            .zip(ending)
+            .is_none_or(|(request, ending)| request.order < ending.order)
     }
 
     /// Returns an item for each member that reports false positives in our active alert.
@@ -394,6 +478,12 @@ impl Rules<'_> {
                 return None;
             }
 
+            // A member that has been told by telephone cannot acknowledge until the alert reaches it.
+            let told = self.cleared(&format!("undelivered:{member}"));
+            if told.is_some_and(|version| version.starts_with(&self.content_key())) {
+                return None;
+            }
+
             let change = self
                 .history
                 .material_changes()
@@ -428,7 +518,9 @@ impl Rules<'_> {
                 .get(&to)
                 .is_some_and(|it| it.acknowledged.is_some());
             let must_know = alert.writers.contains(&self.own)
-                && (has_acknowledged || alert.attention_level() > AttentionLevel::None);
+                && (has_acknowledged
+                    || alert.attention_level() > AttentionLevel::None
+                    || self.has_urgent_orders());
             if must_know
                 && let Some(item) = self.open_item(
                     AttentionKind::Undelivered,
@@ -444,6 +536,7 @@ impl Rules<'_> {
             }
 
             if let Some(write) = self.last_request_to(to)
+                && !self.has_ended_since(Some(write))
                 && let Some(item) = self.open_item(
                     AttentionKind::Undelivered,
                     format!("request:{to}={}", write.id),
@@ -533,9 +626,17 @@ impl Rules<'_> {
         last.map_or(0, |write| write.order)
     }
 
-    /// Returns whether nobody at this member has read `write` by making it. A source makes its writes unattended.
+    /// Returns whether nobody at this member has read `write` by making it.
     fn is_news(&self, write: &Write) -> bool {
-        write.member != self.own || self.alert.source().is_some()
+        write.member != self.own || (write.is_imported && self.is_from_own_system())
+    }
+
+    /// Returns whether one of our systems has published the alert unattended, and our desk must follow it.
+    fn is_from_own_system(&self) -> bool {
+        let alert = self.alert;
+        let is_unattended =
+            alert.owner == self.own && alert.external_id.is_some() && alert.exercise.is_none();
+        is_unattended && (self.last_seen().is_some() || self.has_urgent_orders())
     }
 
     fn response(&self) -> Option<&ResponseView> {
@@ -572,39 +673,41 @@ impl Rules<'_> {
         key: String,
         member: MemberCode,
     ) -> Option<AttentionItem> {
-        let is_cleared = key
-            .split_once('=')
-            .is_some_and(|(topic, value)| self.cleared(topic) == Some(value));
-        (!is_cleared).then(|| self.item(kind, key, Some(member)))
+        (!self.is_cleared(&key)).then(|| self.item(kind, key, Some(member)))
+    }
+
+    fn is_cleared(&self, key: &str) -> bool {
+        key.split_once('=')
+            .is_some_and(|(topic, value)| self.cleared(topic) == Some(value))
     }
 
     fn item(&self, kind: AttentionKind, key: String, member: Option<MemberCode>) -> AttentionItem {
         let alert = self.alert;
-        let wakes = match kind {
-            AttentionKind::New => !alert.status.is_terminal(),
-            // Nobody here has sent what a source relays, so nobody is woken to chase its readers.
-            AttentionKind::Overdue | AttentionKind::Undelivered => {
-                alert.source().is_none() || key.starts_with("request:")
-            }
-            AttentionKind::Corrected | AttentionKind::FalsePositive | AttentionKind::OverBudget => {
-                false
-            }
-            _ => true,
-        };
+        let (_, action) = kind.rule(alert.status);
 
-        AttentionItem {
+        // Nobody here has sent what a source relays, so nobody is woken to chase its readers.
+        let is_relayed = alert.source().is_some() && !key.starts_with("request:");
+        let is_quiet_call = action == AttentionAction::Call
+            && (is_relayed || self.is_cleared(&format!("{ATTEMPT_PREFIX}{key}")));
+
+        let mut item = AttentionItem {
             alert: Some(alert.id),
             code: alert.code.clone(),
-            urgent: wakes && alert.is_urgent(),
             exercise: alert.exercise.is_some(),
             severity: alert.severity,
             status: alert.status,
             tlp: alert.tlp,
             sealed: alert.audience.is_some(),
-            title: alert.title.clone(),
+            title: alert.preferred_text().title.to_owned(),
             member,
             ..AttentionItem::new(kind, key, alert.owner, alert.modified_at.to_ms())
-        }
+        };
+        let is_urgent = match kind {
+            AttentionKind::Undelivered => self.has_urgent_orders(),
+            _ => alert.is_urgent(),
+        };
+        item.set_urgent(is_urgent && !is_quiet_call);
+        item
     }
 }
 

@@ -1,19 +1,23 @@
 //! The attention items that concern this site and not an alert.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use vatra_api_types::{AttentionItem, AttentionKind, Finding, IssueSeverity};
 use vatra_model::WallMs;
 use vatra_model::view::ContactView;
 
+use super::Situation;
+use super::diff::truncated;
 use crate::desk::Desk;
-use crate::desk::roster::MemberRoster;
+use crate::desk::roster::{COVERAGE_MS, MemberRoster};
 use crate::health::{ISOLATED_AFTER_MS, prevents_storing};
+use crate::site::sink_trust::Settings;
 
 /// Time for which a node may fail to store without an item. A sibling takes over its pagers in less.
 const NODE_FAILURE_GRACE_MS: u64 = 10_000;
-/// Time after which a cleared item about a gap in the roster returns, so that the next shift sees it: 12 hours.
-const UNCOVERED_REMINDER_MS: u64 = 12 * 3_600_000;
+/// Time after which a cleared item about the roster returns, so that the next shift sees it: 12 hours.
+const ROSTER_REMINDER_MS: u64 = 12 * 3_600_000;
 
 impl Desk {
     /// Returns the items whose topics have not been `cleared` since their cause began, including those that are not due.
@@ -21,7 +25,7 @@ impl Desk {
     /// The nodes of a member notice a cause at different times, so the topic identifies an item, and not the whole key.
     pub(super) fn site_items(
         &self,
-        contacts: &[ContactView],
+        contacts: &[Arc<ContactView>],
         cleared: &BTreeMap<String, WallMs>,
         now: WallMs,
     ) -> Vec<AttentionItem> {
@@ -41,20 +45,97 @@ impl Desk {
             }
         }
 
-        if let Some(gap) = MemberRoster::new(self.context.member, contacts.iter()).first_gap(now) {
-            // Whole minutes keep the item the same from one request to the next.
-            let at = WallMs(gap.from.0 / 60_000 * 60_000);
-            let item = AttentionItem {
-                urgent: false,
-                ..self.site_item(AttentionKind::Uncovered, "uncovered", at)
-            };
+        let roster = MemberRoster::new(self.context.member, contacts.iter().map(AsRef::as_ref));
+        let gap = roster.first_gap(now).map(|gap| {
+            self.site_item(
+                AttentionKind::Uncovered,
+                "uncovered",
+                whole_minute(gap.from),
+            )
+        });
 
-            if is_open(&item, WallMs(now.0.saturating_sub(UNCOVERED_REMINDER_MS))) {
-                items.push(item);
-            }
+        let last_reminder = WallMs(now.0.saturating_sub(ROSTER_REMINDER_MS));
+        let roster_items = gap
+            .into_iter()
+            .chain(self.people_without_address(&roster, now));
+        items.extend(roster_items.filter(|item| is_open(item, last_reminder)));
+        items
+    }
+
+    /// Returns the item about an isolation of this node. It is not urgent if it has been `cleared`.
+    pub(super) fn isolation(
+        &self,
+        situation: &Situation,
+        cleared: &BTreeMap<String, WallMs>,
+        now: WallMs,
+    ) -> Option<AttentionItem> {
+        // The finding follows a few seconds later, in which each member would get a page of its own.
+        let others = situation.frontiers.other_readers(None).count();
+        let has_just_begun = others > 1 && situation.unreachable.len() == others;
+        let since = self.isolated_since().or(has_just_begun.then_some(now))?;
+
+        let mut item = self.isolation_item(since);
+        item.set_urgent(cleared.get(item.topic()).is_none_or(|at| *at < since));
+        Some(item)
+    }
+
+    pub(super) fn isolated_since(&self) -> Option<WallMs> {
+        let findings = self.context.health().findings();
+        findings
+            .iter()
+            .find(|finding| finding.code == "isolated")?
+            .since
+    }
+
+    pub(super) fn isolation_item(&self, since: WallMs) -> AttentionItem {
+        self.site_item(
+            AttentionKind::Isolated,
+            "isolated",
+            since.plus(ISOLATED_AFTER_MS),
+        )
+    }
+
+    /// Returns the item about the people with a shift in the next three days whom no pager can address.
+    fn people_without_address(
+        &self,
+        roster: &MemberRoster<'_>,
+        now: WallMs,
+    ) -> Option<AttentionItem> {
+        let pagers = self.context.site().read(|state| {
+            let summaries = state
+                .subscriptions
+                .values()
+                .filter_map(|it| Settings::of(it).sink);
+            Vec::from_iter(
+                summaries
+                    .filter(|sink| sink.pager)
+                    .map(|sink| sink.recipients),
+            )
+        });
+
+        // A pager without recipients has one address for everybody. It counts only if no other pager has any.
+        let listed = BTreeSet::from_iter(pagers.into_iter().flatten());
+        if listed.is_empty() {
+            return None;
         }
 
-        items
+        let mut shifts = roster.staffed(now, now.plus(COVERAGE_MS));
+        shifts.retain(|it| {
+            !listed.contains(&it.person.id.to_string()) && !listed.contains(it.duty().as_str())
+        });
+        let first = shifts.iter().map(|it| it.shift.from).min()?;
+        let names = BTreeSet::from_iter(shifts.iter().map(|it| it.person.name.as_str()));
+
+        let mut item = self.site_item(AttentionKind::NoPagerAddress, "no_pager_address", first);
+        item.text = Some(truncated(&Vec::from_iter(names).join(", ")));
+        item.tlp = shifts
+            .iter()
+            .flat_map(|it| [it.person.tlp, it.desk.tlp])
+            .fold(item.tlp, Ord::max);
+        item.sealed = shifts
+            .iter()
+            .any(|it| it.person.audience.is_some() || it.desk.audience.is_some());
+        Some(item)
     }
 
     /// Returns the item for a finding that the desk must know about.
@@ -66,23 +147,20 @@ impl Desk {
     ) -> Option<AttentionItem> {
         let name = finding.subject.clone().unwrap_or_default();
         let item = match &*finding.code {
-            "isolated" => {
-                let at = since.plus(ISOLATED_AFTER_MS);
-                return Some(self.site_item(AttentionKind::Isolated, "isolated", at));
-            }
             "pager-stopped" => self.site_item(
                 AttentionKind::PageFailed,
                 &format!("page_failed:{name}"),
                 since,
             ),
-            "feed-stopped" => AttentionItem {
-                urgent: finding.severity == IssueSeverity::Critical,
-                ..self.site_item(
+            "feed-stopped" => {
+                let mut item = self.site_item(
                     AttentionKind::FeedFailed,
                     &format!("feed_failed:{name}"),
                     since,
-                )
-            },
+                );
+                item.set_urgent(finding.severity == IssueSeverity::Critical);
+                item
+            }
             _ if is_storage_failure => {
                 let topic = format!("node_failed:{}", self.context.name);
                 self.site_item(
@@ -102,10 +180,14 @@ impl Desk {
     }
 
     fn site_item(&self, kind: AttentionKind, topic: &str, at: WallMs) -> AttentionItem {
-        AttentionItem {
-            code: self.context.name.clone(),
-            urgent: true,
-            ..AttentionItem::new(kind, format!("{topic}="), self.context.member, at)
-        }
+        let mut item = AttentionItem::new(kind, format!("{topic}="), self.context.member, at);
+        item.code.clone_from(&self.context.name);
+        item.set_urgent(true);
+        item
     }
+}
+
+/// Rounds down, which keeps an item the same from one request to the next.
+fn whole_minute(at: WallMs) -> WallMs {
+    WallMs(at.0 / 60_000 * 60_000)
 }

@@ -1,13 +1,13 @@
-//! `vatra alert respond`: records this member's response to an alert.
+//! `vatra alert respond` and `vatra alert ack`: record this member's response to an alert.
 
 use std::path::PathBuf;
 
 use clap::Args;
 use serde_json::{Map, Value, json};
-use vatra_api_types::routes::{ReadAlert, RespondToAlert};
+use vatra_api_types::routes::{ReadAlert, ReadMe, RespondToAlert};
 use vatra_api_types::{AlertDetail, IfMatch};
 use vatra_model::RecordPrefix;
-use vatra_model::draft::ResponseDraft;
+use vatra_model::draft::{AcknowledgementDraft, Patched, ResponseDraft};
 use vatra_model::schema::enums::{Agreement, Assessment, Assistance, Outlook, Sector};
 
 use super::print_write_result;
@@ -16,6 +16,7 @@ use crate::cli::fields::{enum_parser, insert, json_object, url_or_object};
 use crate::cli::input;
 use crate::cli::print::{self, Printer};
 use crate::cli::target::Target;
+use crate::cli::tlp;
 
 #[derive(Debug, Args)]
 pub(crate) struct RespondArgs {
@@ -67,6 +68,70 @@ pub(crate) struct RespondArgs {
     /// Remove an element from a list field. KEY is the element's value, ID, URL or number.
     #[arg(long, value_name = "FIELD=KEY", value_parser = input::field_key)]
     remove: Vec<(String, String)>,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct AckArgs {
+    /// Reference codes or IDs of the alerts.
+    #[arg(required = true, value_name = "ID")]
+    ids: Vec<RecordPrefix>,
+    /// Name of the person who acknowledges. Default: the name of the token.
+    #[arg(long, value_name = "WHO")]
+    by: Option<String>,
+}
+
+/// Acknowledges alerts and prints them, because one may have changed since the officer was paged.
+pub(crate) fn acknowledge(
+    args: &AckArgs,
+    target: &Target,
+    out: &mut Printer,
+) -> anyhow::Result<Exit> {
+    let api = target.connect()?;
+    let by = match &args.by {
+        Some(by) => by.clone(),
+        None => api.call(ReadMe {})?.name,
+    };
+
+    // A mistyped reference must not leave the officer guessing which of the others were acknowledged.
+    let ids = args
+        .ids
+        .iter()
+        .map(|id| api.alert_id(*id))
+        .collect::<anyhow::Result<Vec<_>>>()?;
+
+    let mut items = Vec::new();
+    for id in ids {
+        let acknowledgement = AcknowledgementDraft {
+            by: by.clone(),
+            at: Some(input::now()),
+        };
+        let body = ResponseDraft {
+            acknowledged: Patched::To(acknowledgement),
+            ..ResponseDraft::default()
+        };
+        items.push(api.call(RespondToAlert {
+            id,
+            if_match: IfMatch::default(),
+            body,
+        })?);
+
+        if !out.is_json() {
+            let AlertDetail { alert, .. } = api.call(ReadAlert { id })?;
+            let title = print::sanitize(&tlp::alert_title(&alert));
+            out.line(&format!(
+                "acknowledged {} ({}, {}): {title}",
+                alert.code, alert.severity, alert.status
+            ))?;
+            if let Some(instruction) = alert.preferred_text().instruction {
+                out.line(&format!("  {}", print::sanitize(instruction)))?;
+            }
+        }
+    }
+
+    if out.is_json() {
+        out.json(&json!({"items": items}))?;
+    }
+    Ok(Exit::Success)
 }
 
 /// Creates or updates this member's response to an alert.

@@ -8,6 +8,7 @@ use vatra_model::{MemberCode, RecordPrefix};
 
 use super::view::minutes;
 use super::{IdArgs, print_write_result};
+use crate::cli::duty::show_closed;
 use crate::cli::exit::Exit;
 use crate::cli::print::{self, Printer};
 use crate::cli::target::Target;
@@ -39,10 +40,9 @@ pub(super) fn comment(
         to: args.ask,
         by: args.by,
     };
-    let written = api.call(AddComment {
-        id,
-        key: Some(IdempotencyKey(uuid::Uuid::new_v4().to_string())),
-        body,
+    let key = Some(IdempotencyKey(uuid::Uuid::new_v4().to_string()));
+    let written = show_closed(args.ask.is_some(), &api, out, || {
+        api.call(AddComment { id, key, body })
     })?;
     print_write_result(&written, &format!("commented on {id}"), out)
 }

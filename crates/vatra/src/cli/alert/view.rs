@@ -71,7 +71,7 @@ pub(super) fn print(alert: &Stored<AlertView>, out: &mut Printer) -> io::Result<
 
 /// Prints the title, the warnings and the single-line fields that are set.
 fn print_header(alert: &Stored<AlertView>, out: &mut Printer) -> io::Result<()> {
-    let title = tlp::alert_title(alert);
+    let title = tlp::labelled_record(alert.tlp, alert.audience.as_ref(), &alert.title);
     out.line(&print::severity(alert.severity, &print::sanitize(&title)))?;
     for warning in warnings(alert) {
         out.line(&print::health(false, warning))?;

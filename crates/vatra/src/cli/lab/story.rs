@@ -366,6 +366,9 @@ fn publish_roster(stage: &mut Stage<'_>, node: &Node, desk: &Desk) -> anyhow::Re
         "emails": [{"address": format!("energy@{}.example", desk.city.to_lowercase())}],
     });
 
+    let officer =
+        json!({"name": desk.officer, "party": "person", "tlp": "green", "last_verified": now});
+    add_contact(node, officer)?;
     let id = add_contact(node, duty_desk)?;
     add_contact(node, liaison)?;
 

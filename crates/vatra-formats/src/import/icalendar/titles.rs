@@ -1,0 +1,178 @@
+//! What the title of an event says: who is on shift, and in which duty.
+//!
+//! Every scheduler has its own pattern, such as `NAME On-Call (GoAlert: SCHEDULE)` or `TEAM ROLE shift: NAME`. A title is
+//! therefore searched for the names in the roster, and its punctuation means nothing.
+
+use vatra_model::RecordId;
+use vatra_model::schema::enums::ShiftDuty;
+
+use super::Event;
+
+/// Words that make a shift the backup's. Grafana OnCall writes `[L2]`.
+const BACKUP_WORDS: &[&str] = &[
+    "backup",
+    "back up",
+    "secondary",
+    "l2",
+    "резерв",
+    "резервний",
+    "резервна",
+    "atsarginis",
+];
+/// Words that show that the person is not on duty. Exchange marks a cancelled meeting only in its title.
+const ABSENCE_WORDS: &[&str] = &[
+    "declined",
+    "canceled",
+    "cancelled",
+    "holiday",
+    "holidays",
+    "vacation",
+    "leave",
+    "sick",
+    "unavailable",
+    "out of office",
+    "ooo",
+    "pto",
+    "day off",
+    "скасовано",
+    "відпустка",
+    "відпустці",
+    "лікарняний",
+    "atšaukta",
+    "atostogos",
+];
+
+/// The reason why an event is not a shift.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
+pub enum NoShift {
+    /// The title has no contact's name or address.
+    #[error("names no active contact")]
+    Nobody,
+    /// The title has those of several contacts.
+    #[error("names several contacts")]
+    Several,
+    /// The event is cancelled, or is a holiday.
+    #[error("is cancelled or an absence")]
+    Absence,
+}
+
+/// The names and e-mail addresses of the contacts of a roster.
+#[derive(Debug)]
+pub struct Names(Vec<(String, RecordId)>);
+
+impl Names {
+    /// Creates the list. A contact can have several names.
+    pub fn new<'a>(names: impl IntoIterator<Item = (&'a str, RecordId)>) -> Names {
+        Names(
+            names
+                .into_iter()
+                .map(|(name, id)| (normalised(name), id))
+                .collect(),
+        )
+    }
+
+    /// Returns the one contact that the title of `event` names, ignoring case, and its duty.
+    ///
+    /// # Errors
+    /// Fails with the reason why the event covers nothing.
+    pub fn shift_of(&self, event: &Event) -> Result<(RecordId, ShiftDuty), NoShift> {
+        let title = normalised(&event.title);
+        let found = Vec::from_iter(self.0.iter().filter(|(name, _)| has_words(&title, name)));
+        let (longest, person) = found
+            .iter()
+            .max_by_key(|(name, _)| name.len())
+            .ok_or(NoShift::Nobody)?;
+
+        // `Ann Lee-Smith` does not also name Ann Lee, and a Mr Holiday is not on holiday.
+        let rest = title.replace(longest, " ");
+        let names_another = found
+            .iter()
+            .any(|(name, id)| id != person && (name == longest || has_words(&rest, name)));
+        if names_another {
+            return Err(NoShift::Several);
+        }
+
+        let rest = format!("{rest} {}", normalised(&event.categories)).replace('-', " ");
+        if ABSENCE_WORDS.iter().any(|word| has_words(&rest, word)) {
+            return Err(NoShift::Absence);
+        }
+
+        let is_backup = BACKUP_WORDS.iter().any(|word| has_words(&rest, word));
+        Ok((
+            *person,
+            if is_backup {
+                ShiftDuty::Backup
+            } else {
+                ShiftDuty::Primary
+            },
+        ))
+    }
+}
+
+/// Returns `text` in lower case, with one kind of apostrophe and of space.
+fn normalised(text: &str) -> String {
+    let text = text.to_lowercase().replace(['’', 'ʼ'], "'");
+    Vec::from_iter(text.split_whitespace()).join(" ")
+}
+
+/// Returns whether `text` contains `words`, other than as part of a longer word or e-mail address.
+fn has_words(text: &str, words: &str) -> bool {
+    let is_address = words.contains('@');
+    let continues_word = |c: char| c.is_alphanumeric() || (is_address && "._-+".contains(c));
+
+    text.match_indices(words).any(|(start, _)| {
+        // A full stop can end the sentence.
+        let after = text[start + words.len()..].trim_start_matches('.');
+        !text[..start].ends_with(continues_word) && !after.starts_with(continues_word)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use vatra_model::WallMs;
+
+    use super::*;
+
+    #[test]
+    fn title_names_exactly_one_contact() {
+        use NoShift::{Absence, Nobody, Several};
+        use ShiftDuty::{Backup, Primary};
+
+        let [bo, bo_liu, smith, holiday] = [1, 2, 3, 4].map(|number| RecordId([number; 16]));
+        let names = Names::new([
+            ("Bo Li", bo),
+            ("bo@cert.example", bo),
+            ("Bo Liu", bo_liu),
+            ("Bo Li-Smith", smith),
+            ("Ірина Holiday", holiday),
+        ]);
+
+        for (title, expected) in [
+            ("Bo Li On-Call (GoAlert: Security desk)", Ok((bo, Primary))),
+            ("On Call - BO LI - soc-secondary", Ok((bo, Backup))),
+            (
+                "Bo Li (bo@cert.example) is on call for schedule: S.",
+                Ok((bo, Primary)),
+            ),
+            ("[L2] Bo Liu", Ok((bo_liu, Backup))),
+            ("Bo Li-Smith", Ok((smith, Primary))),
+            ("ірина holiday", Ok((holiday, Primary))),
+            ("Bo\u{a0}Li, back-up", Ok((bo, Backup))),
+            ("Bo Li out-of-office", Err(Absence)),
+            ("Canceled: Bo Li", Err(Absence)),
+            ("soc vacation shift: Bo Li", Err(Absence)),
+            ("Bo Li or Bo Liu", Err(Several)),
+            ("jim.bo@cert.example", Err(Nobody)),
+            ("", Err(Nobody)),
+        ] {
+            let event = Event {
+                from: WallMs(0),
+                to: WallMs(1),
+                title: title.into(),
+                categories: "".into(),
+                line: 1,
+            };
+            assert_eq!(names.shift_of(&event), expected, "{title}");
+        }
+    }
+}
