@@ -125,9 +125,9 @@ def concurrent_edit_keeps_the_draft(ua, lt, shared):
 
     ua.find("[name=body]").send_keys(Keys.CONTROL, Keys.ENTER)
     ua.find(".prose", "What we know.")
-    ua.find(".actions button", "Resolve").click()
+    ua.choose_action("Resolve")
     ua.find("#reason").send_keys("over", Keys.ENTER)
-    ua.find(".actions", "No longer active: Resolved")
+    ua.find(".warnings", "No longer active: Resolved")
 
 
 def sealed_alert_shows_its_recipients(ua, lt):
@@ -153,7 +153,7 @@ def sealed_alert_shows_its_recipients(ua, lt):
     lt.find(".sealed", "LT UA")
     lt.check_accessibility("a sealed alert")
 
-    ua.find(".actions button", "Change recipients").click()
+    ua.choose_action("Change recipients")
     ua.find("dialog[open]")
     ua.check_accessibility("the readdress dialog")
     choose("dialog [name=tlp][value=amber]")
@@ -184,10 +184,8 @@ def forbidden_label_changes_are_not_offered(ua, lt):
     ua.go(f"#/alert/{shared}")
     ua.find(".history li", f"Minister: Approved (LT, token {token}) (stated time:")
     ua.find(".history li", f"(“Night shift”, LT, token {token})")
-    ua.find(".actions a", "Edit")
-    assert "Change recipients" not in ua.find(".actions").text, (
-        "only the owner may readdress"
-    )
+    ua.until("the action to edit", lambda: "Edit" in ua.actions())
+    assert "Change recipients" not in ua.actions(), "only the owner may readdress"
 
     offered = (
         "return [...document.querySelectorAll(arguments[0])].map(input => input.value)"
@@ -202,7 +200,7 @@ def forbidden_label_changes_are_not_offered(ua, lt):
     lt.go(f"#/alert/{shared}")
     lt.find("h1", "Joint investigation")
     lt.run(set_me, me | {"role": "contributor"})
-    lt.find(".actions button", "Change recipients").click()
+    lt.choose_action("Change recipients")
     lt.find("dialog[open]", "You need the Operator role")
     assert lt.run(offered, "dialog [name=tlp], dialog [name=open]") == [
         "amber",
@@ -216,9 +214,7 @@ def forbidden_label_changes_are_not_offered(ua, lt):
     lt.find("tr[data-id]")
     lt.go(f"#/alert/{shared}")
     lt.find(".history li", "Approved")
-    assert not any(
-        action in lt.find(".actions").text for action in ("Edit", "Respond", "Resolve")
-    )
+    assert not any(action in lt.actions() for action in ("Edit", "Respond", "Resolve"))
 
     lt.run(set_me, me)
 

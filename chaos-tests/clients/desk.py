@@ -157,6 +157,16 @@ class Desk(Node):
             lambda: self.find(css, text).click() or True,
         )
 
+    def choose_action(self, text):
+        """Chooses an entry in the menu of the alert page."""
+        self.until(f"the action {text!r}", lambda: text in self.actions())
+        self.click("[popovertarget]")
+        self.click("#alert-menu > *", text)
+
+    def actions(self):
+        """Returns the text of the actions of the alert page, including those in its menu."""
+        return self.run("return document.querySelector('.actions')?.textContent ?? ''")
+
     def resize(self, width, height):
         self.command(
             "Emulation.setDeviceMetricsOverride",

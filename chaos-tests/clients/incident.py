@@ -220,6 +220,21 @@ def feeds_do_not_bury_the_incident(alert):
     )
 
 
+def link_of_a_page_survives_signing_in(alert):
+    for use_code in (False, True):
+        lt.run("sessionStorage.clear()")
+        lt.browser.get("about:blank")
+        lt.browser.get(f"{lt.url}/#/alert/{alert}")
+        field = lt.find("#token")
+        if use_code:
+            lt.go(f"#login={lt.call('POST', '/login-codes')['code']}")
+        else:
+            field.send_keys(lt.token, Keys.ENTER)
+        lt.find(".alert h1", TITLE)
+
+    lt.record_notifications()
+
+
 def question_and_reply(alert):
     for note in ("Yes, 14 logins since 17:42.", "More in ten minutes."):
         lt.call("PUT", f"/alerts/{alert}/response", {"note": note})
@@ -254,10 +269,9 @@ def question_and_reply(alert):
     ua.click(".thread button", "Comment")
     lt.find(".thread li", "Version 4.2 only.")
     lt.find(".thread li", "14 logins")
-    lt.click("[data-kind=question] button", "Clear")
-    ua.click(".attention button", "Clear all 2")
+    lt.click("[data-kind=answer] button", "Clear")
     ua.gone(".attention li")
-    ua.find(".history li", "UA cleared attention items")
+    ua.find(".history li", "LT cleared attention items")
     ua.find(".history li", "UA attached capture.pcap")
 
 
@@ -291,13 +305,15 @@ def correction_across_the_partition(alert):
     assert ua.run(thread) == lt.run(thread)
 
     check_view(lt, "an alert with a diff, comments and a file")
-    lt.click("[data-kind=changed] button", "Acknowledge")
+    assert not lt.find(".attention").find_elements("css selector", "button")
+    lt.click(".actions button.primary", "Acknowledge")
+    lt.press(Keys.ENTER)
     lt.gone(".attention li")
 
 
 def cancellation_across_the_partition():
     cut_link()
-    ua.click(".actions button", "Withdraw alert")
+    ua.choose_action("Withdraw alert")
     ua.find("#reason").send_keys("False alarm", Keys.ENTER)
     ua.gone("dialog[open]")
     ua.go("#/handover")
@@ -333,7 +349,7 @@ def outdated_translation_and_removed_file():
     ua.click("dialog button.primary")
     ua.find(".history li", "UA removed an attachment")
     ua.gone(".attachments li")
-    ua.click(".actions button", "Translate")
+    ua.choose_action("Translate")
     ua.find("dialog[open]", "The original has changed")
     check_view(ua, "the translation dialog")
     fill(ua, "dialog [name=title]", "Do NOT drink the water", Keys.ENTER)
@@ -458,6 +474,7 @@ with tempfile.TemporaryDirectory() as directory:
         maintain_roster()
         incident = publish_with_indicators_and_a_file()
         feeds_do_not_bury_the_incident(incident)
+        link_of_a_page_survives_signing_in(incident)
         question_and_reply(incident)
         correction_across_the_partition(incident)
         cancellation_across_the_partition()

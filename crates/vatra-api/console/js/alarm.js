@@ -182,10 +182,13 @@ export function reportSignedOut() {
   });
 }
 
-/** Repeats the alarms for urgent items and for a lost connection. The caller decides how often. */
+/** Repeats the alarms for the items that escalate, and for a lost connection. The caller decides how often. */
 export function remind() {
   reportDisconnect();
-  announceItems(attentionItems().filter(isUrgent), true);
+  announceItems(
+    attentionItems().filter(item => item.escalates),
+    true,
+  );
 }
 
 /**

@@ -45,6 +45,7 @@ import {
   signInWithSso,
   signInWithToken,
   signOut,
+  rememberView,
   takeLoginCode,
   takeSsoResponse,
 } from './session.js';
@@ -310,6 +311,8 @@ function route() {
 
 /** @param {string} [problem] */
 function renderLogin(problem) {
+  rememberView();
+
   view?.close?.();
   view = null;
   clearFilters();

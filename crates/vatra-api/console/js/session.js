@@ -16,11 +16,22 @@ const TOKEN_KEY = 'token';
 const VIEW_KEY = 'view';
 const AUTHOR_KEY = 'author';
 
-/** Returns the code from `#login=CODE`, or null. Removes it from the URL and the browser history. */
+/** Returns the code from `#login=CODE`, or null. Replaces it in the URL with the view that asked for the sign-in. */
 export function takeLoginCode() {
   const code = location.hash.match(/^#login=(.+)$/)?.[1] ?? null;
-  if (code) history.replaceState(null, '', `${location.pathname}#/board`);
+  if (code) returnToView();
   return code;
+}
+
+/** Remembers the view in the URL, such as the alert that a page links to, until the sign-in has finished. */
+export function rememberView() {
+  if (location.hash.startsWith('#/')) saveItem(VIEW_KEY, location.hash);
+}
+
+function returnToView() {
+  const view = loadItem(VIEW_KEY) || '#/board';
+  removeItem(VIEW_KEY);
+  history.replaceState(null, '', `${location.pathname}${view}`);
 }
 
 /** Returns the session that this tab used before it was reloaded, or null. */
@@ -79,10 +90,10 @@ export async function signInWithToken(token, onExpired) {
  */
 export async function beginSso(consoleUrl) {
   if (new URL(consoleUrl).origin !== location.origin) {
-    return location.assign(consoleUrl);
+    return location.assign(consoleUrl + location.hash);
   }
 
-  saveItem(VIEW_KEY, location.hash);
+  rememberView();
   const { data } = await request('POST', '/login/oidc');
   location.assign(data.url);
 }
@@ -92,12 +103,7 @@ export function takeSsoResponse() {
   const response = new URLSearchParams(location.search);
   if (!response.has('code') && !response.has('error')) return null;
 
-  history.replaceState(
-    null,
-    '',
-    `${location.pathname}${loadItem(VIEW_KEY) || '#/board'}`,
-  );
-
+  returnToView();
   return response;
 }
 

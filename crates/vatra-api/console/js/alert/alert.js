@@ -288,21 +288,6 @@ export function openAlert(main, { id = '', parameters }) {
       text.event &&
         text.event !== text.title &&
         h('p', `${t('field.event')}: `, h('b', h('bdi', text.event))),
-      text.instruction &&
-        h(
-          'section',
-          { class: 'todo' },
-          h('h2', t('field.instruction')),
-          h(
-            'div',
-            {
-              class: 'markdown',
-              lang:
-                text.instruction === alert.instruction ? alert.lang : text.lang,
-            },
-            markdown(text.instruction),
-          ),
-        ),
       alert.merged?.body &&
         mergedNotice(
           alert.merged.body,

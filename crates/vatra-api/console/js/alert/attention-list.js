@@ -1,16 +1,13 @@
 // The attention list with its actions, on the board and on the page of an alert.
 
 import { SEVERITIES } from '../lib/enums.js';
-import state, {
-  ACKNOWLEDGEABLE_KINDS,
-  isObserver,
-  ownMember,
-  readOnlyReason,
-} from '../lib/state.js';
+import state, { isObserver, ownMember, readOnlyReason } from '../lib/state.js';
 import { required, h, patch } from '../lib/dom.js';
 import { acknowledgement, respondIfUnchanged } from './dialogs.js';
 import { messageOf, request } from '../lib/api.js';
 import {
+  callDetail,
+  callsByMember,
   hasContent,
   pageOf,
   attentionItems,
@@ -50,6 +47,7 @@ const groupOf = ({ alert, key }) => alert ?? key;
 const SITE_PAGES = {
   isolated: '#/mesh',
   uncovered: '#/roster',
+  no_pager_address: '#/integrations',
   page_failed: '#/integrations',
   feed_failed: '#/integrations',
   node_failed: '#/mesh',
@@ -60,8 +58,9 @@ const SITE_PAGES = {
  * @param {AttentionItem[]} items
  * @param {HTMLElement} container Receives the focus when a button is about to disappear.
  * @param {(member: string) => void} onReply
+ * @param {boolean} isOnAlertPage That page has its own controls to acknowledge and to settle a conflict.
  */
-function itemList(items, container, onReply) {
+function itemList(items, container, onReply, isOnAlertPage) {
   const canRespond = !readOnlyReason() && !isObserver(ownMember());
 
   /**
@@ -74,7 +73,7 @@ function itemList(items, container, onReply) {
     h(
       'button',
       {
-        'aria-label': `${text}: ${targets[0].code}`,
+        'aria-label': `${text}: ${[targets[0].member, targets[0].code].join(' ').trim()}`,
         'data-items': targets.map(identityOf).join(),
         // The second click of a double click may hit the button of the next item.
         onclick: event => {
@@ -94,9 +93,9 @@ function itemList(items, container, onReply) {
     refreshAttention();
   };
 
-  /** @param {AttentionItem[]} targets */
-  const clear = targets =>
-    act(clearItems(targets), t('attention.cleared', { count: targets.length }));
+  /** @param {AttentionItem} item */
+  const clear = item =>
+    act(clearItems([item]), t('attention.cleared', { count: 1 }));
 
   /** @param {AttentionItem} item */
   const acknowledge = item => {
@@ -121,14 +120,71 @@ function itemList(items, container, onReply) {
     );
   };
 
+  /**
+   * Renders the buttons that record a call to the member of `calls`.
+   * @param {AttentionItem[]} calls
+   */
+  const callButtons = calls =>
+    [true, false].map(reached => {
+      const member = required(calls[0].member);
+      const codes = [...new Set(calls.map(call => call.code))];
+      const outcome = reached
+        ? t('handover.reached', { member })
+        : t('handover.notReached', { member });
+
+      const body = {
+        text: outcome,
+        alert: codes.length === 1 ? calls[0].alert : null,
+        call: { member, reached },
+      };
+
+      return button(
+        reached ? t('attention.reached') : t('attention.notReached'),
+        calls,
+        () => act(request('POST', '/duty/notes', { body }), outcome),
+      );
+    });
+
+  /** @param {AttentionItem} item */
+  const closingButton = item => {
+    switch (item.action) {
+      case 'acknowledge':
+        return (
+          !isOnAlertPage &&
+          button(t('alert.acknowledge'), [item], () => acknowledge(item))
+        );
+      case 'reply':
+        return button(t('comments.reply'), [item], () =>
+          onReply(required(item.member)),
+        );
+      case 'settle':
+        return (
+          !isOnAlertPage &&
+          h('a', { class: 'button', href: pageOf(item) }, t('attention.settle'))
+        );
+      default:
+        return button(t('attention.clear'), [item], () => clear(item));
+    }
+  };
+
+  /** @param {AttentionItem[]} calls */
+  const callRow = calls =>
+    h(
+      'div',
+      { class: 'call-row', 'data-member': calls[0].member },
+      h('p', callDetail(calls)),
+      canRespond && h('p', { class: 'buttons' }, callButtons(calls)),
+    );
+
   /** @param {AttentionItem} item */
   const row = item => {
-    const { kind, member } = item;
-    const detail = itemDetail(item);
+    const isCall = item.action === 'call';
+    const detail = !isCall && itemDetail(item);
+    const action = canRespond && !isCall && closingButton(item);
 
     return h(
       'li',
-      { 'data-kind': kind },
+      { 'data-kind': item.kind },
       h(
         'p',
         { class: 'reason-line' },
@@ -136,33 +192,13 @@ function itemList(items, container, onReply) {
         ' ',
         h('small', formatTime(item.at)),
       ),
+      isCall && callsByMember(item).map(callRow),
       detail && h('p', { class: 'detail' }, detail),
-      canRespond &&
-        h(
-          'p',
-          { class: 'buttons' },
-          ACKNOWLEDGEABLE_KINDS.includes(kind) &&
-            button(t('alert.acknowledge'), [item], () => acknowledge(item)),
-          member &&
-            ['question', 'assistance'].includes(kind) &&
-            button(t('comments.reply'), [item], () => onReply(member)),
-          button(t('attention.clear'), [item], () => clear([item])),
-        ),
+      action && h('p', { class: 'buttons' }, action),
     );
   };
 
-  return [
-    h('ul', items.map(row)),
-    canRespond &&
-      items.length > 1 &&
-      h(
-        'p',
-        { class: 'buttons all' },
-        button(t('attention.clearAll', { count: items.length }), items, () =>
-          clear(items),
-        ),
-      ),
-  ];
+  return h('ul', items.map(row));
 }
 
 /**
@@ -188,7 +224,7 @@ export function alertAttention(id, onReply) {
       element,
       !element.hidden && [
         h('h2', t('attention.title')),
-        itemList(items, element, onReply),
+        itemList(items, element, onReply, true),
       ],
     );
   }
@@ -246,7 +282,7 @@ export function attentionPanel() {
       ),
       (text.outdated || sealed) &&
         h('p', restriction({ tlp, sealed }), outdatedTag(text)),
-      itemList(items, element, reply),
+      itemList(items, element, reply, false),
     );
   }
 

@@ -18,6 +18,7 @@ import { statusIcon, statusLabel } from '../lib/icons.js';
 import { currentSightings, defangedValue, sightingKind } from './indicators.js';
 import { textOf } from '../lib/language.js';
 import { formatTime, now } from '../lib/time.js';
+import { awaitsAcknowledgement } from '../lib/attention.js';
 import { toast } from '../lib/toast.js';
 
 /**
@@ -83,9 +84,10 @@ export function openResponseDialog(alert, onClose) {
   const { title } = textOf(alert);
   const previous = alert.responses[ownMember()];
   const needsAck =
-    alert.owner === ownMember()
+    awaitsAcknowledgement(alert) ||
+    (alert.owner === ownMember()
       ? !previous?.acknowledged
-      : needsAcknowledgement(alert);
+      : needsAcknowledgement(alert));
   const problem = errorLine();
 
   /** @param {Api<'Assessment'> | null} assessment */

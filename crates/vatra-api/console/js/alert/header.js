@@ -1,16 +1,17 @@
-// Header of the alert page: severity, publisher, times, actions and warnings.
+// Header of the alert page: severity, publisher, times, warnings, the instruction and the actions.
 
 import state, {
   currentUser,
-  isUnacknowledged,
   nameOf,
   ownMember,
   readOnlyReason,
 } from '../lib/state.js';
+import { awaitsAcknowledgement } from '../lib/attention.js';
 import { h, kbd } from '../lib/dom.js';
 import { formatAuthor, formatList, label, rich, t } from '../lib/i18n.js';
 import { sealedBadge, severityIcon, tlpBadge } from '../lib/icons.js';
 import { languageName } from '../lib/language.js';
+import { markdown } from '../lib/markdown.js';
 import { formatAgo, formatTime } from '../lib/time.js';
 
 /**
@@ -148,42 +149,109 @@ function languageNote(alert, text, showsOriginal, onToggle) {
   );
 }
 
+/** @param {Api<'Claim'> | undefined} claim */
+const isOwnClaim = claim =>
+  claim?.by === currentUser().name && !claim.credential;
+
+/** @param {Alert} alert */
+function assignee(alert) {
+  const claim = state.claims.get(alert.id);
+  if (!claim) return null;
+
+  const time = formatTime(claim.since);
+  return tag(
+    isOwnClaim(claim)
+      ? t('alert.assignedToYou', { time })
+      : t('alert.assignedTo', { name: formatAuthor(claim), time }),
+  );
+}
+
 /**
- * Renders the current assignee and the button that changes the assignment.
  * @param {Alert} alert
- * @param {boolean} canAssign
  * @param {AlertActions} actions
  */
-function assignment(alert, canAssign, actions) {
+function assignmentButton(alert, actions) {
   const claim = state.claims.get(alert.id);
-  const isMine = claim?.by === currentUser().name && !claim.credential;
-  const time = formatTime(claim?.since);
+  if (isOwnClaim(claim)) {
+    return h('button', { onclick: actions.unassign }, t('alert.unassign'));
+  }
+
+  return h(
+    'button',
+    {
+      title: t('alert.assignTooltip', { name: currentUser().name }),
+      onclick: actions.assign,
+    },
+    claim ? t('alert.reassign') : t('alert.assign'),
+    kbd('m'),
+  );
+}
+
+/**
+ * Renders the menu with every action except the primary one.
+ * @param {Alert} alert
+ * @param {boolean} canWrite
+ * @param {AlertActions} actions
+ */
+function actionMenu(alert, canWrite, actions) {
+  const isActive = alert.status === 'active' && !alert.expired;
+  const canEnd = canWrite && isActive;
+  const canReaddress = canEnd && !alert.exercise && alert.owner === ownMember();
+
+  /**
+   * @param {string} text
+   * @param {() => void} onclick
+   */
+  const entry = (text, onclick) => h('button', { onclick }, text);
 
   return [
-    claim &&
-      h(
-        'b',
-        { class: 'tag' },
-        isMine
-          ? t('alert.assignedToYou', { time })
-          : t('alert.assignedTo', { name: formatAuthor(claim), time }),
-      ),
-    canAssign &&
-      !isMine &&
-      h(
-        'button',
-        {
-          title: t('alert.assignTooltip', { name: currentUser().name }),
-          onclick: actions.assign,
-        },
-        claim ? t('alert.reassign') : t('alert.assign'),
-        kbd('m'),
-      ),
-    canAssign &&
-      isMine &&
-      h('button', { onclick: actions.unassign }, t('alert.unassign')),
+    h('button', { popovertarget: 'alert-menu' }, t('alert.moreActions')),
+    h(
+      'div',
+      {
+        id: 'alert-menu',
+        popover: 'auto',
+        onclick: () => document.getElementById('alert-menu')?.hidePopover(),
+      },
+      !readOnlyReason() && isActive && assignmentButton(alert, actions),
+      canWrite &&
+        h(
+          'a',
+          { class: 'button', href: `#/alert/${alert.id}/update` },
+          t('alert.edit'),
+          kbd('u'),
+        ),
+      canWrite && entry(t('translation.edit'), actions.translate),
+      canReaddress && entry(t('alert.changeRecipients'), actions.readdress),
+      canEnd && entry(t('alert.resolve'), () => actions.end('resolve')),
+      canEnd && entry(t('alert.withdraw'), () => actions.end('cancel')),
+      canWrite &&
+        alert.cancel_disputed &&
+        entry(t('alert.keepActive'), actions.keepActive),
+      entry(t('alert.print'), () => window.print()),
+    ),
   ];
 }
+
+/**
+ * @param {Alert} alert
+ * @param {AlertText} text
+ */
+const instruction = (alert, { instruction: shown, lang }) =>
+  shown &&
+  h(
+    'section',
+    { class: 'todo' },
+    h('h2', t('field.instruction')),
+    h(
+      'div',
+      {
+        class: 'markdown',
+        lang: shown === alert.instruction ? alert.lang : lang,
+      },
+      markdown(shown),
+    ),
+  );
 
 /**
  * Renders the header. `actions` has the button handlers; `canWrite` is true if this member may edit the alert.
@@ -194,9 +262,7 @@ export function alertHeader(
   alert,
   { text, showsOriginal, canWrite, actions, formerRecipients, newerId },
 ) {
-  const needsAck = isUnacknowledged(alert);
-  const isActive = alert.status === 'active' && !alert.expired;
-  const canEnd = canWrite && isActive;
+  const needsAck = awaitsAcknowledgement(alert);
 
   return h(
     'header',
@@ -213,6 +279,20 @@ export function alertHeader(
     h('h1', { lang: text.lang }, h('bdi', text.title)),
     h(
       'p',
+      { class: 'warnings' },
+      warnings(alert, newerId),
+      formerRecipients.length > 0 &&
+        tag(
+          t('alert.formerRecipients', {
+            members: formatList(formerRecipients),
+          }),
+          'warn',
+        ),
+    ),
+    // The wrapper keeps the buttons in place, and the menu open, when an instruction is added.
+    h('div', instruction(alert, text)),
+    h(
+      'div',
       { class: 'actions' },
       !readOnlyReason(alert) &&
         h(
@@ -221,48 +301,8 @@ export function alertHeader(
           needsAck ? t('alert.acknowledge') : t('alert.respond'),
           kbd('a'),
         ),
-      assignment(alert, !readOnlyReason() && isActive, actions),
-      canWrite &&
-        h(
-          'a',
-          { class: 'button', href: `#/alert/${alert.id}/update` },
-          t('alert.edit'),
-          kbd('u'),
-        ),
-      canWrite &&
-        h('button', { onclick: actions.translate }, t('translation.edit')),
-      canEnd &&
-        !alert.exercise &&
-        alert.owner === ownMember() &&
-        h(
-          'button',
-          { onclick: actions.readdress },
-          t('alert.changeRecipients'),
-        ),
-      canEnd &&
-        h(
-          'button',
-          { onclick: () => actions.end('resolve') },
-          t('alert.resolve'),
-        ),
-      canEnd &&
-        h(
-          'button',
-          { onclick: () => actions.end('cancel') },
-          t('alert.withdraw'),
-        ),
-      canWrite &&
-        alert.cancel_disputed &&
-        h('button', { onclick: actions.keepActive }, t('alert.keepActive')),
-      h('button', { onclick: () => window.print() }, t('alert.print')),
-      formerRecipients.length > 0 &&
-        tag(
-          t('alert.formerRecipients', {
-            members: formatList(formerRecipients),
-          }),
-          'warn',
-        ),
-      warnings(alert, newerId),
+      actionMenu(alert, canWrite, actions),
+      assignee(alert),
     ),
   );
 }

@@ -9,13 +9,17 @@ import {
 import { h, patch } from '../lib/dom.js';
 import { acknowledgement, sendResponse } from '../alert/dialogs.js';
 import { NetworkError, isStaleWrite, messageOf, request } from '../lib/api.js';
-import { itemsOf } from '../lib/attention.js';
+import { awaitsAcknowledgement, itemsOf } from '../lib/attention.js';
 import { clearItems } from '../alert/attention-list.js';
 import { confirmAction } from '../lib/dialog.js';
 import { formatNumber, t } from '../lib/i18n.js';
 import { statusLabel } from '../lib/icons.js';
 import { textOf } from '../lib/language.js';
 import { toast } from '../lib/toast.js';
+
+/** @param {Alert} alert */
+const itemsToClear = alert =>
+  itemsOf(alert.id).filter(item => item.action === 'clear');
 
 /**
  * @typedef {object} Action
@@ -57,7 +61,9 @@ const ending =
 const ACTIONS = [
   {
     name: t('alert.acknowledge'),
-    appliesTo: alert => isOthers(alert) && needsAcknowledgement(alert),
+    appliesTo: alert =>
+      awaitsAcknowledgement(alert) ||
+      (isOthers(alert) && needsAcknowledgement(alert)),
     prepare: alert => () => sendResponse(alert, acknowledgement()),
   },
   {
@@ -73,9 +79,9 @@ const ACTIONS = [
   },
   {
     name: t('selection.clearAttention'),
-    appliesTo: alert => itemsOf(alert.id).length > 0,
+    appliesTo: alert => itemsToClear(alert).length > 0,
     prepare: alert => {
-      const items = itemsOf(alert.id);
+      const items = itemsToClear(alert);
       return () => clearItems(items);
     },
   },

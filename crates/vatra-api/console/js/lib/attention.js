@@ -1,10 +1,13 @@
 // Queries on the node's attention list, and the text of its items. The node alone decides what needs attention.
 
-import state from './state.js';
+import state, { isUnacknowledged } from './state.js';
 import { separated, h, srOnly } from './dom.js';
-import { label, rich, t } from './i18n.js';
+import { label, t } from './i18n.js';
 import { textOf } from './language.js';
 import { phoneLink } from './phones.js';
+
+/** Maximum length of an instruction that an item shows in the user's language. */
+const INSTRUCTION_CHARS_MAX = 600;
 
 /** Returns the open items, most urgent first. The list is empty until it has loaded. */
 export const attentionItems = () => state.attention?.items ?? [];
@@ -20,13 +23,31 @@ export const draftCount = inbox =>
 export const itemsOf = id => attentionItems().filter(item => item.alert === id);
 
 /**
+ * Returns whether an alert waits for our acknowledgement. That includes its ending, and an alert of our own systems.
+ * @param {Alert} alert
+ */
+export const awaitsAcknowledgement = alert =>
+  isUnacknowledged(alert) ||
+  itemsOf(alert.id).some(item => item.action === 'acknowledge');
+
+/**
  * Returns the items about alerts that must be reported to `member` by phone.
  * @param {string} member
  */
 export const callsTo = member =>
-  attentionItems().filter(
-    item => item.kind === 'undelivered' && item.member === member,
-  );
+  attentionItems()
+    .flatMap(item => item.calls ?? [])
+    .filter(call => call.member === member);
+
+/**
+ * Returns what an item asks to report by phone, as one list for each member.
+ * @param {AttentionItem} item
+ */
+export function callsByMember(item) {
+  const calls = item.calls ?? [item];
+  const members = [...new Set(calls.map(call => call.member))];
+  return members.map(member => calls.filter(call => call.member === member));
+}
 
 /** @param {AttentionItem} item */
 export const identityOf = ({ alert, key }) => `${alert} ${key}`;
@@ -69,12 +90,14 @@ export const pageOf = item =>
   hasContent(item) ? `#/alert/${item.alert}` : '#/board';
 
 /**
- * Returns the title of an item's alert. It is translated only if the console has loaded that version of the alert.
+ * Returns the text of an item's alert. It is in the user's language only if the console has loaded that version.
  * @param {AttentionItem} item
  */
 export function itemText({ alert, title }) {
   const loaded = state.alerts.get(alert ?? '');
-  return textOf(loaded?.title === title ? loaded : { title });
+  const texts = [loaded, ...Object.values(loaded?.translations ?? {})];
+  const isCurrent = texts.some(text => text?.title === title);
+  return textOf(loaded && isCurrent ? loaded : { title });
 }
 
 /**
@@ -111,6 +134,8 @@ export function headline(item) {
       return t('attention.isolated');
     case 'uncovered':
       return t('attention.uncovered');
+    case 'no_pager_address':
+      return t('attention.noPagerAddress');
     case 'page_failed':
       return t('attention.pageFailed');
     case 'feed_failed':
@@ -123,6 +148,8 @@ export function headline(item) {
       return t('attention.reopened');
     case 'question':
       return t('attention.question', { member });
+    case 'answer':
+      return t('attention.answer', { member });
     case 'assistance':
       return t('attention.assistance', { member });
     case 'false_positive':
@@ -132,6 +159,9 @@ export function headline(item) {
     case 'overdue':
       return t('attention.overdue', { member });
     case 'undelivered':
+      if ((item.calls?.length ?? 0) > 1) {
+        return t('attention.undelivered', { member });
+      }
       if (item.fields?.length) {
         return t('attention.requestUndelivered', { member });
       }
@@ -156,16 +186,35 @@ function diffSpan({ change, text }) {
 }
 
 /**
- * Renders the diff, the text or the number to call. Returns null if the item has none.
+ * Renders the number of one member, and the references to report to it.
+ * @param {AttentionItem[]} calls
+ */
+export function callDetail(calls) {
+  const [{ member, phone, text }] = calls;
+  const references = new Map(calls.map(call => [call.code, pageOf(call)]));
+
+  return separated(
+    ' ',
+    h('b', member),
+    phone ? phoneLink(phone, 'link') : t('member.noPhone'),
+    phone && text,
+    ...[...references].map(([code, href]) => h('a', { href }, h('code', code))),
+  );
+}
+
+/**
+ * Renders the diff, the text or the numbers to call. Returns null if the item has none.
  * @param {AttentionItem} item
  */
-export function itemDetail({ kind, diff, text, phone }) {
-  if (phone) {
-    return rich('attention.call', {
-      number: separated(' ', phoneLink(phone, 'link'), text),
-    });
+export function itemDetail(item) {
+  if (item.action === 'call') {
+    return separated(' · ', ...callsByMember(item).map(callDetail));
   }
-  if (kind === 'overdue' || kind === 'undelivered') return t('member.noPhone');
-  if (diff?.length) return h('bdi', diff.map(diffSpan));
+  if (item.diff?.length) return h('bdi', item.diff.map(diffSpan));
+
+  // The node prefers English. A long instruction is truncated there, so only a short one is replaced.
+  const instruction = item.kind === 'new' && itemText(item).instruction;
+  const isShort = instruction && instruction.length <= INSTRUCTION_CHARS_MAX;
+  const text = isShort ? instruction : item.text;
   return text ? h('bdi', text) : null;
 }

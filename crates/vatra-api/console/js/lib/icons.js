@@ -110,6 +110,10 @@ const STATUS_SHAPES = {
     }),
     svg('path', { class: 'cut', d: 'M8 4.7v4.1M8 11.2v.1' }),
   ],
+  'affected-outdated': () => [
+    svg('rect', { x: 2, y: 2, width: 12, height: 12, rx: 2, class: 'dash' }),
+    path('M8 4.7v4.1M8 11.2v.1'),
+  ],
   contained: () => [
     box(),
     svg('rect', {
@@ -141,7 +145,7 @@ export const statusLabel = status => label('memberStatus', status);
 
 /**
  * Selects the status to display. A member's assessment takes precedence over the delivery mark.
- * @param {{ mark: string, assessment: Api<'Assessment'> | null }} progress
+ * @param {{ mark: string, assessment: string | null }} progress
  */
 export const displayStatus = ({ mark, assessment }) =>
   assessment && assessment in STATUS_SHAPES ? assessment : mark;

@@ -345,7 +345,7 @@ function applyEvent({ type, subject, data, recordedtime }) {
     refreshStatus();
     refreshAttention();
   } else if (type === 'vatra.reach.changed') {
-    if (attentionItems().some(item => item.kind === 'undelivered')) {
+    if (attentionItems().some(item => item.calls)) {
       refreshAttention();
     }
 

@@ -10,9 +10,6 @@ const CACHED_ALERTS_MAX = 500;
 /** A contact must be verified again after this time. `vatra doctor` uses the same interval. */
 const VERIFICATION_INTERVAL_MS = 182 * DAY_MS;
 
-/** The kinds of attention item that an acknowledgement removes. */
-export const ACKNOWLEDGEABLE_KINDS = ['new', 'changed'];
-
 const state = {
   me: /** @type {Api<'Me'> | null} */ (null),
   /** The time at which the node stopped responding, or null. */
@@ -229,8 +226,11 @@ export function progressOf(
 
   const response = responses[member];
 
-  // A status that refers to an earlier version must not look like an acknowledgement.
-  if (response?.outdated && member !== owner) return { mark, assessment: null };
+  // A status that refers to an earlier version must not look like an acknowledgement. But an update heals nobody.
+  if (response?.outdated && member !== owner) {
+    const isAffected = response.assessment === 'affected';
+    return { mark, assessment: isAffected ? 'affected-outdated' : null };
+  }
   if (response?.acknowledged && !response.outdated) mark = 'acknowledged';
 
   return { mark, assessment: response?.assessment ?? null };

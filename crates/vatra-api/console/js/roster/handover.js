@@ -204,6 +204,7 @@ function alertSections(report) {
               h('b', headline(item)),
               item.title || item.code,
               formatTime(item.at),
+              itemDetail(item),
             ),
           ),
         ),
