@@ -1,5 +1,7 @@
 //! The attention list, comment threads and related alerts on real nodes.
 
+mod alarms;
+mod night;
 mod paging;
 
 use std::fs;
@@ -666,6 +668,7 @@ fn own_later_edit_does_not_hide_a_concurrent_instruction() -> Result<()> {
     lab.wait_converged(&[UA, LT], SECONDS_MAX)?;
 
     let item = wait_for(&lab, lt, &["changed"])?.remove(0);
+    assert_eq!(item["fields"], json!(["instruction"]));
     assert_eq!(item["diff"][0]["text"], "Open the breaker.");
 
     acknowledge(lt, &id)?;
@@ -838,4 +841,150 @@ fn roster_follows_cards_and_drops_ended_shifts() -> Result<()> {
     vatra(&lab, UA, &format!("contact remove {person}"))?;
     assert_eq!(items(ua, "on-call")?[0]["people"], json!([]));
     wait_for(&lab, ua, &["uncovered"]).map(drop)
+}
+
+#[test]
+fn undelivered_alerts_are_one_item_for_each_member_until_it_is_reached() -> Result<()> {
+    let mut lab = Lab::running(&LabConfig::of(&["UA", "LT", "PL"]))?;
+    lab.node_mut(LT).kill()?;
+    let ua = lab.client(UA);
+    let first = ua.publish(&alert("Grid", "green"))?.id;
+    ua.publish(&alert("Water", "green"))?;
+
+    let calls = || {
+        let item = wait_for(&lab, ua, &["undelivered"])?.remove(0);
+        anyhow::Ok(json!([
+            item["member"],
+            item["calls"].as_array().map(Vec::len),
+            item["urgent"]
+        ]))
+    };
+    assert_eq!(calls()?, json!(["LT", 2, true]));
+    vatra(&lab, UA, "duty note Voicemail --not-reached LT")?;
+    assert_eq!(calls()?, json!(["LT", 2, false]));
+    let note = lab
+        .cli(UA)
+        .run(["duty", "note", "Told", "--reached", "LT", "--alert", &first])?;
+    assert!(
+        note.stdout.contains("Not delivered to LT: Grid"),
+        "{note:?}"
+    );
+    assert_eq!(calls()?, json!(["LT", 1, false]));
+    vatra(&lab, UA, "duty note Told --reached LT")?;
+    wait_for(&lab, ua, &[])?;
+
+    ua.update(
+        &first,
+        &json!({"instruction": "Open the breaker.", "severity": "minor"}),
+    )?;
+    assert_eq!(calls()?, json!(["LT", 1, true]));
+    Ok(())
+}
+
+#[test]
+fn new_instruction_of_an_alert_that_was_urgent_is_urgent_and_translated() -> Result<()> {
+    let lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
+    let ua = lab.client(UA);
+    let lt = lab.client(LT);
+    let id = ua
+        .publish(&with(
+            alert("Повінь", "green"),
+            json!({"instruction": "Виїжджайте."}),
+        ))?
+        .id;
+    wait_for(&lab, lt, &["new"])?;
+    ua.update(&id, &json!({"severity": "minor"}))?;
+    wait_for(&lab, lt, &[])?;
+
+    for (kind, instruction) in [("new", "Stay."), ("changed", "Return.")] {
+        let english = json!({"en": {"title": "Flood", "instruction": instruction}});
+        ua.update(&id, &json!({"instruction": kind, "translations": english}))?;
+
+        let item = wait_for(&lab, lt, &[kind])?.remove(0);
+        assert_eq!(
+            json!([item["urgent"], item["title"], item["text"]]),
+            json!([true, "Flood", instruction])
+        );
+        vatra(&lab, LT, &format!("alert ack {}", text(&item, "code")))?;
+        wait_for(&lab, lt, &[])?;
+    }
+
+    Ok(())
+}
+
+#[test]
+fn siblings_agree_on_an_alert_that_was_erased_before_its_acknowledgement_arrived() -> Result<()> {
+    let SiteLab { mut lab, size, .. } = SiteLab::start(2)?;
+    let id = lab.client(size).publish(&alert("Grid", "green"))?.id;
+    lab.wait_converged(&[0, 1, size], SECONDS_MAX)?;
+
+    for other in [1, size] {
+        lab.node_mut(other).stop()?;
+    }
+    acknowledge(lab.client(0), &id)?;
+    lab.node_mut(0).stop()?;
+    for other in [1, size] {
+        lab.start(other)?;
+    }
+
+    vatra(&lab, size, &format!("erase {id} --reason mistake"))?;
+    wait_for(&lab, lab.client(1), &[])?;
+    lab.start(0)?;
+    for node in [0, 1] {
+        wait_for(&lab, lab.client(node), &["removed"])?;
+    }
+    Ok(())
+}
+
+#[test]
+fn item_that_was_cleared_by_a_fast_clock_hides_no_later_one() -> Result<()> {
+    let Some(faketime) = chaos_tests::prerequisites::libfaketime() else {
+        return Ok(());
+    };
+
+    let mut lab = Lab::new(&LabConfig::of(&["UA", "LT"]))?;
+    let clock = lab.dir().join("clock");
+    fs::write(&clock, "+1d\n")?;
+    for (name, value) in [
+        ("LD_PRELOAD", faketime.display().to_string()),
+        ("FAKETIME_TIMESTAMP_FILE", clock.display().to_string()),
+        ("FAKETIME_DONT_FAKE_MONOTONIC", "1".to_owned()),
+    ] {
+        lab.node_mut(UA).set_environment(name, &value);
+    }
+    lab.start(UA)?;
+    lab.client(UA)
+        .post("/api/v1/attention/clear", &json!({"keys": ["isolated="]}))?
+        .expect_status(200)?;
+
+    lab.node_mut(UA).stop()?;
+    fs::write(&clock, "+0\n")?;
+    lab.start(UA)?;
+    lab.start(LT)?;
+    lab.wait_until(SECONDS_MAX, "the link", || {
+        Ok(!lab.client(UA).links_up()?.is_empty())
+    })?;
+    lab.node_mut(LT).kill()?;
+
+    lab.wait_until(3 * SECONDS_MAX, "the isolation", || {
+        Ok(items(lab.client(UA), "attention")?
+            .iter()
+            .any(|item| item["kind"] == "isolated"))
+    })?;
+    Ok(())
+}
+
+#[test]
+fn handover_keeps_a_note_behind_thousands_of_newer_ones() -> Result<()> {
+    let lab = Lab::running(&LabConfig::of(&["UA"]))?;
+    vatra(&lab, UA, "duty note Voicemail")?;
+
+    let note = with(
+        alert("Noise", "green"),
+        json!({"kind": "note", "audience": ["UA"]}),
+    );
+    lab.client(UA)
+        .bulk(format!("{note}\n").repeat(2_100).into_bytes())?;
+    assert_eq!(vatra(&lab, UA, "duty")?["notes"][0]["text"], "Voicemail");
+    Ok(())
 }

@@ -1,5 +1,6 @@
 //! Paging without a browser: through a real ntfy server, and in the format of PagerDuty.
 
+use std::collections::BTreeMap;
 use std::net::{SocketAddr, TcpListener};
 use std::process::{Child, Command, Stdio};
 use std::time::UNIX_EPOCH;
@@ -79,7 +80,88 @@ impl Drop for Ntfy {
     }
 }
 
-fn write(lab: &Lab, name: &str, content: &str) -> Result<String> {
+/// A receiver of the attention events of one pager.
+pub(super) struct Gateway {
+    server: Server,
+    pub(super) events: Vec<Value>,
+}
+
+impl Gateway {
+    /// Adds the pager `pager` at `node`, with further `options`.
+    pub(super) fn add(lab: &Lab, node: usize, options: &str) -> Result<Gateway> {
+        let server = Server::start()?;
+        server.put("/page", "");
+
+        let url = &server.url;
+        let add = format!(
+            "sink add webhook pager --attention urgent --url {url}/page --allow-private {options}"
+        );
+        lab.wait_until(SECONDS_MAX, "the sink", || {
+            vatra(lab, node, &add).map(|_| true)
+        })?;
+        Ok(Gateway {
+            server,
+            events: Vec::new(),
+        })
+    }
+
+    /// Waits for an event with this `action` whose message contains `part`, and returns its data.
+    pub(super) fn wait_for(&mut self, lab: &Lab, action: &str, part: &str) -> Result<Value> {
+        let is_wanted = |event: &Value| {
+            event["data"]["action"] == action && text(&event["data"], "message").contains(part)
+        };
+        self.wait(lab, &format!("{action} {part}"), |events| {
+            events.iter().any(is_wanted)
+        })?;
+        Ok(self.events.iter().rfind(|event| is_wanted(event)).unwrap()["data"].clone())
+    }
+
+    /// Waits until the last event of every page is its closing.
+    pub(super) fn wait_until_quiet(&mut self, lab: &Lab) -> Result<()> {
+        self.wait(lab, "closed pages", |events| {
+            let last = events
+                .iter()
+                .map(|event| (text(event, "subject"), &event["data"]["action"]));
+            BTreeMap::from_iter(last)
+                .values()
+                .all(|action| **action == "closed")
+        })
+    }
+
+    fn wait(&mut self, lab: &Lab, what: &str, is_done: impl Fn(&[Value]) -> bool) -> Result<()> {
+        let waited = lab.wait_until(SECONDS_MAX, what, || {
+            self.events.extend(
+                self.server
+                    .take_requests()
+                    .into_iter()
+                    .map(|request| request.body),
+            );
+            Ok(is_done(&self.events))
+        });
+
+        let headlines = Vec::from_iter(
+            self.events
+                .iter()
+                .map(|event| text(&event["data"], "headline")),
+        );
+        waited
+            .map(drop)
+            .map_err(|error| error.context(format!("received {headlines:#?}")))
+    }
+}
+
+pub(super) fn now() -> WallMs {
+    WallMs(
+        UNIX_EPOCH
+            .elapsed()
+            .unwrap()
+            .as_millis()
+            .try_into()
+            .unwrap(),
+    )
+}
+
+pub(super) fn write(lab: &Lab, name: &str, content: &str) -> Result<String> {
     let path = lab.dir().join(name);
     fs::write(&path, content)?;
     Ok(path.display().to_string())
@@ -102,6 +184,9 @@ fn primary_and_then_backup_are_paged_at_a_partitioned_site() -> Result<()> {
         ),
     )?;
     let desk = text(&vatra(&lab, 0, "contact add --name Desk")?, "id");
+    for name in ["Olena", "Taras"] {
+        vatra(&lab, 0, &format!("contact add --name {name}"))?;
+    }
     vatra(&lab, 0, &format!("contact import-rota {desk} {rota}"))?;
 
     let recipients = write(&lab, "recipients", "Olena = olena\nTaras = taras")?;
@@ -131,7 +216,8 @@ fn primary_and_then_backup_are_paged_at_a_partitioned_site() -> Result<()> {
     let first = ntfy.wait_for(&lab, "olena", &code)?.remove(0);
     assert!(
         text(&first, "message").starts_with(&format!("TLP:GREEN SEVERE {code}"))
-            && first["priority"] == 5,
+            && first["priority"] == 5
+            && text(&first, "click").ends_with(&format!("/#/alert/{id}")),
         "{first}"
     );
 
@@ -205,6 +291,7 @@ fn restricted_alert_pages_without_content_and_a_failure_is_reported() -> Result<
     let trigger = json!({
         "routing_key": "0123456789abcdef0123456789abcdef", "event_action": "trigger",
         "dedup_key": events[1]["dedup_key"],
+        "links": [{"href": format!("{}/#/board", ua.url()), "text": "Open in Vatra"}],
         "payload": {"summary": summary, "source": "ua-1", "severity": "critical"},
     });
     assert_eq!(events[0], trigger);
@@ -221,7 +308,7 @@ fn added_contact_does_not_redirect_a_page() -> Result<()> {
     // The last contact claims the e-mail address by which the shift names the officer.
     let emails = json!([{"address": "olena@cert.example"}]);
     let hour_ms = 3_600_000;
-    let now_ms = u64::try_from(UNIX_EPOCH.elapsed()?.as_millis())?;
+    let now_ms = now().0;
     let shift = json!({
         "id": "a", "person": "olena@cert.example", "from": WallMs(now_ms - hour_ms), "to": WallMs(now_ms + hour_ms),
     });
@@ -257,5 +344,120 @@ fn added_contact_does_not_redirect_a_page() -> Result<()> {
             "{body}"
         );
     }
+    Ok(())
+}
+
+#[test]
+fn rota_pages_the_contact_that_it_named_whatever_happens_to_the_roster() -> Result<()> {
+    let lab = Lab::running(&LabConfig::of(&["UA"]))?;
+    let ua = lab.client(UA);
+    let add = |name: &str| {
+        anyhow::Ok(text(
+            &vatra(&lab, UA, &format!("contact add --name {name}"))?,
+            "id",
+        ))
+    };
+    let desk = add("Desk")?;
+    let olena = add("Olena")?;
+    add("Taras")?;
+
+    let day = |days: u64| WallMs(now().0 / 60_000 * 60_000 - 3_600_000 + days * 86_400_000);
+    let mut calendar = "BEGIN:VCALENDAR\n".to_owned();
+    for (days, title) in (0..).zip([
+        "OLENA On-Call (GoAlert: Desk)",
+        "Canceled: Olena",
+        "Ivan On-Call (GoAlert: Desk)",
+    ]) {
+        let start = day(days).to_string()[..19].replace(['-', ':'], "");
+        calendar += &format!(
+            "BEGIN:VEVENT\nUID:{days}\nSUMMARY:{title}\nDTSTART:{start}Z\nDURATION:P1D\nEND:VEVENT\n"
+        );
+    }
+    let path = write(&lab, "rota.ics", &(calendar + "END:VCALENDAR\n"))?;
+    let rota = vatra(&lab, UA, &format!("contact import-rota {desk} {path}"))?;
+    assert_eq!(
+        json!([rota["shifts"][0]["person"], rota["shifts"][1]]),
+        json!(["Olena", null])
+    );
+    assert_eq!(rota["gaps"][0], items(ua, "on-call")?[0]["gap"]);
+    assert!(
+        rota["warnings"][1]
+            .to_string()
+            .contains("names no active contact"),
+        "{rota}"
+    );
+
+    let recipients = write(&lab, "recipients", "\nOlena = olena\nIvan = ivan")?;
+    let refused = lab.cli(UA).run(
+        format!("sink add webhook pager --preset ntfy --url https://ntfy.example/duty --recipients-file {recipients}").split(' '),
+    )?;
+    assert!(
+        refused.stderr.contains("line 3") && refused.stderr.contains("not an active contact"),
+        "{refused:?}"
+    );
+
+    write(&lab, "recipients", "Olena = olena")?;
+    let gateway = Gateway::add(&lab, UA, &format!("--recipients-file {recipients}"))?;
+    let paged = || {
+        lab.wait_until(SECONDS_MAX, "a test page", || {
+            vatra(&lab, UA, "sink test pager").map(|_| true)
+        })?;
+        anyhow::Ok(gateway.server.take_requests()[0].body["data"]["address"].clone())
+    };
+
+    vatra(
+        &lab,
+        UA,
+        &format!("contact update {olena} --name Olena-Maria"),
+    )?;
+    add("Olena")?;
+    assert_eq!(paged()?, "olena");
+
+    let swap = json!({"id": "swap", "person": "taras", "from": day(0), "to": day(4)});
+    ua.json(
+        Method::PATCH,
+        &format!("/api/v1/contacts/{desk}"),
+        &json!({"shifts": {"add": [swap]}}),
+    )?
+    .expect_status(200)?;
+    assert_eq!(
+        items(ua, "on-call")?[0]["people"].as_array().map(Vec::len),
+        Some(1)
+    );
+    assert_eq!(paged()?, Value::Null);
+    assert_eq!(
+        wait_for(&lab, ua, &["no_pager_address"])?[0]["text"],
+        "Taras"
+    );
+    Ok(())
+}
+
+#[test]
+fn page_continues_if_its_alert_is_cancelled_before_anybody_reacts() -> Result<()> {
+    let lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
+    let mut gateway = Gateway::add(
+        &lab,
+        LT,
+        "--escalate-after 2s --console-url https://vatra.cert.example/",
+    )?;
+    let id = lab.client(UA).publish(&alert("Dam", "green"))?.id;
+    let page = gateway.wait_for(&lab, "opened", "Dam")?;
+    assert_eq!(
+        page["link"],
+        format!("https://vatra.cert.example/#/alert/{id}")
+    );
+
+    vatra(&lab, UA, &format!("alert cancel {id}"))?;
+    gateway.wait_for(&lab, "escalated", "since cancelled")?;
+    acknowledge(lab.client(LT), &id)?;
+    gateway.wait_until_quiet(&lab)?;
+
+    let id = lab.client(UA).publish(&alert("Grid", "green"))?.id;
+    gateway.wait_for(&lab, "opened", "Grid")?;
+    vatra(&lab, UA, &format!("erase {id} --reason mistake"))?;
+    assert_eq!(
+        gateway.wait_for(&lab, "closed", "WITHDRAWN")?["urgent"],
+        true
+    );
     Ok(())
 }
