@@ -58,11 +58,11 @@ test('a raised severity needs a new acknowledgement', () => {
 test('an update makes the mark of an affected member outdated, and removes the others', () => {
   const responses = {
     PL: { acknowledged, outdated: true, assessment: 'affected' },
-    LT: { acknowledged, outdated: true, assessment: 'not-affected' },
+    UA: { acknowledged, outdated: true, assessment: 'not-affected' },
   };
   const alert = addAlert('updated', { responses });
   assert.equal(progressOf(alert, 'PL').assessment, 'affected-outdated');
-  assert.equal(progressOf(alert, 'LT').assessment, null);
+  assert.equal(progressOf(alert, 'UA').assessment, null);
 });
 
 test('an outdated acknowledgement does not hide an undelivered change', () => {
