@@ -8,7 +8,7 @@ source "$(dirname "${BASH_SOURCE[0]}")/environment.sh"
 
 chaos_packages=(iproute2 nftables libnbd-bin libfaketime e2fsprogs fuse3 mount procps)
 browser_packages=(chromium chromium-driver)
-peer_packages=(openssl rsyslog rsyslog-gnutls tinyproxy-bin nginx unbound prometheus prometheus-alertmanager strace age zstd curl)
+peer_packages=(openssl rsyslog rsyslog-gnutls tinyproxy-bin nginx haproxy unbound prometheus prometheus-alertmanager strace age zstd curl)
 syslog_ng_libraries=(libglib2.0-0 libivykis0 libjson-c5 libnet1 libpcre3 libwrap0)
 installer_packages=(python3-venv)
 if ! command -v npm >/dev/null; then

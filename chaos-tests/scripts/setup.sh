@@ -65,7 +65,7 @@ install_missing() {
       echo "setup: continuing without ${missing_optional[*]}; tests that need these packages will report them as missing" >&2
     fi
 
-    for service in nginx unbound prometheus prometheus-alertmanager; do
+    for service in nginx haproxy unbound prometheus prometheus-alertmanager; do
       if [[ " ${missing_optional[*]} " == *" $service "* ]]; then
         echo "setup: disabling the $service service, because the tests start their own"
         "${as_root[@]}" systemctl disable --now "$service" >/dev/null 2>&1 || true

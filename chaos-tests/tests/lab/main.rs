@@ -51,6 +51,7 @@ mod labels;
 mod large_events;
 mod leak_sequences;
 mod lineage;
+mod load_balancer;
 mod many_audiences;
 mod markings;
 mod merging_consumers;
