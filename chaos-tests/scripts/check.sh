@@ -6,7 +6,7 @@ source "$(dirname "${BASH_SOURCE[0]}")/environment.sh"
 
 console_dev=crates/vatra-api/console-dev
 console_bin=$tools/console/node_modules/.bin
-console_sources=(../console/js tests types.d.ts)
+console_sources=(../console/js tests types.d.ts client.ts)
 python_bin=$tools/python/bin
 # `--all-targets` omits the process tests, because `cargo test` does not run them by default.
 all_targets=(--all-targets --test lab)
@@ -34,7 +34,7 @@ check_console() (
 
   cd "$console_dev"
   "$console_bin/biome" check --error-on-warnings "${console_sources[@]}"
-  "$console_bin/openapi-typescript" ../openapi.json --default-non-nullable=false -o openapi.d.ts
+  "$console_bin/openapi-typescript" ../openapi.json -o openapi.d.ts
   "$console_bin/tsc"
   node --test --test-reporter=dot tests/*.test.js
   python3 -B ../../../chaos-tests/clients/console_messages.py

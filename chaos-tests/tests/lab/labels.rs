@@ -670,7 +670,7 @@ fn exercise_above_clearance_appears_nonexistent() -> anyhow::Result<()> {
 
     let draft = alert(json!({"tlp": "clear", "exercise": "LANTERN"}));
     uncleared
-        .post("/api/v1/alerts?preview=true", &draft)?
+        .post("/api/v1/alerts/preview", &draft)?
         .expect_status(404)
         .map(drop)
 }

@@ -194,7 +194,7 @@ fn invalid_or_unauthorised_audience_is_rejected() -> anyhow::Result<()> {
         (&bound, amber(json!(["@all"])), 403, "audience"),
         (&bound, open.clone(), 403, "audience"),
     ] {
-        for path in ["/api/v1/alerts", "/api/v1/alerts?preview=true"] {
+        for path in ["/api/v1/alerts", "/api/v1/alerts/preview"] {
             assert_eq!(
                 client.post(path, &draft)?.expect_status(status)?["field"],
                 field,

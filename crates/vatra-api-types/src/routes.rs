@@ -24,15 +24,16 @@ routes! {
     /// Publish an alert
     POST "/api/v1/alerts" WRITE CreateAlert {
         key: Option<IdempotencyKey>,
-        /// Return the members that would be able to read the alert, without publishing it
-        preview: bool,
         /// Create the alert even if its external id belongs to one that ended and was pruned
         republish: bool,
         body: AlertDraft,
-    } -> CreateOutcome => alerts::create, describe: |spec| {
-        spec.describe_ok("The alert already existed, or the result of a preview");
+    } -> WriteResult => alerts::create, describe: |spec| {
+        spec.describe_ok("The alert already existed");
         spec.write_result("201");
     };
+
+    /// List the members that would be able to read an alert, without publishing it
+    POST "/api/v1/alerts/preview" WRITE PreviewAlert { body: AlertDraft } -> Preview => alerts::preview;
 
     /// Publish alerts in bulk, one JSON object per line
     POST "/api/v1/alerts/bulk" WRITE CreateAlerts {

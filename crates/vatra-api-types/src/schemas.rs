@@ -5,6 +5,8 @@ use schemars::transform::RecursiveTransform;
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde_json::{Map, Value, json};
 
+use crate::resources::split_event_schema;
+
 /// Collects the schemas that operations refer to.
 ///
 /// Requests and responses have separate generators, because a type's deserialised and serialised forms can differ, for
@@ -32,6 +34,9 @@ impl Schemas {
             settings
                 .transforms
                 .push(Box::new(RecursiveTransform(collapse_enum)));
+            settings
+                .transforms
+                .push(Box::new(RecursiveTransform(remove_defaults_of_fields)));
         });
         Schemas {
             requests: settings.clone().for_deserialize().into_generator(),
@@ -60,6 +65,8 @@ impl Schemas {
                 "conflicting schemas are named {name}"
             );
         }
+
+        split_event_schema(&mut components);
         components
     }
 }
@@ -101,6 +108,19 @@ fn collapse_enum(schema: &mut Schema) {
     schema.insert("type".to_owned(), "string".into());
     schema.insert("enum".to_owned(), values.into());
     schema.insert("description".to_owned(), description.into());
+}
+
+/// Removes `default` from the fields of an object. Every such default is empty, zero or false.
+///
+/// TypeScript generators take a field with a default for one that is always present, and so require it in requests.
+fn remove_defaults_of_fields(schema: &mut Schema) {
+    let Some(Value::Object(fields)) = schema.get_mut("properties") else {
+        return;
+    };
+
+    for field in fields.values_mut().filter_map(Value::as_object_mut) {
+        field.remove("default");
+    }
 }
 
 /// Rewrites a single `patternProperties` entry as `propertyNames` and `additionalProperties`, which more client

@@ -12,11 +12,11 @@ use rustls::ClientConfig;
 use serde::de::DeserializeOwned;
 use tokio::time::{Instant, sleep, timeout};
 use vatra_api_types::routes::{
-    CreateAlert, CreateAlerts, ImportBundle, ReadMe, Ready, UploadAttachment,
+    CreateAlert, CreateAlerts, ImportBundle, PreviewAlert, ReadMe, Ready, UploadAttachment,
 };
 use vatra_api_types::{
-    BUNDLE_TYPE, BulkLine, BundleLine, CreateOutcome, Endpoint, IdempotencyKey, Lines, NDJSON,
-    Preview, Raw, RawRequest, StreamParameters, WriteResult,
+    BUNDLE_TYPE, BulkLine, BundleLine, Endpoint, IdempotencyKey, Lines, NDJSON, Preview, Raw,
+    RawRequest, StreamParameters, WriteResult,
 };
 use vatra_egress::http::{ProxyPolicy, client_builder};
 use vatra_egress::tls::{Roots, client_config};
@@ -194,7 +194,6 @@ impl Client {
         let key = Some(IdempotencyKey(key.to_owned()));
         let request = encode(&CreateAlert {
             key,
-            preview: false,
             republish: false,
             body: alert,
         })?;
@@ -219,20 +218,7 @@ impl Client {
     /// # Errors
     /// See [`Error`].
     pub async fn preview(&self, alert: AlertDraft) -> Result<Preview, Error> {
-        let request = CreateAlert {
-            key: None,
-            preview: true,
-            republish: false,
-            body: alert,
-        };
-
-        match self.send(request).await? {
-            CreateOutcome::Preview(preview) => Ok(preview),
-            CreateOutcome::Published(_) => Err(Error::Unexpected {
-                url: self.url().to_owned(),
-                reason: "the alert was published".to_owned(),
-            }),
-        }
+        self.send(PreviewAlert { body: alert }).await
     }
 
     /// Publishes the alerts in `lines`, one JSON object per line, and returns one result per line.

@@ -968,51 +968,15 @@ class ResponseDraft(TypedDict, total=False):
     sightings: list[Sighting]
 
 
-class EventData1(TypedDict):
+class RemovedRecord(TypedDict):
     id: str
     kind: str
     shown: bool
 
 
-class EventData2(TypedDict):
-    id: str
-    kind: str
-
-
-class EventData3(TypedDict):
-    caught_up: bool
-    isolated: bool
-    position: int
-    ready: bool
-
-
-EventData5 = TypedDict("EventData5", {"from": str, "to": str})
-
-
-class EventData6(TypedDict):
-    reason: str
-    to: str
-
-
-class EventData7(TypedDict):
-    reason: str
-
-
-EventData = Union[
-    View,
-    EventData1,
-    EventData2,
-    EventData3,
-    dict[str, object],
-    EventData5,
-    EventData6,
-    EventData7,
-]
-
-
-class _EventRequired(TypedDict):
+class _AlertEventRequired(TypedDict):
     cursor: str
-    data: EventData
+    data: Union[AlertView, RemovedRecord]
     datacontenttype: str
     id: str
     source: str
@@ -1020,51 +984,249 @@ class _EventRequired(TypedDict):
     time: str
     type: Literal[
         "vatra.alert.created",
-        "vatra.alert.updated",
-        "vatra.alert.responded",
-        "vatra.alert.cancelled",
-        "vatra.alert.resolved",
-        "vatra.contact.created",
-        "vatra.contact.updated",
-        "vatra.contact.removed",
-        "vatra.alert.retracted",
-        "vatra.contact.retracted",
-        "vatra.alert.expired",
-        "vatra.contact.expired",
-        "vatra.alert.left",
-        "vatra.contact.left",
-        "vatra.checkpoint",
-        "vatra.lagged",
-        "vatra.reset",
-        "vatra.incomplete",
-        "vatra.status.changed",
-        "vatra.reach.changed",
-        "vatra.claims.changed",
         "vatra.exercise.alert.created",
+        "vatra.alert.updated",
         "vatra.exercise.alert.updated",
+        "vatra.alert.responded",
         "vatra.exercise.alert.responded",
+        "vatra.alert.cancelled",
         "vatra.exercise.alert.cancelled",
+        "vatra.alert.resolved",
         "vatra.exercise.alert.resolved",
-        "vatra.exercise.contact.created",
-        "vatra.exercise.contact.updated",
-        "vatra.exercise.contact.removed",
+        "vatra.alert.retracted",
         "vatra.exercise.alert.retracted",
-        "vatra.exercise.contact.retracted",
+        "vatra.alert.expired",
         "vatra.exercise.alert.expired",
-        "vatra.exercise.contact.expired",
-        "vatra.exercise.alert.left",
-        "vatra.exercise.contact.left",
     ]
 
 
-class _EventOptional(TypedDict, total=False):
+class _AlertEventOptional(TypedDict, total=False):
     cause: Union[str, None]
     recordedtime: Union[str, None]
     subject: Union[str, None]
 
 
-class Event(_EventRequired, _EventOptional):
+class AlertEvent(_AlertEventRequired, _AlertEventOptional):
     pass
+
+
+class HiddenRecord(TypedDict):
+    id: str
+    kind: str
+
+
+class _AlertLeftEventRequired(TypedDict):
+    cursor: str
+    data: Union[AlertView, HiddenRecord]
+    datacontenttype: str
+    id: str
+    source: str
+    specversion: str
+    time: str
+    type: Literal["vatra.alert.left", "vatra.exercise.alert.left"]
+
+
+class _AlertLeftEventOptional(TypedDict, total=False):
+    cause: Union[str, None]
+    recordedtime: Union[str, None]
+    subject: Union[str, None]
+
+
+class AlertLeftEvent(_AlertLeftEventRequired, _AlertLeftEventOptional):
+    pass
+
+
+class _ContactEventRequired(TypedDict):
+    cursor: str
+    data: Union[ContactView, RemovedRecord]
+    datacontenttype: str
+    id: str
+    source: str
+    specversion: str
+    time: str
+    type: Literal[
+        "vatra.contact.created",
+        "vatra.exercise.contact.created",
+        "vatra.contact.updated",
+        "vatra.exercise.contact.updated",
+        "vatra.contact.removed",
+        "vatra.exercise.contact.removed",
+        "vatra.contact.retracted",
+        "vatra.exercise.contact.retracted",
+        "vatra.contact.expired",
+        "vatra.exercise.contact.expired",
+    ]
+
+
+class _ContactEventOptional(TypedDict, total=False):
+    cause: Union[str, None]
+    recordedtime: Union[str, None]
+    subject: Union[str, None]
+
+
+class ContactEvent(_ContactEventRequired, _ContactEventOptional):
+    pass
+
+
+class _ContactLeftEventRequired(TypedDict):
+    cursor: str
+    data: Union[ContactView, HiddenRecord]
+    datacontenttype: str
+    id: str
+    source: str
+    specversion: str
+    time: str
+    type: Literal["vatra.contact.left", "vatra.exercise.contact.left"]
+
+
+class _ContactLeftEventOptional(TypedDict, total=False):
+    cause: Union[str, None]
+    recordedtime: Union[str, None]
+    subject: Union[str, None]
+
+
+class ContactLeftEvent(_ContactLeftEventRequired, _ContactLeftEventOptional):
+    pass
+
+
+class Checkpoint(TypedDict):
+    caught_up: bool
+    isolated: bool
+    position: int
+    ready: bool
+
+
+class _CheckpointEventRequired(TypedDict):
+    cursor: str
+    data: Checkpoint
+    datacontenttype: str
+    id: str
+    source: str
+    specversion: str
+    time: str
+    type: Literal["vatra.checkpoint"]
+
+
+class _CheckpointEventOptional(TypedDict, total=False):
+    cause: Union[str, None]
+    recordedtime: Union[str, None]
+    subject: Union[str, None]
+
+
+class CheckpointEvent(_CheckpointEventRequired, _CheckpointEventOptional):
+    pass
+
+
+Gap = TypedDict("Gap", {"from": str, "to": str})
+
+
+class _LaggedEventRequired(TypedDict):
+    cursor: str
+    data: Gap
+    datacontenttype: str
+    id: str
+    source: str
+    specversion: str
+    time: str
+    type: Literal["vatra.lagged"]
+
+
+class _LaggedEventOptional(TypedDict, total=False):
+    cause: Union[str, None]
+    recordedtime: Union[str, None]
+    subject: Union[str, None]
+
+
+class LaggedEvent(_LaggedEventRequired, _LaggedEventOptional):
+    pass
+
+
+class Reset(TypedDict):
+    reason: str
+    to: str
+
+
+class _ResetEventRequired(TypedDict):
+    cursor: str
+    data: Reset
+    datacontenttype: str
+    id: str
+    source: str
+    specversion: str
+    time: str
+    type: Literal["vatra.reset"]
+
+
+class _ResetEventOptional(TypedDict, total=False):
+    cause: Union[str, None]
+    recordedtime: Union[str, None]
+    subject: Union[str, None]
+
+
+class ResetEvent(_ResetEventRequired, _ResetEventOptional):
+    pass
+
+
+class Incomplete(TypedDict):
+    reason: str
+
+
+class _IncompleteEventRequired(TypedDict):
+    cursor: str
+    data: Incomplete
+    datacontenttype: str
+    id: str
+    source: str
+    specversion: str
+    time: str
+    type: Literal["vatra.incomplete"]
+
+
+class _IncompleteEventOptional(TypedDict, total=False):
+    cause: Union[str, None]
+    recordedtime: Union[str, None]
+    subject: Union[str, None]
+
+
+class IncompleteEvent(_IncompleteEventRequired, _IncompleteEventOptional):
+    pass
+
+
+NoData = dict[str, object]
+
+
+class _StatusEventRequired(TypedDict):
+    cursor: str
+    data: NoData
+    datacontenttype: str
+    id: str
+    source: str
+    specversion: str
+    time: str
+    type: Literal["vatra.status.changed", "vatra.reach.changed", "vatra.claims.changed"]
+
+
+class _StatusEventOptional(TypedDict, total=False):
+    cause: Union[str, None]
+    recordedtime: Union[str, None]
+    subject: Union[str, None]
+
+
+class StatusEvent(_StatusEventRequired, _StatusEventOptional):
+    pass
+
+
+Event = Union[
+    AlertEvent,
+    AlertLeftEvent,
+    ContactEvent,
+    ContactLeftEvent,
+    CheckpointEvent,
+    LaggedEvent,
+    ResetEvent,
+    IncompleteEvent,
+    StatusEvent,
+]
 
 
 class AcknowledgeBody(TypedDict):

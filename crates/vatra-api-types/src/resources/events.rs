@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value, json};
 use vatra_model::event::EventType;
 use vatra_model::view::View;
 use vatra_model::{Position, RecordId, WallMs};
@@ -20,7 +21,6 @@ pub struct Event {
     /// URI of the node that made the change: `vatra://MEMBER/KEY`.
     pub source: String,
     /// Event type.
-    #[schemars(extend("enum" = event_types()))]
     pub r#type: String,
     /// For a `left` event, the type of the underlying event as other subscribers receive it.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -47,15 +47,18 @@ pub struct Event {
 pub enum EventData {
     /// Current state of the record.
     Record(View),
-    /// A record that was retracted because the key that created it had already been revoked.
+    /// A record that is no longer visible, because it was retracted, erased or quarantined.
+    #[schemars(title = "RemovedRecord")]
     Gone {
         id: RecordId,
         kind: String,
         shown: bool,
     },
     /// A record that the subscriber must drop if it has it, because of its filter or its clearance.
+    #[schemars(title = "HiddenRecord")]
     Hidden { id: RecordId, kind: String },
     /// Payload of `vatra.checkpoint`.
+    #[schemars(title = "Checkpoint")]
     Checkpoint {
         position: Position,
         /// Whether the events so far give the current state of the node, and the node is ready and not recovering.
@@ -68,38 +71,104 @@ pub enum EventData {
     /// Empty payload of `vatra.status.changed`, `vatra.reach.changed` and `vatra.claims.changed`. Fetch the resource
     /// again.
     #[serde(deserialize_with = "no_fields")]
+    #[schemars(title = "NoData")]
     Nothing {},
     /// Payload of `vatra.lagged`: the range of events that was not delivered.
+    #[schemars(title = "Gap")]
     Gap { from: CursorText, to: CursorText },
     /// Payload of `vatra.reset`: the cursor after which the stream continues, and why the subscriber's cursor was not
     /// used.
+    #[schemars(title = "Reset")]
     Reset { to: CursorText, reason: String },
     /// Payload of `vatra.incomplete`: which events this node cannot deliver, and why.
+    #[schemars(title = "Incomplete")]
     Incomplete { reason: String },
     /// A payload that this version does not know.
     #[schemars(skip)]
     Other(serde_json::Value),
 }
 
-fn event_types() -> Vec<String> {
-    let types = EventType::ALL.map(EventType::as_str).into_iter();
-    let control_types = [
-        "vatra.checkpoint",
-        "vatra.lagged",
-        "vatra.reset",
-        "vatra.incomplete",
-        "vatra.status.changed",
-        "vatra.reach.changed",
-        "vatra.claims.changed",
+/// Replaces the schema of [`Event`] with a union, so that `type` decides the shape of `data` in generated clients.
+pub(crate) fn split_event_schema(components: &mut Map<String, Value>) {
+    let (Some(event), Some(data)) = (components.remove("Event"), components.remove("EventData"))
+    else {
+        return;
+    };
+
+    for payload in data["anyOf"].as_array().into_iter().flatten() {
+        if let Some(title) = payload["title"].as_str() {
+            components.insert(title.to_owned(), payload.clone());
+        }
+    }
+
+    let of_records = |kind: &str, names: &[&str]| {
+        let names = names
+            .iter()
+            .filter(|name| name.starts_with(&format!("vatra.{kind}.")));
+        Vec::from_iter(names.flat_map(|name| [(*name).to_owned(), EventType::in_exercise(name)]))
+    };
+    let of_stream =
+        |names: &[&str]| Vec::from_iter(names.iter().map(|name| format!("vatra.{name}")));
+    let changes = EventType::ALL.map(EventType::as_str);
+
+    let variants: [(&str, Vec<String>, &[&str]); 9] = [
+        (
+            "AlertEvent",
+            of_records("alert", &changes),
+            &["AlertView", "RemovedRecord"],
+        ),
+        (
+            "AlertLeftEvent",
+            of_records("alert", &EventType::LEFT),
+            &["AlertView", "HiddenRecord"],
+        ),
+        (
+            "ContactEvent",
+            of_records("contact", &changes),
+            &["ContactView", "RemovedRecord"],
+        ),
+        (
+            "ContactLeftEvent",
+            of_records("contact", &EventType::LEFT),
+            &["ContactView", "HiddenRecord"],
+        ),
+        (
+            "CheckpointEvent",
+            of_stream(&["checkpoint"]),
+            &["Checkpoint"],
+        ),
+        ("LaggedEvent", of_stream(&["lagged"]), &["Gap"]),
+        ("ResetEvent", of_stream(&["reset"]), &["Reset"]),
+        (
+            "IncompleteEvent",
+            of_stream(&["incomplete"]),
+            &["Incomplete"],
+        ),
+        (
+            "StatusEvent",
+            of_stream(&["status.changed", "reach.changed", "claims.changed"]),
+            &["NoData"],
+        ),
     ];
 
-    let types = types.chain(EventType::LEFT);
-    types
-        .clone()
-        .chain(control_types)
-        .map(str::to_owned)
-        .chain(types.map(EventType::in_exercise))
-        .collect()
+    let reference = |name: &str| json!({"$ref": format!("#/components/schemas/{name}")});
+    let mut union = Vec::new();
+    for (name, types, payloads) in variants {
+        let mut schema = event.clone();
+        schema["properties"]["type"]["enum"] = json!(types);
+        schema["properties"]["data"] = match payloads {
+            [only] => reference(only),
+            _ => json!({"anyOf": Vec::from_iter(payloads.iter().map(|name| reference(name)))}),
+        };
+
+        components.insert(name.to_owned(), schema);
+        union.push(reference(name));
+    }
+
+    components.insert(
+        "Event".to_owned(),
+        json!({"description": event["description"], "oneOf": union}),
+    );
 }
 
 /// Accepts only `{}`. The derived implementation would accept any object, and so hide the variants that follow.

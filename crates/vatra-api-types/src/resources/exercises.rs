@@ -106,7 +106,16 @@ pub struct ExerciseStatus {
     /// Whether the exercise accepts new alerts.
     pub running: bool,
     /// The controller's commands, in chronological order.
-    pub commands: Vec<(WallMs, ControlCommand)>,
+    pub commands: Vec<IssuedCommand>,
+}
+
+/// A command that the controller has given.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct IssuedCommand {
+    /// Time from which it applies.
+    pub at: WallMs,
+    /// The command.
+    pub command: ControlCommand,
 }
 
 impl ExerciseStatus {
@@ -118,20 +127,23 @@ impl ExerciseStatus {
             return None;
         }
 
-        let mut commands = Vec::from_iter(
-            alert
-                .timeline
-                .iter()
-                .filter_map(|entry| Some((entry.at, ControlCommand::parse(&entry.text)?))),
-        );
+        let mut commands = Vec::from_iter(alert.timeline.iter().filter_map(|entry| {
+            Some(IssuedCommand {
+                at: entry.at,
+                command: ControlCommand::parse(&entry.text)?,
+            })
+        }));
 
         // The announcement was closed like an ordinary alert, which implies a stop command.
         if alert.status != AlertStatus::Active
             && commands
                 .iter()
-                .all(|(_, command)| *command != ControlCommand::Stop {})
+                .all(|it| it.command != ControlCommand::Stop {})
         {
-            commands.push((alert.modified_at.to_ms(), ControlCommand::Stop {}));
+            commands.push(IssuedCommand {
+                at: alert.modified_at.to_ms(),
+                command: ControlCommand::Stop {},
+            });
         }
 
         Some(ExerciseStatus {
@@ -178,8 +190,8 @@ impl ExerciseStatus {
     pub fn end(&self) -> WallMs {
         self.commands
             .iter()
-            .filter(|(_, order)| *order == ControlCommand::Stop {})
-            .map(|(at, _)| *at)
+            .filter(|it| it.command == ControlCommand::Stop {})
+            .map(|it| it.at)
             .fold(self.until, WallMs::min)
     }
 
@@ -193,7 +205,8 @@ impl ExerciseStatus {
         let elapsed = |from: WallMs, to: WallMs, speed: u32| {
             to.0.saturating_sub(from.0).saturating_mul(speed.into())
         };
-        for (time, command) in self.commands.iter().take_while(|(time, _)| *time <= at) {
+        for IssuedCommand { at: time, command } in self.commands.iter().take_while(|it| it.at <= at)
+        {
             clock_ms = clock_ms.saturating_add(elapsed(since, *time, speed));
             since = *time;
             speed = match command {

@@ -13,7 +13,7 @@ use vatra_model::{
     ChangeId, LogId, MemberCode, NodeKey, Op, Position, RecordId, SectionId, Seq, WallMs,
 };
 
-use crate::{Claim, ConflictWriters, CursorText, MemberProgress, Preview, Problem};
+use crate::{Claim, ConflictWriters, CursorText, MemberProgress, Problem};
 
 /// Confirmation that a write is durable on this node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -40,16 +40,6 @@ pub struct WriteResult {
     /// Percentage of the record's size or history limit that this member has used. Present from 80.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub limit_used_percent: Option<u8>,
-}
-
-/// Result of publishing an alert, or of previewing it.
-#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
-#[schemars(inline, description = "")]
-#[serde(untagged)]
-#[expect(missing_docs, reason = "the names are self-explanatory")]
-pub enum CreateOutcome {
-    Published(WriteResult),
-    Preview(Preview),
 }
 
 /// Optional request body for cancelling or resolving an alert.

@@ -160,3 +160,26 @@ fn string_schemas_agree_with_validation() {
         check::hexadecimal("", text, 64)
     });
 }
+
+#[test]
+fn every_array_declares_its_items() {
+    let document = document();
+    let mut pending = vec![&document];
+    while let Some(value) = pending.pop() {
+        let types = value["type"]
+            .as_array()
+            .map_or(std::slice::from_ref(&value["type"]), Vec::as_slice);
+        assert!(
+            !types.contains(&json!("array")) || value.get("items").is_some(),
+            "{value}"
+        );
+
+        pending.extend(value.as_array().into_iter().flatten());
+        pending.extend(
+            value
+                .as_object()
+                .into_iter()
+                .flat_map(|object| object.values()),
+        );
+    }
+}

@@ -3,12 +3,12 @@
 use futures::FutureExt as _;
 use vatra_api_types::limits::PAGE_CHUNK_BYTES;
 use vatra_api_types::routes::{
-    CancelAlert, CreateAlert, ListAlerts, PutAlert, ReadAlert, ReadAlertHistory,
+    CancelAlert, CreateAlert, ListAlerts, PreviewAlert, PutAlert, ReadAlert, ReadAlertHistory,
     ReadAlertIndicators, ReadAlertReach, ReaddressAlert, ResolveAlert, RespondToAlert, UpdateAlert,
 };
 use vatra_api_types::{
-    AlertDetail, AlertListItem, ClosingBody, CreateOutcome, HistoryItem, IfMatch, IndicatorPage,
-    PageResponse, Problem, Reach, ReaddressResult, WriteResult, check_reason,
+    AlertDetail, AlertListItem, ClosingBody, HistoryItem, IfMatch, IndicatorPage, PageResponse,
+    Preview, Problem, Reach, ReaddressResult, WriteResult, check_reason,
 };
 use vatra_model::view::with_field;
 use vatra_model::{RecordId, RecordKind};
@@ -26,17 +26,10 @@ pub(crate) async fn create(
     call: Call,
     CreateAlert {
         key,
-        preview,
         republish,
         body: draft,
     }: CreateAlert,
-) -> Handled<CreateOutcome> {
-    let records = call.node().records();
-    if preview {
-        let preview = records.preview_alert(&call.caller, draft).await?;
-        return Ok(Reply::json(&CreateOutcome::Preview(preview)));
-    }
-
+) -> Handled<WriteResult> {
     let alert = NewAlert {
         draft,
         nonce: key.map(|key| idempotent_nonce(&call.caller, &key.0, 0)),
@@ -46,12 +39,22 @@ pub(crate) async fn create(
             OnExisting::Keep
         },
     };
-    let written = records
+    let written = call
+        .node()
+        .records()
         .create_alert(&call.caller, alert, IfMatch::default())
         .await?;
 
-    let reply = Reply::json(&CreateOutcome::Published(written.clone()));
-    Ok(located(reply, "/api/v1/alerts", &written))
+    Ok(located(Reply::json(&written), "/api/v1/alerts", &written))
+}
+
+pub(crate) async fn preview(call: Call, PreviewAlert { body }: PreviewAlert) -> Handled<Preview> {
+    let preview = call
+        .node()
+        .records()
+        .preview_alert(&call.caller, body)
+        .await?;
+    Ok(Reply::json(&preview))
 }
 
 /// Creates or updates (upserts) the alert with the external id given in the path.

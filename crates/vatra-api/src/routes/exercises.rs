@@ -88,7 +88,7 @@ pub(crate) async fn control(
 
     // Keep command times strictly increasing, even if this node's clock is behind the previous command.
     let at = match exercise.commands.last() {
-        Some((last, _)) => now.max(last.plus(1)),
+        Some(last) => now.max(last.at.plus(1)),
         None => now,
     };
 

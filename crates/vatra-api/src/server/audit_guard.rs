@@ -78,11 +78,11 @@ impl<'s> AuditGuard<'s> {
         let is_pending = std::mem::take(&mut self.is_pending);
         match result {
             Ok(response) if !response.status().is_success() => {}
-            // The node audits these itself, with the record ids.
+            // The node audits publications itself, with the record ids. A preview changes nothing.
             Ok(_)
                 if matches!(
                     self.route.operation,
-                    Operation::CreateAlert | Operation::PutAlert
+                    Operation::CreateAlert | Operation::PutAlert | Operation::PreviewAlert
                 ) => {}
             Ok(response) if is_pending => {
                 let location = response

@@ -37,7 +37,7 @@ use crate::view::AlertView;
 #[serde(deny_unknown_fields)]
 #[schemars(extend(
     "if" = {"properties": {"kind": {"const": "note"}}},
-    "then" = {"required": ["audience"], "properties": {"audience": {"type": "array"}}},
+    "then" = {"required": ["audience"], "properties": {"audience": {"type": "array", "items": {"type": "string"}}}},
 ))]
 pub struct AlertDraft {
     /// Type of alert. Cannot be changed later. A `note` requires an `audience` of the publishing member alone.

@@ -67,14 +67,6 @@ impl Api {
     ) -> Result<E::Response, Error> {
         wait(self.send(request))
     }
-
-    /// Returns the error for a response that does not conform to the API.
-    pub(crate) fn unexpected(&self, reason: impl Into<String>) -> Error {
-        Error::Unexpected {
-            url: self.url().to_owned(),
-            reason: reason.into(),
-        }
-    }
 }
 
 impl Deref for Api {

@@ -137,9 +137,10 @@ impl ExerciseState {
     }
 
     fn is_skipped(&self, step: &Step) -> bool {
-        self.exercise.commands.iter().any(
-            |(_, command)| matches!(command, ControlCommand::Skip { step: id } if *id == step.id),
-        )
+        self.exercise
+            .commands
+            .iter()
+            .any(|it| matches!(&it.command, ControlCommand::Skip { step: id } if *id == step.id))
     }
 
     fn is_pending(&self, step: &Step) -> bool {
@@ -195,8 +196,8 @@ fn control(api: &Api, name: &str, command: ControlCommand) -> Result<ExerciseSta
 
 /// Returns the speed at which the clock last ran, or `None` if it has never been started.
 fn last_speed(exercise: &ExerciseStatus) -> Option<u32> {
-    exercise.commands.iter().rev().find_map(|(_, command)| {
-        if let ControlCommand::Run { speed } = command {
+    exercise.commands.iter().rev().find_map(|it| {
+        if let ControlCommand::Run { speed } = &it.command {
             Some(*speed)
         } else {
             None

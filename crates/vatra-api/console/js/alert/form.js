@@ -450,13 +450,10 @@ function renderForm(main, draft, onDiscard, onConflict) {
 
   async function publish() {
     const { body, key } = publishRequest(draft);
-    const { data } = await request('POST', '/alerts', {
+    return await request('POST', '/alerts', {
       body,
       headers: { 'Idempotency-Key': key },
     });
-
-    // The response is a preview only if the query asks for one.
-    return { data: /** @type {Exclude<typeof data, Api<'Preview'>>} */ (data) };
   }
 
   /** @param {string} id */

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::Args;
 use serde_json::{Map, Value};
 use vatra_api_types::routes::{CreateAlert, ReaddressAlert, UpdateAlert};
-use vatra_api_types::{CreateOutcome, IdempotencyKey, IfMatch, ReaddressRequest};
+use vatra_api_types::{IdempotencyKey, IfMatch, ReaddressRequest};
 use vatra_client::Error;
 use vatra_client::blocking::wait;
 use vatra_formats::export::tlp_label;
@@ -136,12 +136,11 @@ pub(crate) fn publish(
     };
     let request = CreateAlert {
         key: Some(IdempotencyKey(key.clone())),
-        preview: false,
         republish: args.republish,
         body,
     };
 
-    let outcome = api.call(request).inspect_err(|error| {
+    let written = api.call(request).inspect_err(|error| {
         // The node may have committed the alert before the connection failed, so a retry needs the same key.
         if matches!(error, Error::Unreachable { .. }) {
             print::note(&format!(
@@ -149,11 +148,6 @@ pub(crate) fn publish(
             ));
         }
     })?;
-    let CreateOutcome::Published(written) = outcome else {
-        return Err(api
-            .unexpected("it is a preview instead of a receipt")
-            .into());
-    };
 
     let verb = if written.created {
         "published"

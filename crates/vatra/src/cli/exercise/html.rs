@@ -1,6 +1,7 @@
 //! Renders the after-action report as one printable HTML page, without scripts or external resources.
 
 use askama::Template;
+use vatra_api_types::IssuedCommand;
 use vatra_model::{MemberCode, WallMs};
 
 use super::report::{EventTime, Inject, Reaction, Report};
@@ -32,15 +33,18 @@ pub(super) fn page(report: &Report) -> String {
         exercise, injects, ..
     } = report;
     let verdicts = injects.iter().flat_map(|inject| &inject.targets);
-    let commands = exercise.commands.iter().map(|(at, command)| {
-        (
-            EventTime {
-                at: *at,
-                time: ExerciseTime(exercise.clock(*at).0),
-            },
-            command.to_string(),
-        )
-    });
+    let commands = exercise
+        .commands
+        .iter()
+        .map(|IssuedCommand { at, command }| {
+            (
+                EventTime {
+                    at: *at,
+                    time: ExerciseTime(exercise.clock(*at).0),
+                },
+                command.to_string(),
+            )
+        });
 
     let met = verdicts
         .clone()

@@ -173,7 +173,6 @@ impl Player<'_> {
     fn publish(&mut self, state: &ExerciseState, step: &Step) -> anyhow::Result<()> {
         match self.api.call(CreateAlert {
             key: None,
-            preview: false,
             republish: false,
             body: step.alert.clone(),
         }) {

@@ -9,8 +9,8 @@ use anyhow::{Context, ensure};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
+use vatra_api_types::Status;
 use vatra_api_types::routes::{CreateAlert, ReadStatus};
-use vatra_api_types::{CreateOutcome, Status};
 use vatra_client::Error;
 use vatra_model::charter::Charter;
 use vatra_model::{NodeKey, RecordId};
@@ -243,16 +243,11 @@ impl Node {
 
     /// Publishes an alert with a single request. A retry would hide that the node was unavailable.
     pub(super) fn publish(&self, draft: Value) -> anyhow::Result<RecordId> {
-        let outcome = self.api.call(CreateAlert {
+        let written = self.api.call(CreateAlert {
             key: None,
-            preview: false,
             republish: false,
             body: serde_json::from_value(draft)?,
         })?;
-
-        let CreateOutcome::Published(written) = outcome else {
-            return Err(self.api.unexpected("a preview instead of an alert").into());
-        };
         Ok(written.id)
     }
 
