@@ -76,6 +76,8 @@ def drill_and_conflict(ua, lt):
     ua.find("form.drill [name=reason]").send_keys("exercise", Keys.ENTER)
     ua.find("section.drill", "Drill in progress")
     ua.find("#status-bar", "is isolated")
+    ua.find("#topology-summary", "Our group: UA. Unreachable: LT.")
+    ua.find(".topology .member.off[data-member=LT]")
 
     ua.call("PATCH", f"/alerts/{shared}", {"title": "Signals halt trains around Lviv"})
     lt.call(

@@ -13,7 +13,7 @@ from desk import Desk
 
 # The pages that are shown during the partition: name, height, and an element that appears when the page has loaded.
 PAGES = [
-    ("mesh", 600, "main tbody tr"),
+    ("mesh", 720, "main tbody tr"),
     ("roster", 660, ".contacts li"),
     ("handover", 660, ".handover li"),
     ("board", 600, "tr[data-id]"),

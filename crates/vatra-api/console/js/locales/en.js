@@ -587,6 +587,18 @@ export const MESSAGES = {
   'mesh.store': 'Store: {state}',
   'mesh.digest': 'Digest {digest}',
   'mesh.digestTooltip': 'Nodes with the same data have the same digest',
+  'mesh.legendDirect': 'Direct link',
+  'mesh.legendRelayed': 'Relays for us',
+  'mesh.legendSlow': 'Slow or metered',
+  'mesh.legendLost': 'Lost',
+  'mesh.legendLastKnown': 'Last known',
+  'mesh.lastKnownAt': '{member}: last known at {time}',
+  'mesh.whole': 'Every member is reachable.',
+  'mesh.partitioned': 'Our group: {group}. Unreachable: {others}.',
+  'mesh.groupHint':
+    'The shaded area is our group. What is drawn for the others is only last known: they may still reach each other.',
+  'mesh.largeHint':
+    'A link between two other members is drawn only if it relays for us.',
   'mesh.link': 'Link',
   'mesh.transport': 'Transport',
   'mesh.roundTrip': 'Round trip',

@@ -650,6 +650,18 @@ export const MESSAGES = {
   'mesh.store': 'Сховище: {state}',
   'mesh.digest': 'Дайджест {digest}',
   'mesh.digestTooltip': 'Вузли з однаковими даними мають однаковий дайджест',
+  'mesh.legendDirect': 'Прямий канал',
+  'mesh.legendRelayed': 'Ретранслює для нас',
+  'mesh.legendSlow': 'Повільний або тарифікований',
+  'mesh.legendLost': 'Втрачений',
+  'mesh.legendLastKnown': 'Останній відомий',
+  'mesh.lastKnownAt': '{member}: останні відомості на {time}',
+  'mesh.whole': 'Усі учасники доступні.',
+  'mesh.partitioned': 'Наша група: {group}. Недоступні: {others}.',
+  'mesh.groupHint':
+    'Затінена ділянка — наша група. Для інших показано лише останній відомий стан: між собою вони можуть мати зв’язок.',
+  'mesh.largeHint':
+    'Канал між двома іншими учасниками показано, лише якщо він ретранслює для нас.',
   'mesh.link': 'З’єднання',
   'mesh.transport': 'Транспорт',
   'mesh.roundTrip': 'Затримка',

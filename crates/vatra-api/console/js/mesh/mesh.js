@@ -6,6 +6,7 @@ import { request } from '../lib/api.js';
 import { drillControls } from './drill.js';
 import { formatList, formatNumber, label, rich, t } from '../lib/i18n.js';
 import { peersOf } from './peers.js';
+import { meshPicture } from './picture.js';
 import { formatAgo, formatSeconds, formatTime } from '../lib/time.js';
 
 const COLUMNS = [
@@ -230,6 +231,7 @@ export function openMesh(main) {
     patch(
       report,
       summary(),
+      meshPicture(mesh.data),
       table(peersOf(mesh.data)),
       issues(doctor ? doctor.data.findings : state.status.issues),
     );
