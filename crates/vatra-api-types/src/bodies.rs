@@ -7,6 +7,7 @@ use schemars::JsonSchema;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
+use vatra_model::WallMs;
 use vatra_model::draft::{
     AlertDraft, AlertPatch, ContactDraft, ContactPatch, DraftError, ResponseDraft, json,
 };
@@ -81,7 +82,32 @@ pub struct AlertmanagerBody(pub Bytes);
 
 impl Part for AlertmanagerBody {
     fn describe(_: &'static str, _: &str, spec: &mut OperationSpec<'_>) {
-        let alerts = json!({"type": "array", "items": {"type": "object"}});
+        let time = spec.schemas.request::<WallMs>();
+        let texts = json!({"type": "object", "additionalProperties": {"type": "string"}});
+        let alarm = |status: &str, ends_at: &Value, required: &[&str]| {
+            json!({
+                "type": "object",
+                "required": required,
+                "properties": {
+                    "status": {"type": "string", "enum": [status]},
+                    "labels": texts,
+                    "annotations": texts,
+                    "startsAt": time,
+                    "endsAt": ends_at,
+                },
+            })
+        };
+
+        // An alarm that still fires ends in the year 1, which is not a valid time here.
+        let any_text = json!({"type": "string"});
+        let firing = alarm("firing", &any_text, &["status", "labels", "startsAt"]);
+        let resolved = alarm(
+            "resolved",
+            &time,
+            &["status", "labels", "startsAt", "endsAt"],
+        );
+
+        let alerts = json!({"type": "array", "items": {"anyOf": [firing, resolved]}});
         let schema =
             json!({"type": "object", "required": ["alerts"], "properties": {"alerts": alerts}});
         spec.body(

@@ -115,6 +115,7 @@ parsed_scalars! {
     MemberCode: "Member code", Schemas::request::<MemberCode>;
     NodeKey: "Node key", Schemas::request::<NodeKey>;
     LogId: "Log id", Schemas::request::<LogId>;
+    Tlp: "", Schemas::request::<Tlp>;
     IndicatorCursor: "The `next` value of the previous page", Schemas::request::<IndicatorCursorText>;
     RecordPrefix: "",
         |_| json!({"type": "string", "pattern": "^([0-9a-fA-F]{8,32}|[0-9A-TV-Za-tv-z]{4}-[0-9A-TV-Za-tv-z]{4})$"});
@@ -170,6 +171,19 @@ pub struct SubscriptionName(pub String);
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SourceName(pub String);
 
+/// Sectors, separated by commas.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SectorList(pub String);
+
+/// Member codes and groups, separated by commas.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ReaderList(pub String);
+
+/// Maximum number of names in a [`ReaderList`].
+const READERS_MAX: usize = 64;
+/// Maximum length of a name in a [`ReaderList`], in bytes.
+const READER_BYTES_MAX: usize = 64;
+
 /// Maximum length of the name of a source, in bytes.
 const SOURCE_NAME_BYTES_MAX: usize = 48;
 
@@ -178,10 +192,53 @@ text_scalars! {
     ExternalId: "The alert's `external_id`", Schemas::request::<Token<EXTERNAL_ID_BYTES_MAX>>;
     SubmissionId: "Submission id", |_| json!({"type": "string", "format": "uuid"});
     ExerciseName: "Exercise name", |_| filter_schema("exercise");
+    SectorList: "", |_| json!({"type": "string", "pattern": filter_schema("sector")["pattern"]});
+    ReaderList: "", |_| ReaderList::pattern_schema();
     SourceName: "Source name",
         |_| json!({"type": "string", "maxLength": SOURCE_NAME_BYTES_MAX, "pattern": "^[A-Za-z0-9][A-Za-z0-9._-]*$"});
     SubscriptionName: "Subscription name",
         |_| json!({"type": "string", "minLength": 1, "maxLength": SUBSCRIPTION_NAME_BYTES_MAX, "pattern": "^[A-Za-z0-9._-]+$"});
+}
+
+impl SectorList {
+    /// Returns the sectors.
+    ///
+    /// # Errors
+    /// Fails if a name is not that of a sector.
+    pub fn checked(self) -> Result<Vec<Sector>, Problem> {
+        let sectors: Result<Vec<Sector>, _> = self.0.split(',').map(str::parse).collect();
+        sectors.map_err(|error| Problem::parameter("sector", error.to_string()))
+    }
+}
+
+impl ReaderList {
+    fn pattern_schema() -> Value {
+        // Every visible ASCII character except the comma.
+        let name = format!("[!-+.-~-]{{1,{READER_BYTES_MAX}}}");
+        let pattern = format!("^{name}(,{name}){{0,{}}}$", READERS_MAX - 1);
+        json!({"type": "string", "pattern": pattern})
+    }
+
+    /// Returns the names. The charter decides later whether they exist.
+    ///
+    /// # Errors
+    /// Fails unless there are 1 to 64 names, each of 1 to 64 visible ASCII characters.
+    pub fn checked(self) -> Result<Vec<String>, Problem> {
+        let is_name = |name: &String| {
+            (1..=READER_BYTES_MAX).contains(&name.len())
+                && name.bytes().all(|byte| byte.is_ascii_graphic())
+        };
+
+        let names = Vec::from_iter(self.0.split(',').map(str::to_owned));
+        if names.len() <= READERS_MAX && names.iter().all(is_name) {
+            return Ok(names);
+        }
+
+        let detail = format!(
+            "to must be 1 to {READERS_MAX} member codes or groups, separated by commas, as in LT,@baltic"
+        );
+        Err(Problem::parameter("to", detail))
+    }
 }
 
 impl SourceName {

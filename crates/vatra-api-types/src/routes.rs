@@ -7,6 +7,7 @@
 
 use serde_json::json;
 use vatra_model::draft::{AlertDraft, AlertPatch, ContactDraft, ContactPatch, ResponseDraft};
+use vatra_model::schema::enums::Tlp;
 use vatra_model::view::ContactView;
 use vatra_model::{LogId, MemberCode, NodeKey, RecordId, RecordPrefix, WallMs};
 
@@ -312,11 +313,11 @@ routes! {
     /// Receive a notification from the webhook of Prometheus Alertmanager
     POST "/api/v1/imports/alertmanager" WRITE ImportAlarms {
         /// TLP label of the alerts. Defaults to `amber`, or to the token's clearance if that is lower
-        tlp: Option<String>,
+        tlp: Option<Tlp>,
         /// Readers, separated by commas: member codes, `@group` or `@all`, or `@federation` to publish unsealed. Defaults to this member
-        to: Option<String>,
+        to: Option<ReaderList>,
         /// Affected sectors, separated by commas. Defaults to `digital-infrastructure`
-        sector: Option<String>,
+        sector: Option<SectorList>,
         body: AlertmanagerBody,
     } -> ImportReport => sources::import_alarms;
 

@@ -3,7 +3,7 @@
 use vatra_api_types::routes::{
     ImportAlarms, ImportItems, ListSources, PutSource, RemoveSource, RunSource,
 };
-use vatra_api_types::{ImportReport, Problem, SourceList, SourceStatus};
+use vatra_api_types::{ImportReport, Problem, ReaderList, SectorList, SourceList, SourceStatus};
 use vatra_node::Caller;
 use vatra_node::import::AlarmSettings;
 
@@ -81,30 +81,13 @@ pub(crate) async fn import_alarms(
         body,
     }: ImportAlarms,
 ) -> Handled<ImportReport> {
-    let list = |text: Option<String>| {
-        Vec::from_iter(
-            text.iter()
-                .flat_map(|text| text.split(','))
-                .map(str::to_owned),
-        )
+    let audience = to.map(ReaderList::checked).transpose()?;
+    let sectors = sector.map(SectorList::checked).transpose()?;
+    let settings = AlarmSettings {
+        tlp,
+        audience: audience.unwrap_or_default(),
+        sectors: sectors.unwrap_or_default(),
     };
-
-    let mut settings = AlarmSettings {
-        audience: list(to),
-        ..AlarmSettings::default()
-    };
-    if let Some(name) = tlp {
-        settings.tlp = Some(
-            name.parse()
-                .map_err(|error| Problem::parameter("tlp", format!("{error}")))?,
-        );
-    }
-    for name in list(sector) {
-        settings.sectors.push(
-            name.parse()
-                .map_err(|error| Problem::parameter("sector", format!("{error}")))?,
-        );
-    }
 
     let report = call
         .node()
