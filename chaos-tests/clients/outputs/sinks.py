@@ -543,20 +543,24 @@ def mail():
         "MARKER", severity="severe", tlp="green", audience=["LT"], sectors=["water"]
     )
     code = call("GET", f"/alerts/{hidden}")["code"]
-    publish("Block evil.example", severity="severe", sectors=["water"])
-    add(
-        "email",
-        "pager",
-        f"starttls://localhost:{relay.port}",
-        "--from",
-        "pager@cert.example",
-        "--to",
-        "duty@cert.example",
-        "--attention",
-        "all",
-        "--filter",
-        "sector=water",
-    )
+    publish("Block evil.example", severity="severe", sectors=["space"])
+
+    # One item holds all calls to a member, so each alert needs its own pager.
+    for sector in ("water", "space"):
+        add(
+            "email",
+            f"pager-{sector}",
+            f"starttls://localhost:{relay.port}",
+            "--from",
+            "pager@cert.example",
+            "--to",
+            "duty@cert.example",
+            "--attention",
+            "all",
+            "--filter",
+            f"sector={sector}",
+        )
+
     until(
         "the sealed item",
         lambda: any(

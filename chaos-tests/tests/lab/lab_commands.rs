@@ -295,7 +295,7 @@ fn demo_tells_its_story_and_leaves_no_files() -> anyhow::Result<()> {
     assert!(output.status.success(), "{output:?}");
 
     let story = String::from_utf8(output.stdout)?;
-    for text in ["Call +380", "Merged:", "In conflict", "Result: PASS"] {
+    for text in ["Call UA on +380", "Merged:", "In conflict", "Result: PASS"] {
         assert!(story.contains(text), "{text:?} is missing from {story}");
     }
     assert_eq!(fs::read_dir(home.path())?.count(), 0);

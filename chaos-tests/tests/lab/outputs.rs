@@ -68,7 +68,12 @@ fn taxii_clients_receive_all_objects() -> anyhow::Result<()> {
 
 #[test]
 fn third_party_receivers_accept_sink_output() -> anyhow::Result<()> {
-    run_script("sinks.py")
+    // LT stays down. PL runs so that UA is not isolated, which would replace its pages about LT with a single one.
+    let mut lab = Lab::new(&LabConfig::of(&["UA", "LT", "PL"]))?;
+    lab.start(0)?;
+    lab.start(2)?;
+
+    script_command(&lab, "sinks.py").map_or(Ok(()), |mut command| run(&mut command).map(drop))
 }
 
 #[test]
