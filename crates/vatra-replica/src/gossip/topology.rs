@@ -222,11 +222,16 @@ impl Topology {
             .collect()
     }
 
-    /// Returns whether this node must announce heights to a neighbour. Every node watches a neighbour that has no links
-    /// in the graph.
+    /// Returns whether this node must announce heights to a neighbour.
     pub(crate) fn watches(&self, neighbour: &NodeKey) -> bool {
-        self.index_of(neighbour)
-            .is_none_or(|index| self.edges[index].is_empty() || self.watched.contains(&index))
+        let (Some(me), Some(index)) = (self.me, self.index_of(neighbour)) else {
+            return true;
+        };
+
+        // If the graph lacks our link, the neighbour's beacon is outdated, and so are the watchers that it implies.
+        // Over a metered link, the next beacon can take minutes.
+        let is_in_graph = self.edges[me].iter().any(|edge| edge.to == index);
+        !is_in_graph || self.watched.contains(&index)
     }
 
     /// Returns whether two nodes are directly linked.
@@ -647,6 +652,20 @@ mod tests {
                 && watches(5, 2, &two_unmetered)
                 && !watches(1, 2, &two_unmetered)
         );
+    }
+
+    #[test]
+    fn neighbour_whose_beacon_omits_our_link_is_watched() {
+        let mut reported = map(&[(1, 2, 20), (2, 3, 20)]);
+        reported
+            .get_mut(&key(1))
+            .expect("node is in the map")
+            .push((key(3), (300, Cost::Metered)));
+
+        let mut topology = Topology::default();
+        topology.rebuild(key(1), reported);
+
+        assert!(topology.watches(&key(3)));
     }
 
     proptest! {
