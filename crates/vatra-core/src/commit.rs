@@ -54,6 +54,15 @@ impl NodeCore {
             self.report_commit_result(now, input, &mut after_commit);
         }
 
+        // A node with a full disk must not go on showing the alerts of a member that it knows to be removed.
+        let is_trust_changed = after_commit
+            .iter()
+            .any(|effect| matches!(effect, Effect::TrustChanged));
+        if is_trust_changed && self.replica.has_staged_charter() {
+            let charter = self.replica.trust().charter();
+            self.projector.apply_unstored_charter(charter);
+        }
+
         // Handle the other effects only now, so that nothing is sent or acknowledged before the commit.
         for effect in after_commit {
             self.handle_effect(effect, &positions);

@@ -187,6 +187,12 @@ impl Replica {
         publications
     }
 
+    /// Returns whether the installed charter is waiting for a batch, for example because the disk is full.
+    #[must_use]
+    pub fn has_staged_charter(&self) -> bool {
+        self.writes.charter.is_some()
+    }
+
     /// Moves everything that is staged into a batch and asks the driver to write it. Does nothing if nothing is staged.
     fn begin_batch(&mut self, publications: Vec<SignedPublication>, effects: &mut Vec<Effect>) {
         let removals = self.logs.take_removals();

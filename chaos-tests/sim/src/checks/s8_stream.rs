@@ -195,9 +195,17 @@ pub fn check(world: &World) -> Vec<String> {
         }
     }
 
-    for (index, ..) in idle(world).filter(|(_, node, _)| {
-        node.disk.durable().has_removals_or_cutoffs() || !node.quarantine.is_empty()
-    }) {
+    for (index, node, core) in idle(world) {
+        if !node.disk.durable().has_removals_or_cutoffs() && node.quarantine.is_empty() {
+            continue;
+        }
+
+        // A node that cannot write applies a new charter to its views at once (S4), but must store an event before it
+        // sends it (P2). The events are due as soon as the charter is stored.
+        if core.replica().has_staged_charter() {
+            continue;
+        }
+
         let is_gone = |record: &&RecordId| {
             world
                 .view(index, **record)

@@ -292,6 +292,13 @@ impl Projector {
         Ok(())
     }
 
+    /// Applies to the views a charter that cannot be stored yet. Its events follow when a batch contains it.
+    pub fn apply_unstored_charter(&mut self, charter: &Charter) {
+        self.removal_work.retraction.awaits_charter = true;
+        self.views.origins.apply_charter(charter);
+        self.views.clear_item_cache();
+    }
+
     /// Prepares the replacement of the quarantine rules. Returns `None` if they are in effect already.
     ///
     /// # Errors
