@@ -19,6 +19,7 @@ pub(crate) mod retired_keys;
 pub mod revocations;
 mod schema;
 pub mod sealing;
+mod secret_file;
 mod text;
 mod tls;
 mod tokens;
@@ -350,7 +351,8 @@ impl NodeConfig {
 
     /// Loads an extracted backup, in which the key and the charter have their default names.
     pub(crate) fn load_archived(dir: &Path) -> anyhow::Result<NodeConfig> {
-        let file = ConfigFile::read(dir)?;
+        // A backup must also restore on a machine that lacks the secret files from outside the node directory.
+        let file = ConfigFile::read(dir)?.without_secret_files();
         let identity = file::Identity {
             key_file: KEY_FILE.into(),
             charter_file: CHARTER_FILE.into(),

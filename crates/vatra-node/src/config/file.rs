@@ -143,7 +143,13 @@ impl ConfigFile {
 
     fn fallback(&self, dir: &Path) -> Result<FallbackSettings, ConfigError> {
         let mesh = &self.raw.mesh;
-        let proxy = match &mesh.proxy {
+        let proxy_url = self.config.secret(
+            "mesh.proxy",
+            mesh.proxy.as_ref(),
+            mesh.proxy_file.as_ref(),
+            dir,
+        )?;
+        let proxy = match &proxy_url {
             None => ProxySetting::Environment,
             Some(url) if url.get_ref().is_empty() => ProxySetting::Disabled,
             Some(url) => match Proxy::new(url.get_ref(), &mesh.no_proxy.join(",")) {
@@ -472,8 +478,17 @@ impl ConfigFile {
         Ok(recipients)
     }
 
-    /// Returns the paths of all certificate and key files for TLS, as they are written in the file.
-    pub(crate) fn tls_files(&self) -> impl Iterator<Item = &Path> {
+    /// Returns this configuration without the settings that read a secret from a file.
+    pub(super) fn without_secret_files(mut self) -> ConfigFile {
+        self.raw.mesh.proxy_file = None;
+        if let Some(oidc) = &mut self.raw.api.oidc {
+            oidc.client_secret_file = None;
+        }
+        self
+    }
+
+    /// Returns the paths of all TLS files and secret files, as they are written in the file.
+    pub(crate) fn referenced_files(&self) -> impl Iterator<Item = &Path> {
         let Raw { api, mesh, .. } = &self.raw;
 
         let mut files: Vec<&String> = Vec::new();
@@ -487,8 +502,10 @@ impl ConfigFile {
             files.push(&tls.key_file);
         }
         files.extend(&mesh.ca_file);
+        files.extend(mesh.proxy_file.as_ref().map(Spanned::get_ref));
         if let Some(oidc) = &api.oidc {
             files.extend(&oidc.ca_file);
+            files.extend(oidc.client_secret_file.as_ref().map(Spanned::get_ref));
         }
 
         files.into_iter().map(Path::new)

@@ -1,11 +1,11 @@
-//! Secret key files: one small TOML file per key, readable only by its owner.
+//! Secret key files: one small TOML file per key, created readable only by its owner.
 //!
 //! Creating a key never overwrites a file. Loading fails if other users can access the file, because they could sign
 //! with the key.
 
-use std::fs::{File, OpenOptions};
-use std::io::{self, Read, Write};
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::fs::OpenOptions;
+use std::io::{self, Write};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
@@ -13,8 +13,7 @@ use thiserror::Error;
 use vatra_model::Secret;
 use vatra_seal::passphrase;
 
-/// Maximum number of bytes read from a key file.
-const KEY_FILE_BYTES_MAX: u64 = 4096;
+use super::secret_file::{self, Readers};
 
 /// Name of the root key file in a member's key directory.
 pub const ROOT_FILE: &str = "root.key";
@@ -75,19 +74,10 @@ pub enum KeyError {
     /// The file already exists.
     #[error("{path} already exists; nothing was overwritten")]
     Exists { path: PathBuf },
-    /// Other users can access the file. The owner must decide whether the key is compromised.
-    #[error(
-        "key file {path}: mode {mode:04o} allows access by other users; expected 0600 (run chmod 600 {path})"
-    )]
-    Readable {
-        path: PathBuf,
-        /// Permission bits of the file.
-        mode: u32,
-    },
     /// The key is encrypted, and the passphrase is missing or wrong.
     #[error("cannot decrypt key file {path}: passphrase is missing or wrong")]
     Passphrase { path: PathBuf },
-    /// The file is not a valid key file of the expected kind.
+    /// The file is not a valid key file of the expected kind, or other users can access it.
     #[error("key file {path}: {problem}")]
     Content {
         path: PathBuf,
@@ -181,55 +171,32 @@ impl Key {
 
     /// Loads an unencrypted key file of the given kind.
     pub fn load(path: &Path, kind: KeyKind) -> Result<Key, KeyError> {
-        Key::read(path, kind, 0o077, None)
+        Key::read(path, kind, None)
     }
 
     /// Loads a key file of the given kind, decrypting it with `passphrase`.
     pub fn unlock(path: &Path, kind: KeyKind, passphrase: &str) -> Result<Key, KeyError> {
-        Key::read(path, kind, 0o077, Some(passphrase))
+        Key::read(path, kind, Some(passphrase))
     }
 
-    /// Loads a key from a systemd credential.
-    ///
-    /// Allows the group read bit, because systemd grants the service access with an ACL, which appears in the group
-    /// bits.
-    pub(super) fn load_credential(path: &Path, kind: KeyKind) -> Result<Key, KeyError> {
-        Key::read(path, kind, 0o037, None)
-    }
-
-    fn read(
-        path: &Path,
-        kind: KeyKind,
-        forbidden_mode: u32,
-        passphrase: Option<&str>,
-    ) -> Result<Key, KeyError> {
-        let io = |source| KeyError::Io {
-            path: path.to_owned(),
-            source,
-        };
-
+    fn read(path: &Path, kind: KeyKind, passphrase: Option<&str>) -> Result<Key, KeyError> {
         let content = |problem: &str| KeyError::Content {
             path: path.to_owned(),
             problem: problem.to_owned(),
         };
 
-        let file = File::open(path).map_err(io)?;
-        let metadata = file.metadata().map_err(io)?;
-        if !metadata.is_file() {
-            return Err(content("not a regular file"));
-        }
-
-        if metadata.mode() & forbidden_mode != 0 {
-            return Err(KeyError::Readable {
+        // A root key is never supplied to a service, so no group needs to read it.
+        let readers = match kind {
+            KeyKind::Root => Readers::Owner,
+            KeyKind::Sealing | KeyKind::Node => Readers::OwnerAndGroup,
+        };
+        let text = secret_file::read(path, readers).map_err(|source| match source.kind() {
+            io::ErrorKind::InvalidData => content(&source.to_string()),
+            _ => KeyError::Io {
                 path: path.to_owned(),
-                mode: metadata.mode() & 0o7777,
-            });
-        }
-
-        let mut text = String::new();
-        file.take(KEY_FILE_BYTES_MAX)
-            .read_to_string(&mut text)
-            .map_err(io)?;
+                source,
+            },
+        })?;
 
         // Discard the parser's error, because it quotes the offending line, which may contain the secret.
         let parsed: KeyFile = toml::from_str(&text)
@@ -303,7 +270,7 @@ pub(crate) fn is_encrypted(path: &Path) -> Option<bool> {
         return None;
     }
 
-    let bytes = super::read_file(path, KEY_FILE_BYTES_MAX as usize).ok()?;
+    let bytes = super::read_file(path, secret_file::BYTES_MAX).ok()?;
     let file: KeyFile = toml::from_slice(&bytes).ok()?;
     Some(file.passphrase)
 }
@@ -396,13 +363,26 @@ mod tests {
         let path = dir.path().join("node.key");
         Key::create(&path, KeyKind::Node, Purpose::Real).unwrap();
 
-        for mode in [0o640, 0o604, 0o660, 0o644] {
+        for mode in [0o640, 0o604, 0o660, 0o644, 0o444, 0o460] {
             fs::set_permissions(&path, fs::Permissions::from_mode(mode)).unwrap();
             let error = Key::load(&path, KeyKind::Node).unwrap_err().to_string();
             assert!(
                 error.contains(&format!("mode {mode:04o}")) && error.contains("chmod 600"),
                 "{error}"
             );
+        }
+    }
+
+    #[test]
+    fn only_root_key_is_rejected_if_read_only_for_group() {
+        let dir = tempfile::tempdir().unwrap();
+        for kind in [KeyKind::Node, KeyKind::Sealing, KeyKind::Root] {
+            let path = dir.path().join(kind.as_str());
+            Key::create(&path, kind, Purpose::Real).unwrap();
+            fs::set_permissions(&path, fs::Permissions::from_mode(0o440)).unwrap();
+
+            let is_rejected = Key::load(&path, kind).is_err();
+            assert_eq!(is_rejected, kind == KeyKind::Root, "{kind:?}");
         }
     }
 

@@ -124,13 +124,19 @@ pub(super) fn read(
         })
     };
 
+    let client_secret = config.secret(
+        "api.oidc.client_secret",
+        raw.client_secret.as_ref(),
+        raw.client_secret_file.as_ref(),
+        dir,
+    )?;
+
     Ok(OidcConfig {
         issuer: url("api.oidc.issuer", &raw.issuer)?,
         client_id: raw.client_id.clone(),
         // An empty secret would be a valid key for tokens that are signed with HMAC.
-        client_secret: raw
-            .client_secret
-            .clone()
+        client_secret: client_secret
+            .map(Spanned::into_inner)
             .filter(|secret| !secret.is_empty()),
         redirect_url,
         ca_file: raw.ca_file.as_ref().map(|file| dir.join(file)),

@@ -160,6 +160,9 @@ pub(super) struct RawMesh {
     /// set, the environment variables `HTTPS_PROXY` and `NO_PROXY` apply.
     #[cfg_attr(test, schemars(with = "Option<String>"))]
     pub proxy: Option<Spanned<String>>,
+    /// Path of a file that contains the value of `proxy`, with mode 0600 or 0440.
+    #[cfg_attr(test, schemars(with = "Option<String>"))]
+    pub proxy_file: Option<Spanned<String>>,
     /// Domains, addresses and networks that are never dialled through `proxy`, such as `["10.0.0.0/8", ".example.org"]`.
     #[serde(default)]
     pub no_proxy: Vec<String>,
@@ -222,7 +225,11 @@ pub(super) struct RawOidc {
     /// Client ID of this node at the provider.
     pub client_id: String,
     /// Client secret. Omit it for a public client.
-    pub client_secret: Option<String>,
+    #[cfg_attr(test, schemars(with = "Option<String>"))]
+    pub client_secret: Option<Spanned<String>>,
+    /// Path of a file that contains the value of `client_secret`, with mode 0600 or 0440.
+    #[cfg_attr(test, schemars(with = "Option<String>"))]
+    pub client_secret_file: Option<Spanned<String>>,
     /// URL of this node's console, such as `https://node.example.org:4443/`. Register it at the provider as the
     /// redirect URI.
     #[cfg_attr(test, schemars(with = "String"))]

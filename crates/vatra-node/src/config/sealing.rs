@@ -22,7 +22,7 @@ pub(super) fn load(dir: &Path) -> anyhow::Result<SealingKeys> {
         .transpose()?
         .unwrap_or_default()
     {
-        keys.push(Key::load_credential(&path, KeyKind::Sealing)?);
+        keys.push(Key::load(&path, KeyKind::Sealing)?);
     }
 
     let keys = SealingKeys::new(keys.iter().map(Key::seed));

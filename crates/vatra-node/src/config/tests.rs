@@ -1,5 +1,5 @@
 use std::fs;
-use std::os::unix::fs::PermissionsExt as _;
+use std::os::unix::fs::{PermissionsExt as _, symlink};
 
 use super::*;
 use crate::config::keys::Purpose;
@@ -63,6 +63,89 @@ fn invalid_mesh_settings_are_rejected_without_showing_password() {
         error.contains("mesh.reverse_proxies") && error.contains("expected an IP address"),
         "{error}"
     );
+}
+
+/// Puts `content` at `path` in the way of Kubernetes: read-only, readable by the group and behind symbolic links.
+fn mount_secret(path: &Path, content: &[u8]) {
+    let (dir, name) = (path.parent().unwrap(), path.file_name().unwrap());
+    if !dir.join("..data").exists() {
+        fs::create_dir_all(dir.join("..1")).unwrap();
+        symlink("..1", dir.join("..data")).unwrap();
+    }
+
+    let target = Path::new("..data").join(name);
+    fs::write(dir.join(&target), content).unwrap();
+    fs::set_permissions(dir.join(&target), fs::Permissions::from_mode(0o440)).unwrap();
+    let _may_be_absent = fs::remove_file(path);
+    symlink(target, path).unwrap();
+}
+
+#[test]
+fn secrets_load_from_kubernetes_volume() {
+    let (_home, dir) = lab();
+    let sealing_key = Key::random(KeyKind::Sealing, Purpose::Lab).unwrap();
+    sealing::add(&dir, &[sealing_key]).unwrap();
+    let mut keys = sealing::files_in(&dir.join(layout::SEALING_DIR)).unwrap();
+    keys.push(dir.join(KEY_FILE));
+    for key in keys {
+        mount_secret(&key, &fs::read(&key).unwrap());
+    }
+
+    let proxy_url = "http://user:s3cret@proxy.example:3128";
+    mount_secret(&dir.join("secrets/proxy"), proxy_url.as_bytes());
+    mount_secret(&dir.join("secrets/oidc"), b"s3cret\n");
+    let text = fs::read_to_string(dir.join(CONFIG_FILE)).unwrap();
+    let text = text.replace("[mesh]\n", "[mesh]\nproxy_file = 'secrets/proxy'\n")
+        + "[api.oidc]\nissuer = 'https://id.example'\nclient_id = 'vatra'\nredirect_url = 'https://node.example/'\n\
+           client_secret_file = 'secrets/oidc'\n[[api.oidc.group]]\nname = 'desk'\nrole = 'operator'\n";
+    fs::write(dir.join(CONFIG_FILE), text).unwrap();
+
+    let config = NodeConfig::load(&dir).unwrap();
+    let proxy = vatra_transport::Proxy::new(proxy_url, "").unwrap();
+    assert_eq!(config.sealing.keys.public().count(), 1);
+    assert_eq!(
+        config.mesh.fallback.unwrap().proxy,
+        ProxySetting::Configured(Box::new(proxy))
+    );
+    assert_eq!(
+        config.api.oidc.unwrap().client_secret.as_deref(),
+        Some("s3cret")
+    );
+
+    let file = ConfigFile::read(&dir).unwrap();
+    let backed_up = Vec::from_iter(file.referenced_files());
+    assert_eq!(backed_up, ["secrets/proxy", "secrets/oidc"].map(Path::new));
+
+    fs::remove_dir_all(dir.join("secrets")).unwrap();
+    assert!(NodeConfig::load(&dir).is_err());
+    NodeConfig::load_archived(&dir).unwrap();
+}
+
+#[test]
+fn unusable_secret_file_is_rejected_without_showing_secret() {
+    let (_home, dir) = lab();
+    let url = "http://user:s3cret@proxy.example:3128";
+    let too_long = "s3cret".repeat(secret_file::BYTES_MAX);
+    let cases = [
+        (url, 0o644, "", "mode 0644"),
+        (url, 0o600, "proxy = ''\n", "mesh.proxy is also set"),
+        ("\n", 0o600, "", "the file is empty"),
+        (&too_long, 0o600, "", "exceeds the limit"),
+        ("socks5://user:s3cret@p:1", 0o600, "", "HTTP proxy"),
+    ];
+
+    for (content, mode, inline, expected) in cases {
+        let path = dir.join("proxy");
+        fs::write(&path, content).unwrap();
+        fs::set_permissions(&path, fs::Permissions::from_mode(mode)).unwrap();
+
+        let settings = format!("[mesh]\nproxy_file = 'proxy'\n{inline}");
+        let error = load_error(&dir, "[mesh]\n", &settings);
+        assert!(
+            error.contains(expected) && !error.contains("s3cret"),
+            "{error}"
+        );
+    }
 }
 
 #[test]

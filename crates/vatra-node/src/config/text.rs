@@ -10,6 +10,7 @@ use toml::Spanned;
 
 use super::error::{ConfigError, abbreviate, line_of};
 use super::read_file;
+use super::secret_file::{self, Readers};
 
 /// Maximum size of a configuration file in bytes.
 const CONFIG_BYTES_MAX: usize = 1024 * 1024;
@@ -73,6 +74,36 @@ impl ConfigText {
         allowed: impl Display,
     ) -> ConfigError {
         self.value_error(key, raw.span().start, "(hidden)".to_owned(), allowed)
+    }
+
+    /// Returns the secret that is either the value of `key` or the content of the file in `KEY_file`, with the location
+    /// of the key that is set. A relative path is resolved against `dir`.
+    pub(super) fn secret(
+        &self,
+        key: &str,
+        inline: Option<&Spanned<String>>,
+        file: Option<&Spanned<String>>,
+        dir: &Path,
+    ) -> Result<Option<Spanned<String>>, ConfigError> {
+        let Some(file) = file else {
+            return Ok(inline.cloned());
+        };
+
+        let error = |problem: String| self.error(&format!("{key}_file"), file, problem);
+        if inline.is_some() {
+            return Err(error(format!("{key} is also set; remove one of the two")));
+        }
+
+        let text = secret_file::read(&dir.join(file.get_ref()), Readers::OwnerAndGroup)
+            .map_err(|source| error(source.to_string()))?;
+
+        // An empty value turns the setting off, which a file that was never filled in must not do.
+        let secret = text.trim_end_matches(['\r', '\n']);
+        if secret.is_empty() {
+            return Err(error("the file is empty".to_owned()));
+        }
+
+        Ok(Some(Spanned::new(file.span(), secret.to_owned())))
     }
 
     fn value_error(

@@ -127,14 +127,14 @@ pub fn back_up(config: &NodeConfig, to: &Path, now: WallMs) -> anyhow::Result<Ma
     back_up_from(config, &config.store.path, to, now)
 }
 
-/// Returns the configured TLS files that a backup omits, because they are outside the node directory.
+/// Returns the configured TLS files and secret files that a backup omits, because they are outside the node directory.
 ///
 /// # Errors
 ///
 /// Fails if `node.toml` cannot be read.
 pub fn external_files(config: &NodeConfig) -> anyhow::Result<Vec<PathBuf>> {
     Ok(ConfigFile::read(&config.dir)?
-        .tls_files()
+        .referenced_files()
         .filter(|path| !is_inside(path))
         .map(Path::to_owned)
         .collect())
@@ -189,7 +189,7 @@ fn files_of(config: &NodeConfig, store: &Path) -> anyhow::Result<Vec<(PathBuf, P
     };
 
     let mut roots = BTreeMap::new();
-    for name in file.tls_files().filter(|path| is_inside(path)) {
+    for name in file.referenced_files().filter(|path| is_inside(path)) {
         roots.insert(name, config.dir.join(name));
     }
     for &(name, policy) in layout::FILES {

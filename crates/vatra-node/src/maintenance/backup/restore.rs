@@ -239,7 +239,7 @@ fn install_missing(
             install(name.as_ref(), locations.path_of(name))?;
         }
     }
-    for name in config.tls_files().filter(|name| is_inside(name)) {
+    for name in config.referenced_files().filter(|name| is_inside(name)) {
         install(name, dir.join(name))?;
     }
     for &(name, policy) in layout::FILES {
