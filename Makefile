@@ -133,6 +133,10 @@ image: dist ## Build the package and a container image for Docker and Podman.
 image-check: image ## Smoke-test the container image and the lab in deploy/compose.yaml.
 	@deploy/check-image.sh
 
+containers-check: image ## Test the Compose files with Podman, and the Helm chart on a temporary Kubernetes cluster (requires root).
+	@deploy/check-containers.sh podman
+	@deploy/check-containers.sh kubernetes
+
 release: ## Build the package, the tarball and the SBOM in dist/, and sign their checksums with MINISIGN_KEY=FILE.
 	@test -r "$(MINISIGN_KEY)" || { echo "no signing key at $(MINISIGN_KEY); create one with minisign -G, or set MINISIGN_KEY" >&2; exit 1; }
 	@test -z "$$(git status --porcelain 2>/dev/null)" || { echo "the working tree has uncommitted changes" >&2; exit 1; }

@@ -19,7 +19,8 @@ x-common: &common
   cap_drop: [ALL]
   security_opt: [no-new-privileges]
   mem_limit: 256m
-  ulimits: {core: 0}
+  # Podman would otherwise ask for limits that a restricted host refuses.
+  ulimits: {core: 0, nofile: 16384, nproc: 16384}
   volumes: [lab:/var/lib/vatra]
 
 x-node: &node

@@ -39,6 +39,7 @@ architecture=$(dpkg --print-architecture)
 mkdir "$share/doc/vatra/examples"
 gzip -9nc CHANGELOG.md > "$share/doc/vatra/changelog.gz"
 install -m 644 deploy/nftables.conf deploy/haproxy.cfg deploy/vatra.rules.yml deploy/grafana.json "$share/doc/vatra/examples/"
+cp -r --no-preserve=mode deploy/chart deploy/compose.node.yaml "$share/doc/vatra/examples/"
 {
   cat LICENSE LICENSE-MIT LICENSE-APACHE
   printf '\n%s\n\n' "The binaries include the following third-party software, each under its own licence:"

@@ -1,0 +1,375 @@
+#!/usr/bin/env bash
+# Runs the procedures of docs/operations/containers.md with the image in dist/. Run by `make containers-check`.
+#
+# Usage: check-containers.sh podman|kubernetes
+#
+# Requires root. Everything runs in separate network, mount and PID namespaces, which disappear with the script.
+# Debian has podman, runc, netavark, aardvark-dns, catatonit, containerd, containernetworking-plugins and haproxy.
+# conda-forge has docker-compose, etcd, kubernetes and kubernetes-helm.
+set -euo pipefail
+deploy=$(realpath "$(dirname "${BASH_SOURCE[0]}")")
+image=$(echo "$deploy"/../dist/vatra_*.image.tar)
+nodes=(kyiv-1 kyiv-2 kyiv-3)
+
+step() { printf '%s\n' "== $*"; }
+fail() {
+  echo "$*" >&2
+  exit 1
+}
+
+# Retries a command until it succeeds, for up to 90 seconds.
+wait_until() {
+  local deadline=$((SECONDS + 90))
+  until "$@" >attempt.log 2>&1; do
+    ((SECONDS < deadline)) || fail "timed out: $*"$'\n'"$(tail -n 30 attempt.log)"
+    sleep 1
+  done
+}
+
+# Succeeds if a command prints the pattern $1, whatever its exit code.
+prints() {
+  local output
+  output=$("${@:2}" 2>&1) || true
+  grep -q -- "$1" <<<"$output" || { echo "expected \"$1\" in: $output" >&2 && false; }
+}
+
+# Founds a federation of UA, with three nodes, and LT, with one node on the host.
+create_nodes() {
+  vatra join request --code UA --name Ukraine --dir kyiv-1 \
+    --address 10.42.0.11:4100 --address 10.42.0.12:4100 --address 10.42.0.13:4100
+  vatra join request --code LT --name Lithuania --address 10.42.0.1:4100 --dir /var/lib/vatra/vilnius-1
+  vatra charter found --federation Check --member ua-keys --out baltic.charter ua.join lt.join
+  vatra join accept baltic.charter --dir kyiv-1
+  vatra join accept baltic.charter --dir /var/lib/vatra/vilnius-1
+  for node in kyiv-2 kyiv-3; do
+    vatra node init --member ua-keys --node "$node" --dir "$node" \
+      --mesh 0.0.0.0:4100 --api 127.0.0.1:4101 --charter baltic.charter
+  done
+
+  for node in "${nodes[@]}"; do
+    printf '\n[api.tls]\nlisten = "0.0.0.0:4443"\ncertificate_file = "tls/tls.crt"\nkey_file = "tls/tls.key"\n' \
+      >>"$node/node.toml"
+  done
+  openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout tls.key -out tls.crt \
+    -subj /CN=vatra.cert.example -addext subjectAltName=DNS:vatra.cert.example,IP:127.0.0.1 \
+    -addext basicConstraints=CA:FALSE
+} >create.log 2>&1
+
+# Publishes an alert with the title $1. The other arguments are the command that runs `vatra`.
+publish() { "${@:2}" alert publish --kind outage --severity minor --sector energy --tlp green --title "$1"; }
+vilnius() { vatra "$@" --dir /var/lib/vatra/vilnius-1; }
+
+in_container() { podman exec "$1" vatra "${@:2}" --dir node; }
+in_lab() { podman exec "$1" vatra "${@:2}" --dir "$1"; }
+through_haproxy() { VATRA_TOKEN=$token vatra "$@" --api https://127.0.0.1 --ca tls.crt; }
+
+run_container() {
+  podman run -d --name "kyiv-$1" --network vatra --ip "10.42.0.1$1" --restart always \
+    --read-only --cap-drop all --security-opt no-new-privileges \
+    --ulimit nofile=16384 --ulimit nproc=16384 \
+    -v /etc/ssl/certs/ca-certificates.crt:/etc/ssl/certs/ca-certificates.crt:ro \
+    -v "/var/lib/vatra/kyiv-$1:/var/lib/vatra/node" vatra
+}
+
+check_podman() {
+  # The namespaces have no systemd. The default runtime, crun, rejects a host that has both versions of cgroups.
+  export CONTAINERS_CONF=$PWD/containers.conf DOCKER_HOST=unix:///run/podman.sock
+  cat >"$CONTAINERS_CONF" <<CONF
+network.network_config_dir = "$PWD/networks"
+engine = {runtime = "runc", cgroup_manager = "cgroupfs", events_logger = "file"}
+CONF
+  podman load -qi "$image"
+  podman system service --time 0 "$DOCKER_HOST" 2>podman.log &
+  wait_until test -S /run/podman.sock
+
+  step "three containers"
+  podman network create --subnet 10.42.0.0/24 vatra
+  for number in 1 2 3; do
+    install -D -m 600 -t "kyiv-$number/tls" tls.crt tls.key
+    mv "kyiv-$number" /var/lib/vatra/
+    chown -R 65532:65532 "/var/lib/vatra/kyiv-$number"
+    run_container "$number"
+  done
+
+  step "compose.node.yaml as the other member"
+  local compose=(env VATRA_NODE=vilnius-1 docker-compose -f "$deploy/compose.node.yaml")
+  chown -R 65532:65532 /var/lib/vatra/vilnius-1
+  "${compose[@]}" up -d
+  for node in "${nodes[@]}" vilnius-1; do wait_until prints '^HEALTHY' in_container "$node" status; done
+  podman healthcheck run vilnius-1
+
+  step "haproxy.cfg in front of the site"
+  token=$(openssl rand -hex 32)
+  for node in "${nodes[@]}"; do
+    in_container "$node" token add --name desk --role operator --sha256 "$(printf %s "$token" | sha256sum | cut -c -64)"
+  done
+  mount -t tmpfs tmpfs /etc/haproxy
+  cat tls.crt tls.key | install -m 600 /dev/stdin /etc/haproxy/vatra.pem
+  cp tls.crt /etc/haproxy/vatra-ca.pem
+  sed 's/192\.0\.2\./10.42.0./' "$deploy/haproxy.cfg" >haproxy.cfg
+  haproxy -f haproxy.cfg >haproxy.log 2>&1 &
+  wait_until through_haproxy status
+  publish "Before the replacement" through_haproxy
+  wait_until prints "Before the replacement" in_container vilnius-1 alert list
+
+  step "failover"
+  podman stop kyiv-1
+  podman rm kyiv-1
+  wait_until prints "Before the replacement" through_haproxy alert list
+
+  step "replaced containers keep their alerts, with no peer to fetch them from"
+  "${compose[@]}" down
+  podman rm -f kyiv-2 kyiv-3
+  run_container 1
+  wait_until prints "Before the replacement" in_container kyiv-1 alert list
+  podman rm -f kyiv-1
+  "${compose[@]}" up -d
+  wait_until prints "Before the replacement" in_container vilnius-1 alert list
+  "${compose[@]}" down
+
+  step "compose.yaml"
+  docker-compose -f "$deploy/compose.yaml" up -d
+  wait_until prints "5 of 5 links up" in_lab ua-1 status
+  publish "From Ukraine" in_lab ua-1
+  wait_until prints "From Ukraine" in_lab pl-2 alert list
+  docker-compose -f "$deploy/compose.yaml" down -v
+}
+
+in_pod() { kubectl exec "$1" -- vatra "${@:2}" --dir node "--token=$(<"$1/admin.token")"; }
+
+# Imports an image named $1 with the program $2 and the libraries of our image. Further arguments go in its entry point.
+import_program() {
+  local entrypoint
+  entrypoint=$(printf ',"%s"' /program "${@:3}")
+  cp "$(command -v "$2")" root/program
+  tar -C root -c --exclude ./usr/bin . | podman --storage-driver vfs import -q --change "ENTRYPOINT [${entrypoint#,}]" - "$1"
+  podman --storage-driver vfs save -q "$1" | ctr -n k8s.io images import -
+}
+
+# Starts a cluster of one machine: the control plane, the kubelet, kube-proxy and containerd.
+start_cluster() {
+  ip link add host type veth peer name void
+  ip address add 10.42.0.1/32 dev host
+  ip link set host up
+  ip link set void up
+  ip route add default dev host
+
+  # The kubelet changes these settings, which apply to the whole machine. Give it copies.
+  for setting in vm/{overcommit_memory,panic_on_oom} kernel/{panic,panic_on_oops,keys/root_max{keys,bytes}}; do
+    cat "/proc/sys/$setting" >"${setting##*/}"
+    mount --bind "${setting##*/}" "/proc/sys/$setting"
+  done
+
+  mkdir cni
+  cat >cni/pods.conflist <<'CONF'
+{"cniVersion": "1.0.0", "name": "pods", "plugins": [{"type": "bridge", "isDefaultGateway": true, "hairpinMode": true,
+  "ipam": {"type": "host-local", "subnet": "10.244.0.0/24"}}]}
+CONF
+  cat >containerd.toml <<CONF
+version = 2
+[plugins."io.containerd.internal.v1.opt"]
+path = "$PWD/opt"
+[plugins."io.containerd.grpc.v1.cri"]
+sandbox_image = "localhost/pause:1"
+restrict_oom_score_adj = true
+cni = {bin_dir = "/usr/lib/cni", conf_dir = "$PWD/cni"}
+CONF
+  containerd -c containerd.toml 2>containerd.log &
+  wait_until ctr version
+  ctr -n k8s.io images import "$image"
+  # Kubernetes always pulls an image with the tag `latest`.
+  ctr -n k8s.io images tag docker.io/library/vatra:latest localhost/vatra:1
+  import_program localhost/pause:1 catatonit -P
+  import_program localhost/kubectl:1 kubectl
+
+  local admin
+  admin=$(openssl rand -hex 16)
+  echo "$admin,admin,admin,system:masters" >tokens.csv
+  openssl genrsa -out accounts.key 2048
+  etcd --data-dir etcd --unsafe-no-fsync 2>etcd.log &
+  kube-apiserver --etcd-servers http://127.0.0.1:2379 --cert-dir pki --advertise-address 10.42.0.1 \
+    --token-auth-file tokens.csv --authorization-mode RBAC --service-cluster-ip-range 10.96.0.0/24 \
+    --service-account-issuer https://check --service-account-key-file accounts.key \
+    --service-account-signing-key-file accounts.key --kubelet-preferred-address-types InternalIP 2>apiserver.log &
+  wait_until test -s pki/apiserver.crt
+
+  export KUBECONFIG=$PWD/kubeconfig
+  kubectl config set-cluster check --server https://10.42.0.1:6443 --certificate-authority pki/apiserver.crt
+  kubectl config set-credentials admin --token "$admin"
+  kubectl config set-context check --cluster check --user admin --namespace vatra
+  kubectl config use-context check
+  wait_until kubectl get --raw /readyz
+
+  cat >kubelet.yaml <<'CONF'
+apiVersion: kubelet.config.k8s.io/v1beta1
+kind: KubeletConfiguration
+authentication: {anonymous: {enabled: true}, webhook: {enabled: false}}
+authorization: {mode: AlwaysAllow}
+featureGates: {KubeletInUserNamespace: true}
+cgroupsPerQOS: false
+enforceNodeAllocatable: []
+failCgroupV1: false
+failSwapOn: false
+evictionHard: {memory.available: 100Mi}
+imageGCHighThresholdPercent: 100
+syncFrequency: 5s
+CONF
+  kube-controller-manager --kubeconfig kubeconfig --leader-elect=false --root-ca-file pki/apiserver.crt \
+    --flex-volume-plugin-dir plugins 2>controllers.log &
+  kube-scheduler --kubeconfig kubeconfig --leader-elect=false 2>scheduler.log &
+  kubelet --kubeconfig kubeconfig --config kubelet.yaml --hostname-override host --node-ip 10.42.0.1 \
+    --volume-plugin-dir "$PWD/plugins" 2>kubelet.log &
+  kube-proxy --kubeconfig kubeconfig --hostname-override host --proxy-mode nftables --cluster-cidr 10.244.0.0/24 \
+    --conntrack-max-per-core 0 2>proxy.log &
+  wait_until kubectl wait --for condition=Ready node/host
+}
+
+# Creates an empty local volume named $1 with the access mode $2. Like a new disk, it belongs to root.
+create_volume() {
+  mkdir "/var/lib/$1"
+  kubectl create -f - <<CONF
+apiVersion: v1
+kind: PersistentVolume
+metadata: {name: $1}
+spec:
+  capacity: {storage: 10Gi}
+  accessModes: [$2]
+  local: {path: /var/lib/$1}
+  nodeAffinity:
+    required: {nodeSelectorTerms: [matchExpressions: [{key: kubernetes.io/hostname, operator: Exists}]]}
+CONF
+}
+
+check_kubernetes() {
+  step "cluster"
+  start_cluster
+  kubectl create namespace vatra
+  kubectl label namespace vatra pod-security.kubernetes.io/enforce=restricted
+  for number in 1 2 3; do create_volume "disk-$number" ReadWriteOnce; done
+  create_volume backups ReadWriteMany
+  kubectl create -f - <<'CONF'
+apiVersion: v1
+kind: PersistentVolumeClaim
+metadata: {name: backups}
+spec: {accessModes: [ReadWriteMany], resources: {requests: {storage: 1Gi}}}
+CONF
+
+  local identity
+  identity=$(vatra node show --dir kyiv-1)
+  local files=(--from-file charter.vatra=baltic.charter)
+  for node in "${nodes[@]}"; do
+    sed -i 's|^\[mesh\]$|&\nproxy_file = "secrets/proxy"\nno_proxy = ["10.0.0.0/8", "10.42.0.0/24"]|' "$node/node.toml"
+    files+=(--from-file "$node.toml=$node/node.toml" --from-file "$node.key=$node/node.key")
+  done
+  kubectl create secret generic kyiv-nodes "${files[@]}"
+  kubectl create secret generic kyiv-sealing --from-file kyiv-1/sealing
+  kubectl create secret generic kyiv-tls --from-literal tls.crt=invalid --from-literal tls.key=invalid
+  kubectl create secret generic kyiv-files --from-literal proxy=http://vatra:password@10.42.0.1:3128
+  kubectl create secret generic all-keys --from-file ua-keys
+
+  step "invalid values"
+  local install=(helm upgrade --install kyiv "$deploy/chart" --set image=localhost/vatra:1
+    --set "secrets.nodes=kyiv-nodes,secrets.sealing=kyiv-sealing,secrets.tls=kyiv-tls,secrets.files=kyiv-files"
+    --set "backup.claimName=backups,backup.image=localhost/kubectl:1")
+  prints "/nodes.*must be one of 1, 3" "${install[@]}" --set nodes=2
+  prints "secrets.tls is not set" "${install[@]}" --set secrets.tls=
+  prints "secrets.sealing: .* contains root.key" "${install[@]}" --set secrets.sealing=all-keys
+  prints "mesh.annotations.kyiv-0: no such pod" "${install[@]}" --set mesh.annotations.kyiv-0.a=b
+  prints "prometheus.serverName is not set" "${install[@]}" --set prometheus.secret=token
+
+  step "optional resources"
+  prints "alert: VatraNodeDown" helm template "${install[@]:3}" --set prometheus.secret=token,prometheus.serverName=a \
+    --set-file "prometheus.rules=$deploy/vatra.rules.yml"
+  helm template "${install[@]:3}" --set nodes=1 | kubectl create --dry-run=server --warnings-as-errors -f -
+
+  step "anti-affinity keeps two of three nodes off the only machine"
+  "${install[@]}"
+  wait_until prints "didn't match pod anti-affinity rules" kubectl get events
+  helm uninstall kyiv --wait --cascade foreground
+
+  step "nodes that are not ready keep running, and link through their Services"
+  "${install[@]}" --set antiAffinity=preferred
+  for number in 1 2 3; do
+    # This is the part of a load balancer's controller.
+    kubectl patch service "kyiv-$number" --subresource status \
+      -p "{\"status\": {\"loadBalancer\": {\"ingress\": [{\"ip\": \"10.42.0.1$number\"}]}}}"
+  done
+  for node in "${nodes[@]}"; do wait_until prints "kyiv-. leader" in_pod "$node" status; done
+  vatra node run --dir /var/lib/vatra/vilnius-1 2>vilnius.log &
+  local vilnius_pid=$!
+  wait_until prints "3 of 3 links up" vilnius status
+  prints "^false false false$" kubectl get pods -o 'jsonpath={..containerStatuses[0].ready}'
+
+  step "a renewed certificate makes them ready without a restart"
+  kubectl create secret generic kyiv-tls --from-file tls.crt --from-file tls.key --dry-run=client -o yaml |
+    kubectl replace -f -
+  kubectl rollout status statefulset/kyiv --timeout 2m
+  prints "^0 0 0$" kubectl get pods -o 'jsonpath={..containerStatuses[0].restartCount}'
+  wait_until prints "^1$" kubectl get poddisruptionbudget kyiv -o 'jsonpath={.status.disruptionsAllowed}'
+  curl -fsS --cacert tls.crt https://vatra.cert.example:4443/readyz \
+    --resolve "vatra.cert.example:4443:$(kubectl get service kyiv-1-api -o 'jsonpath={.spec.clusterIP}')"
+
+  step "a sealed alert reaches the site"
+  vilnius alert publish --kind outage --severity minor --sector energy --tlp amber --to UA --title "Sealed for UA"
+  for node in "${nodes[@]}"; do wait_until prints "Sealed for UA" in_pod "$node" alert list; done
+
+  step "backup"
+  kubectl create job backup --from cronjob/kyiv-1-backup
+  kubectl wait --for condition=Complete job/backup --timeout 2m
+  prints "verified: the backup of kyiv-1" kubectl logs job/backup
+
+  step "rolling restart"
+  kubectl rollout restart statefulset/kyiv
+  kubectl rollout status statefulset/kyiv --timeout 5m
+  wait_until prints "3 of 3 links up" vilnius status
+
+  step "a replaced pod keeps its key and its alerts, with no peer to fetch them from"
+  kill "$vilnius_pid"
+  wait "$vilnius_pid"
+  kubectl scale statefulset/kyiv --replicas 0
+  kubectl wait --for delete pod -l app.kubernetes.io/name=vatra --timeout 2m
+  kubectl scale statefulset/kyiv --replicas 1
+  wait_until prints "Sealed for UA" in_pod kyiv-1 alert list
+  test "$(in_pod kyiv-1 node show)" = "$identity"
+}
+
+case ${1:-} in
+  podman) tools=(podman runc docker-compose haproxy) ;;
+  kubernetes)
+    tools=(helm kubectl kube-apiserver kube-controller-manager kube-scheduler kubelet kube-proxy etcd
+      containerd ctr runc podman catatonit nft /usr/lib/cni/bridge)
+    ;;
+  *) fail "usage: check-containers.sh podman|kubernetes" ;;
+esac
+
+if [ $$ != 1 ]; then
+  for tool in "${tools[@]}" unshare ip iptables openssl curl; do
+    command -v "$tool" >/dev/null || fail "$tool is not installed; the first lines of $0 list the packages"
+  done
+  test -f "$image" || fail "dist/ must contain exactly one image; run make image"
+  test "$UID" = 0 || fail "this check requires root"
+
+  work=$(mktemp -d)
+  status=0
+  (cd "$work" && unshare --net --mount --pid --mount-proc --fork --kill-child "$deploy/check-containers.sh" "$1") ||
+    status=$?
+
+  # Control groups outlive the namespaces. The kernel refuses to remove one that is in use.
+  find /sys/fs/cgroup -depth -type d \( -path '*/k8s.io*' -o -path '*/libpod_parent*' \) -delete 2>/dev/null || true
+  ((status == 0)) || fail "the check failed; its logs are in $work"
+  rm -rf "$work"
+  echo "$1 checks passed"
+  exit
+fi
+
+ip link set lo up
+for directory in /run /var/lib /var/log; do
+  mkdir -p ".$directory"
+  mount --bind ".$directory" "$directory"
+done
+mkdir root
+tar -xOf "$image" layer.tar.gz | tar -xz -C root
+PATH=$PWD/root/usr/bin:$PATH
+
+create_nodes
+"check_$1"
