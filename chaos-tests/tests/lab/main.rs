@@ -89,4 +89,5 @@ mod tombstones;
 mod traces;
 mod trust;
 mod upgrades;
+mod verify;
 mod writes;

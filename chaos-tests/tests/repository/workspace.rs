@@ -16,6 +16,7 @@ use crate::root;
 const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("vatra-model", &[]),
     ("vatra-skip", &[]),
+    ("vatra-timeline", &[]),
     ("vatra-record", &["vatra-model"]),
     ("vatra-seal", &["vatra-model"]),
     ("vatra-replica", &["vatra-model", "vatra-seal"]),
@@ -125,6 +126,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "vatra-client",
             "vatra-api",
             "vatra-node",
+            "vatra-timeline",
             "vatra-skip",
         ],
     ),
@@ -141,6 +143,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "vatra-formats",
             "vatra-store",
             "vatra-stream",
+            "vatra-timeline",
         ],
     ),
     (

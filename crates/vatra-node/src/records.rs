@@ -9,6 +9,7 @@ mod contacts;
 mod erasures;
 mod exercises;
 mod labels;
+pub mod probes;
 mod publication;
 
 use std::sync::Arc;

@@ -47,6 +47,7 @@ mod tail;
 mod target;
 mod tlp;
 mod token;
+mod verify;
 
 use std::process::ExitCode;
 
@@ -147,6 +148,10 @@ enum Command {
     /// Run, partition and verify a test federation, or play the demo.
     #[command(subcommand)]
     Lab(lab::LabCommand),
+    /// Publish probes at the nodes of any federation, and check availability, delivery and convergence.
+    ///
+    /// Exits with 0 if all checks pass, with 1 if one fails, and with 4 if no node responds.
+    Verify(verify::VerifyArgs),
     /// Print a shell completion script.
     Completions(shell::CompletionsArgs),
     /// Print the manual page, or write one page per command.
@@ -220,6 +225,7 @@ fn run(cli: Cli) -> anyhow::Result<ExitCode> {
         Command::Member(command) => member::run(&command, &target, &mut out)?,
         Command::Charter(command) => charter::run(command, &target, &mut out)?,
         Command::Lab(command) => lab::run(command, &target, &mut out)?,
+        Command::Verify(args) => verify::run(&args, &target, &mut out)?,
         Command::Completions(args) => shell::completions(&args, &mut out)?,
         Command::Man(args) => shell::man(&args, &mut out)?,
     };

@@ -1,19 +1,11 @@
 //! Fault intervals and latency samples of a run on either backend, used for `[expect]` and for the report's charts.
 
 use serde::{Deserialize, Serialize};
+pub use vatra_timeline::Sample;
 
 use super::format::quantity::Span;
 use super::format::verbs::{Action, Lasting};
 use super::plan::Occurrence;
-
-/// A latency sample.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Sample {
-    /// Start time, in microseconds since the start of the run.
-    pub at_us: u64,
-    /// Latency in microseconds.
-    pub latency_us: u64,
-}
 
 /// The interval of a step on the timeline.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

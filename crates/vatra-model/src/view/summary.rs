@@ -122,6 +122,12 @@ impl Summary {
         self.class == Some(Class::Bulk) && self.attention == AttentionLevel::None
     }
 
+    /// Returns whether the record is a probe of `vatra verify`. No other record of an exercise is a note.
+    #[must_use]
+    pub fn is_probe(&self) -> bool {
+        self.is_exercise && self.alert_kind == Some(AlertKind::Note)
+    }
+
     fn of_alert(alert: &AlertView) -> Summary {
         Summary {
             record_kind: RecordKind::Alert,

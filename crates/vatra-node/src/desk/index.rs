@@ -86,7 +86,10 @@ impl DeskIndex {
                 contacts.insert(row.created, CachedContact::default());
             }
             Some(AlertKind::Note)
-                if summary.owner == own && !summary.is_feed_item() && !row.is_hidden =>
+                if summary.owner == own
+                    && !summary.is_feed_item()
+                    && !summary.is_probe()
+                    && !row.is_hidden =>
             {
                 self.notes.insert(row.created);
             }

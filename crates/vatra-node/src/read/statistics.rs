@@ -20,7 +20,7 @@ impl VisibleRecords<'_> {
     pub(crate) fn counts(&self) -> Counts {
         let mut counts = Counts::default();
         self.scan(|row| match row.summary.record_kind {
-            RecordKind::Alert => counts.alerts += 1,
+            RecordKind::Alert => counts.alerts += u64::from(!row.summary.is_probe()),
             RecordKind::Contact => counts.contacts += 1,
             RecordKind::Part => {}
         });

@@ -6,7 +6,7 @@ use vatra_model::draft::AlertDraft;
 use vatra_model::exercise::{ANNOUNCEMENT, Exercise};
 use vatra_model::schema::enums::AlertKind;
 
-use super::Records;
+use super::{Records, probes};
 use crate::caller::Caller;
 use crate::read::{Disclosed, RecordReader, VisibleRecords};
 use crate::runtime::clock::wall;
@@ -89,6 +89,20 @@ impl Records {
         };
         let exercise = Exercise::from_name(name)?;
         let name = &exercise.name;
+        if name == probes::EXERCISE {
+            self.check_probe(caller, draft).await?;
+            return Ok(Some(exercise));
+        }
+
+        // Exercise notes would be taken for probes, which nobody is shown.
+        if draft.kind == AlertKind::Note {
+            let detail = "an exercise cannot contain notes".to_owned();
+            return Err(conflict(
+                "kind",
+                detail,
+                "use another kind, or `vatra duty note`",
+            ));
+        }
 
         // A name must be unique among all exercises, including those that the caller does not see.
         let all = match cache {

@@ -152,7 +152,7 @@ impl Records {
         self.join_exercise(caller, &mut alert.draft, &mut cache.exercises)
             .await?;
         let audience = self.resolve_audience(caller, &mut alert.draft.audience)?;
-        if alert.draft.kind == AlertKind::Note {
+        if alert.draft.kind == AlertKind::Note && alert.draft.exercise.is_none() {
             check_note_audience(audience.as_ref())?;
         }
 

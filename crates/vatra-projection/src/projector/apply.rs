@@ -217,6 +217,7 @@ impl Projector {
         let was_visible = state.is_visible();
         let kind = view.kind();
         let payload = state.set_view(round, view);
+        let summary = payload.now.expect("a record with a view is visible");
         let event_type = match (was_visible, change) {
             (false, _) => created_type(kind),
             (true, Some(change)) => edited_type(change, kind),
@@ -243,7 +244,7 @@ impl Projector {
             if state.id.created == Position(0) {
                 state.id.created = position;
             }
-            increment_count(&mut round.out.state, kind);
+            increment_count(&mut round.out.state, &summary);
         }
 
         // The change has its own row first. Other nodes may have served that state, with a lower label.
@@ -275,11 +276,12 @@ fn create_record(
 
     let mut state = RecordState::new(id, None);
     let payload = set_view(&mut state, round);
-    let kind = payload.now.expect("a new record is visible").record_kind;
+    let summary = payload.now.expect("a new record is visible");
+    let kind = summary.record_kind;
     let decoded = round.entries[entry_index].clone();
     let position = round.emit(&decoded, index, record, created_type(kind), payload);
 
-    increment_count(&mut round.out.state, kind);
+    increment_count(&mut round.out.state, &summary);
     state.id.created = position;
     state.id.latest = position;
     state.fresh = Some((entry_index, index));

@@ -631,7 +631,7 @@ impl RebuiltRecord {
         }
         if let Some(before) = &self.before {
             round.update_expiry(Expiry::of(before), None);
-            decrement_count(&mut round.out.state, before.kind());
+            decrement_count(&mut round.out.state, &before.summary());
         }
         if view.is_none() {
             self.emit_removal(projector, round, record)?;
@@ -690,7 +690,7 @@ impl RebuiltRecord {
 
         if let Some(view) = &view {
             let payload = state.set_view(round, view.clone());
-            increment_count(&mut round.out.state, view.kind());
+            increment_count(&mut round.out.state, &view.summary());
 
             if let Some((row, entry)) = latest
                 && self.before.as_ref() != Some(view)

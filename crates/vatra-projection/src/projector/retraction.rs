@@ -651,12 +651,12 @@ impl Projector {
 
         if was_visible
             && view.is_none()
-            && let Some(kind) = kind
+            && let Some(before) = &payload.before
         {
-            decrement_count(&mut round.out.state, kind);
+            decrement_count(&mut round.out.state, before);
         }
         if !was_visible && let Some(view) = &view {
-            increment_count(&mut round.out.state, view.kind());
+            increment_count(&mut round.out.state, &view.summary());
         }
         match payload.now {
             Some(now) => round.out.list_updates.push((record, state.id.latest, now)),

@@ -458,21 +458,25 @@ pub(super) fn edited_type(change: &Change, kind: RecordKind) -> EventType {
     }
 }
 
-/// Decrements the count of visible records of `kind`.
-pub(super) fn decrement_count(state: &mut StateRow, kind: RecordKind) {
-    let counter = match kind {
-        RecordKind::Alert => &mut state.alerts,
-        RecordKind::Contact => &mut state.contacts,
-        RecordKind::Part => return,
-    };
-    *counter = counter.saturating_sub(1);
+/// Removes a record that is no longer visible from the counts.
+pub(super) fn decrement_count(state: &mut StateRow, summary: &Summary) {
+    if let Some(counter) = counter_of(state, summary) {
+        *counter = counter.saturating_sub(1);
+    }
 }
 
-/// Increments the count of visible records of `kind`.
-pub(super) fn increment_count(state: &mut StateRow, kind: RecordKind) {
-    match kind {
-        RecordKind::Alert => state.alerts += 1,
-        RecordKind::Contact => state.contacts += 1,
-        RecordKind::Part => {}
+/// Adds a record that has become visible to the counts.
+pub(super) fn increment_count(state: &mut StateRow, summary: &Summary) {
+    if let Some(counter) = counter_of(state, summary) {
+        *counter += 1;
+    }
+}
+
+fn counter_of<'s>(state: &'s mut StateRow, summary: &Summary) -> Option<&'s mut u64> {
+    match summary.record_kind {
+        RecordKind::Alert if summary.is_probe() => None,
+        RecordKind::Alert => Some(&mut state.alerts),
+        RecordKind::Contact => Some(&mut state.contacts),
+        RecordKind::Part => None,
     }
 }

@@ -22,7 +22,7 @@ use super::exit::usage;
 pub(crate) const IO_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Client for one node's HTTP API.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Api(Client);
 
 impl Api {
@@ -46,7 +46,7 @@ impl Api {
         )
         .map_err(|_| {
             usage(format!(
-                "invalid --api {url:?}: expected http://HOST:PORT or https://HOST:PORT"
+                "invalid API URL {url:?}: expected http://HOST:PORT or https://HOST:PORT"
             ))
         })?;
         Ok(Api(match token {

@@ -19,7 +19,7 @@ const GROUPS: &[(&str, &[&str])] = &[
             "console", "duty", "alert", "search", "contact", "status", "doctor",
         ],
     ),
-    ("Trials and drills", &["lab", "exercise", "link"]),
+    ("Trials and drills", &["lab", "verify", "exercise", "link"]),
     (
         "Integrations",
         &["tail", "subscription", "sink", "source", "inbox", "token"],

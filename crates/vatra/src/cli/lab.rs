@@ -9,7 +9,6 @@ mod directory;
 mod partition;
 mod story;
 mod supervisor;
-mod verdict;
 mod verify;
 
 use std::path::PathBuf;
@@ -122,7 +121,7 @@ pub(crate) struct VerifyArgs {
     #[arg(long)]
     heal: bool,
     /// Maximum time to wait for convergence, such as 30s or 5m.
-    #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = parse_timeout)]
+    #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = super::verify::parse_duration)]
     timeout: Duration,
     #[command(flatten)]
     lab: DirArgs,
@@ -203,13 +202,4 @@ fn new(args: &CreateArgs, out: &mut Printer) -> anyhow::Result<Exit> {
     out.table(&["node", "member", "mesh", "api", "directory"], rows)?;
     print::warning(KEY_WARNING);
     Ok(Exit::Success)
-}
-
-fn parse_timeout(text: &str) -> Result<Duration, String> {
-    let timeout = humantime::parse_duration(text).map_err(|error| error.to_string())?;
-    if timeout < Duration::from_secs(1) {
-        return Err("the probes need time to replicate; allow at least 1s".to_owned());
-    }
-
-    Ok(timeout)
 }

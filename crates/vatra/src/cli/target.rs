@@ -82,6 +82,25 @@ impl Target {
         Api::new(&url, token.as_deref(), io_timeout, &self.tls)
     }
 
+    /// Returns a client for the API at `url`, with the token in `token_file`, or else that of `--token` or `VATRA_TOKEN`.
+    pub(crate) fn connect_to(
+        &self,
+        url: &str,
+        token_file: Option<&Path>,
+        io_timeout: Duration,
+    ) -> anyhow::Result<Api> {
+        let token = match (token_file, &self.token) {
+            (Some(path), _) => read_token(path)?,
+            (None, Some(token)) => token.trim().to_owned(),
+            (None, None) => env_var("VATRA_TOKEN")?.ok_or_else(|| {
+                usage(format!(
+                    "no token for {url}; write {url}=TOKEN_FILE, or set VATRA_TOKEN"
+                ))
+            })?,
+        };
+        Api::new(url, Some(&token), io_timeout, &self.tls)
+    }
+
     /// Sends a maintenance request with `api`. If the node rejects its token, for example because the site has revoked
     /// it, repeats the request with the node's helper token, unless `--token` was given.
     pub(crate) fn maintain<T>(

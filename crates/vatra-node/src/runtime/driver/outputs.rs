@@ -183,6 +183,7 @@ impl Driver {
             event.event_type == EventType::AlertCreated
                 && event.summary.is_some_and(|summary| {
                     summary.is_exercise
+                        && !summary.is_probe()
                         && !summary.is_expired
                         && summary.owner != self.core.member()
                 })

@@ -1,9 +1,8 @@
 //! A lab directory: its nodes, and the state files of the lab commands.
 
+use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
-use std::{fs, panic, thread};
 
 use anyhow::{Context, ensure};
 use serde::Serialize;
@@ -12,7 +11,7 @@ use serde_json::Value;
 use vatra_api_types::Status;
 use vatra_api_types::routes::{CreateAlert, ReadStatus};
 use vatra_client::Error;
-use vatra_model::charter::Charter;
+use vatra_model::charter::{Charter, MemberRole};
 use vatra_model::{NodeKey, RecordId};
 use vatra_node::config::keys::Purpose;
 use vatra_node::config::{CONFIG_FILE, NodeConfig, NotAdmitted, PeerDiscovery, read_file};
@@ -21,12 +20,11 @@ use vatra_store::replace_file;
 use crate::cli::api::Api;
 use crate::cli::print;
 use crate::cli::target::Target;
+use crate::cli::verify::{self, REQUEST_TIMEOUT};
 use crate::founding::{NodeLocation, Topology};
 
 /// Lab directory if `--dir` is not given.
 pub(super) const DEFAULT_DIR: &str = "vatra-lab";
-/// Time without a response after which a node counts as unavailable.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum size of a state file, in bytes.
 const STATE_BYTES_MAX: usize = 4 << 20;
 
@@ -118,22 +116,7 @@ impl Lab {
 
     /// Runs `task` for all nodes at once, so that a frozen node delays no other. The results are in node order.
     pub(super) fn on_each_node<T: Send>(&self, task: impl Fn(&Node) -> T + Sync) -> Vec<T> {
-        thread::scope(|scope| {
-            let mut threads = Vec::new();
-            for node in &self.nodes {
-                threads.push(scope.spawn(|| task(node)));
-            }
-
-            let mut results = Vec::new();
-            for thread in threads {
-                results.push(
-                    thread
-                        .join()
-                        .unwrap_or_else(|cause| panic::resume_unwind(cause)),
-                );
-            }
-            results
-        })
+        verify::concurrently(&self.nodes, task)
     }
 
     /// Fails unless at least one node responds.
@@ -202,7 +185,8 @@ fn check_admitted<'a>(
 pub(super) struct Node {
     pub(super) location: NodeLocation,
     pub(super) key: NodeKey,
-    pub(super) is_relay_only: bool,
+    is_relay_only: bool,
+    is_observer: bool,
     /// Client with the node's admin token.
     pub(super) api: Api,
     /// The only nodes with which this one links, or `None` if it links with all.
@@ -216,6 +200,8 @@ impl Node {
             PeerDiscovery::Listed => Some(config.peer_keys().collect()),
         };
 
+        let own = config.charter.current().member(config.member);
+
         // Unlike the configured name, the name of the directory is unique.
         let name = dir.file_name().unwrap_or_default().to_string_lossy();
         Ok(Node {
@@ -228,6 +214,7 @@ impl Node {
             },
             key: config.certificate.certificate().key,
             is_relay_only: config.is_relay_only,
+            is_observer: own.is_some_and(|member| member.role == MemberRole::Observer),
             api: Target::for_directory(dir).connect_with_timeout(REQUEST_TIMEOUT)?,
             peers,
         })
@@ -235,6 +222,18 @@ impl Node {
 
     pub(super) fn name(&self) -> &str {
         &self.location.name
+    }
+
+    /// Describes the node for the verifier, without contacting it.
+    pub(super) fn to_verified(&self) -> verify::Node {
+        verify::Node {
+            name: self.name().to_owned(),
+            key: self.key,
+            member: self.location.member,
+            is_relay_only: self.is_relay_only,
+            is_observer: self.is_observer,
+            api: self.api.clone(),
+        }
     }
 
     pub(super) fn status(&self) -> Result<Status, Error> {

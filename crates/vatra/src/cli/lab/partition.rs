@@ -6,49 +6,27 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use serde::{Deserialize, Serialize};
 use serde_json::json;
 use vatra_api_types::limits::CUT_SECONDS_MAX;
 use vatra_api_types::routes::{CutLinks, HealLinks};
 use vatra_api_types::{CutRequest, CutTarget};
 use vatra_client::Error;
-use vatra_model::WallMs;
 use vatra_node::config::directory::lock_files;
 
 use super::directory::{Lab, Node};
 use crate::cli::exit::{Exit, usage};
 use crate::cli::input;
 use crate::cli::print::{self, Printer};
+use crate::cli::verify::Partition;
 
 /// State file with the requested partition, against which `verify` checks the nodes.
 const PARTITION_FILE: &str = "partition.json";
-
-/// A division of a lab's nodes into groups that cannot reach each other.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Partition {
-    /// Node names, by group.
-    pub(super) groups: Vec<Vec<String>>,
-    /// Start time, which also identifies the partition.
-    pub(super) since: WallMs,
-}
 
 impl Partition {
     /// Returns the partition that was last requested for `lab`, unless it was healed or has expired.
     pub(super) fn current(lab: &Lab) -> anyhow::Result<Option<Partition>> {
         let partition: Option<Partition> = lab.read_state(PARTITION_FILE)?;
         Ok(partition.filter(|partition| partition.remaining_seconds() > 0))
-    }
-
-    /// Returns whether the two named nodes are in different groups.
-    pub(super) fn separates(&self, first: &str, second: &str) -> bool {
-        self.group_of(first) != self.group_of(second)
-    }
-
-    /// Returns the index of the group of the named node, or `None` for a node that was added later.
-    pub(super) fn group_of(&self, node: &str) -> Option<usize> {
-        self.groups
-            .iter()
-            .position(|group| group.iter().any(|name| name == node))
     }
 
     fn remaining_seconds(&self) -> u64 {

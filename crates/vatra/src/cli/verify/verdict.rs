@@ -1,22 +1,44 @@
-//! The rules by which `vatra lab verify` judges its observations, and its report.
+//! The rules by which `vatra verify` and `vatra lab verify` judge their observations.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io;
 use std::time::Duration;
+use std::{fmt, io};
 
 use serde::{Deserialize, Serialize};
 use vatra_model::view::Digest;
 use vatra_model::{Audience, MemberCode, RecordId, WallMs};
 
-use super::partition::Partition;
 use crate::cli::print::{self, Printer};
 
 /// Maximum number of details printed for one check. `--json` has all.
 const DETAILS_MAX: usize = 6;
 
-/// An alert that a node has acknowledged, and that must therefore reach all nodes.
-#[derive(Debug, Serialize, Deserialize)]
-pub(super) struct Probe {
+/// A division of the nodes into groups that must not reach each other.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(in crate::cli) struct Partition {
+    /// Node names, by group.
+    pub(in crate::cli) groups: Vec<Vec<String>>,
+    /// Start time, which also identifies the partition.
+    pub(in crate::cli) since: WallMs,
+}
+
+impl Partition {
+    /// Returns whether the two named nodes are in different groups.
+    pub(in crate::cli) fn separates(&self, first: &str, second: &str) -> bool {
+        self.group_of(first) != self.group_of(second)
+    }
+
+    /// Returns the index of the group of the named node, or `None` for a node that was added later.
+    fn group_of(&self, node: &str) -> Option<usize> {
+        self.groups
+            .iter()
+            .position(|group| group.iter().any(|name| name == node))
+    }
+}
+
+/// A record that a node has acknowledged, and that must therefore reach all nodes.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(in crate::cli) struct Probe {
     pub(super) id: RecordId,
     /// Name of the node that published the probe.
     pub(super) origin: String,
@@ -34,7 +56,7 @@ pub(super) struct Observation {
     pub(super) probes: BTreeSet<RecordId>,
     /// Names of the nodes to which it has a link.
     pub(super) links: Vec<String>,
-    /// Names of the nodes that it admits, but that are not in the lab directory.
+    /// Names of the nodes that it admits, but that are not being verified.
     pub(super) absent_nodes: Vec<String>,
     /// Digest of the unsealed records.
     pub(super) digest: Digest,
@@ -42,9 +64,9 @@ pub(super) struct Observation {
     pub(super) audiences: BTreeMap<Audience, Digest>,
 }
 
-/// Whether one node accepted, served and updated a probe of its own.
+/// Whether one node accepted and served a probe of its own. A node that publishes no probes only has to respond.
 #[derive(Debug, Default, Serialize)]
-pub(super) struct Availability {
+pub(in crate::cli) struct Availability {
     pub(super) node: String,
     pub(super) available: bool,
     /// The probe, if the node acknowledged it.
@@ -52,6 +74,30 @@ pub(super) struct Availability {
     /// Time until that acknowledgement.
     pub(super) publish_ms: Option<u128>,
     pub(super) error: Option<String>,
+}
+
+/// A period of a watch in which a node refused requests or did not respond. Times are since the start of the run.
+#[derive(Clone, Debug, Serialize)]
+pub(super) struct Outage {
+    pub(super) node: String,
+    pub(super) from_ms: u64,
+    /// `None` if the outage lasted until the end of the watch.
+    pub(super) to_ms: Option<u64>,
+    /// The first error.
+    pub(super) error: String,
+}
+
+impl fmt::Display for Outage {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let start = seconds(self.from_ms);
+        let end = self.to_ms.map_or("the end".to_owned(), seconds);
+        write!(f, "{} from {start} to {end}: {}", self.node, self.error)
+    }
+}
+
+/// Formats a duration in milliseconds as seconds.
+pub(super) fn seconds(ms: u64) -> String {
+    format!("{:.1} s", Duration::from_millis(ms).as_secs_f64())
 }
 
 /// A probe that is missing from nodes that should have it.
@@ -67,6 +113,8 @@ pub(super) struct LostProbe {
 pub(super) struct Findings {
     /// Nodes that could not be observed, each with the error.
     pub(super) unreachable: BTreeMap<String, String>,
+    /// Names of the nodes that the federation admits, but that are not being verified.
+    pub(super) not_verified: BTreeSet<String>,
     /// Descriptions of the links and probes that cross the partition.
     pub(super) leaks: BTreeSet<String>,
     pub(super) lost_probes: Vec<LostProbe>,
@@ -115,7 +163,8 @@ impl Findings {
     ) {
         let origin = &probe.origin;
         let mut missing_at = Vec::new();
-        for Observation { node, probes, .. } in observations {
+        let readers = observations.iter().filter(|node| node.reader.is_some());
+        for Observation { node, probes, .. } in readers {
             let is_separated = partition.is_some_and(|partition| partition.separates(origin, node));
             let has_probe = probes.contains(&probe.id);
             if is_separated && has_probe {
@@ -191,15 +240,19 @@ impl Findings {
     }
 }
 
-/// The result of verifying a lab in one state: partitioned or connected.
+/// The result of verifying a federation in one state: partitioned or connected.
 #[derive(Debug, Serialize)]
-pub(super) struct Phase {
+pub(in crate::cli) struct Phase {
     pub(super) partition: Option<Partition>,
-    /// `None` if the lab is not partitioned.
+    /// `None` if no partition was requested.
     pub(super) partition_holds: Option<bool>,
     /// Whether `convergence_ms` counts from a heal, rather than from the publication of the probes.
-    pub(super) after_heal: bool,
+    pub(in crate::cli) after_heal: bool,
     pub(super) nodes: Vec<Availability>,
+    /// The outages during the watch that preceded this phase.
+    pub(super) outages: Vec<Outage>,
+    /// The longest time until a probe was acknowledged, including those of the watch.
+    pub(super) slowest_write_ms: Option<u64>,
     /// Number of probes that were looked for.
     pub(super) probes: usize,
     /// `None` if the nodes did not converge within `timeout`.
@@ -211,55 +264,76 @@ pub(super) struct Phase {
 }
 
 /// One line of the report. The check has passed if it has no problems.
-struct Check {
-    name: &'static str,
-    summary: String,
+pub(super) struct Check {
+    pub(super) name: &'static str,
+    pub(super) summary: String,
     problems: Vec<String>,
 }
 
+impl Check {
+    pub(super) fn status(&self) -> &'static str {
+        if self.problems.is_empty() {
+            "ok"
+        } else {
+            "FAIL"
+        }
+    }
+
+    /// Returns the first problems, and a line that counts the others.
+    pub(super) fn details(&self) -> Vec<String> {
+        let mut details = Vec::from_iter(self.problems.iter().take(DETAILS_MAX).cloned());
+        if self.problems.len() > DETAILS_MAX {
+            let more = self.problems.len() - DETAILS_MAX;
+            details.push(format!("and {more} more; use --json to list all"));
+        }
+        details
+    }
+}
+
 impl Phase {
-    pub(super) fn passed(&self) -> bool {
+    pub(in crate::cli) fn passed(&self) -> bool {
         self.checks().iter().all(|check| check.problems.is_empty())
     }
 
-    /// Prints the phase as text. Prints nothing with `--json`.
-    pub(super) fn print(&self, out: &mut Printer) -> io::Result<()> {
+    pub(in crate::cli) fn has_converged(&self) -> bool {
+        self.convergence_ms.is_some()
+    }
+
+    pub(in crate::cli) fn has_lost_probes(&self) -> bool {
+        !self.findings.lost_probes.is_empty()
+    }
+
+    /// Adds a node that could not take part, which fails the verdict.
+    pub(super) fn add_unusable_node(&mut self, url: String, error: String) {
+        self.nodes.push(Availability {
+            node: url.clone(),
+            error: Some(error.clone()),
+            ..Availability::default()
+        });
+        self.findings.unreachable.insert(url, error);
+    }
+
+    /// Prints the checks as text. Prints nothing with `--json`.
+    pub(in crate::cli) fn print(&self, heading: &str, out: &mut Printer) -> io::Result<()> {
         if out.is_json() {
             return Ok(());
         }
 
-        let heading = match &self.partition {
-            Some(partition) => format!("Partitioned: {partition}"),
-            None if self.after_heal => "Healed".to_owned(),
-            None => "Not partitioned".to_owned(),
-        };
-        out.line(&print::bold(&print::sanitize(&heading)))?;
+        out.line(&print::bold(&print::sanitize(heading)))?;
+        for check in self.checks() {
+            let status = format!("{:<4}", check.status());
+            let mark = print::health(check.problems.is_empty(), &status);
+            out.line(&format!("  {mark}  {:<12}  {}", check.name, check.summary))?;
 
-        for Check {
-            name,
-            summary,
-            problems,
-        } in self.checks()
-        {
-            let passed = problems.is_empty();
-            let mark = print::health(passed, if passed { "ok  " } else { "FAIL" });
-            out.line(&format!("  {mark}  {name:<12}  {summary}"))?;
-
-            for problem in problems.iter().take(DETAILS_MAX) {
-                out.line(&format!("        - {}", print::sanitize(problem)))?;
-            }
-            if problems.len() > DETAILS_MAX {
-                let more = problems.len() - DETAILS_MAX;
-                out.line(&format!(
-                    "        - and {more} more; use --json to list all"
-                ))?;
+            for detail in check.details() {
+                out.line(&format!("        - {}", print::sanitize(&detail)))?;
             }
         }
 
         Ok(())
     }
 
-    fn checks(&self) -> Vec<Check> {
+    pub(super) fn checks(&self) -> Vec<Check> {
         let mut checks = vec![self.availability()];
         if let Some(holds) = self.partition_holds {
             let summary = if holds {
@@ -280,17 +354,19 @@ impl Phase {
     }
 
     fn availability(&self) -> Check {
-        let mut problems = Vec::new();
+        let mut problems = Vec::from_iter(self.outages.iter().map(ToString::to_string));
+        let mut unavailable = BTreeSet::from_iter(self.outages.iter().map(|outage| &outage.node));
         for node in &self.nodes {
             if let Some(error) = &node.error {
                 problems.push(format!("{}: {error}", node.node));
+                unavailable.insert(&node.node);
             }
         }
 
         let total = self.nodes.len();
-        let available = total - problems.len();
-        let mut summary = format!("{available} of {total} nodes accept and serve alerts");
-        if let Some(slowest_ms) = self.nodes.iter().filter_map(|node| node.publish_ms).max() {
+        let available = total - unavailable.len();
+        let mut summary = format!("{available} of {total} nodes accepted and served every request");
+        if let Some(slowest_ms) = self.slowest_write_ms {
             summary.push_str(&format!(" (slowest write: {slowest_ms} ms)"));
         }
 
@@ -341,6 +417,9 @@ impl Phase {
                 "not reached within {}",
                 humantime::format_duration(self.timeout)
             ),
+            Some(ms) if !self.findings.unreachable.is_empty() => {
+                format!("the nodes that respond agree after {ms} ms")
+            }
             Some(ms) if self.after_heal => format!("all nodes agree {ms} ms after the heal"),
             Some(ms) if self.partition.is_some() => format!("each group agrees after {ms} ms"),
             Some(ms) => format!("all nodes agree after {ms} ms"),
@@ -402,6 +481,17 @@ mod tests {
             Vec::from_iter(findings.leaks),
             ["a probe from lt reached ua"]
         );
+    }
+
+    #[test]
+    fn relay_only_node_need_not_serve_probes() {
+        let probe = probe_from_lt();
+        let mut nodes = observations();
+        nodes[0].reader = None;
+        nodes[1].probes.insert(probe.id);
+        nodes[2].probes.insert(probe.id);
+
+        assert!(Findings::judge(&nodes, &[probe], None).has_converged());
     }
 
     #[test]

@@ -1,0 +1,222 @@
+//! `vatra verify`: verdicts on a federation that it knows only by URLs and tokens.
+
+use std::fs;
+use std::io::{BufRead, BufReader, Lines};
+use std::process::{Child, ChildStderr, Command, Stdio};
+
+use anyhow::{Context, bail};
+use chaos_tests::lab::{Lab, LabConfig, text};
+use rustix::process::{Pid, Signal, kill_process};
+use serde_json::{Value, json};
+
+/// Returns `verify --json` with the URL and the admin token of every node.
+fn arguments(lab: &Lab) -> Vec<String> {
+    let mut arguments = vec!["verify".to_owned(), "--json".to_owned()];
+    for node in lab.nodes() {
+        let token = node.dir().join("admin.token");
+        arguments.push(format!("{}={}", node.client().url(), token.display()));
+    }
+    arguments
+}
+
+/// Creates a token at a node, and returns the argument that selects the node with that token.
+fn node_with_token(lab: &Lab, index: usize, role: &str, tlp: &str) -> anyhow::Result<String> {
+    let name = format!("{role}-{tlp}");
+    let options = ["--name", &name, "--role", role, "--tlp", tlp, "--json"];
+    let added = lab
+        .cli(index)
+        .run(["token", "add"].iter().chain(&options))?;
+
+    let file = lab.dir().join(&name);
+    fs::write(&file, text(&added.expect_code(0)?.json()?, "token"))?;
+    Ok(format!("{}={}", lab.client(index).url(), file.display()))
+}
+
+/// A running `vatra verify --watch`.
+struct Watch {
+    child: Child,
+    changes: Lines<BufReader<ChildStderr>>,
+}
+
+impl Watch {
+    fn start(lab: &Lab, timeout: &str) -> anyhow::Result<Watch> {
+        // `--for` ends the process, and with it every wait, if an expected change is never reported.
+        let mut child = Command::new(lab.binary())
+            .args(arguments(lab))
+            .args(["--watch", "--for", "60s", "--interval", "1s"])
+            .args(["--timeout", timeout])
+            .current_dir(lab.dir())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped())
+            .spawn()?;
+
+        let changes = BufReader::new(child.stderr.take().context("no pipe")?).lines();
+        let mut watch = Watch { child, changes };
+        watch.wait_for("watching")?;
+        Ok(watch)
+    }
+
+    fn wait_for(&mut self, change: &str) -> anyhow::Result<()> {
+        for line in &mut self.changes {
+            if line?.contains(change) {
+                return Ok(());
+            }
+        }
+        bail!("the watch ended without reporting {change:?}")
+    }
+
+    /// Interrupts the watch, checks its exit code and returns its report.
+    fn verdict(self, code: i32) -> anyhow::Result<Value> {
+        kill_process(Pid::from_child(&self.child), Signal::INT)?;
+        let output = self.child.wait_with_output()?;
+
+        let report: Value = serde_json::from_slice(&output.stdout)?;
+        assert_eq!(output.status.code(), Some(code), "{report}");
+        Ok(report)
+    }
+}
+
+#[test]
+fn watch_fails_during_a_cut_and_passes_after_it() -> anyhow::Result<()> {
+    let lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
+    let mut whole = Watch::start(&lab, "30s")?;
+    let mut during = Watch::start(&lab, "1s")?;
+
+    lab.client(0).cut(json!("all"), 600, "test")?;
+    during.wait_for("ua-1 does not reach lt-1")?;
+    whole.wait_for("ua-1 does not reach lt-1")?;
+
+    let report = during.verdict(1)?;
+    assert_eq!(report["outages"], json!([]));
+    assert_eq!(
+        report["routes"][0]["interruptions"][0]["to_ms"],
+        Value::Null
+    );
+    assert!(report["lost_probes"][0]["missing_at"].is_array());
+
+    lab.client(0).heal()?;
+    whole.wait_for("ua-1 reaches all nodes again")?;
+    let report = whole.verdict(0)?;
+    let route = &report["routes"][0];
+    assert_eq!(route["arrived"], route["sent"]);
+    assert!(route["interruptions"][0]["to_ms"].is_u64(), "{route}");
+
+    let html = fs::read_to_string(lab.dir().join("vatra-verify.html"))?;
+    for expected in ["vatra verify: PASS", "<svg", "ua-1 to lt-1: from"] {
+        assert!(html.contains(expected), "{expected:?} is missing");
+    }
+    Ok(())
+}
+
+#[test]
+fn node_that_was_down_fails_the_watch_although_nothing_is_lost() -> anyhow::Result<()> {
+    let mut lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
+    let mut watch = Watch::start(&lab, "30s")?;
+
+    lab.node_mut(1).kill()?;
+    watch.wait_for("lt-1 is unavailable")?;
+    lab.start(1)?;
+    watch.wait_for("lt-1 is available again")?;
+
+    let report = watch.verdict(1)?;
+    assert_eq!(report["outages"][0]["node"], "lt-1");
+    assert_eq!(report["lost_probes"], json!([]));
+    assert!(report["convergence_ms"].is_u64());
+    Ok(())
+}
+
+#[test]
+fn probes_are_invisible_and_cannot_carry_content() -> anyhow::Result<()> {
+    let lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
+    let report = lab.vatra(arguments(&lab))?.expect_code(0)?.json()?;
+    let probe = text(&report["nodes"][0], "probe");
+
+    for index in 0..lab.len() {
+        let client = lab.client(index);
+        let stored = client.alerts("exercise=PROBE&kind=note")?;
+        assert_eq!(stored.len(), 2);
+        assert_eq!(client.alert(&probe)?.get("responses"), None);
+        assert_eq!(client.alert_count()?, 0);
+
+        for path in [
+            "/api/v1/alerts?realm=ops,exercise",
+            "/api/v1/alerts?kind=note",
+            "/api/v1/alerts?realm=ops,exercise&text=probe",
+            "/api/v1/board?realm=ops,exercise",
+            "/api/v1/duty",
+            "/api/v1/exercises",
+        ] {
+            let body = client.get(path)?.expect_status(200)?.to_string();
+            assert!(!body.contains("Probe of vatra verify"), "{path}: {body}");
+        }
+    }
+
+    let with_content = json!({
+        "kind": "note", "title": "Hidden message", "severity": "extreme", "sectors": ["energy"],
+        "tlp": "clear", "exercise": "probe", "audience": ["UA", "LT"],
+    });
+    let refusal = lab.client(0).post("/api/v1/alerts", &with_content)?;
+    assert!(refusal.expect_status(409)?.to_string().contains("reserved"));
+
+    let start = [
+        "exercise",
+        "start",
+        "probe",
+        "--members",
+        "LT",
+        "--until",
+        "1h",
+    ];
+    let refusal = lab.cli(0).run(start)?.expect_code(1)?;
+    assert!(refusal.stderr.contains("reserved"), "{refusal:?}");
+    Ok(())
+}
+
+#[test]
+fn unusable_node_is_named_and_never_passes() -> anyhow::Result<()> {
+    let mut lab = Lab::running(&LabConfig::of(&["UA", "LT", "PL"]))?;
+    let all = arguments(&lab);
+    let pl_url = lab.client(2).url();
+    let with_pl = |pl: &str| [&all[..4], &[pl.to_owned()]].concat();
+
+    let report = lab.vatra(&all[..4])?.expect_code(0)?.json()?;
+    assert_eq!(report["not_verified"], json!(["pl-1"]));
+
+    let wrong = lab.dir().join("wrong");
+    fs::write(&wrong, "not-a-token")?;
+    for (pl, reason) in [
+        (format!("{pl_url}={}", wrong.display()), "401"),
+        (node_with_token(&lab, 2, "contributor", "red")?, "operator"),
+    ] {
+        let report = lab.vatra(with_pl(&pl))?.expect_code(1)?.json()?;
+        let error = text(&report["unreachable"], &pl_url);
+        assert!(error.contains(reason), "{report}");
+    }
+
+    let same_node = all[2].replace("127.0.0.1", "localhost");
+    let too_long = ["--watch", "--for", "9h"].map(String::from);
+    for (arguments, reason) in [
+        (
+            with_pl(&node_with_token(&lab, 2, "operator", "green")?),
+            "same clearance",
+        ),
+        (with_pl(&all[2]), "given twice"),
+        (
+            [&all[..3], &[same_node]].concat(),
+            "no probe would have to travel",
+        ),
+        ([&all[..], &too_long].concat(), "raise --interval"),
+    ] {
+        let output = lab.vatra(arguments)?.expect_code(2)?;
+        assert!(output.stderr.contains(reason), "{output:?}");
+    }
+
+    lab.node_mut(2).stop()?;
+    let report = lab.vatra(&all)?.expect_code(1)?.json()?;
+    assert!(report["unreachable"][&pl_url].is_string());
+
+    lab.node_mut(0).stop()?;
+    lab.node_mut(1).stop()?;
+    lab.vatra(&all)?.expect_code(4)?;
+    Ok(())
+}

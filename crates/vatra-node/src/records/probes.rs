@@ -1,0 +1,76 @@
+//! The probes of `vatra verify`.
+//!
+//! A probe is a resolved note in a reserved exercise. Lists, streams and sinks omit both notes and exercises unless
+//! their filter asks for them, and the desk and the feeds never show a probe. Like every record of an exercise, it is
+//! sealed, travels on the bulk lane and cannot use the quota's reserve for flash alerts.
+
+use vatra_api_types::{Role, ServiceError, ServiceErrorKind};
+use vatra_model::Class;
+use vatra_model::draft::AlertDraft;
+use vatra_model::schema::enums::{AlertKind, AlertStatus, Sector, Severity, Tlp};
+
+use super::Records;
+use crate::caller::Caller;
+use crate::runtime::clock::wall;
+
+/// Name of the exercise that contains all probes. It needs no announcement, so it also works during a partition.
+pub const EXERCISE: &str = "PROBE";
+/// Maximum number of probes that a member publishes in [`WINDOW_MS`], which bounds the storage that they take.
+const PROBES_MAX: usize = 20_000;
+const WINDOW_MS: u64 = 24 * 3_600_000;
+
+/// Returns the draft of a probe that is sealed for `readers`, which are member codes.
+#[must_use]
+pub fn draft(readers: Vec<String>) -> AlertDraft {
+    AlertDraft {
+        exercise: Some(EXERCISE.to_owned()),
+        audience: Some(readers),
+        class: Some(Class::Bulk),
+        source_status: Some(AlertStatus::Resolved),
+        ..AlertDraft::new(
+            AlertKind::Note,
+            "Probe of vatra verify, not an alert".to_owned(),
+            Severity::Unknown,
+            vec![Sector::Research],
+            Tlp::Clear,
+        )
+    }
+}
+
+impl Records {
+    /// Checks a draft that names [`EXERCISE`].
+    pub(super) async fn check_probe(
+        &self,
+        caller: &Caller,
+        probe: &AlertDraft,
+    ) -> Result<(), ServiceError> {
+        // Nobody reads a probe, so one with free content would be a hidden channel, and could be of any size.
+        if *probe != draft(probe.audience.clone().unwrap_or_default()) {
+            let detail = format!("the exercise {EXERCISE} is reserved for `vatra verify`");
+            return Err(ServiceError::new(ServiceErrorKind::Conflict, detail)
+                .with_field("exercise")
+                .with_remedy("choose another name"));
+        }
+        if caller.role() < Role::Operator {
+            let detail = "publishing a probe requires the operator role";
+            return Err(ServiceError::new(ServiceErrorKind::NotCleared, detail));
+        }
+
+        let member = self.context.member;
+        let since_ms = wall().0.saturating_sub(WINDOW_MS);
+        let reader = self.catalog.fully_cleared_reader();
+        let recent = reader.read_unaudited(move |records| {
+            let recent = records.newest(PROBES_MAX, |row| {
+                row.summary.is_probe() && row.summary.owner == member && row.latest_at.0 >= since_ms
+            });
+            Ok(recent.len())
+        });
+
+        if recent.await? >= PROBES_MAX {
+            let detail = format!("{member} has published {PROBES_MAX} probes in the last 24 hours");
+            return Err(ServiceError::new(ServiceErrorKind::BudgetExhausted, detail)
+                .with_remedy("try again later, and raise --interval"));
+        }
+        Ok(())
+    }
+}

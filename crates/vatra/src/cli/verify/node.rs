@@ -1,0 +1,233 @@
+//! A node under verification, and the requests that are sent to it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+use std::{panic, thread};
+
+use anyhow::ensure;
+use vatra_api_types::routes::{
+    CreateAlert, ListAlerts, ListAudiences, ReadAlert, ReadCharter, ReadMe, ReadStatus,
+};
+use vatra_api_types::{Filters, LinkState, ListParameters, Status};
+use vatra_client::Error;
+use vatra_model::schema::enums::Tlp;
+use vatra_model::view::Digest;
+use vatra_model::{MemberCode, NodeKey, RecordId};
+use vatra_node::records::probes;
+
+use super::verdict::Observation;
+use crate::cli::api::{Api, join_pages};
+use crate::cli::exit::usage;
+
+/// Time without a response after which a node counts as unavailable.
+pub(in crate::cli) const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A node, or the load balancer of a site.
+pub(in crate::cli) struct Node {
+    /// The name in reports, which is unique among the verified nodes.
+    pub(in crate::cli) name: String,
+    pub(in crate::cli) key: NodeKey,
+    pub(in crate::cli) member: MemberCode,
+    /// Probes are sealed, so a relay-only node neither publishes nor serves them.
+    pub(in crate::cli) is_relay_only: bool,
+    /// An observer receives probes, but publishes none.
+    pub(in crate::cli) is_observer: bool,
+    pub(in crate::cli) api: Api,
+}
+
+impl Node {
+    pub(super) fn publishes_probes(&self) -> bool {
+        !self.is_relay_only && !self.is_observer
+    }
+
+    pub(super) fn status(&self) -> Result<Status, Error> {
+        Ok(self.api.call(ReadStatus {})?.status)
+    }
+
+    /// Publishes a probe with a single request. A retry would hide that the node was unavailable.
+    pub(super) fn publish_probe(&self, readers: &BTreeSet<MemberCode>) -> Result<RecordId, Error> {
+        let readers = readers.iter().map(ToString::to_string).collect();
+        let written = self.api.call(CreateAlert {
+            key: None,
+            republish: false,
+            body: probes::draft(readers),
+        })?;
+        Ok(written.id)
+    }
+
+    pub(super) fn has_probe(&self, id: RecordId) -> Result<bool, Error> {
+        match self.api.call(ReadAlert { id }) {
+            Ok(_) => Ok(true),
+            // The probe was erased deliberately, and the erasure has arrived in its place.
+            Err(error) if error.status() == Some(410) => Ok(true),
+            Err(error) if error.status() == Some(404) => Ok(false),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Reads the digests and the links of the node. `verified` are all nodes under verification.
+    pub(super) fn observe(&self, verified: &[Node]) -> Result<Observation, Error> {
+        let status = self.status()?;
+        let mut observation = Observation {
+            node: self.name.clone(),
+            reader: (!self.is_relay_only).then_some(self.member),
+            digest: status.digest,
+            ..Observation::default()
+        };
+
+        for sealed in self.api.call(ListAudiences {})?.items {
+            observation.audiences.insert(sealed.audience, sealed.digest);
+        }
+        self.add_exercise_digests(&mut observation)?;
+
+        for peer in status.members.iter().flat_map(|member| &member.nodes) {
+            if !verified.iter().any(|other| other.key == peer.node) {
+                observation.absent_nodes.push(peer.name.clone());
+            }
+        }
+
+        for link in &status.links {
+            let peer = verified.iter().find(|peer| peer.key == link.node);
+            if let Some(peer) = peer.filter(|_| link.state == LinkState::Up) {
+                observation.links.push(peer.name.clone());
+            }
+        }
+
+        Ok(observation)
+    }
+
+    /// Computes the digests of the exercise alerts, which the node's own digests omit.
+    fn add_exercise_digests(&self, observation: &mut Observation) -> Result<(), Error> {
+        let alerts = join_pages(None, usize::MAX, |cursor, _| {
+            let query = ListParameters {
+                cursor,
+                filters: Filters::default().with("realm", "exercise"),
+                ..ListParameters::default()
+            };
+            self.api.call(ListAlerts { query })
+        })?;
+
+        for item in alerts.items {
+            let alert = item.alert.view;
+            let digest = match &alert.audience {
+                Some(audience) => observation.audiences.entry(audience.clone()).or_default(),
+                None => &mut observation.digest,
+            };
+            let json = serde_json::json!(alert).to_string();
+            digest.add(&Digest::item(alert.id, json.as_bytes()));
+        }
+
+        Ok(())
+    }
+}
+
+/// A node with the facts that decide whether it can be compared with others.
+pub(super) struct Identified {
+    node: Node,
+    url: String,
+    founding_hash: String,
+    clearance: Tlp,
+}
+
+/// Asks the API at `url` which node it is, and checks the role of its token.
+pub(super) fn identify(url: &str, api: Api) -> anyhow::Result<Identified> {
+    let me = api.call(ReadMe {})?;
+    let status = api.call(ReadStatus {})?.status;
+    let charter = api.call(ReadCharter {})?;
+
+    let own = charter.members.iter().find(|it| it.code == status.member);
+    let node = Node {
+        name: status.name,
+        key: status.node,
+        member: status.member,
+        is_relay_only: status.issues.iter().any(|it| it.code == "relay-only"),
+        is_observer: own.is_some_and(|member| member.role == "observer"),
+        api,
+    };
+
+    ensure!(
+        !node.publishes_probes() || ["operator", "admin"].contains(&&*me.role),
+        "token {:?} has the role {}; publishing probes requires the role operator",
+        me.name,
+        me.role
+    );
+    Ok(Identified {
+        node,
+        url: url.to_owned(),
+        founding_hash: charter.founding_hash,
+        clearance: me.clearance,
+    })
+}
+
+/// Fails unless a probe has to travel from one of the `nodes` to another. The verdict would be PASS otherwise.
+pub(super) fn check_replication_is_tested(nodes: &[Identified]) -> anyhow::Result<()> {
+    let nodes = nodes.iter().map(|identified| &identified.node);
+    let has_publisher = nodes.clone().any(Node::publishes_probes);
+    let readers: BTreeSet<NodeKey> = nodes
+        .filter(|node| !node.is_relay_only)
+        .map(|node| node.key)
+        .collect();
+
+    if !has_publisher || readers.len() < 2 {
+        return Err(usage(
+            "no probe would have to travel; give two different nodes that are not relay-only, one of a full member",
+        ));
+    }
+    Ok(())
+}
+
+/// Checks that the digests of the nodes can be equal, and gives each node a unique name.
+pub(super) fn comparable(identified: Vec<Identified>) -> anyhow::Result<Vec<Node>> {
+    for pair in identified.windows(2) {
+        let (first, second) = (&pair[0], &pair[1]);
+        if first.founding_hash != second.founding_hash {
+            return Err(usage(format!(
+                "{} and {} belong to different federations",
+                first.url, second.url
+            )));
+        }
+
+        // A node computes the digests of sealed records over those that the token may read.
+        if first.clearance != second.clearance {
+            return Err(usage(format!(
+                "the token of {} has the clearance {}, and that of {} has {}; use tokens with the same clearance",
+                first.url, first.clearance, second.url, second.clearance
+            )));
+        }
+    }
+
+    // Two members may choose the same name, and a load balancer responds with the name of one of its nodes.
+    let mut uses: BTreeMap<String, usize> = BTreeMap::new();
+    for Identified { node, .. } in &identified {
+        *uses.entry(node.name.clone()).or_default() += 1;
+    }
+
+    let mut nodes = Vec::new();
+    for Identified { mut node, url, .. } in identified {
+        if uses[&node.name] > 1 {
+            node.name = url;
+        }
+        nodes.push(node);
+    }
+    Ok(nodes)
+}
+
+/// Runs `task` for all `nodes` at once, so that a frozen node delays no other. The results are in the same order.
+pub(in crate::cli) fn concurrently<N: Sync, T: Send>(
+    nodes: &[N],
+    task: impl Fn(&N) -> T + Sync,
+) -> Vec<T> {
+    thread::scope(|scope| {
+        let mut threads = Vec::new();
+        for node in nodes {
+            threads.push(scope.spawn(|| task(node)));
+        }
+
+        let mut results = Vec::new();
+        for thread in threads {
+            let result = thread.join();
+            results.push(result.unwrap_or_else(|cause| panic::resume_unwind(cause)));
+        }
+        results
+    })
+}
