@@ -7,6 +7,7 @@ use vatra_core::boot::{CoreConfig, FirstStart};
 use vatra_core::local::LocalResult;
 use vatra_core::serve::{ResponseFrame, estimated_size};
 use vatra_core::{CoreInput, NodeCore, Output, SealingConfig};
+use vatra_formats::Formats;
 use vatra_model::certificate::SignedCertificate;
 use vatra_model::quarantine::QuarantineRules;
 use vatra_model::wire::{FRAME_ENTRIES_BYTES, Message, SignedPulse};
@@ -431,6 +432,7 @@ pub fn frames_of(entries: &[Arc<CheckedEntry>]) -> Vec<Vec<Arc<CheckedEntry>>> {
 /// Builds the core configuration for the node of `site`.
 fn core_config(site: &Site, certificates: Vec<SignedCertificate>, seed: [u8; 32]) -> CoreConfig {
     CoreConfig {
+        formats: &Formats,
         // A simulated node has no directory that would tell a new disk from a wiped one.
         first_start: FirstStart::Unknown,
         secret: Secret::from_seed(&site.secret),

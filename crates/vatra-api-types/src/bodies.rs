@@ -7,10 +7,8 @@ use schemars::JsonSchema;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use vatra_model::WallMs;
-use vatra_model::draft::{
-    AlertDraft, AlertPatch, ContactDraft, ContactPatch, DraftError, ResponseDraft, json,
-};
+use vatra_model::draft::{AlertDraft, AlertPatch, ContactDraft, ContactPatch, ResponseDraft, json};
+use vatra_model::{FieldError, WallMs};
 
 use crate::limits::{BODY_BYTES_MAX, JSON_DEPTH_MAX};
 use crate::*;
@@ -154,7 +152,7 @@ fn encode(body: &impl Serialize, request: &mut RawRequest) -> Result<(), Problem
     Ok(())
 }
 
-fn parse<T: DeserializeOwned + JsonSchema>(bytes: &[u8]) -> Result<T, DraftError> {
+fn parse<T: DeserializeOwned + JsonSchema>(bytes: &[u8]) -> Result<T, FieldError> {
     json::parse(bytes, &[])
 }
 
@@ -221,7 +219,7 @@ impl Part for Option<ReceiptFile> {
 /// Converts a patch error into a problem. A patch of `audience` is well formed but the audience is immutable, so it
 /// returns 409 instead of 422.
 #[must_use]
-pub fn patch_problem(error: DraftError) -> Problem {
+pub fn patch_problem(error: FieldError) -> Problem {
     if error.field != "audience" {
         return error.into();
     }

@@ -1,7 +1,7 @@
 //! Errors of the node's operations, which the server converts into problems.
 
 use thiserror::Error;
-use vatra_model::draft::DraftError;
+use vatra_model::FieldError;
 
 /// Category of a [`ServiceError`]. Determines the HTTP status and problem type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -91,8 +91,8 @@ impl ServiceError {
     }
 }
 
-impl From<DraftError> for ServiceError {
-    fn from(error: DraftError) -> ServiceError {
+impl From<FieldError> for ServiceError {
+    fn from(error: FieldError) -> ServiceError {
         let detail = format!("{} {}", error.field, error.problem);
         ServiceError::new(ServiceErrorKind::Invalid, detail.trim_start())
             .with_field(error.field)

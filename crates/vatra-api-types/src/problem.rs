@@ -8,7 +8,7 @@ use http::{HeaderName, HeaderValue, StatusCode};
 use schemars::{JsonSchema, Schema};
 use serde::{Deserialize, Serialize, Serializer};
 use serde_json::value::RawValue;
-use vatra_model::draft::DraftError;
+use vatra_model::FieldError;
 use vatra_model::view::View;
 
 use crate::{ServiceError, ServiceErrorKind};
@@ -427,8 +427,8 @@ impl From<ServiceError> for Problem {
     }
 }
 
-impl From<DraftError> for Problem {
-    fn from(error: DraftError) -> Problem {
+impl From<FieldError> for Problem {
+    fn from(error: FieldError) -> Problem {
         // An error without a field is a JSON error in the body as a whole.
         let problem = if error.field.is_empty() {
             Problem::bad_request(format!("the body {}", error.problem))

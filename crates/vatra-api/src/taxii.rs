@@ -9,8 +9,8 @@ use axum::response::{IntoResponse, Response};
 use serde_json::{Value, json};
 use vatra_api_types::Problem;
 use vatra_api_types::limits::BODY_BYTES_MAX;
-use vatra_formats::export::named_uuid;
-use vatra_model::exercise::TITLE_PREFIX;
+use vatra_model::foreign::named_uuid;
+use vatra_model::schema::exercise::TITLE_PREFIX;
 use vatra_node::NodeHandle;
 use vatra_node::read::Realm;
 

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use vatra_model::certificate::{NodeCertificate, SignedCertificate};
 use vatra_model::charter::Charter;
+use vatra_model::foreign::ForeignFormats;
 use vatra_model::limits::STRAYS_MAX;
 use vatra_model::{Head, Incarnation, LogId, Secret, Seq, Sha256, codec, schema};
 use vatra_projection::crash_marker::CrashMarker;
@@ -41,6 +42,8 @@ pub struct CoreConfig {
     pub crash_marker: Box<dyn CrashMarker>,
     /// Observer of the core's writes to the store and the fence.
     pub disk_observer: Arc<dyn DiskObserver>,
+    /// The rules of the formats in which alerts are imported and exported.
+    pub formats: &'static dyn ForeignFormats,
     /// Metrics that the core updates.
     pub metrics: Arc<CoreMetrics>,
     /// How to interpret an empty store without a fence.
@@ -143,6 +146,7 @@ impl NodeCore {
             &reader,
             incarnation,
             replica.trust().charter(),
+            config.formats,
             config.metrics.projector.clone(),
         )?;
         projector.crash_marker = config.crash_marker;

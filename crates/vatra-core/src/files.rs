@@ -1,13 +1,13 @@
 //! Writes an attachment: one edit that lists it in its alert, and one part per chunk (ADR 0080).
 
 use vatra_model::change::{Create, Op, RecordKind, Value};
-use vatra_model::draft::{AlertPatch, DraftError, SetPatch};
+use vatra_model::draft::{AlertPatch, SetPatch};
 use vatra_model::erasure::ErasedRange;
 use vatra_model::file::{CHUNK_BYTES, FILES, FILES_MAX, StoredFile};
 use vatra_model::part::PartName;
 use vatra_model::schema::alert_elements::Attachment;
 use vatra_model::view::AlertView;
-use vatra_model::{Change, SectionId, Seq, record_id};
+use vatra_model::{Change, FieldError, SectionId, Seq, record_id};
 use vatra_projection::views::{DecodedEntry, has_position};
 use vatra_record::Record;
 use vatra_store::Snapshot;
@@ -129,7 +129,7 @@ impl NodeCore {
                 let problem =
                     format!("would exceed the maximum of {FILES_MAX} uploads per member and alert");
                 let remedy = "attach the file to a related alert, or combine files in an archive";
-                return Err(LocalError::Invalid(DraftError::new(
+                return Err(LocalError::Invalid(FieldError::new(
                     "attachments",
                     problem,
                     remedy,

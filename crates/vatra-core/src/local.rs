@@ -3,14 +3,14 @@
 //! Operations are evaluated inside the core, one at a time, so concurrent calls cannot race.
 
 use thiserror::Error;
-use vatra_model::audience::check_addressable;
 use vatra_model::change::{Create, Edit, Initiator, TLP, record_id};
-use vatra_model::draft::{AlertPatch, ContactPatch, DraftError, ResponseDraft, StoredPart};
+use vatra_model::draft::audience::check_addressable;
+use vatra_model::draft::{AlertPatch, ContactPatch, ResponseDraft, StoredPart};
 use vatra_model::limits::{CHANGE_BYTES_MAX, SECTION_BYTES_MAX, SECTION_HISTORY_MAX};
 use vatra_model::schema::enums::{AlertStatus, Tlp};
 use vatra_model::view::{AlertView, View};
 use vatra_model::{
-    Change, Class, LogId, MemberCode, Op, Position, RecordId, SectionId, Seq, WallMs,
+    Change, Class, FieldError, LogId, MemberCode, Op, Position, RecordId, SectionId, Seq, WallMs,
 };
 use vatra_projection::ProjectionError;
 use vatra_record::{Editor, Record};
@@ -226,10 +226,10 @@ pub enum LocalError {
     Ended(AlertStatus),
     /// A field is invalid.
     #[error("{}: {}", .0.field, .0.problem)]
-    Invalid(DraftError),
+    Invalid(FieldError),
     /// The operation would disclose content to readers whom the client may not choose.
     #[error("{}: {}", .0.field, .0.problem)]
-    Forbidden(DraftError),
+    Forbidden(FieldError),
     /// This node's member is an observer and may not publish.
     #[error("{0} is an observer in this federation and cannot publish")]
     Observer(MemberCode),
@@ -512,7 +512,7 @@ pub(crate) fn encode_change(
         CHANGE_BYTES_MAX
     };
     if bytes.len() > limit {
-        return Err(LocalError::Invalid(DraftError::new(
+        return Err(LocalError::Invalid(FieldError::new(
             "",
             format!(
                 "is {} bytes when encoded, but the limit is {limit}",
@@ -543,7 +543,7 @@ fn check_label(view: &View, tlp: Option<&Tlp>) -> Result<(), LocalError> {
             };
 
             let problem = format!("cannot be lowered from {current} to {tlp} by an edit");
-            Err(LocalError::Forbidden(DraftError::new(TLP, problem, remedy)))
+            Err(LocalError::Forbidden(FieldError::new(TLP, problem, remedy)))
         }
         Some(tlp) if *tlp > Tlp::Green && view.audience().is_none() => Err(LocalError::NotSealed),
         _ => Ok(()),

@@ -8,11 +8,11 @@ mod endings;
 use std::collections::BTreeSet;
 
 use vatra_model::change::{Create, Initiator, TLP};
-use vatra_model::draft::{AlertCreates, AlertDraft, AlertPatch, DraftError, SetPatch};
+use vatra_model::draft::{AlertCreates, AlertDraft, AlertPatch, SetPatch};
 use vatra_model::schema::alert_elements::TimelineEntry;
 use vatra_model::schema::enums::{AlertStatus, Tlp};
 use vatra_model::view::AlertView;
-use vatra_model::{Audience, Change, MemberCode, Position, record_id};
+use vatra_model::{Audience, Change, FieldError, MemberCode, Position, record_id};
 use vatra_record::Record;
 use vatra_replica::Now;
 use vatra_store::Snapshot;
@@ -80,7 +80,7 @@ impl ReaddressParams {
             return Ok(());
         };
 
-        Err(LocalError::Forbidden(DraftError::new(
+        Err(LocalError::Forbidden(FieldError::new(
             widening.unwrap_or("audience"),
             problem,
             remedy,
@@ -102,7 +102,7 @@ impl NodeCore {
         let member = self.me.member;
         request.authorise(member, alert, options)?;
         if alert.exercise.is_some() {
-            return Err(LocalError::Invalid(DraftError::new(
+            return Err(LocalError::Invalid(FieldError::new(
                 "audience",
                 "cannot be changed for an alert in an exercise",
                 "publish a new alert",
@@ -112,7 +112,7 @@ impl NodeCore {
         let views = &self.projector.views;
         let parts = views.part_views(snapshot, alert)?;
         if parts.len() < alert.active_parts().len() {
-            return Err(LocalError::Invalid(DraftError::new(
+            return Err(LocalError::Invalid(FieldError::new(
                 "indicators",
                 "have not all been replicated to this node yet",
                 "retry once this node has caught up",

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use vatra_model::certificate::SignedCertificate;
 use vatra_model::charter::Charter;
 use vatra_model::erasure::{DeletionProgress, ErasureLedger};
+use vatra_model::foreign::ForeignFormats;
 use vatra_model::pack::Packer;
 use vatra_model::{Incarnation, InjectedScheme, NodeKey, WallMs, schema};
 use vatra_projection::crash_marker::CrashMarker;
@@ -50,6 +51,8 @@ pub struct StoreOwner<'a> {
     pub keys: SealingKeys,
     /// Poison-entry marker, so that the rebuild also skips entries that crash the process.
     pub crash_marker: Box<dyn CrashMarker>,
+    /// The rules of the formats in which alerts are imported and exported.
+    pub formats: &'static dyn ForeignFormats,
     /// Threads for the pure stages of the replay.
     pub workers: Workers,
 }
@@ -125,6 +128,7 @@ pub fn rebuild(
         &store.reader(),
         placeholder,
         &founding,
+        owner.formats,
         ProjectorMetrics::default(),
     )?;
     projector.crash_marker = owner.crash_marker;

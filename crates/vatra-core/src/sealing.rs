@@ -4,8 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use vatra_model::charter::Charter;
-use vatra_model::draft::DraftError;
-use vatra_model::{Audience, Change, MemberCode};
+use vatra_model::{Audience, Change, FieldError, MemberCode};
 use vatra_projection::ProjectionError;
 use vatra_seal::{Readers, SealingKeys};
 
@@ -120,7 +119,7 @@ impl NodeCore {
         {
             let problem = "includes no other member that can decrypt the record: they are listed in sealing.hold, or their \
                  sealing keys are unusable";
-            return Err(LocalError::Invalid(DraftError::new(
+            return Err(LocalError::Invalid(FieldError::new(
                 "audience",
                 problem,
                 "contact them by telephone, or choose other members",

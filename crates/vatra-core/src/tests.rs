@@ -1,6 +1,7 @@
 use vatra_model::Head;
 use vatra_model::certificate::SignedCertificate;
 use vatra_model::draft::{AlertDraft, AlertPatch};
+use vatra_model::foreign::NoFormats;
 use vatra_model::pack::Packer;
 use vatra_model::schema::enums::Tlp;
 use vatra_projection::testing::{self, UA};
@@ -28,6 +29,7 @@ fn open(dir: &tempfile::TempDir, now: Now) -> NodeCore {
 
     let descriptor = testing::log_row(UA, Head::EMPTY).descriptor;
     let config = CoreConfig {
+        formats: &NoFormats,
         first_start: FirstStart::OfMember,
         secret: testing::secret(UA),
         certificate: SignedCertificate::decode(&descriptor.certificate)

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use vatra_formats::identity;
 use vatra_model::change::{Create, IdSeed, Tombstone};
+use vatra_model::foreign::{self, ForeignFormats};
 use vatra_model::schema::enums::AlertStatus;
 use vatra_model::view::{AlertView, EndReason, View};
 use vatra_model::{Change, Class, RecordId, RecordKind};
@@ -37,9 +37,12 @@ pub(crate) fn for_pruning(alert: &AlertView) -> Option<Tombstone> {
 }
 
 /// Returns the tombstones that keep the items of an erased alert from returning as part of another alert.
-fn erasure_marks(alert: &AlertView) -> impl Iterator<Item = Tombstone> {
-    identity::items_of(alert).into_iter().map(|item| Tombstone {
-        record: identity::erasure_mark(alert.owner, &item, alert.audience.clone()),
+fn erasure_marks(
+    formats: &dyn ForeignFormats,
+    alert: &AlertView,
+) -> impl Iterator<Item = Tombstone> {
+    formats.items_of(alert).into_iter().map(|item| Tombstone {
+        record: foreign::erasure_mark(alert.owner, &item, alert.audience.clone()),
         status: AlertStatus::Cancelled,
         erased: None,
         audience: alert.audience.clone(),
@@ -115,7 +118,7 @@ impl NodeCore {
             }
 
             let other =
-                identity::alert_id(member, external_id, create.writers.clone(), Some(audience));
+                foreign::alert_id(member, external_id, create.writers.clone(), Some(audience));
             let status = match views.view(snapshot, other)? {
                 Some(view) => Some(view.summary().status),
                 None => views
@@ -160,7 +163,7 @@ impl NodeCore {
                 if let Some(View::Alert(alert)) = views.whole_view(snapshot, record)?
                     && alert.exercise.is_none()
                 {
-                    let mut marks = erasure_marks(&alert);
+                    let mut marks = erasure_marks(self.views().formats, &alert);
                     changes.extend(
                         marks
                             .by_ref()

@@ -1,6 +1,5 @@
 //! Creation of records that already exist: idempotent retries, and updates of alerts whose external source has changed.
 
-use vatra_formats::import::merge_partial;
 use vatra_model::change::{Create, ISSUED_AT, IdSeed, Initiator, Op, Value, record_id};
 use vatra_model::draft::split_edits;
 use vatra_model::schema::alert_elements::{SourceState, write_element};
@@ -124,7 +123,7 @@ impl NodeCore {
 
         let is_partial = options.is_partial;
         if is_partial {
-            merge_partial(&mut create.ops, alert);
+            self.views().formats.merge_partial(&mut create.ops, alert);
         }
         let mut changes = loaded.source_changes(&create.ops, is_partial);
         changes.ops.retain(|op| options.covers(field_of(op)));

@@ -14,7 +14,7 @@ use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ClientConfig, ConfigBuilder, WantsVerifier};
 use thiserror::Error;
-use vatra_model::draft::DraftError;
+use vatra_model::FieldError;
 
 pub use self::roots::Roots;
 use self::verifier::Verifier;
@@ -62,7 +62,7 @@ impl ServerSettings<'_> {
     ///
     /// # Errors
     /// Fails with the name of the field if a certificate, key or fingerprint is malformed, or if no root is trusted.
-    pub fn client_config(&self) -> Result<ClientConfig, DraftError> {
+    pub fn client_config(&self) -> Result<ClientConfig, FieldError> {
         let verifier = match self.pin {
             Some(pin) => Verifier::pinned(pin)?,
             None => Verifier::trusting(self.ca)?,
@@ -90,9 +90,9 @@ pub enum ClientCertificateError {
 }
 
 /// Reports the error for the `certificate` setting of a sink or source.
-impl From<ClientCertificateError> for DraftError {
-    fn from(error: ClientCertificateError) -> DraftError {
-        DraftError::new(
+impl From<ClientCertificateError> for FieldError {
+    fn from(error: ClientCertificateError) -> FieldError {
+        FieldError::new(
             "certificate",
             format!("is invalid: {error}"),
             "provide a certificate and its private key in PEM format",

@@ -7,7 +7,6 @@ pub mod blocklist;
 pub mod cap;
 pub mod csaf;
 pub mod icalendar;
-pub mod inventory;
 pub mod misp;
 pub mod stix;
 pub mod vcard;
@@ -18,19 +17,15 @@ pub(crate) mod fixtures;
 use std::collections::BTreeMap;
 
 use serde_json::Value;
-use uuid::Builder;
-pub use uuid::Uuid;
+use uuid::Uuid;
+use vatra_model::foreign::prefixed_uuid;
 use vatra_model::schema::alert_elements::Indicator;
 use vatra_model::schema::alert_text::AlertText;
 use vatra_model::schema::enums::{AlertStatus, Sector, Tlp};
 use vatra_model::view::AlertView;
-use vatra_model::{MemberCode, RecordId, Sha256, WallMs};
+use vatra_model::{MemberCode, RecordId, WallMs};
 
-use self::inventory::{ElementKind, Inventory, Salt};
-
-/// Number of leading bytes of a record ID that prefix the UUIDs of the record's objects. A node uses the prefix to look
-/// up the record of a UUID.
-pub const RECORD_PREFIX_BYTES: usize = 6;
+use vatra_model::foreign::inventory::{ElementKind, Inventory, Salt};
 
 /// Identity of the node that serves exported documents.
 #[derive(Clone, Debug, Default)]
@@ -187,7 +182,7 @@ impl<'a> Publication<'a> {
     }
 
     fn indicator_uuid(&self, indicator: &Indicator) -> Uuid {
-        self.uuid(ElementKind::Indicator, &inventory::indicator_key(indicator))
+        self.uuid(ElementKind::Indicator, &misp::indicator_key(indicator))
     }
 
     /// Groups the indicators by UUID. Those with the same type and value are exported as one.
@@ -224,25 +219,6 @@ pub fn record_uuid(record: RecordId) -> Uuid {
 /// Returns the UUID of an object of a record whose `key` reveals no content. Every node derives the same UUID.
 fn element_uuid(record: RecordId, set: &str, key: &str) -> Uuid {
     prefixed_uuid(record, &[&record.0, set.as_bytes(), key.as_bytes()])
-}
-
-fn prefixed_uuid(record: RecordId, name: &[&[u8]]) -> Uuid {
-    let mut bytes = named_uuid(name).into_bytes();
-    bytes[..RECORD_PREFIX_BYTES].copy_from_slice(&record.0[..RECORD_PREFIX_BYTES]);
-    Uuid::from_bytes(bytes)
-}
-
-/// Derives a UUID from the parts of `name` with SHA-256.
-///
-/// The result is formatted as version 4, the only version that TAXII allows and that all tools preserve.
-pub fn named_uuid(name: &[&[u8]]) -> Uuid {
-    let hash = name
-        .iter()
-        .fold(Sha256::new_with_prefix("vatra uuid v1"), |hash, part| {
-            hash.chain_update([0]).chain_update(part)
-        })
-        .finalize();
-    Builder::from_random_bytes(std::array::from_fn(|index| hash[index])).into_uuid()
 }
 
 /// Recursively removes nulls and empty strings, arrays and objects, which STIX and CSAF do not allow.

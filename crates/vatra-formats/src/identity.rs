@@ -5,10 +5,9 @@
 
 use std::collections::BTreeSet;
 
-use vatra_model::change::{Create, IdSeed, record_id};
 use vatra_model::schema::alert_elements::Indicator;
 use vatra_model::view::AlertView;
-use vatra_model::{Audience, MemberCode, RecordId, RecordKind, Sha256, WallMs};
+use vatra_model::{Sha256, WallMs};
 
 use crate::import::cap::Lineage;
 
@@ -101,30 +100,4 @@ pub fn is_stix_indicator(id: &str) -> bool {
 #[must_use]
 pub fn is_loose(external_id: &str) -> bool {
     is_stix_indicator(external_id) || external_id.starts_with("indicators:")
-}
-
-/// Returns the ID of the alert that `owner` creates for an item. `writers` must be sorted.
-#[must_use]
-pub fn alert_id(
-    owner: MemberCode,
-    external_id: &str,
-    writers: Vec<MemberCode>,
-    audience: Option<Audience>,
-) -> RecordId {
-    let id_seed = IdSeed::External(external_id.to_owned());
-    let create = Create {
-        kind: RecordKind::Alert,
-        writers,
-        initiator: id_seed.initiator(),
-        id_seed,
-        ops: Vec::new(),
-        audience,
-    };
-    record_id(owner, &create)
-}
-
-/// Returns the ID of the tombstone that marks `item` as erased. No record has it, because every record has a writer.
-#[must_use]
-pub fn erasure_mark(owner: MemberCode, item: &str, audience: Option<Audience>) -> RecordId {
-    alert_id(owner, item, Vec::new(), audience)
 }

@@ -63,7 +63,7 @@ use vatra_model::{Class, MemberCode, Sha256, WallMs};
 pub use detect::{DETECT_HEAD_BYTES, detect};
 pub use json::{ITEMS_MAX, NESTING_MAX};
 pub use ndjson::LINE_BYTES_MAX;
-pub use partial::merge_partial;
+pub(crate) use partial::merge_partial;
 
 /// Key under which [`Importer::skipped`] counts the items that the importing federation exported itself.
 pub const OWN_ALERT: &str = "alert of this federation";

@@ -53,9 +53,11 @@ pub mod identity;
 pub mod import;
 pub mod indicators;
 pub mod origin;
+mod rules;
 pub mod samples;
 
 pub use import::{
     Catalogue, Format, ImportDefaults, ImportProblem, Imported, ImportedItem, Importer,
     ItemLocation, ProblemCause, detect, import,
 };
+pub use rules::Formats;

@@ -5,11 +5,32 @@
 
 use minicbor::Decoder;
 use minicbor::data::Type;
+use thiserror::Error;
 
-use crate::change::ChangeError;
+/// Failure to decode a change. The entry is still stored and relayed, but the change has no effect.
+#[derive(Clone, Debug, PartialEq, Eq, Error)]
+#[expect(missing_docs, reason = "undocumented fields are self-explanatory")]
+pub enum ChangeError {
+    /// An item is not CBOR of the expected type.
+    #[error("malformed change: {what}")]
+    Malformed { what: &'static str },
+    /// An item exceeds its length limit, or a fixed-length item has the wrong length.
+    #[error("invalid change: {what} has length {found}, but the limit is {limit}")]
+    TooLong {
+        what: &'static str,
+        limit: usize,
+        found: usize,
+    },
+    /// A required item is missing.
+    #[error("invalid change: missing {what}")]
+    Missing { what: &'static str },
+    /// A list is unsorted or contains duplicates.
+    #[error("invalid change: {what} must be sorted and free of duplicates")]
+    Unsorted { what: &'static str },
+}
 
 /// Reads a definite-length text string of at most `max` bytes.
-pub(crate) fn text<'b>(
+pub fn text<'b>(
     d: &mut Decoder<'b>,
     what: &'static str,
     max: usize,
@@ -96,17 +117,25 @@ pub fn tuple(d: &mut Decoder<'_>, what: &'static str, len: usize) -> Result<(), 
 }
 
 /// Reads the header of a definite-length map of at most `max` pairs and returns its length.
-pub(crate) fn map(
-    d: &mut Decoder<'_>,
-    what: &'static str,
-    max: usize,
-) -> Result<usize, ChangeError> {
+pub fn map(d: &mut Decoder<'_>, what: &'static str, max: usize) -> Result<usize, ChangeError> {
     let len = d
         .map()
         .ok()
         .flatten()
         .ok_or(ChangeError::Malformed { what })?;
     bounded(len, what, max)
+}
+
+/// Returns `items` if they are in strictly ascending order.
+///
+/// # Errors
+/// Fails if they are unsorted or contain duplicates.
+pub fn sorted<T: Ord>(items: Vec<T>, what: &'static str) -> Result<Vec<T>, ChangeError> {
+    if items.is_sorted_by(|a, b| a < b) {
+        Ok(items)
+    } else {
+        Err(ChangeError::Unsorted { what })
+    }
 }
 
 fn bounded(len: u64, what: &'static str, max: usize) -> Result<usize, ChangeError> {
@@ -159,7 +188,7 @@ pub fn end(d: &Decoder<'_>, len: usize) -> Result<(), ChangeError> {
 const SKIP_DEPTH_MAX: usize = 8;
 
 /// Skips one value. Nesting is limited so that untrusted input cannot overflow the stack.
-pub(crate) fn skip(d: &mut Decoder<'_>, what: &'static str) -> Result<(), ChangeError> {
+pub fn skip(d: &mut Decoder<'_>, what: &'static str) -> Result<(), ChangeError> {
     skip_at(d, what, SKIP_DEPTH_MAX)
 }
 

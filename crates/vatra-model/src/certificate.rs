@@ -5,11 +5,10 @@
 use minicbor::{Decoder, Encoder};
 use thiserror::Error;
 
-use crate::cbor;
-use crate::change::ChangeError;
 use crate::ids::{Incarnation, LogId, MemberCode, NodeKey, RootKey};
 use crate::keys::{LABEL_CERTIFICATE, Public, Secret, SignatureBytes, VerifyError};
 use crate::time::WallMs;
+use crate::{ChangeError, cbor};
 
 /// Maximum size of an encoded certificate in bytes.
 pub const CERTIFICATE_BYTES_MAX: usize = 512;

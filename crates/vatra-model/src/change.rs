@@ -15,16 +15,16 @@ use std::fmt;
 use minicbor::{Decoder, Encoder};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use thiserror::Error;
 
 use decode::{RawChange, find_token_name};
-use encode::{encode_announcement, encode_create, encode_edit, encode_open};
-use keys::KEY_TYPE;
+use encode::{encode_create, encode_edit};
 pub use tombstone::Tombstone;
 pub use withdrawal::Withdrawal;
 
 use crate::audience::Audience;
-use crate::ids::{ChangeId, Incarnation, LogId, MemberCode, NodeKey, RecordId, digest16};
+use crate::cbor::ChangeError;
+use crate::control::{KEY_TYPE, LogOpen};
+use crate::ids::{ChangeId, MemberCode, NodeKey, RecordId, digest16};
 use crate::limits::CHANGE_BYTES_MAX;
 use crate::schema::check;
 use crate::time::{Hlc, WALL_MS_MAX, WallMs};
@@ -247,81 +247,6 @@ pub enum Value {
     Text(String),
 }
 
-/// The change in entry 0 of a log, which identifies the origin and the preceding logs.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct LogOpen {
-    /// Encoded certificate of the origin.
-    pub certificate: Vec<u8>,
-    /// Incarnation of the origin's store that writes this log.
-    pub incarnation: Incarnation,
-    /// Earlier logs of the origin's member, with the number of entries that the origin stored. Sorted, and at most
-    /// [`crate::limits::PREDECESSORS_MAX`].
-    pub predecessors: Vec<(LogId, u64)>,
-}
-
-/// The content of an entry that announces a content key. The `vatra-seal` crate creates and opens it.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct KeyAnnouncement {
-    /// The content key, wrapped for each reader.
-    pub wraps: Vec<u8>,
-    /// The list of readers, encrypted with the content key.
-    pub head: Vec<u8>,
-}
-
-impl KeyAnnouncement {
-    /// Returns the changes of the announcing entry: the encoding, split into parts of the maximum size of a change.
-    ///
-    /// There is one part for up to 16 readers, and at most three.
-    #[must_use]
-    pub fn to_changes(&self) -> Vec<Vec<u8>> {
-        self.encode()
-            .chunks(CHANGE_BYTES_MAX)
-            .map(<[u8]>::to_vec)
-            .collect()
-    }
-
-    /// Encodes the announcement as a CBOR map.
-    #[must_use]
-    pub fn encode(&self) -> Vec<u8> {
-        let mut bytes = Vec::new();
-        encode_announcement(&mut Encoder::new(&mut bytes), self)
-            .expect("writing to a Vec cannot fail");
-        bytes
-    }
-
-    /// Decodes the concatenated changes of an entry as a key announcement. Returns `None` if it is not one.
-    #[must_use]
-    pub fn decode(bytes: &[u8]) -> Option<KeyAnnouncement> {
-        let mut d = Decoder::new(bytes);
-        RawChange::read(&mut d)
-            .ok()
-            .filter(|_| d.position() == bytes.len())?
-            .into_announcement()
-    }
-}
-
-/// Failure to decode a change. The entry is still stored and relayed, but the change has no effect.
-#[derive(Clone, Debug, PartialEq, Eq, Error)]
-#[expect(missing_docs, reason = "undocumented fields are self-explanatory")]
-pub enum ChangeError {
-    /// An item is not CBOR of the expected type.
-    #[error("malformed change: {what}")]
-    Malformed { what: &'static str },
-    /// An item exceeds its length limit, or a fixed-length item has the wrong length.
-    #[error("invalid change: {what} has length {found}, but the limit is {limit}")]
-    TooLong {
-        what: &'static str,
-        limit: usize,
-        found: usize,
-    },
-    /// A required item is missing.
-    #[error("invalid change: missing {what}")]
-    Missing { what: &'static str },
-    /// A list is unsorted or contains duplicates.
-    #[error("invalid change: {what} must be sorted and free of duplicates")]
-    Unsorted { what: &'static str },
-}
-
 /// Derives the id of the record that `owner` creates with `create`.
 ///
 /// ```text
@@ -462,7 +387,7 @@ impl Change {
         match self {
             Change::Create(create) => encode_create(&mut e, create, token_name),
             Change::Edit(edit) => encode_edit(&mut e, edit, token_name),
-            Change::Open(open) => encode_open(&mut e, open),
+            Change::Open(open) => return open.encode(),
             Change::Tombstone(tombstone) => tombstone.encode(&mut e),
             Change::Withdrawal(withdrawal) => withdrawal.encode(&mut e),
             Change::Unknown { kind } => e

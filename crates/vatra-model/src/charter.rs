@@ -20,11 +20,9 @@ use minicbor::Encoder;
 use thiserror::Error;
 
 use self::own_revocation::Insertion;
-use crate::Sha256;
 use crate::certificate::{CertificateError, SignedCertificate};
-use crate::change::ChangeError;
 use crate::ids::{MemberCode, NodeKey};
-
+use crate::{ChangeError, Sha256};
 pub use cutoff::{Cutoff, MemberCutoff};
 pub use epoch::{CharterEpoch, CharterMember, MemberRole, Retention, Revocation, SignedEpoch};
 pub use log_end::{LogEnd, PinnedRange};

@@ -7,6 +7,7 @@
 
 mod alert;
 mod alert_patch;
+pub mod audience;
 mod contact;
 pub mod json;
 mod ops;
@@ -15,7 +16,6 @@ mod patched;
 mod response;
 mod rules;
 
-pub use crate::schema::check::DraftError;
 pub use alert::AlertDraft;
 pub use alert_patch::AlertPatch;
 pub use contact::{ContactDraft, ContactPatch};

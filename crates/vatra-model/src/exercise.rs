@@ -3,21 +3,13 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::Realm;
-use crate::draft::DraftError;
 use crate::ids::digest16;
+use crate::{FieldError, Realm};
 
 /// Maximum length of an exercise name in bytes.
 pub const NAME_BYTES_MAX: usize = 32;
 /// Regular expression for valid exercise names.
 pub const NAME_PATTERN: &str = "^[A-Za-z0-9-]{1,32}$";
-/// External id of the alert that announces an exercise.
-///
-/// The owner of that alert is the controller, its audience are the participants, and the exercise ends when the alert
-/// ends.
-pub const ANNOUNCEMENT: &str = "exercise";
-/// Prefix shown before the title of every exercise alert.
-pub const TITLE_PREFIX: &str = "EXERCISE ";
 
 /// The exercise that a record belongs to.
 #[derive(
@@ -35,13 +27,13 @@ impl Exercise {
     ///
     /// # Errors
     /// Returns an error if the name does not match [`NAME_PATTERN`].
-    pub fn from_name(name: &str) -> Result<Exercise, DraftError> {
+    pub fn from_name(name: &str) -> Result<Exercise, FieldError> {
         if !(1..=NAME_BYTES_MAX).contains(&name.len())
             || !name
                 .bytes()
                 .all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
         {
-            return Err(DraftError::new(
+            return Err(FieldError::new(
                 "exercise",
                 "is not a valid exercise name",
                 format!("use 1 to {NAME_BYTES_MAX} letters, digits and hyphens"),

@@ -13,8 +13,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 use thiserror::Error;
 
 pub use self::prefix::{ParsePrefixError, RecordPrefix};
-use crate::Sha256;
-use crate::schema::string_schemas::inline_schema;
+use crate::{Sha256, inline_schema};
 
 /// Failure to parse an identifier.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
@@ -190,7 +189,8 @@ impl Realm {
 }
 
 /// Returns the first 16 bytes of the SHA-256 hash of a domain-separation label followed by `parts`.
-pub(crate) fn digest16(label: &str, parts: &[&[u8]]) -> [u8; 16] {
+#[must_use]
+pub fn digest16(label: &str, parts: &[&[u8]]) -> [u8; 16] {
     let mut hash = Sha256::new();
     hash.update(label.as_bytes());
     for part in parts {

@@ -77,6 +77,7 @@ pub mod charter;
 
 pub mod audience;
 pub mod change;
+pub mod control;
 pub mod entry;
 pub mod limits;
 pub mod part;
@@ -90,9 +91,12 @@ pub mod view;
 pub mod erasure;
 pub mod event;
 pub mod exercise;
+mod field_error;
 pub mod file;
+pub mod foreign;
 pub mod fork;
 pub mod frontier;
+mod json_schema;
 pub mod quarantine;
 pub mod wire;
 
@@ -101,11 +105,11 @@ pub mod codec;
 pub mod pack;
 
 pub use audience::Audience;
-pub use change::{
-    Change, ChangeError, Create, Edit, IdSeed, Op, RecordKind, SectionId, Value, record_id,
-};
+pub use cbor::ChangeError;
+pub use change::{Change, Create, Edit, IdSeed, Op, RecordKind, SectionId, Value, record_id};
 pub use class::Class;
 pub use entry::{CheckedEntry, Entry, EntryDraft, EntryError, EntryHeader, KeyRef, Slot};
+pub use field_error::FieldError;
 pub use fork::{ForkProof, SignedHeader};
 pub use frontier::{Frontier, Head};
 pub use ids::{

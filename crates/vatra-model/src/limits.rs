@@ -65,3 +65,5 @@ pub const BEACON_BYTES_MAX: usize = 128 * 1024;
 pub const SOFTWARE_BYTES_MAX: usize = 128;
 /// Maximum size of a cursor that the nodes of a site share.
 pub const SITE_CURSOR_BYTES_MAX: usize = 4 * 1024;
+/// Size of the summary of a record in a stream row. The store treats a summary as opaque bytes.
+pub const SUMMARY_BYTES: usize = 32;

@@ -7,11 +7,11 @@ use thiserror::Error;
 use zstd::bulk::{Compressor, Decompressor};
 
 /// Dictionary trained on alert changes. Every zstd frame that uses it includes its id.
-const ALERT_1: &[u8] = include_bytes!("../dict/alert-1.zdict");
+const DICTIONARY: &[u8] = include_bytes!("../dict/alert-1.zdict");
 
 const PLAIN: u8 = 0;
 const ZSTD: u8 = 1;
-const ZSTD_ALERT_1: u8 = 2;
+const ZSTD_DICTIONARY: u8 = 2;
 
 /// Minimum size in bytes at which a value is compressed.
 const PACK_BYTES_MIN: usize = 64;
@@ -47,9 +47,9 @@ enum Effort {
 pub struct Packer {
     compress: Compressor<'static>,
     compress_tight: Compressor<'static>,
-    compress_alert: Compressor<'static>,
+    compress_with_dictionary: Compressor<'static>,
     decompress: Decompressor<'static>,
-    decompress_alert: Decompressor<'static>,
+    decompress_with_dictionary: Decompressor<'static>,
 }
 
 impl Default for Packer {
@@ -66,9 +66,11 @@ impl Packer {
         Packer {
             compress: Compressor::new(LEVEL_FAST).expect(expectation),
             compress_tight: Compressor::new(LEVEL_TIGHT).expect(expectation),
-            compress_alert: Compressor::with_dictionary(LEVEL_TIGHT, ALERT_1).expect(expectation),
+            compress_with_dictionary: Compressor::with_dictionary(LEVEL_TIGHT, DICTIONARY)
+                .expect(expectation),
             decompress: Decompressor::new().expect(expectation),
-            decompress_alert: Decompressor::with_dictionary(ALERT_1).expect(expectation),
+            decompress_with_dictionary: Decompressor::with_dictionary(DICTIONARY)
+                .expect(expectation),
         }
     }
 
@@ -87,9 +89,10 @@ impl Packer {
     fn pack_with(&mut self, bytes: &[u8], effort: Effort) -> Vec<u8> {
         let (tag, packed) = match bytes.len() {
             0..PACK_BYTES_MIN => (PLAIN, None),
-            PACK_BYTES_MIN..=DICTIONARY_BYTES_MAX => {
-                (ZSTD_ALERT_1, self.compress_alert.compress(bytes).ok())
-            }
+            PACK_BYTES_MIN..=DICTIONARY_BYTES_MAX => (
+                ZSTD_DICTIONARY,
+                self.compress_with_dictionary.compress(bytes).ok(),
+            ),
             _ => match effort {
                 Effort::Fast => (ZSTD, self.compress.compress(bytes).ok()),
                 Effort::Tight => (ZSTD, self.compress_tight.compress(bytes).ok()),
@@ -111,7 +114,7 @@ impl Packer {
         match tag {
             PLAIN if rest.len() <= limit => Ok(rest.to_vec()),
             PLAIN => Err(corrupt),
-            ZSTD | ZSTD_ALERT_1 => {
+            ZSTD | ZSTD_DICTIONARY => {
                 // Check the declared size before allocating, so that a decompression bomb costs nothing.
                 let claimed = zstd::zstd_safe::get_frame_content_size(rest)
                     .ok()
@@ -125,7 +128,7 @@ impl Packer {
                 let decompress = if tag == ZSTD {
                     &mut self.decompress
                 } else {
-                    &mut self.decompress_alert
+                    &mut self.decompress_with_dictionary
                 };
                 let bytes = decompress.decompress(rest, len).map_err(|_| corrupt)?;
                 if bytes.len() == len {
@@ -177,7 +180,7 @@ pub fn unpacked_len(packed: &[u8]) -> Option<usize> {
 /// Returns the length of the compressed value at the start of `bytes`, or `None` if there is none.
 #[must_use]
 pub fn compressed_len(bytes: &[u8]) -> Option<usize> {
-    let (&(ZSTD | ZSTD_ALERT_1), frame) = bytes.split_first()? else {
+    let (&(ZSTD | ZSTD_DICTIONARY), frame) = bytes.split_first()? else {
         return None;
     };
     Some(1 + zstd::zstd_safe::find_frame_compressed_size(frame).ok()?)

@@ -10,6 +10,7 @@ pub mod area;
 pub mod check;
 pub mod contact_elements;
 pub mod enums;
+pub mod exercise;
 mod fingerprint;
 pub mod response_elements;
 pub mod string_schemas;

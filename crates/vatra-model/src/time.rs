@@ -7,7 +7,7 @@ use jiff::civil::DateTime;
 use jiff::fmt::temporal::{DateTimePrinter, Pieces};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
-use crate::schema::string_schemas::inline_schema;
+use crate::inline_schema;
 
 /// Wall-clock time in milliseconds since the Unix epoch. Serialised as RFC 3339 in UTC with three fractional digits.
 #[derive(

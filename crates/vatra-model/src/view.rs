@@ -13,15 +13,6 @@ mod shared;
 mod standing;
 mod summary;
 
-pub use alert::{AlertView, Contents, ResponseView};
-pub use attention::{AttentionLevel, IMPORT_NOTES_HEADING, MATERIAL_FIELDS};
-pub use contact::ContactView;
-pub use digest::{Digest, ParseDigestError};
-pub use part::PartView;
-pub use shared::Shared;
-pub use standing::{EndReason, OwnerStatus};
-pub use summary::{ItemTag, SUMMARY_BYTES, Summary};
-
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::fmt;
@@ -29,12 +20,19 @@ use std::fmt;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
-use crate::Sha256;
 use crate::audience::Audience;
 use crate::change::RecordKind;
 use crate::ids::{ChangeId, MemberCode, RecordId};
-use crate::schema::string_schemas::inline_schema;
 use crate::time::WallMs;
+use crate::{Sha256, inline_schema};
+pub use alert::{AlertView, Contents, ResponseView};
+pub use attention::{AttentionLevel, IMPORT_NOTES_HEADING, MATERIAL_FIELDS};
+pub use contact::ContactView;
+pub use digest::{Digest, ParseDigestError};
+pub use part::PartView;
+pub use shared::Shared;
+pub use standing::{EndReason, OwnerStatus};
+pub use summary::{ItemTag, Summary};
 
 /// The view of a record. In JSON, the variant name is stored in the `record` field.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

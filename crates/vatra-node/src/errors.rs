@@ -2,7 +2,7 @@
 
 use vatra_api_types::{ServiceError, ServiceErrorKind};
 use vatra_core::local::LocalError;
-use vatra_model::draft::DraftError;
+use vatra_model::FieldError;
 use vatra_store::ReadOnlyReason;
 use vatra_store::engine::EngineError;
 
@@ -111,7 +111,7 @@ pub(crate) fn service_error(error: LocalError) -> ServiceError {
 }
 
 /// Converts the refusal of a field's value into a 403 error.
-pub(crate) fn forbidden_field(error: DraftError) -> ServiceError {
+pub(crate) fn forbidden_field(error: FieldError) -> ServiceError {
     ServiceError {
         kind: ServiceErrorKind::NotCleared,
         ..error.into()

@@ -4,7 +4,7 @@ use std::error::Error;
 use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use vatra_model::change::ChangeError;
+use vatra_model::ChangeError;
 use vatra_model::codec::DecodeError;
 use vatra_model::entry::EntryError;
 use vatra_model::pack::UnpackError;

@@ -28,6 +28,7 @@
 //! ```
 //! use std::sync::Arc;
 //!
+//! use vatra_model::foreign::NoFormats;
 //! use vatra_model::{Incarnation, Position, Secret, WallMs};
 //! use vatra_projection::projector::Projector;
 //! use vatra_projection::rows::{IncarnationRow, StateRow};
@@ -37,7 +38,7 @@
 //!
 //! # fn main() -> Result<(), Box<dyn std::error::Error>> {
 //! let mut store = Store::open_memory(&MemoryDisk::new())?;
-//! let views = Arc::new(Views::new(store.reader(), Arc::default()));
+//! let views = Arc::new(Views::new(store.reader(), Arc::default(), &NoFormats));
 //! let incarnation = IncarnationRow { number: Incarnation(1), opened: WallMs(0), boot: 1 };
 //! let mut projector =
 //!     Projector::new(views.clone(), Default::default(), Arc::default(), StateRow::default(), incarnation);

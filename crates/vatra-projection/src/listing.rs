@@ -550,7 +550,7 @@ mod tests {
     const NEXT_YEAR: u64 = TODAY + 365 * DAY;
 
     fn summary() -> Summary {
-        let mut bytes = [0; vatra_model::view::SUMMARY_BYTES];
+        let mut bytes = [0; vatra_model::limits::SUMMARY_BYTES];
         bytes[0] = (vatra_model::RecordKind::Alert as u8) << 3;
         bytes[8..10].copy_from_slice(b"UA");
         Summary::from_bytes(&bytes).expect("summary should be valid")

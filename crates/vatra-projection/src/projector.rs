@@ -29,6 +29,7 @@ use std::time::{Duration, Instant};
 use vatra_model::change::record_id;
 use vatra_model::charter::Charter;
 use vatra_model::erasure::{DeletionProgress, ErasureLedger};
+use vatra_model::foreign::ForeignFormats;
 use vatra_model::view::Summary;
 use vatra_model::{
     Change, CheckedEntry, EntryHash, KeyId, LogId, NodeKey, Position, RecordId, Seq, WallMs,
@@ -225,6 +226,7 @@ impl Projector {
         reader: &Reader,
         incarnation: IncarnationRow,
         charter: &Charter,
+        formats: &'static dyn ForeignFormats,
         metrics: ProjectorMetrics,
     ) -> Result<Projector> {
         let snapshot = reader.snapshot()?;
@@ -233,7 +235,7 @@ impl Projector {
         origins.set_quarantine(Quarantine::read(reader)?);
 
         let suppressions = Arc::new(Suppressions::load(&snapshot, &origins)?);
-        let views = Arc::new(Views::new(reader.clone(), origins));
+        let views = Arc::new(Views::new(reader.clone(), origins, formats));
         views.check_for_tombstones(&snapshot)?;
 
         let mut projector = Projector::new(

@@ -7,7 +7,8 @@ use std::borrow::Cow;
 use std::collections::BTreeSet;
 
 use vatra_model::charter::Charter;
-use vatra_model::view::{SUMMARY_BYTES, Summary};
+use vatra_model::limits::SUMMARY_BYTES;
+use vatra_model::view::Summary;
 use vatra_model::{KeyId, MemberCode};
 use vatra_seal::ContentKey;
 use vatra_store::{Commit, StreamRow};

@@ -10,6 +10,7 @@ use vatra_model::change::{Create, Edit, IdSeed, Initiator, RecordKind, Seen};
 use vatra_model::charter::{
     Charter, CharterEpoch, CharterMember, MemberRole, Revocation, SealingPublicKey, SignedEpoch,
 };
+use vatra_model::foreign::NoFormats;
 use vatra_model::view::{AlertView, View};
 use vatra_model::wire::LogDescriptor;
 use vatra_model::{
@@ -82,7 +83,7 @@ pub fn projector(store: &Store, state: StateRow) -> Projector {
             .map(|(l, r)| (l, r)),
     );
 
-    let views = Arc::new(Views::new(store.reader(), origins));
+    let views = Arc::new(Views::new(store.reader(), origins, &NoFormats));
     let incarnation = IncarnationRow {
         number: Incarnation(1),
         opened: WallMs(1),

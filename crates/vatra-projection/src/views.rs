@@ -17,6 +17,7 @@ use std::sync::atomic::AtomicBool;
 use parking_lot::Mutex;
 use vatra_model::draft::StoredPart;
 use vatra_model::erasure::{ChangeRef, ErasedRange, Statement};
+use vatra_model::foreign::ForeignFormats;
 use vatra_model::fork::stray_log;
 use vatra_model::limits::STRAYS_MAX;
 use vatra_model::pack::Packer;
@@ -68,6 +69,8 @@ pub struct Views {
     pub reader: Reader,
     /// The origin of each log.
     pub origins: Arc<Origins>,
+    /// The rules of the formats in which alerts are imported and exported.
+    pub formats: &'static dyn ForeignFormats,
     entries: Mutex<VecDeque<Arc<DecodedEntry>>>,
     items: Mutex<ItemCache>,
     records: Mutex<RecordCache>,
@@ -116,10 +119,15 @@ pub struct DecodedEntry {
 
 impl Views {
     /// Creates a `Views` over `reader`.
-    pub fn new(reader: Reader, origins: Arc<Origins>) -> Views {
+    pub fn new(
+        reader: Reader,
+        origins: Arc<Origins>,
+        formats: &'static dyn ForeignFormats,
+    ) -> Views {
         Views {
             reader,
             origins,
+            formats,
             entries: Mutex::default(),
             items: Mutex::default(),
             records: Mutex::default(),

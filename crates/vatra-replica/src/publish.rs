@@ -2,12 +2,11 @@
 
 use std::sync::Arc;
 
-use vatra_model::change::LogOpen;
-use vatra_model::charter::MemberRole;
-use vatra_model::charter::charged_bytes;
+use vatra_model::charter::{MemberRole, charged_bytes};
+use vatra_model::control::LogOpen;
 use vatra_model::erasure::Statement;
 use vatra_model::limits::{CHANGE_BYTES_MAX, ENTRY_CHANGES_MAX};
-use vatra_model::{Change, Class, KeyRef, LogId, MonoMs, Seq};
+use vatra_model::{Class, KeyRef, LogId, MonoMs, Seq};
 use vatra_seal::{ContentKey, PLAIN_BYTES_MAX, Readers};
 
 use crate::Workers;
@@ -370,12 +369,7 @@ impl Replica {
             incarnation: self.identity.incarnation(),
             predecessors: std::mem::take(&mut self.writes.outbox.predecessors),
         };
-        self.sign_entry(
-            now,
-            Class::Priority,
-            None,
-            vec![Change::Open(open).encode()],
-        );
+        self.sign_entry(now, Class::Priority, None, vec![open.encode()]);
         true
     }
 

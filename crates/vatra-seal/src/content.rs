@@ -5,8 +5,8 @@ use std::fmt;
 use std::iter::repeat;
 
 use thiserror::Error;
-use vatra_model::change::KeyAnnouncement;
 use vatra_model::charter::SealingPublicKey;
+use vatra_model::control::KeyAnnouncement;
 use vatra_model::limits::{CHANGE_BYTES_MAX, MEMBERS_MAX};
 use vatra_model::pack::Packer;
 use vatra_model::{Entry, EntryHeader, KeyId, KeyRef, LogId, MemberCode, Realm, Seq};

@@ -5,8 +5,8 @@ use std::io::{Read, Write};
 use hpke::kem::XWing;
 use hpke::{Deserializable, Kem, Serializable};
 use proptest::prelude::*;
-use vatra_model::change::KeyAnnouncement;
 use vatra_model::charter::SealingPublicKey;
+use vatra_model::control::KeyAnnouncement;
 use vatra_model::limits::MEMBERS_MAX;
 use vatra_model::pack::Packer;
 use vatra_model::{

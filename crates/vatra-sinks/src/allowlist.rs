@@ -4,7 +4,7 @@ use lettre::message::Mailbox;
 use url::Url;
 use vatra_egress::address::host;
 use vatra_egress::allowlist::Destination;
-use vatra_model::draft::DraftError;
+use vatra_model::FieldError;
 
 use crate::config::{SinkConfig, SinkKind, checked_url, own_proxy};
 use crate::proxy::Proxy;
@@ -15,7 +15,7 @@ use crate::proxy::Proxy;
 ///
 /// # Errors
 /// Fails with the field `url`, `proxy` or `to` if a destination is not permitted.
-pub fn check_destinations(config: &SinkConfig, allowed: &[Destination]) -> Result<(), DraftError> {
+pub fn check_destinations(config: &SinkConfig, allowed: &[Destination]) -> Result<(), FieldError> {
     let mut url = checked_url(config)?;
     let default_port = match config.kind {
         SinkKind::Syslog => Some(crate::syslog::default_port(&url)),
@@ -68,8 +68,8 @@ fn effective_port(url: &Url) -> u16 {
     })
 }
 
-fn forbidden(field: &str, destination: &str) -> DraftError {
-    DraftError::new(
+fn forbidden(field: &str, destination: &str) -> FieldError {
+    FieldError::new(
         field,
         format!("names {destination}, which is not in sinks.allow"),
         "add it to sinks.allow in node.toml on every node of the site",

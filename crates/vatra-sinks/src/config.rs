@@ -4,11 +4,11 @@ use url::Url;
 use vatra_api_types::SinkPreset;
 pub use vatra_api_types::{SinkConfig, SinkKind};
 use vatra_egress::address::{has_credentials, is_loopback};
-use vatra_model::draft::DraftError;
+use vatra_model::FieldError;
 use vatra_model::schema::enums::Tlp;
 
 /// Parses the URL, and checks that it and the other settings are valid for this kind of sink.
-pub(crate) fn checked_url(config: &SinkConfig) -> Result<Url, DraftError> {
+pub(crate) fn checked_url(config: &SinkConfig) -> Result<Url, FieldError> {
     check_fields(config)?;
     if config.audit {
         check_audit_settings(config)?;
@@ -17,7 +17,7 @@ pub(crate) fn checked_url(config: &SinkConfig) -> Result<Url, DraftError> {
     let url = parse_url(config)?;
     crate::paging::check_policy(config)?;
     if needs_tls(config, &url) && !is_encrypted(&url) {
-        return Err(DraftError::new(
+        return Err(FieldError::new(
             "url",
             "does not use TLS, which is required for restricted alerts, passwords, headers and certificates",
             format!("start it with {}://", schemes(config.kind)[0]),
@@ -57,7 +57,7 @@ fn supported_fields(kind: SinkKind) -> &'static [&'static str] {
 }
 
 /// Checks that the kind of sink supports the given settings, and that they can be combined.
-fn check_fields(config: &SinkConfig) -> Result<(), DraftError> {
+fn check_fields(config: &SinkConfig) -> Result<(), FieldError> {
     let fields = [
         ("secrets", !config.secrets.is_empty()),
         ("allow_private", config.allow_private),
@@ -74,7 +74,7 @@ fn check_fields(config: &SinkConfig) -> Result<(), DraftError> {
     ];
     for (field, is_given) in fields {
         if is_given && !supported_fields(config.kind).contains(&field) {
-            return Err(DraftError::new(
+            return Err(FieldError::new(
                 field,
                 "is not supported by this kind of sink",
                 "remove it",
@@ -91,7 +91,7 @@ fn check_fields(config: &SinkConfig) -> Result<(), DraftError> {
     ];
     for (field, other) in conflicts {
         if is_given(field) && is_given(other) {
-            return Err(DraftError::new(
+            return Err(FieldError::new(
                 field,
                 format!("cannot be combined with {other}"),
                 "remove one of them",
@@ -101,9 +101,9 @@ fn check_fields(config: &SinkConfig) -> Result<(), DraftError> {
     Ok(())
 }
 
-fn check_audit_settings(config: &SinkConfig) -> Result<(), DraftError> {
+fn check_audit_settings(config: &SinkConfig) -> Result<(), FieldError> {
     if config.preset == Some(SinkPreset::Slack) {
-        return Err(DraftError::new(
+        return Err(FieldError::new(
             "preset",
             "cannot carry the audit log",
             "remove it",
@@ -111,7 +111,7 @@ fn check_audit_settings(config: &SinkConfig) -> Result<(), DraftError> {
     }
 
     if config.kind == SinkKind::Email {
-        return Err(DraftError::new(
+        return Err(FieldError::new(
             "audit",
             "is not supported for e-mail",
             "use a webhook, syslog or NATS",
@@ -119,7 +119,7 @@ fn check_audit_settings(config: &SinkConfig) -> Result<(), DraftError> {
     }
 
     if config.tlp != Tlp::Red {
-        return Err(DraftError::new(
+        return Err(FieldError::new(
             "tlp",
             "must be red for an audit sink, because the audit log names records of every label",
             "set it to red",
@@ -128,12 +128,12 @@ fn check_audit_settings(config: &SinkConfig) -> Result<(), DraftError> {
     Ok(())
 }
 
-fn parse_url(config: &SinkConfig) -> Result<Url, DraftError> {
+fn parse_url(config: &SinkConfig) -> Result<Url, FieldError> {
     let schemes = schemes(config.kind);
     let url = match Url::parse(&config.url) {
         Ok(url) if url.has_host() && schemes.contains(&url.scheme()) => url,
         _ => {
-            return Err(DraftError::new(
+            return Err(FieldError::new(
                 "url",
                 "is not a valid URL for this kind of sink",
                 format!("start it with {}://", schemes.join(":// or ")),
@@ -142,7 +142,7 @@ fn parse_url(config: &SinkConfig) -> Result<Url, DraftError> {
     };
 
     if has_credentials(&url) {
-        return Err(DraftError::new(
+        return Err(FieldError::new(
             "url",
             "must not contain credentials",
             "pass them as a secret instead",

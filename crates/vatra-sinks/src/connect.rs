@@ -12,7 +12,7 @@ use tokio_rustls::TlsConnector;
 use url::Url;
 use vatra_egress::address::{first_private, host};
 use vatra_egress::tls::ServerSettings;
-use vatra_model::draft::DraftError;
+use vatra_model::FieldError;
 
 use crate::config::{SinkConfig, checked_url, is_encrypted};
 
@@ -26,7 +26,7 @@ pub(crate) struct Endpoint {
 }
 
 impl Endpoint {
-    pub(crate) fn new(config: &SinkConfig) -> Result<Endpoint, DraftError> {
+    pub(crate) fn new(config: &SinkConfig) -> Result<Endpoint, FieldError> {
         let settings = ServerSettings {
             ca: config.ca.as_deref(),
             pin: config.pin.as_deref(),
@@ -39,7 +39,7 @@ impl Endpoint {
     pub(crate) fn with_settings(
         url: Url,
         settings: ServerSettings<'_>,
-    ) -> Result<Endpoint, DraftError> {
+    ) -> Result<Endpoint, FieldError> {
         let tls = if is_encrypted(&url) {
             Some(Arc::new(settings.client_config()?))
         } else {

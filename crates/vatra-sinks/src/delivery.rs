@@ -12,10 +12,9 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 pub use vatra_api_types::Failure;
 use vatra_api_types::SinkPreset;
-use vatra_model::draft::DraftError;
 use vatra_model::pacing::Backoff;
 use vatra_model::schema::enums::Tlp;
-use vatra_model::{Class, Position, RecordId, WallMs};
+use vatra_model::{Class, FieldError, Position, RecordId, WallMs};
 use vatra_stream::{EncodedEvent, EventType, Item, StreamError, Subscription};
 
 use crate::config::{SinkConfig, SinkKind};
@@ -161,7 +160,7 @@ impl Sink {
     ///
     /// # Errors
     /// Fails if a setting is invalid. The error names the field.
-    pub fn new(config: &SinkConfig, node: &str) -> Result<Sink, DraftError> {
+    pub fn new(config: &SinkConfig, node: &str) -> Result<Sink, FieldError> {
         let endpoint = Endpoint::new(config)?;
         let transport = match config.kind {
             SinkKind::Webhook => {

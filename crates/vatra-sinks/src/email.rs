@@ -10,7 +10,7 @@ use lettre::transport::smtp::client::{
 use lettre::{AsyncSmtpTransport, AsyncTransport, Tokio1Executor};
 use url::Url;
 use vatra_egress::address::host;
-use vatra_model::draft::DraftError;
+use vatra_model::FieldError;
 use vatra_model::schema::alert_text::AlertText;
 
 use crate::config::SinkConfig;
@@ -36,7 +36,7 @@ struct Content {
 }
 
 impl Email {
-    pub(crate) fn new(config: &SinkConfig, url: &Url) -> Result<Email, DraftError> {
+    pub(crate) fn new(config: &SinkConfig, url: &Url) -> Result<Email, FieldError> {
         let from = mailbox("from", config.from.as_deref().unwrap_or_default())?;
         if config.to.is_empty() {
             return Err(invalid_address("to"));
@@ -157,22 +157,22 @@ impl Email {
     }
 }
 
-fn mailbox(field: &str, text: &str) -> Result<Mailbox, DraftError> {
+fn mailbox(field: &str, text: &str) -> Result<Mailbox, FieldError> {
     text.parse().map_err(|_| invalid_address(field))
 }
 
-fn invalid_address(field: &str) -> DraftError {
-    DraftError::new(
+fn invalid_address(field: &str) -> FieldError {
+    FieldError::new(
         field,
         "requires a valid e-mail address",
         "use an address such as duty@cert.example",
     )
 }
 
-fn relay(config: &SinkConfig, url: &Url) -> Result<AsyncSmtpTransport<Tokio1Executor>, DraftError> {
+fn relay(config: &SinkConfig, url: &Url) -> Result<AsyncSmtpTransport<Tokio1Executor>, FieldError> {
     let parameters = || {
         tls(config, url).map_err(|error| {
-            DraftError::new(
+            FieldError::new(
                 "ca",
                 format!("is invalid: {error}"),
                 "provide certificates in PEM format",
@@ -190,7 +190,7 @@ fn relay(config: &SinkConfig, url: &Url) -> Result<AsyncSmtpTransport<Tokio1Exec
 
     if let Some(secret) = config.secrets.first() {
         let Some(credentials) = secret.split_once(':') else {
-            return Err(DraftError::new(
+            return Err(FieldError::new(
                 "secrets",
                 "must include a user name",
                 "use the form user:password",

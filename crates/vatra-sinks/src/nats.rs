@@ -2,7 +2,7 @@
 
 use async_nats::{Client, ConnectOptions, HeaderMap};
 use serde_json::Value;
-use vatra_model::draft::DraftError;
+use vatra_model::FieldError;
 
 use crate::config::SinkConfig;
 use crate::connect::Endpoint;
@@ -21,7 +21,7 @@ pub(crate) struct Nats {
 }
 
 impl Nats {
-    pub(crate) fn new(config: &SinkConfig, endpoint: Endpoint) -> Result<Nats, DraftError> {
+    pub(crate) fn new(config: &SinkConfig, endpoint: Endpoint) -> Result<Nats, FieldError> {
         let prefix = config.subject.clone().unwrap_or_else(|| "vatra".to_owned());
         let is_token = |token: &str| {
             !token.is_empty()
@@ -30,7 +30,7 @@ impl Nats {
                     .all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
         };
         if !prefix.split('.').all(is_token) {
-            return Err(DraftError::new(
+            return Err(FieldError::new(
                 "subject",
                 "is not a valid NATS subject prefix",
                 "use a prefix such as cert.alerts",

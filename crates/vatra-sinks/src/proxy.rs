@@ -4,7 +4,7 @@ use url::Url;
 use vatra_egress::address::is_loopback;
 use vatra_egress::proxy::{ProxyConfig, ProxyVariables, open_tunnel};
 use vatra_egress::tls::ServerSettings;
-use vatra_model::draft::DraftError;
+use vatra_model::FieldError;
 
 use crate::config::{SinkConfig, is_encrypted, own_proxy};
 use crate::connect::{Endpoint, Stream, check_public};
@@ -17,9 +17,9 @@ pub(crate) struct Proxy {
 
 impl Proxy {
     /// Parses a proxy's URL. The error does not repeat it, because it may contain a password.
-    pub(crate) fn parse(text: &str) -> Result<Proxy, DraftError> {
+    pub(crate) fn parse(text: &str) -> Result<Proxy, FieldError> {
         Proxy::new(text, "").ok_or_else(|| {
-            DraftError::new(
+            FieldError::new(
                 "proxy",
                 "is not the URL of an HTTP proxy",
                 "use http://HOST:PORT or http://USER:PASSWORD@HOST:PORT with a percent-encoded password",
@@ -43,7 +43,7 @@ impl Proxy {
         config: &SinkConfig,
         receiver: &Url,
         environment: Option<ProxyVariables>,
-    ) -> Result<Option<Proxy>, DraftError> {
+    ) -> Result<Option<Proxy>, FieldError> {
         if config.proxy.is_some() || !is_encrypted(receiver) || is_loopback(receiver) {
             return own_proxy(config).map(Proxy::parse).transpose();
         }

@@ -7,8 +7,7 @@ use minijinja::{Environment, ErrorKind, UndefinedBehavior};
 use serde::de::IgnoredAny;
 use serde_json::json;
 use vatra_api_types::{SinkConfig, SinkPreset};
-use vatra_model::WallMs;
-use vatra_model::draft::DraftError;
+use vatra_model::{FieldError, WallMs};
 
 use crate::defang::{chat, defang};
 use crate::message::Envelope;
@@ -73,7 +72,7 @@ impl io::Write for Body {
 
 impl Template {
     /// Compiles the sink's template or preset, if it has one, and tries it on an event with few fields.
-    pub(crate) fn new(config: &SinkConfig, node: &str) -> Result<Option<Template>, DraftError> {
+    pub(crate) fn new(config: &SinkConfig, node: &str) -> Result<Option<Template>, FieldError> {
         let source = match (config.preset, &config.template) {
             (Some(SinkPreset::Slack), _) if config.attention.is_some() => SLACK_PAGE,
             (Some(SinkPreset::Slack), _) => SLACK,
@@ -101,7 +100,7 @@ impl Template {
         let invalid = |problem: String| {
             let remedy =
                 "write JSON without quotes around {{ }}, and allow for fields that an event lacks";
-            DraftError::new("template", problem, remedy)
+            FieldError::new("template", problem, remedy)
         };
         environment
             .add_template_owned(NAME, source.to_owned())

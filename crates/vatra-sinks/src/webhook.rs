@@ -13,7 +13,7 @@ use url::Position;
 use vatra_api_types::SinkPreset;
 use vatra_egress::address::{host, is_public};
 use vatra_egress::proxy::ProxyVariables;
-use vatra_model::draft::DraftError;
+use vatra_model::FieldError;
 
 use crate::config::SinkConfig;
 use crate::connect::Endpoint;
@@ -93,9 +93,9 @@ fn outcome(status: StatusCode) -> Result<(), SendError> {
 }
 
 /// Parses `Name: value` lines. An error gives only the position, because a header is usually a credential.
-fn parse_headers(lines: &[String]) -> Result<HeaderMap, DraftError> {
+fn parse_headers(lines: &[String]) -> Result<HeaderMap, FieldError> {
     if lines.len() > HEADERS_MAX {
-        return Err(DraftError::new(
+        return Err(FieldError::new(
             "headers",
             format!("has more than {HEADERS_MAX} entries"),
             "remove some",
@@ -105,7 +105,7 @@ fn parse_headers(lines: &[String]) -> Result<HeaderMap, DraftError> {
     let mut headers = HeaderMap::new();
     for (number, line) in (1..).zip(lines) {
         let Some((name, value)) = parse_header(line) else {
-            return Err(DraftError::new(
+            return Err(FieldError::new(
                 "headers",
                 format!("has an invalid or reserved header at position {number}"),
                 "use the form `Name: value`, and no header that the sink sets itself, such as Host",
@@ -149,7 +149,7 @@ impl Webhook {
         config: &SinkConfig,
         mut endpoint: Endpoint,
         node: &str,
-    ) -> Result<Webhook, DraftError> {
+    ) -> Result<Webhook, FieldError> {
         // ntfy accepts JSON only at its root, with the topic in the body.
         if config.preset == Some(SinkPreset::Ntfy)
             && let Ok(mut path) = endpoint.url.path_segments_mut()
@@ -164,7 +164,7 @@ impl Webhook {
             .filter(|_| config.preset != Some(SinkPreset::Pagerduty));
         let keys: Option<Vec<Key>> = secrets.map(|text| Key::parse(text)).collect();
         let Some(keys) = keys else {
-            return Err(DraftError::new(
+            return Err(FieldError::new(
                 "secrets",
                 "must contain valid Standard Webhooks keys",
                 "use whsec_ followed by 24 to 64 bytes in base64, or whsk_ followed by an Ed25519 key in base64",
@@ -175,7 +175,7 @@ impl Webhook {
             && let Ok(address) = host(&endpoint.url).parse()
             && !is_public(address)
         {
-            return Err(DraftError::new(
+            return Err(FieldError::new(
                 "url",
                 "is a private address",
                 "pass --allow-private if this is intended",

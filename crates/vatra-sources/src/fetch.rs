@@ -18,7 +18,7 @@ use vatra_egress::address::{first_private, has_credentials, is_loopback};
 use vatra_egress::http::{self, ProxyPolicy};
 use vatra_egress::tls::{self, Roots};
 use vatra_formats::import::DETECT_HEAD_BYTES;
-use vatra_model::draft::DraftError;
+use vatra_model::FieldError;
 
 use crate::cursor::Validator;
 use crate::error::PollError;
@@ -90,7 +90,7 @@ pub(crate) struct Fetcher {
 }
 
 impl Fetcher {
-    pub(crate) fn new(config: &SourceConfig) -> Result<Fetcher, DraftError> {
+    pub(crate) fn new(config: &SourceConfig) -> Result<Fetcher, FieldError> {
         let url = checked_url(config)?;
         let proxy = config.proxy.as_deref().map(proxy_policy).transpose()?;
         let authorization = match &config.secret {
@@ -107,7 +107,7 @@ impl Fetcher {
         let own = client_builder(own_tls, own_proxy, read_timeout)
             .build()
             .map_err(|error| {
-                DraftError::new("url", describe(error), "check the TLS and proxy settings")
+                FieldError::new("url", describe(error), "check the TLS and proxy settings")
             })?;
 
         Ok(Fetcher {
@@ -333,10 +333,10 @@ fn network_error(error: reqwest::Error) -> PollError {
 }
 
 /// Parses the configured URL, and checks that no credentials would be sent to it in plaintext.
-fn checked_url(config: &SourceConfig) -> Result<Url, DraftError> {
+fn checked_url(config: &SourceConfig) -> Result<Url, FieldError> {
     let url = http_url("url", &config.url)?;
     if has_credentials(&url) {
-        return Err(DraftError::new(
+        return Err(FieldError::new(
             "url",
             "must not contain credentials",
             "pass them as the secret instead",
@@ -350,7 +350,7 @@ fn checked_url(config: &SourceConfig) -> Result<Url, DraftError> {
         && is_loopback(&url);
     let needs_tls = (config.secret.is_some() && !is_local) || config.certificate.is_some();
     if needs_tls && url.scheme() == "http" {
-        return Err(DraftError::new(
+        return Err(FieldError::new(
             "url",
             "does not use TLS, which is required for credentials",
             "start it with https://",
@@ -359,14 +359,14 @@ fn checked_url(config: &SourceConfig) -> Result<Url, DraftError> {
     Ok(url)
 }
 
-fn proxy_policy(text: &str) -> Result<ProxyPolicy, DraftError> {
+fn proxy_policy(text: &str) -> Result<ProxyPolicy, FieldError> {
     if text == NO_PROXY {
         return Ok(ProxyPolicy::Direct);
     }
 
     let url = http_url("proxy", text)?;
     ProxyPolicy::fixed(url).map_err(|_| {
-        DraftError::new(
+        FieldError::new(
             "proxy",
             "is not a valid proxy",
             "use the form http://HOST:PORT, or `none`",
@@ -374,10 +374,10 @@ fn proxy_policy(text: &str) -> Result<ProxyPolicy, DraftError> {
     })
 }
 
-fn http_url(field: &str, text: &str) -> Result<Url, DraftError> {
+fn http_url(field: &str, text: &str) -> Result<Url, FieldError> {
     match Url::parse(text) {
         Ok(url) if matches!(url.scheme(), "https" | "http") => Ok(url),
-        _ => Err(DraftError::new(
+        _ => Err(FieldError::new(
             field,
             "is not a valid URL",
             "start it with https:// or http://",
@@ -385,9 +385,9 @@ fn http_url(field: &str, text: &str) -> Result<Url, DraftError> {
     }
 }
 
-fn authorization(kind: SourceKind, secret: &str) -> Result<HeaderValue, DraftError> {
+fn authorization(kind: SourceKind, secret: &str) -> Result<HeaderValue, FieldError> {
     let invalid = || {
-        DraftError::new(
+        FieldError::new(
             "secret",
             "must be one line of text",
             "provide an API key, a token or user:password",
@@ -419,7 +419,7 @@ fn client_builder(tls: ClientConfig, proxy: ProxyPolicy, read_timeout: Duration)
 /// Returns the TLS settings for the configured origin, and those for other origins.
 ///
 /// The source's own CA replaces the system's roots for the configured origin, and is added to them for other origins.
-fn tls_configs(config: &SourceConfig) -> Result<(ClientConfig, ClientConfig), DraftError> {
+fn tls_configs(config: &SourceConfig) -> Result<(ClientConfig, ClientConfig), FieldError> {
     let settings = tls::ServerSettings {
         ca: config.ca.as_deref(),
         pin: None,
@@ -438,7 +438,7 @@ mod tests {
 
     use super::*;
 
-    fn fetcher(url: &str, field: &str, value: Value) -> Result<Fetcher, DraftError> {
+    fn fetcher(url: &str, field: &str, value: Value) -> Result<Fetcher, FieldError> {
         let mut config = json!({"kind": "taxii", "url": url, "tlp": "green", "secret": "token"});
         config[field] = value;
         Fetcher::new(&serde_json::from_value(config).unwrap())

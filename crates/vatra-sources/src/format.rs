@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::time::timeout;
 use vatra_api_types::{DocumentFormat, SourceConfig, SourceKind};
 use vatra_formats::{Format, detect};
-use vatra_model::draft::DraftError;
+use vatra_model::FieldError;
 
 use crate::error::PollError;
 use crate::fetch::Options;
@@ -19,7 +19,7 @@ impl Source {
     ///
     /// # Errors
     /// Fails for the field `url` if the download fails, or if the document is NDJSON or has no supported format.
-    pub async fn detect_format(&mut self) -> Result<DocumentFormat, DraftError> {
+    pub async fn detect_format(&mut self) -> Result<DocumentFormat, FieldError> {
         let url = self.fetcher.url.clone();
         let options = Options {
             is_only_start: true,
@@ -29,7 +29,7 @@ impl Source {
         let download = timeout(DETECT_TIMEOUT, self.fetcher.fetch(url.clone(), options)).await;
         match download.unwrap_or_else(|_| Err(PollError::temporary("timed out"))) {
             Ok(response) => format_of(&response.body, url.path()),
-            Err(error) => Err(DraftError::new(
+            Err(error) => Err(FieldError::new(
                 "url",
                 format!("cannot be downloaded to detect its format: {error}"),
                 "check the URL, or name the format with --format",
@@ -61,10 +61,10 @@ pub(crate) fn importer_for(config: &SourceConfig, document: &[u8]) -> Result<For
 }
 
 /// Detects the format of a `document` that was downloaded from `path`.
-fn format_of(document: &[u8], path: &str) -> Result<DocumentFormat, DraftError> {
+fn format_of(document: &[u8], path: &str) -> Result<DocumentFormat, FieldError> {
     let detected = detect(document, path);
     if detected == Some(Format::Ndjson) {
-        return Err(DraftError::new(
+        return Err(FieldError::new(
             "url",
             "serves NDJSON, whose lines could choose their own class and writers",
             "review the file, and import it with `vatra alert import`",
@@ -77,7 +77,7 @@ fn format_of(document: &[u8], path: &str) -> Result<DocumentFormat, DraftError> 
         }
     }
 
-    Err(DraftError::new(
+    Err(FieldError::new(
         "url",
         "serves a document in no format that a source supports",
         "check the URL, or name the format with --format",

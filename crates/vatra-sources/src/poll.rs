@@ -9,9 +9,8 @@ use vatra_api_types::{SourceConfig, SourceKind};
 use vatra_formats::identity::fingerprint;
 use vatra_formats::import::cap::LINKED_MESSAGE;
 use vatra_formats::{Format, ImportDefaults, Imported, ImportedItem};
-use vatra_model::WallMs;
-use vatra_model::draft::DraftError;
 use vatra_model::schema::enums::Tlp;
+use vatra_model::{FieldError, WallMs};
 
 use crate::cursor::{Cursor, Inventory, Mark};
 use crate::document::Document;
@@ -84,7 +83,7 @@ impl Source {
         name: &str,
         config: SourceConfig,
         federation: Option<String>,
-    ) -> Result<Source, DraftError> {
+    ) -> Result<Source, FieldError> {
         check_settings(&config)?;
 
         let defaults = ImportDefaults {
@@ -378,25 +377,25 @@ fn date_of(item: &Imported, format: Format) -> Option<WallMs> {
 }
 
 /// Checks the settings that do not concern the connection.
-fn check_settings(config: &SourceConfig) -> Result<(), DraftError> {
+fn check_settings(config: &SourceConfig) -> Result<(), FieldError> {
     if let Some(seconds) = config.interval_seconds
         && !(1..=INTERVAL_SECONDS_MAX).contains(&seconds)
     {
-        return Err(DraftError::new(
+        return Err(FieldError::new(
             "interval_seconds",
             "must be between 1 second and 7 days",
             "correct it",
         ));
     }
     if config.format.is_some() && config.kind != SourceKind::Document {
-        return Err(DraftError::new(
+        return Err(FieldError::new(
             "format",
             "applies only to the kind document",
             "remove it",
         ));
     }
     if config.tlp > Tlp::Green && config.audience.is_none() {
-        return Err(DraftError::new(
+        return Err(FieldError::new(
             "audience",
             "is required when tlp is stricter than green",
             "add it",
@@ -409,7 +408,7 @@ fn check_settings(config: &SourceConfig) -> Result<(), DraftError> {
     ];
     for (field, label) in labels {
         if label > Some(config.tlp) {
-            return Err(DraftError::new(
+            return Err(FieldError::new(
                 field,
                 "is stricter than the source's tlp",
                 "raise tlp",
@@ -418,7 +417,7 @@ fn check_settings(config: &SourceConfig) -> Result<(), DraftError> {
     }
 
     if config.kind == SourceKind::Misp && config.secret.is_none() {
-        return Err(DraftError::new(
+        return Err(FieldError::new(
             "secret",
             "is required for a MISP server",
             "provide an API key",

@@ -1,6 +1,6 @@
 //! Row types and their fixed on-disk key and value layouts. All integers are big-endian.
 
-use vatra_model::view::SUMMARY_BYTES;
+use vatra_model::limits::SUMMARY_BYTES;
 use vatra_model::{EntryHash, KeyId, LogId, Position, RecordId, Seq, WallMs};
 
 /// A stored entry.

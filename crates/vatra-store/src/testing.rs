@@ -1,6 +1,6 @@
 //! Shared test fixtures: commits shaped like those of a node.
 
-use vatra_model::view::SUMMARY_BYTES;
+use vatra_model::limits::SUMMARY_BYTES;
 use vatra_model::{LogId, Position, RecordId, Seq, WallMs};
 
 use crate::{Commit, EntryRow, IdRow, MetaKey, StreamRow};

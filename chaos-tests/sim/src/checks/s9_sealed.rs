@@ -125,7 +125,11 @@ fn has_plaintext_on_disk(
     records: &BTreeMap<RecordId, View>,
 ) -> anyhow::Result<bool> {
     let snapshot = views.reader.snapshot()?;
-    let keyless = Views::new(views.reader.clone(), Arc::new(Origins::load(&snapshot)?));
+    let keyless = Views::new(
+        views.reader.clone(),
+        Arc::new(Origins::load(&snapshot)?),
+        views.formats,
+    );
     let mut is_exposed = false;
     for record in records.keys() {
         is_exposed |= keyless

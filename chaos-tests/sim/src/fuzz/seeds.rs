@@ -4,11 +4,12 @@ use sha2::{Digest, Sha256};
 use vatra_bundle::{BundleId, BundleWriter, ImportCounts, Manifest, Receipt};
 use vatra_model::certificate::{NodeCertificate, SignedCertificate};
 use vatra_model::change::{
-    Change, Create, Edit, IdSeed, Initiator, LogOpen, Op, RecordKind, Seen, Value, record_id,
+    Change, Create, Edit, IdSeed, Initiator, Op, RecordKind, Seen, Value, record_id,
 };
 use vatra_model::charter::{
     Charter, CharterEpoch, CharterMember, MemberRole, Revocation, SealingPublicKey, SignedEpoch,
 };
+use vatra_model::control::LogOpen;
 use vatra_model::pack::Packer;
 use vatra_model::wire::{
     Beacon, EntriesFrame, FrontierDigest, Hello, LogDescriptor, Message, Neighbour, Run,

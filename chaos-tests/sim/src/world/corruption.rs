@@ -7,6 +7,7 @@ use vatra_core::Request;
 use vatra_core::error_chain;
 use vatra_core::rebuild::StoreOwner;
 use vatra_core::serve::{ResponseFrame, serve};
+use vatra_formats::Formats;
 use vatra_model::{LogId, Seq};
 use vatra_replica::Input;
 use vatra_store::{PAGE_ROWS_MAX, PageLimits, Space};
@@ -150,6 +151,7 @@ impl World {
         let scheme = self.setup.scheme();
         let crash_marker = Box::default();
         let owner = StoreOwner {
+            formats: &Formats,
             certificate: &site.certificate,
             charter: &site.charter,
             scheme,

@@ -1,8 +1,8 @@
 //! Key announcements inside a node's single log: their cost, their delivery, and hostile use.
 
 use vatra_core::local::LocalOp;
-use vatra_model::change::KeyAnnouncement;
 use vatra_model::charter::Retention;
+use vatra_model::control::KeyAnnouncement;
 use vatra_model::draft::AlertPatch;
 use vatra_model::schema::enums::AlertStatus;
 use vatra_model::{Audience, Class, Create, Seq, record_id};

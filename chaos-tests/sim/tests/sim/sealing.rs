@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use vatra_core::local::LocalOp;
 use vatra_core::{NodeCore, ReaddressParams};
-use vatra_model::change::{Initiator, KeyAnnouncement, Seen};
+use vatra_model::change::{Initiator, Seen};
+use vatra_model::control::KeyAnnouncement;
 use vatra_model::draft::{AlertDraft, AlertPatch, ResponseDraft};
 use vatra_model::pack::Packer;
 use vatra_model::schema::enums::{AlertKind, Sector, Severity, Tlp};

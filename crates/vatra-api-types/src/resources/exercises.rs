@@ -7,9 +7,10 @@ use std::fmt;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use vatra_model::exercise::{ANNOUNCEMENT, Exercise, NAME_PATTERN};
+use vatra_model::exercise::{Exercise, NAME_PATTERN};
 use vatra_model::limits::MEMBERS_MAX;
 use vatra_model::schema::enums::AlertStatus;
+use vatra_model::schema::exercise::ANNOUNCEMENT;
 use vatra_model::schema::string_schemas::Token;
 use vatra_model::view::AlertView;
 use vatra_model::{Audience, MemberCode, RecordId, WallMs};

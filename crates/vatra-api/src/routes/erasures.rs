@@ -4,7 +4,7 @@ use vatra_api_types::routes::{ConfirmDeletions, DeleteNow, Erase, ListDeletions,
 use vatra_api_types::{
     DeleteNowBody, EraseBody, Erasure, OpenDeletions, ServiceError, check_reason,
 };
-use vatra_model::draft::DraftError;
+use vatra_model::FieldError;
 use vatra_model::erasure::STATEMENT_ITEMS_MAX;
 
 use crate::context::Call;
@@ -41,7 +41,7 @@ pub(crate) async fn delete_now(call: Call, DeleteNow { id, body }: DeleteNow) ->
     call.node().records().erasure(id).await?;
 
     let invalid = |field: &str, problem: String| {
-        ServiceError::from(DraftError::new(field, problem, "use `vatra erase --now`"))
+        ServiceError::from(FieldError::new(field, problem, "use `vatra erase --now`"))
     };
     if !(1..=STATEMENT_ITEMS_MAX).contains(&statements.len()) {
         return Err(invalid(

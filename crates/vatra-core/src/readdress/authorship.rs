@@ -4,10 +4,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use vatra_model::change::{Change, Op, SectionId, Value};
-use vatra_model::draft::{AlertDraft, DraftError};
+use vatra_model::draft::AlertDraft;
 use vatra_model::schema::alert_elements::{Keyed, Translation, write_element};
 use vatra_model::view::{AlertView, View};
-use vatra_model::{ChangeId, Hlc, RecordId};
+use vatra_model::{ChangeId, FieldError, Hlc, RecordId};
 use vatra_projection::follow_up::FollowUp;
 use vatra_projection::views::Views;
 use vatra_record::{ParagraphKind, Record};
@@ -104,7 +104,7 @@ impl OwnContent {
     /// Fails if that includes the title, which an alert must have.
     pub(super) fn remove_from(mut self, draft: &mut AlertDraft) -> Result<Vec<String>, LocalError> {
         if !self.keeps("title", String::new(), Value::Text(draft.title.clone())) {
-            return Err(LocalError::Forbidden(DraftError::new(
+            return Err(LocalError::Forbidden(FieldError::new(
                 "title",
                 "was written by another member or copied from an alert that is no longer stored, so it cannot be disclosed more widely",
                 "update the alert with a title of your own, then readdress it",

@@ -8,8 +8,7 @@ use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signat
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::{CertificateError, DigitallySignedStruct, SignatureScheme};
-use vatra_model::Sha256;
-use vatra_model::draft::DraftError;
+use vatra_model::{FieldError, Sha256};
 
 use super::{Roots, parse_certificates, provider};
 
@@ -29,10 +28,10 @@ pub(super) struct Verifier {
 
 impl Verifier {
     /// Creates a verifier that accepts only the certificate with the SHA-256 fingerprint `pin`.
-    pub(super) fn pinned(pin: &str) -> Result<Verifier, DraftError> {
+    pub(super) fn pinned(pin: &str) -> Result<Verifier, FieldError> {
         let mut fingerprint = [0; 32];
         if hex::decode_to_slice(pin.replace(':', ""), &mut fingerprint).is_err() {
-            return Err(DraftError::new(
+            return Err(FieldError::new(
                 "pin",
                 "is not a SHA-256 fingerprint",
                 "use the 64 hexadecimal digits that `openssl x509 -noout -fingerprint -sha256` prints",
@@ -46,7 +45,7 @@ impl Verifier {
     }
 
     /// Creates a verifier that trusts the certificates in `ca`, or else the system's roots.
-    pub(super) fn trusting(ca: Option<&str>) -> Result<Verifier, DraftError> {
+    pub(super) fn trusting(ca: Option<&str>) -> Result<Verifier, FieldError> {
         let roots = match ca {
             Some(pem) => Roots::from_pem(pem.as_bytes()),
             None => Roots::system(),
@@ -54,7 +53,7 @@ impl Verifier {
         let Ok(verifier) =
             WebPkiServerVerifier::builder_with_provider(roots.store(), provider()).build()
         else {
-            return Err(DraftError::new(
+            return Err(FieldError::new(
                 "ca",
                 "contains no usable certificate",
                 "provide the receiver's CA certificate in PEM format",

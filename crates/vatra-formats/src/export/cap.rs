@@ -3,14 +3,14 @@
 use std::collections::BTreeSet;
 
 use vatra_model::WallMs;
+use vatra_model::foreign::named_uuid;
 use vatra_model::schema::alert_text::AlertText;
 use vatra_model::schema::area::Area;
 use vatra_model::schema::enums::{Action, AlertStatus, Handling, Tlp};
 use vatra_model::view::AlertView;
 
 use super::{
-    Publication, Publisher, classification, encode_uri, named_uuid, sector_names, timestamp_prefix,
-    tlp_label,
+    Publication, Publisher, classification, encode_uri, sector_names, timestamp_prefix, tlp_label,
 };
 use crate::import::cap::{CATEGORIES, CATEGORY_PREFIX};
 

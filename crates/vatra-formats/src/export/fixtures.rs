@@ -4,9 +4,9 @@
 //! the diff.
 
 use serde_json::json;
+use vatra_model::foreign::inventory::Element;
 use vatra_model::view::ContactView;
 
-use super::inventory::Element;
 use super::*;
 
 /// An alert with its history and its publisher.

@@ -6,15 +6,16 @@ use md5::{Digest, Md5};
 use serde_json::{Value, json};
 use uuid::Uuid;
 use vatra_model::WallMs;
+use vatra_model::foreign::inventory::ElementKind;
+use vatra_model::foreign::named_uuid;
 use vatra_model::schema::ID_CHARS_MAX;
 use vatra_model::schema::alert_elements::{Indicator, Keyed};
 use vatra_model::schema::enums::{Handling, Sector, Severity, Tlp};
 use vatra_model::view::AlertView;
 
-use super::inventory::ElementKind;
 use super::{
-    Publication, classification, element_uuid, is_cve, is_reserved_code, named_uuid, record_uuid,
-    sector_names, strip_empty, timestamp_prefix,
+    Publication, classification, element_uuid, is_cve, is_reserved_code, record_uuid, sector_names,
+    strip_empty, timestamp_prefix,
 };
 use crate::import::patterns::{is_indicator, parse_simple_pattern};
 
@@ -75,7 +76,7 @@ fn fit_all(value: &mut Value) {
 /// Returns the tag for one value of a field.
 ///
 /// MISP handles tags that change badly, so there is none for the status `active` or for what the threat level says.
-pub(super) fn tag(field: &str, word: &str) -> Option<String> {
+pub(crate) fn tag(field: &str, word: &str) -> Option<String> {
     let vatra_tag = |name: &str| format!("vatra:{name}=\"{word}\"");
     Some(match field {
         _ if word.chars().count() > ID_CHARS_MAX => return None,
@@ -372,8 +373,15 @@ fn validity_revision(publication: Publication<'_>, group: &[&Indicator], now: Wa
     by_version.min(by_revision).min(history.last())
 }
 
+/// Returns the identity of an indicator. It uses MISP's types, because MISP drops an attribute that repeats one of them
+/// with the same value under another UUID.
+pub(crate) fn indicator_key(indicator: &Indicator) -> String {
+    let (kind, value) = attribute_type_and_value(indicator);
+    format!("{kind}\0{value}")
+}
+
 /// Returns the MISP attribute type and value for an indicator.
-pub(super) fn attribute_type_and_value(item: &Indicator) -> (String, String) {
+fn attribute_type_and_value(item: &Indicator) -> (String, String) {
     let pattern = item.pattern.clone().unwrap_or_default();
     let plain = item.value.clone().map(|value| (item.kind.as_str(), value));
     let Some((kind, value)) = plain.or_else(|| parse_simple_pattern(&pattern)) else {
@@ -437,10 +445,10 @@ pub fn hashes(publication: Publication<'_>) -> Vec<[u8; 16]> {
 #[cfg(test)]
 mod tests {
     use insta::assert_snapshot;
+    use vatra_model::foreign::inventory::Element;
 
     use super::*;
     use crate::export::fixtures::{Fixture, pretty};
-    use crate::export::inventory::Element;
 
     #[test]
     fn events_match_golden_files() {

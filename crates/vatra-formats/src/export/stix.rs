@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value, json};
 use uuid::Uuid;
+use vatra_model::foreign::inventory::ElementKind;
 use vatra_model::schema::alert_elements::{Indicator, Keyed};
 use vatra_model::schema::enums::{AlertKind, ContactStatus, Handling, Party, Tlp};
 use vatra_model::schema::response_elements::attribution;
@@ -18,7 +19,6 @@ use vatra_model::{MemberCode, RecordId, WallMs};
 
 pub use self::indicators::{indicators_revision, is_indicator_or_observable};
 pub use self::shared::all_shared;
-use super::inventory::ElementKind;
 use super::{
     History, Publication, Publisher, classification, element_uuid, encode_uri, is_cve, record_uuid,
     strip_empty,

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use vatra_model::draft::{AlertDraft, DraftError};
+use vatra_model::draft::AlertDraft;
 use vatra_model::limits::EXTERNAL_ID_BYTES_MAX;
 use vatra_model::schema::alert_elements::{
     Element, Indicator, Keyed, Reference, TimelineEntry, Translation, write_element,
@@ -17,7 +17,7 @@ use vatra_model::schema::enums::{
 };
 use vatra_model::schema::{ELEMENTS_MAX, INDICATORS_TOTAL_MAX, LINE_CHARS_MAX, check};
 use vatra_model::view::IMPORT_NOTES_HEADING;
-use vatra_model::{Class, MemberCode, WallMs};
+use vatra_model::{Class, FieldError, MemberCode, WallMs};
 
 use super::cap::fit_areas;
 use super::count;
@@ -730,7 +730,7 @@ impl Limits {
 }
 
 /// Checks that `draft` fits into one change, together with what the node adds to it.
-fn check_fit(draft: &AlertDraft) -> Result<(), DraftError> {
+fn check_fit(draft: &AlertDraft) -> Result<(), FieldError> {
     let mut trial = AlertDraft {
         writers: Vec::new(),
         audience: draft

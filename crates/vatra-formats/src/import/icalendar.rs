@@ -19,8 +19,7 @@ use calcard::{Entry, Parser};
 use jiff::civil::{DateTime, Time};
 use jiff::tz::TimeZone;
 use jiff::{SignedDuration, Timestamp};
-use vatra_model::WallMs;
-use vatra_model::draft::DraftError;
+use vatra_model::{FieldError, WallMs};
 
 pub use self::titles::{Names, NoShift};
 use self::zones::Zones;
@@ -53,7 +52,7 @@ pub struct Event {
 ///
 /// # Errors
 /// Fails if the file or any of its events is invalid. The error gives the line.
-pub fn read(text: &str, zone: Option<&str>, now: WallMs) -> Result<Vec<Event>, DraftError> {
+pub fn read(text: &str, zone: Option<&str>, now: WallMs) -> Result<Vec<Event>, FieldError> {
     let text = text.trim_start_matches('\u{feff}');
     let calendar = parse(text)?;
     let mut expansion = Expansion {
@@ -98,7 +97,7 @@ fn calendar_zone(calendar: &ICalendar) -> Option<&str> {
     entry.values.first()?.as_text()
 }
 
-fn parse(text: &str) -> Result<ICalendar, DraftError> {
+fn parse(text: &str) -> Result<ICalendar, FieldError> {
     check_structure(text)?;
 
     let mut parser = Parser::new(text);
@@ -111,7 +110,7 @@ fn parse(text: &str) -> Result<ICalendar, DraftError> {
 /// Checks that every line is a property and that every component ends.
 ///
 /// The lenient parser skips such errors, which could drop shifts, and the strict one rejects every event.
-fn check_structure(text: &str) -> Result<(), DraftError> {
+fn check_structure(text: &str) -> Result<(), FieldError> {
     let mut open = Vec::new();
     for (number, line) in (1..).zip(text.lines()) {
         if line.is_empty() || line.starts_with([' ', '\t']) {
@@ -138,8 +137,8 @@ fn check_structure(text: &str) -> Result<(), DraftError> {
     }
 }
 
-fn invalid(line: usize, problem: &str) -> DraftError {
-    DraftError::new(
+fn invalid(line: usize, problem: &str) -> FieldError {
+    FieldError::new(
         "text",
         format!("is invalid at line {line}: {problem}"),
         "correct the calendar and export it again",

@@ -1,7 +1,7 @@
 //! Importer for Vatra alert drafts in NDJSON, one object per line.
 
-use vatra_model::Sha256;
-use vatra_model::draft::{AlertDraft, DraftError};
+use vatra_model::draft::AlertDraft;
+use vatra_model::{FieldError, Sha256};
 
 use crate::import::json::{self, ITEMS_MAX, NESTING_MAX};
 use crate::import::text::excerpt;
@@ -81,14 +81,14 @@ fn parse_line(line: &[u8], defaults: &ImportDefaults) -> Result<AlertDraft, Impo
 }
 
 /// Parses, normalises and validates a draft, with the audience in `defaults` unless it has its own.
-fn parse_draft(line: &[u8], defaults: &ImportDefaults) -> Result<AlertDraft, DraftError> {
+fn parse_draft(line: &[u8], defaults: &ImportDefaults) -> Result<AlertDraft, FieldError> {
     let mut draft: AlertDraft = vatra_model::draft::json::parse(line, &[])?;
 
     // A line must not override the audience that the operator specified for the import.
     if let (Some(own), Some(given)) = (&draft.audience, &defaults.audience)
         && own != given
     {
-        return Err(DraftError::new(
+        return Err(FieldError::new(
             "audience",
             "differs from the audience specified for the whole file",
             "specify only one of the two",

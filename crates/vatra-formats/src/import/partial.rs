@@ -28,7 +28,7 @@ const EXCERPT: &str = "Excerpt of MISP event ";
 /// mention.
 ///
 /// Does nothing unless an importer wrote the draft's body. The texts stay within the limits of an import.
-pub fn merge_partial(ops: &mut Vec<Op>, alert: &AlertView) {
+pub(crate) fn merge_partial(ops: &mut Vec<Op>, alert: &AlertView) {
     let Some(body) = text_of(ops, "body") else {
         return;
     };

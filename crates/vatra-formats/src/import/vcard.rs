@@ -5,11 +5,11 @@ use calcard::vcard::{
     VCardType, VCardValue,
 };
 use calcard::{Entry, Parser};
-use vatra_model::Sha256;
-use vatra_model::draft::{ContactDraft, DraftError};
+use vatra_model::draft::ContactDraft;
 use vatra_model::schema::alert_elements::Keyed;
 use vatra_model::schema::contact_elements::{Email, Phone};
 use vatra_model::schema::enums::{ContactRole, Party, PhoneUsage, Tlp};
+use vatra_model::{FieldError, Sha256};
 
 use crate::export::tlp_label;
 
@@ -33,14 +33,14 @@ pub struct Cards {
 ///
 /// # Errors
 /// Fails if the text has no card, has more than [`CARDS_MAX`], or ends within a card.
-pub fn read(text: &str) -> Result<Cards, DraftError> {
+pub fn read(text: &str) -> Result<Cards, FieldError> {
     let mut parser = Parser::new(text.trim_start_matches('\u{feff}')).strict();
     let mut cards = Cards::default();
     let mut count = 0;
     loop {
         match parser.entry() {
             Entry::VCard(_) if count == CARDS_MAX => {
-                return Err(DraftError::new(
+                return Err(FieldError::new(
                     "text",
                     format!("has more than {CARDS_MAX} cards"),
                     "split the file",
@@ -53,7 +53,7 @@ pub fn read(text: &str) -> Result<Cards, DraftError> {
             Entry::Eof if count > 0 => return Ok(cards),
             _ => {
                 let problem = format!("is not a complete vCard at card {}", count + 1);
-                return Err(DraftError::new(
+                return Err(FieldError::new(
                     "text",
                     problem,
                     "export the contacts again as a .vcf file",

@@ -6,26 +6,23 @@ use minicbor::Decoder;
 use minicbor::data::Type;
 
 use super::keys::*;
-use super::keys::{KEY_HEAD, KEY_WRAPS};
 use super::{
-    ActorId, Change, ChangeError, Create, Edit, IdSeed, Initiator, KeyAnnouncement, LogOpen, Op,
-    RecordKind, SectionId, Seen, Tombstone, Value, Withdrawal,
+    ActorId, Change, Create, Edit, IdSeed, Initiator, Op, RecordKind, SectionId, Seen, Tombstone,
+    Value, Withdrawal,
 };
-use crate::cbor;
-use crate::ids::{ChangeId, Incarnation, LogId, MemberCode, ParseIdError, RecordId};
+use crate::cbor::{self, ChangeError};
+use crate::control::{self, CHANGE_KEYS_MAX, ControlFields, TYPE_OPEN};
+use crate::ids::{ChangeId, MemberCode, ParseIdError, RecordId};
 use crate::limits::{
     CHANGE_BYTES_MAX, CHANGE_DEPS_MAX, CHANGE_OPS_MAX, CHANGE_SEEN_MAX, EXTERNAL_ID_BYTES_MAX,
     FIELD_NAME_BYTES_MAX, RECORD_WRITERS_MAX, SET_KEY_BYTES_MAX,
 };
 use crate::schema::enums::AlertStatus;
 
-/// Maximum number of top-level keys in a change, including unknown keys.
-const CHANGE_KEYS_MAX: usize = 64;
-
 /// The recognised fields of a change, collected before its type is known.
 #[derive(Default)]
 pub(super) struct RawChange {
-    kind: Option<u64>,
+    control: ControlFields,
     record_kind: Option<RecordKind>,
     writers: Option<Vec<MemberCode>>,
     id_seed: Option<IdSeed>,
@@ -35,11 +32,6 @@ pub(super) struct RawChange {
     deps: Option<Vec<ChangeId>>,
     initiator: Initiator,
     seen: Seen,
-    certificate: Option<Vec<u8>>,
-    incarnation: Option<Incarnation>,
-    predecessors: Vec<(LogId, u64)>,
-    wraps: Option<Vec<u8>>,
-    head: Option<Vec<u8>>,
     status: Option<AlertStatus>,
     erased: Option<ChangeId>,
     residue: Option<Vec<u8>>,
@@ -49,27 +41,12 @@ pub(super) struct RawChange {
 impl RawChange {
     pub(super) fn read(d: &mut Decoder<'_>) -> Result<RawChange, ChangeError> {
         let mut parts = RawChange::default();
-        let mut seen = 0_u64;
-        for _ in 0..cbor::map(d, "keys", CHANGE_KEYS_MAX)? {
-            let key = cbor::unsigned(d, "a key")?;
-            if key < 64 {
-                if seen & (1 << key) != 0 {
-                    return Err(ChangeError::Malformed {
-                        what: "a repeated key",
-                    });
-                }
-                seen |= 1 << key;
-            }
-
-            parts.read_value(d, key)?;
-        }
-
+        control::read_keys(d, |d, key| parts.read_value(d, key))?;
         Ok(parts)
     }
 
     fn read_value(&mut self, d: &mut Decoder<'_>, key: u64) -> Result<(), ChangeError> {
         match key {
-            KEY_TYPE => self.kind = Some(cbor::unsigned(d, "type")?),
             KEY_KIND => {
                 let number = cbor::unsigned(d, "record kind")?;
                 self.record_kind = u8::try_from(number).ok().and_then(RecordKind::from_u8);
@@ -93,13 +70,6 @@ impl RawChange {
             KEY_SERIES => self.seen.series = cbor::unsigned(d, "series")?,
             KEY_SEEN => self.seen.actors = read_seen(d)?,
             KEY_INITIATOR => self.initiator = Initiator::from_number(cbor::unsigned(d, "source")?),
-            KEY_CERTIFICATE => self.certificate = Some(read_bytes(d, "certificate")?),
-            KEY_WRAPS => self.wraps = Some(read_bytes(d, "wraps")?),
-            KEY_HEAD => self.head = Some(read_bytes(d, "head")?),
-            KEY_INCARNATION => {
-                self.incarnation = Some(Incarnation(cbor::unsigned(d, "incarnation")?))
-            }
-            KEY_PREDECESSORS => self.predecessors = read_predecessors(d)?,
             KEY_STATUS => {
                 self.status = AlertStatus::find(cbor::text(d, "status", FIELD_NAME_BYTES_MAX)?)
             }
@@ -110,22 +80,15 @@ impl RawChange {
                 self.residue = Some(bytes.to_vec());
             }
             KEY_ERASED => self.erased = Some(ChangeId(cbor::fixed(d, "erased create")?)),
-            _ => cbor::skip(d, "an unknown value")?,
+            _ => self.control.read_value(d, key)?,
         }
 
         Ok(())
     }
 
-    pub(super) fn into_announcement(self) -> Option<KeyAnnouncement> {
-        (self.kind? == TYPE_ANNOUNCEMENT).then_some(KeyAnnouncement {
-            wraps: self.wraps?,
-            head: self.head?,
-        })
-    }
-
     pub(super) fn into_change(self) -> Result<Change, ChangeError> {
         let missing = |what| ChangeError::Missing { what };
-        match self.kind.ok_or(missing("type"))? {
+        match self.control.kind.ok_or(missing("type"))? {
             TYPE_CREATE if self.has_unknown_kind => Ok(Change::Unknown { kind: TYPE_CREATE }),
             TYPE_CREATE => Ok(Change::Create(Create {
                 kind: self.record_kind.ok_or(missing("record kind"))?,
@@ -144,11 +107,7 @@ impl RawChange {
                 initiator: self.initiator,
                 audience: None,
             })),
-            TYPE_OPEN => Ok(Change::Open(LogOpen {
-                certificate: self.certificate.ok_or(missing("certificate"))?,
-                incarnation: self.incarnation.ok_or(missing("incarnation"))?,
-                predecessors: self.predecessors,
-            })),
+            TYPE_OPEN => self.control.into_open().map(Change::Open),
             TYPE_TOMBSTONE => Ok(Change::Tombstone(Tombstone {
                 record: self.record.ok_or(missing("record"))?,
                 status: self
@@ -179,12 +138,6 @@ pub(super) fn find_token_name<'b>(d: &mut Decoder<'b>) -> Option<&'b str> {
     None
 }
 
-fn read_bytes(d: &mut Decoder<'_>, what: &'static str) -> Result<Vec<u8>, ChangeError> {
-    d.bytes()
-        .map(<[u8]>::to_vec)
-        .map_err(|_| ChangeError::Malformed { what })
-}
-
 fn read_writers(d: &mut Decoder<'_>) -> Result<Vec<MemberCode>, ChangeError> {
     let count = cbor::array(d, "writers", RECORD_WRITERS_MAX)?;
     let mut writers = Vec::with_capacity(count);
@@ -197,7 +150,7 @@ fn read_writers(d: &mut Decoder<'_>) -> Result<Vec<MemberCode>, ChangeError> {
         return Err(ChangeError::Missing { what: "writers" });
     }
 
-    sorted(writers, "writers")
+    cbor::sorted(writers, "writers")
 }
 
 fn read_deps(d: &mut Decoder<'_>) -> Result<Vec<ChangeId>, ChangeError> {
@@ -206,7 +159,7 @@ fn read_deps(d: &mut Decoder<'_>) -> Result<Vec<ChangeId>, ChangeError> {
     for _ in 0..count {
         deps.push(ChangeId(cbor::fixed(d, "a dep")?));
     }
-    sorted(deps, "deps")
+    cbor::sorted(deps, "deps")
 }
 
 fn read_seen(d: &mut Decoder<'_>) -> Result<Vec<(ActorId, u32)>, ChangeError> {
@@ -226,31 +179,6 @@ fn read_seen(d: &mut Decoder<'_>) -> Result<Vec<(ActorId, u32)>, ChangeError> {
     } else {
         Err(ChangeError::Unsorted { what: "seen" })
     }
-}
-
-fn sorted<T: Ord>(items: Vec<T>, what: &'static str) -> Result<Vec<T>, ChangeError> {
-    if items.is_sorted_by(|a, b| a < b) {
-        Ok(items)
-    } else {
-        Err(ChangeError::Unsorted { what })
-    }
-}
-
-fn read_predecessors(d: &mut Decoder<'_>) -> Result<Vec<(LogId, u64)>, ChangeError> {
-    let mut predecessors = Vec::new();
-    for _ in 0..cbor::array(d, "predecessors", crate::limits::PREDECESSORS_MAX)? {
-        if cbor::array(d, "predecessor", 2)? != 2 {
-            return Err(ChangeError::Malformed {
-                what: "predecessor",
-            });
-        }
-        predecessors.push((
-            LogId(cbor::fixed(d, "predecessor log")?),
-            cbor::unsigned(d, "predecessor height")?,
-        ));
-    }
-
-    sorted(predecessors, "predecessors")
 }
 
 fn read_ops(d: &mut Decoder<'_>) -> Result<Vec<Op>, ChangeError> {

@@ -1,13 +1,8 @@
 //! CBOR encoder for changes.
 
-use minicbor::Encoder;
-
 use super::keys::*;
-use super::keys::{KEY_HEAD, KEY_WRAPS};
-use super::{Create, Edit, IdSeed, Initiator, KeyAnnouncement, LogOpen, Op, SectionId, Value};
-
-pub(super) type EncodeResult = Result<(), minicbor::encode::Error<std::convert::Infallible>>;
-pub(super) type Writer<'a> = Encoder<&'a mut Vec<u8>>;
+use super::{Create, Edit, IdSeed, Initiator, Op, SectionId, Value};
+use crate::control::{EncodeResult, KEY_TYPE, Writer};
 
 pub(super) fn encode_create(
     e: &mut Writer<'_>,
@@ -95,35 +90,6 @@ fn encode_token_name(e: &mut Writer<'_>, token_name: Option<&str>) -> EncodeResu
     if let Some(name) = token_name {
         e.u64(KEY_TOKEN_NAME)?.str(name)?;
     }
-    Ok(())
-}
-
-pub(super) fn encode_open(e: &mut Writer<'_>, open: &LogOpen) -> EncodeResult {
-    e.map(3 + u64::from(!open.predecessors.is_empty()))?
-        .u64(KEY_TYPE)?
-        .u64(TYPE_OPEN)?;
-    e.u64(KEY_CERTIFICATE)?.bytes(&open.certificate)?;
-    e.u64(KEY_INCARNATION)?.u64(open.incarnation.0)?;
-
-    if !open.predecessors.is_empty() {
-        e.u64(KEY_PREDECESSORS)?
-            .array(open.predecessors.len() as u64)?;
-        for (log, height) in &open.predecessors {
-            e.array(2)?.bytes(&log.0)?.u64(*height)?;
-        }
-    }
-    Ok(())
-}
-
-pub(super) fn encode_announcement(
-    e: &mut Writer<'_>,
-    announcement: &KeyAnnouncement,
-) -> EncodeResult {
-    e.map(3)?.u64(KEY_TYPE)?.u64(TYPE_ANNOUNCEMENT)?;
-    e.u64(KEY_WRAPS)?
-        .bytes(&announcement.wraps)?
-        .u64(KEY_HEAD)?
-        .bytes(&announcement.head)?;
     Ok(())
 }
 

@@ -1,13 +1,12 @@
 //! CBOR map keys and type codes of changes and operations. See `docs/reference/protocol.md`, section 3.
+//!
+//! They share their number ranges with the keys and types in [`crate::control`].
 
 pub(super) const TYPE_CREATE: u64 = 1;
 pub(super) const TYPE_EDIT: u64 = 2;
-pub(super) const TYPE_OPEN: u64 = 3;
-pub(super) const TYPE_ANNOUNCEMENT: u64 = 5;
 pub(super) const TYPE_TOMBSTONE: u64 = 6;
 pub(super) const TYPE_WITHDRAWAL: u64 = 7;
 
-pub(super) const KEY_TYPE: u64 = 0;
 pub(super) const KEY_KIND: u64 = 1;
 pub(super) const KEY_WRITERS: u64 = 2;
 pub(super) const KEY_NONCE: u64 = 3;
@@ -16,11 +15,6 @@ pub(super) const KEY_OPS: u64 = 5;
 pub(super) const KEY_RECORD: u64 = 6;
 pub(super) const KEY_SECTION: u64 = 7;
 pub(super) const KEY_DEPS: u64 = 8;
-pub(super) const KEY_CERTIFICATE: u64 = 9;
-pub(super) const KEY_INCARNATION: u64 = 10;
-pub(super) const KEY_PREDECESSORS: u64 = 20;
-pub(super) const KEY_WRAPS: u64 = 13;
-pub(super) const KEY_HEAD: u64 = 14;
 pub(super) const KEY_TOKEN_NAME: u64 = 15;
 pub(super) const KEY_INITIATOR: u64 = 23;
 pub(super) const KEY_SERIES: u64 = 24;

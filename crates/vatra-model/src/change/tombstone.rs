@@ -1,8 +1,8 @@
 //! Tombstones: the changes that remain of imported records after their pruning or erasure (ADR 0075).
 
-use super::encode::{EncodeResult, Writer};
-use super::keys::{KEY_ERASED, KEY_RECORD, KEY_STATUS, KEY_TYPE, TYPE_TOMBSTONE};
+use super::keys::{KEY_ERASED, KEY_RECORD, KEY_STATUS, TYPE_TOMBSTONE};
 use crate::audience::Audience;
+use crate::control::{EncodeResult, KEY_TYPE, Writer};
 use crate::ids::{ChangeId, RecordId};
 use crate::schema::enums::AlertStatus;
 

@@ -1,8 +1,8 @@
 //! Withdrawals: what the consumers of feeds and streams need in order to drop an erased record (ADR 0103).
 
-use super::encode::{EncodeResult, Writer};
-use super::keys::{KEY_RECORD, KEY_RESIDUE, KEY_TYPE, TYPE_WITHDRAWAL};
+use super::keys::{KEY_RECORD, KEY_RESIDUE, TYPE_WITHDRAWAL};
 use crate::audience::Audience;
+use crate::control::{EncodeResult, KEY_TYPE, Writer};
 use crate::ids::RecordId;
 
 /// Accompanies an erasure, so that a node that never stores the record can still withdraw it from its consumers.

@@ -146,7 +146,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn default_share_admits_one_million_alerts_of_4000_bytes() {
+    fn default_share_admits_one_million_records_of_4000_bytes() {
         // An entry has at most 128 KiB, so it carries 32 such alerts.
         let import = charged_bytes(32, 32 * 4_004) * 1_000_000 / 32 + Quota::DEFAULT.log_bytes();
         assert!(import < Quota::DEFAULT.node_bytes, "{import}");

@@ -5,14 +5,14 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::Sha256;
-use crate::audience::{self, Audience};
+use super::audience;
+use crate::audience::Audience;
 use crate::change::{Create, IdSeed, RecordKind, Value};
 use crate::class::Class;
 use crate::draft::ops::Ops;
 use crate::draft::parts::{AlertCreates, split_create};
 use crate::draft::patched::set_if_some;
-use crate::draft::{AlertPatch, DraftError, Patched, SetPatch, json, rules};
+use crate::draft::{AlertPatch, Patched, SetPatch, json, rules};
 use crate::exercise::{Exercise, NAME_PATTERN};
 use crate::ids::{MemberCode, RecordId};
 use crate::limits::{EXTERNAL_ID_BYTES_MAX, MEMBERS_MAX, RECORD_WRITERS_MAX};
@@ -31,6 +31,7 @@ use crate::schema::string_schemas::{Country, Id, Language, Line, Text, Token};
 use crate::schema::{BODY_BYTES_MAX, CONFIDENCE_MAX, ELEMENTS_MAX, INDICATORS_TOTAL_MAX};
 use crate::time::WallMs;
 use crate::view::AlertView;
+use crate::{FieldError, Sha256};
 
 /// A new alert. Unknown fields are rejected.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -267,7 +268,7 @@ impl AlertDraft {
     ///
     /// # Errors
     /// Returns an error for the first field that is unknown, missing or invalid.
-    pub fn from_json(bytes: &[u8]) -> Result<AlertDraft, DraftError> {
+    pub fn from_json(bytes: &[u8]) -> Result<AlertDraft, FieldError> {
         let mut draft: AlertDraft = json::parse(bytes, &[])?;
         draft.normalize()?;
         draft.check()?;
@@ -401,7 +402,7 @@ impl AlertDraft {
     ///
     /// # Errors
     /// Fails like [`AlertDraft::into_creates`], and also if the indicators do not fit in one change.
-    pub fn into_create(self, owner: MemberCode, nonce: [u8; 16]) -> Result<Create, DraftError> {
+    pub fn into_create(self, owner: MemberCode, nonce: [u8; 16]) -> Result<Create, FieldError> {
         let count = self.indicators.len();
         let creates = self.into_creates(owner, nonce)?;
         if creates.parts.is_empty() {
@@ -409,7 +410,7 @@ impl AlertDraft {
         }
 
         let problem = format!("has {count} elements, which do not fit in one change");
-        Err(DraftError::new(
+        Err(FieldError::new(
             "indicators",
             problem,
             "publish the alert together with its parts",
@@ -427,7 +428,7 @@ impl AlertDraft {
         self,
         owner: MemberCode,
         nonce: [u8; 16],
-    ) -> Result<AlertCreates, DraftError> {
+    ) -> Result<AlertCreates, FieldError> {
         let state = self.external_id.is_some().then(|| self.source_state());
         let writers = writers_with(owner, self.writers)?;
         let exercise = self
@@ -436,14 +437,14 @@ impl AlertDraft {
             .map(Exercise::from_name)
             .transpose()?;
         if exercise.is_some() && self.audience.is_none() {
-            return Err(DraftError::new(
+            return Err(FieldError::new(
                 "exercise",
                 "has no members",
                 "start it with `vatra exercise start`",
             ));
         }
 
-        let audience = Audience::from_draft(self.audience, &writers)?
+        let audience = audience::from_draft(self.audience, &writers)?
             .map(|audience| audience.with_exercise(exercise));
         let mut ops = Ops::with_capacity(16);
         ops.enum_value("kind", Some(self.kind.as_str()));
@@ -516,7 +517,7 @@ impl AlertDraft {
 pub(super) fn writers_with(
     owner: MemberCode,
     mut writers: Vec<MemberCode>,
-) -> Result<Vec<MemberCode>, DraftError> {
+) -> Result<Vec<MemberCode>, FieldError> {
     if writers.is_empty() {
         return Ok(vec![owner]);
     }
@@ -527,7 +528,7 @@ pub(super) fn writers_with(
         return Ok(writers);
     }
 
-    Err(DraftError::new(
+    Err(FieldError::new(
         "writers",
         format!("must include {owner}, the member that creates the record"),
         format!("add {owner}"),

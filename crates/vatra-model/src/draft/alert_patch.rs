@@ -5,11 +5,12 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::FieldError;
 use crate::change::{Op, Value};
 use crate::class::Class;
 use crate::draft::ops::{OPS_MAX, Ops, check_fit, split_batches, time_value};
 use crate::draft::parts::{AlertChanges, StoredPart, patch_indicators};
-use crate::draft::{DraftError, Patched, SetPatch, json, rules};
+use crate::draft::{Patched, SetPatch, json, rules};
 use crate::ids::{MemberCode, RecordId};
 use crate::observable::normalize_all;
 use crate::schema::alert_elements::{
@@ -175,7 +176,7 @@ impl AlertPatch {
     ///
     /// # Errors
     /// Returns an error for the first field that is unknown or invalid.
-    pub fn from_json(bytes: &[u8]) -> Result<AlertPatch, DraftError> {
+    pub fn from_json(bytes: &[u8]) -> Result<AlertPatch, FieldError> {
         let mut patch: AlertPatch = json::parse(bytes, IMMUTABLE_FIELDS)?;
         match &mut patch.indicators {
             SetPatch::Keep => {}
@@ -208,7 +209,7 @@ impl AlertPatch {
             ("status", self.status == Patched::Clear),
         ] {
             if cleared {
-                return Err(DraftError::new(
+                return Err(FieldError::new(
                     field,
                     "cannot be cleared",
                     "provide a value or omit the field",
@@ -250,7 +251,7 @@ impl AlertPatch {
         member: MemberCode,
         view: &AlertView,
         text: &AlertText<'_>,
-    ) -> Result<Ops, DraftError> {
+    ) -> Result<Ops, FieldError> {
         let changes_areas = self
             .areas
             .added()
@@ -282,14 +283,14 @@ impl AlertPatch {
         let changes_wording = text.title != view.title || text.body != view.body.as_deref();
 
         if self.minor && member != view.owner {
-            return Err(DraftError::new(
+            return Err(FieldError::new(
                 "minor",
                 "can be set only by the owner of the alert",
                 "remove it",
             ));
         }
         if self.minor && changes_orders {
-            return Err(DraftError::new(
+            return Err(FieldError::new(
                 "minor",
                 "cannot cover the instruction, the areas, the countries or a higher severity",
                 "remove it",
@@ -326,7 +327,7 @@ impl AlertPatch {
 
         if matches!(&self.timeline, SetPatch::Change { remove, .. } if !remove.is_empty()) {
             let problem = "is append-only, so entries cannot be removed";
-            return Err(DraftError::new(
+            return Err(FieldError::new(
                 "timeline",
                 problem,
                 "add an entry with the correction",
@@ -373,12 +374,12 @@ impl AlertPatch {
     ///
     /// # Errors
     /// Fails like [`AlertPatch::into_changes`], and also if the result does not fit in one change.
-    pub fn into_ops(self, view: &AlertView) -> Result<Vec<Op>, DraftError> {
+    pub fn into_ops(self, view: &AlertView) -> Result<Vec<Op>, FieldError> {
         let changes = self.into_changes(view.owner, view, &[])?;
         match <[Vec<Op>; 1]>::try_from(changes.core) {
             Ok([ops]) if changes.parts.is_empty() => Ok(ops),
             Err(none) if none.is_empty() => Ok(Vec::new()),
-            _ => Err(DraftError::new(
+            _ => Err(FieldError::new(
                 "indicators",
                 "has more elements than fit in one change",
                 "patch the alert together with its parts",
@@ -399,7 +400,7 @@ impl AlertPatch {
         member: MemberCode,
         view: &AlertView,
         parts: &[StoredPart],
-    ) -> Result<AlertChanges, DraftError> {
+    ) -> Result<AlertChanges, FieldError> {
         if view.exercise.is_none() {
             check::optional(&self.title.as_new(), |title| rules::real_title(title))?;
         }

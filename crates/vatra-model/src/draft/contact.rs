@@ -3,13 +3,13 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::audience::{self, Audience};
+use super::audience;
+use crate::FieldError;
 use crate::change::{Create, IdSeed, Op, RecordKind, Value};
 use crate::class::Class;
-
 use crate::draft::ops::{Ops, time_value};
 use crate::draft::patched::set_if_some;
-use crate::draft::{DraftError, Patched, SetPatch, json, rules};
+use crate::draft::{Patched, SetPatch, json, rules};
 use crate::ids::MemberCode;
 use crate::limits::{CHANGE_OPS_MAX, EXTERNAL_ID_BYTES_MAX, MEMBERS_MAX};
 use crate::schema::alert_elements::{Element, write_element};
@@ -117,7 +117,7 @@ impl ContactDraft {
     ///
     /// # Errors
     /// Returns an error for the first field that is unknown, missing or invalid.
-    pub fn from_json(bytes: &[u8]) -> Result<ContactDraft, DraftError> {
+    pub fn from_json(bytes: &[u8]) -> Result<ContactDraft, FieldError> {
         let draft: ContactDraft = json::parse(bytes, &[])?;
         draft.check()?;
         Ok(draft)
@@ -148,12 +148,12 @@ impl ContactDraft {
     ///
     /// # Errors
     /// Returns an error if a set has duplicate elements or the contact does not fit in one change.
-    pub fn into_create(mut self, owner: MemberCode, nonce: [u8; 16]) -> Result<Create, DraftError> {
+    pub fn into_create(mut self, owner: MemberCode, nonce: [u8; 16]) -> Result<Create, FieldError> {
         let id_seed = self
             .external_id
             .take()
             .map_or(IdSeed::Nonce(nonce), IdSeed::External);
-        let audience = Audience::from_draft(self.audience.take(), &[owner])?;
+        let audience = audience::from_draft(self.audience.take(), &[owner])?;
         let ops = self.into_patch().into_ops_on(None)?;
         Ok(Create {
             kind: RecordKind::Contact,
@@ -205,7 +205,7 @@ fn check_time_zone(name: &str) -> CheckResult {
         return Ok(());
     }
     let truncated: String = name.chars().take(40).collect();
-    Err(DraftError::new(
+    Err(FieldError::new(
         "tz",
         format!("is not a known time zone: {truncated:?}"),
         "use an IANA time zone name, such as Europe/Kyiv",
@@ -361,7 +361,7 @@ impl ContactPatch {
     ///
     /// # Errors
     /// Returns an error for the first field that is unknown or invalid.
-    pub fn from_json(bytes: &[u8]) -> Result<ContactPatch, DraftError> {
+    pub fn from_json(bytes: &[u8]) -> Result<ContactPatch, FieldError> {
         let patch: ContactPatch = json::parse(bytes, IMMUTABLE_FIELDS)?;
         patch.check()?;
         Ok(patch)
@@ -387,7 +387,7 @@ impl ContactPatch {
             ("status", self.status == Patched::Clear),
         ] {
             if cleared {
-                return Err(DraftError::new(
+                return Err(FieldError::new(
                     field,
                     "cannot be cleared",
                     "provide a value or omit the field",
@@ -461,11 +461,11 @@ impl ContactPatch {
     /// # Errors
     /// Returns an error if a set has duplicate elements or would exceed its limit, or if the patch does not fit in one
     /// change.
-    pub fn into_ops(self, view: &ContactView) -> Result<Vec<Op>, DraftError> {
+    pub fn into_ops(self, view: &ContactView) -> Result<Vec<Op>, FieldError> {
         self.into_ops_on(Some(view))
     }
 
-    fn into_ops_on(self, view: Option<&ContactView>) -> Result<Vec<Op>, DraftError> {
+    fn into_ops_on(self, view: Option<&ContactView>) -> Result<Vec<Op>, FieldError> {
         let mut ops = Ops::default();
         ops.patched("name", self.name, Value::Text);
         ops.patched("status", self.status, |value| {

@@ -6,7 +6,7 @@ use schemars::JsonSchema;
 use serde::de::DeserializeOwned;
 use serde_path_to_error::Segment;
 
-use crate::draft::DraftError;
+use crate::FieldError;
 
 const OBJECT_HINT: &str = "send a single JSON object in UTF-8";
 
@@ -19,10 +19,10 @@ const OBJECT_HINT: &str = "send a single JSON object in UTF-8";
 pub fn parse<T: DeserializeOwned + JsonSchema>(
     bytes: &[u8],
     remedies: &[(&str, &str)],
-) -> Result<T, DraftError> {
+) -> Result<T, FieldError> {
     // serde would accept an array as the fields in declaration order, which a client never intends.
     if bytes.trim_ascii_start().first() == Some(&b'[') {
-        return Err(DraftError::new(
+        return Err(FieldError::new(
             "",
             "must be a single JSON object, not an array",
             OBJECT_HINT,
@@ -36,10 +36,10 @@ fn explain<T: DeserializeOwned + JsonSchema>(
     bytes: &[u8],
     error: serde_json::Error,
     remedies: &[(&str, &str)],
-) -> DraftError {
+) -> FieldError {
     if !error.is_data() {
         let problem = format!("is not valid JSON: {error}");
-        return DraftError::new("", problem, OBJECT_HINT);
+        return FieldError::new("", problem, OBJECT_HINT);
     }
 
     let mut reader = serde_json::Deserializer::from_slice(bytes);
@@ -65,7 +65,7 @@ fn explain<T: DeserializeOwned + JsonSchema>(
         .map_or(message.as_str(), |(message, _)| message);
     let outer = path.trim_end_matches('?').trim_end_matches('.');
     if let Some(field) = quoted_after(message, "missing field ") {
-        return DraftError::new(joined(outer, field), "is missing", "add it");
+        return FieldError::new(joined(outer, field), "is missing", "add it");
     }
 
     if let Some(field) = quoted_after(message, "unknown field ") {
@@ -84,7 +84,7 @@ fn explain<T: DeserializeOwned + JsonSchema>(
         } else {
             joined(outer, field)
         };
-        return DraftError::new(
+        return FieldError::new(
             field,
             "is not a known field",
             hint.unwrap_or(format!("valid fields are {known}")),
@@ -92,10 +92,10 @@ fn explain<T: DeserializeOwned + JsonSchema>(
     }
 
     if let Some(field) = quoted_after(message, "duplicate field ") {
-        return DraftError::new(joined(outer, field), "is a duplicate field", "send it once");
+        return FieldError::new(joined(outer, field), "is a duplicate field", "send it once");
     }
 
-    DraftError::new(
+    FieldError::new(
         outer,
         describe_problem(message, &bounds.unwrap_or_default()),
         "correct the value",

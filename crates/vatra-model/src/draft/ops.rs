@@ -4,8 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
 
+use crate::FieldError;
 use crate::change::{Op, Value};
-use crate::draft::{DraftError, Patched, SetPatch, rules};
+use crate::draft::{Patched, SetPatch, rules};
 use crate::limits::{CHANGE_BYTES_MAX, CHANGE_OPS_MAX};
 use crate::schema::alert_elements::{Keyed, write_element};
 use crate::schema::check::CheckResult;
@@ -66,7 +67,7 @@ impl Ops {
     }
 
     /// Adds set elements that have a JSON payload. Rejects two elements with the same key.
-    pub(super) fn elements<T: Keyed>(&mut self, set: &str, items: &[T]) -> Result<(), DraftError> {
+    pub(super) fn elements<T: Keyed>(&mut self, set: &str, items: &[T]) -> Result<(), FieldError> {
         let mut seen = BTreeMap::new();
         for (index, item) in items.iter().enumerate() {
             let key = item.key();
@@ -74,7 +75,7 @@ impl Ops {
                 && let Some(first) = seen.insert(key.clone(), index)
             {
                 let field = format!("{set}[{index}]");
-                return Err(DraftError::new(
+                return Err(FieldError::new(
                     field,
                     format!("is a duplicate of {set}[{first}]"),
                     "remove one of them",
@@ -158,7 +159,7 @@ impl Ops {
         set: &str,
         patch: &SetPatch<T>,
         current: &[T],
-    ) -> Result<(), DraftError>
+    ) -> Result<(), FieldError>
     where
         T: Keyed + PartialEq,
     {
@@ -216,7 +217,7 @@ impl Ops {
     }
 
     /// Returns the operations, or an error if they do not fit in one change.
-    pub(super) fn finish(self) -> Result<Vec<Op>, DraftError> {
+    pub(super) fn finish(self) -> Result<Vec<Op>, FieldError> {
         check_fit(&self.0)?;
         Ok(self.0)
     }
@@ -234,7 +235,7 @@ pub(super) fn check_fit(ops: &[Op]) -> CheckResult {
             "has {} values, but the maximum per change is {OPS_MAX}",
             ops.len()
         );
-        return Err(DraftError::new(
+        return Err(FieldError::new(
             "",
             problem,
             "send fewer values and add the rest in later patches",
@@ -245,7 +246,7 @@ pub(super) fn check_fit(ops: &[Op]) -> CheckResult {
     if bytes > CHANGE_OPS_BYTES {
         let problem =
             format!("has {bytes} bytes in total, but the maximum per change is {CHANGE_OPS_BYTES}");
-        return Err(DraftError::new(
+        return Err(FieldError::new(
             "",
             problem,
             "shorten the content, attach a file, or add the rest in later patches",

@@ -7,12 +7,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::FieldError;
 use crate::audience::Audience;
 use crate::change::{
     Change, Create, Edit, Initiator, Op, RecordKind, SectionId, Seen, Value, record_id,
 };
+use crate::draft::SetPatch;
 use crate::draft::ops::{CHANGE_OPS_BYTES, OPS_MAX, Ops, check_fit, op_bytes, split_batches};
-use crate::draft::{DraftError, SetPatch};
 use crate::ids::{MemberCode, RecordId};
 use crate::limits::{CHANGE_DEPS_MAX, SECTION_BYTES_MAX, SECTION_HISTORY_MAX};
 use crate::part::{PartName, PartRef};
@@ -85,7 +86,7 @@ impl StoredPart {
 pub(super) fn split_create(
     owner: MemberCode,
     mut alert: Create,
-) -> Result<AlertCreates, DraftError> {
+) -> Result<AlertCreates, FieldError> {
     let Err(too_large) = check_fit(&alert.ops) else {
         return Ok(AlertCreates {
             alert,
@@ -150,7 +151,7 @@ fn new_parts(
     alert: RecordId,
     counts: &mut Vec<Option<u32>>,
     indicators: Vec<Op>,
-) -> Result<Vec<Create>, DraftError> {
+) -> Result<Vec<Create>, FieldError> {
     let mut parts = Vec::new();
     for ops in split_batches(indicators, INDICATORS_MAX) {
         counts.push(Some(count_of(ops.len())));
@@ -161,7 +162,7 @@ fn new_parts(
             let problem = format!("need more than the maximum of {PARTS_MAX} parts per alert");
             let remedy =
                 "publish the remaining indicators in another alert, or attach them as a file";
-            return Err(DraftError::new(INDICATORS, problem, remedy));
+            return Err(FieldError::new(INDICATORS, problem, remedy));
         };
 
         let id_seed = PartName {
@@ -284,7 +285,7 @@ pub(super) fn patch_indicators(
     stored: &[StoredPart],
     patch: &SetPatch<Indicator>,
     core: &mut Vec<Op>,
-) -> Result<Vec<Change>, DraftError> {
+) -> Result<Vec<Change>, FieldError> {
     if patch.is_keep() {
         return Ok(Vec::new());
     }
@@ -385,7 +386,7 @@ pub(super) fn patch_indicators(
 }
 
 /// Checks a list that replaces all indicators. An indicator that is already stored unchanged is always accepted.
-fn check_replacement(shards: &[Shard<'_>], all: &[Indicator]) -> Result<(), DraftError> {
+fn check_replacement(shards: &[Shard<'_>], all: &[Indicator]) -> Result<(), FieldError> {
     let is_stored = |item: &Indicator| {
         shards
             .iter()
@@ -465,7 +466,7 @@ fn check_missing(
     let missing = alert.indicators_total.saturating_sub(stored as u64);
     let problem =
         format!("is not among the indicators on this node, and {missing} have not arrived yet");
-    Err(DraftError::new(
+    Err(FieldError::new(
         format!("{INDICATORS}.remove[{unknown}]"),
         problem,
         "retry after they have arrived",

@@ -3,10 +3,9 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::Sha256;
 use crate::change::{Op, Value};
 use crate::draft::ops::Ops;
-use crate::draft::{DraftError, Patched, SetPatch, json};
+use crate::draft::{Patched, SetPatch, json};
 use crate::ids::MemberCode;
 use crate::limits::SECTION_BYTES_MAX;
 use crate::schema::alert_elements::{Element, write_element};
@@ -17,6 +16,7 @@ use crate::schema::string_schemas::{Line, ListOrChange, Note};
 use crate::schema::{COMMENTS_MAX, ELEMENTS_MAX, NOTE_BYTES_MAX, SIGHTINGS_MAX};
 use crate::time::WallMs;
 use crate::view::{AlertView, ResponseView, Shared};
+use crate::{FieldError, Sha256};
 
 /// Changes to this member's response to an alert. Omitted fields keep their values and `null` clears a field, so that
 /// one desk can add an assessment without undoing another desk's acknowledgement.
@@ -107,7 +107,7 @@ impl ResponseDraft {
     ///
     /// # Errors
     /// Returns an error unless there are 1 to [`ELEMENTS_MAX`] well-formed keys.
-    pub fn clearing(keys: &[String]) -> Result<ResponseDraft, DraftError> {
+    pub fn clearing(keys: &[String]) -> Result<ResponseDraft, FieldError> {
         check::count("keys", keys.len(), ELEMENTS_MAX)?;
         let parse = |key: &String| {
             let is_plain = key.len() <= ATTENTION_KEY_BYTES_MAX
@@ -124,7 +124,7 @@ impl ResponseDraft {
             .filter(|all| !all.is_empty());
 
         let invalid = || {
-            DraftError::new(
+            FieldError::new(
                 "keys",
                 "is empty or has a malformed key",
                 "send the `key` of attention items",
@@ -147,7 +147,7 @@ impl ResponseDraft {
         alert: &AlertView,
         member: MemberCode,
         now: WallMs,
-    ) -> Result<Vec<Op>, DraftError> {
+    ) -> Result<Vec<Op>, FieldError> {
         let cleared = |topic: &str| alert.responses.get(&member)?.cleared.get(topic);
         let mut ops = Ops::default();
         let changed = self
@@ -186,7 +186,7 @@ impl ResponseDraft {
         alert: &AlertView,
         member: MemberCode,
         now: WallMs,
-    ) -> Result<Option<Comment>, DraftError> {
+    ) -> Result<Option<Comment>, FieldError> {
         let Some(CommentDraft { id, by, to, text }) = self.comment.clone() else {
             return Ok(None);
         };
@@ -217,7 +217,7 @@ impl ResponseDraft {
                 .as_ref()
                 .is_some_and(|audience| !audience.contains(*to))
         }) {
-            return Err(DraftError::new(
+            return Err(FieldError::new(
                 "to",
                 format!("is {to}, which cannot read this alert"),
                 "address one of its readers",
@@ -228,7 +228,7 @@ impl ResponseDraft {
             let problem = format!(
                 "would exceed this member's limit of {COMMENTS_MAX} comments or 1 MiB on this alert"
             );
-            return Err(DraftError::new(
+            return Err(FieldError::new(
                 "text",
                 problem,
                 "continue in a related alert",
@@ -259,7 +259,7 @@ impl ResponseDraft {
     ///
     /// # Errors
     /// Returns an error for the first field that is unknown or invalid.
-    pub fn from_json(bytes: &[u8]) -> Result<ResponseDraft, DraftError> {
+    pub fn from_json(bytes: &[u8]) -> Result<ResponseDraft, FieldError> {
         let draft: ResponseDraft = json::parse(bytes, &[])?;
         draft.check()?;
         Ok(draft)
@@ -327,7 +327,7 @@ impl ResponseDraft {
     /// # Errors
     /// Returns an error if a set has duplicate elements, there are too many sightings, one of them replaces a report
     /// that was made with a higher clearance, or the draft does not fit in one change.
-    pub fn into_ops(self, now: WallMs, view: Option<&ResponseView>) -> Result<Vec<Op>, DraftError> {
+    pub fn into_ops(self, now: WallMs, view: Option<&ResponseView>) -> Result<Vec<Op>, FieldError> {
         let mut ops = Ops::default();
         ops.time(
             "received_at",
@@ -395,7 +395,7 @@ fn check_replaced_reports(
         let replaces =
             |it: &Sighting| it.id == report.id || it.replaces.as_ref() == Some(&report.id);
         if new.iter().any(replaces) {
-            return Err(DraftError::new(
+            return Err(FieldError::new(
                 "sightings",
                 format!(
                     "would replace the report {}, which covers alerts up to tlp {required}",

@@ -5,15 +5,16 @@
 //! of two sectors, or each fill a set to its limit. A patch is therefore judged only by what it changes, so that such a
 //! record remains editable.
 
-use crate::exercise::TITLE_PREFIX;
+use crate::FieldError;
 use crate::schema::ELEMENTS_MAX;
-use crate::schema::check::{self, CheckResult, DraftError};
+use crate::schema::check::{self, CheckResult};
+use crate::schema::exercise::TITLE_PREFIX;
 
 /// Validates a single line that identifies something to a reader, such as a title or a name.
 pub(super) fn readable_line(field: &str, text: &str) -> CheckResult {
     check::line(field, text)?;
     if text.chars().all(is_invisible) {
-        return Err(DraftError::new(
+        return Err(FieldError::new(
             field,
             "has only invisible characters",
             "provide readable text",
@@ -29,7 +30,7 @@ pub(super) fn real_title(title: &str) -> CheckResult {
         .starts_with(TITLE_PREFIX)
     {
         let problem = "begins with EXERCISE, but the alert does not belong to an exercise";
-        return Err(DraftError::new(
+        return Err(FieldError::new(
             "title",
             problem,
             "change the title, or publish the alert in an exercise",
@@ -41,7 +42,7 @@ pub(super) fn real_title(title: &str) -> CheckResult {
 /// Checks that `count` elements are a valid size for `set`.
 pub(super) fn set_size(set: &str, count: usize) -> CheckResult {
     if set == "sectors" && count == 0 {
-        return Err(DraftError::new(
+        return Err(FieldError::new(
             set,
             "is empty",
             "specify at least one sector",

@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 
 use super::{HashAlgorithm, Observable, ValueType, host, refang};
+use crate::FieldError;
 use crate::ids::digest16;
 use crate::schema::alert_elements::Indicator;
-use crate::schema::check::{self, CheckResult, DraftError};
+use crate::schema::check::{self, CheckResult};
 use crate::schema::{INDICATORS_TOTAL_MAX, PATTERN_BYTES_MAX};
 
 /// Maximum length of a known type name, in bytes.
@@ -203,7 +204,7 @@ impl Indicator {
         if let Some(text) = &self.value {
             check::text("value", text, PATTERN_BYTES_MAX)?;
             let invalid = |expected: &str, remedy: &str| {
-                DraftError::new(
+                FieldError::new(
                     "value",
                     format!("is not {expected}: {:?}", check::truncated(text)),
                     remedy,
@@ -275,7 +276,7 @@ pub(crate) fn normalize_all(indicators: &mut Vec<Indicator>, may_be_stored: bool
             if indicators[first] != indicators[index] {
                 let problem =
                     format!("is a duplicate of indicators[{first}] with different details");
-                return Err(DraftError::new(
+                return Err(FieldError::new(
                     field(),
                     problem,
                     "remove one of them, or give each an iid",

@@ -2,14 +2,14 @@ use proptest::prelude::*;
 use serde_json::{Value, json};
 
 use super::*;
-use crate::draft::{AlertDraft, AlertPatch, DraftError};
+use crate::draft::{AlertDraft, AlertPatch};
 use crate::schema::alert_elements::{Indicator, read_element};
 use crate::view::AlertView;
-use crate::{MemberCode, WallMs};
+use crate::{FieldError, MemberCode, WallMs};
 
 const MD5: &str = "0f343b0931126a20f133d67c2b018a3b";
 
-fn publish(indicators: Value) -> Result<Vec<Indicator>, DraftError> {
+fn publish(indicators: Value) -> Result<Vec<Indicator>, FieldError> {
     let draft = json!({"kind": "threat", "title": "T", "severity": "minor", "sectors": ["energy"], "tlp": "green",
         "indicators": indicators});
     AlertDraft::from_json(draft.to_string().as_bytes()).map(|draft| draft.indicators)

@@ -7,13 +7,13 @@ use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde::de::{DeserializeOwned, Error as _};
 use serde::{Deserialize, Deserializer, Serialize};
 
-use crate::Sha256;
 use crate::change::{Op, Value};
 use crate::schema::alert_text::AlertText;
-use crate::schema::check::{self, CheckResult, DraftError};
+use crate::schema::check::{self, CheckResult};
 use crate::schema::string_schemas::{Id, Line, Note, Sha256Hex, Text, Url};
 use crate::schema::{BODY_BYTES_MAX, NOTE_BYTES_MAX, PATTERN_BYTES_MAX};
 use crate::time::WallMs;
+use crate::{FieldError, Sha256};
 
 /// A structured set element or register value.
 pub trait Element: Serialize + DeserializeOwned {
@@ -103,7 +103,7 @@ impl Element for Reference {
 
     fn check(&self) -> CheckResult {
         if self.url.is_none() && self.id.is_none() {
-            return Err(DraftError::new(
+            return Err(FieldError::new(
                 "url",
                 "is missing",
                 "provide a url or an id for the reference",
@@ -234,7 +234,7 @@ impl Element for Indicator {
         check::id("iid", &self.iid)?;
         check::id("type", &self.kind)?;
         if self.value.is_none() && self.pattern.is_none() {
-            return Err(DraftError::new(
+            return Err(FieldError::new(
                 "value",
                 "is missing",
                 "provide a value or a pattern for the indicator",
@@ -479,7 +479,7 @@ pub(crate) fn check_time_order(
     until: Option<WallMs>,
 ) -> CheckResult {
     match (from, until) {
-        (Some(from), Some(until)) if until < from => Err(DraftError::new(
+        (Some(from), Some(until)) if until < from => Err(FieldError::new(
             field,
             format!("is {until}, which is before the start time {from}"),
             "correct the times",

@@ -1,7 +1,7 @@
 //! The text of an alert in one language, which is either its original or a translation.
 
 use crate::Sha256;
-use crate::exercise::TITLE_PREFIX;
+use crate::schema::exercise::TITLE_PREFIX;
 
 /// The fields of an alert that are translated together.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

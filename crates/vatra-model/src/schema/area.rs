@@ -7,9 +7,10 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::FieldError;
 use crate::schema::ELEMENTS_MAX;
 use crate::schema::alert_elements::{Element, Keyed};
-use crate::schema::check::{self, CheckResult, DraftError};
+use crate::schema::check::{self, CheckResult};
 use crate::schema::string_schemas::{Circle, Line, Polygon};
 
 /// Maximum size of one polygon or circle in bytes. A polygon of this size has about 3,000 points.
@@ -124,7 +125,7 @@ fn require(is_valid: bool, text: &str, expected: &str, remedy: &str) -> CheckRes
     if is_valid {
         return Ok(());
     }
-    Err(DraftError::new(
+    Err(FieldError::new(
         "",
         format!("is not {expected}: {:?}", check::truncated(text)),
         remedy,
@@ -156,7 +157,7 @@ mod tests {
     use crate::draft::AlertDraft;
     use crate::schema::alert_elements::write_element;
 
-    fn draft(areas: &Value) -> Result<AlertDraft, DraftError> {
+    fn draft(areas: &Value) -> Result<AlertDraft, FieldError> {
         let draft = json!({
             "kind": "outage", "title": "t", "severity": "minor", "sectors": ["energy"], "tlp": "clear", "areas": areas,
         });

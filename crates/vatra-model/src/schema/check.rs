@@ -1,52 +1,12 @@
-//! Validators for strings, numbers and lists, and the error type that identifies the invalid field.
+//! Validators for strings, numbers and lists.
 
-use thiserror::Error;
-
+use crate::FieldError;
 use crate::schema::{
     ELEMENTS_MAX, ID_CHARS_MAX, LANGUAGE_CHARS_MAX, LINE_CHARS_MAX, URL_BYTES_MAX,
 };
 
-/// Validation error in a draft or patch. Nothing was written, and the client must correct the named field.
-#[derive(Clone, Debug, PartialEq, Eq, Error)]
-#[error("{field}: {problem}; {remedy}")]
-pub struct DraftError {
-    /// Path of the field, such as `references[2].url`. Empty if the error concerns the whole document.
-    pub field: String,
-    /// Description of the problem, phrased to follow the field name, with the limit and the actual value.
-    pub problem: String,
-    /// Advice on how to fix the problem.
-    pub remedy: String,
-}
-
-impl DraftError {
-    /// Creates an error for `field`.
-    #[must_use]
-    pub fn new(
-        field: impl Into<String>,
-        problem: impl Into<String>,
-        remedy: impl Into<String>,
-    ) -> DraftError {
-        DraftError {
-            field: field.into(),
-            problem: problem.into(),
-            remedy: remedy.into(),
-        }
-    }
-
-    /// Prefixes the field path with the path of the enclosing value.
-    #[must_use]
-    pub fn within(mut self, outer: &str) -> DraftError {
-        self.field = match self.field.is_empty() {
-            true => outer.to_owned(),
-            false if self.field.starts_with('[') => format!("{outer}{}", self.field),
-            false => format!("{outer}.{}", self.field),
-        };
-        self
-    }
-}
-
 /// Result of validating a draft or one of its fields.
-pub type CheckResult = Result<(), DraftError>;
+pub type CheckResult = Result<(), FieldError>;
 
 pub(crate) fn truncated(text: &str) -> String {
     text.chars().take(80).collect()
@@ -65,7 +25,7 @@ fn has_control(text: &str, layout_allowed: bool) -> bool {
 /// Validates a single line: not blank, no control characters, and at most [`LINE_CHARS_MAX`] characters.
 pub fn line(field: &str, text: &str) -> CheckResult {
     if text.trim().is_empty() {
-        return Err(DraftError::new(field, "is empty", "provide a value"));
+        return Err(FieldError::new(field, "is empty", "provide a value"));
     }
 
     // A character takes at least one byte, so short strings do not need to be counted.
@@ -76,11 +36,11 @@ pub fn line(field: &str, text: &str) -> CheckResult {
     };
     if chars > LINE_CHARS_MAX {
         let problem = format!("has {chars} characters, but the maximum is {LINE_CHARS_MAX}");
-        return Err(DraftError::new(field, problem, "shorten it"));
+        return Err(FieldError::new(field, problem, "shorten it"));
     }
 
     if has_control(text, false) {
-        return Err(DraftError::new(
+        return Err(FieldError::new(
             field,
             "contains a line break or control character",
             "remove it",
@@ -93,7 +53,7 @@ pub fn line(field: &str, text: &str) -> CheckResult {
 pub fn text(field: &str, text: &str, bytes_max: usize) -> CheckResult {
     if text.len() > bytes_max {
         let problem = format!("has {} bytes, but the maximum is {bytes_max}", text.len());
-        return Err(DraftError::new(
+        return Err(FieldError::new(
             field,
             problem,
             "shorten it or attach it as a file",
@@ -101,7 +61,7 @@ pub fn text(field: &str, text: &str, bytes_max: usize) -> CheckResult {
     }
 
     if has_control(text, true) {
-        return Err(DraftError::new(
+        return Err(FieldError::new(
             field,
             "contains a control character",
             "remove it",
@@ -115,7 +75,7 @@ pub fn id(field: &str, text: &str) -> CheckResult {
     let chars = text.chars().count();
     if !(1..=ID_CHARS_MAX).contains(&chars) {
         let problem = format!("has {chars} characters, but must have 1 to {ID_CHARS_MAX}");
-        return Err(DraftError::new(field, problem, "correct its length"));
+        return Err(FieldError::new(field, problem, "correct its length"));
     }
     no_spaces(field, text)
 }
@@ -134,7 +94,7 @@ pub fn url(field: &str, text: &str) -> CheckResult {
             .all(|c| c.is_ascii_alphanumeric() || matches!(c, '+' | '-' | '.'));
     if !has_scheme {
         let problem = format!("has no scheme: {:?}", truncated(text));
-        return Err(DraftError::new(
+        return Err(FieldError::new(
             field,
             problem,
             "use an absolute URL such as https://example.org/a",
@@ -148,14 +108,14 @@ pub fn url(field: &str, text: &str) -> CheckResult {
 pub fn token(field: &str, text: &str, bytes_max: usize) -> CheckResult {
     if text.is_empty() || text.len() > bytes_max {
         let problem = format!("has {} bytes, but must have 1 to {bytes_max}", text.len());
-        return Err(DraftError::new(field, problem, "correct its length"));
+        return Err(FieldError::new(field, problem, "correct its length"));
     }
     no_spaces(field, text)
 }
 
 fn no_spaces(field: &str, text: &str) -> CheckResult {
     if text.chars().any(|c| c.is_control() || c.is_whitespace()) {
-        return Err(DraftError::new(
+        return Err(FieldError::new(
             field,
             "contains a space or control character",
             "remove it",
@@ -179,7 +139,7 @@ pub fn language(field: &str, text: &str) -> CheckResult {
     }
 
     let problem = format!("is not a language tag: {:?}", truncated(text));
-    Err(DraftError::new(
+    Err(FieldError::new(
         field,
         problem,
         "use a BCP 47 tag such as en or sr-Latn",
@@ -192,7 +152,7 @@ pub fn country(field: &str, text: &str) -> CheckResult {
         return Ok(());
     }
     let problem = format!("is not a country code: {:?}", truncated(text));
-    Err(DraftError::new(
+    Err(FieldError::new(
         field,
         problem,
         "use an upper-case two-letter ISO 3166-1 code, or EU",
@@ -215,7 +175,7 @@ pub fn hexadecimal(field: &str, text: &str, chars: usize) -> CheckResult {
         "is not {chars} characters of 0-9 and a-f: {:?}",
         truncated(text)
     );
-    Err(DraftError::new(
+    Err(FieldError::new(
         field,
         problem,
         "write the hash in lower-case hexadecimal",
@@ -233,7 +193,7 @@ pub fn number<T: PartialOrd + std::fmt::Display>(
         return Ok(());
     }
     let problem = format!("is {number}, but must be between {min} and {max}");
-    Err(DraftError::new(field, problem, "correct the number"))
+    Err(FieldError::new(field, problem, "correct the number"))
 }
 
 /// Checks that a list of `found` elements has at most `count_max`.
@@ -242,7 +202,7 @@ pub fn count(field: &str, found: usize, count_max: usize) -> CheckResult {
         return Ok(());
     }
     let problem = format!("has {found} elements, but the maximum is {count_max}");
-    Err(DraftError::new(
+    Err(FieldError::new(
         field,
         problem,
         "shorten the list or attach it as a file",

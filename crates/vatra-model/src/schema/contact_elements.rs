@@ -3,9 +3,10 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::FieldError;
 use crate::schema::NOTE_BYTES_MAX;
 use crate::schema::alert_elements::{Element, Keyed, check_time_order};
-use crate::schema::check::{self, CheckResult, DraftError};
+use crate::schema::check::{self, CheckResult};
 use crate::schema::enums::{ChatService, Day, EmailUsage, KeyKind, PhoneUsage, ShiftDuty};
 use crate::schema::string_schemas::{EmailAddress, Id, Line, Note, PhoneNumber, TimeOfDay, Url};
 use crate::time::WallMs;
@@ -42,7 +43,7 @@ impl Element for Phone {
         let allowed = |b: u8| b.is_ascii_digit() || b" +-()./*#,".contains(&b);
         if digits < 3 || self.number.len() > PHONE_CHARS_MAX || !self.number.bytes().all(allowed) {
             let problem = format!("is not a phone number of at most {PHONE_CHARS_MAX} characters");
-            return Err(DraftError::new(
+            return Err(FieldError::new(
                 "number",
                 problem,
                 "use a format such as +380 44 281 88 25",
@@ -89,7 +90,7 @@ impl Element for Email {
         check::token("address", &self.address, EMAIL_BYTES_MAX)?;
         match self.address.rsplit_once('@') {
             Some((local, domain)) if !local.is_empty() && !domain.is_empty() => Ok(()),
-            _ => Err(DraftError::new(
+            _ => Err(FieldError::new(
                 "address",
                 "is not an email address",
                 "use a format such as duty@cert.example",
@@ -192,7 +193,7 @@ impl Element for Hours {
 
     fn check(&self) -> CheckResult {
         if self.days.is_empty() {
-            return Err(DraftError::new(
+            return Err(FieldError::new(
                 "days",
                 "is empty",
                 "specify at least one day",
@@ -222,7 +223,7 @@ fn time_of_day(field: &str, text: &str) -> CheckResult {
 
     match parts {
         Some((0..=23, _) | (24, 0)) => Ok(()),
-        _ => Err(DraftError::new(
+        _ => Err(FieldError::new(
             field,
             "is not a time of day",
             "use HH:MM, from 00:00 to 24:00",

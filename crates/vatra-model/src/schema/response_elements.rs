@@ -3,9 +3,10 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::FieldError;
 use crate::ids::MemberCode;
 use crate::schema::alert_elements::{Element, Keyed, check_time_order};
-use crate::schema::check::{self, CheckResult, DraftError};
+use crate::schema::check::{self, CheckResult};
 use crate::schema::enums::{Outlook, Sector, Severity, SightingKind, Tlp};
 use crate::schema::string_schemas::{Id, Language, Line, Note, Text, Url};
 use crate::schema::{ELEMENTS_MAX, NOTE_BYTES_MAX, PATTERN_BYTES_MAX, SIGHTING_COUNT_MAX};
@@ -280,7 +281,7 @@ impl Element for Sighting {
         }
 
         if self.kind == Some(SightingKind::NotSeen) && self.count.is_some_and(|count| count > 0) {
-            return Err(DraftError::new(
+            return Err(FieldError::new(
                 "count",
                 "must be 0 when kind is not-seen",
                 "set it to 0 or omit it",

@@ -8,36 +8,12 @@ use std::marker::PhantomData;
 
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 
+use crate::inline_schema;
 use crate::schema::area::SHAPE_BYTES_MAX;
 use crate::schema::contact_elements::{EMAIL_BYTES_MAX, PHONE_CHARS_MAX};
 use crate::schema::{
     ID_CHARS_MAX, LANGUAGE_CHARS_MAX, LINE_CHARS_MAX, NOTE_BYTES_MAX, URL_BYTES_MAX,
 };
-
-/// Implements `JsonSchema` with a schema that is inlined wherever the type is used.
-macro_rules! inline_schema {
-    ($name:ident $(<$limit:ident>)?, $schema:tt) => {
-        impl $(<const $limit: usize>)? schemars::JsonSchema for $name $(<$limit>)? {
-            fn schema_name() -> std::borrow::Cow<'static, str> {
-                stringify!($name).into()
-            }
-
-            fn schema_id() -> std::borrow::Cow<'static, str> {
-                let limit: &[usize] = &[$($limit)?];
-                format!("{}{limit:?}", stringify!($name)).into()
-            }
-
-            fn inline_schema() -> bool {
-                true
-            }
-
-            fn json_schema(_: &mut schemars::SchemaGenerator) -> schemars::Schema {
-                schemars::json_schema!($schema)
-            }
-        }
-    };
-}
-pub(crate) use inline_schema;
 
 /// Declares a marker type whose only purpose is to carry the schema of a string.
 macro_rules! described_text {

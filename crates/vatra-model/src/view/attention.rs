@@ -3,9 +3,9 @@
 use std::borrow::Cow;
 
 use super::AlertView;
-use crate::exercise::TITLE_PREFIX;
 use crate::schema::alert_elements::write_element;
 use crate::schema::enums::{AlertKind, Severity, Urgency};
+use crate::schema::exercise::TITLE_PREFIX;
 use crate::schema::response_elements::Answered;
 use crate::{Class, Sha256};
 

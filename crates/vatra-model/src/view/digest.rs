@@ -7,9 +7,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 use thiserror::Error;
 use xxhash_rust::xxh3::xxh3_128;
 
-use crate::schema::string_schemas::inline_schema;
-
-use crate::{RecordId, Sha256};
+use crate::{RecordId, Sha256, inline_schema};
 
 /// Sum of the digest items of all views, as a big-endian integer modulo 2^256.
 ///

@@ -6,6 +6,7 @@ use super::AttentionLevel;
 use crate::change::RecordKind;
 use crate::class::Class;
 use crate::ids::MemberCode;
+use crate::limits::SUMMARY_BYTES;
 use crate::schema::enums::{AlertKind, AlertStatus, ContactStatus, Severity, Tlp};
 use crate::view::{AlertView, ContactView, Contents, PartView, View};
 use crate::{Audience, Sha256};
@@ -90,8 +91,6 @@ impl ItemTag {
     }
 }
 
-/// Size of an encoded summary in bytes.
-pub const SUMMARY_BYTES: usize = 32;
 const FLAG_DISPUTED: u8 = 1;
 const FLAG_CONFLICTS: u8 = 2;
 const FLAG_EXPIRED: u8 = 4;

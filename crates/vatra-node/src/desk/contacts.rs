@@ -6,11 +6,11 @@
 use std::sync::{Arc, OnceLock};
 
 use vatra_api_types::{IfMatch, PagingPolicy, ServiceError, WriteResult};
-use vatra_model::draft::{ContactPatch, DraftError, SetPatch};
+use vatra_model::draft::{ContactPatch, SetPatch};
 use vatra_model::schema::contact_elements::Shift;
 use vatra_model::schema::enums::{ContactStatus, ShiftDuty};
 use vatra_model::view::{ContactView, View};
-use vatra_model::{MemberCode, RecordId};
+use vatra_model::{FieldError, MemberCode, RecordId};
 
 use super::Desk;
 use crate::caller::Caller;
@@ -96,7 +96,7 @@ impl Desk {
 
             let remedy = "list each officer once, by the name, e-mail address or ID that `vatra contact list` shows";
             let problem = format!("has \"{name:.80}\", which {problem}");
-            return Err(DraftError::new("recipients", problem, remedy).into());
+            return Err(FieldError::new("recipients", problem, remedy).into());
         }
 
         Ok(())
@@ -121,7 +121,7 @@ impl Desk {
                 _ => {
                     let field = format!("shifts[{index}].person");
                     let remedy = "give the ID that `vatra contact list --json` shows";
-                    return Err(DraftError::new(field, "matches several contacts", remedy).into());
+                    return Err(FieldError::new(field, "matches several contacts", remedy).into());
                 }
             }
         }

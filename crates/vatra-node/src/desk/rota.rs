@@ -6,12 +6,12 @@ use std::sync::Arc;
 use vatra_api_types::{IfMatch, Rota, RotaBody, ServiceError};
 use vatra_core::local::LocalError;
 use vatra_formats::import::icalendar::{self, Event, ID_PREFIX, Names, NoShift};
-use vatra_model::draft::{ContactPatch, DraftError, SetPatch};
+use vatra_model::draft::{ContactPatch, SetPatch};
 use vatra_model::schema::ELEMENTS_MAX;
 use vatra_model::schema::contact_elements::Shift;
 use vatra_model::schema::enums::{ContactStatus, Party};
 use vatra_model::view::ContactView;
-use vatra_model::{RecordId, WallMs};
+use vatra_model::{FieldError, RecordId, WallMs};
 
 use super::Desk;
 use super::contacts::names_of;
@@ -86,7 +86,7 @@ fn plan(
     text: &str,
     desk: &ContactView,
     contacts: &[Arc<ContactView>],
-) -> Result<Planned, DraftError> {
+) -> Result<Planned, FieldError> {
     let now = wall();
     let events = icalendar::read(text, desk.tz.as_deref(), now)?;
 
@@ -119,7 +119,7 @@ fn plan(
             .first()
             .map(|first| format!(" ({first})"))
             .unwrap_or_default();
-        return Err(DraftError::new(
+        return Err(FieldError::new(
             "text",
             format!("has no current or future shift{example}"),
             "export the coming weeks, with the name or e-mail address of one contact in each title",

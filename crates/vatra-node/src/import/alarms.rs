@@ -8,6 +8,7 @@ use vatra_api_types::{
 use vatra_formats::identity::{self, fingerprint};
 use vatra_formats::import::{ImportDefaults, alertmanager};
 use vatra_model::draft::AlertDraft;
+use vatra_model::foreign::alert_id;
 use vatra_model::schema::enums::{AlertKind, Sector, Tlp};
 
 use super::plan::alarms::{latest, next_occurrence};
@@ -130,7 +131,7 @@ impl Imports {
         let writers = BTreeSet::from_iter(draft.writers.iter().copied().chain([member]));
 
         let item = draft.external_id.as_deref().unwrap_or_default();
-        let id = identity::alert_id(member, item, Vec::from_iter(writers), audience);
+        let id = alert_id(member, item, Vec::from_iter(writers), audience);
         let summary = self.catalog.unchecked_summary(id);
         Ok(summary.is_some_and(|summary| summary.status.is_terminal()))
     }

@@ -14,6 +14,7 @@ use vatra_api_types::{
 };
 use vatra_formats::identity::{self, RELISTED_SUFFIX, fingerprint};
 use vatra_model::draft::AlertDraft;
+use vatra_model::foreign::alert_id;
 use vatra_model::view::AlertView;
 use vatra_model::{Audience, RecordId, WallMs};
 
@@ -403,7 +404,7 @@ impl Import<'_> {
         // The item may have returned after an absence.
         let member = self.imports.context.member;
         let summary = |id: &str| {
-            self.imports.catalog.unchecked_summary(identity::alert_id(
+            self.imports.catalog.unchecked_summary(alert_id(
                 member,
                 id,
                 vec![member],

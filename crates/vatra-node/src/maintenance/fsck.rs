@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use anyhow::Context;
+use vatra_formats::Formats;
 use vatra_model::certificate::SignedCertificate;
 use vatra_model::charter::{Charter, LogEnd};
 use vatra_model::erasure::{DroppedChanges, ErasureLedger, Pruned};
@@ -68,7 +69,7 @@ pub fn fsck(config: &NodeConfig, progress: impl FnMut(u64, u64)) -> anyhow::Resu
             .chain(progress_row.missing.ranges())
             .collect(),
         origins: origins.clone(),
-        views: Views::new(reader.clone(), origins.clone()),
+        views: Views::new(reader.clone(), origins.clone(), &Formats),
         removed: vatra_projection::rows::stored_erasure_ledger(&reader).unwrap_or_default(),
         charter,
         packer: Packer::new(),
@@ -397,7 +398,7 @@ fn check_digest(reader: &Reader, origins: Arc<Origins>) -> anyhow::Result<Option
     };
 
     let state: StateRow = codec::decode(&bytes, "store state")?;
-    let views = Views::new(reader.clone(), origins);
+    let views = Views::new(reader.clone(), origins, &Formats);
     let snapshot = reader.snapshot()?;
     let mut digest = Digest::default();
     let listing = vatra_projection::listing::Listing::load(&views)?;

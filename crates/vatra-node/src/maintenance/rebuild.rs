@@ -10,6 +10,7 @@ use anyhow::{Context, ensure};
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 use serde::Serialize;
 use vatra_core::rebuild::{Loss, Rebuilt, Sources, StoreOwner};
+use vatra_formats::Formats;
 use vatra_model::WallMs;
 use vatra_store::{Fence, Salvage, StoreLock};
 
@@ -197,6 +198,7 @@ fn write(
     progress: &mut dyn FnMut(u64, u64),
 ) -> anyhow::Result<Rebuilt> {
     let owner = StoreOwner {
+        formats: &Formats,
         certificate: &config.certificate,
         charter: &config.charter,
         scheme: None,

@@ -8,8 +8,9 @@ mod export;
 use std::sync::atomic::Ordering;
 
 use vatra_api_types::Problem;
-use vatra_formats::export::{Publisher, RECORD_PREFIX_BYTES, Uuid};
+use vatra_formats::export::Publisher;
 use vatra_formats::origin::federation_id;
+use vatra_model::foreign::{RECORD_PREFIX_BYTES, Uuid};
 use vatra_model::schema::enums::Tlp;
 use vatra_model::view::Summary;
 use vatra_model::{Position, RecordId, RecordKind, WallMs};

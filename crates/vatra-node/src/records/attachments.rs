@@ -10,11 +10,10 @@ use vatra_api_types::{
 };
 use vatra_core::Upload;
 use vatra_core::local::LocalOp;
-use vatra_model::draft::DraftError;
 use vatra_model::file::{CHUNK_BYTES, StoredFile};
 use vatra_model::schema::alert_elements::{Attachment, Element as _};
 use vatra_model::view::AlertView;
-use vatra_model::{MemberCode, RecordId, Sha256};
+use vatra_model::{FieldError, MemberCode, RecordId, Sha256};
 
 use super::Records;
 use crate::caller::Caller;
@@ -151,21 +150,21 @@ impl Records {
     }
 }
 
-fn prepare(owner: MemberCode, file: &File) -> Result<Upload, DraftError> {
+fn prepare(owner: MemberCode, file: &File) -> Result<Upload, FieldError> {
     let File {
         name,
         mime,
         content,
     } = file;
     if content.is_empty() {
-        return Err(DraftError::new(
+        return Err(FieldError::new(
             "body",
             "is empty",
             "send the content of the file as the request body",
         ));
     }
     if name.contains(['/', '\\']) || name.trim_matches(['.', ' ']).is_empty() {
-        return Err(DraftError::new(
+        return Err(FieldError::new(
             "name",
             "is not a file name",
             "send a name without a directory",

@@ -5,8 +5,8 @@ use vatra_api_types::{
 };
 use vatra_core::ReaddressParams;
 use vatra_core::local::{LocalError, LocalOp};
-use vatra_model::audience::check_addressable;
 use vatra_model::draft::AlertDraft;
+use vatra_model::draft::audience::{self, check_addressable};
 use vatra_model::schema::alert_elements::TimelineEntry;
 use vatra_model::schema::enums::Tlp;
 use vatra_model::{Audience, MemberCode, RecordId};
@@ -199,7 +199,7 @@ impl Records {
 
     fn expand_audience(&self, names: Option<&[String]>) -> Result<Option<Audience>, ServiceError> {
         let Some(names) = names else { return Ok(None) };
-        Ok(Audience::resolve(
+        Ok(audience::resolve(
             names,
             self.context.member,
             self.context.trust().charter().current(),

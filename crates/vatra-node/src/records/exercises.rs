@@ -3,8 +3,9 @@
 use vatra_api_types::{ExerciseStatus, Problem, Role, ServiceError, ServiceErrorKind};
 use vatra_model::RecordId;
 use vatra_model::draft::AlertDraft;
-use vatra_model::exercise::{ANNOUNCEMENT, Exercise};
+use vatra_model::exercise::Exercise;
 use vatra_model::schema::enums::AlertKind;
+use vatra_model::schema::exercise::ANNOUNCEMENT;
 
 use super::{Records, probes};
 use crate::caller::Caller;

@@ -2,8 +2,8 @@
 
 use vatra_api_types::{IfMatch, ServiceError, ServiceErrorKind, WriteResult};
 use vatra_core::local::LocalOp;
-use vatra_model::audience::FEDERATION;
 use vatra_model::change::TLP;
+use vatra_model::draft::audience::FEDERATION;
 use vatra_model::schema::enums::Tlp;
 use vatra_model::{Audience, RecordId};
 

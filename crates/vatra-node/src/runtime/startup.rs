@@ -8,6 +8,7 @@ use anyhow::Context;
 use thiserror::Error;
 use vatra_core::boot::{CoreConfig, FirstStart, newest_charter};
 use vatra_core::{NodeCore, NotAdmitted, StartError};
+use vatra_formats::Formats;
 use vatra_replica::{Now, Workers};
 use vatra_store::{Fence, MemoryDisk, OpenError, OpenOptions, Store};
 use vatra_stream::StoreId;
@@ -38,6 +39,7 @@ pub(crate) fn start_core(
     crash_marker.observer = disk_wait.clone();
 
     let core_config = CoreConfig {
+        formats: &Formats,
         secret: config.key.secret(),
         certificate: config.certificate.clone(),
         charter: config.charter.clone(),

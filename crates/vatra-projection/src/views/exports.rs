@@ -2,12 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use vatra_formats::export::Uuid;
-use vatra_formats::export::inventory::{Element, ElementKind, Inventory, Part, Replay, Salt};
 use vatra_model::change::Withdrawal;
+use vatra_model::foreign::Uuid;
+use vatra_model::foreign::inventory::{Element, ElementKind, Inventory, Part, Replay, Salt};
+use vatra_model::limits::SUMMARY_BYTES;
 use vatra_model::part::{PartName, part_id};
 use vatra_model::schema::enums::Tlp;
-use vatra_model::view::{AlertView, SUMMARY_BYTES, Summary, View};
+use vatra_model::view::{AlertView, Summary, View};
 use vatra_model::{Change, Position, RecordId, RecordKind, SectionId, WallMs};
 use vatra_store::{ReadError, Snapshot, StreamRow};
 use vatra_stream::EventType;
@@ -278,6 +279,7 @@ impl Views {
         }
 
         let mut replay = Replay::new(
+            self.formats,
             content.create.record,
             self.salt(snapshot, content)?,
             first.summary,

@@ -6,8 +6,8 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use vatra_formats::identity::erasure_mark;
 use vatra_model::change::Tombstone;
+use vatra_model::foreign::erasure_mark;
 use vatra_model::schema::enums::AlertStatus;
 use vatra_model::view::{EndReason, View};
 use vatra_model::{Change, LogId, MemberCode, RecordId, Seq, WallMs};

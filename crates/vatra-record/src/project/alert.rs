@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 
 use vatra_model::change::Value;
-use vatra_model::exercise::TITLE_PREFIX;
 use vatra_model::file::{FILES, FILES_LISTED_MAX, StoredFile};
 use vatra_model::schema::alert_elements::{Translation, write_element};
 use vatra_model::schema::enums::{
     Action, AlertKind, AlertStatus, Certainty, Handling, Sector, Severity, Urgency,
 };
+use vatra_model::schema::exercise::TITLE_PREFIX;
 use vatra_model::schema::{BODY_BYTES_MAX, CONFIDENCE_MAX, INDICATORS_TOTAL_MAX, PARTS_MAX, check};
 use vatra_model::view::{AlertView, Scalar};
 use vatra_model::{Class, MemberCode, RecordId};

@@ -1,8 +1,9 @@
 //! Creation and update enforce the same rules on local input, and none of them applies to replicated changes.
 
 use serde_json::{Value, json};
+use vatra_model::FieldError;
 use vatra_model::change::Op;
-use vatra_model::draft::{AlertDraft, AlertPatch, ContactDraft, ContactPatch, DraftError};
+use vatra_model::draft::{AlertDraft, AlertPatch, ContactDraft, ContactPatch};
 use vatra_model::schema::ELEMENTS_MAX;
 use vatra_model::schema::enums::{AlertStatus, Sector};
 use vatra_model::view::{AlertView, View};
@@ -21,7 +22,7 @@ const INVISIBLE: [&str; 8] = [
 ];
 
 /// Validates a minimal alert draft in which `fields` replace the defaults.
-fn create_error(fields: &Value) -> Option<DraftError> {
+fn create_error(fields: &Value) -> Option<FieldError> {
     let mut draft = json!({"kind": "incident", "title": "T", "severity": "severe", "sectors": ["energy"], "tlp": "green"});
     draft
         .as_object_mut()
@@ -30,7 +31,7 @@ fn create_error(fields: &Value) -> Option<DraftError> {
     AlertDraft::from_json(draft.to_string().as_bytes()).err()
 }
 
-fn patch(view: &AlertView, patch: &Value) -> Result<Vec<Op>, DraftError> {
+fn patch(view: &AlertView, patch: &Value) -> Result<Vec<Op>, FieldError> {
     AlertPatch::from_json(patch.to_string().as_bytes())?.into_ops(view)
 }
 

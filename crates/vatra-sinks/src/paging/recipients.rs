@@ -5,9 +5,8 @@
 
 use url::Url;
 use vatra_api_types::SinkPreset;
-use vatra_model::RecordId;
-use vatra_model::draft::DraftError;
 use vatra_model::schema::enums::ShiftDuty;
+use vatra_model::{FieldError, RecordId};
 
 use super::DeskState;
 use crate::{SinkConfig, SinkKind};
@@ -95,12 +94,12 @@ fn default_address(config: &SinkConfig) -> Option<String> {
 }
 
 /// Checks the settings that concern paging.
-pub(crate) fn check_policy(config: &SinkConfig) -> Result<(), DraftError> {
+pub(crate) fn check_policy(config: &SinkConfig) -> Result<(), FieldError> {
     let is_ntfy = config.preset == Some(SinkPreset::Ntfy);
     let is_pagerduty = config.preset == Some(SinkPreset::Pagerduty);
     let Some(policy) = &config.attention else {
         if is_ntfy || is_pagerduty {
-            return Err(DraftError::new(
+            return Err(FieldError::new(
                 "attention",
                 "is required for this preset",
                 "add it",
@@ -110,14 +109,14 @@ pub(crate) fn check_policy(config: &SinkConfig) -> Result<(), DraftError> {
     };
 
     if config.audit {
-        return Err(DraftError::new(
+        return Err(FieldError::new(
             "attention",
             "cannot be combined with audit",
             "add two sinks",
         ));
     }
     if !(1..=86_400).contains(&policy.escalate_seconds) {
-        return Err(DraftError::new(
+        return Err(FieldError::new(
             "escalate_seconds",
             "must be between 1 second and 1 day",
             "correct it",
@@ -127,14 +126,14 @@ pub(crate) fn check_policy(config: &SinkConfig) -> Result<(), DraftError> {
         && !Url::parse(url)
             .is_ok_and(|url| matches!(url.scheme(), "http" | "https") && url.fragment().is_none())
     {
-        return Err(DraftError::new(
+        return Err(FieldError::new(
             "console_url",
             "is not the address of a console",
             "use a URL such as https://vatra.cert.example/",
         ));
     }
     if is_pagerduty && config.secrets.len() != 1 {
-        return Err(DraftError::new(
+        return Err(FieldError::new(
             "secrets",
             "must be one routing key",
             "pass the integration key with --secret-file",
@@ -148,7 +147,7 @@ pub(crate) fn check_policy(config: &SinkConfig) -> Result<(), DraftError> {
                 .all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
     };
     if is_ntfy && !default_address(config).is_some_and(|topic| is_topic(&topic)) {
-        return Err(DraftError::new(
+        return Err(FieldError::new(
             "url",
             "does not end in a topic",
             "use a URL such as https://ntfy.example/duty",
@@ -165,7 +164,7 @@ pub(crate) fn check_policy(config: &SinkConfig) -> Result<(), DraftError> {
         } else {
             continue;
         };
-        return Err(DraftError::new(
+        return Err(FieldError::new(
             "recipients",
             format!("has an invalid address for \"{name:.80}\""),
             remedy,

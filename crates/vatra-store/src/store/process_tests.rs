@@ -6,7 +6,7 @@ use std::process::{Child, ChildStdout, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use vatra_model::Seq;
-use vatra_model::view::SUMMARY_BYTES;
+use vatra_model::limits::SUMMARY_BYTES;
 
 use super::*;
 use crate::testing::{LOG, create_commit, edit_commit, entry_bytes, record};

@@ -11,9 +11,8 @@ use serde::Serialize;
 use serde_json::{Map, Value};
 use vatra_api_types::patch_problem;
 use vatra_client::Error;
-use vatra_model::WallMs;
 use vatra_model::charter::Charter;
-use vatra_model::draft::DraftError;
+use vatra_model::{FieldError, WallMs};
 use vatra_node::privileges::as_owner;
 
 use super::exit::usage;
@@ -42,7 +41,7 @@ pub(crate) fn read_object(path: Option<&Path>) -> anyhow::Result<Map<String, Val
 }
 
 /// A validating parser, such as `AlertDraft::from_json`.
-type FromJson<T> = fn(&[u8]) -> Result<T, DraftError>;
+type FromJson<T> = fn(&[u8]) -> Result<T, FieldError>;
 
 /// Converts the fields from a file and from options into a draft. An error is the one that the node would return.
 pub(crate) fn parse_draft<T>(

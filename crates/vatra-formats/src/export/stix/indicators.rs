@@ -9,11 +9,11 @@ use std::collections::BTreeSet;
 use serde_json::{Value, json};
 use uuid::Uuid;
 use vatra_model::WallMs;
+use vatra_model::foreign::inventory::ElementKind;
 use vatra_model::observable::{Observable, ValueType};
 use vatra_model::schema::alert_elements::Indicator;
 
 use super::{ObjectListBuilder, extension, revision_of};
-use crate::export::inventory::ElementKind;
 use crate::export::{Publication, strip_empty};
 use crate::import::patterns::{from_observable, hash_name, quote};
 use crate::indicators::observables;

@@ -5,9 +5,10 @@ use std::sync::LazyLock;
 
 use serde_json::{Value, json};
 use vatra_model::MemberCode;
+use vatra_model::foreign::named_uuid;
 use vatra_model::schema::enums::{Handling, Sector, Tlp};
 
-use crate::export::{Publisher, named_uuid, sector_names, strip_empty, tlp_label};
+use crate::export::{Publisher, sector_names, strip_empty, tlp_label};
 
 /// ID of the extension that carries the fields for which STIX has no property.
 pub(super) const EXTENSION: &str = "extension-definition--7b0f6c1e-52d4-4a9b-9c37-e18a4d65f2b0";

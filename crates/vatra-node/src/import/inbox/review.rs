@@ -5,10 +5,10 @@ use vatra_api_types::{
     Drafts, ImportReport, ItemContent, ItemWithdrawal, Problem, ReleaseBody, ServiceError,
     ServiceErrorKind, Submission, SubmissionId, SubmissionState,
 };
-use vatra_formats::export::Uuid;
 use vatra_formats::identity::fingerprint;
-use vatra_model::audience::check_addressable;
 use vatra_model::draft::AlertDraft;
+use vatra_model::draft::audience::check_addressable;
+use vatra_model::foreign::Uuid;
 use vatra_model::schema::enums::Tlp;
 use vatra_site::Deliverer;
 

@@ -8,12 +8,12 @@ use serde_json::{Value, json};
 use vatra_api_types::{
     ImportItem, ImportReport, ItemContent, ItemWithdrawal, Problem, Submission, SubmissionState,
 };
-use vatra_formats::export::named_uuid;
 use vatra_formats::identity::fingerprint;
 use vatra_formats::import::cap::Lineage;
 use vatra_formats::{Format, ImportDefaults, import};
 use vatra_model::WallMs;
 use vatra_model::draft::AlertDraft;
+use vatra_model::foreign::named_uuid;
 use vatra_model::schema::enums::Tlp;
 use vatra_model::view::WallUs;
 

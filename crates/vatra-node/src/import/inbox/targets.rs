@@ -7,11 +7,10 @@ use vatra_api_types::{
     ImportItem, Problem, ServiceError, ServiceErrorKind, Submission, SubmissionTarget,
 };
 use vatra_formats::identity::fingerprint;
-use vatra_model::audience::check_addressable;
-use vatra_model::draft::DraftError;
+use vatra_model::draft::audience::check_addressable;
 use vatra_model::schema::enums::Tlp;
 use vatra_model::view::AlertView;
-use vatra_model::{Audience, MemberCode};
+use vatra_model::{Audience, FieldError, MemberCode};
 
 use super::Inbox;
 use super::storage::InboxStorage;
@@ -162,7 +161,7 @@ impl Targets {
     }
 
     /// Converts the result of an audience check into a refusal that names the submitting token.
-    pub(super) fn submitter_error(&self, error: DraftError) -> ServiceError {
+    pub(super) fn submitter_error(&self, error: FieldError) -> ServiceError {
         let detail = format!(
             "submitted by token {:?}: {} {}",
             self.submission.by, error.field, error.problem

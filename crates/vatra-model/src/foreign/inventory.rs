@@ -1,18 +1,18 @@
 //! Inventory of everything that the revisions of an alert have exported (ADR 0082).
 //!
-//! MISP and TAXII consumers merge what they receive. An element that is gone must be withdrawn by its UUID, and an element
+//! The consumers of feeds merge what they receive. An element that is gone must be withdrawn by its UUID, and an element
 //! gets a new version exactly when it changes. [`Replay`] derives both from the alert's operations.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 
 use uuid::Uuid;
-use vatra_model::schema::alert_elements::{Indicator, read_element, write_element};
-use vatra_model::schema::enums::Tlp;
-use vatra_model::view::Summary;
-use vatra_model::{MemberCode, Op, RecordId, Sha256, Value};
 
-use super::{misp, prefixed_uuid};
+use super::{ForeignFormats, prefixed_uuid};
+use crate::schema::alert_elements::{Indicator, read_element, write_element};
+use crate::schema::enums::Tlp;
+use crate::view::Summary;
+use crate::{MemberCode, Op, RecordId, Sha256, Value};
 
 /// Maximum number of tags that are remembered for one alert.
 const TAGS_MAX: usize = 1_000;
@@ -80,16 +80,11 @@ impl ElementKind {
             .find(|kind| kind.field() == field)
     }
 
-    pub(super) fn uuid(self, record: RecordId, salt: &Salt, key: &str) -> Uuid {
+    /// Returns the UUID of the element of this kind that has the identity `key` in the alert `record`.
+    #[must_use]
+    pub fn uuid(self, record: RecordId, salt: &Salt, key: &str) -> Uuid {
         prefixed_uuid(record, &[&salt.0, self.field().as_bytes(), key.as_bytes()])
     }
-}
-
-/// Returns the identity of an indicator. It uses MISP's types, because MISP drops an attribute that repeats one of them
-/// with the same value under another UUID.
-pub(super) fn indicator_key(indicator: &Indicator) -> String {
-    let (kind, value) = misp::attribute_type_and_value(indicator);
-    format!("{kind}\0{value}")
 }
 
 /// An element that an alert has or had.
@@ -114,7 +109,7 @@ pub struct Inventory {
     pub reset: usize,
     /// Index of the last revision that changed the label or expiry, which only STIX repeats in every object.
     pub restyled: usize,
-    /// The MISP tags of all revisions.
+    /// The tags of all revisions.
     pub tags: BTreeSet<String>,
 }
 
@@ -139,6 +134,7 @@ type Content = (usize, u64);
 /// counts as a change to all elements that it could affect.
 #[derive(Debug)]
 pub struct Replay {
+    formats: &'static dyn ForeignFormats,
     record: RecordId,
     salt: Salt,
     inventory: Inventory,
@@ -156,8 +152,14 @@ pub struct Replay {
 
 impl Replay {
     /// Starts with the first revision, which has the given summary.
-    pub fn new(record: RecordId, salt: Salt, summary: Summary) -> Replay {
+    pub fn new(
+        formats: &'static dyn ForeignFormats,
+        record: RecordId,
+        salt: Salt,
+        summary: Summary,
+    ) -> Replay {
         let mut replay = Replay {
+            formats,
             record,
             salt,
             inventory: Inventory::default(),
@@ -271,7 +273,7 @@ impl Replay {
                     ..read_element::<Indicator>(text)?.0
                 };
                 Some((
-                    uuid(&indicator_key(&indicator)),
+                    uuid(&self.formats.indicator_key(&indicator)),
                     hash(&write_element(&indicator)),
                 ))
             }
@@ -383,130 +385,10 @@ impl Replay {
 
     fn add_tag(&mut self, field: &str, word: &str) {
         if self.tags.len() < TAGS_MAX
-            && let Some(tag) = misp::tag(field, word)
+            && let Some(tag) = self.formats.tag(field, word)
         {
             let label = self.tags.entry(tag).or_insert(self.summary.tlp);
             *label = self.summary.tlp.min(*label);
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use vatra_model::view::View;
-
-    use super::*;
-    use crate::export::fixtures::Fixture;
-
-    fn summary(tlp: Tlp) -> Summary {
-        Summary {
-            tlp,
-            ..View::Alert(Fixture::active().alert.into()).summary()
-        }
-    }
-
-    fn domain(iid: &str, name: &str) -> Indicator {
-        Indicator {
-            iid: iid.into(),
-            kind: "domain".into(),
-            value: Some(name.into()),
-            ..Indicator::default()
-        }
-    }
-
-    fn add(iid: &str, name: &str) -> Op {
-        Op::Add {
-            set: "indicators".into(),
-            key: iid.into(),
-            value: Value::Text(write_element(&domain(iid, name))),
-        }
-    }
-
-    fn remove(iid: &str) -> Op {
-        Op::Remove {
-            set: "indicators".into(),
-            key: iid.into(),
-        }
-    }
-
-    fn start(ops: &[Op]) -> Replay {
-        let mut replay = Replay::new(RecordId([1; 16]), Salt::default(), summary(Tlp::Green));
-        replay.apply(None, ops);
-        replay
-    }
-
-    fn uuid(salt: Salt, name: &str) -> Uuid {
-        ElementKind::Indicator.uuid(RecordId([1; 16]), &salt, &indicator_key(&domain("", name)))
-    }
-
-    fn revision(inventory: &Inventory, name: &str) -> Option<usize> {
-        inventory
-            .elements
-            .get(&uuid(Salt::default(), name))
-            .map(|element| element.revision)
-    }
-
-    #[test]
-    fn only_changed_values_get_a_new_revision() {
-        let mut replay = start(&[add("a", "kept.example"), add("b", "old.example")]);
-        replay.next_revision(summary(Tlp::Green));
-        replay.apply(
-            None,
-            &[
-                remove("a"),
-                add("c", "kept.example"),
-                add("b", "new.example"),
-            ],
-        );
-        replay.next_revision(summary(Tlp::Red));
-        replay.apply(None, &[add("d", "secret.example")]);
-
-        let inventory = replay.finish(Tlp::Green);
-        let names = [
-            "kept.example",
-            "old.example",
-            "new.example",
-            "secret.example",
-        ];
-        assert_eq!(
-            names.map(|name| revision(&inventory, name)),
-            [Some(0), Some(1), Some(1), None]
-        );
-        assert!(inventory.tags.contains("tlp:green") && !inventory.tags.contains("tlp:red"));
-    }
-
-    #[test]
-    fn removal_counts_after_a_concurrent_removal_that_lost() {
-        let mut replay = start(&[add("a", "a.example")]);
-        replay.mark_concurrent();
-        for _ in 0..2 {
-            replay.next_revision(summary(Tlp::Green));
-            replay.apply(None, &[remove("a")]);
-        }
-        assert_eq!(revision(&replay.finish(Tlp::Green), "a.example"), Some(2));
-    }
-
-    #[test]
-    fn part_that_arrives_early_changes_when_it_is_activated() {
-        let mut replay = start(&[]);
-        replay.apply(Some(("UA".parse().unwrap(), 1)), &[add("a", "a.example")]);
-        replay.next_revision(summary(Tlp::Green));
-        replay.apply(
-            None,
-            &[Op::Add {
-                set: "parts".into(),
-                key: "UA".into(),
-                value: Value::Text("[1]".into()),
-            }],
-        );
-        assert_eq!(revision(&replay.finish(Tlp::Green), "a.example"), Some(1));
-    }
-
-    #[test]
-    fn uuid_cannot_be_derived_without_the_create() {
-        assert_ne!(
-            uuid(Salt::of(b"one"), "a.example"),
-            uuid(Salt::of(b"two"), "a.example")
-        );
     }
 }
