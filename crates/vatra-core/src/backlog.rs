@@ -48,6 +48,7 @@ impl Default for Backlog {
         Backlog {
             retry_at: None,
             must_abandon_log: false,
+            // An earlier process may have left events in the queue.
             reemit_cursor: Some(Position(0)),
             erasure: ErasureState::default(),
             deletion: DeletionState::default(),
@@ -127,6 +128,8 @@ impl NodeCore {
             .chain(self.pruning_deadline())
             .chain(self.backlog.follow_ups.deadline())
             .min()?;
+
+        // Work that has failed is still due, so the caller would spin without the retry delay.
         Some(self.backlog.retry_at.map_or(due, |until| due.max(until)))
     }
 

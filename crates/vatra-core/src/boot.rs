@@ -81,6 +81,7 @@ impl NodeCore {
         let stored = restore_logs(&reader)?;
         let charter = newest_charter(&reader, &config.charter)?;
 
+        // The number is random, because a counter would be rolled back together with the store.
         let random = u64::from_le_bytes(derive_bytes(&config.seed, "incarnation"));
         let first = IncarnationRow {
             number: Incarnation::in_term(random, charter.term(me.member)),
@@ -93,18 +94,19 @@ impl NodeCore {
             None => next_incarnation(&reader, &fence, &stored, &me, first)?,
         };
 
+        let is_new_incarnation = reason.is_some();
         let recovery = select_recovery(
             &reader,
             &charter,
             config.first_start,
             request,
-            reason.is_some(),
+            is_new_incarnation,
         )?;
 
         let mut commit = Commit::default();
         recovery.save(&mut commit);
         check_schema(&reader, &mut commit)?;
-        let store_id = select_store_id(&reader, &config.seed, reason.is_some(), &mut commit)?;
+        let store_id = select_store_id(&reader, &config.seed, is_new_incarnation, &mut commit)?;
         add_incarnation(&reader, incarnation, reason, &mut commit)?;
         commit.meta.push((MetaKey::CHARTER, charter.encode()));
         let pending_start = record_start(&mut store, &mut fence, incarnation, commit);
@@ -156,6 +158,8 @@ impl NodeCore {
         core.backlog.recovery.saved = recovery.clone();
         core.backlog.recovery.current = recovery;
         core.announce_recovery(now);
+
+        // Install the keys first, because a sealed change must be decrypted to find the record that it is erased from.
         core.set_sealing(config.sealing)?;
         core.restore_erasures(now)?;
         core.load_usage()?;
@@ -188,10 +192,6 @@ fn select_recovery(
     is_new_incarnation: bool,
 ) -> Result<Recovery, CoreError> {
     let stored = Recovery::read(reader)?;
-    let with_new_key = |is_recovering| Recovery {
-        is_recovering,
-        ..Recovery::default()
-    };
 
     Ok(match request {
         Some(IncarnationRequest::Rekeyed) => Recovery {
@@ -203,8 +203,12 @@ fn select_recovery(
         None if is_new_incarnation => Recovery::begin(charter),
         None if current_incarnation(reader)?.is_some() => stored,
         None => match first_start {
-            FirstStart::OfMember => with_new_key(false),
-            FirstStart::OfNode => with_new_key(true),
+            FirstStart::OfMember => Recovery::default(),
+            // A new key has no earlier entries that other members would have to confirm.
+            FirstStart::OfNode => Recovery {
+                is_recovering: true,
+                ..Recovery::default()
+            },
             FirstStart::Unknown => Recovery::begin(charter),
         },
     })
@@ -304,10 +308,8 @@ fn next_incarnation(
     let Some(incarnation) = current_incarnation(reader)? else {
         let lost =
             "the store is empty but a fence file exists: the previous store was lost or deleted";
-        return Ok((
-            first,
-            (*fence.state() != FenceState::Absent).then_some(lost),
-        ));
+        let has_fence = *fence.state() != FenceState::Absent;
+        return Ok((first, has_fence.then_some(lost)));
     };
 
     match new_incarnation_reason(reader, fence, stored, me, incarnation)? {
@@ -335,6 +337,7 @@ pub fn new_incarnation_reason(
         _ if !stored.knows_log_ends(me, incarnation.number) => {
             Some("a log row or one of the newest entries is corrupt")
         }
+        // A start is recorded in the store first, so a crash can leave the fence behind the store, but not ahead of it.
         FenceState::Valid(mark)
             if mark.incarnation == incarnation.number && mark.starts <= incarnation.boot =>
         {
@@ -419,6 +422,8 @@ pub fn restore_logs(reader: &Reader) -> Result<StoredLogs, CoreError> {
         }
 
         let rows = rows_from(reader, log, row.head.height, end, &mut corrupt_tails)?;
+
+        // Entries that were stored before the fork was known are still under the log's ID, but count as strays.
         let (mut beyond, ahead): (Vec<_>, Vec<_>) =
             rows.into_iter().partition(|row| row.seq >= end);
         if fork.is_some() {
@@ -466,7 +471,9 @@ pub fn rows_from(
 
         for entry in &entries.rows {
             let (header, hash) = unpack_header(&entry.bytes)?;
-            past_end += usize::from(entry.seq.0 >= end);
+            if entry.seq.0 >= end {
+                past_end += 1;
+            }
             rows.push(AheadRow {
                 seq: entry.seq.0,
                 hash,

@@ -47,6 +47,8 @@ impl NodeCore {
         budgets.decay(now);
 
         let spent = budgets.spent.entry((name, tier)).or_default();
+
+        // The write counts twice: the quota must hold it, and it adds to what the credential must leave free.
         let required = spent.saturating_add(2 * bytes);
         if self.replica.check_local_quota(tier, required).is_err() {
             return Err(LocalError::BudgetExhausted);

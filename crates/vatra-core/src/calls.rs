@@ -369,6 +369,8 @@ impl NodeCore {
             }
             Outcome::MissingParts(written, writes) => {
                 self.submit_writes(now, id, record, writes, effects)?;
+
+                // The result describes the first attempt. The call still waits for the parts, and fails if they do.
                 self.calls.set_result(id, Ok(written));
             }
             Outcome::Statements(written, statements) => {
@@ -419,7 +421,9 @@ impl NodeCore {
         let tier = writes.quota_tier();
         let pending = self.calls.pending.get(&op.call);
         let token_name = pending.and_then(|pending| pending.options.token_name.clone());
-        let is_unbudgeted = tier == QuotaTier::Write
+
+        // An initial import may need the whole quota, but it has no claim to the reserves.
+        let is_exempt_from_budget = tier == QuotaTier::Write
             && pending.is_some_and(|pending| pending.options.may_fill_quota);
 
         // Validate and encode every group before signing any, so that a rejected operation writes nothing.
@@ -456,13 +460,14 @@ impl NodeCore {
             .check_local_quota(tier, bytes)
             .map_err(LocalError::QuotaExceeded)?;
         if let Some(name) = token_name
-            && !is_unbudgeted
+            && !is_exempt_from_budget
         {
             self.charge_budget(now.mono, name, tier, bytes)?;
         }
 
         self.calls.touched.insert(record);
         for (publication, class, readers, changes) in checked {
+            // The call starts with one outstanding item per operation, which covers only the record's own changes.
             if publication.is_secondary
                 && let Some(pending) = self.calls.pending.get_mut(&op.call)
             {
@@ -570,6 +575,7 @@ impl NodeCore {
             return Err(LocalError::Erased(record));
         }
 
+        // A record whose edits arrived before its create has an ID row, but no position.
         let id = snapshot.id(record)?.filter(|id| id.created > Position(0));
         let view = match id {
             Some(_) => self.views().view(snapshot, record)?,

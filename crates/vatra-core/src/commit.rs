@@ -43,7 +43,10 @@ impl NodeCore {
             };
 
             self.has_written = true;
-            self.is_usage_stale |= batch.charter.is_some();
+            if batch.charter.is_some() {
+                // A charter can move the end of a log, and entries past the end do not count against the quota.
+                self.is_usage_stale = true;
+            }
             let Some((input, written)) = self.persist(now, &batch) else {
                 continue;
             };
@@ -115,11 +118,14 @@ impl NodeCore {
     fn report_commit_result(&mut self, now: Now, input: Input, effects: &mut Vec<Effect>) {
         let has_failed = matches!(input, Input::PersistFailed { .. });
         if has_failed {
+            // The replica has already applied the statements of the failed batch, and must forget those that are not on
+            // disk.
             let stored = self.views().origins.erasure_ledger();
             self.replica.restore_removals(stored, effects);
         }
         self.replica.handle(now, input, effects);
 
+        // Continuing a log whose end is unknown could reuse a sequence number, which would fork it.
         if has_failed && self.backlog.must_abandon_log {
             self.backlog.must_abandon_log = false;
             tracing::error!("this node's own log is corrupt; continuing in a new log");
@@ -173,6 +179,7 @@ impl NodeCore {
         from: usize,
         obsolete: Option<Vec<u8>>,
     ) -> Result<ProjectedChunk, CoreError> {
+        // Rules that could not be stored earlier must be in force before any further entry is projected.
         self.save_quarantine()?;
 
         let mut projected = self.projector.project(
@@ -206,7 +213,8 @@ impl NodeCore {
             .lost_batch
             .as_mut()
             .filter(|lost| lost.is_due(now))?;
-        let is_first = lost.last_attempt.replace(now.mono).is_none();
+        let is_first = lost.last_attempt.is_none();
+        lost.last_attempt = Some(now.mono);
         let id = lost.id;
 
         let incarnation = lost.incarnation;
@@ -253,11 +261,14 @@ impl NodeCore {
         }
         self.note_follow_ups(&projected);
         if projected.has_repairs {
+            // A repair can make any queued event readable, including those that the cursor has passed.
             self.backlog.reemit_cursor = Some(Position(0));
         }
 
         let stale_to = self.stale_to(&projected);
         if stale_to.is_some() || projected.has_retractions() {
+            // A cached item is valid for its record's latest position, and a record can lose changes without getting a
+            // new one.
             self.projector.views.clear_item_cache();
         }
 

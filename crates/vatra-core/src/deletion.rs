@@ -86,12 +86,12 @@ impl NodeCore {
     /// Returns the time of the next check of the grace periods or the next refetch, if either has work.
     pub(crate) fn deletion_deadline(&self) -> Option<MonoMs> {
         let state = &self.backlog.deletion;
-        match (state.ages_ms.is_empty(), state.attempted.is_empty()) {
-            (true, true) => None,
-            (false, true) => Some(state.next_tick),
-            (true, false) => Some(state.next_refetch),
-            (false, false) => Some(state.next_tick.min(state.next_refetch)),
-        }
+        let has_grace_periods = !state.ages_ms.is_empty();
+        let is_refetching = !state.attempted.is_empty();
+
+        let tick = has_grace_periods.then_some(state.next_tick);
+        let refetch = is_refetching.then_some(state.next_refetch);
+        tick.into_iter().chain(refetch).min()
     }
 
     /// Stores the grace periods, and marks the statements as due whose period has ended.
@@ -214,6 +214,8 @@ impl NodeCore {
             Pruned::default()
         };
         let state = &mut self.backlog.deletion;
+
+        // Gaps are normal during a catch-up, so they count only if nothing has changed since the previous check.
         let stalled = if state.gaps == gaps {
             gaps.clone()
         } else {
@@ -256,22 +258,21 @@ impl NodeCore {
             return Err(LocalError::DeletionUnauthorised);
         }
 
-        Ok(Outcome::Statements(
-            self.empty_write(record),
-            vec![
-                Statement::DeleteNow {
-                    statements,
-                    signature,
-                }
-                .encode(),
-            ],
-        ))
+        let statement = Statement::DeleteNow {
+            statements,
+            signature,
+        };
+        let written = self.empty_write(record);
+        Ok(Outcome::Statements(written, vec![statement.encode()]))
     }
 
     /// Resumes the suspended deletions, and builds statements for this member's missing entries.
     pub(crate) fn confirm_deletions(&mut self, snapshot: &Snapshot) -> Result<Outcome, LocalError> {
         let statements = self.statements_for_missing(snapshot)?;
-        if let Some(error) = self.admission_error().filter(|_| !statements.is_empty()) {
+        // Resuming a deletion is local, so only the statements require the right to publish.
+        if !statements.is_empty()
+            && let Some(error) = self.admission_error()
+        {
             return Err(LocalError::NotAdmitted(error));
         }
 

@@ -76,17 +76,14 @@ impl NodeDisk {
         started: WallMs,
         observer: Arc<dyn DiskObserver>,
     ) -> NodeDisk {
-        let fence_failure = None;
-        let lost_batch = None;
-        let last_attempt = None;
         NodeDisk {
             store,
             fence,
-            fence_failure,
+            fence_failure: None,
             pending_start,
-            lost_batch,
+            lost_batch: None,
             started,
-            last_attempt,
+            last_attempt: None,
             is_reported_writable: true,
             observer,
         }

@@ -170,6 +170,7 @@ impl NodeCore {
         all.merge(&stored);
         all.apply_charter(self.replica.trust().charter());
 
+        // The store may still show erased records, so a failure to hide them must prevent startup.
         if all != stored {
             let batch = Batch {
                 removals: Some(all.clone()),
@@ -285,8 +286,10 @@ impl NodeCore {
         let mut due = NamedChanges::default();
         let mut notes = Vec::new();
         for &record in signed_here.union(&deleted) {
+            let is_due = deleted.contains(&record);
+
             // A record that cannot be read is retried in a later check.
-            let is_erased = self.is_erased(&snapshot, record, deleted.contains(&record));
+            let is_erased = self.is_erased(&snapshot, record, is_due);
             if !is_erased.unwrap_or(false) {
                 continue;
             }
@@ -310,7 +313,10 @@ impl NodeCore {
         }
 
         self.expedite_responses(&snapshot, &ledger, &deleted);
-        if !self.restore_retained_entries() && self.replica.has_complete_own_logs() {
+
+        // A statement is not lost while its entry can still come back from the retained copies or from a peer.
+        let is_restoring = self.restore_retained_entries();
+        if !is_restoring && self.replica.has_complete_own_logs() {
             self.replace_lost_statements(&snapshot, &ledger);
         }
         self.save_retained()
@@ -416,7 +422,9 @@ impl NodeCore {
                         due.insert(copy.id);
                     }
                 }
-                _ => drop(again.insert(held.statement.encode())),
+                _ => {
+                    again.insert(held.statement.encode());
+                }
             }
         }
 
@@ -438,9 +446,13 @@ impl NodeCore {
     ) -> Result<bool, CoreError> {
         let views = self.views();
         let is_gone = |record| -> Result<bool, CoreError> {
+            if has_position(snapshot, record)? {
+                return Ok(false);
+            }
+
             // Any member can make its own statement due, which must not end the grace period of the owner's.
-            Ok(!(has_position(snapshot, record)?
-                || (is_due && is_in_grace_period(snapshot, record)?)))
+            let must_wait = is_due && is_in_grace_period(snapshot, record)?;
+            Ok(!must_wait)
         };
         match views.view(snapshot, record)? {
             Some(View::Part(part)) => is_gone(part.alert),

@@ -70,6 +70,9 @@ impl NodeCore {
         let positions = all_positions(snapshot, edit.record)?;
         let mut unvisited = BTreeSet::from_iter(edit.deps.iter().copied());
         let mut needed = Vec::new();
+
+        // Go from the newest change to the oldest, because each change reveals further dependencies among the earlier
+        // ones.
         for (nth, position) in positions.into_iter().enumerate().rev() {
             // A co-writer's edit needs the create without listing it.
             let is_create = nth == 0;

@@ -119,13 +119,11 @@ impl NodeCore {
         let class = patch.class(alert);
         let mut ops = patch.into_ops(alert).map_err(LocalError::Invalid)?;
         if !alert.files.contains(&file) {
-            if alert
+            let own_files = alert
                 .files
                 .iter()
-                .filter(|listed| listed.owner == file.owner)
-                .count()
-                >= FILES_MAX
-            {
+                .filter(|listed| listed.owner == file.owner);
+            if own_files.count() >= FILES_MAX {
                 let problem =
                     format!("would exceed the maximum of {FILES_MAX} uploads per member and alert");
                 let remedy = "attach the file to a related alert, or combine files in an archive";

@@ -131,7 +131,11 @@ impl NodeCore {
         }
 
         let state = &mut self.backlog.follow_ups;
-        if std::mem::replace(&mut state.after, next).is_none() {
+        let is_first_step = state.after.is_none();
+        state.after = next;
+
+        // A scan that is requested after the first step stays due, because this one may have passed the new row.
+        if is_first_step {
             state.due = None;
         }
         if must_retry && state.due.is_none() {
@@ -172,6 +176,8 @@ impl NodeCore {
         }
 
         let mut bytes = self.replica.publication_bytes(&encoded, readers.as_deref());
+
+        // The replica has not seen the queued publications yet, so its check would not count them.
         for input in &self.queued_inputs {
             if let Input::Publish {
                 readers, changes, ..

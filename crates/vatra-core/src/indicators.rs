@@ -13,9 +13,11 @@ use vatra_store::Snapshot;
 use crate::NodeCore;
 use crate::local::LocalError;
 
+/// The set that holds the indicators of an alert or a part.
+const INDICATORS: &str = "indicators";
 /// The sets of an alert's core section that describe its indicators: the inline indicators, and references to the parts
 /// that contain the rest.
-pub(crate) const INDICATOR_SETS: [&str; 2] = ["indicators", "parts"];
+pub(crate) const INDICATOR_SETS: [&str; 2] = [INDICATORS, "parts"];
 
 /// The indicator changes that result from a new source state.
 #[derive(Debug, Default)]
@@ -69,14 +71,18 @@ impl NodeCore {
             let old = before.get(iid);
             let new = new_ops.get(iid);
             let present = current.get(iid.as_str()).copied();
-            if old == new || present == new || (is_partial && new.is_none()) {
+            let is_omitted = is_partial && new.is_none();
+            if old == new || present == new || is_omitted {
                 continue;
             }
 
-            match new {
-                _ if present != old => kept = Some(INDICATOR_SETS[0].to_owned()),
-                Some(new) => add.push(new.clone()),
-                None => remove.push(iid.clone()),
+            let is_edited_by_user = present != old;
+            if is_edited_by_user {
+                kept = Some(INDICATORS.to_owned());
+            } else if let Some(new) = new {
+                add.push(new.clone());
+            } else {
+                remove.push(iid.clone());
             }
         }
 
@@ -111,12 +117,14 @@ fn replay_indicators<'a>(ops: impl IntoIterator<Item = &'a Op>) -> BTreeMap<Stri
                 set,
                 key,
                 value: Value::Text(json),
-            } if set == INDICATOR_SETS[0] => {
-                listed.extend(
-                    read_element::<Indicator>(json).map(|(indicator, _)| (key.clone(), indicator)),
-                );
+            } if set == INDICATORS => {
+                if let Some((indicator, _)) = read_element::<Indicator>(json) {
+                    listed.insert(key.clone(), indicator);
+                }
             }
-            Op::Remove { set, key } if set == INDICATOR_SETS[0] => drop(listed.remove(key)),
+            Op::Remove { set, key } if set == INDICATORS => {
+                listed.remove(key);
+            }
             _ => {}
         }
     }

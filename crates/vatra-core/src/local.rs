@@ -52,6 +52,7 @@ impl CallOptions {
 
     /// Checks the permissions of a client of `member`, and the precondition, against the record's current view.
     pub(crate) fn check(&self, member: MemberCode, view: &View) -> Result<(), LocalError> {
+        // Check the clearance first, because the other errors would reveal that the record exists.
         if view.summary().tlp > self.clearance {
             return Err(LocalError::NotFound(view.id()));
         }
@@ -348,6 +349,7 @@ impl LocalOp {
             LocalOp::Create { create, class, .. } | LocalOp::Upsert { create, class, .. } => {
                 class.is_urgent() && !is_exercise(create)
             }
+            // The class of an edit depends on its alert, so assume that it is urgent.
             LocalOp::PatchAlert { .. } | LocalOp::Readdress { .. } | LocalOp::Respond { .. } => {
                 true
             }
@@ -506,6 +508,8 @@ pub(crate) fn encode_change(
     token_name: Option<&str>,
 ) -> Result<Vec<u8>, LocalError> {
     let bytes = change.encode_attributed(token_name);
+
+    // Sealing adds bytes, and the sealed change must still be within the limit.
     let limit = if change.audience().is_some() {
         PLAIN_BYTES_MAX
     } else {

@@ -146,6 +146,7 @@ impl NodeCore {
             return Ok(());
         }
 
+        // Set this before the step, so that a scan that fails or is discarded waits for a whole interval.
         self.backlog.pruning.due = now.mono.plus(interval);
         let mut scan = match self.backlog.pruning.scan.take() {
             Some(scan) => scan,
@@ -171,6 +172,7 @@ impl NodeCore {
             } else {
                 let tombstones = std::mem::take(&mut scan.tombstones);
                 if self.queue_tombstones(now, tombstones.into_values()) {
+                    // Only a later scan can prune these alerts, once every member has their tombstones.
                     self.backlog.pruning.due = soon;
                 }
                 self.finish_scan(&snapshot, scan);
@@ -188,13 +190,13 @@ impl NodeCore {
 
     /// Returns whether this node has caught up. Until then, a missing entry could be the edit that keeps an alert active.
     fn is_ready_to_prune(&self) -> bool {
-        let is_in_sync = self.backlog.pruning.is_scanning()
-            || self.replica.is_caught_up()
-            || self
-                .replica
-                .trust()
-                .nodes()
-                .all(|node| node.key == self.me.key);
+        let is_only_node = self
+            .replica
+            .trust()
+            .nodes()
+            .all(|node| node.key == self.me.key);
+        let is_in_sync =
+            self.backlog.pruning.is_scanning() || self.replica.is_caught_up() || is_only_node;
         is_in_sync && !self.projector.has_work() && !self.projector.has_removal_work()
     }
 
@@ -209,6 +211,7 @@ impl NodeCore {
         let period_ms = u64::from(retention.seconds) * 1_000;
         let recent_ms = period_ms.min(charter.current().grace_ms());
 
+        // Withheld edits are missing from the views just like edits that have not arrived.
         let members = charter.current().members.iter().map(|member| member.code);
         let quarantined = members.filter(|member| self.views().origins.is_quarantined(*member));
 
@@ -230,6 +233,7 @@ impl NodeCore {
             has_all_keys: charter
                 .sealing_keys(member)
                 .all(|key| self.projector.keys().contains(&key)),
+            // Entry 0 opens the log, and is pruned only when the log is closed.
             remaining: logs.keys().map(|log| (*log, 1, 0)).collect(),
             logs,
             pruned: pruned.clone(),
@@ -325,10 +329,11 @@ impl NodeCore {
 
         // Only checkpoints that are due are repeated and replaced, because a repetition would outlive a revocation of
         // their signer. One repetition at a time is enough.
-        let is_repeating = !known
+        let has_open_repetition = known
             .checkpoints
             .keys()
             .any(|by| known.pruned.has_change(by.log, by.seq, by.index));
+        let is_repeating = !has_open_repetition;
         let deleted = self.replica.removals().deleted(self.me.member).clone();
         if is_repeating {
             for old in deleted.checkpoints.keys() {
@@ -450,7 +455,8 @@ impl PruneScan {
             .iter()
             .flatten()
             .any(|at| self.recent.contains(at));
-        Ok(!is_recent && received.map_or(authored, |at| authored.min(at)) < self.horizon)
+        let changed_at = received.map_or(authored, |at| authored.min(at));
+        Ok(!is_recent && changed_at < self.horizon)
     }
 
     fn scan_next_change(&mut self, snapshot: &Snapshot) {
@@ -466,16 +472,20 @@ impl PruneScan {
 
         // Keep entries that cannot be read or decrypted.
         let Ok(entry) = self.views.entry(snapshot, log, Seq(seq)) else {
-            return self.remaining.push((log, seq + 1, 0));
+            self.remaining.push((log, seq + 1, 0));
+            return;
         };
 
         // HLC timestamps increase along a log, so all later entries are also too recent.
         if entry.entry.header.hlc.wall() >= self.horizon {
             return;
         }
+
+        // Later entries may still need the key, so an announcement is removed only with its whole log.
         if entry.entry.header.is_announcement() {
             self.old_keys.entry(log).or_default().push(Seq(seq));
-            return self.remaining.push((log, seq + 1, 0));
+            self.remaining.push((log, seq + 1, 0));
+            return;
         }
 
         let group = self
@@ -637,6 +647,8 @@ impl PruneScan {
             .writers
             .iter()
             .any(|writer| self.behind.contains(writer));
+
+        // An edit that this node cannot decrypt may have extended the expiry.
         Ok(is_old && !is_writer_behind && (can_decrypt || has_ended))
     }
 

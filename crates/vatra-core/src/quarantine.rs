@@ -71,6 +71,7 @@ impl NodeCore {
                 let mut seen = BTreeMap::from_iter(edit.seen.actors.drain(..));
                 for actor in self.views().origins.quarantined_actors(&alert.writers) {
                     if seen.len() < CHANGE_SEEN_MAX {
+                        // The maximum depth also covers the edits that this node has not received.
                         seen.insert(actor, u32::MAX);
                     }
                 }
@@ -90,6 +91,8 @@ impl NodeCore {
             self.projector.after_quarantine_change(change);
             // A scan in progress would not know that it lacks the withheld edits.
             self.backlog.pruning = Pruning::default();
+
+            // The records are about to change without a new entry, which peers would report as divergence.
             self.replica.withdraw_digest();
             self.backlog.recovery.is_digest_current = false;
         }
@@ -149,6 +152,7 @@ pub fn heights_at(
         }
     }
 
+    // Entries can take effect out of order, and the height must not include one that took effect too late.
     for (log, height) in &mut earlier {
         *height = later.get(log).copied().unwrap_or(u64::MAX).min(*height);
     }

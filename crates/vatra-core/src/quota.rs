@@ -13,6 +13,11 @@ impl Writes {
     /// Returns how much of the quota's reserve the write may use. A member at its quota can still publish flash alerts,
     /// respond to the alerts of others, and end its own.
     pub(crate) fn quota_tier(&self) -> QuotaTier {
+        // The edit that lists a file has the class of its alert, but the file must not use a reserve.
+        if self.is_upload() {
+            return QuotaTier::Write;
+        }
+
         let is_ending = |op: &Op| match op {
             Op::Set {
                 field,
@@ -21,7 +26,6 @@ impl Writes {
             _ => false,
         };
         match self.own.first() {
-            _ if self.is_upload() => QuotaTier::Write,
             Some(Change::Edit(edit)) if edit.section != SectionId::Core => QuotaTier::WriteUrgent,
             Some(Change::Edit(edit)) if edit.ops.iter().any(is_ending) => QuotaTier::WriteEnding,
             _ if self.class == Class::Flash => QuotaTier::WriteUrgent,

@@ -195,17 +195,15 @@ impl NodeCore {
 
             let written = self.existing_write(snapshot, new, id.created)?;
             let is_lost = |part: &Create| matches!(snapshot.id(record_id(member, part)), Ok(None));
-            return Ok(Outcome::repeated(
-                written,
-                class,
-                parts
-                    .into_iter()
-                    .filter(is_lost)
-                    .map(Change::Create)
-                    .collect(),
-            ));
+            let missing_parts = parts
+                .into_iter()
+                .filter(is_lost)
+                .map(Change::Create)
+                .collect();
+            return Ok(Outcome::repeated(written, class, missing_parts));
         }
 
+        // This must follow the check for a retry, because the first attempt has already ended the original.
         check_open(alert)?;
         let add = vec![TimelineEntry {
             at: now.wall,

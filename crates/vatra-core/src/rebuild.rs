@@ -164,6 +164,8 @@ pub fn rebuild(
     let mut commit = sources.local_rows();
     commit.meta.push((DELETION_PROGRESS, deletions.encode()));
     commit.meta.push((SCHEMA, schema::fingerprint().to_vec()));
+
+    // If the store was current and has lost nothing, the node need not recover again.
     let unchanged = sources
         .unchanged_recovery(owner.certificate)
         .filter(|_| loss.is_empty());
@@ -352,6 +354,7 @@ impl Replay<'_> {
                     .for_member(member)
                     .permits_omissions(&entry)
                 {
+                    // No valid statement covers the changes that this copy lacks, so they must be fetched again.
                     deletions.restoring.add_entries(key.log, key.seq, key.seq);
                 }
 

@@ -120,6 +120,8 @@ impl NodeCore {
         }
         self.backlog.recovery.next_check = now.mono.plus(CHECK_INTERVAL_MS);
 
+        // Nodes with the same entries must announce the same digest, so none of the entries may be unapplied or
+        // withheld.
         if !self.backlog.recovery.is_digest_current && self.is_caught_up() && !self.has_quarantine()
         {
             self.replica.set_digest(self.projector.state.digest);

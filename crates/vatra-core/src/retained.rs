@@ -84,6 +84,7 @@ impl NodeCore {
         let mut entries = BTreeMap::new();
         let mut unsaved = BTreeMap::new();
         for (_, by, held) in ledger.all_statements() {
+            // Keep the saved copy, because the store may no longer have the entry.
             if let Some(known) = saved.entries.get(&held.entry) {
                 entries.insert(held.entry, known.clone());
             } else {

@@ -109,14 +109,9 @@ impl NodeCore {
         }
 
         let members = readers.audience().members();
-        if is_new
-            && members.len() > 1
-            && members
-                .iter()
-                .filter_map(|member| readers.key_of(*member))
-                .count()
-                == 1
-        {
+        let keys = members.iter().filter_map(|member| readers.key_of(*member));
+        let has_only_own_key = keys.count() == 1;
+        if is_new && members.len() > 1 && has_only_own_key {
             let problem = "includes no other member that can decrypt the record: they are listed in sealing.hold, or their \
                  sealing keys are unusable";
             return Err(LocalError::Invalid(FieldError::new(

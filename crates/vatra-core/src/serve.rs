@@ -147,24 +147,25 @@ impl<E, F: FnMut(&mut Packer, ResponseFrame) -> Result<bool, E>> Response<'_, F>
                 compressed,
                 ..
             } = frame;
-            if !entries.is_empty()
-                && !self.send(ResponseFrame::Entries {
+            if !entries.is_empty() {
+                let is_sent = self.send(ResponseFrame::Entries {
                     request,
                     entries,
                     compressed,
-                })?
-            {
-                return Ok(Some(items));
+                })?;
+                if !is_sent {
+                    return Ok(Some(items));
+                }
             }
 
             items.drain(..taken);
         }
 
-        Ok((!self.send(ResponseFrame::Done {
+        let is_done = self.send(ResponseFrame::Done {
             request,
             more: false,
-        })?)
-        .then_some(items))
+        })?;
+        Ok(if is_done { None } else { Some(items) })
     }
 
     /// Sends the requested range within its byte budget, followed by `Done`. Returns the unsent part, if any.
@@ -189,6 +190,8 @@ impl<E, F: FnMut(&mut Packer, ResponseFrame) -> Result<bool, E>> Response<'_, F>
                 if end.as_ref().is_some_and(|end| !end.contains(row.seq)) {
                     continue;
                 }
+
+                // Decide by the header, so that a scan for urgent entries does not decompress all the others.
                 if want.classes != WantClasses::All
                     && !want.classes.include(unpack_header(&row.bytes)?.0.class)
                 {
@@ -280,6 +283,7 @@ struct PendingFrame {
 
 impl PendingFrame {
     fn is_full_with(&self, entry: &Entry, bytes_max: usize) -> bool {
+        // An empty frame accepts any entry, or one that exceeds the limit could never be sent.
         !self.entries.is_empty() && self.bytes + estimated_size(&entry.header) > bytes_max
     }
 

@@ -41,6 +41,8 @@ impl StreamPoint {
                 keys: Some(keys),
             })
         };
+
+        // One part of the cursor is reserved for this node's own progress.
         self.carried = parts
             .into_iter()
             .filter_map(remainder)
@@ -52,6 +54,7 @@ impl StreamPoint {
     ///
     /// Carried parts and logs that do not fit are omitted, so their events may be repeated.
     pub fn portable(&self) -> Option<String> {
+        // The encoded size also depends on the heights, so try fewer logs until the cursor fits.
         for logs_max in (0..=CURSOR_LOGS_MAX).rev().step_by(16) {
             let mut parts = vec![CursorPart {
                 heights: self.lineage.compress(&self.heights, logs_max),

@@ -83,17 +83,19 @@ impl NodeCore {
         let Some(state) = SourceState::in_ops(&create.ops) else {
             return Ok(None);
         };
-        if alert
+
+        // A version that the alert has already received changes nothing, so it is no error even from another source.
+        let is_newer = is_newer_state(alert, &state);
+        let was_seen = alert
             .source_states
             .iter()
-            .any(|known| known.hash == state.hash)
-            && !is_newer_state(alert, &state)
-        {
+            .any(|known| known.hash == state.hash);
+        if was_seen && !is_newer {
             return Ok(None);
         }
 
         check_source(alert, state.source.as_deref(), options.takes_over)?;
-        if !is_newer_state(alert, &state) {
+        if !is_newer {
             return Ok(None);
         }
         check_writer(self.me.member, &alert.writers)?;
@@ -161,6 +163,7 @@ impl NodeCore {
         changes.ops.extend(old_source_state_removals(alert));
         let mut edits = split_edits(changes.ops);
         if edits.is_empty() {
+            // The state needs an edit even if only indicators have changed, or every changed field was kept.
             edits.push(Vec::new());
         }
 
@@ -262,13 +265,15 @@ fn is_newer_state(alert: &AlertView, state: &SourceState) -> bool {
     let Some(newest) = alert.newest_source_state() else {
         return true;
     };
+    if newest.hash == state.hash {
+        return false;
+    }
 
     let was_seen = alert
         .source_states
         .iter()
         .any(|known| known.hash == state.hash);
     match (newest.modified_at, state.modified_at) {
-        _ if newest.hash == state.hash => false,
         (Some(newest), Some(this)) => this > newest || (this == newest && !was_seen),
         (Some(_), None) | (None, _) => true,
     }

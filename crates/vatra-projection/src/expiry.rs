@@ -136,6 +136,7 @@ pub fn apply_watermark(summary: Summary, expires: Option<Expiry>, watermark: Exp
 
 /// Appends `"expired":true` to the JSON object `view` if `summary` is expired.
 pub fn with_expired_flag(view: Vec<u8>, summary: &Summary) -> Arc<[u8]> {
+    // The flag is not a field of the view, because the view's bytes enter the digest, which must not depend on a clock.
     let mut json = view;
     if summary.is_expired && json.pop_if(|last| *last == b'}').is_some() {
         json.extend_from_slice(b",\"expired\":true}");

@@ -49,6 +49,21 @@ struct Named {
     by_own_key: Heights,
 }
 
+/// The references that [`Lineage::closure`] follows.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Follow {
+    AllKeys,
+    /// Only references between logs of the same node key.
+    SameKey,
+}
+
+/// A set of logs together with all that they imply.
+struct Closure {
+    heights: Heights,
+    /// The checksum of the references between keys, if any were followed.
+    checksum: Option<LogId>,
+}
+
 impl Lineage {
     /// Loads the lineage of the logs of `member`, or of all logs. Each entry 0 is read once per process.
     #[must_use]
@@ -149,7 +164,10 @@ impl Lineage {
                 .iter()
                 .max_by_key(|(_, limits)| limits.len())
                 .map(|(member, _)| *member);
-            omitted.extend(most.inspect(|member| drop(limits.remove(member))));
+            if let Some(member) = most {
+                limits.remove(&member);
+                omitted.insert(member);
+            }
         }
 
         let mut listed: Heights = limits.into_values().flatten().collect();
@@ -157,10 +175,13 @@ impl Lineage {
         tips.retain(is_kept);
         tips.sort_by_key(|(_, height)| Reverse(*height));
 
+        // Let the keys take turns, so that a key with many logs cannot displace the logs of the others.
         let mut turns: BTreeMap<NodeKey, usize> = BTreeMap::new();
         tips.sort_by_cached_key(|(log, _)| {
-            let turn = turns.entry(self.logs[log].node).or_default();
-            std::mem::replace(turn, *turn + 1)
+            let next_turn = turns.entry(self.logs[log].node).or_default();
+            let turn = *next_turn;
+            *next_turn += 1;
+            turn
         });
         listed.extend(tips.into_iter().take(items_max - listed.len()));
 
@@ -177,17 +198,15 @@ impl Lineage {
             .chain(previous)
             .map(|(log, height)| (*log, *height))
             .filter(is_kept);
-        for item in kept {
+        for (log, height) in kept {
             if listed.len() < REDUNDANT_ITEMS_MAX.min(items_max) {
-                listed.insert(item.0, item.1);
+                listed.insert(log, height);
             }
         }
 
-        listed.extend(
-            self.closure(&listed, true)
-                .1
-                .map(|checksum| (checksum, CHECKSUM)),
-        );
+        if let Some(checksum) = self.closure(&listed, Follow::AllKeys).checksum {
+            listed.insert(checksum, CHECKSUM);
+        }
         listed
     }
 
@@ -200,14 +219,17 @@ impl Lineage {
         let (checksums, listed): (Heights, Heights) = compressed
             .iter()
             .partition(|(_, height)| **height == CHECKSUM);
-        match self.closure(&listed, true) {
-            (heights, checksum)
-                if checksum.is_none_or(|checksum| checksums.contains_key(&checksum)) =>
-            {
-                heights
-            }
-            _ => self.closure(&listed, false).0,
+
+        let implied = self.closure(&listed, Follow::AllKeys);
+        if implied
+            .checksum
+            .is_none_or(|checksum| checksums.contains_key(&checksum))
+        {
+            return implied.heights;
         }
+
+        // The two nodes followed different references, so trust only those within one key.
+        self.closure(&listed, Follow::SameKey).heights
     }
 
     /// Returns the logs and heights that entry 0 of `log` names, except known logs of other members.
@@ -292,13 +314,13 @@ impl Lineage {
             .flatten()
             .map(|(log, height)| (*log, *height))
             .chain(tips.iter().copied());
-        let reached = self.closure(&listed.collect(), true).0;
+        let reached = self.closure(&listed.collect(), Follow::AllKeys).heights;
         tips.extend(all().filter(|(log, height)| *height > height_of(&reached, log)));
         (limits, tips)
     }
 
-    /// Returns `listed` with all that it implies, and a checksum of the references between keys, if it followed any.
-    fn closure(&self, listed: &Heights, crosses_keys: bool) -> (Heights, Option<LogId>) {
+    /// Returns `listed` with all that it implies through the references that `follow` selects.
+    fn closure(&self, listed: &Heights, follow: Follow) -> Closure {
         let mut heights = listed.clone();
         let mut crossings = BTreeSet::new();
         let mut open = Vec::from_iter(
@@ -308,6 +330,7 @@ impl Lineage {
                 .map(|(log, _)| *log),
         );
         while let Some(log) = open.pop() {
+            // A listed height is exact, and may be lower than the one that an entry 0 names.
             let unlisted = self
                 .edges(&log)
                 .filter(|(log, height)| *height > 0 && !listed.contains_key(log));
@@ -321,7 +344,7 @@ impl Lineage {
                 };
 
                 if descent.node != self.logs[&log].node {
-                    if !crosses_keys {
+                    if follow == Follow::SameKey {
                         continue;
                     }
                     crossings.insert((log, *earlier, *height));
@@ -341,10 +364,12 @@ impl Lineage {
             }
         }
 
-        (
-            heights,
-            LogId::from_slice(&hash.finalize()[..LogId::LEN]).filter(|_| !crossings.is_empty()),
-        )
+        let checksum = if crossings.is_empty() {
+            None
+        } else {
+            LogId::from_slice(&hash.finalize()[..LogId::LEN])
+        };
+        Closure { heights, checksum }
     }
 }
 

@@ -271,11 +271,9 @@ impl Listing {
             let revisions = self.revisions.get_mut(&row.record).into_iter().flatten();
             for revision in revisions.filter(|revision| revision.added > now) {
                 revision.added = row.added;
-                revision.modified = if is_unserved {
-                    row.modified
-                } else {
-                    revision.modified
-                };
+                if is_unserved {
+                    revision.modified = row.modified;
+                }
             }
         }
     }
@@ -383,7 +381,8 @@ impl Listing {
 
     /// Inserts or updates the row of a record that changed at `position`. Calls must be in position order.
     pub fn upsert(&mut self, record: RecordId, position: Position, at: WallMs, summary: Summary) {
-        self.apply(record, position, at, summary, false);
+        let is_response = false;
+        self.apply(record, position, at, summary, is_response);
     }
 
     /// Like [`Listing::upsert`], for a change that is not a revision if `is_response` is set.
@@ -427,19 +426,15 @@ impl Listing {
                 }
             }
             None => {
-                let created = position;
-                self.journal.push(created);
-                let latest = position;
-                let latest_at = at;
-                let is_hidden = false;
+                self.journal.push(position);
                 if summary.record_kind == RecordKind::Contact {
                     self.contacts.push(record);
                 }
 
                 self.push(ListRow {
-                    created,
-                    latest,
-                    latest_at,
+                    created: position,
+                    latest: position,
+                    latest_at: at,
                     record,
                     summary,
                     added,
@@ -447,8 +442,7 @@ impl Listing {
                     lowest_tlp: summary.tlp,
                     is_pruned: false,
                     has_revisions: false,
-
-                    is_hidden,
+                    is_hidden: false,
                 });
             }
         }

@@ -160,6 +160,7 @@ impl Origins {
 
     /// Applies the cutoffs of `charter`.
     pub fn apply_charter(&self, charter: &Charter) {
+        // A charter without cutoffs must still replace one that had some, because a rival epoch can undo them.
         if charter.has_revocations() || self.has_revocations() {
             *self.revoking_charter.write() = Some(Arc::new(charter.clone()));
         }

@@ -119,28 +119,25 @@ pub fn waiting_for(
 /// Returns the locations of the pending changes of `record`: at most 4,096 for each key format.
 pub fn locations(snapshot: &Snapshot, record: RecordId) -> Result<Vec<ChangeLocation>, ReadError> {
     let (mut rows, _) = read_rows(snapshot, &[PREFIX, &record.0].concat(), PENDING_READ_MAX)?;
-    rows.extend(
-        read_rows(
-            snapshot,
-            &[LEGACY_PREFIX, &record.0].concat(),
-            PENDING_READ_MAX,
-        )?
-        .0,
-    );
+    let legacy_prefix = [LEGACY_PREFIX, &record.0].concat();
+    let (legacy, _) = read_rows(snapshot, &legacy_prefix, PENDING_READ_MAX)?;
+    rows.extend(legacy);
     Ok(rows.into_iter().map(|(_, location)| location).collect())
 }
 
 /// Returns the locations of the pending changes of all records: at most 4,096 for each key format.
 pub fn all(snapshot: &Snapshot) -> Result<Vec<ChangeLocation>, ReadError> {
-    let mut rows = read_rows(snapshot, PREFIX, PENDING_READ_MAX)?.0;
-    rows.extend(read_rows(snapshot, LEGACY_PREFIX, PENDING_READ_MAX)?.0);
+    let (mut rows, _) = read_rows(snapshot, PREFIX, PENDING_READ_MAX)?;
+    let (legacy, _) = read_rows(snapshot, LEGACY_PREFIX, PENDING_READ_MAX)?;
+    rows.extend(legacy);
     Ok(rows.into_iter().map(|(_, location)| location).collect())
 }
 
 /// Returns the index keys of the pending changes of `record`: at most `max` for each key format.
 pub fn keys(snapshot: &Snapshot, record: RecordId, max: usize) -> Result<Vec<Vec<u8>>, ReadError> {
     let (mut rows, _) = read_rows(snapshot, &[PREFIX, &record.0].concat(), max)?;
-    rows.extend(read_rows(snapshot, &[LEGACY_PREFIX, &record.0].concat(), max)?.0);
+    let (legacy, _) = read_rows(snapshot, &[LEGACY_PREFIX, &record.0].concat(), max)?;
+    rows.extend(legacy);
     Ok(rows.into_iter().map(|(key, _)| key).collect())
 }
 

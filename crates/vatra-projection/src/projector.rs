@@ -314,19 +314,24 @@ impl Projector {
             }));
             self.crash_marker.end();
 
-            match result {
+            let panic = match result {
                 Ok(projected) => return projected,
-                Err(panic) => {
-                    self.metrics.panics.inc();
-                    match self.current_change.take() {
-                        Some(at) if skipped.len() < PANICS_MAX && skipped.insert(at) => {
-                            let (log, seq, index) = at;
-                            tracing::error!(%log, seq = seq.0, index, "change caused a panic and will be quarantined; this is a bug");
-                        }
-                        _ => resume_unwind(panic),
-                    }
-                }
+                Err(panic) => panic,
+            };
+
+            self.metrics.panics.inc();
+            let Some(at) = self.current_change.take() else {
+                resume_unwind(panic);
+            };
+
+            // Skipping the same change a second time would not help, and the loop would never end.
+            if skipped.len() >= PANICS_MAX || skipped.contains(&at) {
+                resume_unwind(panic);
             }
+
+            skipped.insert(at);
+            let (log, seq, index) = at;
+            tracing::error!(%log, seq = seq.0, index, "change caused a panic and will be quarantined; this is a bug");
         }
     }
 
@@ -361,6 +366,8 @@ impl Projector {
             .origins
             .add(batch.logs.iter().map(|(log, row)| (log, row)));
         self.views.origins.set_forks(&batch.forks);
+
+        // The previous chunk may not have been committed, and a key must not be used without its row.
         self.views.origins.keys.clear_staged();
 
         if let Some(charter) = &batch.charter {
@@ -374,6 +381,7 @@ impl Projector {
         self.retract(&mut round)?;
         self.process_backlog(&mut round)?;
 
+        // This work waits for an empty batch, so that it does not add to the latency of new entries.
         if batch.entries.is_empty() {
             self.unseal_next(&mut round)?;
             self.restore_next(&mut round)?;
@@ -386,6 +394,7 @@ impl Projector {
 
         self.project_entries(&mut round, from)?;
 
+        // A panic from here on is not caused by the last change, and must not suppress it.
         self.current_change = None;
         self.emit_part_notices(&mut round)?;
         self.recount_events(&mut round)?;
@@ -487,11 +496,14 @@ impl Projector {
 
     /// Returns whether background work can be done now. If so, call [`Projector::project`] with an empty batch.
     pub fn has_due_work(&self) -> bool {
+        let retraction = &self.removal_work.retraction;
+        let is_restoring = !self.views.origins.deletion_progress().restoring.is_empty();
+        let has_charter_work = retraction.has_work() || self.removal_work.departures.is_some();
+
         !self.backlog.is_empty()
             || self.unsealing.has_due_work()
-            || !self.views.origins.deletion_progress().restoring.is_empty()
-            || ((self.removal_work.retraction.has_work() || self.removal_work.departures.is_some())
-                && !self.removal_work.retraction.awaits_charter)
+            || is_restoring
+            || (has_charter_work && !retraction.awaits_charter)
     }
 
     fn project_entry(
@@ -521,17 +533,7 @@ impl Projector {
             bytes: packed,
         });
 
-        // If a corrupt row exists for this entry, its changes were applied when that row was written.
-        let is_corrupt = || {
-            matches!(
-                round.snapshot.entry(stored, header.seq),
-                Err(ReadError::Corrupt(_))
-            )
-        };
-        let is_repair = round.batch.repaired.contains(&hash)
-            || (is_corrupt()
-                && !round.batch.refetched.contains(&hash)
-                && was_applied(round, &decoded));
+        let is_repair = repairs_stored_entry(round, &decoded);
 
         if round.batch.strays.contains(&hash) {
             let row = stray_row(header.log, header.seq, hash, header.prev);
@@ -568,6 +570,8 @@ impl Projector {
         if self.crash_marker.is_poison(&decoded.hash) {
             return Some(Reason::Crashed);
         }
+
+        // A node never blocks itself, because none of its writes would take effect any more.
         let origin = decoded.origin.node;
         (origin != round.me && self.suppressions.is_origin_blocked(&origin))
             .then_some(Reason::OriginBlocked)
@@ -610,6 +614,20 @@ impl Projector {
 
         Ok(())
     }
+}
+
+/// Returns whether `decoded` replaces an unreadable copy of itself, whose changes must not be applied again.
+fn repairs_stored_entry(round: &Round<'_>, decoded: &DecodedEntry) -> bool {
+    if round.batch.repaired.contains(&decoded.hash) {
+        return true;
+    }
+
+    // If a corrupt row exists for this entry, its changes were applied when that row was written.
+    let stored = round
+        .snapshot
+        .entry(decoded.stored, decoded.entry.header.seq);
+    let is_corrupt = matches!(stored, Err(ReadError::Corrupt(_)));
+    is_corrupt && !round.batch.refetched.contains(&decoded.hash) && was_applied(round, decoded)
 }
 
 /// Returns whether the creates in `decoded` were already applied from the same log and sequence number.

@@ -114,6 +114,8 @@ fn toggle_mask(key: &ContentKey, row: &mut StreamRow) {
     let nonce = [row.position.0.to_le_bytes(), row.received.0.to_le_bytes()].concat();
     for (field, summary) in (0_u8..).zip([&mut row.summary].into_iter().chain(&mut row.before)) {
         let mut mask = key.mask(&[&nonce[..], &[field]].concat());
+
+        // A plaintext summary never has this bit, so the XOR sets it when masking and clears it when unmasking.
         mask[0] |= MASKED;
         for (byte, mask) in summary.iter_mut().zip(mask) {
             *byte ^= mask;

@@ -193,16 +193,21 @@ impl Suppressions {
             state.insert(change.clone());
         }
 
-        if let Some(first) = changes.first()
-            && state.last_logged_second.replace(first.at.0 / 1_000) != Some(first.at.0 / 1_000)
-        {
-            let log = first.log;
-            let seq = first.seq.0;
-            let index = first.index;
-            let reason = first.reason.name();
-            tracing::warn!(member = %first.member, %log, seq, index, reason, count = changes.len(),
-                "changes quarantined");
+        let Some(first) = changes.first() else {
+            return;
+        };
+        let second = first.at.0 / 1_000;
+        if state.last_logged_second == Some(second) {
+            return;
         }
+        state.last_logged_second = Some(second);
+
+        let log = first.log;
+        let seq = first.seq.0;
+        let index = first.index;
+        let reason = first.reason.name();
+        tracing::warn!(member = %first.member, %log, seq, index, reason, count = changes.len(),
+            "changes quarantined");
     }
 
     /// Returns whether entries from `node` are no longer applied because too many of them crashed the process.

@@ -52,6 +52,7 @@ pub fn load(snapshot: &Snapshot, origins: &Origins) -> Result<BTreeMap<LogId, u6
             *usage.entry(log).or_default() += match bytes {
                 _ if end <= first => 0,
                 Some(bytes) if next <= end => bytes,
+                // The row is corrupt, or the log ends within its range.
                 _ => count(snapshot, log, first, next.min(end))?,
             };
         }
@@ -76,6 +77,8 @@ pub(crate) fn account(
     let deleted = commit.deleted.entries.iter().map(|key| (*key, None));
     let mut buckets = BTreeMap::<Bucket, i64>::new();
     let mut valid = BTreeMap::new();
+
+    // A commit can write and delete the same entry. The map keeps only the last state, so that it is counted once.
     for ((stored, seq), new) in written.chain(deleted).collect::<BTreeMap<_, _>>() {
         let old = match snapshot.entry(stored, seq) {
             Ok(bytes) => bytes.as_deref().and_then(measure),

@@ -131,6 +131,7 @@ impl Views {
             entries: Mutex::default(),
             items: Mutex::default(),
             records: Mutex::default(),
+            // Lookups may be skipped only once `check_for_tombstones` has found none.
             may_have_tombstones: true.into(),
         }
     }
@@ -553,11 +554,16 @@ impl Views {
             .iter()
             .filter(|stray| stray.seq == seq)
             .map(|stray| stray_log(log, stray.hash));
-        let read = strays
-            .chain([log])
-            .map(|stored| self.entry(snapshot, stored, seq));
-        read.filter(|entry| entry.as_ref().err().is_none_or(ProjectionError::is_io))
-            .collect()
+
+        let mut entries = Vec::new();
+        for stored in strays.chain([log]) {
+            match self.entry(snapshot, stored, seq) {
+                Ok(entry) => entries.push(entry),
+                Err(error) if error.is_io() => return Err(error),
+                Err(_) => {}
+            }
+        }
+        Ok(entries)
     }
 
     fn cached_entry(&self, log: LogId, seq: Seq) -> Option<Arc<DecodedEntry>> {
@@ -781,6 +787,8 @@ impl DecodedEntry {
 
         let key = self.key().context(NO_KEY)?;
         match UNPACKER.with_borrow_mut(|packer| key.open(packer, bytes)) {
+            // A newer format is not the writer's fault, so the change is ignored instead of being suppressed as
+            // unreadable.
             Err(OpenError::Newer) => Ok(Change::Unknown { kind: 0 }),
             plain => Ok(
                 Change::decode(&plain.context("failed to decrypt a sealed change")?)?

@@ -58,6 +58,7 @@ impl OwnContent {
         for link in &chain {
             content.add_values(views, snapshot, link)?;
 
+            // The owner signs every line of a copy, so only the alert in which a line first appeared shows its author.
             let inherited = link.inherited.as_ref().map(lines_of).unwrap_or_default();
             let introduced = &undecided - &inherited;
             content

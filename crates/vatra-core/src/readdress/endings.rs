@@ -145,6 +145,8 @@ impl NodeCore {
 
         let mut changes = Vec::new();
         if is_disputed {
+            // This edit and the ending both follow only the create. They are concurrent, so every reader sees a
+            // dispute.
             changes.push(Change::Edit(edit(
                 &unedited,
                 self.editor(),

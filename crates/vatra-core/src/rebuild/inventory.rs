@@ -67,6 +67,16 @@ enum Place {
     Raw(FileSpan),
 }
 
+impl Place {
+    /// Returns the ID by which stream rows refer to an entry of `log` in this place.
+    fn storage_id(self, log: LogId) -> LogId {
+        match self {
+            Place::Row(stored) => stored,
+            Place::Raw(_) => log,
+        }
+    }
+}
+
 /// The time and stream position at which each stored entry first took effect.
 type Arrivals = BTreeMap<(LogId, Seq), (WallMs, Position)>;
 
@@ -194,10 +204,7 @@ impl<'a> Inventory<'a> {
         // The backup was read first, but consumers have followed this store. What only the backup has reaches them now.
         if !arrivals.is_empty() {
             for (key, found) in &mut self.entries {
-                let stored = match found.place {
-                    Place::Row(stored) => stored,
-                    Place::Raw(_) => key.log,
-                };
+                let stored = found.place.storage_id(key.log);
                 match arrivals.get(&(stored, Seq(key.seq))) {
                     Some(arrival) => (found.received, found.position) = *arrival,
                     None if found.has_event() => found.received = self.now,
@@ -262,6 +269,9 @@ impl<'a> Inventory<'a> {
             hash: header.hash(),
         };
         let changes = entry.changes.iter().filter_map(|slot| slot.bytes()).count();
+
+        // Erasure removes changes without altering the hash. Keep the fullest copy, because the erasure may be void by
+        // now.
         let known = self.entries.get(&key);
         if known.is_some_and(|known| known.changes >= changes) {
             return Some(());
@@ -281,10 +291,7 @@ impl<'a> Inventory<'a> {
             .apply_entry(log.writer(), &entry, self.trust.charter());
 
         // Without a stream row, use the entry's creation time, which is a lower bound on its arrival.
-        let stored = match place {
-            Place::Row(stored) => stored,
-            Place::Raw(_) => key.log,
-        };
+        let stored = place.storage_id(key.log);
         let unlisted = (header.hlc.wall().min(self.now), Position(0));
         let (received, position) = arrivals
             .get(&(stored, header.seq))

@@ -67,6 +67,15 @@ impl Corrections {
     }
 }
 
+/// A range of consecutive dates that were assigned.
+#[derive(Clone, Copy)]
+struct Assigned {
+    first: WallMs,
+    last: WallMs,
+    /// The last position that got a date in this range.
+    position: u64,
+}
+
 /// A range of withdrawn dates. Its last date is the key in [`Timeline::withdrawn`].
 #[derive(Clone, Copy)]
 struct Withdrawn {
@@ -84,8 +93,8 @@ pub(super) struct Timeline {
     position: u64,
     /// The last date assigned.
     date: WallMs,
-    /// The first date, last date and last position of recent ranges of assigned dates, in ascending order.
-    assigned: VecDeque<(WallMs, WallMs, u64)>,
+    /// The recent ranges of assigned dates, in ascending order.
+    assigned: VecDeque<Assigned>,
     withdrawn: BTreeMap<WallMs, Withdrawn>,
     /// The last position whose date may have been served before any correction withdrew it.
     served_to: Option<Position>,
@@ -126,11 +135,12 @@ impl Timeline {
 
         let may_have_forgotten = self.assigned.len() == RANGES_MAX;
         let mut served_to = None;
-        while let Some((first, last, position)) = self
-            .assigned
-            .back()
-            .copied()
-            .filter(|(_, last, _)| *last > now)
+        while let Some(Assigned {
+            first,
+            last,
+            position,
+        }) = self.assigned.back().copied()
+            && last > now
         {
             self.assigned.pop_back();
             let range = Withdrawn {
@@ -143,7 +153,11 @@ impl Timeline {
             }
 
             if first <= now {
-                self.assigned.push_back((first, now, position));
+                self.assigned.push_back(Assigned {
+                    first,
+                    last: now,
+                    position,
+                });
             }
         }
 
@@ -194,15 +208,19 @@ impl Timeline {
         }
 
         match self.assigned.back_mut() {
-            Some((_, last, position)) if date <= last.plus(1) => {
-                *last = date;
-                *position = self.position;
+            Some(range) if date <= range.last.plus(1) => {
+                range.last = date;
+                range.position = self.position;
             }
             _ => {
                 if self.assigned.len() == RANGES_MAX {
                     self.assigned.pop_front();
                 }
-                self.assigned.push_back((date, date, self.position));
+                self.assigned.push_back(Assigned {
+                    first: date,
+                    last: date,
+                    position: self.position,
+                });
             }
         }
 

@@ -24,11 +24,13 @@ impl Projector {
         prepared: Option<PreparedCreate>,
     ) -> Result<()> {
         let decoded = round.entries[entry_index].clone();
+
+        // Statements belong to no record. The replica evaluates them, and the batch carries the resulting ledger.
         if decoded.is_dropped(index) || decoded.statement(index).is_some() {
             return Ok(());
         }
         if round.is_hidden(&decoded, index) {
-            return round.mark_grace_period(&decoded, index, true);
+            return round.mark_grace_period(&decoded, index);
         }
 
         if let Some(create) = prepared.filter(|create| round.is_unaffected(create)) {
@@ -231,6 +233,7 @@ impl Projector {
             payload,
         );
 
+        // A local call learns from the missing position that its change had no effect.
         if change.is_none() {
             let entry = &pending.entry;
             let address = (entry.stored, entry.entry.header.seq, pending.index);
@@ -272,6 +275,8 @@ fn create_record(
         latest: Position(0),
         flags: [0; 8],
     };
+
+    // A withdrawal earlier in this chunk may have reported the record as hidden.
     round.out.hidden.retain(|hidden| *hidden != record);
 
     let mut state = RecordState::new(id, None);

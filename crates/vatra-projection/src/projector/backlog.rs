@@ -34,11 +34,11 @@ impl Projector {
                     break;
                 }
 
-                let Some(pending) = pending.map_or_else(
-                    || self.read_pending(round, record, location),
-                    |p| Ok(Some(p)),
-                )?
-                else {
+                let pending = match pending {
+                    Some(pending) => Some(pending),
+                    None => self.read_pending(round, record, location)?,
+                };
+                let Some(pending) = pending else {
                     continue;
                 };
 
@@ -71,6 +71,7 @@ impl Projector {
         record: RecordId,
         location: ChangeLocation,
     ) -> Result<Option<PendingChange>> {
+        // The snapshot does not contain the entries of this chunk.
         let at = (location.log, location.seq);
         let in_round = round
             .entries
@@ -159,6 +160,8 @@ impl Projector {
                 break;
             }
 
+            // Remove the item first, so that a corrupt record is not retried forever. `unblock` queues it again if
+            // changes remain.
             round.out.backlog.insert((record, dependency), false);
             if let Err(error) = self.process_backlog_one(round, record, dependency) {
                 if error.is_io() {

@@ -90,6 +90,8 @@ impl Projector {
         let before = self.views.origins.replace_erasure_ledger(ledger.clone());
         for (log, origin) in self.views.origins.all().iter() {
             let member = origin.member;
+
+            // A change needs work twice: when it is hidden, and when its grace period ends.
             for (previous, current) in [
                 (before.for_member(member), ledger.for_member(member)),
                 (before.deleted(member), ledger.deleted(member)),
@@ -116,6 +118,7 @@ impl Projector {
 
                 let pruned = current.pruned.ranges_from(*log, 0);
                 if pruned.ne(previous.pruned.ranges_from(*log, 0)) {
+                    // Start again, because a new range may lie before the point that a queued step has reached.
                     queue.retain(
                         |step| !matches!(step, ErasureStep::Prune(other, _) if other == log),
                     );
@@ -224,7 +227,8 @@ impl Projector {
                 match self.first_stored(&work.round.snapshot, log, from, to)? {
                     Some(seq) if seq.0 < to => {
                         let is_done = self.drop_at(&mut work, log, seq)?;
-                        Some(ErasureStep::EraseRange(log, seq.0 + u64::from(is_done), to))
+                        let resume_at = if is_done { seq.0 + 1 } else { seq.0 };
+                        Some(ErasureStep::EraseRange(log, resume_at, to))
                     }
                     _ => None,
                 }
@@ -241,6 +245,9 @@ impl Projector {
             records,
             ..
         } = work;
+
+        // A notice for a part is built from the snapshot, which still has the erased content of the alerts that this
+        // step has rebuilt.
         round.parts.retain(|alert, _| !records.contains(alert));
         self.emit_part_notices(&mut round)?;
         round.out.erasure_step = Some((step, rest));
@@ -359,12 +366,16 @@ impl Projector {
 
                 let change = decoded.change_ref(index);
                 let is_due = deleted.contains(&change);
-                work.round.mark_grace_period(&decoded, index, !is_due)?;
                 if !is_due {
+                    work.round.mark_grace_period(&decoded, index)?;
                     continue;
                 }
 
+                work.round.clear_grace_period(&decoded, index)?;
+
                 slot.erase();
+
+                // One erased change is enough to require a compaction, whereas pruned changes may accumulate.
                 garbage = if deleted.is_erased(&change) {
                     u64::MAX
                 } else {
@@ -765,6 +776,9 @@ impl RebuiltRecord {
         };
 
         let is_erased = hidden.is_erased(&change);
+
+        // A checkpoint that covers an active record may come from a stolen key. Keep the bytes until its signer is
+        // revoked or an operator confirms the deletion.
         if is_active && !is_erased && !round.ledger.deleted(member).contains(&change) {
             let mut signers = BTreeSet::new();
             for (by, pruned) in &hidden.checkpoints {
@@ -775,7 +789,10 @@ impl RebuiltRecord {
                 // A later checkpoint may repeat an earlier one.
                 let is_first = signers.insert(round.ledger.signer_of(member, by));
                 let suspended = &mut projector.progress_mut(round).suspended;
-                *suspended.entry(by.id).or_default() += u64::from(is_first);
+                let records = suspended.entry(by.id).or_default();
+                if is_first {
+                    *records += 1;
+                }
             }
         }
 
@@ -783,11 +800,13 @@ impl RebuiltRecord {
             .rows
             .last()
             .is_some_and(|(row, _, _)| row.received.plus(RECENT_EVENT_MS) > round.now);
-        if !(is_erased || is_open || is_recent) {
+        let needs_event = is_erased || is_open || is_recent;
+        if !needs_event {
             round.out.pruned.push(record);
             return Ok(());
         }
 
+        // The notice outlives the record, and the hashes would let a reader guess its text.
         summary.text_hash = 0;
         summary.content_hash = 0;
         emit_removal_notice(round, entry, first, summary, created)

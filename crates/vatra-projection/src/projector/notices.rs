@@ -52,6 +52,7 @@ impl Projector {
     pub fn notices(&mut self, now: WallMs, first: Position) -> Result<Option<Notices>> {
         let has_stepped_back = self.has_clock_stepped_back(now);
         if !has_stepped_back && self.expiry.next.is_none_or(|next| next.at > now) {
+            // Advance even without a notice, so that a record that arrives after its expiry is emitted as expired.
             self.expiry.watermark = self.expiry.watermark.max(Expiry::last_at(now));
             return Ok(None);
         }

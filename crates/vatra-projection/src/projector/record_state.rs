@@ -60,6 +60,8 @@ impl Projector {
         round: &mut Round<'_>,
         record: RecordId,
     ) -> Result<RecordState> {
+        // The state stays in the round until every read has succeeded, so that an error does not discard the earlier
+        // changes of this chunk.
         if !round.records.contains_key(&record) {
             let state = self.load(round, record)?;
             round.records.insert(record, state);
@@ -161,6 +163,7 @@ impl RecordState {
 
     /// Removes the record from the digest and the expiry index. Returns its previous summary, if it was visible.
     pub(super) fn hide(&mut self, round: &mut Round<'_>) -> Option<Summary> {
+        // Earlier events of this chunk still need the view.
         self.render(round);
 
         if let Some(item) = self.digest_item.take() {
@@ -253,8 +256,12 @@ impl RecordState {
             round.recounts.insert(record);
         }
 
-        let (before, expiry) = self.visible.replace((facts.summary, facts.expiry)).unzip();
-        round.update_expiry(expiry.flatten(), facts.expiry);
+        let (before, expiry_before) = match self.visible {
+            Some((summary, expiry)) => (Some(summary), expiry),
+            None => (None, None),
+        };
+        self.visible = Some((facts.summary, facts.expiry));
+        round.update_expiry(expiry_before, facts.expiry);
 
         EventPayload {
             now: Some(facts.summary),
@@ -296,6 +303,8 @@ impl RecordState {
             if is_restriction {
                 round.mark_restriction();
             }
+
+            // All these events carry the final state, so only the first reports a transition.
             payload.before = None;
         }
     }
@@ -313,6 +322,7 @@ impl RecordState {
             return Ok(false);
         }
 
+        // The snapshot still has the rows that this chunk deletes, so read one more than those.
         let deleted = self.pending_updates.len();
         let keys = pending::keys(&round.snapshot, record, deleted.saturating_add(1))?;
         Ok(keys

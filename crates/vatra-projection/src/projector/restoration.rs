@@ -36,8 +36,17 @@ pub fn is_in_grace_period(snapshot: &Snapshot, record: RecordId) -> Result<bool,
 }
 
 impl Round<'_> {
-    /// Sets or clears the mark that [`is_in_grace_period`] reads, if change `index` of `decoded` creates a record.
-    pub(super) fn mark_grace_period(
+    /// Sets the mark that [`is_in_grace_period`] reads, if change `index` of `decoded` creates a record.
+    pub(super) fn mark_grace_period(&mut self, decoded: &DecodedEntry, index: u16) -> Result<()> {
+        self.set_grace_mark(decoded, index, true)
+    }
+
+    /// Clears the mark that [`Round::mark_grace_period`] sets.
+    pub(super) fn clear_grace_period(&mut self, decoded: &DecodedEntry, index: u16) -> Result<()> {
+        self.set_grace_mark(decoded, index, false)
+    }
+
+    fn set_grace_mark(
         &mut self,
         decoded: &DecodedEntry,
         index: u16,
@@ -136,17 +145,20 @@ impl Projector {
             let Some(origin) = origins.get(&log) else {
                 continue;
             };
-            let entries = stored
-                .map(|seq| self.views.branches(&round.snapshot, log, seq))
-                .transpose()?;
-            let entries = entries.unwrap_or_default();
+            let entries = match stored {
+                Some(seq) => self.views.branches(&round.snapshot, log, seq)?,
+                None => Vec::new(),
+            };
 
-            let ends = origins
-                .end_of(&log)
-                .map(|end| end.height())
-                .into_iter()
-                .chain(origins.forks().get(&log).copied());
-            let absent_to = ends.fold(if entries.is_empty() { done } else { done - 1 }, u64::min);
+            // Entries past a cutoff are void, and past a fork point a sequence number identifies no single entry.
+            let mut absent_to = if entries.is_empty() { done } else { done - 1 };
+            if let Some(end) = origins.end_of(&log) {
+                absent_to = absent_to.min(end.height());
+            }
+            if let Some(fork_seq) = origins.forks().get(&log) {
+                absent_to = absent_to.min(*fork_seq);
+            }
+
             let absent = SeqRange::new(from, absent_to);
             let pruned = &round.ledger.for_member(origin.member).pruned;
             let end = origins.end_of(&log).unwrap_or_default();
@@ -197,17 +209,16 @@ impl Projector {
 
         let header = entry.entry.header;
         for index in 0..header.change_count {
-            match (round.is_hidden(&entry, index), entry.is_dropped(index)) {
-                (true, _) => {}
-                (false, true) => {
-                    self.progress_mut(round).missing.insert_entries(
-                        header.log,
-                        header.seq.0,
-                        header.seq.0 + 1,
-                    );
-                }
-                (false, false) if self.views.origins.is_withheld(&entry) => {}
-                (false, false) => round.mark_grace_period(&entry, index, false)?,
+            if round.is_hidden(&entry, index) {
+                continue;
+            }
+
+            if entry.is_dropped(index) {
+                let missing = &mut self.progress_mut(round).missing;
+                missing.insert_entries(header.log, header.seq.0, header.seq.0 + 1);
+            } else if !self.views.origins.is_withheld(&entry) {
+                // A withheld create keeps its mark until it is released.
+                round.clear_grace_period(&entry, index)?;
             }
         }
 
@@ -344,10 +355,12 @@ impl Projector {
             return Ok(copy.hash == entry.hash());
         }
 
-        Ok(
-            stored(header.seq.0.checked_sub(1))?.is_none_or(|before| before.hash == header.prev)
-                && stored(header.seq.0.checked_add(1))?
-                    .is_none_or(|after| after.entry.header.prev == entry.hash()),
-        )
+        let before = stored(header.seq.0.checked_sub(1))?;
+        if before.is_some_and(|before| before.hash != header.prev) {
+            return Ok(false);
+        }
+
+        let after = stored(header.seq.0.checked_add(1))?;
+        Ok(after.is_none_or(|after| after.entry.header.prev == entry.hash()))
     }
 }

@@ -91,6 +91,8 @@ impl LogScan {
 
         let raised_from = lowest.filter(|lowest| lowest.is_raised_by(Some(&end)));
         let unaffected = end.intersection(raised_from.as_ref().unwrap_or(&end));
+
+        // Include the last entry of the prefix, because the stored one may not have the hash that the cutoff pins.
         let first = unaffected.prefix().map_or(0, |prefix| prefix.last.0);
         LogScan {
             end,
@@ -269,6 +271,7 @@ impl Projector {
         self.set_current_keys(charter);
         self.removal_work.departures = DepartureScan::of(charter, snapshot)?;
 
+        // A log that an earlier charter ended may have no cutoff any more, and its entries must then be restored.
         let scanned = revoked_log_ends(snapshot)?
             .into_keys()
             .chain(self.removal_work.retraction.scans.keys().copied());
@@ -286,7 +289,8 @@ impl Projector {
         }
 
         let page = snapshot.index_with_prefix(RETRACT_PREFIX, None, 1)?;
-        if !(page.rows.is_empty() && page.corrupt.is_empty()) {
+        let has_queued_records = !page.rows.is_empty() || !page.corrupt.is_empty();
+        if has_queued_records {
             self.removal_work.retraction.retry_records();
         }
         Ok(())
@@ -443,6 +447,7 @@ impl Projector {
             let (scan, affected) = self.scan_log(round, log, scan)?;
             let is_idle = affected.is_empty() && round.entries.is_empty() && scan.next.is_none();
             if !affected.is_empty() {
+                // The new rows may sort before the key that the current pass has reached.
                 remaining.retry_records();
             }
             for record in affected {
@@ -562,7 +567,7 @@ impl Projector {
         let mut known = BTreeSet::new();
         for index in 0..decoded.entry.header.change_count {
             if !is_withheld && !round.is_hidden(&decoded, index) {
-                round.mark_grace_period(&decoded, index, false)?;
+                round.clear_grace_period(&decoded, index)?;
             }
             if let Ok(change) = decoded.change(index)
                 && let Some(record) = record_of(&change, &decoded)
@@ -603,7 +608,11 @@ impl Projector {
                 "panic while rebuilding the record",
             ))
         });
-        let (emitted, rebuilt, kind) = match rebuild {
+        let RetractedRecord {
+            emitted,
+            rebuilt,
+            kind,
+        } = match rebuild {
             Ok(rebuild) => rebuild,
             Err(error) if error.is_io() => return Err(error),
             Err(error) => return Ok(self.defer_unreadable(record, &error)),
@@ -699,6 +708,8 @@ impl Projector {
             if before == earlier.standing {
                 continue;
             }
+
+            // Do not leave the loop at the limit, because later changes may still have to become pending.
             if round.retracted >= RETRACTED_MAX {
                 outcome = RetractionOutcome::Unfinished;
                 continue;
@@ -738,13 +749,11 @@ impl Projector {
     }
 
     /// Rebuilds `record` without the changes past the ends of their logs.
-    ///
-    /// Returns the changes that had events, the rebuilt record, and the record kind from its latest stream row, if any.
     fn rebuild_without_revoked(
         &self,
         snapshot: &Snapshot,
         record: RecordId,
-    ) -> Result<(Vec<EmittedChange>, Record, Option<RecordKind>)> {
+    ) -> Result<RetractedRecord> {
         let mut emitted = self.emitted_changes(snapshot, record)?;
         let changes = emitted
             .iter()
@@ -758,6 +767,8 @@ impl Projector {
             } else if emitted.dependency.is_some() || self.views.is_excluded(&emitted.decoded) {
                 emitted.standing = Standing::Retracted;
             }
+
+            // Detect a corrupt summary now, because `emit_retractions` reads it after the round has been modified.
             summary_of(&emitted.row)?;
         }
 
@@ -768,7 +779,11 @@ impl Projector {
             kind = Some(summary_of(&self.views.origins.unmasked(row))?.record_kind);
         }
 
-        Ok((emitted, rebuilt, kind))
+        Ok(RetractedRecord {
+            emitted,
+            rebuilt,
+            kind,
+        })
     }
 
     /// Builds `record` from `changes`, each given with its entry and its index there, leaving out those that are revoked
@@ -878,6 +893,15 @@ pub(super) fn retraction_of(summary: &Summary) -> EventType {
     } else {
         EventType::AlertRetracted
     }
+}
+
+/// A record that was rebuilt without the changes past the ends of their logs.
+struct RetractedRecord {
+    /// The changes that had events.
+    emitted: Vec<EmittedChange>,
+    rebuilt: Record,
+    /// The record kind from the latest stream row, if any.
+    kind: Option<RecordKind>,
 }
 
 /// The outcome of retracting changes from one record.

@@ -165,8 +165,12 @@ impl<'b> Round<'b> {
 
     /// Returns whether the chunk accepts no further entries.
     pub(super) fn is_full(&self) -> bool {
+        // Each alert with a changed part may still add a notice.
         let changes = self.out.commit.stream.len() + self.parts.len();
-        changes >= CHUNK_CHANGES + self.unblocked + self.retracted || self.bytes >= CHUNK_BYTES
+
+        // Unblocked and retracted changes have their own limits, so they take no room from new entries.
+        let changes_max = CHUNK_CHANGES + self.unblocked + self.retracted;
+        changes >= changes_max || self.bytes >= CHUNK_BYTES
     }
 
     /// Counts the values of a sealed change towards the size of the chunk. They can be far larger than its entry.

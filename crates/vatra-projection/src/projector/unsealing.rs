@@ -50,8 +50,10 @@ pub(super) struct UnsealState {
     untried: BTreeMap<LogId, NodeKey>,
     /// Unwrapped keys that have closed entries.
     opening: BTreeMap<KeyId, ResumeKey>,
-    /// The log and the key processed last. Both are served round-robin, so that a backlog does not delay the others.
-    last: (Option<LogId>, Option<KeyId>),
+    /// The log processed last. Logs are served round-robin, so that the backlog of one does not delay the others.
+    last_log: Option<LogId>,
+    /// The key processed last. Keys are served round-robin too.
+    last_key: Option<KeyId>,
     /// The current time, or `None` if trials are not rate-limited, as in an offline rebuild.
     clock: Option<MonoMs>,
     /// The time at which each origin's allowance is full again.
@@ -72,18 +74,18 @@ impl UnsealState {
     }
 
     pub(super) fn after_commit(&mut self, update: &UnsealUpdate) {
-        self.has_stale_trials &= !update.has_finished_stale;
+        if update.has_finished_stale {
+            self.has_stale_trials = false;
+        }
         apply(&mut self.untried, &update.untried);
         apply(&mut self.opening, &update.opening);
     }
 
     /// Returns the time from which the rate limit allows a trial for `origin`.
     fn allowed_at(&self, origin: &NodeKey) -> MonoMs {
-        MonoMs(
-            self.refilled_at
-                .get(origin)
-                .map_or(0, |at| at.0.saturating_sub(BURST_OPERATIONS)),
-        )
+        // The allowance refills by one unit per millisecond, so a number of operations is also a duration.
+        let refilled_at = self.refilled_at.get(origin).map_or(0, |at| at.0);
+        MonoMs(refilled_at.saturating_sub(BURST_OPERATIONS))
     }
 
     fn charge(&mut self, origin: NodeKey, operations: u64) {
@@ -94,13 +96,13 @@ impl UnsealState {
     }
 
     fn next_log(&self) -> Option<(LogId, NodeKey)> {
-        let allowed = self
+        let mut allowed = self
             .untried
             .iter()
             .filter(|(_, origin)| self.clock.is_none_or(|now| self.allowed_at(origin) <= now));
-        allowed
-            .min_by_key(|(log, _)| Some(**log) <= self.last.0)
-            .map(|(log, origin)| (*log, *origin))
+        let after_last = allowed.clone().find(|(log, _)| Some(**log) > self.last_log);
+        let (log, origin) = after_last.or_else(|| allowed.next())?;
+        Some((*log, *origin))
     }
 
     fn tried_prefix(&self) -> Vec<u8> {
@@ -111,9 +113,12 @@ impl UnsealState {
     fn stale_trials(&self, snapshot: &Snapshot) -> Result<Vec<Vec<u8>>> {
         let current = self.tried_prefix();
         let past_current = [&current[..], &[0xff; SUFFIX_BYTES]].concat();
-        let mut rows = row_keys(snapshot, TRIED, None, 8 * ENTRIES_MAX)?.0;
+
+        // The rows of the current keys can be numerous, so read the rows before and after them instead of scanning all.
+        let (mut rows, _) = row_keys(snapshot, TRIED, None, 8 * ENTRIES_MAX)?;
         rows.retain(|row| *row < current);
-        rows.extend(row_keys(snapshot, TRIED, Some(&past_current), 8 * ENTRIES_MAX)?.0);
+        let (later, _) = row_keys(snapshot, TRIED, Some(&past_current), 8 * ENTRIES_MAX)?;
+        rows.extend(later);
         Ok(rows)
     }
 }
@@ -225,6 +230,7 @@ impl Projector {
             KeyState::Open(_) if !was_never_applied => return Ok(false),
             KeyState::Open(_) => queue_opening(round, key.id),
             KeyState::Locked => {
+                // Nothing can be done now. `set_keys` finds this row when the sealing key is added again.
                 let opening = [OPENING, &key.id.0].concat();
                 round.out.commit.index.push((opening, Some(Vec::new())));
             }
@@ -241,7 +247,8 @@ impl Projector {
         let Some(key) = header.key else { return };
         let index = &mut round.out.commit.index;
         if !header.is_announcement() {
-            return index.push((closed_key(key.id, header.seq, entry.stored), None));
+            index.push((closed_key(key.id, header.seq, entry.stored), None));
+            return;
         }
 
         let suffix = announcement_suffix(header.log, header.seq, entry.stored);
@@ -274,7 +281,7 @@ impl Projector {
             self.try_announcements(round, log, origin)?;
         }
 
-        let UnsealState { opening, last, .. } = &self.unsealing;
+        let opening = &self.unsealing.opening;
         let unwrapped = round
             .out
             .unsealed
@@ -284,7 +291,8 @@ impl Projector {
             .map(|id| (*id, None));
         let waiting = opening
             .iter()
-            .min_by_key(|(id, _)| Some(**id) <= last.1)
+            .find(|(id, _)| Some(**id) > self.unsealing.last_key)
+            .or_else(|| opening.first_key_value())
             .map(|(id, after)| (*id, after.clone()));
         match unwrapped.or(waiting) {
             Some((id, after)) => self.apply_closed(round, id, after),
@@ -339,7 +347,7 @@ impl Projector {
         }
 
         self.unsealing.charge(origin, operations);
-        self.unsealing.last.0 = Some(log);
+        self.unsealing.last_log = Some(log);
         round
             .out
             .unsealed
@@ -395,7 +403,7 @@ impl Projector {
         id: KeyId,
         mut after: ResumeKey,
     ) -> Result<()> {
-        self.unsealing.last.1 = Some(id);
+        self.unsealing.last_key = Some(id);
         if !matches!(self.views.origins.keys.state_of(id)?, KeyState::Open(_)) {
             // The row remains, so the work resumes when the sealing key is added again.
             round.out.unsealed.opening.insert(id, None);

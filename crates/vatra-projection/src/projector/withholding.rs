@@ -25,7 +25,7 @@ impl Projector {
         let is_create = matches!(change, Change::Create(_));
         if is_create {
             // Without the mark, this member would take the record for deleted, and prune its own responses to it.
-            round.mark_grace_period(entry, index, true)?;
+            round.mark_grace_period(entry, index)?;
             if !round.records.contains_key(&record) && !has_position(&round.snapshot, record)? {
                 return Ok(());
             }

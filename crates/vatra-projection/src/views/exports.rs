@@ -167,7 +167,8 @@ fn revision_of(revisions: &[RevisionRow], row: &StreamRow, is_part: bool) -> usi
 
     // A part that follows an event of its alert in the same commit gets no notice of its own.
     let is_covered = is_part && next > 0 && is_same_commit(next - 1) && !is_same_commit(next);
-    (next - usize::from(is_covered)).min(revisions.len() - 1)
+    let index = if is_covered { next - 1 } else { next };
+    index.min(revisions.len() - 1)
 }
 
 impl Views {

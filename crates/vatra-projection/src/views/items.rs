@@ -113,6 +113,7 @@ impl ItemCache {
                 .wrapping_mul(6_364_136_223_846_793_005)
                 .wrapping_add(1_442_695_040_888_963_407);
 
+            // Use the high bits, because the low bits of such a generator have short periods.
             let slot = usize::try_from(self.rng_state >> 33).unwrap_or(0) % self.records.len();
             let evicted = self.records.swap_remove(slot);
             self.bytes -= self

@@ -216,10 +216,8 @@ impl Views {
     /// Saves the lookups of tombstones until the first one is stored.
     pub(crate) fn check_for_tombstones(&self, snapshot: &Snapshot) -> Result<(), ReadError> {
         let page = snapshot.index_with_prefix(PREFIX, None, 1)?;
-        self.may_have_tombstones.store(
-            !(page.rows.is_empty() && page.corrupt.is_empty()),
-            Ordering::Release,
-        );
+        let has_rows = !page.rows.is_empty() || !page.corrupt.is_empty();
+        self.may_have_tombstones.store(has_rows, Ordering::Release);
         Ok(())
     }
 }
