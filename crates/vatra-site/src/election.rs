@@ -107,6 +107,7 @@ impl Election {
         let mut polls = self.polls();
         let mut own = BTreeMap::new();
         for (name, (version, rank)) in ranks {
+            // A new version may have fixed what made delivery fail, so it starts a new queue.
             let (place, since) = match polls.own.get(&name) {
                 Some((known, since)) if known.version == version => (known.place, *since),
                 _ => (0, Instant::now()),
@@ -198,7 +199,13 @@ impl Election {
                 && offer.version == own.version
             {
                 best = best.max(bid(rank));
-            } else if own_bid.rank == 0 || bid(own_bid.rank) > own_bid {
+                continue;
+            }
+
+            // The sibling has not evaluated this version yet. Waiting for it avoids a start that is handed over at
+            // once, and is worthwhile only if this node cannot deliver or would lose to an equal rank.
+            let sibling_wins_tie = bid(own_bid.rank) > own_bid;
+            if own_bid.rank == 0 || sibling_wins_tie {
                 is_pending = true;
             }
         }
@@ -244,13 +251,16 @@ pub(crate) async fn poll_siblings(shared: Arc<Shared>, is_just_restored: bool) {
             .map(|sibling| sibling.key)
             .collect();
         let responders = request_offers(&shared, &linked, &names).await;
-        let all_responded = responders.len() > linked.len();
+
+        // This node is one of the responders.
+        let responding_siblings = responders.len() - 1;
+        let all_responded = responding_siblings == linked.len();
 
         // Every committed removal is known to a majority of the voters.
         let voters: Vec<NodeKey> = shared
             .members()
             .into_iter()
-            .filter(|(_, votes)| *votes)
+            .filter(|(_, is_voter)| *is_voter)
             .map(|(key, _)| key)
             .collect();
         let responding_voters = voters.iter().filter(|voter| responders.contains(voter));
@@ -266,9 +276,12 @@ pub(crate) async fn poll_siblings(shared: Arc<Shared>, is_just_restored: bool) {
         {
             let mut polls = shared.election.polls();
             polls.siblings.retain(|key, _| linked.contains(key));
+
+            // Delivery must not depend on a quorum, so a node that is cut off stops waiting eventually.
             polls.is_ready |= (has_majority && all_responded) || is_overdue;
         }
         shared.election.polled.send_replace(());
+
         // Poll again after either a change or the interval.
         let _ = timeout(POLL_INTERVAL, changes.changed()).await;
     }

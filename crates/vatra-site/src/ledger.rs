@@ -23,6 +23,9 @@ const RETRY_DELAY: Duration = Duration::from_secs(5);
 /// Minimum interval at which acknowledgements are saved and proposed to the group.
 const ACKNOWLEDGEMENT_INTERVAL: Duration = Duration::from_millis(200);
 
+/// The value of [`Ledger::saved`] while saving fails. It exceeds every change count, so it releases all waiters.
+const SAVE_FAILED: u64 = u64::MAX;
+
 /// The ledger that a node finds at startup.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SavedLedger {
@@ -52,7 +55,7 @@ pub(crate) struct Ledger {
     pub(crate) revocations: watch::Sender<()>,
     /// Number of changes that must be saved promptly.
     changed: watch::Sender<u64>,
-    /// The value of `changed` at the last save, or `u64::MAX` while saving fails.
+    /// The value of `changed` at the last save, or [`SAVE_FAILED`].
     saved: watch::Sender<u64>,
     /// Whether a cursor has advanced since the last save.
     has_progress: AtomicBool,
@@ -75,6 +78,7 @@ impl Ledger {
         self.has_progress
             .fetch_or(changes.progress, Ordering::Relaxed);
 
+        // Progress alone can wait for the periodic save, because losing it only repeats events.
         if changes.counters
             || changes.claims
             || changes.definitions
@@ -136,7 +140,7 @@ impl Ledger {
             .subscribe()
             .wait_for(|saved| *saved >= wanted)
             .await
-            .is_ok_and(|saved| *saved != u64::MAX)
+            .is_ok_and(|saved| *saved != SAVE_FAILED)
     }
 
     /// Saves the ledger whenever it changes. Never returns.
@@ -144,12 +148,13 @@ impl Ledger {
         let mut changed = self.changed.subscribe();
         let mut is_failing = false;
         loop {
+            // The count is read before the state, so it never covers a change that the save has missed.
             let count = *changed.borrow_and_update();
             let result = self.save(&host).await;
 
             // After a failure, release all waiters. Committed changes are durable in the Raft log.
             self.saved
-                .send_replace(if result.is_ok() { count } else { u64::MAX });
+                .send_replace(if result.is_ok() { count } else { SAVE_FAILED });
             if let Err(error) = &result
                 && !is_failing
             {
@@ -165,13 +170,22 @@ impl Ledger {
                 continue;
             }
 
-            while timeout(PROGRESS_INTERVAL, changed.changed()).await.is_err()
-                && !self.has_progress.load(Ordering::Relaxed)
-            {}
+            self.until_save_is_due(&mut changed).await;
+        }
+    }
+
+    /// Waits for a change, or for the end of a [`PROGRESS_INTERVAL`] in which a cursor has advanced.
+    async fn until_save_is_due(&self, changed: &mut watch::Receiver<u64>) {
+        loop {
+            let has_changed = timeout(PROGRESS_INTERVAL, changed.changed()).await.is_ok();
+            if has_changed || self.has_progress.load(Ordering::Relaxed) {
+                return;
+            }
         }
     }
 
     async fn save(&self, host: &Arc<dyn Host>) -> Result<(), String> {
+        // The flag is cleared before the state is read, so that progress during the save sets it again.
         self.has_progress.store(false, Ordering::Relaxed);
         let host = host.clone();
         let bytes = self.read(codec::encode_serde);
@@ -217,6 +231,9 @@ pub(crate) fn initial_state(
         state.merge(&stored);
     } else {
         let mut stored = stored.into_unconfirmed();
+
+        // An old store cannot vouch for the time since it was copied. Without a ledger either, anything before now may
+        // be missing.
         stored.complete_since = is_lost.then_some(now);
         state.merge(&stored);
     }

@@ -117,14 +117,10 @@ pub(crate) async fn write(host: &dyn Host, rows: Vec<RowChange>) -> io::Result<(
 }
 
 /// Deletes the `old` rows and stores a new identity, which leaves this node outside any group.
-pub(crate) async fn reset(
-    host: &dyn Host,
-    old: &[Row],
-    membership: RaftIdentity,
-) -> io::Result<()> {
+pub(crate) async fn reset(host: &dyn Host, old: &[Row], identity: RaftIdentity) -> io::Result<()> {
     let mut rows: Vec<RowChange> = old.iter().map(|(key, _)| (key.clone(), None)).collect();
     rows.retain(|(key, _)| key != SELF);
-    rows.push((SELF.to_vec(), Some(codec::encode_serde(&membership))));
+    rows.push((SELF.to_vec(), Some(codec::encode_serde(&identity))));
     write(host, rows).await
 }
 

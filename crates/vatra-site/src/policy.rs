@@ -27,6 +27,7 @@ pub(crate) async fn push(shared: Arc<Shared>) {
     let mut revocations = shared.ledger.revocations.subscribe();
 
     loop {
+        // A revocation is sent at once, because the other nodes accept the credential until it arrives.
         let _ = timeout(CHECK_INTERVAL, revocations.changed()).await;
 
         let relays = shared.host.linked_relays();
@@ -48,6 +49,7 @@ pub(crate) async fn push(shared: Arc<Shared>) {
                 continue;
             }
 
+            // A relay passes the bytes to `Site::receive_policy`, which expects no `Packet` around them.
             let bytes = if relays.contains(&node) {
                 codec::encode_serde(&policy)
             } else {

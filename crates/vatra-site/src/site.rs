@@ -235,6 +235,7 @@ impl Shared {
 
     /// Commits `command` if this node is the leader of a fully bootstrapped group.
     async fn commit_as_leader(&self, member: &Member, command: Command) -> Option<Outcome> {
+        // Until `Found` is committed, the group may lack claims and subscriptions from its founder's ledger.
         let is_founded = self.applied.read(|state| state.founded.is_some());
         if !is_founded || self.awaits_voters(member) || !member.is_leader() {
             return None;
@@ -281,6 +282,8 @@ impl Shared {
         // A revocation concerns only the ledger, so it must also work while this node has no Raft instance.
         if let Request::Revoke(revoked) = incoming {
             let is_saved = self.revoke(revoked.clone()).await;
+
+            // A full set drops its oldest revocation, which may be this one.
             let is_kept = self.ledger.read(|state| state.revoked.covers(&revoked));
             return (is_saved && is_kept).then_some(Response::Revoked);
         }
@@ -298,7 +301,8 @@ impl Shared {
                 // Raft refuses this while another membership change is in progress, as when two siblings join together.
                 // Respond anyway, so that the sender repeats its request at its next check instead of after a timeout.
                 if member.is_leader() {
-                    let added = raft.add_learner(id, Node::new(from), false);
+                    let waits_for_catch_up = false;
+                    let added = raft.add_learner(id, Node::new(from), waits_for_catch_up);
                     let _ = timeout(COMMIT_TIMEOUT, added).await;
                 }
 
@@ -374,13 +378,11 @@ impl Site {
         let is_current = stored
             .identity
             .is_some_and(|identity| identity.incarnation == incarnation);
+
+        let stored_state = stored.state().unwrap_or_default();
+        let initial = ledger::initial_state(saved, stored_state, is_current, host.now());
         let ledger = Arc::<Ledger>::default();
-        ledger.merge(&ledger::initial_state(
-            saved,
-            stored.state().unwrap_or_default(),
-            is_current,
-            host.now(),
-        ));
+        ledger.merge(&initial);
 
         let shared = Arc::new(Shared {
             rpc: Arc::new(RpcClient::new(host.clone())),
@@ -400,10 +402,11 @@ impl Site {
         tasks.spawn(ledger.keep_saved(host));
         tasks.spawn(policy::push(shared.clone()));
         tasks.spawn(Supervisor::new(shared.clone(), incarnation).run());
-        tasks.spawn(election::poll_siblings(
-            shared.clone(),
-            is_restored && !is_current,
-        ));
+
+        // `is_restored` holds for the whole incarnation, but the stored identity is outdated only at its first start.
+        let is_just_restored = is_restored && !is_current;
+        tasks.spawn(election::poll_siblings(shared.clone(), is_just_restored));
+
         Site {
             shared,
             tasks: Mutex::new(tasks),
@@ -452,6 +455,8 @@ impl Site {
     /// Returns an error if `bytes` is not a valid policy of this version.
     pub fn receive_policy(&self, bytes: &[u8]) -> Result<(), codec::DecodeError> {
         let state: SiteState = codec::decode_serde(bytes, "the site's policy")?;
+
+        // A relay must not store claims or sinks, whatever the sender has included.
         self.shared.ledger.merge(&state.policy());
         Ok(())
     }
@@ -474,6 +479,7 @@ impl Site {
     }
 
     pub(crate) async fn commit(shared: &Shared, command: &Command) -> Result<Outcome, NoMajority> {
+        // An attempt that timed out may have been committed. Retrying is safe because every command can be repeated.
         let committed = async {
             loop {
                 if let Some(outcome) = shared.try_write(command).await {
@@ -553,12 +559,15 @@ impl Site {
             return false;
         }
 
-        self.shared.ledger.merge(&state.excerpt(&scope)).definitions
+        // The command ran on a copy, so a newer version may have reached the ledger in the meantime.
+        let changes = self.shared.ledger.merge(&state.excerpt(&scope));
+        changes.definitions
     }
 
     /// Returns whether another reading node of the site is known.
     #[must_use]
     pub fn has_siblings(&self) -> bool {
+        // After a restart, the group remembers siblings that the host does not know yet.
         !self.shared.host.siblings().is_empty() || self.status().members.len() > 1
     }
 
@@ -664,12 +673,15 @@ impl Site {
                 })
         };
 
-        let voters = members.iter().filter(|(_, votes)| *votes);
-        let has_quorum =
-            voters.clone().filter(|(key, _)| is_linked(*key)).count() * 2 > voters.count();
+        let voters = members.iter().filter(|(_, is_voter)| *is_voter);
+        let linked_voters = voters.clone().filter(|(key, _)| is_linked(*key)).count();
+        let has_quorum = linked_voters * 2 > voters.count();
+
+        // Raft may still name the last leader on a node that has been cut off from it.
+        let leader = member.leader().map(|(_, key)| key).filter(|_| has_quorum);
         GroupStatus {
             members,
-            leader: member.leader().map(|(_, key)| key).filter(|_| has_quorum),
+            leader,
             has_quorum,
         }
     }
@@ -705,6 +717,8 @@ impl Site {
     pub async fn stop(&self) {
         self.shared.ledger.save_progress();
         let _ = timeout(SAVE_TIMEOUT, self.shared.ledger.flushed()).await;
+
+        // The tasks stop only now, because one of them saves the ledger.
         let mut tasks = std::mem::take(&mut *self.tasks.lock());
         tasks.shutdown().await;
 

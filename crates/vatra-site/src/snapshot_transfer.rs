@@ -60,16 +60,15 @@ impl IncomingSnapshot {
             _ => return Received::Rejected,
         }
 
-        match self.received.take_if(|_| is_last) {
-            Some(whole) => {
-                let snapshot = Snapshot {
-                    meta: whole.meta,
-                    snapshot: whole.data,
-                };
-                Received::Complete(whole.vote, snapshot)
-            }
-            None => Received::Partial,
+        if is_last && let Some(whole) = self.received.take() {
+            let snapshot = Snapshot {
+                meta: whole.meta,
+                snapshot: whole.data,
+            };
+            return Received::Complete(whole.vote, snapshot);
         }
+
+        Received::Partial
     }
 }
 

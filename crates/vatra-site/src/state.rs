@@ -290,6 +290,7 @@ impl SiteState {
     pub fn apply(&mut self, command: Command) -> Outcome {
         match command {
             Command::Found { at, by } => {
+                // `Found` can be committed twice, and the identity of a group must not change.
                 self.founded.get_or_insert((at, by));
             }
             Command::Claim {
@@ -304,6 +305,7 @@ impl SiteState {
             }
             Command::EraseClaim { alert } => match self.claims.get_mut(&alert) {
                 Some(claim) => {
+                    // The claim stays as a tombstone, or an old copy of the state would bring the name back.
                     claim.is_released = true;
                     claim.by = String::new();
                     claim.credential = None;
@@ -342,6 +344,7 @@ impl SiteState {
     }
 
     fn apply_remove(&mut self, name: &str, based_on: u64, generation: u64) -> Outcome {
+        // The tombstone of the first application must not make a retry of the same command stale.
         let is_repeated = self.removed.get(name) == Some(&generation);
         if self.version(name).generation > based_on && !is_repeated {
             return Outcome::Stale;
@@ -374,32 +377,18 @@ impl SiteState {
     }
 
     fn put(&mut self, name: String, based_on: u64, new: Subscription) -> Outcome {
+        // A retry of a command that has succeeded would fail the comparison below, so it is recognised first.
         let known = self.subscriptions.get(&name);
         if known.is_some_and(|known| known.definition() == new.definition()) {
             return Outcome::Done;
         }
+
         if self.version(&name).generation > based_on {
             return Outcome::Stale;
         }
 
-        let clients = || {
-            self.subscriptions
-                .values()
-                .filter_map(|known| known.client.as_ref())
-        };
-
-        let mut quotas = vec![(self.subscriptions.len(), SUBSCRIPTIONS_MAX)];
-        if let Some(client) = &new.client {
-            quotas.push((
-                clients().filter(|other| *other == client).count(),
-                SUBSCRIPTIONS_PER_CLIENT_MAX,
-            ));
-            quotas.push((clients().count(), CLIENT_SUBSCRIPTIONS_MAX));
-        }
-
-        if let Some((_, limit)) = quotas
-            .into_iter()
-            .find(|(used, limit)| known.is_none() && used >= limit)
+        if known.is_none()
+            && let Some(limit) = self.reached_limit(new.client.as_deref())
         {
             return Outcome::Full { limit };
         }
@@ -407,6 +396,30 @@ impl SiteState {
         self.removed.remove(&name);
         self.subscriptions.insert(name, new);
         Outcome::Done
+    }
+
+    /// Returns the limit that prevents another subscription, if any. `client` is the client whose quota it would use.
+    fn reached_limit(&self, client: Option<&str>) -> Option<usize> {
+        if self.subscriptions.len() >= SUBSCRIPTIONS_MAX {
+            return Some(SUBSCRIPTIONS_MAX);
+        }
+
+        let client = client?;
+        let owners: Vec<&str> = self
+            .subscriptions
+            .values()
+            .filter_map(|known| known.client.as_deref())
+            .collect();
+
+        let owned = owners.iter().filter(|owner| **owner == client).count();
+        if owned >= SUBSCRIPTIONS_PER_CLIENT_MAX {
+            return Some(SUBSCRIPTIONS_PER_CLIENT_MAX);
+        }
+        if owners.len() >= CLIENT_SUBSCRIPTIONS_MAX {
+            return Some(CLIENT_SUBSCRIPTIONS_MAX);
+        }
+
+        None
     }
 
     fn apply_claim(
@@ -418,12 +431,14 @@ impl SiteState {
         at: TimeBounds,
         takes_over: Option<u64>,
     ) -> Outcome {
+        // Both bounds favour the holder, so that one wrong clock can neither shorten a claim nor expire it early.
         let until = WallMs(at.latest.0.saturating_add(CLAIM_MS));
         if let Some(current) = self
             .claims
             .get_mut(&alert)
             .filter(|current| current.is_active(at.earliest))
         {
+            // The name alone is not enough, because a client can supply any name.
             if current.by == by && current.credential == credential {
                 current.until = until.max(current.until);
                 return Outcome::Claimed(current.clone());
@@ -433,9 +448,10 @@ impl SiteState {
             }
         } else if self.claims.len() >= CLAIMS_MAX {
             self.claims.retain(|_, claim| claim.until > at.earliest);
-            if self.claims.len() >= CLAIMS_MAX
-                && self.claims.values().all(|claim| !claim.is_released)
-            {
+
+            // A released claim is only a tombstone, which `merge_claim` evicts to make room.
+            let has_tombstone = self.claims.values().any(|claim| claim.is_released);
+            if self.claims.len() >= CLAIMS_MAX && !has_tombstone {
                 return Outcome::Full { limit: CLAIMS_MAX };
             }
         }

@@ -67,7 +67,10 @@ impl AppliedState {
         let outcome = state.apply(command);
         let after = state.fragment(&scope);
         drop(state);
-        if before.merge(&after).secrets {
+
+        // Merging the new fragment into the old one reveals what the command has changed.
+        let changes = before.merge(&after);
+        if changes.secrets {
             *self.compact_to.lock() = Some(index);
         }
 
@@ -104,6 +107,8 @@ impl StateMachine {
             .map(|stored| codec::decode_serde(&stored.state, "the site state"))
             .transpose()?;
         applied_state.replace(state.unwrap_or_default());
+
+        // The index may belong to the log of another group. Reapplying the entries sets it again if necessary.
         *applied_state.compact_to.lock() = None;
 
         let meta = stored

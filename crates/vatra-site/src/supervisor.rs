@@ -66,8 +66,7 @@ struct GroupMonitor {
     started: Instant,
     /// The Raft ID of each sibling, according to the last survey.
     ids: BTreeMap<NodeKey, u64>,
-    /// Whether each sibling is linked, and since when that has been so.
-    links: BTreeMap<NodeKey, (bool, Instant)>,
+    links: BTreeMap<NodeKey, LinkState>,
     /// The time at which a new sibling last appeared.
     last_new_sibling: Instant,
     surveyed: Option<Instant>,
@@ -75,6 +74,13 @@ struct GroupMonitor {
     reconciled: Option<u64>,
     /// The log index up to which the Raft log must be compacted, because it contains an obsolete secret.
     compact_to: Option<u64>,
+}
+
+/// Whether a sibling is linked, and since when that has been so.
+#[derive(Clone, Copy)]
+struct LinkState {
+    is_linked: bool,
+    since: Instant,
 }
 
 fn config() -> Config {
@@ -153,21 +159,24 @@ impl Supervisor {
             PersistentState::default()
         });
 
-        let membership = match stored.identity {
+        // A store of another incarnation may have forgotten a vote, so its Raft ID must never be used again. `leave`
+        // stores an identity for this incarnation, which the second call finds.
+        let identity = match stored.identity {
             Some(identity) if identity.incarnation == self.incarnation => identity,
             _ => {
                 self.leave().await?;
                 return Box::pin(self.open()).await;
             }
         };
+
         let applied = self.shared.applied.clone();
         let machine = StateMachine::new(host.clone(), applied, stored.snapshot.clone())
             .map_err(|error| error.to_string())?;
         let log = LogStore::new(host.clone(), stored);
         let network = Network(self.shared.rpc.clone());
-        let raft = Raft::new(membership.id, Arc::new(config()), network, log, machine).await;
+        let raft = Raft::new(identity.id, Arc::new(config()), network, log, machine).await;
         Ok(Member {
-            id: membership.id,
+            id: identity.id,
             raft: raft.map_err(|error| error.to_string())?,
         })
     }
@@ -184,17 +193,19 @@ impl Supervisor {
 
         // The rows may be the only durable copy of the state until the ledger has been saved.
         self.shared.ledger.flushed().await;
+
         let mut id = [0; 8];
         getrandom::fill(&mut id).map_err(|error| error.to_string())?;
-
-        let membership = RaftIdentity {
+        let identity = RaftIdentity {
             id: u64::from_le_bytes(id),
             incarnation: self.incarnation,
         };
-        log_store::reset(host, &rows, membership)
+        log_store::reset(host, &rows, identity)
             .await
             .map_err(|error| error.to_string())?;
         self.shared.applied.replace(SiteState::default());
+
+        // Terms start again in the next group, where an old one would outrank those of its leaders.
         self.shared.election.set_last_leader_term(0);
         Ok(())
     }
@@ -221,32 +232,39 @@ impl Supervisor {
             if metrics.running_state.is_err() {
                 return StopReason::Failed;
             }
+
             let siblings = self.shared.host.siblings();
             monitor.update_links(&siblings);
             let awaits_voters = self.shared.awaits_voters(&monitor.member);
             self.adjust_timers(&monitor, &metrics, &siblings, awaits_voters, &mut ticks);
 
             if let Some((id, key)) = monitor.member.leader()
-                && leader.replace(id) != Some(id)
-                && !siblings.is_empty()
+                && leader != Some(id)
             {
-                let name = self.shared.host.display_name(&key);
-                tracing::info!(leader = %name, term = metrics.current_term, "the site's Raft group has a new leader");
+                leader = Some(id);
+                if !siblings.is_empty() {
+                    let name = self.shared.host.display_name(&key);
+                    tracing::info!(leader = %name, term = metrics.current_term, "the site's Raft group has a new leader");
+                }
             }
 
             let is_member = metrics.membership_config.nodes().next().is_some();
             let is_survey_recent = monitor
                 .surveyed
                 .is_some_and(|at| at.elapsed() < SURVEY_INTERVAL);
+
+            // A member keeps surveying, because Raft cannot tell it that a sibling has a new ID or is in another group.
             let statuses = if is_member && is_survey_recent && monitor.is_survey_current(&metrics) {
                 BTreeMap::new()
             } else {
                 self.survey(&mut monitor, &siblings).await
             };
+
             if !is_member {
                 self.find_group(&monitor, &siblings, &statuses).await;
                 continue;
             }
+
             if let Some(reason) = self.dissolution_reason(&monitor, &metrics, &statuses) {
                 return StopReason::Dissolved(reason);
             }
@@ -259,10 +277,12 @@ impl Supervisor {
             }
 
             let is_founded = self.shared.applied.read(|state| state.founded.is_some());
+
             // A commit would block this task, which must promote the learners first.
             if metrics.current_leader.is_some() && is_founded && !awaits_voters {
                 self.reconcile(&mut monitor, &metrics).await;
             }
+
             self.compact_log(&mut monitor, &metrics).await;
         }
     }
@@ -316,6 +336,8 @@ impl Supervisor {
         for response in pending {
             if let Ok((key, Some(Response::Status(status)))) = response.await {
                 monitor.ids.insert(key, status.id);
+
+                // Whichever node founds the next group must continue from the site's highest fencing token.
                 self.shared
                     .ledger
                     .merge(&status.counters.excerpt(&Scope::Counters));
@@ -333,6 +355,7 @@ impl Supervisor {
         siblings: &[Sibling],
         statuses: &BTreeMap<NodeKey, MemberStatus>,
     ) {
+        // A younger group dissolves when it meets an older one, so only the oldest is worth joining.
         let groups = statuses.values().filter_map(|status| status.group.as_ref());
         if let Some(oldest) = groups.min_by_key(|group| group.founded) {
             if let Some(leader) = oldest.leader {
@@ -348,9 +371,10 @@ impl Supervisor {
         let may_found = if siblings.is_empty() {
             !self.shared.host.may_have_more_siblings() || monitor.started.elapsed() >= ALONE_AFTER
         } else {
-            statuses.len() == siblings.len()
-                && monitor.last_new_sibling.elapsed() >= SETTLED_AFTER
-                && self.has_newest_ledger(statuses)
+            // A sibling that has not responded may be in a group, or have a newer ledger.
+            let have_all_responded = statuses.len() == siblings.len();
+            let is_settled = monitor.last_new_sibling.elapsed() >= SETTLED_AFTER;
+            have_all_responded && is_settled && self.has_newest_ledger(statuses)
         };
 
         if may_found {
@@ -388,13 +412,17 @@ impl Supervisor {
     ) -> Option<&'static str> {
         let members = metrics.membership_config.membership();
         let voters: Vec<u64> = members.voter_ids().collect();
-        let left = voters
+
+        // An unreachable voter still counts. It may return, and a partition must not give each side its own group.
+        let remaining = voters
             .iter()
             .filter(|id| !self.is_gone(monitor, **id, members.get_node(id)))
             .count();
-        if left * 2 <= voters.len() {
+        let can_reach_quorum = remaining * 2 > voters.len();
+        if !can_reach_quorum {
             return Some("the group has permanently lost its quorum");
         }
+
         let ours = self.shared.applied.read(|state| state.founded)?;
         let mut others = statuses.values().filter_map(|status| status.group.as_ref());
         if others.any(|group| group.founded < ours) {
@@ -423,21 +451,25 @@ impl Supervisor {
         if self.shared.applied.read(|state| state.founded.is_none()) {
             return self.complete_bootstrap(monitor).await;
         }
+
         let members = metrics.membership_config.membership();
         if let [_, wanted] = &members.get_joint_config()[..] {
             // The previous leader failed during joint consensus, and openraft does not complete the change by itself.
             return change_members(raft, ChangeMembers::ReplaceAllVoters(wanted.clone())).await;
         }
-        let (gone, left): (Vec<_>, Vec<_>) = members
+
+        let (gone, remaining): (Vec<_>, Vec<_>) = members
             .nodes()
             .partition(|(id, node)| self.is_gone(monitor, **id, Some(node)));
         let voters: BTreeSet<u64> = members.voter_ids().collect();
-        let candidates: Vec<Candidate> = left
+        let candidates: Vec<Candidate> = remaining
             .into_iter()
             .map(|(id, node)| monitor.candidate(*id, node, voters.contains(id), metrics))
             .collect();
         let wanted = select_voters(&candidates);
 
+        // openraft removes only learners, so a member that is gone loses its vote first and is removed at a later
+        // check.
         let changes = if wanted != voters {
             ChangeMembers::ReplaceAllVoters(wanted)
         } else if !gone.is_empty() {
@@ -485,6 +517,7 @@ impl Supervisor {
 
     /// Proposes the items in which the ledger is ahead of the group. After a failure, the next check continues.
     async fn reconcile(&self, monitor: &mut GroupMonitor, metrics: &RaftMetrics<Types>) {
+        // The count is read first, so that a change during the commits below causes another pass.
         let count = Some(self.shared.ledger.change_count());
 
         // Entries that are about to be applied would only look like differences.
@@ -512,8 +545,9 @@ impl Supervisor {
             return;
         };
 
-        let trigger = monitor.member.raft.trigger();
+        // Only entries that a snapshot covers can be purged, so this takes one step per check: snapshot, then purge.
         // A trigger fails only if Raft has stopped, which the next check notices.
+        let trigger = monitor.member.raft.trigger();
         if metrics.purged.is_some_and(|purged| purged.index >= index) {
             monitor.compact_to = None;
         } else if metrics
@@ -532,7 +566,10 @@ impl Supervisor {
 
 /// Applies a membership change. A failure or timeout is retried on the next check.
 async fn change_members(raft: &Raft<Types, StateMachine>, changes: ChangeMembers<u64, Node>) {
-    if let Ok(Err(error)) = timeout(CHANGE_TIMEOUT, raft.change_membership(changes, true)).await {
+    // A node that loses its vote still needs the log.
+    let retain_as_learners = true;
+    let change = raft.change_membership(changes, retain_as_learners);
+    if let Ok(Err(error)) = timeout(CHANGE_TIMEOUT, change).await {
         tracing::warn!(%error, "failed to change the membership of the site's Raft group; retrying");
     }
 }
@@ -556,8 +593,10 @@ impl GroupMonitor {
         let is_leader = id == self.member.id;
         let is_healthy = match key_of(node).and_then(|key| self.links.get(&key)) {
             _ if is_leader => true,
-            Some((is_linked, since)) if is_voter => *is_linked || since.elapsed() < VOTER_TIMEOUT,
-            Some((is_linked, _)) => *is_linked && keeps_up,
+            // A restart or a reconnect must not cause a membership change.
+            Some(link) if is_voter => link.is_linked || link.since.elapsed() < VOTER_TIMEOUT,
+            // A new voter that has to catch up first could delay commits.
+            Some(link) => link.is_linked && keeps_up,
             None => false,
         };
 
@@ -585,12 +624,16 @@ impl GroupMonitor {
             .retain(|key, _| siblings.iter().any(|sibling| sibling.key == *key));
 
         for sibling in siblings {
+            let current = LinkState {
+                is_linked: sibling.is_linked,
+                since: now,
+            };
             let known = self.links.entry(sibling.key).or_insert_with(|| {
                 self.last_new_sibling = now;
-                (sibling.is_linked, now)
+                current
             });
-            if known.0 != sibling.is_linked {
-                *known = (sibling.is_linked, now);
+            if known.is_linked != current.is_linked {
+                *known = current;
             }
         }
     }

@@ -23,8 +23,14 @@ pub(crate) fn select_voters(members: &[Candidate]) -> BTreeSet<u64> {
         .iter()
         .filter(|member| member.is_voter || member.is_healthy)
         .collect();
-    let even = candidates.len().min(VOTERS_MAX + 1).is_multiple_of(2);
-    let count = candidates.len().min(VOTERS_MAX + 1) - usize::from(even);
+
+    let mut count = candidates.len().min(VOTERS_MAX);
+    if count.is_multiple_of(2) {
+        count -= 1;
+    }
+
+    // The leader comes first, because it would have to step down without a vote. Among equally healthy members, the
+    // current voters come first, so that the membership changes only when it has to.
     candidates.sort_by_key(|member| {
         (
             !member.is_leader,

@@ -76,6 +76,13 @@ pub(crate) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {
     fn set_lane(&mut self, lane: Lane);
 }
 
+/// The node that opened a stream, and therefore sends the lane's frames on it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Opener {
+    Local,
+    Peer,
+}
+
 /// Measurements of a connection's network path.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct PathStats {

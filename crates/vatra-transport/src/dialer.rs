@@ -164,6 +164,8 @@ impl Dialer {
             .filter(|to| !plan.contains_key(to))
             .cloned()
             .collect();
+
+        // Attempts outlive their target. If it is added again before they end, they must count against it.
         for to in gone {
             if let Some(target) = self.targets.remove(&to)
                 && target.in_flight > 0
@@ -331,9 +333,11 @@ impl Dialer {
 
         let mut attempts = Vec::new();
         for (overlaps, _, to) in due {
+            // Overlapping attempts sort last and have the lower limit, so no later attempt has capacity either.
             if !self.has_capacity(overlaps) {
                 break;
             }
+
             let spent_until = self.spent_until;
             let Some(target) = self.targets.get_mut(&to) else {
                 continue;
@@ -350,9 +354,13 @@ impl Dialer {
                 &target.addresses,
             );
             if !is_exempt {
-                let cost = Duration::from_secs(effort.cost_bytes(&target.addresses).into())
-                    / BUDGET_BYTES_PER_SECOND;
-                self.spent_until = Some(spent_until.map_or(now, |until| until.max(now)) + cost);
+                let cost_bytes = effort.cost_bytes(&target.addresses);
+                let cost = Duration::from_secs(cost_bytes.into()) / BUDGET_BYTES_PER_SECOND;
+
+                // Counting from `now` at the earliest keeps a long idle time from saving up more than one burst.
+                let start = spent_until.map_or(now, |until| until.max(now));
+                self.spent_until = Some(start + cost);
+
                 effort.skips_probe = self
                     .unprobed_at
                     .is_none_or(|at| now >= at + UNPROBED_INTERVAL);
@@ -390,6 +398,7 @@ impl Dialer {
     /// Returns whether another attempt may start. An attempt that overlaps another to the same peer may use only half
     /// of the limit.
     fn has_capacity(&self, overlaps: bool) -> bool {
+        // Repeated attempts to a few silent peers must leave room for the first attempt to another.
         let allowed = if overlaps {
             self.in_flight_allowed / 2
         } else {
@@ -402,13 +411,12 @@ impl Dialer {
 impl Target {
     fn may_dial(&self) -> bool {
         // On a slow path, overlapping handshakes would delay each other.
-        self.connections == 0
-            && self.in_flight
-                < if self.timeouts == 0 {
-                    ATTEMPTS_PER_PEER_MAX
-                } else {
-                    1
-                }
+        let in_flight_max = if self.timeouts == 0 {
+            ATTEMPTS_PER_PEER_MAX
+        } else {
+            1
+        };
+        self.connections == 0 && self.in_flight < in_flight_max
     }
 
     /// Returns the time at which both the schedule and the budget allow the next attempt.

@@ -53,8 +53,13 @@ pub async fn start(config: MeshConfig) -> Result<(Mesh, MeshEvents), StartError>
         fallback,
     } = config;
     let totals = Arc::<Counters>::default();
-    let (listener, listen, plain) = bind_port(address, &identity, &totals, fallback.is_some())?;
+    let BoundPort {
+        listener,
+        listen,
+        plain,
+    } = bind_port(address, &identity, &totals, fallback.is_some())?;
 
+    // A TCP port that is unavailable is not fatal: QUIC and outgoing TCP connections work without it.
     let mut errors = Vec::new();
     let mut report =
         |address, error| errors.push(format!("failed to bind TCP address {address}: {error}"));
@@ -118,6 +123,15 @@ pub async fn start(config: MeshConfig) -> Result<(Mesh, MeshEvents), StartError>
     Ok((Mesh::new(shared, task), receivers))
 }
 
+/// The sockets of the mesh port.
+struct BoundPort {
+    listener: QuicEndpoint,
+    /// The bound address of `listener`.
+    listen: SocketAddr,
+    /// The TCP socket, or `None` if the fallback transport is disabled.
+    plain: io::Result<Option<TcpListener>>,
+}
+
 /// Binds the UDP socket and, if `with_tcp` is set, a TCP socket with the same port.
 ///
 /// If the operating system chooses the port, tries several until one is also free for TCP.
@@ -126,7 +140,7 @@ fn bind_port(
     identity: &Identity,
     totals: &Arc<Counters>,
     with_tcp: bool,
-) -> Result<(QuicEndpoint, SocketAddr, io::Result<Option<TcpListener>>), StartError> {
+) -> Result<BoundPort, StartError> {
     let failed = |source| StartError::Bind { address, source };
     let mut attempts = if address.port() == 0 {
         PORT_ATTEMPTS
@@ -145,7 +159,11 @@ fn bind_port(
 
         attempts -= 1;
         if plain.is_ok() || attempts == 0 {
-            return Ok((listener, listen, plain));
+            return Ok(BoundPort {
+                listener,
+                listen,
+                plain,
+            });
         }
     }
 }

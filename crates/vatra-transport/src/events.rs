@@ -229,6 +229,8 @@ impl MeshEvents {
     pub async fn recv(&mut self) -> Option<MeshEvent> {
         if self.consecutive_frames >= CONSECUTIVE_FRAMES_MAX {
             self.consecutive_frames = 0;
+
+            // Bulk comes first here, because the selection below already prefers urgent frames to it.
             if let Some(frame) = self.bulk.try_recv().or_else(|| self.urgent.try_recv()) {
                 return Some(MeshEvent::Frame(frame));
             }

@@ -141,6 +141,7 @@ impl Mesh {
     /// Replaces the set of peers for which an urgent message is waiting. While they do not respond, they are dialled about
     /// every second instead of backing off.
     pub fn set_urgent(&self, urgent: BTreeSet<NodeKey>) {
+        // Every change makes the driver apply the whole desired state again.
         if self.inner.shared.desired().urgent != urgent {
             self.inner.shared.change(|desired| desired.urgent = urgent);
         }
@@ -411,7 +412,8 @@ pub(crate) struct Cut {
 
 impl Cut {
     pub(crate) fn contains(&self, node: NodeKey) -> bool {
-        self.all != self.nodes.contains(&node)
+        let is_listed = self.nodes.contains(&node);
+        if self.all { !is_listed } else { is_listed }
     }
 
     /// Returns whether unlisted peers are cut off.
@@ -435,24 +437,16 @@ impl Cut {
                     nodes: BTreeSet::new(),
                 }
             }
-            PeerSet::Nodes(nodes) => self.set(nodes, true),
+            PeerSet::Nodes(nodes) if self.all => self.nodes.retain(|node| !nodes.contains(node)),
+            PeerSet::Nodes(nodes) => self.nodes.extend(nodes),
         }
     }
 
     fn heal(&mut self, affected: PeerSet) {
         match affected {
             PeerSet::All => *self = Cut::default(),
-            PeerSet::Nodes(nodes) => self.set(nodes, false),
-        }
-    }
-
-    fn set(&mut self, nodes: BTreeSet<NodeKey>, cut: bool) {
-        for node in nodes {
-            if cut == self.all {
-                self.nodes.remove(&node);
-            } else {
-                self.nodes.insert(node);
-            }
+            PeerSet::Nodes(nodes) if self.all => self.nodes.extend(nodes),
+            PeerSet::Nodes(nodes) => self.nodes.retain(|node| !nodes.contains(node)),
         }
     }
 }

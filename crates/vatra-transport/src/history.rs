@@ -25,7 +25,7 @@ const PENALTY_DOUBLINGS_MAX: u32 = 4;
 pub(crate) struct PathHistory {
     /// Number of consecutive QUIC links that timed out before they became stable.
     quic_failures: u32,
-    /// Whether the last connection that timed out used TCP.
+    /// Whether a TCP connection has timed out since the last stable QUIC link.
     has_tcp_timed_out: bool,
     /// The remote address and the minimum RTT of the last connection.
     pub(crate) last_path: Option<(SocketAddr, Duration)>,
@@ -38,8 +38,9 @@ impl PathHistory {
             self.has_tcp_timed_out |= has_timed_out;
         } else if lifetime >= STABLE_AFTER {
             *self = PathHistory::default();
-        } else {
-            self.quic_failures += u32::from(has_timed_out);
+        } else if has_timed_out {
+            // A link that ends early for another reason, such as a restart, reveals nothing about the path.
+            self.quic_failures += 1;
         }
     }
 
@@ -60,13 +61,19 @@ impl PathHistory {
     ///
     /// The node that accepted the link starts later, so that the two nodes rarely try at once.
     pub(crate) fn migration_delay(self, attempts: u32, dialed_by_us: bool) -> Duration {
-        match self.quic_failures.checked_sub(QUIC_FAILURES_MAX) {
-            Some(excess) => MIGRATION_INTERVAL * (2 << excess.min(PENALTY_DOUBLINGS_MAX - 1)),
-            None if dialed_by_us => {
-                (MIGRATION_DELAY * (1 << attempts.min(8))).min(MIGRATION_INTERVAL)
-            }
-            None if attempts == 0 => MIGRATION_INTERVAL - MIGRATION_DELAY,
-            None => MIGRATION_INTERVAL,
+        // On such a path, a migration replaces a working link with one that soon fails.
+        if self.prefers_tcp() {
+            let excess = self.quic_failures - QUIC_FAILURES_MAX;
+            let doublings = (excess + 1).min(PENALTY_DOUBLINGS_MAX);
+            return MIGRATION_INTERVAL * (1 << doublings);
+        }
+
+        if dialed_by_us {
+            (MIGRATION_DELAY * (1 << attempts.min(8))).min(MIGRATION_INTERVAL)
+        } else if attempts == 0 {
+            MIGRATION_INTERVAL - MIGRATION_DELAY
+        } else {
+            MIGRATION_INTERVAL
         }
     }
 }

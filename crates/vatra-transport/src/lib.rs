@@ -50,12 +50,12 @@
 //! a.set_peers(vec![PeerAddress { node: Some(b.node()), address: b.local_address().into(), dial: true }]);
 //!
 //! assert!(matches!(a_events.links.recv().await, Some(LinkEvent::Up { .. })));
-//! a.send(b.node(), Lane::Flash, Bytes::from_static(b"alert"))?;
+//! a.send(b.node(), Lane::Flash, Bytes::from_static(b"hello"))?;
 //!
 //! while let Some(event) = b_events.recv().await {
 //!     if let MeshEvent::Frame(frame) = event {
 //!         assert_eq!(frame.node, a.node());
-//!         assert_eq!(&frame.bytes[..], b"alert");
+//!         assert_eq!(&frame.bytes[..], b"hello");
 //!         break;
 //!     }
 //! }

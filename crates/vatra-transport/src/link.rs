@@ -190,31 +190,33 @@ impl Link {
         let cost = length_bytes + FRAME_HEADER_BYTES;
 
         // Reserve the bytes first and roll back on failure. An empty queue always accepts one frame, however large.
-        let fits =
-            queue.bytes.fetch_add(cost, Ordering::Relaxed) + cost <= queue.bytes_max.max(cost);
-        let send_error = if fits {
-            queue.count.fetch_add(1, Ordering::Relaxed);
-            match queue.frames.try_send(frame) {
-                Ok(()) => return Ok(()),
-                Err(send_error) => {
-                    queue.count.fetch_sub(1, Ordering::Relaxed);
-                    Some(send_error)
-                }
-            }
-        } else {
-            None
-        };
-
-        queue.bytes.fetch_sub(cost, Ordering::Relaxed);
-        if let Some(mpsc::error::TrySendError::Closed(_)) = send_error {
-            return Err(SendError::NoLink);
+        let queued_bytes = queue.bytes.fetch_add(cost, Ordering::Relaxed) + cost;
+        if queued_bytes > queue.bytes_max.max(cost) {
+            queue.bytes.fetch_sub(cost, Ordering::Relaxed);
+            return Err(self.shed(lane));
         }
 
+        // Count the frame before the writer can see it, because the writer subtracts it again.
+        queue.count.fetch_add(1, Ordering::Relaxed);
+        let Err(error) = queue.frames.try_send(frame) else {
+            return Ok(());
+        };
+
+        queue.count.fetch_sub(1, Ordering::Relaxed);
+        queue.bytes.fetch_sub(cost, Ordering::Relaxed);
+        match error {
+            mpsc::error::TrySendError::Closed(_) => Err(SendError::NoLink),
+            mpsc::error::TrySendError::Full(_) => Err(self.shed(lane)),
+        }
+    }
+
+    /// Counts a frame that does not fit in the queue of `lane`, and returns the error for its sender.
+    fn shed(&self, lane: Lane) -> SendError {
         for counters in [&self.counters, &*self.totals] {
             counters.shed(lane);
         }
 
-        Err(SendError::QueueFull { lane })
+        SendError::QueueFull { lane }
     }
 
     /// Releases the queue space of frames that have been written, and counts them as sent.
@@ -254,9 +256,12 @@ impl Link {
     /// The address of a UDP socket other than the listening one is ignored, because it cannot be dialled. Of a direct TCP
     /// connection from this node, only the IP address is useful.
     pub(crate) fn set_seen_at(&self, address: SocketAddr) {
-        if let (Transport::Quic, None | Some(LocalEnd::Listener))
-        | (Transport::Tcp, Some(LocalEnd::NewPort)) = (self.transport, self.local_end)
-        {
+        let is_useful = match self.transport {
+            Transport::Quic => matches!(self.local_end, None | Some(LocalEnd::Listener)),
+            Transport::Tcp => self.local_end == Some(LocalEnd::NewPort),
+            Transport::WebSocket => false,
+        };
+        if is_useful {
             self.seen_at.get_or_init(|| address);
         }
     }

@@ -58,8 +58,16 @@ pub(crate) struct LivenessMonitor {
     is_low_bandwidth: bool,
     timeout_min: Duration,
     timeout: Duration,
-    /// Start of the current run of retransmissions, and the time for which it has been observed.
-    stall: Option<(Instant, Duration)>,
+    stall: Option<Stall>,
+}
+
+/// A run of retransmissions.
+#[derive(Clone, Copy, Debug)]
+struct Stall {
+    /// Start of the run, which identifies it.
+    since: Instant,
+    /// Time for which it has been observed. This excludes any time for which the process was suspended.
+    observed: Duration,
 }
 
 impl LivenessMonitor {
@@ -120,14 +128,13 @@ impl LivenessMonitor {
             PROBE_AFTER
         };
         self.timeout = self.timeout_min.max(probe_after + 4 * rtt + TIMEOUT_MARGIN);
-        self.stall = retransmitting_since.map(|since| match self.stall {
-            Some((known, observed)) if known == since => (since, observed + elapsed),
-            _ => (since, Duration::ZERO),
-        });
 
+        // A stall is checked first, because the small packets that still arrive would end the check below. The margin
+        // lets a path that has failed completely be reported as silent instead.
+        self.observe_stall(retransmitting_since, elapsed);
         if self
             .stall
-            .is_some_and(|(_, observed)| observed >= self.timeout + STALL_MARGIN)
+            .is_some_and(|stall| stall.observed >= self.timeout + STALL_MARGIN)
         {
             return LivenessAction::Stalled;
         }
@@ -155,6 +162,19 @@ impl LivenessMonitor {
 
         self.has_probed = true;
         LivenessAction::Probe
+    }
+
+    fn observe_stall(&mut self, retransmitting_since: Option<Instant>, elapsed: Duration) {
+        let Some(since) = retransmitting_since else {
+            self.stall = None;
+            return;
+        };
+
+        let observed = match self.stall {
+            Some(known) if known.since == since => known.observed + elapsed,
+            _ => Duration::ZERO,
+        };
+        self.stall = Some(Stall { since, observed });
     }
 }
 

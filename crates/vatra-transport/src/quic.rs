@@ -16,8 +16,8 @@ use quinn::{
 use vatra_model::NodeKey;
 
 use crate::connection::{
-    Authenticated, CloseCause, CloseCode, Connection, DialError, Introduction, PathStats, Stream,
-    Transport, canonical,
+    Authenticated, CloseCause, CloseCode, Connection, DialError, Introduction, Opener, PathStats,
+    Stream, Transport, canonical,
 };
 use crate::counters::Counters;
 use crate::identity::Identity;
@@ -30,7 +30,7 @@ mod tls;
 
 pub(crate) use socket::ProbeSize;
 use socket::{ExpectedSender, ProbingSocket};
-use stream::{Opener, QuicStream};
+use stream::QuicStream;
 
 /// QUIC idle timeout, after which a connection is dropped without notifying the peer. Longer than the timeout of
 /// [`crate::liveness`] on any path.
@@ -111,13 +111,12 @@ impl QuicEndpoint {
         let sender = self.socket.expect(remote);
         let connecting = self
             .endpoint
-            .connect_with(config, remote, &introduction.encode());
-        match (
-            connecting
-                .map_err(|error| DialError::Failed(error.to_string()))?
-                .await,
-            expectation.proven_key(),
-        ) {
+            .connect_with(config, remote, &introduction.encode())
+            .map_err(|error| DialError::Failed(error.to_string()))?;
+        let result = connecting.await;
+
+        // A wrong key fails the handshake with a generic TLS error, so the verifier records which key it saw.
+        match (result, expectation.proven_key()) {
             (Ok(connection), Some(node)) => Ok(self.authenticated(connection, sender, node)),
             (Ok(_), None) => Err(DialError::Failed("the peer presented no key".to_owned())),
             (Err(ConnectionError::TimedOut), _) => Err(DialError::HandshakeTimeout),

@@ -167,26 +167,30 @@ impl Race {
             }
         }
 
-        first_success(routes, |_| false).await
+        first_success(routes, never_final).await
     }
 
-    fn is_better(&self, index: usize, is_fallback: bool) -> bool {
-        self.current.is_none_or(|current| {
-            Rank {
-                is_fallback,
-                is_indirect: false,
-                address: index,
-            } < current
-        })
+    fn is_better(&self, rank: Rank) -> bool {
+        self.current.is_none_or(|current| rank < current)
     }
 
     fn tries_quic(&self, index: usize, address: &DialAddress) -> bool {
-        address.has_quic() && self.is_better(index, false)
+        let rank = Rank {
+            is_fallback: false,
+            is_indirect: false,
+            address: index,
+        };
+        address.has_quic() && self.is_better(rank)
     }
 
     fn tries_tcp(&self, index: usize, address: &DialAddress) -> bool {
         let is_enabled = self.effort.tcp_local_end.is_some() && self.network.upgrader.is_some();
-        is_enabled && address.scheme != Scheme::Quic && self.is_better(index, true)
+        let rank = Rank {
+            is_fallback: true,
+            is_indirect: false,
+            address: index,
+        };
+        is_enabled && address.scheme != Scheme::Quic && self.is_better(rank)
     }
 
     /// Races the routes to one address. The proxy does not wait for DNS, because it resolves names itself.
@@ -195,6 +199,8 @@ impl Race {
         let routes = FuturesUnordered::new();
         routes.push(self.dial_directly(index, address, &preferred).boxed());
 
+        // The proxy is the last resort, so no link migrates to it. A loopback address would lead to the proxy's own
+        // host.
         let is_loopback = matches!(address.host, Host::Ip(ip) if ip.is_loopback());
         let may_use_proxy =
             self.current.is_none() && !is_loopback && self.tries_tcp(index, address);
@@ -227,7 +233,7 @@ impl Race {
             );
         }
 
-        first_success(routes, |_| false).await
+        first_success(routes, never_final).await
     }
 
     async fn dial_directly(
@@ -255,7 +261,7 @@ impl Race {
             hosts.push(sleep(ATTEMPT_DELAY * nth).then(dial).boxed());
         }
 
-        first_success(hosts, |_| false).await
+        first_success(hosts, never_final).await
     }
 
     /// Races the transports and local ends to one socket address.
@@ -297,7 +303,8 @@ impl Race {
             let dial = self.dial_tcp(address, remote, local_end, preferred);
             routes.push(dial.map(label(transport, local_end)).boxed());
         }
-        // All routes lead to the same process.
+
+        // All routes lead to the same process, so the others would find the wrong key too.
         first_success(routes, |failure| {
             matches!(failure.cause, DialError::WrongKey(_))
         })
@@ -317,6 +324,8 @@ impl Race {
         let Network {
             listener, listen, ..
         } = &*self.network;
+
+        // A socket on the IPv6 wildcard address is normally dual-stack, and reaches IPv4 addresses too.
         let is_reachable =
             listen.is_ipv4() == remote.is_ipv4() || listen.ip() == Ipv6Addr::UNSPECIFIED;
         let endpoint = if is_reachable {
@@ -324,6 +333,7 @@ impl Race {
         } else {
             self.bind(remote, LocalEnd::NewPort)?
         };
+
         if self.effort.skips_probe {
             let handshake = endpoint.connect(remote, self.expected, self.introduction(), None);
             return timeout(self.effort.response_timeout, handshake)
@@ -341,6 +351,8 @@ impl Race {
         let rtt = timeout(self.effort.response_timeout, response)
             .await
             .map_err(|_| DialError::Timeout)??;
+
+        // Publishing the RTT makes the other routes yield, which they must not do to a path whose links keep failing.
         if !self.prefers_tcp {
             preferred.rtt.send_replace(Some(rtt));
         }
@@ -361,14 +373,12 @@ impl Race {
         local_end: LocalEnd,
         preferred: &Preferred,
     ) -> Result<Authenticated, DialError> {
-        sleep(
-            if self.prefers_tcp {
-                TCP_HEAD_START
-            } else {
-                Duration::ZERO
-            } + ATTEMPT_DELAY,
-        )
-        .await;
+        let tcp_head_start = if self.prefers_tcp {
+            TCP_HEAD_START
+        } else {
+            Duration::ZERO
+        };
+        sleep(tcp_head_start + ATTEMPT_DELAY).await;
 
         let endpoint = self.bind(remote, local_end)?;
         let probe = timeout(
@@ -386,6 +396,7 @@ impl Race {
         remote: SocketAddr,
         rtt: Duration,
     ) -> Result<Authenticated, DialError> {
+        // The small probe is the control: if both are lost, the path is down rather than too narrow.
         let drops_large_packets = async || {
             let probe = |size| {
                 timeout(
@@ -423,8 +434,8 @@ impl Race {
         local_end: LocalEnd,
         preferred: &Preferred,
     ) -> Result<Authenticated, DialError> {
-        let has_quic = address.has_quic() && !self.prefers_tcp;
-        if has_quic {
+        let yields_to_quic = address.has_quic() && !self.prefers_tcp;
+        if yields_to_quic {
             sleep(ATTEMPT_DELAY).await;
         }
 
@@ -439,7 +450,7 @@ impl Race {
             .map_err(|_| DialError::Timeout)??;
 
         let rtt = started.elapsed();
-        if has_quic {
+        if yields_to_quic {
             preferred.yield_to(rtt).await;
         }
 
@@ -453,7 +464,9 @@ impl Race {
         address: &DialAddress,
         preferred: &Preferred,
     ) -> Result<Authenticated, DialError> {
+        // The proxy comes third, after QUIC and a direct TCP connection.
         sleep(2 * ATTEMPT_DELAY).await;
+
         let started = Instant::now();
         let tunnel = timeout(
             self.effort.response_timeout,
@@ -538,6 +551,7 @@ impl Race {
 
     /// Returns the `nth` local end for `remote`, cycling through the default route and each other local address.
     fn local_end(&self, remote: SocketAddr, nth: usize) -> LocalEnd {
+        // A node that listens on one specific address does not dial from the others.
         if nth == 0 || !self.network.listen.ip().is_unspecified() || remote.ip().is_loopback() {
             return LocalEnd::NewPort;
         }
@@ -627,6 +641,11 @@ async fn first_success(
     Err(failures)
 }
 
+/// Lets [`first_success`] wait for all routes, however the others have failed.
+fn never_final(_: &DialFailure) -> bool {
+    false
+}
+
 /// Returns the wildcard address of the family of `remote`, with a port that the kernel selects.
 fn wildcard(remote: SocketAddr) -> SocketAddr {
     SocketAddr::new(
@@ -657,12 +676,10 @@ pub(crate) fn interface_addresses() -> Vec<IpAddr> {
         interfaces.filter(|interface| !interface.is_loopback() && !interface.is_link_local());
 
     let is_bridge = |name: &str| BRIDGES.iter().any(|prefix| name.starts_with(prefix));
+
     let ranked = usable.map(|interface| {
-        (
-            Some(interface.ip()) != default,
-            is_bridge(&interface.name),
-            interface.ip(),
-        )
+        let is_secondary = Some(interface.ip()) != default;
+        (is_secondary, is_bridge(&interface.name), interface.ip())
     });
     std::collections::BTreeSet::from_iter(ranked)
         .into_iter()

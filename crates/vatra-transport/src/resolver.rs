@@ -67,6 +67,8 @@ impl Resolver {
             }
             is_due
         });
+
+        // The lookup has its own task, so that its result is kept even if this dial times out or is cancelled.
         if is_started {
             tokio::spawn(look_up(name.clone(), entry.clone()));
         }
@@ -135,13 +137,11 @@ async fn look_up(name: String, entry: Arc<watch::Sender<Resolution>>) {
 /// Each family is sorted, so that round-robin DNS does not look like a change of address.
 fn select(found: impl Iterator<Item = IpAddr>) -> Vec<IpAddr> {
     let found = std::collections::BTreeSet::from_iter(found);
-    let family = |is_ipv4: bool| {
-        found
-            .iter()
-            .filter(move |ip| ip.is_ipv4() == is_ipv4)
-            .enumerate()
-    };
-    let mut ranked = Vec::from_iter(family(false).chain(family(true)));
+    let ipv6 = found.iter().filter(|ip| ip.is_ipv6()).enumerate();
+    let ipv4 = found.iter().filter(|ip| ip.is_ipv4()).enumerate();
+
+    // The sort is stable, so IPv6 comes first within each rank.
+    let mut ranked = Vec::from_iter(ipv6.chain(ipv4));
     ranked.sort_by_key(|(rank, _)| *rank);
 
     ranked

@@ -30,6 +30,29 @@ pub(crate) enum Action {
     Close(LinkId, CloseReason),
 }
 
+/// The decision about a stream that the peer has opened.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct StreamDecision {
+    pub(crate) is_accepted: bool,
+    pub(crate) actions: Vec<Action>,
+}
+
+impl StreamDecision {
+    fn accept(actions: Vec<Action>) -> StreamDecision {
+        StreamDecision {
+            is_accepted: true,
+            actions,
+        }
+    }
+
+    fn reject(actions: Vec<Action>) -> StreamDecision {
+        StreamDecision {
+            is_accepted: false,
+            actions,
+        }
+    }
+}
+
 /// Reason for closing a connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum CloseReason {
@@ -87,13 +110,13 @@ impl ConnectionSelector {
     }
 
     fn is_full(&self, node: NodeKey) -> bool {
-        let reserved = match self.configured.contains(&node) {
-            true => 0,
-            false => self
-                .configured
+        let reserved = if self.configured.contains(&node) {
+            0
+        } else {
+            self.configured
                 .iter()
                 .filter(|peer| !self.selected.contains_key(peer))
-                .count(),
+                .count()
         };
         self.selected.len() + reserved >= self.links_max
     }
@@ -113,37 +136,38 @@ impl ConnectionSelector {
             return Vec::new();
         }
 
-        match self.selected.get(&node) {
-            None if self.is_full(node) => self.close(link, CloseReason::TooManyLinks),
-            None => self.select(node, link),
-            Some(&current)
-                if !dialed_by_us && !is_protected && self.has_outlived_dial_race(now, current) =>
-            {
-                let mut actions = self.close(current, CloseReason::Down(DownReason::Replaced));
-                actions.extend(self.select(node, link));
-                actions
-            }
-            Some(_) => self.close(link, CloseReason::Duplicate),
+        let Some(current) = self.selected(&node) else {
+            return self.select_unless_full(node, link);
+        };
+
+        // A peer dials only while it has no connection, so it has lost this link even if we have not noticed yet. A
+        // late dial of our own proves nothing of the kind.
+        let has_reconnected = !dialed_by_us && self.has_outlived_dial_race(now, current);
+        if has_reconnected && !is_protected {
+            return self.replace(node, current, link, DownReason::Replaced);
         }
+
+        self.close(link, CloseReason::Duplicate)
     }
 
     /// Handles a newly established connection that is meant to replace the link to `node` with a better route.
     ///
     /// If both nodes migrate at once, the second connection finds a new link and is closed.
     pub(crate) fn migrated(&mut self, now: Instant, link: LinkId, node: NodeKey) -> Vec<Action> {
-        let current = match self.selected(&node) {
-            Some(current)
-                if self.has_outlived_dial_race(now, current) && self.is_selector(node) =>
-            {
-                current
-            }
-            _ => return self.established(now, link, node, true, false),
+        self.insert(now, link, node);
+        if !self.is_selector(node) {
+            return Vec::new();
+        }
+
+        let Some(current) = self.selected(&node) else {
+            return self.select_unless_full(node, link);
         };
 
-        self.insert(now, link, node);
-        let mut actions = self.close(current, CloseReason::Down(DownReason::Migrated));
-        actions.extend(self.select(node, link));
-        actions
+        if self.has_outlived_dial_race(now, current) {
+            return self.replace(node, current, link, DownReason::Migrated);
+        }
+
+        self.close(link, CloseReason::Duplicate)
     }
 
     /// Gives a connection on a slow path more time to become a link.
@@ -164,37 +188,37 @@ impl ConnectionSelector {
         );
     }
 
-    /// Handles a stream opened by the peer. Returns whether to accept the stream, and the actions to perform.
+    /// Handles a stream opened by the peer.
     ///
     /// If `is_protected`, the connection must not replace a live link to the node.
-    pub(crate) fn stream_arrived(
-        &mut self,
-        link: LinkId,
-        is_protected: bool,
-    ) -> (bool, Vec<Action>) {
+    pub(crate) fn stream_arrived(&mut self, link: LinkId, is_protected: bool) -> StreamDecision {
         let Some(connection) = self.connections.get(&link) else {
-            return (false, Vec::new());
+            return StreamDecision::reject(Vec::new());
         };
 
         let node = connection.node;
-        let current = self.selected.get(&node).copied();
+        let current = self.selected(&node);
         if current == Some(link) {
-            return (true, Vec::new());
-        }
-        if self.is_selector(node) {
-            return (false, Vec::new());
-        }
-        if current.is_none() && self.is_full(node) {
-            return (false, self.close(link, CloseReason::TooManyLinks));
+            return StreamDecision::accept(Vec::new());
         }
 
-        let mut actions = match current {
-            Some(_) if is_protected => return (false, self.close(link, CloseReason::Duplicate)),
-            Some(current) => self.close(current, CloseReason::Down(DownReason::Replaced)),
-            None => Vec::new(),
-        };
-        actions.extend(self.select(node, link));
-        (true, actions)
+        // Only the selector may choose a connection by opening streams on it.
+        if self.is_selector(node) {
+            return StreamDecision::reject(Vec::new());
+        }
+
+        match current {
+            None if self.is_full(node) => {
+                StreamDecision::reject(self.close(link, CloseReason::TooManyLinks))
+            }
+            None => StreamDecision::accept(self.select(node, link)),
+            Some(_) if is_protected => {
+                StreamDecision::reject(self.close(link, CloseReason::Duplicate))
+            }
+            Some(current) => {
+                StreamDecision::accept(self.replace(node, current, link, DownReason::Replaced))
+            }
+        }
     }
 
     /// Handles the completion of the lane handshakes in both directions, which brings the link up.
@@ -294,6 +318,27 @@ impl ConnectionSelector {
         vec![Action::Open(link)]
     }
 
+    fn select_unless_full(&mut self, node: NodeKey, link: LinkId) -> Vec<Action> {
+        if self.is_full(node) {
+            return self.close(link, CloseReason::TooManyLinks);
+        }
+
+        self.select(node, link)
+    }
+
+    /// Closes the connection `old` for `reason`, and selects `new` in its place.
+    fn replace(
+        &mut self,
+        node: NodeKey,
+        old: LinkId,
+        new: LinkId,
+        reason: DownReason,
+    ) -> Vec<Action> {
+        let mut actions = self.close(old, CloseReason::Down(reason));
+        actions.extend(self.select(node, new));
+        actions
+    }
+
     fn close(&mut self, link: LinkId, reason: CloseReason) -> Vec<Action> {
         let Some(connection) = self.connections.remove(&link) else {
             return Vec::new();
@@ -303,15 +348,16 @@ impl ConnectionSelector {
             self.selected.remove(&connection.node);
         }
 
-        let down = match &reason {
-            CloseReason::Down(reason) if connection.up_since.is_some() => {
-                Some(Action::Down(link, reason.clone()))
-            }
-            _ => None,
-        };
-        down.into_iter()
-            .chain([Action::Close(link, reason)])
-            .collect()
+        // The application has never heard of a link that did not come up.
+        let mut actions = Vec::new();
+        if let CloseReason::Down(down) = &reason
+            && connection.up_since.is_some()
+        {
+            actions.push(Action::Down(link, down.clone()));
+        }
+
+        actions.push(Action::Close(link, reason));
+        actions
     }
 }
 

@@ -67,17 +67,24 @@ impl Takeovers {
 
         let before = self.keys.get(&node);
         let count = before.map_or(0, |before| before.count).saturating_add(1);
+
+        // A node that changes its address does not normally go back to the old one, but two processes take turns.
         let has_returned =
             before.is_some_and(|before| before.has_returned || before.holders[0] == holders[1]);
+
         let is_favoured = (holders[1] < holders[0]) == favours_lower;
         let protection_max = if is_favoured {
             PROTECTION_MAX
         } else {
             UNFAVOURED_PROTECTION_MAX
         };
+
+        // The limit on the exponent only prevents an overflow.
+        let doublings = (count - 1).min(16);
         let protection = PROTECTION_MIN
-            .saturating_mul(1 << (count - 1).min(16))
+            .saturating_mul(1 << doublings)
             .min(protection_max);
+
         self.keys.insert(
             node,
             Takeover {

@@ -67,6 +67,8 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin + 'static> Io for T {}
 /// Binds a TCP listener.
 pub(crate) fn listen(address: SocketAddr) -> io::Result<TcpListener> {
     let socket = new_socket(address, SEGMENT_BYTES)?;
+
+    // A restarted node must be able to bind while its old connections are in TIME_WAIT.
     socket.set_reuseaddr(true)?;
     socket.bind(address)?;
     socket.listen(BACKLOG)
@@ -91,6 +93,8 @@ fn new_socket(address: SocketAddr, segment_bytes: u32) -> io::Result<TcpSocket> 
     } else {
         TcpSocket::new_v6()
     }?;
+
+    // Frames are coalesced before they are written, so Nagle's algorithm would only delay urgent ones.
     socket.set_nodelay(true)?;
     SockRef::from(&socket).set_tcp_mss(segment_bytes)?;
     Ok(socket)
@@ -174,6 +178,7 @@ impl Upgrader {
         let mut first = [0];
         stream.peek(&mut first).await?;
 
+        // A WebSocket upgrade starts with `GET`. A libp2p handshake starts with the length of its first message, 19.
         let transport = if tls.is_some() || first == *b"G" {
             Transport::WebSocket
         } else {

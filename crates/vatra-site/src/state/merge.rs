@@ -92,12 +92,15 @@ impl SiteState {
     pub(crate) fn merge(&mut self, other: &SiteState) -> Changes {
         let mut changes = Changes::default();
         let counters = self.fragment(&Scope::Counters);
+
+        // One copy that has lost nothing since a given time makes the merged state complete since then.
         self.complete_since = self
             .complete_since
             .into_iter()
             .chain(other.complete_since)
             .min();
         self.last_token = self.last_token.max(other.last_token);
+
         for (alert, claim) in &other.claims {
             let is_newer = self.merge_claim(*alert, claim);
             changes.claims |= is_newer;
@@ -126,6 +129,7 @@ impl SiteState {
             self.merge_subscription(name, subscription, other.evicted_to, &mut changes);
         }
 
+        // This comes last, or the old subscriptions in `other` would be distrusted because of its own evictions.
         self.evicted_to = self.evicted_to.max(other.evicted_to);
         changes.counters = counters != self.fragment(&Scope::Counters);
         changes
@@ -148,15 +152,17 @@ impl SiteState {
         self.last_token = self.last_token.max(claim.token);
         self.claims.insert(alert, claim.clone());
         if self.claims.len() > CLAIMS_MAX {
+            // Tombstones go first, because evicting an active claim would let a second person take the alert.
             let oldest = self
                 .claims
                 .iter()
                 .min_by_key(|(_, claim)| (!claim.is_released, claim.until));
-            oldest
-                .map(|(alert, _)| *alert)
-                .and_then(|alert| self.claims.remove(&alert));
+            if let Some(evicted) = oldest.map(|(alert, _)| *alert) {
+                self.claims.remove(&evicted);
+            }
         }
 
+        // The new claim may have been the one to go, which is no change.
         self.claims.contains_key(&alert)
     }
 
@@ -164,9 +170,8 @@ impl SiteState {
         self.subscriptions.remove(name);
         self.removed.insert(name.to_owned(), generation);
         if self.removed.len() > REMOVED_MAX {
-            self.evicted_to = self
-                .evicted_to
-                .max(self.removed.values().copied().min().unwrap_or(0));
+            let oldest = self.removed.values().copied().min().unwrap_or(0);
+            self.evicted_to = self.evicted_to.max(oldest);
             self.removed
                 .retain(|_, generation| *generation > self.evicted_to);
         }
@@ -207,16 +212,15 @@ impl SiteState {
         };
         if other.version.generation == known.version.generation {
             // A state that has evicted tombstones of this age overrules one that is too old to know about them.
-            merged.is_unconfirmed = match (
-                predates_eviction,
-                other.version.generation <= other_evicted_to,
-            ) {
+            let predates_other_eviction = other.version.generation <= other_evicted_to;
+            merged.is_unconfirmed = match (predates_eviction, predates_other_eviction) {
                 (false, false) => known.is_unconfirmed && other.is_unconfirmed,
                 (true, false) => known.is_unconfirmed,
                 (false, true) => other.is_unconfirmed,
                 (true, true) => known.is_unconfirmed || other.is_unconfirmed,
             };
 
+            // Progress is merged separately, so that an automatic revision on a lagging node does not rewind delivery.
             let ahead = if other.progress() > known.progress() {
                 other
             } else {
@@ -287,6 +291,8 @@ impl SiteState {
         for scope in self.differing_scopes(other, now) {
             let ours = self.excerpt(&scope);
             let mut theirs = other.fragment(&scope);
+
+            // An item can also differ because ours is older. A trial merge applies the exact rules.
             if theirs.merge(&ours) != Changes::default() {
                 missing.push(ours);
             }
@@ -308,6 +314,7 @@ impl SiteState {
             });
         }
 
+        // The counters go last, because `evicted_to` would make the receiver distrust the older subscriptions above.
         let counters = self.fragment(&Scope::Counters);
         let changes = other.fragment(&Scope::Counters).merge(&counters);
         if changes.counters {

@@ -34,13 +34,14 @@ impl SiteState {
 
         self.quarantine.insert(origin, rule.clone());
         if self.quarantine.len() > RULES_MAX {
+            // Tombstones go first, because evicting an active rule would release its origin.
             let oldest = self
                 .quarantine
                 .iter()
                 .min_by_key(|(_, rule)| (rule.is_active, rule.generation));
-            oldest
-                .map(|(origin, _)| *origin)
-                .and_then(|origin| self.quarantine.remove(&origin));
+            if let Some(evicted) = oldest.map(|(origin, _)| *origin) {
+                self.quarantine.remove(&evicted);
+            }
         }
 
         self.quarantine.contains_key(&origin)

@@ -87,6 +87,8 @@ fn merge_times(
         {
             known.remove(&oldest.clone());
         }
+
+        // A key that was dropped at once is no change. Otherwise, every repetition of it would cause a save.
         has_changed |= known.contains_key(key);
     }
 

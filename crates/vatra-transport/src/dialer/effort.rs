@@ -52,6 +52,9 @@ impl Effort {
         let round = attempts
             .checked_sub(QUICK_ATTEMPTS)
             .map(|round| round as usize);
+
+        // Under the budget, the costlier routes take turns. Their own rounds are numbered consecutively, so that they
+        // still cycle through every local end.
         let every = |period: usize| match round {
             Some(round) if !is_exempt => round.is_multiple_of(period).then_some(round / period),
             round => round,
@@ -68,14 +71,7 @@ impl Effort {
         let is_long = round.is_some_and(|round| (round + 1).is_multiple_of(LONG_TIMEOUT_EVERY));
         Effort {
             udp_local_end: every(UDP_LOCAL_END_EVERY),
-            // Every second TCP attempt uses the default route.
-            tcp_local_end: tcp_round.map(|round| {
-                if round.is_multiple_of(2) {
-                    0
-                } else {
-                    round.div_ceil(2)
-                }
-            }),
+            tcp_local_end: tcp_round.map(tcp_local_end),
             skips_probe: false,
             response_timeout: if is_long {
                 RESPONSE_TIMEOUT_LONG
@@ -100,13 +96,27 @@ impl Effort {
 
     /// Returns the number of bytes that the attempt sends to `addresses` if none of them responds.
     pub(super) fn cost_bytes(self, addresses: &[DialAddress]) -> u32 {
-        let cost = |address: &DialAddress| {
-            let probes =
-                u32::from(address.has_quic()) * (1 + u32::from(self.udp_local_end.is_some()));
-            probes * PROBE_BYTES
-                + u32::from(self.tcp_local_end.is_some() && address.scheme != Scheme::Quic)
-                    * SYN_BYTES
-        };
-        addresses.iter().map(cost).sum()
+        let probes = if self.udp_local_end.is_some() { 2 } else { 1 };
+
+        let mut bytes = 0;
+        for address in addresses {
+            if address.has_quic() {
+                bytes += probes * PROBE_BYTES;
+            }
+            if self.tcp_local_end.is_some() && address.scheme != Scheme::Quic {
+                bytes += SYN_BYTES;
+            }
+        }
+
+        bytes
+    }
+}
+
+/// Returns the local end for a round of TCP attempts. Every second round uses the default route.
+fn tcp_local_end(round: usize) -> usize {
+    if round.is_multiple_of(2) {
+        0
+    } else {
+        round.div_ceil(2)
     }
 }

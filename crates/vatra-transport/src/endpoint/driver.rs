@@ -157,7 +157,13 @@ impl Driver {
         let links = self.senders.links.clone();
         while !self.desired.shutdown {
             let deadline = self.deadline();
+
+            // Reports and new connections produce link events. `Up` and `Down` must not be dropped, so their sources
+            // pause while the application is behind.
             let has_capacity = self.pending_events.len() < PENDING_EVENTS_MAX;
+
+            // The order matters: a revocation or a drill takes effect before any further connection is admitted, and
+            // unauthenticated traffic comes after the work of existing links, so that a flood cannot starve them.
             tokio::select! {
                 biased;
                 () = self.shared.until_changed() => self.apply_desired_state(),
@@ -181,6 +187,7 @@ impl Driver {
                 () = links.closed() => break,
             }
 
+            // This runs after every event, because a busy loop never reaches the branch that sleeps.
             self.handle_timers();
         }
 
@@ -240,8 +247,9 @@ impl Driver {
 
     /// Checks the liveness of every connection, sending probes and closing the links that make no progress.
     fn check_liveness(&mut self, now: Instant) {
-        let elapsed =
-            now.saturating_duration_since(std::mem::replace(&mut self.liveness_checked_at, now));
+        let elapsed = now.saturating_duration_since(self.liveness_checked_at);
+        self.liveness_checked_at = now;
+
         let mut failed = Vec::new();
         let mut has_probed = false;
         for (id, state) in &mut self.state {
@@ -304,12 +312,14 @@ impl Driver {
             return self.reject(node, remote, reason);
         }
 
+        // Anyone can generate a key and link provisionally, so only an admitted key earns precedence for its address.
         if self.admitted.contains(&node) {
             self.quic_handshakes.record_authenticated(remote);
             self.tcp_handshakes.record_authenticated(remote);
         }
 
         self.evict_provisional_for(node);
+
         self.last_link += 1;
         let id = LinkId(self.last_link);
         let now = Instant::now();
@@ -317,16 +327,20 @@ impl Driver {
         let state = self.start_connection(now, id, peer, route, is_migration);
         let extension = state.setup_timeout - LINK_SETUP_TIMEOUT;
         self.state.insert(id, state);
+
         self.dialer.connected(node);
         self.shared.failed_dials().remove(&Destination::Node(node));
 
         let actions = if is_migration {
             self.selector.migrated(now, id, node)
         } else {
+            let is_protected = self.protects_link(now, id);
             self.selector
-                .established(now, id, node, dialed_by_us, self.protects_link(now, id))
+                .established(now, id, node, dialed_by_us, is_protected)
         };
         self.selector.extend_setup(id, extension);
+
+        // This must come first, because the actions remove the connection that has lost the link.
         self.record_takeover(now, id, &actions);
         self.perform(actions);
     }
@@ -400,15 +414,14 @@ impl Driver {
     }
 
     fn on_report(&mut self, report: Report) {
-        let Report {
-            link: id,
-            event: what,
-        } = report;
+        let Report { link: id, event } = report;
+
+        // Reports can still be queued when their connection is removed.
         let Some(state) = self.state.get_mut(&id) else {
             return;
         };
 
-        match what {
+        match event {
             TaskEvent::Opened(stream) => return self.on_stream(id, stream),
             TaskEvent::OutboundReady(lane) => state.outbound_ready[lane.index()] = true,
             TaskEvent::InboundReady(lane) if state.inbound_ready[lane.index()] => {
@@ -442,19 +455,21 @@ impl Driver {
             let detail = format!("the peer opened more than {} streams", Lane::COUNT);
             return self.end(id, DownReason::Protocol { detail });
         }
+
         let now = Instant::now();
-        let (accepted, steps) = self
-            .selector
-            .stream_arrived(id, self.protects_link(now, id));
-        self.record_takeover(now, id, &steps);
-        self.perform(steps);
-        if !accepted {
+        let is_protected = self.protects_link(now, id);
+        let decision = self.selector.stream_arrived(id, is_protected);
+        self.record_takeover(now, id, &decision.actions);
+        self.perform(decision.actions);
+        if !decision.is_accepted {
             return;
         }
 
         let Some(state) = self.state.get_mut(&id) else {
             return;
         };
+
+        // The lane is unknown until the hello has been read, so the task needs the channels of all lanes.
         let inlets = Lane::ALL.map(|lane| self.senders.inlet(lane));
         let inlet_of = move |lane: Lane| inlets[lane.index()].clone();
         let reports = self.report_sender.clone();
@@ -480,6 +495,7 @@ impl Driver {
         let actions = self.selector.closed(id, &detail);
         self.perform(actions);
 
+        // A path can fail in one direction only, so the peer's timeout counts against it like one of this node.
         let has_timed_out = matches!(
             ended,
             Some(CloseCause::ByPeer(CloseCode::Silent | CloseCode::Stalled))
@@ -565,6 +581,8 @@ impl Driver {
             event,
             starts: Some(link),
         });
+
+        // If an outage on this side has just ended, the other peers are reachable again too.
         self.dialer.reset_backoff(Instant::now());
 
         // The peer would take a late connection for a reconnect.
@@ -604,6 +622,8 @@ impl Driver {
         let state = self.state.remove(&id)?;
         state.link.mark_ended();
         drop(state.connection.close(code));
+
+        // Keys are free to generate, so a history for provisional ones would be unbounded.
         if self.admitted.contains(&state.link.node) {
             let history = self.histories.entry(state.link.node).or_default();
             history.record(state.link.transport, state.since.elapsed(), has_timed_out);

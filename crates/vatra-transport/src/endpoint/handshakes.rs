@@ -26,6 +26,9 @@ const SENDERS_MAX: usize = 2_048;
 /// Number of addresses from which admitted peers have connected that are remembered.
 const AUTHENTICATED_MAX: usize = 256;
 
+/// Selects the /64 prefix of an IPv6 address.
+const IPV6_PREFIX_MASK: u128 = u128::MAX << 64;
+
 /// The sender of a handshake, for the purpose of limits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Sender {
@@ -70,17 +73,18 @@ impl Handshakes {
     pub(super) fn set_dialled(&mut self, addresses: &[IpAddr]) {
         self.dialled = addresses
             .iter()
-            .map(|ip| self.sender(SocketAddr::new(*ip, 0), true).network)
+            .map(|ip| self.validated_sender(SocketAddr::new(*ip, 0)).network)
             .collect();
     }
 
     /// Records that an admitted peer has connected from `remote`.
     pub(super) fn record_authenticated(&mut self, remote: SocketAddr) {
-        let network = self.sender(remote, true).network;
+        let network = self.validated_sender(remote).network;
         self.authenticated.retain(|other| *other != network);
         self.authenticated.push_back(network);
-        self.authenticated
-            .drain(..self.authenticated.len().saturating_sub(AUTHENTICATED_MAX));
+        if self.authenticated.len() > AUTHENTICATED_MAX {
+            self.authenticated.pop_front();
+        }
     }
 
     /// Returns whether `sender` is probably a peer, whose handshakes take precedence over those of strangers.
@@ -88,6 +92,8 @@ impl Handshakes {
         let is_listed = || {
             self.dialled.contains(&sender.network) || self.authenticated.contains(&sender.network)
         };
+
+        // A stranger can spoof a peer's address, or come through the same reverse proxy.
         sender.is_validated && !sender.is_reverse_proxy && is_listed()
     }
 
@@ -97,7 +103,8 @@ impl Handshakes {
         let is_reverse_proxy = ip.is_loopback() || self.reverse_proxies.contains(&ip);
         let network = match ip {
             IpAddr::V6(ip) if !is_reverse_proxy => {
-                Ipv6Addr::from_bits(ip.to_bits() >> 64 << 64).into()
+                // One host usually has a whole /64, and could use a new address for every handshake.
+                Ipv6Addr::from_bits(ip.to_bits() & IPV6_PREFIX_MASK).into()
             }
             _ => ip,
         };
@@ -109,10 +116,20 @@ impl Handshakes {
         }
     }
 
+    /// Returns the sender that `remote` belongs to once it has proven that it receives packets there.
+    pub(super) fn validated_sender(&self, remote: SocketAddr) -> Sender {
+        let is_validated = true;
+        self.sender(remote, is_validated)
+    }
+
     /// Returns the number of handshakes in progress.
     pub(super) fn pending(&mut self) -> usize {
-        self.pending.retain(|(_, task)| !task.is_finished());
+        self.remove_finished();
         self.pending.len()
+    }
+
+    fn remove_finished(&mut self) {
+        self.pending.retain(|(_, task)| !task.is_finished());
     }
 
     /// Returns whether `sender` is within its own limits.
@@ -122,19 +139,25 @@ impl Handshakes {
             self.starts.clear();
         }
 
-        self.pending();
+        self.remove_finished();
+
         let factor = if sender.is_reverse_proxy {
             REVERSE_PROXY_FACTOR
         } else {
             1
         };
+
+        // An unvalidated address may be spoofed, so such senders get only half of the table.
+        let senders_max = if sender.is_validated {
+            SENDERS_MAX
+        } else {
+            SENDERS_MAX / 2
+        };
         let is_within_rate = match self.starts.get(&sender) {
             Some(starts) => *starts < STARTS_PER_SECOND_MAX * factor,
-            None => {
-                self.starts.len() < SENDERS_MAX >> u8::from(!sender.is_validated)
-                    || self.is_known(sender)
-            }
+            None => self.starts.len() < senders_max || self.is_known(sender),
         };
+
         is_within_rate && self.count(sender) < PENDING_PER_SENDER_MAX * factor
     }
 
@@ -201,7 +224,7 @@ mod tests {
     use super::*;
 
     fn sender(handshakes: &Handshakes, address: &str) -> Sender {
-        handshakes.sender(address.parse().expect("valid address"), true)
+        handshakes.validated_sender(address.parse().expect("valid address"))
     }
 
     /// Starts handshakes that never complete until `sender` reaches a limit, and returns their number.
@@ -245,7 +268,7 @@ mod tests {
 
         for number in 0..SENDERS_MAX as u32 {
             handshakes.start(
-                handshakes.sender((number.to_be_bytes(), 1).into(), true),
+                handshakes.validated_sender((number.to_be_bytes(), 1).into()),
                 std::future::pending(),
             );
             handshakes.evict();

@@ -275,7 +275,9 @@ async fn read_lane<S: AsyncRead + Unpin>(
     frame_bytes_max: usize,
     mut stream: FrameReader<S>,
 ) -> DownReason {
+    // Frames and link events use different channels, so a frame could otherwise overtake its link's `Up` event.
     link.until_started().await;
+
     let per_lane = Arc::new(Semaphore::new(
         LANE_RECEIVED_BYTES_MAX
             .max(frame_bytes_max)
@@ -288,6 +290,8 @@ async fn read_lane<S: AsyncRead + Unpin>(
             Err(error) => return down_reason(lane, error),
         };
         link.count_received(lane, bytes.len());
+
+        // The budgets are only guaranteed to fit `frame_bytes_max`, so a higher cost could wait forever.
         let cost = bytes.len().max(FRAME_COST_MIN.min(frame_bytes_max));
         let cost = u32::try_from(cost).expect("frame lengths are u32 on the wire");
 

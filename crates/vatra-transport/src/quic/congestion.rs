@@ -1,9 +1,9 @@
 //! BBR-style congestion control that keeps bottleneck queues short.
 //!
 //! Loss-based congestion control grows its window until packets are dropped. On a low-bandwidth link this fills the
-//! bottleneck queue with seconds of data, which delays alerts (bufferbloat), and it mistakes random satellite loss for
-//! congestion. This controller instead estimates the bandwidth-delay product (BDP) as the delivery rate times the
-//! minimum RTT, and keeps the window slightly above it (Cardwell and others, "BBR: Congestion-Based Congestion
+//! bottleneck queue with seconds of data, which delays urgent frames (bufferbloat), and it mistakes random satellite
+//! loss for congestion. This controller instead estimates the bandwidth-delay product (BDP) as the delivery rate times
+//! the minimum RTT, and keeps the window slightly above it (Cardwell and others, "BBR: Congestion-Based Congestion
 //! Control", 2016). It needs no configuration.
 
 use std::any::Any;
@@ -77,12 +77,12 @@ pub(crate) fn close(connection: &Connection, code: VarInt) {
 
 /// Marks the end of the handshake, some of whose packets are never acknowledged.
 pub(crate) fn mark_established(connection: &Connection) {
-    controller(connection).inspect(|controller| {
+    if let Some(controller) = controller(connection) {
         controller
             .phase
             .is_established
-            .store(true, Ordering::Relaxed)
-    });
+            .store(true, Ordering::Relaxed);
+    }
 }
 
 /// Returns the time since which large packets have been sent repeatedly without any being acknowledged.
@@ -122,9 +122,9 @@ impl LargePackets {
                 .max(SMALL_PACKET_BYTES);
         }
 
-        self.unacknowledged = self
-            .unacknowledged
-            .saturating_add(u32::from(bytes >= self.bytes_min));
+        if bytes >= self.bytes_min {
+            self.unacknowledged = self.unacknowledged.saturating_add(1);
+        }
 
         if self.unacknowledged >= UNACKNOWLEDGED_MAX {
             self.failing_since.get_or_insert(now);
@@ -153,8 +153,8 @@ struct BdpController {
     /// Ring buffer of recent delivery rates, in bytes per second. `next` is the slot to write next.
     rates: [f64; RATE_WINDOW_ROUNDS],
     next: usize,
-    /// During startup, the highest rate so far and the number of rounds since it grew. `None` after startup.
-    startup: Option<(f64, u32)>,
+    /// `None` after startup.
+    startup: Option<Startup>,
     /// Scale of the headroom, from 0 to 1. Halved after each lossy round and restored gradually.
     headroom_scale: f64,
     min_rtt: Option<MinRtt>,
@@ -164,6 +164,36 @@ struct BdpController {
     lost_at: Option<Instant>,
     large_packets: LargePackets,
     phase: Arc<Phase>,
+}
+
+/// The growth of the delivery rate during startup.
+#[derive(Clone, Copy, Debug, Default)]
+struct Startup {
+    /// The rate of the last round in which it grew, in bytes per second.
+    best_rate: f64,
+    rounds_without_growth: u32,
+}
+
+impl Startup {
+    /// Returns the state after a round with the delivery rate `rate`, or `None` if the rate has stopped growing.
+    fn after_round(self, rate: f64) -> Option<Startup> {
+        if rate >= self.best_rate * 1.25 {
+            return Some(Startup {
+                best_rate: rate,
+                rounds_without_growth: 0,
+            });
+        }
+
+        let rounds_without_growth = self.rounds_without_growth + 1;
+        if rounds_without_growth >= ROUNDS_WITHOUT_GROWTH {
+            return None;
+        }
+
+        Some(Startup {
+            rounds_without_growth,
+            ..self
+        })
+    }
 }
 
 /// A measurement round. It ends when a packet sent after its start is acknowledged, which takes at least one RTT.
@@ -182,8 +212,25 @@ struct MinRtt {
     time: Duration,
     /// Time at which a sample was last within 12.5% of the minimum.
     confirmed_at: Instant,
-    /// While probing with a reduced window: the end of the probe and its lowest sample so far.
-    lowest: Option<(Instant, Duration)>,
+    probe: Option<RttProbe>,
+}
+
+/// A period with a reduced window, in which the minimum RTT is measured again.
+#[derive(Clone, Copy, Debug)]
+struct RttProbe {
+    until: Instant,
+    /// The lowest sample so far.
+    lowest: Duration,
+}
+
+impl MinRtt {
+    fn confirmed(now: Instant, time: Duration) -> MinRtt {
+        MinRtt {
+            time,
+            confirmed_at: now,
+            probe: None,
+        }
+    }
 }
 
 impl Round {
@@ -205,7 +252,7 @@ impl BdpController {
             round: Round::new(now),
             rates: [0.0; RATE_WINDOW_ROUNDS],
             next: 0,
-            startup: Some((0.0, 0)),
+            startup: Some(Startup::default()),
             headroom_scale: 1.0,
             min_rtt: None,
             saturated_at: now,
@@ -231,35 +278,27 @@ impl BdpController {
 
     /// Updates the minimum RTT with a sample, starting or finishing a probe if the estimate has expired.
     fn update_min_rtt(&mut self, now: Instant, time: Duration) {
-        let min_rtt = self.min_rtt.get_or_insert(MinRtt {
-            time,
-            confirmed_at: now,
-            lowest: None,
-        });
+        let min_rtt = self.min_rtt.get_or_insert(MinRtt::confirmed(now, time));
         if time <= min_rtt.time + min_rtt.time / 8 {
-            *min_rtt = MinRtt {
-                time: time.min(min_rtt.time),
-                confirmed_at: now,
-                lowest: None,
-            };
+            *min_rtt = MinRtt::confirmed(now, time.min(min_rtt.time));
             return;
         }
 
-        min_rtt.lowest = match min_rtt.lowest {
-            Some((until, measured)) if now >= until => {
-                *min_rtt = MinRtt {
-                    time: measured.min(time),
-                    confirmed_at: now,
-                    lowest: None,
-                };
-                return;
+        // A higher sample may only measure our own queue, so the minimum rises only after a probe has drained it.
+        if let Some(probe) = min_rtt.probe {
+            let lowest = probe.lowest.min(time);
+            if now >= probe.until {
+                *min_rtt = MinRtt::confirmed(now, lowest);
+            } else {
+                min_rtt.probe = Some(RttProbe { lowest, ..probe });
             }
-            Some((until, measured)) => Some((until, measured.min(time))),
-            None if now.saturating_duration_since(min_rtt.confirmed_at) >= MIN_RTT_TTL => {
-                Some((now + 2 * time, time))
-            }
-            None => None,
-        };
+        } else if now.saturating_duration_since(min_rtt.confirmed_at) >= MIN_RTT_TTL {
+            // One round trip drains the queue, and the second measures the path without it.
+            min_rtt.probe = Some(RttProbe {
+                until: now + 2 * time,
+                lowest: time,
+            });
+        }
     }
 
     /// Ends the round, if it is complete, after a batch of acknowledgements, and updates the rate, headroom and startup
@@ -279,9 +318,11 @@ impl BdpController {
             ..
         } = std::mem::replace(&mut self.round, Round::new(now));
         let rate = delivered as f64 / took;
+
+        // An application-limited round never lowers the estimate, so an old one would outlive a drop in bandwidth.
         if now.saturating_duration_since(self.saturated_at) >= RATE_TTL {
             self.rates = [0.0; RATE_WINDOW_ROUNDS];
-            self.startup = Some((0.0, 0));
+            self.startup = Some(Startup::default());
             self.saturated_at = now;
         }
 
@@ -305,17 +346,16 @@ impl BdpController {
             (self.headroom_scale + 0.125).min(1.0)
         };
 
-        // Waiting until the rate stops growing would queue a whole round trip of data in front of new alerts. Growing
+        // Waiting until the rate stops growing would queue a whole round trip of data in front of new frames. Growing
         // delay reveals the bottleneck earlier (RFC 9406).
         let has_queue = self.min_rtt.is_some_and(|min_rtt| {
             highest_rtt > min_rtt.time.mul_f64(1.0 + HEADROOM) + 2 * HEADROOM_TIME
         });
-        self.startup = match self.startup {
-            Some(_) if is_lossy || has_queue => None,
-            Some((best, _)) if rate >= best * 1.25 => Some((rate, 0)),
-            Some((best, rounds)) if rounds + 1 < ROUNDS_WITHOUT_GROWTH => Some((best, rounds + 1)),
-            _ => None,
-        };
+        if is_lossy || has_queue {
+            self.startup = None;
+        } else if let Some(startup) = self.startup {
+            self.startup = startup.after_round(rate);
+        }
     }
 
     /// Returns the congestion window in bytes.
@@ -328,7 +368,7 @@ impl BdpController {
         let bdp = self.rate() * min_rtt.time.as_secs_f64();
         let headroom =
             self.headroom_scale * (HEADROOM * bdp + self.rate() * HEADROOM_TIME.as_secs_f64());
-        let allowed = if min_rtt.lowest.is_some() {
+        let allowed = if min_rtt.probe.is_some() {
             bdp / 2.0
         } else if self.startup.is_some() {
             // During startup, double the window every round trip, as in slow start.
@@ -363,7 +403,8 @@ impl Controller for BdpController {
         lost_bytes: u64,
     ) {
         if is_persistent_congestion {
-            // Persistent congestion suggests that the path has changed, so start again.
+            // Persistent congestion suggests that the path has changed, so start again. The record of large packets is
+            // kept, because the reset must not hide an MTU black hole.
             let phase = self.phase.clone();
             let large_packets = self.large_packets;
             *self = BdpController {

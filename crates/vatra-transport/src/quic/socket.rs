@@ -94,6 +94,7 @@ impl ProbingSocket {
 
     /// Sends one probe and returns its round-trip time. Never completes if the probe or its response is lost.
     pub(crate) async fn probe(&self, remote: SocketAddr, size: ProbeSize) -> io::Result<Duration> {
+        // A dual-stack socket addresses IPv4 hosts in their IPv4-mapped form.
         let destination = match (self.inner.local_addr()?, remote) {
             (SocketAddr::V6(_), SocketAddr::V4(remote)) => {
                 (remote.ip().to_ipv6_mapped(), remote.port()).into()
@@ -105,6 +106,8 @@ impl ProbingSocket {
         let (sender, response) = oneshot::channel();
         {
             let probes = &mut self.state().probes;
+
+            // A probe that timed out was dropped by its caller, and has left its entry behind.
             probes.retain(|_, sender| !sender.is_closed());
             probes.insert(nonce, sender);
         }
@@ -131,6 +134,8 @@ impl ProbingSocket {
     fn inspect(&self, datagram: &[u8], meta: &RecvMeta, state: &mut State) {
         let nonce_after = |prefix: &[u8; 8]| datagram.strip_prefix(prefix)?.first_chunk().copied();
         if let Some(nonce) = nonce_after(&REQUEST) {
+            // The response has the size of the request, so it tests the return path without amplifying spoofed traffic.
+            // It comes from the address that was probed, which matters on a host with several.
             self.send(
                 &encode(RESPONSE, nonce, datagram.len()),
                 meta.addr,

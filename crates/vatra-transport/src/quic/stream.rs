@@ -19,7 +19,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::sleep;
 
 use super::congestion;
-use crate::connection::Stream;
+use crate::connection::{Opener, Stream};
 use crate::counters::{Counters, increment};
 use crate::lane::Lane;
 
@@ -34,13 +34,6 @@ const DATAGRAM_BYTES_MIN: usize = 512;
 const OFFSET_BYTES: usize = size_of::<u64>();
 /// Maximum number of copies that wait for the bytes before them.
 const WAITING_COPIES_MAX: usize = 32;
-
-/// The node that opened a stream, and therefore sends the lane's frames on it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Opener {
-    Local,
-    Peer,
-}
 
 /// Both directions of a QUIC stream.
 pub(super) struct QuicStream {
@@ -177,6 +170,8 @@ impl AsyncWrite for QuicStream {
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         let written = ready!(Pin::new(&mut self.send).poll_write(cx, bytes))?;
+
+        // A copy doubles the traffic, which pays off only for small writes on a path that loses packets.
         if self.sends_copies
             && bytes.len() <= COPIED_BYTES_MAX
             && congestion::is_lossy(&self.connection)
@@ -234,6 +229,7 @@ impl Reassembly {
     /// Returns up to `bytes_max` of the next bytes, if a copy has them.
     fn take_copied(&mut self, bytes_max: usize) -> Option<Bytes> {
         while let Some(first) = self.copies.first_entry() {
+            // A copy beyond a gap must wait for the bytes before it.
             let known_bytes = self.delivered.checked_sub(*first.key())?;
             if known_bytes >= first.get().len() as u64 {
                 first.remove();

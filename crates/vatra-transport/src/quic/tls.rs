@@ -201,6 +201,7 @@ impl ServerCertVerifier for ExpectedKeyVerifier {
         _: &[u8],
         _: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
+        // The key is compared with the expected one in `verify_tls13_signature`, once the peer has proven it.
         decode_raw_key(key).ok_or(CertificateError::BadEncoding)?;
         Ok(ServerCertVerified::assertion())
     }

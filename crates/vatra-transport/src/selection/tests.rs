@@ -42,8 +42,14 @@ fn smaller_key_selects_first_connection_and_closes_others() {
         smaller.established(now + SECOND, LinkId(3), key(2), false, false),
         [close_duplicate(3)]
     );
-    assert_eq!(smaller.stream_arrived(LinkId(2), false), (false, vec![]));
-    assert_eq!(smaller.stream_arrived(LinkId(1), false), (true, vec![]));
+    assert_eq!(
+        smaller.stream_arrived(LinkId(2), false),
+        StreamDecision::reject(vec![])
+    );
+    assert_eq!(
+        smaller.stream_arrived(LinkId(1), false),
+        StreamDecision::accept(vec![])
+    );
 }
 
 #[test]
@@ -77,7 +83,7 @@ fn larger_key_selects_connection_with_incoming_streams() {
     assert_eq!(larger.established(now, LinkId(2), key(2), false, false), []);
     assert_eq!(
         larger.stream_arrived(LinkId(2), false),
-        (true, vec![Action::Open(LinkId(2))])
+        StreamDecision::accept(vec![Action::Open(LinkId(2))])
     );
     assert_eq!(larger.ready(now, LinkId(2)), [Action::Up(LinkId(2))]);
     assert_eq!(larger.closed(LinkId(1), "closed by peer"), []);
@@ -90,10 +96,13 @@ fn larger_key_selects_connection_with_incoming_streams() {
         Action::Close(LinkId(2), CloseReason::Down(replaced)),
         Action::Open(LinkId(3)),
     ];
-    assert_eq!(larger.stream_arrived(LinkId(3), false), (true, expected));
+    assert_eq!(
+        larger.stream_arrived(LinkId(3), false),
+        StreamDecision::accept(expected)
+    );
     assert_eq!(
         larger.stream_arrived(LinkId(2), false),
-        (false, vec![]),
+        StreamDecision::reject(vec![]),
         "a closed connection must not be selected again"
     );
 }
@@ -165,7 +174,7 @@ fn link_limit_applies_to_both_roles() {
     larger.stream_arrived(LinkId(2), false);
     assert_eq!(
         larger.stream_arrived(LinkId(3), false),
-        (false, vec![too_many(3)])
+        StreamDecision::reject(vec![too_many(3)])
     );
 }
 
@@ -206,7 +215,7 @@ fn link_slots_are_reserved_for_configured_peers() {
             let link = LinkId(node.into());
             let mut actions = selector.established(now, link, key(node), false, false);
             if own > node {
-                actions.extend(selector.stream_arrived(link, false).1);
+                actions.extend(selector.stream_arrived(link, false).actions);
             }
             actions == [Action::Open(link)]
         };
@@ -255,7 +264,7 @@ proptest! {
                 wires[index].closed[side] = true;
                 steps = ends[side].closed(link, "closed by peer");
             } else if wires[index].opened[other] && !wires[index].closed[side] {
-                steps = ends[side].stream_arrived(link, false).1;
+                steps = ends[side].stream_arrived(link, false).actions;
             }
 
             for step in steps {

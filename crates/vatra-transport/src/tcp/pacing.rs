@@ -68,6 +68,8 @@ impl Pacer {
         for ((in_flight, before), total) in
             self.in_flight.iter_mut().zip(self.acknowledged).zip(totals)
         {
+            // The totals are untrusted. Without the limit, a peer could inflate the window with bytes that it never
+            // got.
             let new = (total.wrapping_sub(before) as usize).min(*in_flight);
             *in_flight -= new;
             bytes += new;

@@ -21,7 +21,9 @@ use tokio::time::{MissedTickBehavior, interval, sleep};
 use tokio_util::compat::{Compat, FuturesAsyncReadCompatExt as _};
 
 use super::pacing::{ACK_BYTES, LaneTotals, Pacer};
-use crate::connection::{CloseCause, CloseCode, Connection, Introduction, PathStats, Stream};
+use crate::connection::{
+    CloseCause, CloseCode, Connection, Introduction, Opener, PathStats, Stream,
+};
 use crate::frame::{FrameReader, write_frames};
 use crate::lane::Lane;
 
@@ -64,8 +66,8 @@ struct State {
     /// Bytes that the lanes have read, and the totals in the last acknowledgement.
     read: LaneTotals,
     reported: LaneTotals,
-    /// Smoothed and minimum round-trip time, once a ping has returned.
-    rtt: Option<(Duration, Duration)>,
+    /// The round-trip time, once a ping has returned.
+    rtt: Option<Rtt>,
     /// Duration of the handshake, which approximates the round-trip time until then.
     handshake: Duration,
     /// Time at which the outstanding ping was sent.
@@ -78,18 +80,37 @@ struct State {
     dropped: Vec<Compat<SubstreamBox>>,
 }
 
+/// An estimate of the round-trip time.
+#[derive(Clone, Copy)]
+struct Rtt {
+    smoothed: Duration,
+    min: Duration,
+}
+
+impl Rtt {
+    fn from_sample(sample: Duration) -> Rtt {
+        Rtt {
+            smoothed: sample,
+            min: sample,
+        }
+    }
+}
+
 impl State {
-    fn rtt(&self) -> (Duration, Duration) {
-        self.rtt.unwrap_or((self.handshake, self.handshake))
+    fn rtt(&self) -> Rtt {
+        self.rtt.unwrap_or(Rtt::from_sample(self.handshake))
     }
 
     /// Returns the time since which the peer has not responded, if that is too long ago.
     ///
     /// Received bytes prove nothing about that: a middlebox can pass them too slowly for any message to complete.
     fn stalled_since(&self, now: Instant) -> Option<Instant> {
+        let ping_sent = self.ping_sent?;
+
+        // A pong can wait behind a lot of data, so an acknowledgement counts as progress too.
         let since = self
-            .ping_sent?
-            .max(self.acknowledged_at.unwrap_or(self.ping_sent?));
+            .acknowledged_at
+            .map_or(ping_sent, |at| at.max(ping_sent));
         (now >= since + PROGRESS_TIMEOUT).then_some(since)
     }
 
@@ -115,6 +136,8 @@ impl State {
         if std::mem::take(&mut self.is_pong_due) {
             messages.push(Bytes::from_static(&[PONG]));
         }
+
+        // A pong does not name its ping, so only one may be outstanding.
         if std::mem::take(&mut self.is_ping_due) && self.ping_sent.is_none() {
             self.ping_sent = Some(Instant::now());
             messages.push(Bytes::from_static(&[PING]));
@@ -136,7 +159,7 @@ impl State {
 
         let now = Instant::now();
         self.acknowledged_at = Some(now);
-        self.pacer.acknowledge(now, totals, self.rtt().1);
+        self.pacer.acknowledge(now, totals, self.rtt().min);
 
         for slot in &mut self.blocked {
             if let Some(waker) = slot.take() {
@@ -149,8 +172,12 @@ impl State {
         let Some(sample) = self.ping_sent.take().map(|sent| sent.elapsed()) else {
             return;
         };
-        let (smoothed, min) = self.rtt.unwrap_or((sample, sample));
-        self.rtt = Some(((smoothed * 3 + sample) / 4, min.min(sample)));
+
+        let known = self.rtt.unwrap_or(Rtt::from_sample(sample));
+        self.rtt = Some(Rtt {
+            smoothed: (known.smoothed * 3 + sample) / 4,
+            min: known.min.min(sample),
+        });
     }
 }
 
@@ -257,7 +284,9 @@ impl Session {
             match &message[..] {
                 [INTRODUCTION, text @ ..] => {
                     let decoded = str::from_utf8(text).ok().and_then(Introduction::decode);
-                    let _ = introduction.take().map(|sender| sender.send(decoded));
+                    if let Some(sender) = introduction.take() {
+                        let _ = sender.send(decoded);
+                    }
                 }
                 [ACK, totals @ ..] if totals.len() >= size_of::<LaneTotals>() => {
                     self.state().on_ack(totals)
@@ -339,7 +368,9 @@ impl Multiplexer {
             if self.opening.is_some()
                 && let Poll::Ready(stream) = self.muxer.poll_outbound_unpin(cx)?
             {
-                drop(self.opening.take().map(|request| request.send(stream)));
+                if let Some(request) = self.opening.take() {
+                    drop(request.send(stream));
+                }
                 continue;
             }
 
@@ -362,12 +393,12 @@ struct TcpConnection {
 }
 
 impl TcpConnection {
-    fn wrap(&self, stream: Option<SubstreamBox>, is_outbound: bool) -> io::Result<Box<dyn Stream>> {
+    fn wrap(&self, stream: Option<SubstreamBox>, opener: Opener) -> io::Result<Box<dyn Stream>> {
         let inner = Some(stream.ok_or(io::ErrorKind::NotConnected)?.compat());
         Ok(Box::new(PacedStream {
             inner,
             session: self.session.clone(),
-            is_outbound,
+            opener,
             lane: None,
             read: 0,
         }))
@@ -379,21 +410,21 @@ impl Connection for TcpConnection {
         Box::pin(async {
             let (request, stream) = oneshot::channel();
             drop(self.open_requests.send(request).await);
-            self.wrap(stream.await.ok(), true)
+            self.wrap(stream.await.ok(), Opener::Local)
         })
     }
 
     fn accept(&self) -> BoxFuture<'_, io::Result<Box<dyn Stream>>> {
-        Box::pin(async { self.wrap(self.accepted.lock().await.recv().await, false) })
+        Box::pin(async { self.wrap(self.accepted.lock().await.recv().await, Opener::Peer) })
     }
 
     fn stats(&self) -> PathStats {
         let state = self.session.state();
-        let (rtt, min_rtt) = state.rtt();
+        let rtt = state.rtt();
         PathStats {
             received: state.received,
-            rtt,
-            min_rtt,
+            rtt: rtt.smoothed,
+            min_rtt: rtt.min,
             retransmitting_since: state.stalled_since(Instant::now()),
         }
     }
@@ -407,7 +438,8 @@ impl Connection for TcpConnection {
             self.session.update(|state| state.close_code = Some(code));
             self.session.end(CloseCause::Local);
         }
-        // The task owns the receiver.
+
+        // The task owns the receiver, so the channel closes when the task has ended.
         let requests = self.open_requests.clone();
         async move { requests.closed().await }.boxed()
     }
@@ -431,7 +463,7 @@ struct PacedStream {
     /// Present until the stream is dropped.
     inner: Option<Compat<SubstreamBox>>,
     session: Arc<Session>,
-    is_outbound: bool,
+    opener: Opener,
     lane: Option<Lane>,
     /// Bytes read, modulo 2^32.
     read: u32,
@@ -448,7 +480,7 @@ impl PacedStream {
 
     fn report_read(&self) {
         let lane = match self.lane {
-            Some(lane) if !self.is_outbound => lane,
+            Some(lane) if self.opener == Opener::Peer => lane,
             _ => return,
         };
 
@@ -463,6 +495,8 @@ impl PacedStream {
 impl Stream for PacedStream {
     fn set_lane(&mut self, lane: Lane) {
         self.lane = Some(lane);
+
+        // The hello was read before its lane was known, and the sender has counted it against that lane.
         self.report_read();
     }
 }
@@ -490,14 +524,14 @@ impl AsyncWrite for PacedStream {
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         let lane = match self.lane {
-            Some(lane) if self.is_outbound => lane,
+            Some(lane) if self.opener == Opener::Local => lane,
             _ => return self.inner().poll_write(cx, bytes),
         };
 
         // The write does not block, and an acknowledgement must not be processed before its bytes are counted.
         let session = self.session.clone();
         let mut state = session.state();
-        let min_rtt = state.rtt().1;
+        let min_rtt = state.rtt().min;
         let allowance = state.pacer.allowance(Instant::now(), lane, min_rtt);
         if allowance == 0 {
             state.blocked[lane.index()] = Some(cx.waker().clone());

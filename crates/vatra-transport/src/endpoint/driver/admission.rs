@@ -40,8 +40,9 @@ impl Driver {
 
         let linked: BTreeSet<NodeKey> = self.state.values().map(|state| state.link.node).collect();
         for node in linked {
-            let was_allowed = before.contains(&node) && !self.admitted.contains(&node);
-            if was_allowed || !self.may_link(node) {
+            // A key that loses its admission must not keep its link as a provisional one.
+            let has_lost_admission = before.contains(&node) && !self.admitted.contains(&node);
+            if has_lost_admission || !self.may_link(node) {
                 let reason = if self.desired.cut.contains(node) {
                     DownReason::Cut
                 } else {
@@ -57,13 +58,13 @@ impl Driver {
         self.plan_dials();
         self.dialer
             .set_urgent(Instant::now(), self.desired.urgent.clone());
-        self.dialer.expedite(
-            Instant::now(),
-            self.admitted
-                .iter()
-                .copied()
-                .filter(|node| previous.cut.contains(*node)),
-        );
+
+        let healed = self
+            .admitted
+            .iter()
+            .copied()
+            .filter(|node| previous.cut.contains(*node));
+        self.dialer.expedite(Instant::now(), healed);
     }
 
     /// Returns whether `node` may link, either because it is allowed or provisionally.
@@ -96,6 +97,8 @@ impl Driver {
             .values()
             .filter(|state| state.link.node == node)
             .count();
+
+        // Both nodes dial, so a link can have two connections until one is selected.
         let connections_max = self
             .limits
             .links_max
@@ -127,6 +130,8 @@ impl Driver {
                     configured.insert(node);
                     Destination::Node(node)
                 }
+
+                // The node at this address is unknown, so it may be one that the drill has cut off.
                 None if self.desired.cut.contains_unlisted() => continue,
                 None => Destination::Address(peer.address.clone()),
             };
@@ -163,6 +168,7 @@ impl Driver {
 
     /// Records the key of the node at an address that was configured without a key.
     pub(super) fn record_learned_key(&mut self, address: DialAddress, node: NodeKey) {
+        // Forgetting the addresses that are no longer configured bounds the map.
         self.learned.retain(|address, _| {
             self.desired
                 .peers
@@ -194,6 +200,7 @@ impl Driver {
             count: rejections,
         };
 
+        // Strangers can cause these events, so they are dropped rather than queued without a bound.
         if self.pending_events.len() < PENDING_EVENTS_MAX {
             self.pending_events.push_back(PendingEvent {
                 event,

@@ -104,8 +104,8 @@ impl Driver {
             .iter()
             .filter(|key| **key != node && **key < own)
             .count();
-        self.takeovers
-            .record(now, node, holders, rank.is_multiple_of(2));
+        let favours_lower = rank.is_multiple_of(2);
+        self.takeovers.record(now, node, holders, favours_lower);
 
         if let Some(holders) = self.takeovers.holders(now, &node) {
             self.report_shared_key(node, holders, None);
@@ -137,6 +137,8 @@ impl Driver {
     /// Records the peer's close reason for a connection that never became a link.
     pub(super) fn record_setup_failure(&mut self, link: &Link, ended: Option<&CloseCause>) {
         let to = Destination::Node(link.node);
+
+        // The peer also closes the losers of a simultaneous dial, which is no failure if another connection remains.
         let is_linked = link.has_been_up() || self.selector.connected().contains_key(&link.node);
         if let Some(CloseCause::ByPeer(code)) = ended
             && !is_linked

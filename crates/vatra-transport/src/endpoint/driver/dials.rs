@@ -108,6 +108,8 @@ impl Driver {
             is_indirect: state.link.local_end.is_some_and(LocalEnd::is_indirect),
             address: state.dialled.as_ref().and_then(position).unwrap_or(0),
         };
+
+        // QUIC is what a migration is looking for, so TCP gets no head start.
         Race {
             current: Some(current),
             prefers_tcp: false,
@@ -123,10 +125,11 @@ impl Driver {
         else {
             return;
         };
+
         self.state.entry(id).and_modify(|state| {
-            state.next_migration = Some(
-                Instant::now() + history.migration_delay(state.migrations, state.dialled.is_some()),
-            );
+            let dialed_by_us = state.dialled.is_some();
+            let delay = history.migration_delay(state.migrations, dialed_by_us);
+            state.next_migration = Some(Instant::now() + delay);
             state.migrations = state.migrations.saturating_add(1);
         });
     }
@@ -141,7 +144,9 @@ impl Driver {
                 if let Destination::Address(address) = to {
                     self.record_learned_key(address, peer.node);
                 }
-                self.on_authenticated(peer, Some(route), false);
+
+                let is_migration = false;
+                self.on_authenticated(peer, Some(route), is_migration);
             }
             DialResult::Attempt(attempt, Some(Err(failures))) => {
                 self.on_dial_failed(attempt, &failures)
@@ -150,10 +155,13 @@ impl Driver {
                 self.schedule_migration(id);
                 match (result, self.state.get_mut(&id)) {
                     (Ok((peer, route)), current) => {
+                        // If the link has ended in the meantime, this is an ordinary connection.
                         let is_migration = current.is_some();
                         self.on_authenticated(peer, Some(route), is_migration);
                     }
                     (Err(failures), Some(state)) => {
+                        // An address that leads to another node, such as a private one that is also used on this
+                        // network, would otherwise cost a handshake at every attempt.
                         let foreign = failures
                             .iter()
                             .filter(|failure| matches!(failure.cause, DialError::WrongKey(_)));
@@ -197,8 +205,9 @@ impl Driver {
         increment(&self.shared.totals.dials_failed);
 
         match (&to, other) {
-            (Destination::Address(address), Some((own, _))) => {
-                return self.record_learned_key(address.clone(), own);
+            (Destination::Address(address), Some((node, _))) => {
+                // The address usually leads to this node itself. Once its key is known, it is no longer dialled.
+                return self.record_learned_key(address.clone(), node);
             }
             (Destination::Node(expected), Some((node, remote))) => {
                 let known = self.learned.len();

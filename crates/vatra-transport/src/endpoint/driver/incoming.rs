@@ -76,34 +76,42 @@ impl Driver {
     pub(super) fn on_incoming_quic(&mut self, incoming: quinn::Incoming) {
         let handshakes = &mut self.quic_handshakes;
         let pending_max = self.limits.pending_incoming_max as usize;
-        let sender = handshakes.sender(
-            incoming.remote_address(),
-            incoming.remote_address_validated(),
-        );
+        let remote = incoming.remote_address();
+        let sender = handshakes.sender(remote, incoming.remote_address_validated());
         let is_allowed = handshakes.allows(Instant::now(), sender);
         let pending = handshakes.pending();
-        let has_room = pending < pending_max
-            || handshakes.is_known(handshakes.sender(incoming.remote_address(), true));
-        if has_room && (!is_allowed || pending * 2 >= pending_max) && incoming.may_retry() {
+
+        // The address may still be spoofed. That only earns it a Retry, which it must answer before it evicts anyone.
+        let has_known_address = handshakes.is_known(handshakes.validated_sender(remote));
+        let has_room = pending < pending_max || has_known_address;
+
+        // A Retry keeps no state on this node but costs the peer a round trip, so it is used only under load.
+        let needs_retry = !is_allowed || pending * 2 >= pending_max;
+        if has_room && needs_retry && incoming.may_retry() {
             // `retry` fails only if `may_retry` is false.
             drop(incoming.retry());
-        } else if has_room && is_allowed {
-            if pending >= pending_max {
-                handshakes.evict();
-            }
-
-            let remote = canonical(incoming.remote_address());
-            let rtt = self
-                .histories
-                .values()
-                .filter_map(|history| history.last_path)
-                .find_map(|(address, rtt)| (address == remote).then_some(rtt));
-            return handshakes.start(sender, self.network.listener.clone().accept(incoming, rtt));
-        } else {
-            incoming.ignore();
+            increment(&self.shared.totals.packets_rejected);
+            return;
         }
 
-        increment(&self.shared.totals.packets_rejected);
+        if !has_room || !is_allowed {
+            incoming.ignore();
+            increment(&self.shared.totals.packets_rejected);
+            return;
+        }
+
+        if pending >= pending_max {
+            handshakes.evict();
+        }
+
+        // The peer's key is not known yet, so the RTT of an earlier connection can only be found by its address.
+        let remote = canonical(remote);
+        let rtt = self
+            .histories
+            .values()
+            .filter_map(|history| history.last_path)
+            .find_map(|(address, rtt)| (address == remote).then_some(rtt));
+        handshakes.start(sender, self.network.listener.clone().accept(incoming, rtt));
     }
 
     /// Handles an incoming TCP connection. At the total limit, it displaces another handshake.
@@ -118,10 +126,13 @@ impl Driver {
         };
 
         let handshakes = &mut self.tcp_handshakes;
-        let sender = handshakes.sender(remote, true);
+
+        // The TCP handshake has already validated the address.
+        let sender = handshakes.validated_sender(remote);
         if !handshakes.allows(Instant::now(), sender) {
             return increment(&self.shared.totals.handshakes_rejected);
         }
+
         if handshakes.pending() >= TCP_PENDING_FACTOR * self.limits.pending_incoming_max as usize {
             handshakes.evict();
         }

@@ -20,7 +20,10 @@ impl Driver {
     /// Sends the queued frames, then closes all connections.
     pub(super) async fn drain_and_close(&mut self) {
         let links = self.shared.links();
+
+        // `Mesh::send` fails from here on, so the application cannot refill the queues while they drain.
         self.shared.remove_all_links();
+
         self.dialer
             .set_targets(Instant::now(), BTreeMap::new(), &BTreeMap::new());
         self.dials.tasks.abort_all();
