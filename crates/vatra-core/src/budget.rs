@@ -1,4 +1,4 @@
-//! Write budgets, which keep one credential from using up the node's storage quota or its reserves (ADR 0102).
+//! Write budgets, which keep one credential from using up the node's storage quota or its reserves (ADR 0068).
 //!
 //! A credential must leave at least as much of the quota free as it has recently written. It can therefore take at most
 //! half of what is left, whatever the size of the quota. Each tier of the quota is counted separately, so a large import

@@ -1,4 +1,4 @@
-//! The ranges of a log that a store has, which a revocation, a key rotation or a member's removal then keeps (ADR 0095).
+//! The ranges of a log that a store has, which a revocation, a key rotation or a member's removal then keeps (ADR 0070).
 
 use std::collections::BTreeSet;
 

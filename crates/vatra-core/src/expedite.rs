@@ -1,4 +1,4 @@
-//! Priority inheritance: an urgent edit names the less urgent entries that it depends on (ADR 0097).
+//! Priority inheritance: an urgent edit names the less urgent entries that it depends on (ADR 0112).
 
 use std::collections::BTreeSet;
 

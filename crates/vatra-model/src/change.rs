@@ -191,7 +191,7 @@ pub struct Edit {
     pub audience: Option<Audience>,
 }
 
-/// The version vector of an edit to a section with several writers (ADR 0073).
+/// The version vector of an edit to a section with several writers (ADR 0098).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Seen {
     /// Number that, together with the signing key, determines the edit's own [`ActorId`]. It is 0 for a create.

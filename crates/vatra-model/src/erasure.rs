@@ -1,5 +1,5 @@
 //! Erasure and pruning: the statements by which a member drops changes from its own logs, and their combined effect
-//! (ADR 0057).
+//! (ADR 0071).
 //!
 //! A member can drop only its own changes, so a node can decide whether a change may be absent even if it never
 //! received the change or cannot decrypt it. Statements are cumulative, and their arrival order does not matter.

@@ -1,4 +1,4 @@
-//! Exercises. Their records are sealed for the participants and stored in entries of a separate realm (ADR 0058).
+//! Exercises. Their records are sealed for the participants and stored in entries of a separate realm (ADR 0086).
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

@@ -2,7 +2,7 @@
 //!
 //! The graph keeps a few dozen bytes per change, and the values that no later change has replaced.
 //! A change happened before another if it is an ancestor
-//! through dependencies, or if the version vector of that change or of an ancestor covers it (ADR 0073). Neither
+//! through dependencies, or if the version vector of that change or of an ancestor covers it (ADR 0098). Neither
 //! depends on which changes of other members are present.
 
 use std::any::Any;

@@ -25,7 +25,7 @@
 //! | immutable | `kind` |
 //!
 //! An alert's `status` has its own rule: ending the alert takes effect only if no other edit of the core section is
-//! concurrent with it, unless that edit also ends the alert (ADR 0006) or is automatic. Imports and other automatic
+//! concurrent with it, unless that edit also ends the alert (ADR 0072) or is automatic. Imports and other automatic
 //! changes lose every conflict with a person's change (ADR 0072).
 //!
 //! # Call sequence

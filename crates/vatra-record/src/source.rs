@@ -1,4 +1,4 @@
-//! Three-way merge of a re-imported record (ADR 0043). Applies the source's changes since the last import and preserves
+//! Three-way merge of a re-imported record (ADR 0072). Applies the source's changes since the last import and preserves
 //! local edits.
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,4 +1,4 @@
-//! Fork (equivocation) handling: detection, proofs, and convergence of forked logs across nodes (ADR 0012).
+//! Fork (equivocation) handling: detection, proofs, and convergence of forked logs across nodes (ADR 0067).
 
 mod bisection;
 mod detector;

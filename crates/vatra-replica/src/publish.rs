@@ -15,7 +15,7 @@ use crate::log::InsertOutcome;
 use crate::replica::Replica;
 use crate::writes::{Ingress, Placement};
 
-/// Maximum number of changes in one `flash` entry (ADR 0004).
+/// Maximum number of changes in one `flash` entry (ADR 0112).
 ///
 /// The limit is low so that an urgent alert does not wait for many others to be signed, verified and transferred. It is
 /// above one so that a burst does not need a signature per change.

@@ -49,7 +49,7 @@ pub struct CheckedLog {
     /// The certificate of the node that writes the log.
     pub certificate: NodeCertificate,
     /// The role that decides whether the log may contain entries. It is `Member` if the owner was a full member in any
-    /// epoch (ADR 0033).
+    /// epoch (ADR 0070).
     pub role: MemberRole,
     /// The origin's public key, which verifies the entries.
     pub public: Public,
@@ -86,7 +86,7 @@ impl Trust {
         }
     }
 
-    /// Replaces the signature scheme for entries and beacons, for use in simulations (ADR 0019).
+    /// Replaces the signature scheme for entries and beacons, for use in simulations (ADR 0066).
     #[must_use]
     pub fn with_scheme(self, scheme: InjectedScheme) -> Trust {
         Trust { scheme, ..self }

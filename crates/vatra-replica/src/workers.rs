@@ -1,4 +1,4 @@
-//! Fork-join parallelism for the pure stages of a round (ADR 0085).
+//! Fork-join parallelism for the pure stages of a round (ADR 0002).
 
 use std::sync::Arc;
 

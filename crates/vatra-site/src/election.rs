@@ -1,4 +1,4 @@
-//! Selection of the node that delivers each sink (ADR 0061).
+//! Selection of the node that delivers each sink (ADR 0101).
 //!
 //! Not every node can deliver every sink, and delivery must continue without a quorum, so Raft does not decide this.
 //! Each node polls its siblings for their offers, and the best offer wins. An offer includes the version of the sink,

@@ -1,4 +1,4 @@
-//! The format of a source's documents. It is part of the settings, so a server cannot choose the importer (ADR 0084).
+//! The format of a source's documents. It is part of the settings, so a server cannot choose the importer (ADR 0105).
 
 use std::time::Duration;
 

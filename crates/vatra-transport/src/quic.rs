@@ -1,4 +1,4 @@
-//! The primary transport: QUIC, with node keys as raw public keys in the TLS handshake (ADR 0051).
+//! The primary transport: QUIC, with node keys as raw public keys in the TLS handshake (ADR 0052).
 
 use std::io;
 use std::net::{SocketAddr, UdpSocket};

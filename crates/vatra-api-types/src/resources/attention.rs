@@ -1,4 +1,4 @@
-//! The attention list: what the people of a member must read or act on (ADR 0081).
+//! The attention list: what the people of a member must read or act on (ADR 0113).
 
 use std::collections::BTreeMap;
 

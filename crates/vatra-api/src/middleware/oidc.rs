@@ -2,7 +2,7 @@
 //!
 //! The node keeps no state for a sign-in in progress, so unauthenticated clients cannot fill a table. The browser holds
 //! a random secret in a cookie, and the `state`, the `nonce` and the PKCE verifier are all derived from that secret.
-//! The provider is contacted only during a sign-in. See ADR 0087.
+//! The provider is contacted only during a sign-in. See ADR 0110.
 
 mod id_token;
 

@@ -1,4 +1,4 @@
-//! Tombstones: the changes that remain of imported records after their pruning or erasure (ADR 0075).
+//! Tombstones: the changes that remain of imported records after their pruning or erasure (ADR 0105).
 
 use super::keys::{KEY_ERASED, KEY_RECORD, KEY_STATUS, TYPE_TOMBSTONE};
 use crate::audience::Audience;

@@ -1,4 +1,4 @@
-//! The entries of one log that a cutoff keeps (ADR 0095).
+//! The entries of one log that a cutoff keeps (ADR 0070).
 
 use std::fmt;
 use std::sync::Arc;

@@ -157,7 +157,7 @@ impl Charter {
 
     /// Returns the cutoff with which `member` last lost its right to write, unless it is a full member again.
     ///
-    /// The next epoch may extend this cutoff (ADR 0077).
+    /// The next epoch may extend this cutoff (ADR 0070).
     #[must_use]
     pub fn departure_cutoff(&self, member: MemberCode) -> Option<&MemberCutoff> {
         self.cutoff_of_term(

@@ -1,4 +1,4 @@
-//! The compressed form of a large entry's changes, which is created once and then stored and relayed as it is (ADR 0085).
+//! The compressed form of a large entry's changes, which is created once and then stored and relayed as it is (ADR 0002).
 
 use std::sync::{Arc, OnceLock};
 

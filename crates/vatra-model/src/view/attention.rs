@@ -1,4 +1,4 @@
-//! What is urgent for people, and which changes they must acknowledge again (ADR 0108).
+//! What is urgent for people, and which changes they must acknowledge again (ADR 0113).
 
 use std::borrow::Cow;
 

@@ -1,4 +1,4 @@
-//! Encryption and authentication of the sinks in the site's state (ADR 0061).
+//! Encryption and authentication of the sinks in the site's state (ADR 0101).
 //!
 //! That state is in every backup and outlives the nodes that wrote it. A node therefore delivers a sink only if it can
 //! verify where the sink came from:
@@ -9,7 +9,7 @@
 //!
 //! A relay-only node shares no sinks with its site. Its own keys take the place of the sealing keys (ADR 0101).
 //!
-//! Sources are protected in the same way, and count as sinks in this module (ADR 0084).
+//! Sources are protected in the same way, and count as sinks in this module (ADR 0105).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;

@@ -1,4 +1,4 @@
-//! Retraction of changes that lie past the point at which a cutoff ends their log (ADR 0031, ADR 0070).
+//! Retraction of changes that lie past the point at which a cutoff ends their log (ADR 0070).
 //!
 //! When a charter ends a log, the log is scanned from that point, and every record with a change past the end is
 //! rebuilt without it. Both steps run incrementally and record their progress in index rows, so that commits stay small

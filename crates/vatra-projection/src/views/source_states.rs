@@ -1,4 +1,4 @@
-//! History of the updates that a record received from its external source (ADR 0043).
+//! History of the updates that a record received from its external source (ADR 0072).
 
 use vatra_model::change::{Edit, Op, RecordKind};
 use vatra_model::schema::alert_elements::SourceState;

@@ -1,7 +1,7 @@
 //! Priority inheritance: requests the entries that an urgent entry needs, ahead of any backlog.
 //!
 //! A sealed entry needs its key announcement. An edit needs the earlier changes of its record, which its author names in
-//! a [`Statement::Expedite`], so that relays can fetch them without reading the record (ADR 0097).
+//! a [`Statement::Expedite`], so that relays can fetch them without reading the record (ADR 0112).
 
 use std::collections::BTreeMap;
 

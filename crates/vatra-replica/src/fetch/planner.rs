@@ -2,7 +2,7 @@
 //!
 //! Each range is requested from one peer at a time. It moves to another peer only when the first stalls or finishes its
 //! response (see `responses`). The urgent entries of a gap are requested first. A *sweep* then requests the
-//! remaining classes, newest first, so that no entry is transferred twice. See ADR 0018.
+//! remaining classes, newest first, so that no entry is transferred twice. See ADR 0016.
 
 use std::collections::BTreeSet;
 

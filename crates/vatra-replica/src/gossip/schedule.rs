@@ -4,7 +4,7 @@
 //! change often, and follows the node's broadcast tree. Both intervals scale with the number of nodes and the message
 //! size, so that the gossip traffic received per node is roughly independent of mesh size. Periodic beacons repair any
 //! pulse that was lost while a tree changed. They list a bounded number of logs, so idle traffic does not grow as
-//! incarnations accumulate (ADR 0069).
+//! incarnations accumulate (ADR 0067).
 
 use core::net::SocketAddr;
 use std::collections::BTreeMap;

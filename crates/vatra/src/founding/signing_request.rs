@@ -1,4 +1,4 @@
-//! Signing requests and their responses: the files with which a node uses a root key on another machine (ADR 0089).
+//! Signing requests and their responses: the files with which a node uses a root key on another machine (ADR 0045).
 //!
 //! Neither file contains a secret. A response consists of a certificate and a charter, which the node verifies against
 //! the root key, so the medium that carries it need not be trusted. The operator authenticates a request by comparing

@@ -1,4 +1,4 @@
-//! Recognition of the events that MISP has pulled from a feed of the importing federation (ADR 0083).
+//! Recognition of the events that MISP has pulled from a feed of the importing federation (ADR 0082).
 
 use serde_json::value::RawValue;
 

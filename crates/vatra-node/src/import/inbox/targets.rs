@@ -205,7 +205,7 @@ impl Targets {
             .map_err(forbidden_field)
     }
 
-    /// Rejects an alert that the reviewer cannot read. The error reveals only that the external id is in use (ADR 0044).
+    /// Rejects an alert that the reviewer cannot read. The error reveals only that the external id is in use (ADR 0091).
     fn check_reviewer_clearance(&self, alert: &AlertView) -> Result<(), ServiceError> {
         if self.reviewer.is_cleared_for(alert.tlp) {
             return Ok(());

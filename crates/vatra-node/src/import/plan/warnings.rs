@@ -1,4 +1,4 @@
-//! Application of CAP messages, which can update, split, join and end warnings, and arrive in any order (ADR 0107).
+//! Application of CAP messages, which can update, split, join and end warnings, and arrive in any order (ADR 0105).
 
 use std::sync::Arc;
 
