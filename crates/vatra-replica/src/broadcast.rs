@@ -27,7 +27,7 @@ pub(crate) use stranded::{StrandedEntries, StrandedProgress};
 const ANNOUNCE_MS: u64 = 250;
 const ANNOUNCE_METERED_MS: u64 = 2_000;
 const ANNOUNCE_URGENT_MS: u64 = 50;
-/// Minimum interval between announcements to a peer, in milliseconds. Without it, each alert in a steady stream would
+/// Minimum interval between announcements to a peer, in milliseconds. Without it, each entry in a steady stream would
 /// cost three announcements in addition to its push.
 const ANNOUNCE_GAP_MS: u64 = 1_000;
 /// Minimum interval between announcements of flash entries to a peer, in milliseconds.
@@ -41,6 +41,13 @@ struct Broadcaster<'r> {
     peers: &'r mut Peers,
     logs: &'r Logs,
     second_route_budget: &'r mut SecondRouteBudget,
+}
+
+/// Consecutive entries of one class that go to the same peers.
+struct Push {
+    class: Class,
+    peers: Vec<NodeKey>,
+    entries: Vec<Arc<CheckedEntry>>,
 }
 
 impl Replica {
@@ -132,7 +139,7 @@ impl Broadcaster<'_> {
         ingress: &[Ingress],
         effects: &mut Vec<Effect>,
     ) {
-        let mut pushes: Vec<(Class, Vec<NodeKey>, Vec<Arc<CheckedEntry>>)> = Vec::new();
+        let mut pushes: Vec<Push> = Vec::new();
         for (entry, ingress) in entries.iter().zip(ingress) {
             let targets = self.push_targets(now, entry, *ingress);
             self.announce(now, entry, &targets, *ingress);
@@ -142,21 +149,24 @@ impl Broadcaster<'_> {
 
             let class = entry.header().class;
             match pushes.last_mut() {
-                Some((last_class, last_targets, batch))
-                    if *last_class == class && *last_targets == targets =>
-                {
-                    batch.push(entry.clone());
+                Some(last) if last.class == class && last.peers == targets => {
+                    last.entries.push(entry.clone());
                 }
-                _ => pushes.push((class, targets, vec![entry.clone()])),
+                _ => pushes.push(Push {
+                    class,
+                    peers: targets,
+                    entries: vec![entry.clone()],
+                }),
             }
         }
 
-        pushes.sort_by_key(|(class, _, _)| *class);
-        for (class, peers, entries) in pushes {
+        // The driver performs effects in order, so the most urgent class goes first.
+        pushes.sort_by_key(|push| push.class);
+        for push in pushes {
             effects.push(Effect::Push {
-                peers,
-                class,
-                entries,
+                peers: push.peers,
+                class: push.class,
+                entries: push.entries,
             });
         }
 
@@ -200,6 +210,7 @@ impl Broadcaster<'_> {
             return targets;
         }
 
+        // The budget is checked last, so that it is charged only for an entry that takes a second route.
         let second = Vec::from_iter(children.second.iter().copied().filter(is_missing));
         if ingress.is_along_tree()
             && !second.is_empty()
@@ -234,6 +245,8 @@ impl Broadcaster<'_> {
             // A fetched urgent entry is pushed without the entries below it, so those still need an announcement.
             let is_missing =
                 !(is_pushed && ingress.is_along_tree()) && peer.heights.of(&log) < height;
+
+            // The entry itself is already on its way, so that announcement need not hurry.
             let class = if is_pushed { Class::Routine } else { class };
             (peer.greeted && is_responsible && Some(*key) != ingress.peer() && is_missing)
                 .then(|| announcement_due(now, class, peer))

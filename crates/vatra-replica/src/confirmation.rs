@@ -34,7 +34,7 @@ impl Replica {
                 if node.node != origin || node.reachable {
                     is_ahead |=
                         self.has_more_of(&node.node, origin) || self.awaits_report(&node.node);
-                    is_silent |= !(node.reachable && self.has_full_report(&node.node));
+                    is_silent |= !node.reachable || !self.has_full_report(&node.node);
                 }
             }
 
@@ -62,6 +62,8 @@ impl Replica {
                 && latest.is_some_and(|latest| !latest.beacon.recovering)
                 && self.has_entries_beyond_gaps(&peer)
         });
+
+        // If every node is recovering, none would ever find an intact peer. Together they have all that is left.
         let reaches_all = members.iter().all(|member| {
             member.code == self.identity.member()
                 || nodes
@@ -106,6 +108,7 @@ impl Replica {
     }
 
     fn has_full_report(&self, node: &NodeKey) -> bool {
+        // A report with the maximum number of ranges may have been truncated.
         let latest = self.gossip.beacons().get(node);
         latest
             .is_some_and(|latest| latest.report.is_some() && latest.ahead().len() < PULSE_AHEAD_MAX)

@@ -57,6 +57,8 @@ impl Divergence {
             since: now,
             is_lasting: false,
         });
+
+        // Measure up to the report rather than `now`, so that one old pulse cannot make a difference last.
         difference.is_lasting |= seen.since(difference.since) >= LASTING_MS;
     }
 }
@@ -68,6 +70,8 @@ impl Replica {
             .chain_update(self.frontier().hash())
             .chain_update(self.trust.charter().state_hash())
             .chain_update(schema::fingerprint());
+
+        // Entries beyond a gap are applied too, but the frontier does not cover them.
         for (_, state) in self.logs.iter() {
             for hash in state
                 .ahead_durable()

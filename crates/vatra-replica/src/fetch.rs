@@ -118,11 +118,13 @@ impl Fetch {
         }
     }
 
-    /// Returns the number of logs being fetched and the number of ranges tracked for them.
-    pub(crate) fn counts(&self) -> (usize, usize) {
-        (
-            self.states.len(),
-            self.states.values().map(FetchState::ranges).sum(),
-        )
+    /// Returns the number of logs being fetched.
+    pub(crate) fn log_count(&self) -> usize {
+        self.states.len()
+    }
+
+    /// Returns the number of ranges tracked for the logs being fetched.
+    pub(crate) fn range_count(&self) -> usize {
+        self.states.values().map(FetchState::ranges).sum()
     }
 }

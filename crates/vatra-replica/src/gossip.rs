@@ -79,7 +79,8 @@ impl Gossip {
 
     /// Returns the topology, rebuilding it first if it is stale.
     pub(crate) fn topology(&mut self, me: NodeKey, peers: &mut Peers) -> &mut Topology {
-        if !std::mem::replace(&mut self.is_topology_fresh, true) {
+        if !self.is_topology_fresh {
+            self.is_topology_fresh = true;
             self.topology.rebuild(me, self.reported_links(me, peers));
             for (key, peer) in peers.iter_mut() {
                 peer.outgoing.is_watched_by_others = !self.topology.watches(key);

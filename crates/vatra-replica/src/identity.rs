@@ -184,7 +184,11 @@ impl Identity {
         let after = WallMs(self.opened.0.saturating_add(1));
         self.opened = self.wall.max(self.hlc.wall()).max(after);
         self.own_log = self.certificate.certificate().log(self.incarnation);
+
+        // A content key is announced within one log, so the new log needs its own.
         self.sealer.clear();
+
+        // No peer can have entries of a log that starts now.
         self.confirm();
     }
 
@@ -205,7 +209,7 @@ impl Identity {
 
     /// Returns whether to trust an unproven claim that another node has more of our log. Only the first call returns
     /// `true`.
-    pub(crate) fn trusts_unproven_height(&mut self) -> bool {
+    pub(crate) fn spend_trust_in_unproven_height(&mut self) -> bool {
         std::mem::take(&mut self.confirmation.may_trust_unproven_height)
     }
 }

@@ -36,7 +36,33 @@ impl Tally {
     }
 }
 
+/// The size of a frame as it arrived, including the entries that are then rejected.
+#[derive(Clone, Copy)]
+struct FrameSize {
+    entries: u64,
+    bytes: u64,
+}
+
+impl FrameSize {
+    fn of(entries: &[Arc<CheckedEntry>]) -> FrameSize {
+        FrameSize {
+            entries: entries.len() as u64,
+            bytes: entries.iter().map(|entry| entry_bytes(entry)).sum(),
+        }
+    }
+}
+
+/// The entries of a frame that remain after their logs have been registered.
+struct Admitted {
+    entries: Vec<Arc<CheckedEntry>>,
+    /// Number of entries that were dropped because they are pruned.
+    pruned: u64,
+}
+
 impl Replica {
+    /// Ingests one frame of verified entries.
+    ///
+    /// `peer` is `None` if they were read from a file, and `request` is `None` if they were pushed.
     pub(crate) fn handle_entries(
         &mut self,
         now: Now,
@@ -46,91 +72,40 @@ impl Replica {
         mut entries: Vec<Arc<CheckedEntry>>,
         effects: &mut Vec<Effect>,
     ) {
-        // A node whose disk was rolled back learns that from a frontier. Until then, it would pass an alert to sinks that
-        // have since been removed. Catch-up fetches these entries.
-        if request == Some(AHEAD_OF_REQUEST) && !self.has_compared_own_log {
-            entries.retain(|entry| entry.header().class != Class::Flash);
-        }
+        self.drop_premature_flash(request, &mut entries);
+        let size = FrameSize::of(&entries);
 
-        let received = entries.len() as u64;
-        let received_bytes = entries.iter().map(|entry| entry_bytes(entry)).sum();
-        let (entries, pruned) = self.register_logs(peer, logs, entries, effects);
-
+        let Admitted { entries, pruned } = self.register_logs(peer, logs, entries, effects);
         if !self.writes.can_write() {
-            // The entries cannot be stored now. They are requested again once writes succeed.
-            if let Some(peer) = peer {
-                for entry in &entries {
-                    self.fetcher()
-                        .record_unsaved(peer, entry.header().log, entry.header().seq.0);
-                    self.fetcher().hold_statements(peer, entry);
-                }
-            }
+            self.postpone_entries(peer, &entries);
             return;
         }
 
-        for (sender, entry) in std::mem::take(&mut self.fetch.held_statements) {
-            let held = [entry];
-            self.learn_statements(&held, effects);
-            self.ingest_entries(now, &held, Ingress::Pushed(sender), None, effects);
-        }
-
+        // An entry with erased changes is rejected unless the statement is known, so statements come first. These
+        // include the ones that arrived while the store could not be written, because a peer sends them only once.
+        self.ingest_held_statements(now, effects);
         self.learn_statements(&entries, effects);
-        let requested = peer
-            .and_then(|peer| self.peers.get(&peer)?.requests.get(request?))
-            .map(|requested| requested.want);
-        let ingress = match (peer, request) {
-            (None, _) => Ingress::File,
-            (Some(peer), None) => Ingress::Pushed(peer),
-            (Some(peer), Some(_))
-                if requested.is_some_and(|want| {
-                    matches!(want.classes, WantClasses::Routine | WantClasses::Expedited)
-                }) =>
-            {
-                Ingress::Expedited(peer)
-            }
-            (Some(peer), Some(_)) => Ingress::Fetched(peer),
-        };
 
+        let requested = self.requested_range(peer, request);
+        let ingress = ingress_of(peer, request, requested);
         self.stranded.record_unsolicited(now, request, &entries);
-
-        if let (Some(peer), Some(request)) = (peer, request)
-            && entries.iter().any(|entry| is_requested(requested, entry))
-        {
-            self.fetcher().record_delivery(now, &peer, request);
-        }
+        self.credit_delivery(now, peer, requested, &entries);
 
         let tally = self.ingest_entries(now, &entries, ingress, requested, effects);
 
-        if let Some(peer) = peer {
-            for entry in &entries {
-                self.fetcher().note_dependencies(now, peer, entry);
-            }
-            self.fetcher().request_dependencies(now, effects);
-        }
-
-        match (peer, request) {
-            (None, _) => effects.push(Effect::Event(Event::FileImported {
+        let Some(peer) = peer else {
+            effects.push(Effect::Event(Event::FileImported {
                 new: tally.new,
                 duplicates: pruned + tally.counted - tally.new,
-            })),
-            (Some(peer), Some(request)) => {
-                if let Some(peer) = self.peers.get_mut(&peer) {
-                    if requested.is_some_and(|want| !want.classes.is_urgent()) {
-                        peer.is_serving_bulk = entries
-                            .iter()
-                            .any(|entry| entry.header().class == Class::Bulk);
-                    }
-                    peer.requests.record_progress(
-                        now.mono,
-                        request,
-                        tally.counted,
-                        tally.next,
-                        received,
-                        received_bytes,
-                    );
-                }
-            }
-            (Some(_), None) => {}
+            }));
+            return;
+        };
+
+        // Dependencies are requested only now, because the same frame may have contained them.
+        self.fetch_dependencies(now, peer, &entries, effects);
+
+        if let Some(request) = request {
+            self.record_response_frame(now, peer, request, &entries, size, &tally);
         }
     }
 
@@ -151,12 +126,14 @@ impl Replica {
                 state.heights.record_entry(header.log, header.seq.0);
             }
 
-            let is_below = self
+            let is_below_height = self
                 .logs
                 .get(&header.log)
                 .is_some_and(|state| header.seq.0 < state.accepted().height);
             match self.ingest_entry(now, entry, ingress, effects) {
-                Ok(InsertOutcome::Suspect) if !is_below => {}
+                // A suspect below the height is usually a duplicate whose hash is no longer in memory, and counts as
+                // one. Any other suspect is not stored, so it must not count as progress.
+                Ok(InsertOutcome::Suspect) if !is_below_height => {}
                 // The entry is not stored and may have been dropped, so do not count it: the file must be imported
                 // again.
                 Ok(InsertOutcome::Deferred) if peer.is_none() => {}
@@ -164,6 +141,8 @@ impl Replica {
                     if matches!(outcome, InsertOutcome::New | InsertOutcome::Stray) {
                         tally.new += 1;
                     }
+
+                    // A peer must not be able to keep a request alive with entries from outside its range.
                     if peer.is_none() || is_requested(requested, entry) {
                         tally.count(entry);
                     }
@@ -181,16 +160,154 @@ impl Replica {
         tally
     }
 
-    /// Registers the logs that `entries` belong to, if they are new.
+    /// Adds an entry to its log and stages it if it is new, or uses it to replace a stored copy.
+    pub(crate) fn ingest_entry(
+        &mut self,
+        now: Now,
+        entry: &Arc<CheckedEntry>,
+        ingress: Ingress,
+        effects: &mut Vec<Effect>,
+    ) -> Result<InsertOutcome, Reject> {
+        // The log counts a corrupt or deleted entry as stored, so insertion would never stage its replacement.
+        if let Some(outcome) = self.replace_stored_entry(now, entry, ingress) {
+            return Ok(outcome);
+        }
+
+        // Insertion rejects an entry with unexplained omissions, so they must be noted first.
+        self.note_omissions(entry);
+
+        self.logs.check_quota(entry)?;
+        let outcome = self.insert_into_log(now, entry, ingress, effects)?;
+
+        match outcome {
+            InsertOutcome::New => {
+                self.stage_received(now, entry, ingress, Placement::InPlace, effects);
+            }
+            InsertOutcome::Stray => {
+                self.stage_received(now, entry, ingress, Placement::Stray, effects);
+            }
+            InsertOutcome::Suspect => self.forks.add_suspect(entry.clone(), effects),
+            InsertOutcome::Duplicate | InsertOutcome::Deferred | InsertOutcome::Repair => {}
+        }
+
+        // The entry may have closed a gap, and only now can the entries beyond it be checked against the hash chain.
+        self.forks
+            .check_broken_chain(&entry.header().log, &mut self.logs);
+        Ok(outcome)
+    }
+
+    /// Inserts an entry into the in-memory state of its log, and records what follows from the new height.
+    fn insert_into_log(
+        &mut self,
+        now: Now,
+        entry: &CheckedEntry,
+        ingress: Ingress,
+        effects: &mut Vec<Effect>,
+    ) -> Result<InsertOutcome, Reject> {
+        let log = entry.header().log;
+        let height_before = accepted_height(self.logs.get(&log));
+        let outcome = self.logs.insert(entry)?;
+        self.fetch.log_changed(log);
+
+        // Catch-up waits while a log is growing. Only pushes count, or it would wait for its own responses.
+        let has_grown = accepted_height(self.logs.get(&log)) > height_before;
+        if has_grown && matches!(ingress, Ingress::Pushed(_)) {
+            self.logs.record_growth(&log, now.mono);
+        }
+
+        if height_before == 0 && self.learn_writer(&log) {
+            effects.push(Effect::TrustChanged);
+        }
+
+        Ok(outcome)
+    }
+
+    /// Stages a received entry that this node did not have.
+    fn stage_received(
+        &mut self,
+        now: Now,
+        entry: &Arc<CheckedEntry>,
+        ingress: Ingress,
+        placement: Placement,
+        effects: &mut Vec<Effect>,
+    ) {
+        let header = entry.header();
+        if self.is_own(&header.log) {
+            // An entry of our current log that we did not have proves that this store is stale.
+            self.begin_incarnation(IncarnationReason::StaleStore, effects);
+        }
+
+        self.identity.observe(header.hlc, now);
+        self.logs.charge_staged(entry);
+        self.writes.stage(entry.clone(), ingress, placement);
+    }
+
+    /// Uses `entry` to replace a stored copy that is corrupt, or whose bytes were deleted under a void statement.
     ///
-    /// Returns the entries whose logs were not rejected, and the number of entries dropped because they are pruned.
+    /// Returns `None` if no such copy awaits this entry.
+    fn replace_stored_entry(
+        &mut self,
+        now: Now,
+        entry: &Arc<CheckedEntry>,
+        ingress: Ingress,
+    ) -> Option<InsertOutcome> {
+        let state = self.logs.get(&entry.header().log)?;
+        let is_complete = state.removals.permits_omissions(entry);
+
+        if is_complete && let Some(verified) = self.fetch.repair.accept_replacement(now.mono, entry)
+        {
+            for replacement in verified {
+                self.writes.stage(replacement, ingress, Placement::Repair);
+            }
+            return Some(InsertOutcome::Repair);
+        }
+
+        if !self.fetch.refetch.is_wanted(state, entry) {
+            return None;
+        }
+
+        // A peer that has deleted the same bytes sends an incomplete copy, which is not misbehaviour.
+        if !is_complete {
+            return Some(InsertOutcome::Duplicate);
+        }
+
+        self.writes
+            .stage(entry.clone(), ingress, Placement::Refetch);
+        Some(InsertOutcome::Repair)
+    }
+
+    /// Remembers the changes that a missing entry of this node's member lacks, although no statement removes them.
+    fn note_omissions(&mut self, entry: &CheckedEntry) {
+        let header = entry.header();
+        let Some(state) = self.logs.get(&header.log) else {
+            return;
+        };
+
+        // Only the member that wrote a change can erase it, so our operator cannot confirm the omissions of others.
+        let is_ours = state.member() == self.identity.member();
+        if is_ours && !state.contains(header.seq.0) && !state.removals.permits_omissions(entry) {
+            self.logs.record_omissions(entry);
+        }
+    }
+
+    /// Drops the flash entries that a peer sent without a request, if this node has yet to compare its own log.
+    ///
+    /// A node whose disk was rolled back learns that from a frontier. Until then, it would pass these entries to
+    /// consumers that have since been removed. Catch-up fetches them later.
+    fn drop_premature_flash(&self, request: Option<u32>, entries: &mut Vec<Arc<CheckedEntry>>) {
+        if request == Some(AHEAD_OF_REQUEST) && !self.has_compared_own_log {
+            entries.retain(|entry| entry.header().class != Class::Flash);
+        }
+    }
+
+    /// Registers the logs that `entries` belong to, if they are new, and drops the entries of rejected or pruned logs.
     fn register_logs(
         &mut self,
         peer: Option<NodeKey>,
         logs: Vec<CheckedLog>,
         mut entries: Vec<Arc<CheckedEntry>>,
         effects: &mut Vec<Effect>,
-    ) -> (Vec<Arc<CheckedEntry>>, u64) {
+    ) -> Admitted {
         let reject = |reject| Effect::Event(Event::Rejected { peer, reject });
 
         // Do not let a lagging peer resurrect a fully pruned log.
@@ -249,88 +366,107 @@ impl Replica {
             }
         }
 
-        (admitted, pruned as u64)
+        Admitted {
+            entries: admitted,
+            pruned: pruned as u64,
+        }
     }
 
-    /// Adds an entry to its log and stages it if it is new, or uses it to repair a corrupt entry.
-    pub(crate) fn ingest_entry(
+    /// Arranges to recover entries that arrived from a peer while the store cannot be written.
+    fn postpone_entries(&mut self, peer: Option<NodeKey>, entries: &[Arc<CheckedEntry>]) {
+        let Some(peer) = peer else {
+            return;
+        };
+
+        let mut fetcher = self.fetcher();
+        for entry in entries {
+            let header = entry.header();
+            fetcher.record_unsaved(peer, header.log, header.seq.0);
+            fetcher.hold_statements(peer, entry);
+        }
+    }
+
+    /// Ingests the entries with statements that [`Replica::postpone_entries`] kept.
+    fn ingest_held_statements(&mut self, now: Now, effects: &mut Vec<Effect>) {
+        for (sender, entry) in std::mem::take(&mut self.fetch.held_statements) {
+            let held = [entry];
+            self.learn_statements(&held, effects);
+            self.ingest_entries(now, &held, Ingress::Pushed(sender), None, effects);
+        }
+    }
+
+    /// Returns the range that a frame responds to, or `None` if it matches no open request.
+    fn requested_range(&self, peer: Option<NodeKey>, request: Option<u32>) -> Option<Want> {
+        let peer = self.peers.get(&peer?)?;
+        let open = peer.requests.get(request?)?;
+        Some(open.want)
+    }
+
+    /// Restores a peer's credibility if it sent any of the requested entries, whether or not they are then accepted.
+    fn credit_delivery(
         &mut self,
         now: Now,
-        entry: &Arc<CheckedEntry>,
-        ingress: Ingress,
+        peer: Option<NodeKey>,
+        requested: Option<Want>,
+        entries: &[Arc<CheckedEntry>],
+    ) {
+        let (Some(peer), Some(want)) = (peer, requested) else {
+            return;
+        };
+
+        if entries.iter().any(|entry| is_requested(requested, entry)) {
+            self.fetcher().record_delivery(now, &peer, want.request);
+        }
+    }
+
+    /// Requests the missing entries that the urgent ones among `entries` depend on.
+    fn fetch_dependencies(
+        &mut self,
+        now: Now,
+        peer: NodeKey,
+        entries: &[Arc<CheckedEntry>],
         effects: &mut Vec<Effect>,
-    ) -> Result<InsertOutcome, Reject> {
-        if self
-            .logs
-            .get(&entry.header().log)
-            .is_some_and(|state| state.removals.permits_omissions(entry))
-            && let Some(found) = self.fetch.repair.accept_replacement(now.mono, entry)
-        {
-            for entry in found {
-                self.writes.stage(entry, ingress, Placement::Repair);
-            }
-            return Ok(InsertOutcome::Repair);
+    ) {
+        let mut fetcher = self.fetcher();
+        for entry in entries {
+            fetcher.note_dependencies(now, peer, entry);
+        }
+        fetcher.request_dependencies(now, effects);
+    }
+
+    /// Updates the progress of a request, and the statistics of its link, after one frame of the response.
+    fn record_response_frame(
+        &mut self,
+        now: Now,
+        peer: NodeKey,
+        request: u32,
+        entries: &[Arc<CheckedEntry>],
+        size: FrameSize,
+        tally: &Tally,
+    ) {
+        let Some(peer) = self.peers.get_mut(&peer) else {
+            return;
+        };
+
+        // An urgent response is filtered or very short, so it does not show what the backlog consists of.
+        let is_backlog = peer
+            .requests
+            .get(request)
+            .is_some_and(|open| !open.want.classes.is_urgent());
+        if is_backlog {
+            peer.is_serving_bulk = entries
+                .iter()
+                .any(|entry| entry.header().class == Class::Bulk);
         }
 
-        let header = *entry.header();
-        if let Some(state) = self.logs.get(&header.log) {
-            let is_complete = state.removals.permits_omissions(entry);
-            if self.fetch.refetch.is_wanted(state, entry) {
-                // A peer that has deleted the same bytes sends an incomplete copy, which is not misbehaviour.
-                if !is_complete {
-                    return Ok(InsertOutcome::Duplicate);
-                }
-                self.writes
-                    .stage(entry.clone(), ingress, Placement::Refetch);
-                return Ok(InsertOutcome::Repair);
-            }
-
-            if !is_complete
-                && !state.contains(header.seq.0)
-                && state.member() == self.identity.member()
-            {
-                self.logs.record_omissions(entry);
-            }
-        }
-
-        let before = accepted_height(self.logs.get(&header.log));
-        self.logs.check_quota(entry)?;
-        let accepted = self.logs.insert(entry)?;
-        self.fetch.log_changed(header.log);
-
-        if matches!(ingress, Ingress::Pushed(_))
-            && accepted_height(self.logs.get(&header.log)) > before
-        {
-            self.logs.record_growth(&header.log, now.mono);
-        }
-
-        if before == 0 && self.learn_writer(&header.log) {
-            effects.push(Effect::TrustChanged);
-        }
-
-        match accepted {
-            InsertOutcome::New | InsertOutcome::Stray => {
-                if self.is_own(&header.log) {
-                    // An entry of our current log that we did not have proves that this store is stale.
-                    self.begin_incarnation(IncarnationReason::StaleStore, effects);
-                }
-
-                self.identity.observe(header.hlc, now);
-                let placement = if accepted == InsertOutcome::Stray {
-                    Placement::Stray
-                } else {
-                    Placement::InPlace
-                };
-
-                self.logs.charge_staged(entry);
-                self.writes.stage(entry.clone(), ingress, placement);
-            }
-            InsertOutcome::Suspect => self.forks.add_suspect(entry.clone(), effects),
-            InsertOutcome::Duplicate | InsertOutcome::Deferred | InsertOutcome::Repair => {}
-        }
-
-        self.forks.check_broken_chain(&header.log, &mut self.logs);
-        Ok(accepted)
+        peer.requests.record_progress(
+            now.mono,
+            request,
+            tally.counted,
+            tally.next,
+            size.entries,
+            size.bytes,
+        );
     }
 
     /// Trusts the certificate of a log's origin once the log has a contiguous entry. Returns whether the trust state
@@ -379,9 +515,24 @@ impl Replica {
     /// Heights can be forged, so this happens only once per run. After that, only the entries themselves are proof.
     pub(crate) fn check_own_height(&mut self, log: LogId, height: u64, effects: &mut Vec<Effect>) {
         let is_more = height.min(self.logs.end(&log)) > accepted_height(self.logs.get(&log));
-        if is_more && self.is_own(&log) && self.identity.trusts_unproven_height() {
+        if is_more && self.is_own(&log) && self.identity.spend_trust_in_unproven_height() {
             self.begin_incarnation(IncarnationReason::StaleStore, effects);
         }
+    }
+}
+
+/// Returns the way in which a frame arrived. `requested` is the open request that it answers, if any.
+fn ingress_of(peer: Option<NodeKey>, request: Option<u32>, requested: Option<Want>) -> Ingress {
+    let Some(peer) = peer else {
+        return Ingress::File;
+    };
+    if request.is_none() {
+        return Ingress::Pushed(peer);
+    }
+
+    match requested.map(|want| want.classes) {
+        Some(WantClasses::Routine | WantClasses::Expedited) => Ingress::Expedited(peer),
+        _ => Ingress::Fetched(peer),
     }
 }
 

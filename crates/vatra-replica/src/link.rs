@@ -126,6 +126,7 @@ impl ReceivedDescriptors {
             skipped: None,
         };
 
+        // The sender forgets its descriptors at the same count, and then describes each log again.
         if self.recent.len() >= LANE_LOGS {
             let recent = std::mem::take(&mut self.recent);
             self.logs.retain(|log, _| recent.contains(log));
@@ -137,6 +138,7 @@ impl ReceivedDescriptors {
             self.recent.insert(log);
         }
 
+        // All runs share one budget, so that a small frame of compressed entries cannot exhaust memory.
         let mut budget_bytes = FRAME_INFLATED_BYTES_MAX;
         for run in frame.runs {
             if let Some(unverified) = self.unverified.remove(&run.log) {

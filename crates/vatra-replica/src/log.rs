@@ -112,7 +112,8 @@ pub(crate) struct Logs {
 }
 
 impl LogState {
-    fn new(checked: CheckedLog, head: Head, unsaved: bool, removals: &ErasureLedger) -> LogState {
+    /// Creates the state of a log whose descriptor has yet to be written.
+    fn new(checked: CheckedLog, head: Head, removals: &ErasureLedger) -> LogState {
         LogState {
             removals: removals.for_member(checked.certificate.member).clone(),
             checked,
@@ -124,7 +125,7 @@ impl LogState {
             fork: None,
             revocation: None,
             broken: None,
-            unsaved,
+            unsaved: true,
             growth: None,
         }
     }
@@ -245,6 +246,8 @@ impl LogState {
     fn update_fork_head(&mut self) {
         let log = self.checked.id;
         let is_complete = self.durable.height >= self.end();
+
+        // Some nodes never had the pruned entry, so all use zeros for its hash and their heads still match.
         let trunk = if is_complete && self.ends_in_pruned() {
             EntryHash::ZERO
         } else {
@@ -291,7 +294,8 @@ impl Logs {
         fork: Option<Fork>,
     ) {
         let known = self.logs.remove(&checked.id).and_then(|known| known.fork);
-        let mut state = LogState::new(checked, head, false, &self.removals);
+        let mut state = LogState::new(checked, head, &self.removals);
+        state.unsaved = false;
         for row in ahead {
             state.ahead.insert(
                 row.seq,
@@ -304,6 +308,8 @@ impl Logs {
         }
 
         state.fork = fork;
+
+        // The row may lag behind the stored entries. Those that chain to it are on disk, and so are durable.
         state.close_gap();
         state.durable = state.accepted;
         state.closing.clear();
@@ -464,6 +470,7 @@ impl Logs {
             {
                 ahead.durable = true;
             } else if (state.durable.height..state.accepted.height).contains(&header.seq.0) {
+                // The gap below the entry closed while the batch was in flight, so no durable height covers it yet.
                 state.closing.insert(header.seq.0);
             }
         }
@@ -483,9 +490,10 @@ impl Logs {
     pub(crate) fn reset_entries(&mut self) {
         self.touched.extend(self.logs.keys());
         for state in self.logs.values_mut() {
+            // Proofs and cutoffs remain valid, regardless of what reached the disk.
             let fork = state.fork.take();
             let revocation = state.revocation.take();
-            *state = LogState::new(state.checked.clone(), Head::EMPTY, true, &self.removals);
+            *state = LogState::new(state.checked.clone(), Head::EMPTY, &self.removals);
             state.fork = fork;
             state.revocation = revocation;
             state.end_at_fork();

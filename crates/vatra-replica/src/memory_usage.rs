@@ -34,8 +34,10 @@ impl Replica {
             .map(|(_, beacons)| beacon_bytes(beacons))
             .sum();
 
-        let (fetched, ranges) = self.fetch.counts();
-        let (heads, versions) = self.peers.cache.counts();
+        let fetched = self.fetch.log_count();
+        let ranges = self.fetch.range_count();
+        let heads = self.peers.cache.head_count();
+        let versions = self.peers.cache.beacon_version_count();
         let records = self.peers.cache.rate_limiter_count() + self.fetch.repair.len();
         let items = fetched + self.fetch.rejected_count() + heads;
         logs + waiting

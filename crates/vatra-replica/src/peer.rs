@@ -96,10 +96,12 @@ impl Peer {
         } else {
             REQUEST_MS_MAX
         };
-        let endless = request
+
+        // Without an overall limit, a peer could hold a range indefinitely by sending one entry before each timeout.
+        let latest = request
             .sent_at
             .plus(duration_max + 4 * self.path.timeout_ms());
-        request.progress_at.plus(self.timeout_ms()).min(endless)
+        request.progress_at.plus(self.timeout_ms()).min(latest)
     }
 
     /// Returns the time of the next request timeout or the end of the backoff, whichever is earlier.
@@ -122,6 +124,12 @@ impl Peer {
         self.requests.cancel_stalled(now, &stalled);
         stalled
     }
+}
+
+/// The peers whose queued messages are due.
+pub(crate) struct DuePeers {
+    pub(crate) gossip: Vec<NodeKey>,
+    pub(crate) announcements: Vec<NodeKey>,
 }
 
 /// All live links, and the peer state that outlives a link.
@@ -273,25 +281,31 @@ impl Peers {
         }
     }
 
-    /// Returns the peers with gossip due and the peers with announcements due.
-    pub(crate) fn due_now(&mut self, now: Now) -> (Vec<NodeKey>, Vec<NodeKey>) {
+    /// Returns the peers whose queued messages are due, and advances the deadline past them. The caller must send those
+    /// messages.
+    pub(crate) fn due_now(&mut self, now: Now) -> DuePeers {
         let is_due = |due: Option<MonoMs>| due.is_some_and(|due| due <= now.mono);
-        let due = |which: fn(&Outgoing) -> Option<MonoMs>| {
-            self.links
-                .iter()
-                .filter(|(_, peer)| is_due(which(&peer.outgoing)))
-                .map(|(key, _)| *key)
-                .collect()
-        };
+        let mut gossip = Vec::new();
+        let mut announcements = Vec::new();
+        for (key, peer) in &self.links {
+            if is_due(peer.outgoing.gossip_at()) {
+                gossip.push(*key);
+            }
+            if is_due(peer.outgoing.announce_at()) {
+                announcements.push(*key);
+            }
+        }
 
-        let gossip_due = due(Outgoing::gossip_at);
-        let announces = due(Outgoing::announce_at);
         let all = self
             .links
             .values()
             .flat_map(|peer| [peer.outgoing.gossip_at(), peer.outgoing.announce_at()]);
         self.due = all.flatten().filter(|due| *due > now.mono).min();
-        (gossip_due, announces)
+
+        DuePeers {
+            gossip,
+            announcements,
+        }
     }
 
     /// Returns the time of the next request timeout or end of backoff of any peer.

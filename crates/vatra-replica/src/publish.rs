@@ -17,8 +17,8 @@ use crate::writes::{Ingress, Placement};
 
 /// Maximum number of changes in one `flash` entry (ADR 0112).
 ///
-/// The limit is low so that an urgent alert does not wait for many others to be signed, verified and transferred. It is
-/// above one so that a burst does not need a signature per change.
+/// The limit is low so that an urgent change does not wait for many others to be signed, verified and transferred. It
+/// is above one so that a burst does not need a signature per change.
 pub const FLASH_ENTRY_CHANGES_MAX: usize = 8;
 /// Maximum total size of the changes in a `flash` entry, in bytes. A single change may be larger.
 pub const FLASH_ENTRY_BYTES_MAX: usize = 16 * 1024;
@@ -26,7 +26,7 @@ pub const FLASH_ENTRY_BYTES_MAX: usize = 16 * 1024;
 /// which one entry occupies a slow link.
 pub const BATCH_ENTRY_BYTES_MAX: usize = 128 * 1024;
 
-/// Returns the class to send with. Exercise traffic is always `Bulk`, so that it never delays real alerts.
+/// Returns the class to send with. Exercise traffic is always `Bulk`, so that it never delays real traffic.
 fn lane(class: Class, readers: &Readers) -> Class {
     if readers.audience().exercise().is_some() {
         Class::Bulk
@@ -244,6 +244,7 @@ impl Replica {
             waiting.push((key, call));
         }
 
+        // Seal the changes of all publications in one call, so that the workers can share them.
         let mut to_seal = Vec::new();
         for (key, call) in &mut waiting {
             if let Some(key) = key.as_deref() {
@@ -252,6 +253,8 @@ impl Replica {
         }
         self.identity.sealer.seal(to_seal);
 
+        // An entry has one class and one key, so sorting by both lets more changes share a signature. The sort is
+        // stable, which keeps the order of the publications within each group.
         waiting.sort_by_key(|(key, call)| {
             let announced = key.as_ref().map(|key| key.reference().announced);
             (call.class, announced)
@@ -309,7 +312,7 @@ impl Replica {
             let seq = self.next_seq();
             let key = self.identity.sealer.create_key(log, seq, readers);
 
-            // A later alert of any class may need the announcement, so it must be as urgent as the most urgent of them.
+            // A later entry of any class may need the announcement, so it must be as urgent as the most urgent of them.
             self.sign_entry(
                 now,
                 lane(Class::Flash, readers),
@@ -351,7 +354,7 @@ impl Replica {
         }
 
         let own_log = self.own_log();
-        if self.logs.next(&own_log).0.0 > 0 {
+        if self.next_seq().0 > 0 {
             return self.logs.can_append(&own_log);
         }
 

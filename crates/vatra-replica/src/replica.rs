@@ -122,8 +122,9 @@ impl Replica {
             let is_own = descriptor.incarnation == incarnation
                 && SignedCertificate::decode(&descriptor.certificate).is_ok_and(is_mine);
             match replica.restore_log(log) {
+                Ok(()) => {}
                 Err(reject) if is_own => return Err(reject),
-                restored => replica.skipped_logs.extend(restored.err()),
+                Err(reject) => replica.skipped_logs.push(reject),
             }
         }
 
@@ -180,6 +181,8 @@ impl Replica {
     /// Call [`Replica::flush`] after each round of inputs.
     pub fn handle(&mut self, now: Now, input: Input, effects: &mut Vec<Effect>) {
         self.identity.set_wall(now.wall);
+
+        // Timestamps must increase along a log, so only a new log can use a clock that was set back.
         if matches!(input, Input::Publish { .. }) && self.identity.restart_hlc_if_ahead(now) {
             self.begin_incarnation(IncarnationReason::ClockSetBack, effects);
         }
@@ -230,6 +233,7 @@ impl Replica {
                 headers,
                 stray,
             } => {
+                // The result does not say which component asked for it, so each one checks whether it applies.
                 self.learn_end(log, from, count_max, &headers);
                 self.check_pins(log, &headers);
                 self.adopt_stored(log, count_max, &headers);
@@ -276,15 +280,16 @@ impl Replica {
     fn run_timers(&mut self, now: Now, effects: &mut Vec<Effect>) {
         self.gossiper().run_schedule(now, effects);
         if self.peers.deadline().is_some_and(|due| due <= now.mono) {
-            let (gossip_due, announces) = self.peers.due_now(now);
-            for peer in gossip_due {
+            let due_peers = self.peers.due_now(now);
+            for peer in due_peers.gossip {
                 self.gossiper().send_gossip(now, peer, effects);
             }
 
-            for peer in announces {
+            for peer in due_peers.announcements {
                 self.send_announcements(now, peer, effects);
             }
 
+            // The next plan cancels the stalled requests, and moves their ranges to other peers.
             if self.peers.next_stall().is_some_and(|due| due <= now.mono) {
                 self.fetch.invalidate_plan();
             }

@@ -202,6 +202,7 @@ impl Replica {
                 unlinked_since: self.peers.unlinked.get(&node).copied(),
                 has_other_charter: self.has_other_charter(&node),
                 software: latest.map(|latest| {
+                    // Another node chose this text, and it ends up in terminals and logs.
                     let printable = latest
                         .beacon
                         .software
@@ -260,13 +261,11 @@ impl Replica {
             lags.insert(member.code, MemberLag::default());
         }
 
-        for (member, (entries, behind_ms)) in
-            self.fetch
-                .missing(now, &self.logs, &self.peers, self.gossip.beacons())
-        {
+        let beacons = self.gossip.beacons();
+        for (member, missing) in self.fetch.missing(now, &self.logs, &self.peers, beacons) {
             let lag = lags.entry(member).or_default();
-            lag.entries = entries;
-            lag.behind_ms = behind_ms;
+            lag.entries = missing.entries;
+            lag.behind_ms = missing.behind_ms;
         }
 
         for node in self.nodes() {
@@ -281,9 +280,9 @@ impl Replica {
 
         for (member, lag) in &mut lags {
             lag.unlinked_since = lag.unlinked_since.filter(|_| !lag.linked);
-            lag.eta_ms = (lag.entries > 0)
-                .then(|| self.fetch.rates.eta_ms(now.mono, member, lag.entries))
-                .flatten();
+            if lag.entries > 0 {
+                lag.eta_ms = self.fetch.rates.eta_ms(now.mono, member, lag.entries);
+            }
         }
 
         lags
@@ -310,10 +309,13 @@ impl Replica {
         let state = self.logs.get(log);
         let heights = self.known_heights(log);
         let is_stray = state.is_some_and(|state| state.end() <= seq.0);
-        let nodes = heights.iter().filter(|(node, height)| match is_stray {
-            // Heights do not cover strays. A peer has this stray if its set hash equals ours.
-            true => self.forks.strays.are_shared(node, log, &self.logs),
-            false => **height > seq.0,
+        let nodes = heights.iter().filter(|(node, height)| {
+            if is_stray {
+                // Heights do not cover strays. A peer has this stray if its set hash equals ours.
+                self.forks.strays.are_shared(node, log, &self.logs)
+            } else {
+                **height > seq.0
+            }
         });
         let mut holders: BTreeSet<NodeKey> = nodes.map(|(node, _)| *node).collect();
 

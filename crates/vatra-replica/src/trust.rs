@@ -39,6 +39,14 @@ struct KnownNode {
     has_consented: bool,
 }
 
+/// The party that supplied a certificate.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Source {
+    /// The node itself, which thereby consents to the membership.
+    Node,
+    ThirdParty,
+}
+
 /// A log whose descriptor has been verified against the charter.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CheckedLog {
@@ -112,7 +120,7 @@ impl Trust {
     ///
     /// Returns [`AdmitError`] if the charter does not admit the certificate.
     pub fn learn(&mut self, signed: &SignedCertificate) -> Result<bool, AdmitError> {
-        self.remember(signed, false)
+        self.remember(signed, Source::ThirdParty)
     }
 
     /// Adds a certificate that the node presented itself or has written under. Returns `true` if it was stored.
@@ -124,16 +132,15 @@ impl Trust {
     ///
     /// Returns [`AdmitError`] if the charter does not admit the certificate.
     pub fn learn_from_node(&mut self, signed: &SignedCertificate) -> Result<bool, AdmitError> {
-        self.remember(signed, true)
+        self.remember(signed, Source::Node)
     }
 
-    fn remember(
-        &mut self,
-        signed: &SignedCertificate,
-        has_consented: bool,
-    ) -> Result<bool, AdmitError> {
+    fn remember(&mut self, signed: &SignedCertificate, source: Source) -> Result<bool, AdmitError> {
+        let has_consented = source == Source::Node;
         let key = signed.certificate().key;
         let certificate = signed.certificate();
+
+        // Every beacon carries its certificate, so do not verify a known one again.
         if let Some(known) = self.nodes.get_mut(&key)
             && known.signed == *signed
         {
@@ -154,6 +161,7 @@ impl Trust {
                 }
                 known.has_consented
             }
+            // Any member can certify any key, so only the node itself may change its member, and only once.
             Some(known) if known.has_consented || !has_consented => return Ok(false),
             _ => has_consented,
         };
@@ -280,6 +288,8 @@ impl Trust {
         let certificate = signed.certificate().clone();
         let role = self.charter.log_role(certificate.member);
         let term = descriptor.incarnation.term();
+
+        // A known certificate was verified for the current term only. Any other must be checked against the charter.
         let public = match self.nodes.get(&certificate.key) {
             Some(known)
                 if known.signed == signed && term == self.charter.term(certificate.member) =>

@@ -157,6 +157,8 @@ impl Replica {
             let takes_writes = self.writes.can_write();
             self.fetcher().plan(now, takes_writes, effects);
         }
+
+        // Whatever arrives during a write accumulates, and shares the next commit.
         if self.writes.in_flight.is_some() {
             return;
         }
@@ -174,10 +176,10 @@ impl Replica {
         now: Now,
         effects: &mut Vec<Effect>,
     ) -> Vec<SignedPublication> {
-        let of_others = self.writes.staged.len();
+        let staged_before = self.writes.staged.len();
         let publications = self.sign_outbox(now, effects);
 
-        let signed = self.writes.staged.iter().skip(of_others);
+        let signed = self.writes.staged.iter().skip(staged_before);
         let own: Vec<_> = signed.map(|staged| staged.entry.clone()).collect();
         for entry in &own {
             self.logs.charge_staged(entry);
@@ -224,6 +226,8 @@ impl Replica {
 
         let is_just_signed =
             !staged.is_empty() && staged.iter().all(|staged| staged.ingress == Ingress::Local);
+
+        // Strip the entries only now, because a deletion may have become due since they were staged.
         let (ingress, entries) = staged
             .into_iter()
             .map(|staged| (staged.ingress, self.logs.stripped(staged.entry)))
@@ -265,6 +269,8 @@ impl Replica {
         );
 
         let strays = self.logs.mark_durable(&done.batch);
+
+        // The driver has added the batch to the stored bytes, so its entries must no longer count as staged.
         self.logs
             .reset_staged(self.writes.entries().map(Arc::as_ref));
         for (log, stray) in strays {
@@ -413,8 +419,12 @@ impl Replica {
             self.writes.incarnation = failed.batch.incarnation.map(|(_, _, reason)| reason);
         }
 
+        // The entries that were staged during the write may chain to those that failed.
         self.writes.staged.clear();
+
+        // The announcement of a content key may have been in the failed batch.
         self.identity.sealer.clear();
+
         self.logs.reset_staged(std::iter::empty());
         self.fetch.repair.handle_write_failure(now.mono);
         self.logs.reset_entries();
@@ -474,7 +484,7 @@ impl Replica {
     /// Sets whether the store accepts writes, which is advertised to other nodes. Catch-up pauses while the store is
     /// read-only.
     pub fn set_writable(&mut self, writable: bool) {
-        if writable == self.writes.is_read_only {
+        if writable != self.writes.is_writable() {
             self.gossip.schedule.state_changed();
             if writable {
                 self.fetch.invalidate_plan();

@@ -127,9 +127,10 @@ impl StrandedEntries {
 
             // Skip a gap the first time it is seen, because a push or announcement may be in flight. Wait longer if a
             // peer claims that it can fill the gap.
-            let is_stranded = match is_claimed {
-                false => before.is_some(),
-                true => same.is_some_and(|same| now.mono.since(same.since) >= CLAIMED_MS),
+            let is_stranded = if is_claimed {
+                same.is_some_and(|same| now.mono.since(same.since) >= CLAIMED_MS)
+            } else {
+                before.is_some()
             };
             if is_stranded {
                 stranded.push(*log);
@@ -152,9 +153,12 @@ impl StrandedEntries {
                 is_more = true;
                 break;
             }
-            let (is_sent, more) = send_log(now, log, logs, peers, effects);
-            sent_logs += usize::from(is_sent);
-            is_more |= more;
+
+            let round = send_log(now, log, logs, peers, effects);
+            if round.is_sent {
+                sent_logs += 1;
+            }
+            is_more |= round.is_more;
         }
 
         if is_more {
@@ -163,16 +167,25 @@ impl StrandedEntries {
     }
 }
 
-/// Sends the next stranded entries of `log` to every peer. Returns whether any were sent, and whether any remain.
+/// The result of one round for one log.
+#[derive(Default)]
+struct LogRound {
+    /// Whether entries were sent to any peer.
+    is_sent: bool,
+    /// Whether entries remain for a later round.
+    is_more: bool,
+}
+
+/// Sends the next stranded entries of `log` to every peer.
 fn send_log(
     now: Now,
     log: LogId,
     logs: &Logs,
     peers: &mut Peers,
     effects: &mut Vec<Effect>,
-) -> (bool, bool) {
+) -> LogRound {
     let Some(state) = logs.get(&log) else {
-        return (false, false);
+        return LogRound::default();
     };
 
     let mut is_sent = false;
@@ -182,8 +195,13 @@ fn send_log(
         let progress = resume_from(now, state, known);
         let mut seqs = state.ahead_durable().skip_while(|seq| *seq < progress.next);
         let Some(from) = seqs.next() else { continue };
-        let others = seqs.by_ref().take(ENTRIES_PER_ROUND - 1);
-        let (more, last) = others.fold((1_u64, from), |(count, _), seq| (count + 1, seq));
+
+        let mut last = from;
+        let mut count = 1_u64;
+        for seq in seqs.by_ref().take(ENTRIES_PER_ROUND - 1) {
+            last = seq;
+            count += 1;
+        }
         is_more |= seqs.next().is_some();
 
         let to = last.saturating_add(1);
@@ -206,7 +224,7 @@ fn send_log(
         // Add only the entries just sent, so that later arrivals below `next` show up as a mismatch.
         let progress = StrandedProgress {
             next: to,
-            count: progress.count + more,
+            count: progress.count + count,
             ..progress
         };
         peer.stranded_progress.insert(log, progress);
@@ -214,7 +232,7 @@ fn send_log(
         is_sent = true;
     }
 
-    (is_sent, is_more)
+    LogRound { is_sent, is_more }
 }
 
 /// Returns the progress from which to continue sending to a peer. It restarts, with backoff, if entries have arrived

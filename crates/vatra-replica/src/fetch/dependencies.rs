@@ -63,6 +63,8 @@ impl Fetcher<'_> {
         let Some(state) = self.logs.get(&header.log) else {
             return;
         };
+
+        // An entry that was rejected must not be able to trigger requests.
         if !header.class.is_urgent() || !state.contains(header.seq.0) {
             return;
         }
@@ -84,6 +86,7 @@ impl Fetcher<'_> {
             return;
         }
 
+        // The limit is per member, so that one member cannot crowd out the dependencies of the others.
         let named_by = state.member();
         let awaited = &mut self.fetch.dependencies.awaited;
         let used = awaited
@@ -163,18 +166,16 @@ impl Fetcher<'_> {
         })?;
 
         let mut urgent = 0;
-        for Want {
-            log: requested,
-            from,
-            to,
-            classes,
-            ..
-        } in peer.requests.iter().map(|request| request.want)
-        {
-            if classes == WantClasses::Expedited && requested == log && (from..to).contains(&seq) {
+        for request in peer.requests.iter() {
+            let want = request.want;
+            let covers_entry = want.log == log && (want.from..want.to).contains(&seq);
+            if want.classes == WantClasses::Expedited && covers_entry {
                 return None;
             }
-            urgent += usize::from(classes.is_urgent());
+
+            if want.classes.is_urgent() {
+                urgent += 1;
+            }
         }
 
         (urgent < URGENT_WANTS_MAX).then_some(*key)

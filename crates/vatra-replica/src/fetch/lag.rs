@@ -87,16 +87,24 @@ fn origin_height(beacons: &Beacons, log: &LogId, state: &LogState) -> u64 {
         .unwrap_or(0)
 }
 
+/// The entries of one member that are known to exist but are missing here.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Missing {
+    pub(crate) entries: u64,
+    /// The duration of the longest lag among the member's logs, in milliseconds.
+    pub(crate) behind_ms: u64,
+}
+
 impl Fetch {
-    /// Returns, for each lagging member, the number of missing entries and the duration of the lag in milliseconds.
+    /// Returns what is missing of each lagging member.
     pub(crate) fn missing(
         &self,
         now: Now,
         logs: &Logs,
         peers: &Peers,
         beacons: &Beacons,
-    ) -> BTreeMap<MemberCode, (u64, u64)> {
-        let mut missing: BTreeMap<MemberCode, (u64, u64)> = BTreeMap::new();
+    ) -> BTreeMap<MemberCode, Missing> {
+        let mut missing: BTreeMap<MemberCode, Missing> = BTreeMap::new();
         for (log, state) in logs.iter() {
             let stored = state
                 .durable()
@@ -109,7 +117,8 @@ impl Fetch {
                     .get(log)
                     .map_or(0, |since| now.mono.since(*since));
                 let of_member = missing.entry(state.member()).or_default();
-                *of_member = (of_member.0.saturating_add(entries), of_member.1.max(since));
+                of_member.entries = of_member.entries.saturating_add(entries);
+                of_member.behind_ms = of_member.behind_ms.max(since);
             }
         }
 

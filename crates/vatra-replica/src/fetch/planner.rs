@@ -8,9 +8,10 @@ use std::collections::BTreeSet;
 
 use vatra_model::limits::AHEAD_ENTRIES_MAX;
 use vatra_model::wire::{Want, WantClasses};
-use vatra_model::{LogId, MemberCode, MonoMs, NodeKey, SeqRange};
+use vatra_model::{LogId, MonoMs, NodeKey, SeqRange};
 
 use super::ranges::{newest, oldest, without};
+use super::responses::Completion;
 use super::urgent::UrgentCoverage;
 use super::{Fetch, Fetcher};
 use crate::input::{Effect, Now};
@@ -30,6 +31,15 @@ const STORED_RUN_MIN: u64 = 32;
 const PUSHES_WAIT_MS_MAX: u64 = 10_000;
 /// Maximum number of gaps per log that the planner considers for one request.
 const GAPS_MAX: usize = 16;
+
+/// One of the two passes of a plan. Each has its own request slots at every peer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Pass {
+    /// Requests whose responses are sent ahead of any backlog.
+    Urgent,
+    /// Requests for everything else.
+    Backlog,
+}
 
 /// Catch-up state of one log.
 #[derive(Clone, Debug, Default)]
@@ -95,18 +105,10 @@ impl FetchState {
     }
 
     /// Records that a request completed or was cancelled. The unserved remainder of a sweep is queued again.
-    pub(super) fn record_response(
-        &mut self,
-        request: &OpenRequest,
-        is_whole: bool,
-        by: Option<MemberCode>,
-    ) {
-        self.urgent.record_response(request, is_whole, by);
-        let served_to = if is_whole {
-            request.want.to
-        } else {
-            request.next.min(request.want.to)
-        };
+    pub(super) fn record_response(&mut self, request: &OpenRequest, completion: Completion) {
+        self.urgent.record_response(request, completion);
+
+        let served_to = completion.served_to(request);
         if request.want.classes == WantClasses::Rest && served_to < request.want.to {
             self.sweeps.push(SeqRange::new(served_to, request.want.to));
         }
@@ -164,6 +166,7 @@ impl Fetcher<'_> {
             self.fetch.is_plan_stale = true;
             self.fetch.changed.insert(log);
         } else if fetch.grace.is_none() {
+            // A running period is not restarted, or a stream of announcements could postpone the request forever.
             let latest = now.mono.plus(PUSHES_WAIT_MS_MAX);
             fetch.grace = Some(GracePeriod {
                 height,
@@ -271,13 +274,15 @@ impl Fetcher<'_> {
             return;
         }
 
+        // The passes below request only entries below a reported height, and would miss some of these.
         self.request_unsaved(now, effects);
         self.request_dependencies(now, effects);
+
         let mut left = WANTS_PER_PLAN;
-        for urgent in [true, false] {
+        for pass in [Pass::Urgent, Pass::Backlog] {
             // Each pass excludes peers that have no free request slot, so planning stays cheap however many logs they
             // claim.
-            while left > 0 && self.request_round_robin(now, urgent, &mut left, effects) {}
+            while left > 0 && self.request_round_robin(now, pass, &mut left, effects) {}
         }
 
         self.remove_completed();
@@ -289,23 +294,23 @@ impl Fetcher<'_> {
     fn request_round_robin(
         &mut self,
         now: Now,
-        urgent: bool,
+        pass: Pass,
         left: &mut usize,
         effects: &mut Vec<Effect>,
     ) -> bool {
         let mut is_sent = false;
-        for log in self.lagging_logs(urgent) {
+        for log in self.lagging_logs(pass) {
             if *left == 0 {
                 break;
             }
 
-            if let Some(key) = self.request_range(now, log, urgent, effects) {
+            if let Some(key) = self.request_range(now, log, pass, effects) {
                 is_sent = true;
                 *left -= 1;
                 if !self
                     .peers
                     .get(&key)
-                    .is_some_and(|peer| has_free_slot(peer, urgent))
+                    .is_some_and(|peer| has_free_slot(peer, pass))
                 {
                     break;
                 }
@@ -316,10 +321,10 @@ impl Fetcher<'_> {
     }
 
     /// Returns the logs on which a peer with a free request slot is ahead, least recently requested first.
-    fn lagging_logs(&self, urgent: bool) -> Vec<LogId> {
+    fn lagging_logs(&self, pass: Pass) -> Vec<LogId> {
         let mut open = BTreeSet::new();
         for (_, peer) in self.peers.iter() {
-            if !has_free_slot(peer, urgent) {
+            if !has_free_slot(peer, pass) {
                 continue;
             }
 
@@ -372,12 +377,12 @@ impl Fetcher<'_> {
         &mut self,
         now: Now,
         log: LogId,
-        urgent: bool,
+        pass: Pass,
         effects: &mut Vec<Effect>,
     ) -> Option<NodeKey> {
         let height = accepted_height(self.logs.get(&log));
         let fetch_below = self.fetch.states[&log].fetch_below.min(self.logs.end(&log));
-        let is_free = |peer: &Peer| has_free_slot(peer, urgent) && peer.heights.of(&log) > height;
+        let is_free = |peer: &Peer| has_free_slot(peer, pass) && peer.heights.of(&log) > height;
         let rank = |peer: &Peer| {
             (
                 peer.requests.stalls(),
@@ -397,10 +402,9 @@ impl Fetcher<'_> {
 
         let found = free.into_iter().find_map(|(_, key, peer)| {
             let top = fetch_below.min(peer.heights.of(&log));
-            let part = if urgent {
-                self.urgent_range(&log, top, &key)
-            } else {
-                self.next_range(&log, top, peer)
+            let part = match pass {
+                Pass::Urgent => self.urgent_range(&log, top, &key),
+                Pass::Backlog => self.next_range(&log, top, peer),
             };
             part.map(|part| (key, part))
         });
@@ -424,6 +428,7 @@ impl Fetcher<'_> {
         let fetch = self.fetch.states.entry(log).or_default();
         fetch.last_requested = now.mono;
         match classes {
+            // Priority entries are requested after flash entries, so both urgent classes are now on their way.
             WantClasses::Priority => fetch.begin_sweep(range, self.logs.get(&log)),
             WantClasses::Rest => fetch.remove_sweep(range),
             WantClasses::Flash
@@ -457,6 +462,7 @@ impl Fetcher<'_> {
     /// The newest range is preferred, or the oldest if many entries are stored or expected beyond the gap. Sweeps take
     /// precedence, because they skip the urgent entries that have already arrived.
     fn next_range(&self, log: &LogId, top: u64, peer: &Peer) -> Option<(SeqRange, WantClasses)> {
+        // The origin is over its quota, so ordinary entries would be transferred only to be rejected.
         if self.logs.is_blocked(log) {
             return None;
         }
@@ -470,6 +476,8 @@ impl Fetcher<'_> {
             .sum();
         let ahead = state.map_or(0, LogState::ahead_count) as u64;
         let expected = ahead.saturating_add(coming);
+
+        // Newer entries land beyond the gap, where room is limited. Only the oldest ones raise the height and free it.
         let is_full = state
             .is_some_and(|state| ahead > 0 && self.logs.is_ahead_quota_reached(state.member()));
         let oldest_first = is_full || expected >= AHEAD_ENTRIES_MAX as u64 / 2;
@@ -532,21 +540,21 @@ fn coalesce_gaps(gaps: Vec<SeqRange>) -> Vec<SeqRange> {
     sweeps
 }
 
-/// Returns whether `peer` can be sent another urgent or non-urgent request.
-fn has_free_slot(peer: &Peer, urgent: bool) -> bool {
-    let same = || {
-        peer.requests
-            .iter()
-            .filter(|request| request.want.classes.is_urgent() == urgent)
-            .count()
-    };
+/// Returns whether `peer` can be sent another request in `pass`.
+fn has_free_slot(peer: &Peer, pass: Pass) -> bool {
+    if !peer.greeted || peer.requests.backoff_until().is_some() {
+        return false;
+    }
 
-    let limit = if urgent {
-        URGENT_WANTS_PER_PEER
-    } else {
-        WANTS_PER_PEER
-    };
-    peer.greeted && peer.requests.backoff_until().is_none() && same() < limit
+    let urgent = peer
+        .requests
+        .iter()
+        .filter(|request| request.want.classes.is_urgent())
+        .count();
+    match pass {
+        Pass::Urgent => urgent < URGENT_WANTS_PER_PEER,
+        Pass::Backlog => peer.requests.iter().len() - urgent < WANTS_PER_PEER,
+    }
 }
 
 /// Returns whether pushes have recently extended the contiguous part of a log.

@@ -35,7 +35,9 @@ impl IngestRates {
     pub(crate) fn eta_ms(&self, now: MonoMs, member: &MemberCode, missing: u64) -> Option<u64> {
         let pace = self.0.get(member)?.at(now);
         let counted = pace.current.saturating_add(pace.previous);
-        let over_ms = now.since(pace.started) + if pace.previous > 0 { WINDOW_MS } else { 0 };
+        let previous_ms = if pace.previous > 0 { WINDOW_MS } else { 0 };
+        let over_ms = previous_ms + now.since(pace.started);
+
         // Average over at least half a second, so that a single early batch does not inflate the rate.
         missing
             .saturating_mul(over_ms.max(WINDOW_MS / 10))

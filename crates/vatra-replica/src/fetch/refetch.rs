@@ -59,6 +59,8 @@ impl Fetcher<'_> {
     /// Handles [`crate::Input::Refetch`].
     pub(crate) fn refetch(&mut self, now: Now, missing: Pruned, effects: &mut Vec<Effect>) {
         self.fetch.refetch.missing = missing;
+
+        // These requests are tracked as repairs, so that an empty response is not held against the peer.
         let requests = &mut self.fetch.repair.requests;
         requests.retain(|(peer, id)| {
             self.peers
@@ -68,10 +70,13 @@ impl Fetcher<'_> {
 
         for nth in 0..REQUESTS_PER_PEER {
             let refetch = &mut self.fetch.refetch;
-            let Some((log, from, to)) = refetch
-                .next_run()
-                .or_else(|| (nth == 0).then(|| refetch.next_run())?)
-            else {
+            let mut run = refetch.next_run();
+
+            // Wrap around only for the first request. A later one could repeat a range that was just requested.
+            if run.is_none() && nth == 0 {
+                run = refetch.next_run();
+            }
+            let Some((log, from, to)) = run else {
                 return;
             };
 

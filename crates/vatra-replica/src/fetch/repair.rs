@@ -190,6 +190,7 @@ impl Repair {
         match corrupt.expected {
             Some(expected) if expected == entry.hash() => {}
             None if corrupt.is_unchained => {}
+            // A run arrives in ascending order, so the entry that supplies this hash is still to come.
             None if corrupt.request.is_some() => {
                 corrupt.candidate = Some(entry.clone());
                 return Some(Vec::new());
@@ -207,7 +208,8 @@ impl Repair {
                 break;
             };
 
-            if !std::mem::replace(&mut corrupt.is_found, true) {
+            if !corrupt.is_found {
+                corrupt.is_found = true;
                 found.push(entry);
             }
 
@@ -253,17 +255,13 @@ impl Fetcher<'_> {
             return;
         };
 
-        for fork_seq in seqs.iter().map(|seq| seq.0) {
+        for seq in seqs.iter().map(|seq| seq.0) {
             // Skip entries that are not tracked as durable parts of the log. Entries past a gap or fork that were
             // already corrupt at startup count as missing, and ordinary catch-up fetches them.
-            let is_stored = fork_seq < state.end() && state.contains_durable(fork_seq);
+            let is_stored = seq < state.end() && state.contains_durable(seq);
             if !is_stored
-                || self
-                    .fetch
-                    .repair
-                    .corrupt_entries
-                    .contains_key(&(log, fork_seq))
-                || !self.fetch.repair.reserve_slot(log, fork_seq)
+                || self.fetch.repair.corrupt_entries.contains_key(&(log, seq))
+                || !self.fetch.repair.reserve_slot(log, seq)
             {
                 continue;
             }
@@ -271,11 +269,8 @@ impl Fetcher<'_> {
             self.fetch
                 .repair
                 .corrupt_entries
-                .insert((log, fork_seq), CorruptEntry::default());
-            effects.push(Effect::Event(Event::Corrupt {
-                log,
-                seq: Seq(fork_seq),
-            }));
+                .insert((log, seq), CorruptEntry::default());
+            effects.push(Effect::Event(Event::Corrupt { log, seq: Seq(seq) }));
         }
 
         self.fetch.repair.schedule_poll(now.mono);
@@ -384,9 +379,11 @@ impl Fetcher<'_> {
                 .is_some_and(|retry_at| retry_at <= now.mono)
             {
                 corrupt.retry_at = None;
-                corrupt.rounds = corrupt
-                    .rounds
-                    .saturating_add(u32::from(!corrupt.tried.is_empty()));
+
+                // A round in which there was no peer to ask says nothing about whether the entry is lost.
+                if !corrupt.tried.is_empty() {
+                    corrupt.rounds = corrupt.rounds.saturating_add(1);
+                }
                 corrupt.tried.clear();
             }
         }
@@ -428,6 +425,7 @@ impl Fetcher<'_> {
             .get(&log)
             .is_some_and(|state| state.is_pruned(top.saturating_add(1)));
 
+        // No copy could be verified yet. The header of the next entry has the hash.
         if expected.is_none() && !corrupt.is_unchained {
             effects.push(Effect::LoadHeaders {
                 log,
@@ -561,15 +559,11 @@ impl Fetcher<'_> {
         } else {
             RETRY_MS_MAX
         };
-        corrupt.retry_at = Some(
-            now.mono.plus(
-                Backoff {
-                    min_ms: RETRY_MS,
-                    max_ms,
-                }
-                .delay_ms(rounds),
-            ),
-        );
+        let backoff = Backoff {
+            min_ms: RETRY_MS,
+            max_ms,
+        };
+        corrupt.retry_at = Some(now.mono.plus(backoff.delay_ms(rounds)));
 
         // A peer that never reported a covering height may just be behind, so allow it several rounds.
         let is_exhausted = corrupt.rounds >= ROUNDS_UNTIL_LOST && !corrupt.tried.is_empty();

@@ -4,13 +4,32 @@ use std::collections::BTreeMap;
 
 use vatra_model::limits::AHEAD_ENTRIES_MAX;
 use vatra_model::wire::{Want, WantClasses};
-use vatra_model::{LogId, NodeKey};
+use vatra_model::{LogId, MemberCode, NodeKey};
 
 use super::Fetcher;
 use super::planner::accepted_height;
 use crate::input::Now;
 use crate::log::Logs;
 use crate::peer::OpenRequest;
+
+/// The way in which a request ended.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Completion {
+    /// A peer of the member `by` responded up to the end of the range.
+    Whole { by: Option<MemberCode> },
+    /// The response stopped early, or the request was cancelled.
+    Partial,
+}
+
+impl Completion {
+    /// Returns the sequence number up to which the range of `request` was served.
+    pub(super) fn served_to(self, request: &OpenRequest) -> u64 {
+        match self {
+            Completion::Whole { .. } => request.want.to,
+            Completion::Partial => request.next.min(request.want.to),
+        }
+    }
+}
 
 impl Fetcher<'_> {
     /// Cancels requests that have timed out. Their peers rank last until they have served as many requests as they
@@ -28,7 +47,7 @@ impl Fetcher<'_> {
                 .values()
                 .filter(|want| self.logs.get(&want.log).is_some());
             for want in known {
-                peer.heights.record_failure(want, false);
+                peer.heights.record_failure(want);
             }
 
             dropped.extend(stalled);
@@ -55,7 +74,7 @@ impl Fetcher<'_> {
     pub(super) fn release(&mut self, dropped: &[OpenRequest]) {
         for request in dropped {
             if let Some(state) = self.fetch.states.get_mut(&request.want.log) {
-                state.record_response(request, false, None);
+                state.record_response(request, Completion::Partial);
             }
         }
     }
@@ -82,6 +101,8 @@ impl Fetcher<'_> {
 
         let want = request.want;
         let log = request.want.log;
+
+        // Asking again at once could repeat forever. The peer is not at fault if we rejected the log ourselves.
         if request.received == 0 && more && !self.fetch.rejected_logs.contains_key(&log) {
             peer.requests.defer(now.mono);
         }
@@ -110,9 +131,16 @@ impl Fetcher<'_> {
         }
 
         self.clear_behind(&log);
-        let member = self.trust.member(&key);
+
+        let completion = if more {
+            Completion::Partial
+        } else {
+            Completion::Whole {
+                by: self.trust.member(&key),
+            }
+        };
         if let Some(state) = self.fetch.states.get_mut(&log) {
-            state.record_response(&request, !more, member);
+            state.record_response(&request, completion);
         }
         self.fetch.is_plan_stale = true;
     }
@@ -127,18 +155,21 @@ impl Fetcher<'_> {
 
         let is_complete = is_range_complete(self.logs, &want);
         if !request.has_delivered && self.logs.get(&log).is_some() {
-            let is_at_last = match want.classes {
-                WantClasses::All => !more,
+            let expects_entries = match want.classes {
+                WantClasses::All => true,
                 // An empty response is legitimate if the range is now stored, because it may have contained only urgent
                 // entries.
-                WantClasses::Rest => !more && !is_complete,
+                WantClasses::Rest => !is_complete,
                 WantClasses::Flash
                 | WantClasses::Priority
                 | WantClasses::Routine
                 | WantClasses::Expedited => false,
             };
-            if more || is_at_last {
-                peer.heights.record_failure(&want, is_at_last);
+
+            if more {
+                peer.heights.record_failure(&want);
+            } else if expects_entries {
+                peer.heights.discredit(&want);
             }
         }
 

@@ -26,13 +26,19 @@ impl Fetcher<'_> {
     ///
     /// Ordinary catch-up would never request such an entry, and the peer sends it only once per link.
     pub(crate) fn record_unsaved(&mut self, peer: NodeKey, log: LogId, seq: u64) {
-        let is_reported = self.peers.highest(&log) > seq || self.logs.end(&log) <= seq;
+        let is_reported = seq < self.peers.highest(&log);
+        let is_past_end = seq >= self.logs.end(&log);
+        if is_reported || is_past_end {
+            return;
+        }
+
         let unsaved = &mut self.fetch.unsaved;
-        let others = (peer, LogId([0; 16]))..=(peer, LogId([0xff; 16]));
+        let of_peer = (peer, LogId([0; 16]))..=(peer, LogId([0xff; 16]));
         let has_capacity = unsaved.contains_key(&(peer, log))
             || (unsaved.len() < UNSAVED_MAX
-                && unsaved.range(others).count() < UNSAVED_PER_PEER_MAX);
-        if !is_reported && has_capacity && seq < u64::MAX {
+                && unsaved.range(of_peer).count() < UNSAVED_PER_PEER_MAX);
+        if has_capacity {
+            // `seq + 1` cannot overflow, because `seq` is below the end of the log.
             let range = unsaved
                 .entry((peer, log))
                 .or_insert(SeqRange::new(seq, seq + 1));

@@ -11,12 +11,13 @@ use vatra_model::{Class, LogId, MemberCode, NodeKey, SeqRange};
 use super::Fetcher;
 use super::planner::accepted_height;
 use super::ranges::{Ranges, without};
+use super::responses::Completion;
 use crate::peer::{OpenRequest, Peer};
 
-/// Number of entries at the newest end of a gap that are searched for flash entries first, so that a new alert does not
+/// Number of entries at the newest end of a gap that are searched for flash entries first, so that a new entry does not
 /// wait for old ones.
 const FRESH_ENTRIES: u64 = 16;
-/// Number of entries per response below which bulk entries count as files that delay routine alerts.
+/// Number of entries per response below which bulk entries count as files that delay routine entries.
 const FILE_ENTRIES_PER_REQUEST_MAX: u64 = 16;
 /// Maximum number of empty responses kept for confirmation. On overflow, the oldest is trusted without it.
 const UNCONFIRMED_MAX: usize = 32;
@@ -39,37 +40,30 @@ struct EmptyClaim {
 }
 
 impl UrgentCoverage {
-    /// Records the range that a complete or partial response covered. `by` is the member of the responding peer.
-    pub(super) fn record_response(
-        &mut self,
-        request: &OpenRequest,
-        is_whole: bool,
-        by: Option<MemberCode>,
-    ) {
-        let from = request.want.from;
-        let to = request.want.to;
-        let range = SeqRange::new(from, if is_whole { to } else { request.next.min(to) });
-        let classes = request.want.classes;
-        if classes == WantClasses::Routine {
-            self.routine.add(range);
-        }
+    /// Records the range that a complete or partial response covered.
+    pub(super) fn record_response(&mut self, request: &OpenRequest, completion: Completion) {
+        let range = SeqRange::new(request.want.from, completion.served_to(request));
+        let class = match request.want.classes {
+            WantClasses::Flash => Class::Flash,
+            WantClasses::Priority => Class::Priority,
+            WantClasses::Routine => {
+                self.routine.add(range);
+                return;
+            }
+            WantClasses::All | WantClasses::Rest | WantClasses::Expedited => return,
+        };
 
-        for class in [Class::Flash, Class::Priority] {
-            if !classes.is_urgent() || classes == WantClasses::Expedited || !classes.include(class)
-            {
-                continue;
+        match completion {
+            Completion::Whole { by: Some(by) } if request.received == 0 => {
+                self.record_empty(EmptyClaim { class, range, by });
             }
-            match by {
-                Some(by) if is_whole && request.received == 0 => {
-                    self.record_empty(EmptyClaim { class, range, by })
-                }
-                _ => self.ranges(class).add(range),
-            }
+            _ => self.ranges(class).add(range),
         }
     }
 
     /// Records an empty response, and marks as covered its overlap with claims from other members.
     fn record_empty(&mut self, new: EmptyClaim) {
+        // Two nodes of one member could lie together, so only another member can confirm a claim.
         let confirmed = |known: &&EmptyClaim| known.class == new.class && known.by != new.by;
         let confirmed: Vec<_> = self
             .unconfirmed
@@ -129,9 +123,10 @@ impl UrgentCoverage {
 }
 
 impl Fetcher<'_> {
-    /// Returns the newest range whose urgent entries should be requested from a peer: flash first, then priority, then routine.
+    /// Returns the newest range whose urgent entries should be requested from a peer: flash first, then priority, then
+    /// routine.
     ///
-    /// Even a short range qualifies, because one entry can hold hundreds of alerts.
+    /// Even a short range qualifies, because one entry can hold hundreds of changes.
     pub(crate) fn urgent_range(
         &self,
         log: &LogId,
@@ -162,38 +157,41 @@ impl Fetcher<'_> {
             gaps.into_iter().filter(|gap| !gap.is_empty()).max()
         };
 
-        let flash = open(Class::Flash);
-        let priority = open(Class::Priority);
-        let is_backlog = |range: &SeqRange| range.to == top && range.len() >= 2 * FRESH_ENTRIES;
-        let flash = flash
-            .map(|range| {
-                if is_backlog(&range) {
-                    SeqRange::new(top - FRESH_ENTRIES, top)
-                } else {
-                    range
-                }
-            })
-            .map(|range| (range, WantClasses::Flash));
-        flash
-            .or_else(|| priority.map(|range| (range, WantClasses::Priority)))
-            .or_else(|| self.routine_range(log, top, peer))
+        if let Some(range) = open(Class::Flash) {
+            // A response is in ascending order, so the newest entries of a backlog get a request of their own.
+            let is_backlog = range.to == top && range.len() >= 2 * FRESH_ENTRIES;
+            let range = if is_backlog {
+                SeqRange::new(top - FRESH_ENTRIES, top)
+            } else {
+                range
+            };
+            return Some((range, WantClasses::Flash));
+        }
+
+        if let Some(range) = open(Class::Priority) {
+            return Some((range, WantClasses::Priority));
+        }
+
+        self.routine_range(log, top, peer)
     }
 
     /// Returns a range whose routine entries should be requested first, because files occupy the link to `peer`.
     fn routine_range(&self, log: &LogId, top: u64, peer: &Peer) -> Option<(SeqRange, WantClasses)> {
         let state = self.logs.get(log)?;
         let has_large_entries = peer.requests.entries_per_request() < FILE_ENTRIES_PER_REQUEST_MAX;
+        let is_behind_files = peer.is_serving_bulk && has_large_entries;
+
         // The other request slots stay free for urgent entries.
         let is_in_flight = peer
             .requests
             .iter()
             .any(|request| request.want.classes == WantClasses::Routine);
-        if !peer.is_serving_bulk
-            || !has_large_entries
-            || is_in_flight
-            || self.logs.is_blocked(log)
-            || state.ahead_count() >= AHEAD_ENTRIES_MAX / 4
-        {
+        if !is_behind_files || is_in_flight || self.logs.is_blocked(log) {
+            return None;
+        }
+
+        // Routine entries that overtake files are stored beyond a gap, and must leave room there for urgent ones.
+        if state.ahead_count() >= AHEAD_ENTRIES_MAX / 4 {
             return None;
         }
 

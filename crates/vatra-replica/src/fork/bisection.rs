@@ -121,13 +121,13 @@ impl ForkExchange<'_> {
         let high = bisection.high;
 
         // Probe the midpoint, but skip pruned entries, whose headers no node has.
-        let kept = [low + (high - low) / 2, low].map(|seq| {
-            self.logs
-                .get(&log)
-                .map_or(seq, |state| state.next_kept(seq))
-        });
-        let seq = kept.into_iter().find(|seq| *seq < high).unwrap_or(high);
-        bisection.low = kept[1].min(high);
+        let state = self.logs.get(&log);
+        let next_kept = |seq: u64| state.map_or(seq, |state| state.next_kept(seq));
+        let middle = next_kept(low + (high - low) / 2);
+        let lowest = next_kept(low).min(high);
+        let seq = if middle < high { middle } else { lowest };
+
+        bisection.low = lowest;
         bisection.probed = seq;
         effects.push(Effect::Send {
             peer,
@@ -160,6 +160,7 @@ impl ForkExchange<'_> {
             return Ok(());
         };
 
+        // The header may become half of a proof, which is worthless without the origin's signature.
         let reject = |source| Reject::Entry { log, seq, source };
         let checked = signed.check(&state.checked.public).map_err(reject)?;
         if checked.log != log || checked.seq.0 != seq {
@@ -170,7 +171,7 @@ impl ForkExchange<'_> {
         }
 
         bisection.theirs = Some(signed);
-        self.forks.lookups.insert((log, seq, 1, None));
+        self.forks.queue_lookup(log, seq, 1);
         Ok(())
     }
 
@@ -215,7 +216,10 @@ impl ForkExchange<'_> {
                     proof: ForkProof::new(descriptor, ours, theirs),
                 });
             }
-            _ if bisection.low > bisection.high => drop(self.forks.bisections.remove(&(log, peer))),
+            // The headers were equal even at the upper bound, so the peer's head was false or has changed.
+            _ if bisection.low > bisection.high => {
+                self.forks.bisections.remove(&(log, peer));
+            }
             _ => self.probe(log, peer, effects),
         }
 

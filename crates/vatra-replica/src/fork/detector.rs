@@ -26,8 +26,15 @@ pub(crate) const PAIR: usize = 2;
 /// Number of headers in one page of the scan of a reopened log. No other lookup is this large, which identifies the result.
 pub(crate) const REOPENED_PAGE: usize = STRAYS_MAX + 2;
 
-/// A header lookup: log, first sequence number, maximum count, and optionally the sequence number and hash of a stray.
-pub(super) type HeaderLookup = (LogId, u64, usize, Option<(u64, EntryHash)>);
+/// A queued lookup of at most `count_max` headers of `log`, starting at sequence number `from`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct HeaderLookup {
+    log: LogId,
+    from: u64,
+    count_max: usize,
+    /// The sequence number and hash of a stray whose header is needed too.
+    stray: Option<(u64, EntryHash)>,
+}
 
 /// The headers that were requested from the store: at most `count_max` of `log`, starting at sequence number `from`.
 #[derive(Clone, Copy, Debug)]
@@ -38,21 +45,29 @@ pub(crate) struct HeaderQuery {
 }
 
 impl Forks {
+    /// Queues a lookup of at most `count_max` headers, starting at sequence number `from`.
+    pub(super) fn queue_lookup(&mut self, log: LogId, from: u64, count_max: usize) {
+        self.lookups.insert(HeaderLookup {
+            log,
+            from,
+            count_max,
+            stray: None,
+        });
+    }
+
     /// Queues a lookup of an entry's header and its predecessor's.
     fn queue_pair_lookup(&mut self, log: LogId, seq: Seq) {
-        self.lookups
-            .insert((log, seq.0.saturating_sub(1), PAIR, None));
+        self.queue_lookup(log, seq.0.saturating_sub(1), PAIR);
     }
 
     /// Queues a scan of the last trunk entry and the stored entries after the fork point.
     fn queue_fork_scan(&mut self, log: LogId, fork: &Fork) {
-        self.lookups
-            .insert((log, fork.seq.saturating_sub(1), fork.scan_count(), None));
+        self.queue_lookup(log, fork.seq.saturating_sub(1), fork.scan_count());
     }
 
     /// Queues a scan of the entries that are stored from `from` on, in a log whose end has moved up.
     pub(crate) fn queue_reopened_scan(&mut self, log: LogId, from: u64) {
-        self.lookups.insert((log, from, REOPENED_PAGE, None));
+        self.queue_lookup(log, from, REOPENED_PAGE);
     }
 
     /// Defers the lookup of a revoked log's last valid entry until the in-flight write has finished.
@@ -92,6 +107,8 @@ impl Forks {
         if let Some(last) = lookup {
             self.queue_pair_lookup(*log, last);
         }
+
+        // No hash chain crosses a gap in the cutoff, so the last entry before each gap needs a check of its own.
         for range in end.ranges().iter().rev().skip(1) {
             self.queue_pair_lookup(*log, range.last);
         }
@@ -118,9 +135,12 @@ impl Forks {
     /// Queues a fork check if a change to the log revealed an entry that does not chain to its predecessor.
     pub(crate) fn check_broken_chain(&mut self, log: &LogId, logs: &mut Logs) {
         if let Some((seq, stray)) = logs.get_mut(log).and_then(LogState::take_broken) {
-            let stray = stray.map(|hash| (seq, hash));
-            self.lookups
-                .insert((*log, seq.saturating_sub(1), PAIR, stray));
+            self.lookups.insert(HeaderLookup {
+                log: *log,
+                from: seq.saturating_sub(1),
+                count_max: PAIR,
+                stray: stray.map(|hash| (seq, hash)),
+            });
         }
     }
 
@@ -136,7 +156,13 @@ impl Forks {
         }
 
         let busy: BTreeSet<LogId> = writes.entries().map(|entry| entry.header().log).collect();
-        self.lookups.retain(|&(log, from, count_max, stray)| {
+        self.lookups.retain(|lookup| {
+            let HeaderLookup {
+                log,
+                from,
+                count_max,
+                stray,
+            } = *lookup;
             let waits = busy.contains(&log)
                 && from.saturating_add(count_max as u64) > logs.durable_height(&log);
             if !waits {
@@ -232,6 +258,7 @@ impl Replica {
         effects: &mut Vec<Effect>,
     ) {
         for entry in entries {
+            // The sender is no longer known, so treat the entry as if it came from a file.
             if let Err(reject) = self.ingest_entry(now, &entry, Ingress::File, effects) {
                 effects.push(Effect::Event(Event::Rejected { peer: None, reject }));
             }
@@ -405,7 +432,6 @@ fn find_conflict(
         Some((from, *first, *second))
     };
 
-    // An entry whose `prev` does not match puts the fork at its predecessor, so test that before duplicates at `from +
-    // 1`.
+    // An entry whose `prev` does not match puts the fork at its predecessor, so test that before duplicates at `next`.
     pair(from).or_else(broken).or_else(|| pair(next))
 }

@@ -31,6 +31,13 @@ const WANTS_PER_PEER: usize = 4;
 
 type Stray = (u64, EntryHash);
 
+/// Whether a list names all strays of a log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Listing {
+    Complete,
+    Partial,
+}
+
 /// Stray reconciliation state for all peers and logs.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct StraySync {
@@ -71,7 +78,7 @@ impl ForkExchange<'_> {
     fn send_announcements(&mut self, effects: &mut Vec<Effect>) {
         for (log, items) in std::mem::take(&mut self.forks.strays.unannounced) {
             let items: Vec<Stray> = items.into_iter().collect();
-            let lists = self.lists(&log, false, &items);
+            let lists = self.lists(&log, Listing::Partial, &items);
             for (peer, _) in self.peers.greeted() {
                 let messages = lists.iter().cloned().map(Message::StrayList);
                 effects.extend(messages.map(|message| Effect::Send {
@@ -83,7 +90,7 @@ impl ForkExchange<'_> {
     }
 
     /// Splits `items` into as many `StrayList` messages as needed, and at least one.
-    fn lists(&self, log: &LogId, whole: bool, items: &[Stray]) -> Vec<StrayList> {
+    fn lists(&self, log: &LogId, listing: Listing, items: &[Stray]) -> Vec<StrayList> {
         let Some(state) = self.logs.get(log) else {
             return Vec::new();
         };
@@ -107,7 +114,7 @@ impl ForkExchange<'_> {
                 fork_point: fork_seq,
                 trunk,
                 head,
-                complete: whole && number == last,
+                complete: listing == Listing::Complete && number == last,
                 items,
             }
         };
@@ -138,7 +145,7 @@ impl ForkExchange<'_> {
         with_peer.last_served = Some(now.mono);
         let items: Vec<Stray> = fork.durable_strays().copied().collect();
         let messages = self
-            .lists(&log, true, &items)
+            .lists(&log, Listing::Complete, &items)
             .into_iter()
             .map(Message::StrayList);
         effects.extend(messages.map(|message| Effect::Send { peer, message }));
@@ -159,6 +166,8 @@ impl ForkExchange<'_> {
         let Some(fork) = self.logs.get(&log).and_then(|state| state.fork.as_ref()) else {
             return;
         };
+
+        // Like an entry, a proof is not sent before it is durable.
         if !fork.is_saved {
             return;
         }
@@ -245,7 +254,7 @@ impl ForkExchange<'_> {
         if list.complete {
             // The peer's set is a subset of ours. An empty list carries our set hash, which prompts it to request the
             // full list.
-            for list in self.lists(&log, false, &[]) {
+            for list in self.lists(&log, Listing::Partial, &[]) {
                 let message = Message::StrayList(list);
                 effects.push(Effect::Send { peer, message });
             }
@@ -573,7 +582,8 @@ impl StraySync {
 impl PeerStrayState {
     /// Records the peer's set hash, and resets the backoff if it changed.
     fn update_set(&mut self, set: EntryHash) {
-        if self.set.replace(set) != Some(set) {
+        if self.set != Some(set) {
+            self.set = Some(set);
             self.tried = None;
             self.tries = 0;
         }

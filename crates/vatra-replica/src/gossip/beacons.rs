@@ -70,6 +70,8 @@ impl KnownBeacon {
         let mut digest =
             (self.beacon.incarnation.0 ^ self.beacon.boot).wrapping_mul(0x9e37_79b9_7f4a_7c15);
         let mut add = |byte: u8| digest = (digest ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
+
+        // Round-trip times are left out, so that a change in them alone is not relayed over metered links.
         for link in &self.beacon.neighbours {
             for byte in link.node.0.iter().chain([&link.cost]) {
                 add(*byte);
@@ -89,7 +91,9 @@ impl KnownBeacon {
     fn add_heights(&mut self, heights: &[(LogId, u64)], local_logs: usize) {
         for (log, height) in heights {
             if let Some(known) = self.heights.get_mut(log) {
-                self.adopted.take_if(|_| *known != *height);
+                if *known != *height {
+                    self.adopted = None;
+                }
                 *known = *height;
             } else if self.heights.len() < local_logs + UNKNOWN_LOGS_MAX {
                 self.adopted = None;
@@ -120,12 +124,14 @@ impl Beacons {
         now: MonoMs,
         member: impl Fn(&NodeKey) -> Option<MemberCode>,
     ) -> bool {
-        let too_long =
-            beacon.heights.len() > MESSAGE_LOGS_MAX || beacon.neighbours.len() > LINKS_MAX;
-        if too_long || beacon.addresses.len().max(beacon.lan_addresses.len()) > BEACON_ADDRESSES_MAX
-        {
+        let is_too_long = beacon.heights.len() > MESSAGE_LOGS_MAX
+            || beacon.neighbours.len() > LINKS_MAX
+            || beacon.addresses.len() > BEACON_ADDRESSES_MAX
+            || beacon.lan_addresses.len() > BEACON_ADDRESSES_MAX;
+        if is_too_long {
             return false;
         }
+
         if !self.nodes.contains_key(&beacon.node)
             && !self.reserve_slot(&beacon.node, direct, member)
         {
@@ -141,6 +147,8 @@ impl Beacons {
                 (beacon.boot, beacon.counter) > (known.beacon.boot, known.beacon.counter)
             }
             Some(known) => {
+                // A relayed beacon may be a replay, so its incarnation must have started later. The node itself knows
+                // which one is current.
                 let order = |beacon: &Beacon| (beacon.opened, beacon.incarnation);
                 direct || order(&beacon) > order(&known.beacon)
             }
@@ -199,11 +207,14 @@ impl Beacons {
             return;
         };
 
-        let ranks_lower = match known.beacon.incarnation == beacon.incarnation {
-            true => (beacon.boot, beacon.counter) < (known.beacon.boot, known.beacon.counter),
-            false => beacon.opened < known.beacon.opened,
+        let ranks_lower = if known.beacon.incarnation == beacon.incarnation {
+            (beacon.boot, beacon.counter) < (known.beacon.boot, known.beacon.counter)
+        } else {
+            beacon.opened < known.beacon.opened
         };
 
+        // Any node can replay an old beacon. One with a current clock, after twice that tolerance in silence, must have
+        // been signed after the last message that we know.
         let is_current = beacon.clock.0.abs_diff(now.wall.0) < CURRENT_MS;
         if ranks_lower && is_current && now.mono.since(known.last_seen) > 2 * CURRENT_MS {
             self.nodes.remove(&beacon.node);
@@ -268,7 +279,8 @@ impl Beacons {
             .values_mut()
             .filter(|known| known.frontier_hash() == hash);
         for known in matching {
-            if known.adopted.replace(hash) != Some(hash) {
+            if known.adopted != Some(hash) {
+                known.adopted = Some(hash);
                 known.heights = frontier
                     .0
                     .iter()

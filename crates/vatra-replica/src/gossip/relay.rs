@@ -49,7 +49,7 @@ impl Gossiper<'_> {
         };
 
         let metered = state.path.cost() == Cost::Metered;
-        let (mut nodes, pulses) = state.outgoing.take_gossip(now.mono);
+        let mut queued = state.outgoing.take_gossip(now.mono);
         let mut left = if metered {
             METERED_BEACONS_MAX
         } else {
@@ -57,8 +57,8 @@ impl Gossiper<'_> {
         };
 
         // Send our own beacon first: a link counts in the topology only once both ends report it.
-        let ours = nodes.take(&self.identity.key());
-        for node in ours.into_iter().chain(nodes) {
+        let ours = queued.beacons.take(&self.identity.key());
+        for node in ours.into_iter().chain(queued.beacons) {
             if left == 0 {
                 self.peers
                     .queue_gossip(now, &peer, 0, |peer| peer.outgoing.beacons.insert(node));
@@ -71,6 +71,7 @@ impl Gossiper<'_> {
             }
         }
 
+        // Pulses follow the beacons, because a peer ignores a pulse until it has the beacon of the same start.
         let signed = |node: &NodeKey| match self.gossip.beacons.get(node) {
             Some(latest) => latest.pulse.as_ref().map(|(_, signed)| signed.clone()),
             None => self
@@ -80,7 +81,7 @@ impl Gossiper<'_> {
                 .clone()
                 .filter(|_| *node == self.identity.key()),
         };
-        let pulses: Vec<SignedPulse> = pulses.iter().filter_map(signed).collect();
+        let pulses: Vec<SignedPulse> = queued.pulses.iter().filter_map(signed).collect();
         let messages = chunk_pulses(pulses)
             .into_iter()
             .map(|pulses| Message::Pulses { pulses });
@@ -160,7 +161,9 @@ impl Gossiper<'_> {
             .beacons
             .get(&node)
             .expect("beacon was just stored");
-        self.gossip.is_topology_fresh &= had_links.as_ref() == Some(&latest.beacon.neighbours);
+        if had_links.as_ref() != Some(&latest.beacon.neighbours) {
+            self.gossip.is_topology_fresh = false;
+        }
         if was_at.unwrap_or_default() != addresses(&latest.beacon) {
             effects.push(Effect::TrustChanged);
         }
@@ -210,6 +213,8 @@ impl Gossiper<'_> {
         let pulse = signed.pulse().map_err(|e| malformed(e.to_string()))?;
         let node = pulse.node;
         let me = self.identity.key();
+
+        // The signature is verified last, so that a duplicate or outdated pulse costs no verification.
         if node == me
             || !self.gossip.beacons.is_new_pulse(&pulse)
             || !self.trust.check_pulse(&signed, &node)?

@@ -22,7 +22,8 @@ use crate::log::Logs;
 use crate::peer::{METERED_MS, Peers};
 
 /// Lower and upper bound of the interval between beacons while links keep changing, in milliseconds.
-const BEACON_MS: (u64, u64) = (100, 3_000);
+const BEACON_MS_MIN: u64 = 100;
+const BEACON_MS_MAX: u64 = 3_000;
 /// Target beacon traffic received per node while links keep changing everywhere, in bytes per second.
 const BEACON_BYTES_PER_S: u64 = 64 * 1024;
 /// Minimum interval between periodic beacons when nothing changes, in milliseconds.
@@ -41,7 +42,8 @@ const IDLE_WINDOW_LOGS: usize = 4;
 const CHANGED_LOGS_MAX: usize = 256;
 
 /// Lower and upper bound of the interval between pulses while heights keep changing, in milliseconds.
-const PULSE_MS: (u64, u64) = (2_000, 60_000);
+const PULSE_MS_MIN: u64 = 2_000;
+const PULSE_MS_MAX: u64 = 60_000;
 /// Target pulse traffic received per node while heights keep changing everywhere, in bytes per second.
 const PULSE_BYTES_PER_S: u64 = 4_096;
 /// Delay before a change triggers a pulse, in milliseconds. It lets further changes share the pulse.
@@ -176,7 +178,7 @@ impl Gossip {
 
     fn beacon_at(&self, peers: &Peers, logs: &Logs) -> MonoMs {
         let gap = self.all_beacon_bytes(peers, logs) * 1000 / BEACON_BYTES_PER_S;
-        let gap = gap.clamp(BEACON_MS.0, BEACON_MS.1);
+        let gap = gap.clamp(BEACON_MS_MIN, BEACON_MS_MAX);
         let spaced = self
             .schedule
             .last_beacon
@@ -226,7 +228,7 @@ impl Gossiper<'_> {
     fn pulse_gap_ms(&self, heights: usize) -> u64 {
         let bytes = PULSE_BYTES + LOG_BYTES * heights as u64;
         let gap = (self.gossip.node_count() * bytes * 1000 / PULSE_BYTES_PER_S)
-            .clamp(PULSE_MS.0, PULSE_MS.1);
+            .clamp(PULSE_MS_MIN, PULSE_MS_MAX);
         if self.is_metered() {
             gap.max(METERED_MS)
         } else {
@@ -287,6 +289,7 @@ impl Gossiper<'_> {
             listed.insert(own, head.height);
         }
 
+        // Advance only at a refresh, so that the next beacon repeats the heights of one that was lost or replaced.
         if is_refresh {
             schedule.last_refresh = now.mono;
             schedule.window_start = rotation.next().map(|(log, _)| log);
@@ -367,8 +370,11 @@ impl Gossiper<'_> {
             .greeted()
             .map(|(key, peer)| (*key, peer.path.advertised()))
             .collect();
+
+        // Our trees use the advertised links, which have just been replaced. The rebuild also updates the watchers.
         self.gossip.links_changed();
         self.gossip.topology(self.identity.key(), self.peers);
+
         self.gossip.schedule.beacon_due = now.mono.plus(self.refresh_ms());
         self.gossip.schedule.last_beacon = Some(now.mono);
         if self.gossip.schedule.links.is_empty() {

@@ -343,6 +343,7 @@ impl Topology {
             };
         }
 
+        // Start with the farthest nodes, because a node's choice depends on whether its child has a second parent.
         let mut second_parents: Vec<Option<usize>> = vec![None; self.nodes.len()];
         for &(node, parent) in nearest_first.iter().rev() {
             // In a ring, the only other route to a node leads through its child.

@@ -47,6 +47,7 @@ impl Logs {
             return Err(Reject::NotEntitled { log, seq });
         }
 
+        // The signature stays valid when a change is replaced by its hash, so a relay could otherwise censor it.
         if !state.removals.permits_omissions(entry) {
             return Err(Reject::Entry {
                 log,
@@ -65,9 +66,8 @@ impl Logs {
             && !state.ahead.contains_key(&seq)
         {
             let member = state.member();
-            if self.member_ahead(member)
-                >= MEMBER_AHEAD_MAX + if is_reserved(entry) { AHEAD_RESERVE } else { 0 }
-            {
+            let reserve = if is_reserved(entry) { AHEAD_RESERVE } else { 0 };
+            if self.member_ahead(member) >= MEMBER_AHEAD_MAX + reserve {
                 return Err(Reject::Full {
                     what: "entries beyond gaps of one member",
                     limit: MEMBER_AHEAD_MAX,
@@ -165,6 +165,7 @@ impl LogState {
             return Ok(InsertOutcome::Suspect);
         }
 
+        // Only the latest hashes are in memory. For an older entry, the store must tell a duplicate from a fork.
         if seq < self.accepted.height {
             let known = self.recent.iter().find(|(known, _)| *known == seq);
             return Ok(if known.is_some_and(|(_, known)| *known == hash) {
@@ -191,6 +192,8 @@ impl LogState {
             return Ok(InsertOutcome::New);
         }
 
+        // The entry lies beyond a gap. It is accepted on its signature, so that it need not wait for the backlog, and
+        // its `prev` is checked when the gap closes. No height could ever cover `u64::MAX`.
         let fits_reserve =
             || self.ahead.len() < AHEAD_ENTRIES_MAX + AHEAD_RESERVE && is_reserved(entry);
         if seq == u64::MAX || (self.ahead.len() >= AHEAD_ENTRIES_MAX && !fits_reserve()) {
@@ -259,6 +262,7 @@ impl LogState {
             self.ahead.remove(&seq);
 
             if is_durable {
+                // The entry is on disk and must stay servable, although the durable height has not reached it yet.
                 self.closing.insert(seq);
             }
         }

@@ -75,6 +75,8 @@ impl Logs {
         let (has_changed, invalid) =
             self.removals
                 .apply_entry(state.checked.writer(), entry, charter);
+
+        // Report an invalid statement only when its entry is new, rather than for every duplicate.
         if !state.contains(seq.0) {
             effects.extend(
                 invalid
@@ -138,13 +140,12 @@ impl Logs {
             if !state.is_fully_pruned() {
                 self.logs.entry(log).or_insert(state);
                 woken.push(log);
-            } else if self
-                .removals
-                .deleted(state.member())
-                .pruned
-                .next_kept(log, 0)
-                < state.accepted.height
-            {
+                continue;
+            }
+
+            let deleted = &self.removals.deleted(state.member()).pruned;
+            let has_bytes = deleted.next_kept(log, 0) < state.accepted.height;
+            if has_bytes {
                 self.dormant.insert(log, state);
             }
         }
@@ -192,12 +193,12 @@ impl Replica {
         entries: &[Arc<CheckedEntry>],
         effects: &mut Vec<Effect>,
     ) {
-        if entries
-            .iter()
-            .filter(|entry| self.logs.learn(entry, self.trust.charter(), effects))
-            .count()
-            > 0
-        {
+        let mut has_changed = false;
+        for entry in entries {
+            has_changed |= self.logs.learn(entry, self.trust.charter(), effects);
+        }
+
+        if has_changed {
             self.logs.has_new_statements = true;
             self.apply_removals(effects);
         }
@@ -242,9 +243,9 @@ impl Replica {
     fn abandon_pruned_logs(&mut self, effects: &mut Vec<Effect>) {
         let pruned = &self.logs.removals.for_member(self.identity.member()).pruned;
         let is_passed = |log: LogId| {
-            let next = self.logs.next(&log).0.0;
-            pruned.next_touched(log, next).is_some()
-                || pruned.has_entry(log, next.saturating_sub(1))
+            let (next, _) = self.logs.next(&log);
+            pruned.next_touched(log, next.0).is_some()
+                || pruned.has_entry(log, next.0.saturating_sub(1))
         };
         if is_passed(self.own_log()) {
             self.begin_incarnation(IncarnationReason::Pruned, effects);
@@ -275,6 +276,8 @@ impl Replica {
     pub(crate) fn handle_statements_saved(&mut self, now: Now) {
         self.remove_fully_pruned_logs();
         self.fetch.clear_responses();
+
+        // A response whose entries were all rejected has lowered the height of its peer, so restore the heights.
         for (peer, heights) in self.peers.last_frontiers() {
             let known = Vec::from_iter(
                 heights

@@ -53,24 +53,32 @@ impl Usage {
         tier: QuotaTier,
         bytes: u64,
     ) -> Result<(), QuotaExceeded> {
-        let scopes = [
-            (self.quota.member_bytes, self.members.get(&owner.0), None),
-            (self.quota.node_bytes, self.nodes.get(&owner), Some(owner.1)),
-        ];
-        let full = scopes
-            .into_iter()
-            .find(|(limit, used, _)| !tier.admits(*limit, *used.unwrap_or(&0), bytes));
-        full.map_or(Ok(()), |(limit_bytes, _, node)| {
-            Err(QuotaExceeded {
-                member: owner.0,
-                node,
-                limit_bytes,
-            })
-        })
+        let (member, node) = owner;
+
+        let member_used = self.members.get(&member).copied().unwrap_or(0);
+        if !tier.admits(self.quota.member_bytes, member_used, bytes) {
+            return Err(QuotaExceeded {
+                member,
+                node: None,
+                limit_bytes: self.quota.member_bytes,
+            });
+        }
+
+        let node_used = self.nodes.get(&owner).copied().unwrap_or(0);
+        if !tier.admits(self.quota.node_bytes, node_used, bytes) {
+            return Err(QuotaExceeded {
+                member,
+                node: Some(node),
+                limit_bytes: self.quota.node_bytes,
+            });
+        }
+
+        Ok(())
     }
 
     /// Checks that one more log of `owner` fits.
     pub(crate) fn check_log(&self, owner: Owner) -> Result<(), QuotaExceeded> {
+        // A log may use the reserve, because its first entry to arrive may be a flash entry.
         self.check(owner, QuotaTier::ReceiveUrgent, self.quota.log_bytes())
     }
 
@@ -117,6 +125,8 @@ pub(super) fn is_reserved(entry: &CheckedEntry) -> bool {
     let header = entry.header();
     let is_statement =
         |slot: &vatra_model::entry::Slot| slot.bytes().and_then(Statement::decode).is_some();
+
+    // A sealed flash entry is unreadable without its key announcement, and statements can free space.
     header.class == Class::Flash
         || header.seq.0 == 0
         || header.is_announcement()
@@ -158,6 +168,7 @@ impl Logs {
             self.usage.check_log(owner)?;
         }
 
+        // A dormant log is still counted.
         if !self.dormant.contains_key(&checked.id) {
             let stored = self.usage.stored.get(&checked.id).copied().unwrap_or(0);
             self.usage
@@ -167,7 +178,7 @@ impl Logs {
         self.touched.insert(checked.id);
         self.logs.insert(
             checked.id,
-            LogState::new(checked, Head::EMPTY, true, &self.removals),
+            LogState::new(checked, Head::EMPTY, &self.removals),
         );
         Ok(())
     }
@@ -189,6 +200,8 @@ impl Logs {
                 .usage
                 .check(owner, QuotaTier::ReceiveUrgent, bytes)
                 .is_ok();
+
+        // A duplicate or void entry takes no space, so it must not block its origin.
         if fits_reserve || !state.would_store(entry) {
             return Ok(());
         }

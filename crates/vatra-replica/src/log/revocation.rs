@@ -25,17 +25,19 @@ impl Replica {
         let writer = log.writer();
         log.role = charter.log_role(log.certificate.member);
 
-        let described = match self.logs.get(&id).is_none() && is_void_log(charter, &id, writer) {
-            true => Err(Reject::NotEntitled { log: id, seq: 0 }),
-            false => self.logs.register(log, self.identity.owner()),
+        let is_unknown = self.logs.get(&id).is_none();
+        let registered = if is_unknown && is_void_log(charter, &id, writer) {
+            Err(Reject::NotEntitled { log: id, seq: 0 })
+        } else {
+            self.logs.register(log, self.identity.owner())
         };
-        match &described {
+        match &registered {
             Ok(()) => self.fetch.admit_log(&id),
             Err(_) => self.fetch.reject_log(id, writer),
         }
 
         self.end_log(&id);
-        described
+        registered
     }
 
     /// Applies a newly installed charter: updates member roles, truncates revoked logs and readmits rejected logs.
@@ -44,6 +46,7 @@ impl Replica {
         self.logs.set_roles(|member| charter.log_role(member));
         self.fetch.invalidate_plan();
 
+        // Truncation can only lower a head, so first lift the ends that the charter has raised.
         let reopened = self.logs.reopen(charter);
         for log in self.known_logs().collect::<Vec<_>>() {
             self.end_log(&log);
@@ -92,9 +95,10 @@ impl Replica {
         let Some(end) = self.trust.charter().log_end(writer, log) else {
             return;
         };
-        let Some(lookup) = self.logs.end_at(log, &end) else {
+        if !self.logs.end_at(log, &end) {
             return;
-        };
+        }
+        let lookup = self.logs.get(log).and_then(LogState::unresolved_end);
 
         self.writes
             .retain_of(log, |entry| end.covers(entry.header().seq, entry.hash()));

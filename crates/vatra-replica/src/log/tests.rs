@@ -68,7 +68,7 @@ fn chain(count: u64, label: &str) -> Vec<CheckedEntry> {
 }
 
 fn empty() -> LogState {
-    LogState::new(checked_log(), Head::EMPTY, true, &ErasureLedger::default())
+    LogState::new(checked_log(), Head::EMPTY, &ErasureLedger::default())
 }
 
 fn insert_all(state: &mut LogState, chain: &[CheckedEntry], seqs: &[usize]) {

@@ -75,19 +75,16 @@ impl Logs {
         state.close_gap();
     }
 
-    /// Truncates a log at the end set by a revocation.
-    ///
-    /// Returns `None` if the log is unknown or already ends there. Otherwise the inner value is the sequence number to
-    /// look up in the store, if a lookup is needed to determine the new head.
-    pub(crate) fn end_at(&mut self, log: &LogId, end: &LogEnd) -> Option<Option<Seq>> {
-        let known = self.get(log)?.cutoff();
-        if known == Some(end) {
-            return None;
+    /// Truncates a log at the end set by a revocation. Returns `false` if the log is unknown or already ends there.
+    pub(crate) fn end_at(&mut self, log: &LogId, end: &LogEnd) -> bool {
+        let is_new = self
+            .get(log)
+            .is_some_and(|state| state.cutoff() != Some(end));
+        if is_new && let Some(state) = self.get_mut(log) {
+            state.end_at(end);
         }
 
-        let state = self.get_mut(log)?;
-        state.end_at(end);
-        Some(state.unresolved_end())
+        is_new
     }
 }
 
@@ -232,6 +229,7 @@ impl LogState {
                     head: named,
                 }
             }
+            // The store has another branch. End before it, so that the named entry is fetched and proves the fork.
             (Some(row), _) => {
                 revocation.conflict.get_or_insert(last.0);
                 Head {

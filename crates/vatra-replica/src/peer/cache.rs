@@ -147,19 +147,24 @@ impl PeerCache {
         self.rate_limiters.len()
     }
 
-    /// Returns the number of heads in all distinct cached frontiers, and the number of recorded beacon versions.
-    pub(crate) fn counts(&self) -> (usize, usize) {
-        let peers = || self.peers.values();
-        let snapshots = peers()
+    /// Returns the number of heads in all distinct cached frontiers.
+    pub(crate) fn head_count(&self) -> usize {
+        let snapshots = self
+            .peers
+            .values()
             .flat_map(|known| known.sent.iter().chain(&known.received))
             .chain(&self.last);
+
+        // Peers share snapshots, so count each allocation once.
         let different: BTreeMap<*const Snapshot, usize> = snapshots
             .map(|snapshot| (Arc::as_ptr(snapshot), snapshot.frontier.0.len()))
             .collect();
-        (
-            different.values().sum(),
-            peers().map(|known| known.beacons.len()).sum(),
-        )
+        different.values().sum()
+    }
+
+    /// Returns the number of recorded beacon versions.
+    pub(crate) fn beacon_version_count(&self) -> usize {
+        self.peers.values().map(|known| known.beacons.len()).sum()
     }
 
     /// Returns a snapshot of `frontier`, reusing the previous snapshot if it is equal.

@@ -56,6 +56,7 @@ impl Replica {
             return Ok(());
         }
 
+        // The sender's charter may change during a transfer, and parts of different charters do not fit together.
         if partial.state != part.state {
             partial = PartialCharter {
                 state: part.state,

@@ -135,6 +135,7 @@ impl Peers {
         if page.len() < FRONTIER_PAGE_LOGS {
             known.record_sent(ours);
         } else {
+            // The peer asks for the next page with the hash of what it has so far, so remember exactly that.
             let mut sent = base
                 .as_ref()
                 .map(|base| base.frontier.clone())
@@ -174,6 +175,7 @@ impl Replica {
         }
 
         if theirs.0.len() > limit {
+            // Forget the base of the deltas, so that the next poll asks for a complete frontier.
             known.received = None;
             return Err(Reject::Full {
                 what: "logs in a frontier",
@@ -213,6 +215,8 @@ impl Replica {
         }
 
         self.fetcher().retry_repairs_with(now, peer);
+
+        // A page that lacks our log confirms nothing, because a later page may list it.
         if !is_partial || theirs.0.contains_key(&self.own_log()) {
             self.identity.confirm();
             self.has_compared_own_log = true;
@@ -249,7 +253,8 @@ impl Replica {
                 .cache
                 .get(key)
                 .is_none_or(|known| known.received.is_none());
-            peer.requests.iter().len() == 0 && !is_throttled && (differs(key) || is_unknown)
+            let is_idle = peer.requests.iter().len() == 0;
+            is_idle && !is_throttled && (differs(key) || is_unknown)
         });
 
         let mut candidates: Vec<NodeKey> = eligible.map(|(key, _)| *key).collect();

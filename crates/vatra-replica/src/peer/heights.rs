@@ -40,6 +40,8 @@ impl ReportedHeights {
             *known = (*known).max(height);
             return true;
         }
+
+        // Heights carry no signature, so a peer could otherwise fill our memory with invented logs.
         if self.heights.len() >= self.known_logs + UNKNOWN_LOGS_MAX {
             return false;
         }
@@ -81,18 +83,20 @@ impl ReportedHeights {
         self.failures.remove(log);
     }
 
-    /// Records that the peer delivered nothing for a range below its reported height.
-    ///
-    /// `is_final` means that it responded that it has no entries, which ends its credibility at once. Busy responses
-    /// and timeouts are tolerated a few times.
-    pub(crate) fn record_failure(&mut self, want: &Want, is_final: bool) {
+    /// Records that a request for a range below the reported height timed out, or that the peer was busy. This is
+    /// tolerated a few times.
+    pub(crate) fn record_failure(&mut self, want: &Want) {
         if want.from < self.of(&want.log) {
             let times = self.failures.entry(want.log).or_default();
-            *times = if is_final {
-                FAILURES_MAX
-            } else {
-                times.saturating_add(1)
-            };
+            *times = times.saturating_add(1);
+        }
+    }
+
+    /// Records that the peer responded that it has no entries in a range below its reported height, which ends its
+    /// credibility at once.
+    pub(crate) fn discredit(&mut self, want: &Want) {
+        if want.from < self.of(&want.log) {
+            self.failures.insert(want.log, FAILURES_MAX);
         }
     }
 

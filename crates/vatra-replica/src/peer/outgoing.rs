@@ -30,6 +30,12 @@ pub(crate) struct Outgoing {
     pub(crate) statements: BTreeSet<(LogId, u64)>,
 }
 
+/// The nodes whose advertisements were queued for one peer.
+pub(crate) struct QueuedGossip {
+    pub(crate) beacons: BTreeSet<NodeKey>,
+    pub(crate) pulses: BTreeSet<NodeKey>,
+}
+
 impl Outgoing {
     /// Queues `logs` to be announced no later than `due`.
     pub(super) fn announce(&mut self, logs: &[LogId], due: MonoMs) {
@@ -55,13 +61,13 @@ impl Outgoing {
     }
 
     /// Removes and returns the nodes whose beacons are queued and the nodes whose pulses are queued.
-    pub(crate) fn take_gossip(&mut self, now: MonoMs) -> (BTreeSet<NodeKey>, BTreeSet<NodeKey>) {
+    pub(crate) fn take_gossip(&mut self, now: MonoMs) -> QueuedGossip {
         self.gossip_at = None;
         self.last_gossip = Some(now);
-        (
-            std::mem::take(&mut self.beacons),
-            std::mem::take(&mut self.pulses),
-        )
+        QueuedGossip {
+            beacons: std::mem::take(&mut self.beacons),
+            pulses: std::mem::take(&mut self.pulses),
+        }
     }
 
     pub(crate) fn gossip_at(&self) -> Option<MonoMs> {

@@ -8,6 +8,12 @@ const RTT_MS_DEFAULT: u32 = 100;
 const RTT_MS_NOISE: u32 = 3;
 /// Maximum time to wait for a push, in milliseconds.
 const PUSH_WAIT_MS_MAX: u64 = 3_000;
+/// Time to wait for a push in addition to two RTTs, in milliseconds.
+const PUSH_WAIT_MS: u64 = 150;
+/// Time to wait for a response in addition to eight RTTs, in milliseconds.
+const TIMEOUT_MS: u64 = 5_000;
+/// The equivalent of `TIMEOUT_MS` for metered links.
+const TIMEOUT_METERED_MS: u64 = 20_000;
 
 /// The cost and RTT of one link.
 #[derive(Clone, Debug)]
@@ -65,9 +71,12 @@ impl Path {
     pub(super) fn record_rtt(&mut self, rtt_ms: u32) -> bool {
         self.rtt_ms = rtt_ms;
         self.min_rtt_ms = self.min_rtt_ms.min(rtt_ms);
+
+        // Each change floods a beacon and makes every node recompute its trees, so jitter must not count as one.
         let advertised = self.advertised_rtt_ms;
-        let changed = rtt_ms > advertised + advertised / 3 + RTT_MS_NOISE
-            || rtt_ms + advertised / 4 + RTT_MS_NOISE < advertised;
+        let has_risen = rtt_ms > advertised + advertised / 3 + RTT_MS_NOISE;
+        let has_fallen = rtt_ms + advertised / 4 + RTT_MS_NOISE < advertised;
+        let changed = has_risen || has_fallen;
         if changed {
             self.advertised_rtt_ms = rtt_ms;
         }
@@ -78,15 +87,15 @@ impl Path {
     /// Returns how long to wait for any response on this link, in milliseconds.
     pub(super) fn timeout_ms(&self) -> u64 {
         let base = if self.cost() == Cost::Metered {
-            20_000
+            TIMEOUT_METERED_MS
         } else {
-            5_000
+            TIMEOUT_MS
         };
         base + 8 * u64::from(self.rtt_ms)
     }
 
     /// Returns how long to wait for an announced entry to arrive by push before requesting it, in milliseconds.
     pub(crate) fn push_wait_ms(&self) -> u64 {
-        (150 + 2 * u64::from(self.rtt_ms)).min(PUSH_WAIT_MS_MAX)
+        (PUSH_WAIT_MS + 2 * u64::from(self.rtt_ms)).min(PUSH_WAIT_MS_MAX)
     }
 }

@@ -17,8 +17,8 @@ pub(crate) const BUDGET_MIN: u32 = 64 * 1024;
 const BUDGET_START: u32 = 128 * 1024;
 /// Maximum budget of a request, in bytes.
 pub(crate) const BUDGET_MAX: u32 = 4 * 1024 * 1024;
-/// Minimum and maximum number of consecutive entries in one request.
-const WANT_ENTRIES: (u64, u64) = (1, 4096);
+/// Maximum number of consecutive entries in one request.
+const WANT_ENTRIES_MAX: u64 = 4096;
 /// Entry size assumed until the first response, in bytes.
 const ENTRY_BYTES_START: u64 = 512;
 /// Minimum length of a throughput sample, in milliseconds.
@@ -71,8 +71,10 @@ pub(crate) struct Requests {
     empty_responses: u32,
     /// Moving average of the response throughput in uncompressed bytes per second, or 0 before the first sample.
     rate: u64,
-    /// The start time and byte count of the current throughput sample.
-    sample: (MonoMs, u64),
+    /// The start time of the current throughput sample.
+    sample_started: MonoMs,
+    /// Number of bytes received in the current throughput sample.
+    sample_bytes: u64,
     /// Moving average of the entry size in responses, in bytes.
     entry_bytes: u64,
 }
@@ -86,7 +88,7 @@ impl Requests {
         };
         Requests {
             budget,
-            sample: (since, 0),
+            sample_started: since,
             entry_bytes: ENTRY_BYTES_START,
             ..Requests::default()
         }
@@ -117,7 +119,7 @@ impl Requests {
     ///
     /// Requests of this size split a gap between them, which keeps the link busy while the next one is issued.
     pub(crate) fn entries_per_request(&self) -> u64 {
-        (u64::from(self.budget) / self.entry_bytes.max(1)).clamp(WANT_ENTRIES.0, WANT_ENTRIES.1)
+        (u64::from(self.budget) / self.entry_bytes.max(1)).clamp(1, WANT_ENTRIES_MAX)
     }
 
     /// Returns twice the expected transfer time of all in-flight budgets, in milliseconds, up to `TRANSFER_MS_MAX`.
@@ -136,8 +138,9 @@ impl Requests {
 
     /// Records that a request was sent.
     pub(super) fn begin(&mut self, now: MonoMs, want: Want) {
+        // Time without a request says nothing about the link's throughput.
         if self.open.is_empty() {
-            self.sample = (now, 0);
+            self.begin_sample(now);
         }
 
         let next = want.from;
@@ -193,20 +196,23 @@ impl Requests {
             self.entry_bytes = (3 * self.entry_bytes + each) / 4;
         }
 
-        let from = self.sample.0;
-        let counted = self.sample.1.saturating_add(bytes);
-        let ms = now.since(from);
-        self.sample.1 = counted;
+        self.sample_bytes = self.sample_bytes.saturating_add(bytes);
 
+        let ms = now.since(self.sample_started);
         if ms >= RATE_WINDOW_MS {
-            let rate = counted.saturating_mul(1000) / ms;
+            let rate = self.sample_bytes.saturating_mul(1000) / ms;
             self.rate = if self.rate == 0 {
                 rate
             } else {
                 (3 * self.rate + rate) / 4
             };
-            self.sample = (now, 0);
+            self.begin_sample(now);
         }
+    }
+
+    fn begin_sample(&mut self, now: MonoMs) {
+        self.sample_started = now;
+        self.sample_bytes = 0;
     }
 
     /// Completes a request, and adjusts the budget according to the size and duration of its response.
@@ -219,6 +225,8 @@ impl Requests {
     ) -> Option<OpenRequest> {
         let request = self.open.remove(&request)?;
         let took = now.since(request.sent_at);
+
+        // A small response is fast on any link, so it is no reason to raise the budget.
         let is_full =
             (more && request.received > 0) || request.bytes >= u64::from(request.want.budget) / 2;
         if is_full && took < QUICK_MS + 2 * rtt_ms {
@@ -227,7 +235,10 @@ impl Requests {
             self.budget = (self.budget / 2).max(BUDGET_MIN);
         }
 
-        self.stalls = self.stalls.saturating_sub(u32::from(request.received > 0));
+        if request.received > 0 {
+            self.stalls = self.stalls.saturating_sub(1);
+        }
+
         Some(request)
     }
 

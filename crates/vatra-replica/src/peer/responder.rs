@@ -29,15 +29,25 @@ impl Peer {
         count_max: usize,
         effects: &mut Vec<Effect>,
     ) -> bool {
-        let effects_before = effects.len();
         let needed = state
             .removals
             .needed_for(want.log, want.from, want.to)
             .map(|by| (by.log, by.seq.0));
-        let is_missing = |(log, seq): &(_, u64)| {
-            self.heights.of(log) <= *seq && self.outgoing.statements.insert((*log, *seq))
-        };
-        for (log, from) in needed.filter(is_missing).take(count_max) {
+
+        let mut sent = 0;
+        for (log, from) in needed {
+            if sent == count_max {
+                break;
+            }
+
+            let is_stored = from < self.heights.of(&log);
+            if is_stored || self.outgoing.statements.contains(&(log, from)) {
+                continue;
+            }
+
+            self.outgoing.statements.insert((log, from));
+            sent += 1;
+
             let want = Want {
                 request: AHEAD_OF_REQUEST,
                 log,
@@ -49,7 +59,7 @@ impl Peer {
             effects.push(Effect::Serve { peer: key, want });
         }
 
-        effects.len() > effects_before
+        sent > 0
     }
 }
 
@@ -88,6 +98,7 @@ impl Replica {
             ..want
         };
 
+        // The driver reads the entries later, so their size is unknown here. Charge the most that they can be.
         let bytes_max = u64::from(want.budget)
             .min((want.to - want.from).saturating_mul(ENTRY_BYTES_MAX as u64));
         let cache = &mut self.peers.cache;

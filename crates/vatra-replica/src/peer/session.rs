@@ -28,6 +28,8 @@ impl Replica {
         let state = Peer::new(cost, now.mono, frontier_hash);
         self.peers.links.insert(peer, state);
         self.gossip.links_changed();
+
+        // The peer answers our hello with its frontier, so it must already know which one we remember.
         self.peers.send_resume(peer, effects);
 
         let hello = self
@@ -68,10 +70,15 @@ impl Replica {
     }
 
     pub(crate) fn round_trip(&mut self, now: Now, peer: NodeKey, rtt_ms: u32) {
-        if let Some(state) = self.peers.get_mut(&peer)
-            // A link with a longer round-trip time is unusable anyway.
-            && state.path.record_rtt(rtt_ms.min(RTT_MS_MAX))
-        {
+        let Some(state) = self.peers.get_mut(&peer) else {
+            return;
+        };
+
+        // A link with a longer round-trip time is unusable anyway.
+        let rtt_ms = rtt_ms.min(RTT_MS_MAX);
+
+        let is_significant = state.path.record_rtt(rtt_ms);
+        if is_significant {
             self.gossip.schedule.round_trip_changed(now.mono);
         }
     }
@@ -105,6 +112,7 @@ impl Replica {
         let limiter = self.peers.cache.rate_limiter(peer, now.mono);
         limiter.admit(now.mono, &message)?;
 
+        // A peer that only a newer charter admits must be able to send that charter before it is greeted.
         let is_awaited = matches!(message, Message::Charter { .. } | Message::CharterPart(_))
             && state.pending_hello.is_some();
         match message {
@@ -124,6 +132,7 @@ impl Replica {
                 }
             }
             Message::Rejected { reason } => {
+                // The peer chose this text, and it ends up in logs.
                 let reason = reason.chars().filter(|c| !c.is_control()).collect();
                 effects.push(Effect::Event(Event::RejectedByPeer { peer, reason }));
             }
@@ -166,6 +175,7 @@ impl Replica {
             Message::Have { heights } => self.learn_peer_heights(now, peer, heights, effects),
             Message::Want(want) => self.serve(now, peer, want, effects)?,
             Message::Done { request, more } => {
+                // Stray requests and range requests share one sequence of IDs, so at most one of them matches.
                 if !self.fork_exchange().finish_request(now, peer, request) {
                     self.fetcher().finish_request(now, peer, request, more);
                 }
@@ -191,6 +201,7 @@ impl Replica {
                     .handle_want_strays(peer, request, log, items, effects)?;
             }
             Message::Pulses { pulses } => self.handle_pulses(now, peer, pulses, effects)?,
+            // The driver handles these itself, or passes them in as inputs of their own.
             Message::Beacon(_) => return Err(Reject::Unexpected("unverified beacon")),
             Message::Entries(_) => return Err(Reject::Unexpected("unverified entries")),
             Message::Site { .. } => return Err(Reject::Unexpected("site message")),
@@ -315,6 +326,7 @@ impl Replica {
             self.identity.confirm();
             self.has_compared_own_log = true;
         } else if looks_equal_to_peer {
+            // The peer finds the hashes equal, and so has no reason to send its frontier.
             self.peers.request_frontier(peer, effects);
         }
 
