@@ -226,6 +226,7 @@ fn rolling_restart_loses_no_acknowledged_write_and_no_event() -> Result<()> {
         .spawn()?;
     let _tail = Process(tail);
 
+    let mut routine = Vec::new();
     let mut published = Vec::new();
     let mut publish = |site: &Site| {
         let key = format!("Idempotency-Key: {}", published.len());
@@ -251,7 +252,22 @@ fn rolling_restart_loses_no_acknowledged_write_and_no_event() -> Result<()> {
         publish(&site)?;
         site.wait_for_node("ua-1")?;
         publish(&site)?;
+
+        // The stream is still open at ua-2, but its acknowledgements now reach ua-1. Exceed their window of 100 events.
+        if node == 0 {
+            let mut draft = alert("Routine", "green");
+            draft["severity"] = json!("minor");
+            for _ in 0..110 {
+                routine.push(site.lab.client(0).publish(&draft)?.id);
+            }
+
+            site.lab.wait_until(SECONDS_MAX, "the routine alerts", || {
+                let received = fs::read_to_string(&events)?;
+                Ok(routine.iter().all(|id| received.contains(id)))
+            })?;
+        }
     }
+    published.extend(routine);
 
     site.lab.wait_until(
         SECONDS_MAX,

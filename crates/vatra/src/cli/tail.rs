@@ -143,9 +143,11 @@ impl Tail<'_> {
     }
 
     /// Acknowledges the current cursor, so that a named subscription resumes after the printed events.
-    fn acknowledge(&mut self, api: &Api) {
+    ///
+    /// Returns `false` if the request has reached another node than the stream, as can happen behind a load balancer.
+    fn acknowledge(&mut self, api: &Api) -> bool {
         let (Some(name), Some(cursor)) = (&self.args.name, &self.cursor) else {
-            return;
+            return true;
         };
 
         if self
@@ -153,7 +155,7 @@ impl Tail<'_> {
             .as_ref()
             .is_some_and(|(acknowledged, _)| acknowledged == cursor)
         {
-            return;
+            return true;
         }
 
         let body = AcknowledgeBody {
@@ -168,10 +170,11 @@ impl Tail<'_> {
             print::note(&format!(
                 "failed to save the cursor of subscription {name}: {error}"
             ));
-            return;
+            return error.status() != Some(409);
         }
 
         self.last_ack = Some((cursor.clone(), Instant::now()));
+        true
     }
 
     fn follow(&mut self, mut stream: LineStream<Event>, api: &Api) -> anyhow::Result<StreamEnd> {
@@ -186,17 +189,21 @@ impl Tail<'_> {
             self.handle_event(&event, stream.last_line())?;
 
             // The node sends a checkpoint when it waits for an acknowledgement.
-            if matches!(event.data, EventData::Checkpoint { .. })
+            let is_due = matches!(event.data, EventData::Checkpoint { .. })
                 || self
                     .last_ack
                     .as_ref()
-                    .is_none_or(|(_, at)| at.elapsed() >= ACKNOWLEDGE_INTERVAL)
-            {
-                self.acknowledge(api);
-            }
+                    .is_none_or(|(_, at)| at.elapsed() >= ACKNOWLEDGE_INTERVAL);
+            let has_moved = is_due && !self.acknowledge(api);
 
             if self.args.count.is_some_and(|count| self.printed >= count) {
                 return Ok(StreamEnd::Complete);
+            }
+
+            // No acknowledgement reaches the node of this stream any more, so it would soon stop sending.
+            if has_moved {
+                let reason = "the address now leads to another node";
+                return Ok(StreamEnd::Broken(reason.to_owned()));
             }
         }
     }
