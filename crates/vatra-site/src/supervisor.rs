@@ -192,7 +192,10 @@ impl Supervisor {
         let rows = host.rows()?;
 
         // The rows may be the only durable copy of the state until the ledger has been saved.
-        self.shared.ledger.flushed().await;
+        let is_saved = self.shared.ledger.flushed().await;
+        if !is_saved && !rows.is_empty() {
+            return Err("the ledger cannot be saved".to_owned());
+        }
 
         let mut id = [0; 8];
         getrandom::fill(&mut id).map_err(|error| error.to_string())?;
