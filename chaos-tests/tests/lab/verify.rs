@@ -9,6 +9,8 @@ use chaos_tests::lab::{Lab, LabConfig, text};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
+use crate::site_lab::SiteLab;
+
 /// Returns `verify --json` with the URL and the admin token of every node.
 fn arguments(lab: &Lab) -> Vec<String> {
     let mut arguments = vec!["verify".to_owned(), "--json".to_owned()];
@@ -151,6 +153,13 @@ fn probes_are_invisible_and_cannot_carry_content() -> anyhow::Result<()> {
         }
     }
 
+    let response = json!({"assessment": "affected", "note": "Hidden message"});
+    let refusal = lab.client(1).respond(&probe, &response).unwrap_err();
+    assert!(
+        format!("{refusal:#}").contains("takes no responses"),
+        "{refusal:#}"
+    );
+
     let with_content = json!({
         "kind": "note", "title": "Hidden message", "severity": "extreme", "sectors": ["energy"],
         "tlp": "clear", "exercise": "probe", "audience": ["UA", "LT"],
@@ -169,6 +178,18 @@ fn probes_are_invisible_and_cannot_carry_content() -> anyhow::Result<()> {
     ];
     let refusal = lab.cli(0).run(start)?.expect_code(1)?;
     assert!(refusal.stderr.contains("reserved"), "{refusal:?}");
+    Ok(())
+}
+
+#[test]
+fn relay_only_node_passes_without_probes() -> anyhow::Result<()> {
+    let mut site = SiteLab::start(2)?;
+    site.make_relay_only(1)?;
+
+    // The last node of the lab is not running.
+    let running = &arguments(&site.lab)[..5];
+    let report = site.lab.vatra(running)?.expect_code(0)?.json()?;
+    assert_eq!(report["probes"], 2);
     Ok(())
 }
 

@@ -67,6 +67,8 @@ impl Records {
         op: LocalOp,
         if_match: IfMatch,
     ) -> Result<WriteResult, ServiceError> {
+        self.check_not_probe(&op)?;
+
         let urgency = if op.is_urgent() {
             Urgency::Urgent
         } else {

@@ -5,6 +5,7 @@
 //! sealed, travels on the bulk lane and cannot use the quota's reserve for flash alerts.
 
 use vatra_api_types::{Role, ServiceError, ServiceErrorKind};
+use vatra_core::local::LocalOp;
 use vatra_model::Class;
 use vatra_model::draft::AlertDraft;
 use vatra_model::schema::enums::{AlertKind, AlertStatus, Sector, Severity, Tlp};
@@ -38,6 +39,20 @@ pub fn draft(readers: Vec<String>) -> AlertDraft {
 }
 
 impl Records {
+    /// Rejects a response to a probe, which nobody would see.
+    pub(super) fn check_not_probe(&self, op: &LocalOp) -> Result<(), ServiceError> {
+        let LocalOp::Respond { record, .. } = op else {
+            return Ok(());
+        };
+
+        let summary = self.catalog.unchecked_summary(*record);
+        if summary.is_some_and(|summary| summary.is_probe()) {
+            let detail = format!("{record} is a probe of `vatra verify`, and takes no responses");
+            return Err(ServiceError::new(ServiceErrorKind::Conflict, detail));
+        }
+        Ok(())
+    }
+
     /// Checks a draft that names [`EXERCISE`].
     pub(super) async fn check_probe(
         &self,

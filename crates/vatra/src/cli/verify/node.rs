@@ -4,12 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use std::{panic, thread};
 
-use anyhow::ensure;
 use vatra_api_types::routes::{
-    CreateAlert, ListAlerts, ListAudiences, ReadAlert, ReadCharter, ReadMe, ReadStatus,
+    CreateAlert, Diagnose, ListAlerts, ListAudiences, ReadAlert, ReadCharter, ReadMe, ReadStatus,
 };
 use vatra_api_types::{Filters, LinkState, ListParameters, Status};
 use vatra_client::Error;
+use vatra_client::reqwest::Url;
 use vatra_model::schema::enums::Tlp;
 use vatra_model::view::Digest;
 use vatra_model::{MemberCode, NodeKey, RecordId};
@@ -70,6 +70,7 @@ impl Node {
         let status = self.status()?;
         let mut observation = Observation {
             node: self.name.clone(),
+            key: Some(status.node),
             reader: (!self.is_relay_only).then_some(self.member),
             digest: status.digest,
             ..Observation::default()
@@ -81,9 +82,7 @@ impl Node {
         self.add_exercise_digests(&mut observation)?;
 
         for peer in status.members.iter().flat_map(|member| &member.nodes) {
-            if !verified.iter().any(|other| other.key == peer.node) {
-                observation.absent_nodes.push(peer.name.clone());
-            }
+            observation.admitted.insert(peer.node, peer.name.clone());
         }
 
         for link in &status.links {
@@ -129,34 +128,40 @@ pub(super) struct Identified {
     clearance: Tlp,
 }
 
-/// Asks the API at `url` which node it is, and checks the role of its token.
+/// Asks the API at `url` which node it is. Fails unless its token has the role `operator`, which the diagnosis needs.
 pub(super) fn identify(url: &str, api: Api) -> anyhow::Result<Identified> {
     let me = api.call(ReadMe {})?;
-    let status = api.call(ReadStatus {})?.status;
+    let diagnosis = api.call(Diagnose {})?;
     let charter = api.call(ReadCharter {})?;
 
-    let own = charter.members.iter().find(|it| it.code == status.member);
+    let own = charter
+        .members
+        .iter()
+        .find(|it| it.code == diagnosis.member);
     let node = Node {
-        name: status.name,
-        key: status.node,
-        member: status.member,
-        is_relay_only: status.issues.iter().any(|it| it.code == "relay-only"),
+        name: host_name(url).unwrap_or(diagnosis.name),
+        key: diagnosis.node,
+        member: diagnosis.member,
+        is_relay_only: diagnosis.findings.iter().any(|it| it.code == "relay-only"),
         is_observer: own.is_some_and(|member| member.role == "observer"),
         api,
     };
 
-    ensure!(
-        !node.publishes_probes() || ["operator", "admin"].contains(&&*me.role),
-        "token {:?} has the role {}; publishing probes requires the role operator",
-        me.name,
-        me.role
-    );
     Ok(Identified {
         node,
         url: url.to_owned(),
         founding_hash: charter.founding_hash,
         clearance: me.clearance,
     })
+}
+
+/// Returns the host of `url`, unless that is an IP address or `localhost`.
+///
+/// Reports prefer it to the name of the node, because a load balancer can lead to another node at any time.
+fn host_name(url: &str) -> Option<String> {
+    let url = Url::parse(url).ok()?;
+    let host = url.domain().filter(|host| *host != "localhost")?;
+    Some(host.to_owned())
 }
 
 /// Fails unless a probe has to travel from one of the `nodes` to another. The verdict would be PASS otherwise.
@@ -196,7 +201,7 @@ pub(super) fn comparable(identified: Vec<Identified>) -> anyhow::Result<Vec<Node
         }
     }
 
-    // Two members may choose the same name, and a load balancer responds with the name of one of its nodes.
+    // Two members may choose the same name, and several nodes may share a host.
     let mut uses: BTreeMap<String, usize> = BTreeMap::new();
     for Identified { node, .. } in &identified {
         *uses.entry(node.name.clone()).or_default() += 1;

@@ -108,7 +108,12 @@ impl Report {
             let mut row = vec![routes[0].from.clone()];
             for receiver in &self.receivers {
                 let route = routes.iter().find(|route| route.to == *receiver);
-                row.push(route.map_or("-".to_owned(), describe_route));
+                let is_unknown = self.phase.findings.unreachable.contains_key(receiver);
+                row.push(match route {
+                    Some(_) if is_unknown => "unknown".to_owned(),
+                    Some(route) => describe_route(route),
+                    None => "-".to_owned(),
+                });
             }
             rows.push(row);
         }

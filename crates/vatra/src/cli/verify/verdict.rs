@@ -6,7 +6,7 @@ use std::{fmt, io};
 
 use serde::{Deserialize, Serialize};
 use vatra_model::view::Digest;
-use vatra_model::{Audience, MemberCode, RecordId, WallMs};
+use vatra_model::{Audience, MemberCode, NodeKey, RecordId, WallMs};
 
 use crate::cli::print::{self, Printer};
 
@@ -56,8 +56,10 @@ pub(super) struct Observation {
     pub(super) probes: BTreeSet<RecordId>,
     /// Names of the nodes to which it has a link.
     pub(super) links: Vec<String>,
-    /// Names of the nodes that it admits, but that are not being verified.
-    pub(super) absent_nodes: Vec<String>,
+    /// The key of the node that responded, which can change behind a load balancer.
+    pub(super) key: Option<NodeKey>,
+    /// The nodes that it admits, with their names.
+    pub(super) admitted: BTreeMap<NodeKey, String>,
     /// Digest of the unsealed records.
     pub(super) digest: Digest,
     /// Digests of the sealed records.

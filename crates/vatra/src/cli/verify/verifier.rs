@@ -83,11 +83,11 @@ impl<'a> Verifier<'a> {
         let result = if node.publishes_probes() {
             self.publish_and_read_back(node, partition, &mut availability)
         } else {
-            node.status().map(drop).map_err(Into::into)
+            node.status().map(drop)
         };
 
         availability.available = result.is_ok();
-        availability.error = result.err().map(|error| format!("{error:#}"));
+        availability.error = result.err().map(|error| error.to_string());
         availability
     }
 
@@ -96,7 +96,7 @@ impl<'a> Verifier<'a> {
         node: &Node,
         partition: Option<&Partition>,
         availability: &mut Availability,
-    ) -> anyhow::Result<()> {
+    ) -> Result<(), Error> {
         let started = Instant::now();
         let id = node.publish_probe(&self.readers)?;
         availability.probe = Some(id);
@@ -109,10 +109,9 @@ impl<'a> Verifier<'a> {
         };
         self.measurements().record_probe(probe, started);
 
-        anyhow::ensure!(
-            self.look_for(node, id)?,
-            "it acknowledged the probe {id}, but does not serve it"
-        );
+        // Behind a load balancer, the read may reach a node that does not have the probe yet. It is then looked for
+        // like any other.
+        self.look_for(node, id)?;
         Ok(())
     }
 
@@ -195,21 +194,26 @@ impl<'a> Verifier<'a> {
 
         let mut observations = Vec::new();
         let mut unreachable = BTreeMap::new();
+        let mut verified = BTreeSet::new();
         for (node, result) in self.nodes.iter().zip(results) {
             match result {
-                Ok(observation) => observations.push(observation),
+                Ok(observation) => {
+                    verified.extend(observation.key);
+                    observations.push(observation);
+                }
                 Err(error) => {
+                    verified.insert(node.key);
                     unreachable.insert(node.name.clone(), error.to_string());
                 }
             }
         }
 
-        // During a partition, a revocation or a new key may not have reached all groups, so a node is absent only if
+        // During a partition, a revocation or a new key may not have reached all groups, so a node is missing only if
         // every observer admits it.
         let mut not_verified = BTreeSet::new();
-        for name in observations.iter().flat_map(|node| &node.absent_nodes) {
-            let is_admitted = |node: &Observation| node.absent_nodes.contains(name);
-            if observations.iter().all(is_admitted) {
+        for (key, name) in observations.iter().flat_map(|node| &node.admitted) {
+            let is_admitted = |node: &Observation| node.admitted.contains_key(key);
+            if !verified.contains(key) && observations.iter().all(is_admitted) {
                 not_verified.insert(name.clone());
             }
         }
