@@ -19,15 +19,14 @@ use vatra_model::certificate::SignedCertificate;
 use vatra_model::{MemberCode, Secret};
 use vatra_replica::Trust;
 
-pub(crate) use self::spool::RESERVED_BYTES;
 pub use self::transfer::{
     BundleChunk, BundleDownload, BundleProgressSender, BundleRequest, BundleUpload, LIMIT_FIELD,
     LIMIT_REMEDY, bundle_too_large,
 };
+use crate::clock::wall;
 use crate::config::NodeConfig;
 use crate::config::layout::BUNDLE_SPOOL_FILE;
 use crate::errors::shutdown_error;
-use crate::runtime::clock::wall;
 use crate::runtime::driver::DriverHandle;
 
 /// Maximum decompressed size of a bundle's entries, as a multiple of the bundle size limit.

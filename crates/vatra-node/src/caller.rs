@@ -1,7 +1,5 @@
 //! The authenticated client on whose behalf an operation runs.
 
-use crate::config::HELPER_TOKEN_NAME;
-
 use std::future::pending;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -12,12 +10,10 @@ use vatra_api_types::{Problem, Role, ServiceError, ServiceErrorKind};
 use vatra_model::MemberCode;
 use vatra_model::schema::enums::Tlp;
 
+use crate::config::{HELPER_TOKEN_NAME, SSO_PREFIX};
+
 /// Actor of the requests that have no valid token.
 pub const ANONYMOUS: &str = "anonymous";
-/// Prefix of the name of a person who has signed in through the identity provider.
-pub const SSO_PREFIX: &str = "sso:";
-/// Maximum length of the name of a token or person, in characters.
-pub const NAME_CHARS_MAX: usize = 64;
 /// Prefix of the name under which a source acts.
 const SOURCE_PREFIX: &str = "source ";
 /// Prefix of the name under which a sink acts.
@@ -251,12 +247,6 @@ impl Caller {
 
         revoked_error()
     }
-}
-
-/// Returns whether `name` has 1 to [`NAME_CHARS_MAX`] printable characters.
-#[must_use]
-pub fn is_valid_name(name: &str) -> bool {
-    (1..=NAME_CHARS_MAX).contains(&name.chars().count()) && !name.chars().any(char::is_control)
 }
 
 fn revoked_error() -> ServiceError {

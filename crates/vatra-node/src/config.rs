@@ -11,6 +11,7 @@ mod file;
 pub mod keys;
 mod kind;
 pub mod layout;
+pub(crate) mod ledger_file;
 mod mesh;
 mod oidc;
 #[cfg(test)]
@@ -61,10 +62,13 @@ pub use self::tls::{Tls, TlsFiles};
 pub use self::tokens::{TokensFile, check_token_name, parse_token_hash};
 pub use self::values::{EngineKind, LogLevel, PeerDiscovery, TokenRole};
 use crate::config::keys::{Key, KeyKind, Purpose};
-use crate::site::host::is_sibling;
 
 /// Name under which the token in [`HELPER_TOKEN_FILE`] appears in logs.
 pub const HELPER_TOKEN_NAME: &str = "local helper";
+/// Prefix of the name of a person who has signed in through the identity provider.
+pub const SSO_PREFIX: &str = "sso:";
+/// Maximum length of the name of a token or person, in characters.
+pub const NAME_CHARS_MAX: usize = 64;
 
 /// Validated configuration, with everything that a node needs to start.
 #[derive(Clone, Debug)]
@@ -269,6 +273,17 @@ impl PeerConfig {
             && is_sibling(own, peer)
             && charter.is_revoked(peer.member, &peer.key)
     }
+}
+
+/// Returns whether `other` is a different node in the same site.
+pub(crate) fn is_sibling(me: &NodeCertificate, other: &NodeCertificate) -> bool {
+    (other.member, &other.site) == (me.member, &me.site) && other.key != me.key
+}
+
+/// Returns whether `name` has 1 to [`NAME_CHARS_MAX`] printable characters.
+#[must_use]
+pub fn is_valid_name(name: &str) -> bool {
+    (1..=NAME_CHARS_MAX).contains(&name.chars().count()) && !name.chars().any(char::is_control)
 }
 
 /// Settings of the `[attention]` section.

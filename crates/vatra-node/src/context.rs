@@ -19,16 +19,15 @@ use vatra_store::Health;
 use vatra_stream::StoreId;
 
 use crate::audit::AuditWriter;
-use crate::config::NodeConfig;
+use crate::clock::Clock;
+use crate::config::{NodeConfig, is_sibling};
 use crate::errors::{service_error, shutdown_error, store_read_error};
 use crate::health::NodeHealth;
-use crate::runtime::clock::Clock;
 use crate::runtime::driver::{DriverHandle, DriverInput};
 use crate::runtime::links::Links;
 use crate::runtime::mailbox::{Producer, Urgency, Weight};
 use crate::runtime::node_runtime::NodeRuntime;
 use crate::runtime::trace;
-use crate::site::is_sibling;
 
 /// Interval at which a request that is waiting for the driver checks for a stalled disk.
 const STALL_CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -47,6 +46,7 @@ pub(crate) struct Context {
     pub(crate) started: Now,
     config: watch::Receiver<Arc<NodeConfig>>,
     driver: Arc<DriverHandle>,
+    health: Arc<NodeHealth>,
 }
 
 /// The place of a call in the driver's mailbox.
@@ -68,6 +68,7 @@ impl Context {
             started: runtime.clock.now(),
             config,
             driver: runtime.shared.clone(),
+            health: Arc::default(),
         }
     }
 
@@ -149,8 +150,8 @@ impl Context {
     }
 
     /// Returns the findings of the latest health check.
-    pub(crate) fn health(&self) -> &NodeHealth {
-        &self.driver.health
+    pub(crate) fn health(&self) -> &Arc<NodeHealth> {
+        &self.health
     }
 
     /// Returns the state of replication and of the store.

@@ -4,6 +4,7 @@ mod audit_sinks;
 mod connectors;
 mod ownership;
 mod paging;
+mod portable_cursors;
 mod scheduler;
 mod sink_changes;
 mod sinks;
@@ -21,9 +22,9 @@ pub(crate) use self::connectors::{
 pub use self::subscriptions::{OpenedSubscription, SubscriptionAction};
 pub(crate) use self::turn::Turn;
 use crate::context::Context;
+use crate::delivery::portable_cursors::PortableCursors;
 use crate::desk::Desk;
 use crate::read::Catalog;
-use crate::site::PortableCursors;
 
 /// The site's named subscriptions and sinks. Changes require a quorum, but listing and consuming do not.
 pub struct Subscriptions {

@@ -9,12 +9,9 @@
 mod audit;
 mod configuration;
 pub(crate) mod deletions;
-pub mod disk_wait;
 mod facts;
 mod limits;
 mod local;
-pub mod mesh_metrics;
-pub mod metrics;
 mod network;
 mod peers;
 mod published;
@@ -30,8 +27,7 @@ mod stopped;
 pub use self::configuration::exposed_root_keys;
 pub(crate) use self::configuration::review;
 pub(crate) use self::facts::{
-    ApiCertificate, Facts, NodePaths, RevokedEntries, SharedKey, StoreFacts, TrafficCounters,
-    directory_size, free_space, old_copies,
+    ApiCertificate, Facts, NodePaths, SharedKey, StoreFacts, TrafficCounters, old_copies,
 };
 pub(crate) use self::limits::LimitUsage;
 pub(crate) use self::network::{ISOLATED_AFTER_MS, NetworkFacts};

@@ -49,20 +49,31 @@
 //! ```
 
 // Each module uses only its own group and the groups above it, which `chaos-tests/tests/repository/workspace.rs` checks.
-pub mod audit;
-pub mod bundles;
-mod caller;
+mod clock;
 pub mod config;
+mod disk;
 mod errors;
-pub mod health;
-pub mod maintenance;
+pub mod metrics;
+
+mod caller;
+mod crash_marker;
 pub mod privileges;
-mod runtime;
-mod site;
 #[cfg(test)]
 mod testing;
+
+pub mod audit;
+mod sink_trust;
+mod startup;
+
+pub mod maintenance;
+
+mod runtime;
+
+pub mod bundles;
 #[cfg(test)]
 mod tests;
+
+pub mod health;
 
 mod context;
 
@@ -82,8 +93,6 @@ pub mod admin;
 
 mod node;
 
-pub use self::caller::{
-    ANONYMOUS, Caller, NAME_CHARS_MAX, Restrictions, SSO_PREFIX, is_valid_name,
-};
+pub use self::caller::{ANONYMOUS, Caller, Restrictions};
+pub use self::clock::wall;
 pub use self::node::{Node, NodeHandle, StartError, has_aborted, install_abort_handler};
-pub use self::runtime::clock::wall;

@@ -21,10 +21,7 @@ pub use self::fsck::{FsckOutcome, fsck};
 pub use self::heads::{StoredHead, stored_heads};
 pub use self::rebuild::{Reading, RebuildOutcome, can_rebuild, clean_up_rebuild, rebuild};
 
-pub use self::rekey::retire_key;
-pub(crate) use self::relay::strip_for_relay;
+pub use self::rekey::{install_key, replace_key, retire_key};
 pub use self::stopped::{StoppedStore, has_lost_store, inspect, not_admitted};
 
 pub(crate) use self::backup::{BackupCollector, LatestBackup, remove_snapshots, write_snapshot};
-
-pub(crate) use self::files::check_space;

@@ -21,15 +21,15 @@ use crate::bundles::Bundles;
 use crate::caller::Caller;
 use crate::config::{NodeConfig, revocations};
 use crate::context::Context;
+use crate::crash_marker;
 use crate::delivery::{Connectors, Subscriptions};
 use crate::desk::Desk;
 use crate::import::{Imports, Inbox, Sources};
 use crate::mesh::MeshView;
 use crate::read::{Catalog, RecordReader};
 use crate::records::Records;
-use crate::runtime::crash_marker;
 use crate::runtime::node_runtime::{NodeRuntime, start_mesh};
-use crate::runtime::startup::crash_marker_path;
+use crate::startup::crash_marker_path;
 
 /// Maximum time since the driver's last round for which the node counts as responsive.
 const DRIVER_STALL_TIMEOUT: Duration = Duration::from_secs(20);

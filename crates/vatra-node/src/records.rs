@@ -32,7 +32,7 @@ use crate::errors::{service_error, shutdown_error};
 use crate::mesh::MeshView;
 use crate::read::Catalog;
 use crate::runtime::mailbox::{Producer, Urgency};
-use crate::runtime::startup::random;
+use crate::startup::random;
 
 /// Maximum number of local changes in flight, applied separately to imports and to other calls. Further clients wait.
 const OPS_IN_FLIGHT_MAX: usize = 8_192;

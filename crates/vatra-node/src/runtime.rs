@@ -5,8 +5,6 @@
 //! pass work through bounded queues.
 
 pub(crate) mod address_book;
-pub(crate) mod clock;
-pub(crate) mod crash_marker;
 pub(crate) mod drill;
 pub(crate) mod driver;
 pub(crate) mod egress;
@@ -24,6 +22,6 @@ pub(crate) mod scrub;
 pub(crate) mod search_index;
 pub(crate) mod serve_queue;
 pub(crate) mod served;
-pub(crate) mod startup;
+pub(crate) mod site;
 mod supervisor;
 pub(crate) mod trace;

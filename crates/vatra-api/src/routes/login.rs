@@ -13,8 +13,8 @@ use vatra_api_types::{
 };
 use vatra_model::Sha256;
 use vatra_node::audit::{AuditClass, AuditEvent};
-use vatra_node::config::OidcConfig;
-use vatra_node::{NAME_CHARS_MAX, SSO_PREFIX, is_valid_name, wall};
+use vatra_node::config::{NAME_CHARS_MAX, OidcConfig, SSO_PREFIX, is_valid_name};
+use vatra_node::wall;
 
 use crate::context::Call;
 use crate::middleware::audit::audit_failed_authentication;

@@ -13,17 +13,18 @@ use vatra_store::Health;
 
 use super::Admin;
 use crate::caller::Caller;
+use crate::clock::wall;
 use crate::config::keys::Purpose;
 use crate::config::{NodeConfig, NotAdmitted};
 use crate::desk::own_contacts;
+use crate::disk;
 use crate::health::deletions::{DeletionFacts, open_deletions};
 use crate::health::{
-    self, ApiCertificate, Facts, RevokedEntries, SealingFacts, SharedKey, StoreFacts,
-    TrafficCounters,
+    self, ApiCertificate, Facts, SealingFacts, SharedKey, StoreFacts, TrafficCounters,
 };
+use crate::maintenance::revoked::RevokedEntries;
 use crate::maintenance::{damaged, revoked};
 use crate::mesh::wall_ms;
-use crate::runtime::clock::wall;
 use crate::runtime::names::name_of;
 
 impl Admin {
@@ -31,7 +32,7 @@ impl Admin {
     ///
     /// If the checks cannot run, returns the last findings with a critical one that says so.
     pub async fn diagnose(self: &Arc<Self>, caller: &Caller) -> Result<Diagnosis, ServiceError> {
-        let failure = match self.driver.health.check_failure() {
+        let failure = match self.context.health().check_failure() {
             Some(failure) => failure,
             None => match self.run_all_checks(caller).await {
                 Ok(diagnosis) => return Ok(diagnosis),
@@ -181,7 +182,7 @@ impl Admin {
             read_only_reason,
             read_only_since,
             corrupt_rows: self.driver.views.reader.corrupt_count(),
-            free_bytes: health::free_space(&self.context.config().store.path),
+            free_bytes: disk::free_space(&self.context.config().store.path),
             exists: true,
             is_lost: false,
             has_erased_pages: false,

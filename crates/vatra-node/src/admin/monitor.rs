@@ -7,8 +7,8 @@ use tokio::time::{sleep, timeout};
 use vatra_api_types::{Diagnosis, Finding, ServiceError, ServiceErrorKind, Status, StoreState};
 
 use super::Admin;
+use crate::clock::wall;
 use crate::health;
-use crate::runtime::clock::wall;
 
 /// Interval between checks.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -35,7 +35,7 @@ impl Admin {
     /// Returns the node's readiness according to the latest health check. Does not block.
     #[must_use]
     pub fn readiness(&self) -> Readiness {
-        let health = &self.driver.health;
+        let health = self.context.health();
         Readiness {
             failure: health.storage_failure().map(|it| it.code.into_owned()),
             is_isolated: health.is_isolated(),
@@ -59,7 +59,7 @@ impl Admin {
             },
         };
 
-        if self.driver.health.publish(findings, wall()) {
+        if self.context.health().publish(findings, wall()) {
             self.driver
                 .node_changes
                 .send_modify(|changes| changes.status += 1);
@@ -71,7 +71,7 @@ impl Admin {
     /// Fails only if no check has ever succeeded.
     pub(super) async fn report(self: &Arc<Self>) -> Result<Report, ServiceError> {
         // While checks fail, only the monitor waits for them.
-        if let Some(failure) = self.driver.health.check_failure() {
+        if let Some(failure) = self.context.health().check_failure() {
             return self.outdated_report(failure);
         }
 

@@ -13,8 +13,8 @@ use vatra_site::{QUARANTINES_MAX, QuarantineRule, QuarantinedOrigin};
 
 use super::Admin;
 use crate::caller::Caller;
+use crate::clock::wall;
 use crate::errors::{read_store, shutdown_error, store_read_error};
-use crate::runtime::clock::wall;
 use crate::runtime::names::name_of;
 
 /// Maximum time for which a request waits until the stored records reflect its rule. The work then continues.

@@ -6,12 +6,12 @@ use vatra_model::schema::enums::Tlp;
 use vatra_site::{REVOKED_PEOPLE_MAX, Revocations};
 
 use super::Admin;
-use crate::caller::{Caller, SSO_PREFIX};
-use crate::config::{ApiConfig, revocation_key};
+use crate::caller::Caller;
+use crate::clock::wall;
+use crate::config::{ApiConfig, SSO_PREFIX, revocation_key};
 use crate::errors::shutdown_error;
-use crate::runtime::clock::wall;
 use crate::runtime::names::name_of;
-use crate::site::host::relays;
+use crate::runtime::site::host::relays;
 
 impl Admin {
     /// Revokes, at every node of the site, the hash of this node's token `name` or the sessions of the person `name`.

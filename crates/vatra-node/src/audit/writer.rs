@@ -15,7 +15,7 @@ use super::event::request_address;
 use super::queue::{Now, Queue, Reads};
 use super::{Appender, Entry};
 use crate::audit::{AuditClass, AuditEvent};
-use crate::runtime::clock::wall;
+use crate::clock::wall;
 
 /// Batching interval. The record ids of one client and action within a batch share a line.
 const BATCH_INTERVAL: Duration = Duration::from_millis(200);

@@ -24,7 +24,7 @@ use vatra_store::{PageLimits, Reader};
 
 use super::{Bundles, store_read_error};
 use crate::bundles::{BundleChunk, BundleRequest};
-use crate::runtime::clock::wall;
+use crate::clock::wall;
 
 /// Number of bytes to buffer before a chunk is sent to the client.
 const CHUNK_BYTES: usize = 128 * 1024;

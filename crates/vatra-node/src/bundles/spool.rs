@@ -13,9 +13,8 @@ use vatra_seal::{SEALED_MAGIC, SealedReader, SealingKeys};
 use vatra_store::ReadOnlyReason;
 
 use crate::bundles::{BundleProgressSender, BundleUpload, bundle_too_large};
+use crate::disk::RESERVED_BYTES;
 
-/// Disk space that is reserved for the store. Bundles and backups never use it.
-pub(crate) const RESERVED_BYTES: u64 = 256 << 20;
 /// Number of received bytes between checks of the free disk space.
 const SPACE_CHECK_INTERVAL_BYTES: u64 = 16 << 20;
 

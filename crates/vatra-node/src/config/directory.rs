@@ -11,18 +11,15 @@ use vatra_model::certificate::{
     CERTIFICATE_BYTES_MAX, NodeCertificate, SignedCertificate, check_name,
 };
 use vatra_model::{MemberCode, NodeKey, Sha256, WallMs};
+use vatra_store::replace_file;
 use vatra_transport::DialAddress;
 
-use vatra_store::replace_file;
-
 use crate::config::keys::{Key, KeyKind, Purpose, write_new};
-use crate::config::layout::{PENDING_KEY_FILE, PENDING_REQUEST_FILE};
+pub use crate::config::ledger_file::mark_new_member;
 use crate::config::{
     ADMIN_TOKEN_FILE, CHARTER_FILE, CONFIG_FILE, ConfigFile, EngineKind, FileKind, KEY_FILE,
-    NodeConfig, PeerDiscovery, decode_certificate, read_charter, read_file,
+    PeerDiscovery, decode_certificate, ledger_file, read_charter, read_file,
 };
-use crate::site::ledger_file;
-pub use crate::site::ledger_file::mark_new_member;
 
 /// Number of random bytes in an API token.
 const TOKEN_BYTES: usize = 32;
@@ -169,79 +166,6 @@ impl NodePlan {
             sha256 = hex::encode(Sha256::digest(token)),
         )
     }
-}
-
-/// Generates and certifies a new key for a stopped node, and deletes the old key file.
-pub fn replace_key(
-    dir: &Path,
-    config: &NodeConfig,
-    root: &Key,
-    is_relay: bool,
-    now: WallMs,
-) -> anyhow::Result<SignedCertificate> {
-    let key = Key::random(KeyKind::Node, config.key.purpose())?;
-    let previous = config.certificate.certificate();
-    let certificate = NodeCertificate {
-        key: NodeKey(key.public()),
-        not_before: now,
-        serial: now.0,
-        is_relay,
-        ..previous.clone()
-    };
-    let certificate = certificate.sign(&root.secret())?;
-    let is_routine = !config.charter.is_revoked(config.member, &previous.key);
-    install_key(dir, config, &key, &certificate, is_routine).map(|()| certificate)
-}
-
-/// Makes a stopped node use the certified `key`, and deletes the old key file.
-///
-/// Only after a routine rotation does the node keep trusting the sinks and backups of the old key. A key that was revoked
-/// before its rotation may have been stolen. A node that becomes a relay keeps nothing of the old key either.
-pub fn install_key(
-    dir: &Path,
-    config: &NodeConfig,
-    key: &Key,
-    certificate: &SignedCertificate,
-    is_routine: bool,
-) -> anyhow::Result<()> {
-    let _lock = lock_files(dir)?;
-    let file = ConfigFile::read(dir)?;
-
-    let becomes_relay = certificate.certificate().is_relay && !config.is_relay_only;
-    if becomes_relay {
-        crate::maintenance::strip_for_relay(config)?;
-    }
-
-    // Use a new file name, so that one atomic write of `node.toml` switches both the key and the certificate.
-    let name = format!("node-{}.key", certificate.certificate().serial);
-    replace_file(
-        &dir.join(&name),
-        key.to_text(KeyKind::Node, None)?.as_bytes(),
-    )
-    .with_context(|| dir.display().to_string())?;
-
-    if is_routine && !becomes_relay {
-        super::retired_keys::add(dir, &config.key).with_context(|| dir.display().to_string())?;
-    }
-
-    let text = file.with_key(&BASE64_STANDARD.encode(certificate.encode()), &name);
-    replace_file(&dir.join(CONFIG_FILE), text.as_bytes())
-        .with_context(|| dir.display().to_string())?;
-
-    if becomes_relay {
-        // An earlier request for a reading node's key may have been signed.
-        for name in [PENDING_KEY_FILE, PENDING_REQUEST_FILE] {
-            let _may_be_absent = fs::remove_file(dir.join(name));
-        }
-    }
-
-    let old = dir.join(file.identity()?.key_file);
-    fs::remove_file(&old).with_context(|| {
-        format!(
-            "failed to delete the old key {}; delete it manually",
-            old.display()
-        )
-    })
 }
 
 /// Generates a random 256-bit API token, encoded as URL-safe base64.

@@ -40,7 +40,7 @@ fn read_lines(dir: &Path) -> io::Result<Vec<String>> {
 }
 
 /// Records that `key` is being replaced in a routine rotation.
-pub(super) fn add(dir: &Path, key: &Key) -> io::Result<()> {
+pub(crate) fn add(dir: &Path, key: &Key) -> io::Result<()> {
     let mut lines = read_lines(dir)?;
     lines.insert(
         0,

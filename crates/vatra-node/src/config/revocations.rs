@@ -7,14 +7,13 @@ use std::io;
 use std::path::Path;
 
 use anyhow::Context;
+pub use vatra_site::Revocations;
 use vatra_site::Site;
 use vatra_store::replace_file;
 
-pub use vatra_site::Revocations;
-
 use super::layout::REVOCATIONS_FILE;
 use super::read_file;
-use crate::site::ledger_file;
+use crate::config::ledger_file;
 
 /// Maximum size of the file, in bytes.
 const BYTES_MAX: usize = 4 << 20;

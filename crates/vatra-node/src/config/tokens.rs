@@ -12,7 +12,7 @@ use super::error::ConfigError;
 use super::schema::RawToken;
 use super::text::{ConfigText, one_of};
 use super::{HELPER_TOKEN_NAME, TOKENS_FILE, TokenConfig, TokenRole};
-use crate::caller::{NAME_CHARS_MAX, SSO_PREFIX, is_valid_name};
+use crate::config::{NAME_CHARS_MAX, SSO_PREFIX, is_valid_name};
 
 /// Maximum number of API tokens per node, across both files.
 const TOKENS_MAX: usize = 256;

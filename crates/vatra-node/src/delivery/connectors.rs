@@ -14,10 +14,11 @@ use vatra_site::{
     Command, Outcome, SETTINGS_BYTES_MAX, SUBSCRIPTIONS_MAX, StreamPosition, Subscription, Version,
 };
 
-use crate::caller::{Caller, SSO_PREFIX};
+use crate::caller::Caller;
+use crate::clock::wall;
+use crate::config::SSO_PREFIX;
 use crate::context::{Context, outcome_error};
-use crate::runtime::clock::wall;
-use crate::site::sink_trust::{Connector, Inspection, Settings, SinkAuthority, SinkInspector};
+use crate::sink_trust::{Connector, Inspection, Settings, SinkAuthority, SinkInspector};
 
 /// Number of attempts to change a subscription that other clients are changing at the same time.
 const ATTEMPTS_MAX: usize = 5;

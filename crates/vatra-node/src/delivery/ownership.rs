@@ -9,7 +9,7 @@ use super::connectors::{
 };
 use crate::audit::AuditEvent;
 use crate::caller::Caller;
-use crate::site::sink_trust::Settings;
+use crate::sink_trust::Settings;
 
 impl Subscriptions {
     /// Makes `caller` the creator of the sinks and sources of the token `token`, whose hash is `sha256`, except those that

@@ -11,7 +11,7 @@ use vatra_stream::{Filter, Origin};
 
 use super::{Subscriptions, Turn, forbidden};
 use crate::caller::Caller;
-use crate::runtime::clock::wall;
+use crate::clock::wall;
 
 /// Interval at which the attention list is evaluated.
 const INTERVAL: Duration = Duration::from_millis(500);

@@ -17,7 +17,7 @@ use vatra_site::{Deliverer, Subscription};
 use super::connectors::source_name;
 use super::{Subscriptions, Turn};
 use crate::audit::AuditEvent;
-use crate::site::sink_trust::{Inspection, ROLLED_BACK, Settings};
+use crate::sink_trust::{Inspection, ROLLED_BACK, Settings};
 
 impl Subscriptions {
     /// Starts and stops sinks and sources as they change and as nodes come and go. Never returns; dropping the future

@@ -10,7 +10,7 @@ use super::subscriptions::report;
 use super::{SubscriptionAction, Subscriptions};
 use crate::audit::AuditEvent;
 use crate::caller::Caller;
-use crate::site::sink_trust::ConnectorKind;
+use crate::sink_trust::ConnectorKind;
 
 /// Returns the name, destinations and clearance of a sink, for the audit log. A URL's path is omitted, because it is
 /// often secret.

@@ -17,7 +17,7 @@ use super::{Subscriptions, Turn};
 use crate::audit::AuditEvent;
 use crate::caller::Caller;
 use crate::read::RecordReader;
-use crate::site::sink_trust::{Inspection, Settings};
+use crate::sink_trust::{Inspection, Settings};
 
 /// Interval between checkpoints of a sink's cursor. Events since the last checkpoint are delivered again after a crash.
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(1);

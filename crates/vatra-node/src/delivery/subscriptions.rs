@@ -14,8 +14,8 @@ use super::Subscriptions;
 use super::connectors::{Update, not_found_error, source_name, successor};
 use crate::audit::AuditEvent;
 use crate::caller::Caller;
-use crate::runtime::clock::wall;
-use crate::site::sink_trust::Settings;
+use crate::clock::wall;
+use crate::sink_trust::Settings;
 
 /// A named subscription that has been opened for consumption.
 pub struct OpenedSubscription {

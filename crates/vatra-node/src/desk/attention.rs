@@ -26,9 +26,9 @@ use self::evaluation::{Evaluation, SinkScope};
 use super::Desk;
 use super::roster::MemberRoster;
 use crate::caller::Caller;
+use crate::clock::wall;
 use crate::mesh::MemberFrontiers;
 use crate::read::{Disclosed, VisibleRecords};
-use crate::runtime::clock::wall;
 
 /// Time for which a recovering node holds its pages about older alerts. Their acknowledgements may still be on the way.
 const RECOVERY_HOLD_MS: u64 = 45_000;

@@ -10,10 +10,10 @@ use vatra_site::{CLAIM_MS, Command, Outcome, TimeBounds};
 
 use super::Desk;
 use crate::caller::Caller;
+use crate::clock::wall;
+use crate::config::is_sibling;
 use crate::context::outcome_error;
 use crate::read::Disclosed;
-use crate::runtime::clock::wall;
-use crate::site::is_sibling;
 
 /// Maximum time for which a claim waits for the clock of a sibling.
 const CLOCK_TIMEOUT: Duration = Duration::from_secs(2);

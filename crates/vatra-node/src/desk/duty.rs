@@ -14,8 +14,8 @@ use super::attention::{Situation, add_phones};
 use super::index::{Next, is_open_incident};
 use super::notes::load_notes;
 use crate::caller::Caller;
+use crate::clock::wall;
 use crate::read::{Disclosed, VisibleRecords};
-use crate::runtime::clock::wall;
 
 /// Default length of a shift: 12 hours.
 const SHIFT_MS: u64 = 12 * 3_600_000;

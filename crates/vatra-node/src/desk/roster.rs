@@ -13,9 +13,9 @@ use super::Desk;
 use super::attention::Situation;
 use super::contacts::load;
 use crate::caller::Caller;
+use crate::clock::wall;
 use crate::health::RosterContact;
 use crate::read::{Disclosed, ListQuery, Page, ViewJson, VisibleRecords};
-use crate::runtime::clock::wall;
 
 /// Period for which coverage is checked: three days.
 pub(super) const COVERAGE_MS: u64 = 3 * 24 * 3_600_000;

@@ -17,9 +17,9 @@ use super::Desk;
 use super::contacts::names_of;
 use super::roster::{MemberRoster, gaps};
 use crate::caller::Caller;
+use crate::clock::wall;
 use crate::errors::service_error;
 use crate::read::Disclosed;
-use crate::runtime::clock::wall;
 
 impl Desk {
     /// Replaces the imported and the ended shifts of the contact `id` with those of a calendar. Shifts that were entered

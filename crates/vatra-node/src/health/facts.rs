@@ -1,19 +1,20 @@
 //! Input of the diagnostic rules: plain data collected from a running node or from a node directory.
 
 use std::fs;
-use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use vatra_api_types::{CutStatus, ForkStatus, MemberStatus, QuarantinedOrigin, SuppressionStatus};
 use vatra_model::certificate::NodeCertificate;
-use vatra_model::{Incarnation, LogId, MemberCode, NodeKey, RecordId, WallMs};
+use vatra_model::{Incarnation, MemberCode, NodeKey, RecordId, WallMs};
 use vatra_projection::incarnations::IncarnationInfo;
 use vatra_store::ReadOnlyReason;
 
 use super::{RosterContact, STARTUP_GRACE_MS, SealingFacts};
 use crate::config::{Change, NodeConfig, NotAdmitted};
+use crate::disk::directory_size;
 use crate::maintenance::damaged::DamagedStore;
+use crate::maintenance::revoked::RevokedEntries;
 
 /// A snapshot of a node's state for diagnosis.
 #[derive(Clone, Debug)]
@@ -168,23 +169,6 @@ pub(crate) struct SharedKey {
     pub since: WallMs,
 }
 
-/// Entries that follow the last valid entry in a log of a revoked key.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct RevokedEntries {
-    pub log: LogId,
-    /// Name of the node that owned the key.
-    pub name: String,
-    pub member: MemberCode,
-    /// Number of entries that were read, including strays.
-    pub entries: u64,
-    /// Number of additional entries that could not be read, whose records are therefore unknown.
-    pub unreadable: u64,
-    /// Whether there are more entries or records than are reported here.
-    pub is_truncated: bool,
-    /// The records that the entries affect.
-    pub records: Vec<RecordId>,
-}
-
 /// State of the store and its disk.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct StoreFacts {
@@ -237,12 +221,6 @@ pub(crate) struct TrafficCounters {
     pub audit: crate::audit::AuditHealth,
 }
 
-/// Returns the bytes available to this process on the file system that contains `path`.
-pub(crate) fn free_space(path: &Path) -> Option<u64> {
-    let disk = rustix::fs::statvfs(path).ok()?;
-    Some(disk.f_bavail.saturating_mul(disk.f_frsize))
-}
-
 /// Returns the unused store directories (`<store>.*`) next to `store`, with their sizes in bytes. The search
 /// index and the inbox are in use.
 pub(crate) fn old_copies(store: &Path) -> Vec<(PathBuf, u64)> {
@@ -273,19 +251,4 @@ pub(crate) fn old_copies(store: &Path) -> Vec<(PathBuf, u64)> {
         .collect();
     copies.sort();
     copies
-}
-
-pub(crate) fn directory_size(dir: &Path) -> io::Result<u64> {
-    let mut bytes = 0;
-    for item in fs::read_dir(dir)? {
-        let item = item?;
-        let metadata = item.metadata()?;
-        bytes += if metadata.is_dir() {
-            directory_size(&item.path())?
-        } else {
-            metadata.len()
-        };
-    }
-
-    Ok(bytes)
 }

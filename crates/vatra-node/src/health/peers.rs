@@ -12,8 +12,9 @@ use vatra_model::limits::CLOCK_SKEW_FLAG_MS;
 use vatra_model::{LogId, MemberCode};
 use vatra_projection::incarnations::REVEALED;
 
-use super::{Facts, FindingExt, Findings, IncarnationInfo, RevokedEntries, finding};
-use crate::site::host::is_sibling;
+use super::{Facts, FindingExt, Findings, IncarnationInfo, finding};
+use crate::config::is_sibling;
+use crate::maintenance::revoked::RevokedEntries;
 
 /// Replication lag at which a warning is raised, in seconds.
 const LAG_WARNING_SECONDS: u64 = 60;

@@ -9,11 +9,12 @@ use vatra_store::{OpenError, StoreLock};
 
 use super::{
     ApiCertificate, Facts, NodePaths, SealingFacts, StoreFacts, TrafficCounters, diagnose, finding,
-    free_space, old_copies,
+    old_copies,
 };
+use crate::clock::wall;
 use crate::config::NodeConfig;
+use crate::disk::free_space;
 use crate::maintenance::{self, StoppedStore};
-use crate::runtime::clock::wall;
 
 /// Finding code for a node that is running although an offline diagnosis was requested.
 pub const RUNNING: &str = "node-running";

@@ -11,6 +11,7 @@ use vatra_store::ReadOnlyReason;
 
 use super::*;
 use crate::config::{Change, NotAdmitted};
+use crate::maintenance::revoked::RevokedEntries;
 
 const NOW: WallMs = WallMs(1_800_000_000_000);
 const ME: NodeKey = NodeKey([1; 32]);

@@ -14,9 +14,9 @@ use vatra_model::schema::enums::{AlertKind, Sector, Tlp};
 use super::plan::alarms::{latest, next_occurrence};
 use super::{Imports, admit};
 use crate::caller::Caller;
+use crate::clock::wall;
 use crate::read::ImportScope;
 use crate::records::{NewAlert, OnExisting};
-use crate::runtime::clock::wall;
 
 /// Time after its start for which an alarm is new even though its predecessor can no longer be compared with it.
 const RECENT_MS: u64 = 24 * 3_600_000;

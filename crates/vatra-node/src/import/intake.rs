@@ -22,9 +22,9 @@ use super::plan::{ABSENT, Doubt};
 use super::source_report::Report;
 use super::{Sources, add_left_out, admit};
 use crate::caller::Caller;
+use crate::clock::wall;
 use crate::delivery::source_name;
 use crate::read::ImportScope;
-use crate::runtime::clock::wall;
 
 /// Maximum number of alerts that one poll cancels as absent without a review.
 const ABSENT_ALERTS_MAX: usize = 10;

@@ -10,9 +10,9 @@ use vatra_sources::{Cursor, Inventory, PollError, Source};
 use vatra_store::{create_private_dir, replace_file};
 
 use super::Sources;
+use crate::clock::wall;
 use crate::config::layout::INVENTORIES_DIR;
 use crate::read::ImportScope;
-use crate::runtime::clock::wall;
 
 impl Sources {
     /// Returns the inventory that `cursor` names. If this node does not have it, rebuilds one and names that.

@@ -14,9 +14,9 @@ use super::intake::Intake;
 use super::source_report::{RETRY_AFTER_MAX, Report};
 use crate::audit::AuditEvent;
 use crate::caller::Caller;
+use crate::clock::wall;
 use crate::delivery::{Turn, source_name};
 use crate::read::ImportScope;
-use crate::runtime::clock::wall;
 
 impl Sources {
     /// Polls the source `key` on its schedule until it leaves `generation`. Dropping the future cancels the poll.

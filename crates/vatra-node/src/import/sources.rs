@@ -15,6 +15,7 @@ use super::source_report::Report;
 use super::{Imports, Inbox};
 use crate::audit::AuditEvent;
 use crate::caller::Caller;
+use crate::clock::wall;
 use crate::context::Context;
 use crate::delivery::{
     Connectors, USE_READING_NODE, Update, forbidden, source_key, source_name, successor,
@@ -22,8 +23,7 @@ use crate::delivery::{
 use crate::errors::shutdown_error;
 use crate::read::Catalog;
 use crate::records::Records;
-use crate::runtime::clock::wall;
-use crate::site::sink_trust::{Connector, ConnectorKind};
+use crate::sink_trust::{Connector, ConnectorKind};
 
 /// The sources that the site polls for alerts. Changes require a quorum, but listing and polling do not.
 pub struct Sources {

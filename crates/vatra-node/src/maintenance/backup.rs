@@ -39,7 +39,7 @@ use crate::config::directory::ensure_absent;
 use crate::config::layout::{self, CONFIG_FILE, Locations, Policy, STORE_DIR};
 use crate::config::{ConfigFile, NodeConfig, retired_keys};
 use crate::privileges::as_owner;
-use crate::runtime::startup;
+use crate::startup;
 
 /// Suffix of the snapshot directory, which is named after the store.
 const SNAPSHOT: &str = "snapshot";

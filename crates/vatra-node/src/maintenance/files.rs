@@ -9,8 +9,7 @@ use anyhow::{Context, bail, ensure};
 use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statx};
 use vatra_store::create_private_dir;
 
-use crate::bundles::RESERVED_BYTES;
-use crate::health::free_space;
+use crate::disk::check_space;
 use crate::privileges::as_owner;
 
 /// Runtime files of the process that has the store open, which are excluded from copies.
@@ -227,16 +226,4 @@ fn parent_dir(path: &Path) -> &Path {
         Some(parent) if !parent.as_os_str().is_empty() => parent,
         _ => Path::new("."),
     }
-}
-
-/// Checks that the file system of `dir` has space for `bytes` bytes plus a reserve for the node's writes.
-pub(crate) fn check_space(dir: &Path, bytes: u64) -> anyhow::Result<()> {
-    let free = free_space(dir).unwrap_or(u64::MAX);
-    let needed = bytes.saturating_add(RESERVED_BYTES);
-    ensure!(
-        free >= needed,
-        "not enough space in {} for another store: {free} bytes free, {needed} required; free up disk space",
-        dir.display()
-    );
-    Ok(())
 }

@@ -26,7 +26,7 @@ use vatra_store::fsck::{Finding, FsckReport, Inspector, verify};
 use vatra_store::{EntryRow, MetaKey, OpenError, ReadError, Reader, StreamRow};
 
 use crate::config::NodeConfig;
-use crate::runtime::startup;
+use crate::startup;
 
 /// Result of checking a store.
 pub struct FsckOutcome {

@@ -14,7 +14,7 @@ use vatra_projection::rows::stored_erasure_ledger;
 use vatra_store::{Reader, StoreLock};
 
 use crate::config::NodeConfig;
-use crate::runtime::startup;
+use crate::startup;
 
 /// What a node stores of one log.
 #[derive(Clone, Debug)]

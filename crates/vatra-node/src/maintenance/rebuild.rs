@@ -19,9 +19,9 @@ use super::files::{
     check_staging_space, display_path, finalize_store, remove_dir, sibling_path, sync_parent,
 };
 use crate::config::NodeConfig;
-use crate::health::directory_size;
-use crate::runtime::crash_marker::CrashMarkerFile;
-use crate::runtime::startup;
+use crate::crash_marker::CrashMarkerFile;
+use crate::disk::directory_size;
+use crate::startup;
 
 /// Suffix of the store that is being built and, after the exchange, of the previous one.
 const STAGED: &str = "rebuilding";

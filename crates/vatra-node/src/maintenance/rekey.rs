@@ -1,16 +1,26 @@
-//! Store side of node key rotation: finds the last entries signed with the old key and requests a new incarnation.
+//! Node key rotation: finds the last entries signed with the old key, requests a new incarnation and installs the key.
+
+use std::fs;
+use std::path::Path;
 
 use anyhow::{Context, ensure};
-use vatra_core::recovery::Recovery;
-use vatra_model::charter::Cutoff;
-use vatra_store::{Commit, Fence, Reader, StoreLock};
-
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
 use vatra_core::boot::{new_incarnation_reason, restore_logs};
+use vatra_core::recovery::Recovery;
+use vatra_model::certificate::{NodeCertificate, SignedCertificate};
+use vatra_model::charter::Cutoff;
+use vatra_model::{NodeKey, WallMs};
 use vatra_projection::incarnations::IncarnationRequest;
 use vatra_projection::rows;
+use vatra_store::{Commit, Fence, Reader, StoreLock, replace_file};
 
-use crate::config::NodeConfig;
-use crate::runtime::startup;
+use super::relay::strip_for_relay;
+use crate::config::directory::lock_files;
+use crate::config::keys::{Key, KeyKind};
+use crate::config::layout::{PENDING_KEY_FILE, PENDING_REQUEST_FILE};
+use crate::config::{CONFIG_FILE, ConfigFile, NodeConfig, retired_keys};
+use crate::startup;
 
 /// Prepares a stopped node for key rotation: requests a new incarnation and returns a cutoff that keeps all entries and
 /// statements of the current key.
@@ -80,4 +90,77 @@ fn check_own_logs(config: &NodeConfig, reader: &Reader, remedy: &str) -> anyhow:
     }
 
     Ok(())
+}
+
+/// Generates and certifies a new key for a stopped node, and deletes the old key file.
+pub fn replace_key(
+    dir: &Path,
+    config: &NodeConfig,
+    root: &Key,
+    is_relay: bool,
+    now: WallMs,
+) -> anyhow::Result<SignedCertificate> {
+    let key = Key::random(KeyKind::Node, config.key.purpose())?;
+    let previous = config.certificate.certificate();
+    let certificate = NodeCertificate {
+        key: NodeKey(key.public()),
+        not_before: now,
+        serial: now.0,
+        is_relay,
+        ..previous.clone()
+    };
+    let certificate = certificate.sign(&root.secret())?;
+    let is_routine = !config.charter.is_revoked(config.member, &previous.key);
+    install_key(dir, config, &key, &certificate, is_routine).map(|()| certificate)
+}
+
+/// Makes a stopped node use the certified `key`, and deletes the old key file.
+///
+/// Only after a routine rotation does the node keep trusting the sinks and backups of the old key. A key that was revoked
+/// before its rotation may have been stolen. A node that becomes a relay keeps nothing of the old key either.
+pub fn install_key(
+    dir: &Path,
+    config: &NodeConfig,
+    key: &Key,
+    certificate: &SignedCertificate,
+    is_routine: bool,
+) -> anyhow::Result<()> {
+    let _lock = lock_files(dir)?;
+    let file = ConfigFile::read(dir)?;
+
+    let becomes_relay = certificate.certificate().is_relay && !config.is_relay_only;
+    if becomes_relay {
+        strip_for_relay(config)?;
+    }
+
+    // Use a new file name, so that one atomic write of `node.toml` switches both the key and the certificate.
+    let name = format!("node-{}.key", certificate.certificate().serial);
+    replace_file(
+        &dir.join(&name),
+        key.to_text(KeyKind::Node, None)?.as_bytes(),
+    )
+    .with_context(|| dir.display().to_string())?;
+
+    if is_routine && !becomes_relay {
+        retired_keys::add(dir, &config.key).with_context(|| dir.display().to_string())?;
+    }
+
+    let text = file.with_key(&BASE64_STANDARD.encode(certificate.encode()), &name);
+    replace_file(&dir.join(CONFIG_FILE), text.as_bytes())
+        .with_context(|| dir.display().to_string())?;
+
+    if becomes_relay {
+        // An earlier request for a reading node's key may have been signed.
+        for name in [PENDING_KEY_FILE, PENDING_REQUEST_FILE] {
+            let _may_be_absent = fs::remove_file(dir.join(name));
+        }
+    }
+
+    let old = dir.join(file.identity()?.key_file);
+    fs::remove_file(&old).with_context(|| {
+        format!(
+            "failed to delete the old key {}; delete it manually",
+            old.display()
+        )
+    })
 }

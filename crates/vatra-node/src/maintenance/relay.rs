@@ -7,13 +7,12 @@ use vatra_store::Commit;
 
 use super::files::remove_dir;
 use super::{Reading, backup, rebuild};
-use crate::config::NodeConfig;
+use crate::clock::wall;
 use crate::config::layout::{
     ACCEPTED_SINKS_FILE, AUDIT_CURSORS_DIR, RETIRED_KEYS_FILE, SEALING_DIR,
 };
-use crate::runtime::clock::wall;
-use crate::runtime::startup;
-use crate::site::ledger_file;
+use crate::config::{NodeConfig, ledger_file};
+use crate::startup;
 
 /// Deletes a stopped node's sealing keys, the secrets of its earlier keys, its inbox and its copy of the site's sinks,
 /// and rebuilds its store without the sealed records. Can be repeated after an interruption.

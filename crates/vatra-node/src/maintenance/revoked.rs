@@ -15,7 +15,24 @@ use vatra_model::{Change, LogId, MemberCode, RecordId, Seq};
 use vatra_projection::entry_codec::{unpack_entry, unpack_header};
 use vatra_store::{PageLimits, ReadError, Reader};
 
-use crate::health::RevokedEntries;
+/// Entries that follow the last valid entry in a log of a revoked key.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RevokedEntries {
+    /// The log of the revoked key.
+    pub log: LogId,
+    /// Name of the node that owned the key.
+    pub name: String,
+    /// Member that owned the key.
+    pub member: MemberCode,
+    /// Number of entries that were read, including strays.
+    pub entries: u64,
+    /// Number of additional entries that could not be read, whose records are therefore unknown.
+    pub unreadable: u64,
+    /// Whether there are more entries or records than are reported here.
+    pub is_truncated: bool,
+    /// The records that the entries affect.
+    pub records: Vec<RecordId>,
+}
 
 /// Maximum number of entries scanned per log, excluding strays. A longer result is marked as truncated.
 const ENTRIES_MAX: usize = if cfg!(test) { 32 } else { 65_536 };

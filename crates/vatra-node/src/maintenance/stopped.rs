@@ -12,9 +12,9 @@ use vatra_replica::RestoredLog;
 use vatra_store::{Fence, FenceState, Health, OpenError, ReadOnlyReason, Reader, StoreLock};
 
 use crate::config::{EngineKind, NodeConfig, NotAdmitted};
-use crate::health::RevokedEntries;
 use crate::maintenance::revoked;
-use crate::runtime::startup::{self, fence_path};
+use crate::maintenance::revoked::RevokedEntries;
+use crate::startup::{self, fence_path};
 
 /// Summary of a store that no node has open.
 #[derive(Debug, Default)]

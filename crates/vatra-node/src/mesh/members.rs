@@ -14,7 +14,7 @@ use vatra_model::{MemberCode, NodeKey, WallMs};
 use vatra_replica::{MemberLag, ReplicaStatus, Trust};
 
 use super::MeshView;
-use crate::runtime::clock::wall;
+use crate::clock::wall;
 
 impl MeshView {
     /// Returns the status of every member of the charter, ordered by code.

@@ -20,7 +20,7 @@ use vatra_stream::Filter;
 pub use self::export::{Export, ExportedRecord};
 use super::reader::RecordReader;
 use super::visibility::{Realm, Scope};
-use crate::runtime::clock::wall;
+use crate::clock::wall;
 
 /// One caller's records in one realm, ordered by the time of their last change on this node. Cheap to clone.
 ///

@@ -22,12 +22,12 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use super::visibility::Realm;
 use super::visible_records::VisibleRecords;
 use crate::caller::Caller;
+use crate::clock::wall;
 use crate::config::ProxySetting;
 use crate::config::warninglists::Warninglists;
 use crate::context::Context;
-use crate::runtime::clock::wall;
 use crate::runtime::driver::DriverHandle;
-use crate::site::sink_trust::Settings;
+use crate::sink_trust::Settings;
 
 /// Time for which the request for a file updates the index. The update continues after the request has timed out.
 pub(super) const FILE_WAIT: Duration = Duration::from_secs(120);

@@ -18,7 +18,7 @@ use super::blocklist_index::{BlocklistIndex, FILE_WAIT, segment_of};
 use super::reader::RecordReader;
 use super::visibility::Realm;
 use super::visible_records::VisibleRecords;
-use crate::runtime::clock::wall;
+use crate::clock::wall;
 
 /// Size in bytes at which a chunk of a file ends.
 const CHUNK_BYTES: usize = 256 << 10;

@@ -34,7 +34,7 @@ pub(crate) struct Catalog {
 impl Catalog {
     /// Starts the event hub on the current Tokio runtime.
     pub(crate) fn start(context: Arc<Context>, driver: Arc<DriverHandle>) -> Catalog {
-        let events = NodeEvents::new(context.store_id, &driver);
+        let events = NodeEvents::new(&context, &driver);
         let origin = Origin {
             member: context.member,
             node: context.key,

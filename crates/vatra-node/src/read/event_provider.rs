@@ -20,6 +20,7 @@ use vatra_stream::{
     StoredEvent,
 };
 
+use crate::context::Context;
 use crate::health::NodeHealth;
 use crate::runtime::driver::DriverHandle;
 use crate::runtime::recent_events::RecentEvents;
@@ -162,16 +163,16 @@ pub(super) struct NodeEvents {
 }
 
 impl NodeEvents {
-    pub(super) fn new(store_id: StoreId, driver: &DriverHandle) -> NodeEvents {
+    pub(super) fn new(context: &Context, driver: &DriverHandle) -> NodeEvents {
         NodeEvents {
-            store_id,
+            store_id: context.store_id,
             views: driver.views.clone(),
             recent: driver.recent.clone(),
             durable: driver.durable.subscribe(),
             listing: driver.listing.clone(),
 
             node_changes: driver.node_changes.subscribe(),
-            health: driver.health.clone(),
+            health: context.health().clone(),
             is_recovering: driver.is_recovering.clone(),
         }
     }

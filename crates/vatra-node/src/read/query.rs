@@ -9,7 +9,7 @@ use vatra_model::{Position, RecordId, RecordPrefix};
 use vatra_projection::views::ListItem;
 use vatra_stream::{Filter, FilterError};
 
-use crate::runtime::clock::wall;
+use crate::clock::wall;
 
 /// A serialised record view  with its summary and version.
 #[derive(Clone, Debug)]

@@ -20,7 +20,7 @@ use vatra_store::{ReadError, Snapshot};
 use super::query::ViewJson;
 use super::visibility::Scope;
 use crate::caller::Caller;
-use crate::runtime::clock::wall;
+use crate::clock::wall;
 use crate::runtime::driver::DriverHandle;
 use crate::runtime::search_index::SearchIndex;
 

@@ -15,7 +15,7 @@ use vatra_model::schema::response_elements::Sighting;
 
 use super::Records;
 use crate::caller::Caller;
-use crate::runtime::clock::wall;
+use crate::clock::wall;
 
 /// The way in which an alert is closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -15,8 +15,8 @@ use vatra_seal::Readers;
 use super::labels::LabelAudit;
 use super::{Records, check_clearance};
 use crate::caller::Caller;
+use crate::clock::wall;
 use crate::errors::{forbidden_field, service_error};
-use crate::runtime::clock::wall;
 
 impl Records {
     /// Returns the members that could read `draft`, without writing anything. An invalid draft is rejected as it would

@@ -13,8 +13,8 @@ use vatra_model::{ChangeId, MemberCode, RecordId, RecordPrefix};
 
 use super::Records;
 use crate::caller::Caller;
+use crate::clock::wall;
 use crate::health::deletions::open_deletions;
-use crate::runtime::clock::wall;
 
 impl Records {
     /// Erases a record owned by this member. Returns once the erase statement is durable.

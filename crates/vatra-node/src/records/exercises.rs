@@ -9,8 +9,8 @@ use vatra_model::schema::exercise::ANNOUNCEMENT;
 
 use super::{Records, probes};
 use crate::caller::Caller;
+use crate::clock::wall;
 use crate::read::{Disclosed, RecordReader, VisibleRecords};
-use crate::runtime::clock::wall;
 
 /// Maximum number of recent exercise advisories that are searched for announcements.
 const ANNOUNCEMENT_SCAN_MAX: usize = 10_000;

@@ -12,7 +12,7 @@ use vatra_model::schema::enums::{AlertKind, AlertStatus, Sector, Severity, Tlp};
 
 use super::Records;
 use crate::caller::Caller;
-use crate::runtime::clock::wall;
+use crate::clock::wall;
 
 /// Name of the exercise that contains all probes. It needs no announcement, so it also works during a partition.
 pub const EXERCISE: &str = "PROBE";

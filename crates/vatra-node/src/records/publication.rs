@@ -13,9 +13,9 @@ use super::labels::LabelAudit;
 use super::{Records, check_clearance, nonce};
 use crate::audit::{AuditClass, AuditEvent};
 use crate::caller::Caller;
+use crate::clock::wall;
 use crate::context::Queue;
 use crate::errors::shutdown_error;
-use crate::runtime::clock::wall;
 use crate::runtime::mailbox::{Producer, Urgency};
 
 /// How far the date of an imported version may be ahead of the node's clock. It allows for any wrong time zone.

@@ -9,7 +9,7 @@ use vatra_api_types::{CutNode, CutRequest, CutStatus, CutTarget};
 use vatra_model::{NodeKey, WallMs};
 use vatra_transport::{Mesh, PeerSet};
 
-use crate::runtime::clock::wall;
+use crate::clock::wall;
 use crate::runtime::ingest::SharedTrust;
 
 /// Controller that starts and ends drills. At most one drill is active.

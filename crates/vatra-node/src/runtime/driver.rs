@@ -11,7 +11,6 @@ use std::time::{Duration, Instant};
 use parking_lot::RwLock;
 use tokio::sync::{Notify, oneshot, watch};
 use vatra_core::local::{CallOptions, LocalOp, LocalResult};
-
 use vatra_core::{CoreInput, ImportResult, NodeCore, ReaderUpdate, SealingConfig};
 use vatra_model::pack::Packer;
 use vatra_model::{CheckedEntry, NodeKey, Position, WallMs};
@@ -27,11 +26,10 @@ use vatra_transport::{LinkId, Mesh};
 
 use self::neighbours::Neighbours;
 use crate::audit::AuditWriter;
-use crate::health::NodeHealth;
-use crate::health::disk_wait::DiskWait;
-use crate::health::metrics::Metrics;
+use crate::clock::Clock;
+use crate::metrics::Metrics;
+use crate::metrics::disk_wait::DiskWait;
 use crate::runtime::address_book::AddressBook;
-use crate::runtime::clock::Clock;
 use crate::runtime::drill::Drills;
 use crate::runtime::ingest::SharedTrust;
 use crate::runtime::links::Links;
@@ -135,8 +133,6 @@ pub(crate) struct DriverHandle {
     pub(crate) has_unchecked_sinks: AtomicBool,
     /// Whether the listing may still be older than what clients have seen.
     pub(crate) is_recovering: Arc<AtomicBool>,
-    /// The findings of the latest health check.
-    pub(crate) health: Arc<NodeHealth>,
 }
 
 impl DriverHandle {

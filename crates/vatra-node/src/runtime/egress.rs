@@ -11,7 +11,7 @@ use vatra_projection::origins::Origins;
 use vatra_projection::views::Views;
 use vatra_transport::{Lane, Mesh, SendError};
 
-use crate::health::metrics::Metrics;
+use crate::metrics::Metrics;
 use crate::runtime::ingest::SharedTrust;
 use crate::runtime::links::{Links, Sender, encode};
 use crate::runtime::names::current_name_of;

@@ -22,7 +22,8 @@ use vatra_replica::{CheckedBeacon, Input, ReceivedDescriptors, Reject, Trust, UN
 use vatra_site::Site;
 use vatra_transport::{Frame, Frames, Lane, LinkId};
 
-use crate::health::metrics::Metrics;
+use crate::config::is_sibling;
+use crate::metrics::Metrics;
 use crate::runtime::driver::DriverInput;
 use crate::runtime::fair_queue::FairQueue;
 use crate::runtime::links::Links;
@@ -30,7 +31,6 @@ use crate::runtime::mailbox::{Mailbox, Producer, Urgency, Weight};
 use crate::runtime::names::current_name_of;
 use crate::runtime::rate_limit::{OriginRate, PushRateLimiter};
 use crate::runtime::trace;
-use crate::site::is_sibling;
 
 /// The current trust state, replaced atomically when it changes.
 pub(crate) type SharedTrust = Arc<RwLock<Arc<Trust>>>;

@@ -10,13 +10,13 @@ use vatra_model::NodeKey;
 use vatra_replica::{Cost, Input};
 use vatra_transport::{Frame, Frames, LOW_BANDWIDTH_RTT, LinkEvent, LinkEvents, Mesh};
 
-use crate::runtime::clock::wall;
+use crate::clock::wall;
 use crate::runtime::driver::{DriverHandle, DriverInput};
 use crate::runtime::ingest::{Ingest, SharedTrust};
 use crate::runtime::links::{Disconnect, Links};
 use crate::runtime::mailbox::{Mailbox, Producer, Urgency, Weight};
 use crate::runtime::names::current_name_of;
-use crate::site::host::are_siblings;
+use crate::runtime::site::host::are_siblings;
 
 /// Interval between round-trip time reports to the core.
 const RTT_REPORT_INTERVAL: Duration = Duration::from_secs(1);

@@ -17,7 +17,6 @@ use vatra_stream::StoreId;
 use vatra_transport::{Identity, Mesh, MeshConfig, MeshEvents, MeshLimits};
 
 use super::address_book::AddressBook;
-use super::clock::Clock;
 use super::drill::Drills;
 use super::driver::{Driver, DriverHandle, DriverInput};
 use super::links::Links;
@@ -29,15 +28,14 @@ use super::scrub::Scrub;
 use super::search_index::SearchIndex;
 use super::serve_queue::ServeQueue;
 use super::served::ServedFile;
-use super::startup::{fence_path, start_core};
 use super::supervisor::start_threads;
 use crate::audit::AuditWriter;
-use crate::config::{FallbackSettings, NodeConfig};
-use crate::health::disk_wait::DiskWait;
-use crate::health::mesh_metrics;
-use crate::health::metrics::Metrics;
-use crate::runtime::startup::start_workers;
-use crate::site::{SiteHost, ledger_file};
+use crate::clock::Clock;
+use crate::config::{FallbackSettings, NodeConfig, ledger_file};
+use crate::metrics::disk_wait::DiskWait;
+use crate::metrics::{Metrics, mesh as mesh_metrics};
+use crate::runtime::site::SiteHost;
+use crate::startup::{fence_path, start_core, start_workers};
 
 pub(crate) async fn start_mesh(config: &NodeConfig) -> anyhow::Result<(Mesh, MeshEvents)> {
     let mut seed = *config.key.seed();
@@ -209,7 +207,6 @@ impl NodeRuntime {
             site,
             has_unchecked_sinks: false.into(),
             is_recovering: Arc::new(core.recovery().is_recovering.into()),
-            health: Arc::default(),
         });
 
         let address_book = AddressBook::load(reader)?;

@@ -12,7 +12,7 @@ use vatra_replica::Trust;
 use vatra_transport::{Admission, PeerAddress};
 
 use crate::config::{PeerConfig, PeerDiscovery};
-use crate::site::host::are_siblings;
+use crate::runtime::site::host::are_siblings;
 
 /// The operator's peer configuration.
 #[derive(Clone, Debug)]

@@ -13,8 +13,8 @@ use parking_lot::{Condvar, Mutex};
 use vatra_projection::rows::garbage;
 use vatra_store::{PageLimits, Reader, Space};
 
+use crate::clock::wall;
 use crate::maintenance::damaged;
-use crate::runtime::clock::wall;
 use crate::runtime::ingest::SharedTrust;
 use crate::runtime::search_index::SearchIndex;
 
@@ -93,7 +93,7 @@ impl Scrub {
             let started = Instant::now();
             let bytes = reader.disk_bytes();
             let compacted =
-                crate::maintenance::check_space(dir, bytes).and_then(|()| Ok(reader.compact()?));
+                crate::disk::check_space(dir, bytes).and_then(|()| Ok(reader.compact()?));
             pause += started.elapsed() * COMPACT_PAUSE_FACTOR;
 
             match compacted {

@@ -9,14 +9,14 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use vatra_transport::{Mesh, MeshEvents};
 
-use crate::health::metrics::Metrics;
+use crate::metrics::Metrics;
 use crate::runtime::driver::{Driver, DriverHandle};
 use crate::runtime::egress::Egress;
 use crate::runtime::ingest::Ingest;
 use crate::runtime::lifecycle;
 use crate::runtime::rate_limit::OriginRate;
 use crate::runtime::search_index::Indexer;
-use crate::site::{erase_claims, forward_claim_changes};
+use crate::runtime::site::{erase_claims, forward_claim_changes};
 
 /// A task that runs for the lifetime of the node.
 type TaskFuture = Pin<Box<dyn Future<Output = ()> + Send>>;

@@ -8,7 +8,7 @@ use vatra_store::Space;
 
 use super::*;
 use crate::maintenance::{FsckOutcome, fsck};
-use crate::runtime::startup;
+use crate::startup;
 
 fn check(dir: &Path) -> FsckOutcome {
     fsck(
@@ -469,7 +469,7 @@ async fn store_is_rebuilt_from_entries() {
     let repaired = crate::maintenance::rebuild(
         &config,
         crate::maintenance::Reading::Engine,
-        crate::runtime::clock::wall(),
+        crate::clock::wall(),
         &mut |_, _| (),
     )
     .expect("rebuild succeeds");

@@ -8,7 +8,7 @@ use vatra_model::{EntryHash, LogId, NodeKey, Secret, Seq};
 
 use super::*;
 use crate::maintenance::revoked;
-use crate::runtime::startup;
+use crate::startup;
 
 /// Returns a one-member charter that revokes `key`, keeping its entries up to `last_valid`.
 fn charter_revoking(key: NodeKey, last_valid: Vec<(LogId, Seq, EntryHash)>) -> Charter {

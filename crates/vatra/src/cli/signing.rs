@@ -12,12 +12,13 @@ use vatra_model::certificate::{NodeCertificate, SignedCertificate};
 use vatra_model::charter::Charter;
 use vatra_model::{MemberCode, NodeKey};
 use vatra_node::config::directory::{
-    NodePlan, PeerAddition, add_peers, create_private_dir, ensure_absent, install_key,
+    NodePlan, PeerAddition, add_peers, create_private_dir, ensure_absent,
 };
 use vatra_node::config::keys::{Key, KeyKind, Purpose};
 use vatra_node::config::layout::{PENDING_KEY_FILE, PENDING_REQUEST_FILE};
 use vatra_node::config::{CONFIG_FILE, EngineKind, NodeConfig, PeerDiscovery, decode_certificate};
 use vatra_node::maintenance;
+use vatra_node::maintenance::install_key;
 use vatra_node::privileges::as_owner;
 use vatra_store::replace_file;
 

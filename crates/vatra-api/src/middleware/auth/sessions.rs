@@ -16,7 +16,7 @@ const SESSIONS_MAX: usize = 1024;
 /// A signed-in browser. Its permissions are not stored, but derived from the current configuration.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Session {
-    /// Name of the token, or [`SSO_PREFIX`](vatra_node::SSO_PREFIX) followed by the name of the person.
+    /// Name of the token, or [`SSO_PREFIX`](vatra_node::config::SSO_PREFIX) followed by the name of the person.
     pub name: String,
     /// Time of the sign-in.
     pub created: WallMs,

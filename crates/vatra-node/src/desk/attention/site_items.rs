@@ -12,7 +12,7 @@ use super::diff::truncated;
 use crate::desk::Desk;
 use crate::desk::roster::{COVERAGE_MS, MemberRoster};
 use crate::health::{ISOLATED_AFTER_MS, prevents_storing};
-use crate::site::sink_trust::Settings;
+use crate::sink_trust::Settings;
 
 /// Time for which a node may fail to store without an item. A sibling takes over its pagers in less.
 const NODE_FAILURE_GRACE_MS: u64 = 10_000;

@@ -18,8 +18,8 @@ use super::Inbox;
 use super::collection::Group;
 use super::storage::{Entry, InboxStorage};
 use super::submissions::parse_envelope;
+use crate::clock::wall;
 use crate::import::plan::related_items;
-use crate::runtime::clock::wall;
 
 /// The decision on a submission whose alert is erased. It replaces an earlier one, whose reason may quote the draft.
 const ERASED: &str = "erased with its alert";

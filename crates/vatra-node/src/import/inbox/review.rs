@@ -18,11 +18,11 @@ use super::submissions::{Parsed, Proposal, read_items};
 use super::targets::Targets;
 use crate::audit::{AuditEvent, is_restricted};
 use crate::caller::Caller;
+use crate::clock::wall;
 use crate::delivery::source_key;
 use crate::import::pipeline::Mode;
 use crate::import::plan::{ABSENT, Plan, Step};
 use crate::read::ImportScope;
-use crate::runtime::clock::wall;
 
 impl Inbox {
     /// Lists the submissions within the caller's clearance, oldest first.

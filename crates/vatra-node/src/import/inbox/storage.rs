@@ -15,7 +15,7 @@ use vatra_model::WallMs;
 use vatra_store::{create_private_dir, replace_file};
 
 use super::collection::Collection;
-use crate::runtime::clock::wall;
+use crate::clock::wall;
 
 /// Maximum number of pending submissions per submitter.
 pub(super) const PENDING_MAX: usize = 5_000;

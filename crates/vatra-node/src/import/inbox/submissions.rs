@@ -20,9 +20,9 @@ use vatra_model::view::WallUs;
 use super::collection::{CollectedDraft, Group, Request};
 use super::storage::{Entry, InboxStorage};
 use crate::caller::Caller;
+use crate::clock::wall;
 use crate::import::pipeline::Provenance;
 use crate::import::{add_left_out, admit};
-use crate::runtime::clock::wall;
 
 /// Maximum number of alerts in one TAXII request.
 const DRAFTS_MAX: usize = 1_000;

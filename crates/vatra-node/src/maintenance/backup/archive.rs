@@ -200,7 +200,7 @@ fn extract_file(
     let dir = path.parent().unwrap_or(path);
     create_private_dir(dir).with_context(|| display_path(dir))?;
     // A running node must not lose the space for its own writes.
-    crate::maintenance::check_space(dir, entry.size())?;
+    crate::disk::check_space(dir, entry.size())?;
 
     let file = File::options()
         .write(true)

@@ -30,7 +30,7 @@ use crate::maintenance::files::{copy_store, display_path, remove_dir, sync, sync
 use crate::maintenance::fsck;
 use crate::maintenance::rebuild::{Reading, StagedStore};
 use crate::privileges::as_owner;
-use crate::runtime::startup::fence_path;
+use crate::startup::fence_path;
 
 /// Maximum size of an age identity file, in bytes.
 const IDENTITY_BYTES_MAX: usize = 64 * 1024;

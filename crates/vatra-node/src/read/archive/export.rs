@@ -13,9 +13,9 @@ use vatra_store::Snapshot;
 
 use super::{Archive, ArchiveEntry};
 use crate::audit::is_restricted;
+use crate::clock::wall;
 use crate::errors::{disk_error, store_read_error};
 use crate::read::visible_records::VisibleRecords;
-use crate::runtime::clock::wall;
 
 /// A record loaded for export.
 pub struct ExportedRecord {

@@ -4,18 +4,17 @@ use std::sync::atomic::AtomicU64;
 use parking_lot::RwLock;
 use vatra_api_types::limits::PAGE_ITEMS_MAX;
 use vatra_api_types::{Role, Since};
-use vatra_stream::Filter;
-
 use vatra_model::schema::enums::Tlp;
 use vatra_model::{Change, WallMs};
 use vatra_projection::listing::Listing;
 use vatra_projection::testing::{LT, ProjectorFixture, UA, create, response_edit};
 use vatra_store::{Commit, EntryRow};
+use vatra_stream::Filter;
 
 use super::*;
 use crate::caller::Caller;
+use crate::clock::wall;
 use crate::read::visibility::Scope;
-use crate::runtime::clock::wall;
 use crate::runtime::search_index::SearchIndex;
 
 /// Runs `work` on the records of `fixture` that a caller with `clearance` sees.

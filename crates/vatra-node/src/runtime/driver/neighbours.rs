@@ -9,10 +9,9 @@ use vatra_replica::Trust;
 use vatra_transport::LinkId;
 
 use super::{Driver, HOUSEKEEPING_INTERVAL};
-
 use crate::runtime::address_book::AddressBook;
 use crate::runtime::peer_policy::{Bans, PeerPolicy};
-use crate::site::host::are_siblings;
+use crate::runtime::site::host::are_siblings;
 
 /// Time after startup during which a node in a large mesh relies on its neighbours to reach the other nodes, rather
 /// than dialling them.

@@ -18,7 +18,7 @@ use vatra_transport::{Lane, SendError};
 
 use super::{Driver, DriverInput, ROUND_CHANGES_MAX, Urgency, Weight};
 use crate::audit::AuditEvent;
-use crate::runtime::clock::wall;
+use crate::clock::wall;
 use crate::runtime::egress::frames_of;
 use crate::runtime::links::{Disconnect, Sender, encode};
 use crate::runtime::names::name_of;
@@ -334,7 +334,7 @@ impl Driver {
                     "opened new incarnation; missing entries of the previous one will be fetched from peers"
                 );
                 if reason == vatra_replica::IncarnationReason::StaleStore {
-                    crate::site::on_rollback(&self.shared);
+                    crate::runtime::site::on_rollback(&self.shared);
                 }
             }
             Event::CharterInstalled { epoch } => {

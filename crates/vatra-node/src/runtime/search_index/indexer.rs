@@ -19,7 +19,7 @@ use vatra_search::{Index, IndexError};
 use vatra_store::PAGE_ROWS_MAX;
 
 use super::State;
-use crate::bundles::RESERVED_BYTES;
+use crate::disk::RESERVED_BYTES;
 use crate::runtime::driver::DriverHandle;
 
 /// Interval at which the backlog is checked while no search is waiting.

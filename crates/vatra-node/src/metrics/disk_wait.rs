@@ -11,7 +11,7 @@ use prometheus_client::metrics::histogram::Histogram;
 use vatra_api_types::{ServiceError, ServiceErrorKind};
 use vatra_core::DiskObserver;
 
-use crate::health::metrics::Metrics;
+use crate::metrics::Metrics;
 
 /// Duration after which a write counts as stalled and new write requests are rejected.
 const STALL_THRESHOLD: Duration = Duration::from_secs(5);

@@ -16,7 +16,8 @@ use vatra_site::{Host, Row, RowChange, Sibling};
 use vatra_store::Reader;
 use vatra_transport::{Lane, Mesh};
 
-use crate::runtime::clock::wall;
+use crate::clock::wall;
+use crate::config::{is_sibling, ledger_file};
 use crate::runtime::driver::DriverInput;
 use crate::runtime::ingest::SharedTrust;
 use crate::runtime::links::{Links, encode};
@@ -34,11 +35,6 @@ pub(crate) struct SiteHost {
     pub(crate) mesh: Mesh,
     pub(crate) reader: Reader,
     pub(crate) packer: Mutex<Packer>,
-}
-
-/// Returns whether `other` is a different node in the same site.
-pub(crate) fn is_sibling(me: &NodeCertificate, other: &NodeCertificate) -> bool {
-    (other.member, &other.site) == (me.member, &me.site) && other.key != me.key
 }
 
 /// Returns whether the two keys belong to different, known nodes of one site.
@@ -180,7 +176,7 @@ impl Host for SiteHost {
     }
 
     fn save_ledger(&self, bytes: &[u8]) -> Result<(), String> {
-        super::ledger_file::save(&self.dir, bytes).map_err(|error| error.to_string())
+        ledger_file::save(&self.dir, bytes).map_err(|error| error.to_string())
     }
 
     fn now(&self) -> WallMs {

@@ -13,11 +13,11 @@ use vatra_replica::{Now, Workers};
 use vatra_store::{Fence, MemoryDisk, OpenError, OpenOptions, Store};
 use vatra_stream::StoreId;
 
-use super::crash_marker::CrashMarkerFile;
 use crate::config::layout::{CRASH_MARKER_FILE, FENCE_FILE};
 use crate::config::{EngineKind, NodeConfig};
-use crate::health::disk_wait::DiskWait;
-use crate::health::metrics::Metrics;
+use crate::crash_marker::CrashMarkerFile;
+use crate::metrics::Metrics;
+use crate::metrics::disk_wait::DiskWait;
 
 /// Opens or creates the node's store and starts a core on it. The core reports its writes to `disk_wait`.
 pub(crate) fn start_core(

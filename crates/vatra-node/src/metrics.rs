@@ -1,5 +1,7 @@
 //! The node's Prometheus metrics, served at `/metrics`.
 
+pub mod disk_wait;
+pub mod mesh;
 mod process;
 
 use std::sync::Arc;
@@ -334,7 +336,7 @@ mod tests {
 
     #[test]
     fn documented_metrics_are_registered() {
-        let manual = include_str!("../../../../docs/reference/metrics.md");
+        let manual = include_str!("../../../docs/reference/metrics.md");
         let mut registry = Registry::default();
         let metrics = Metrics::register(&mut registry);
 

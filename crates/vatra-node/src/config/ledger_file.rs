@@ -67,7 +67,7 @@ pub(crate) fn keep_policy(dir: &Path) -> anyhow::Result<()> {
     Ok(save(dir, &codec::encode_serde(&state.policy()))?)
 }
 
-pub(super) fn save(dir: &Path, bytes: &[u8]) -> io::Result<()> {
+pub(crate) fn save(dir: &Path, bytes: &[u8]) -> io::Result<()> {
     let content = [&Sha256::digest(bytes)[..], bytes].concat();
     replace_file(&dir.join(SITE_STATE_FILE), &content)
 }

@@ -1,9 +1,6 @@
 //! Integration with the site's Raft group, which replicates claims and named subscriptions among the nodes of one site.
 
-mod cursors;
 pub(crate) mod host;
-pub(crate) mod ledger_file;
-pub(crate) mod sink_trust;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -12,8 +9,7 @@ use std::time::Duration;
 
 use vatra_site::Command;
 
-pub(crate) use self::cursors::PortableCursors;
-pub(crate) use self::host::{SiteHost, is_sibling};
+pub(crate) use self::host::SiteHost;
 use crate::runtime::driver::DriverHandle;
 
 /// Interval between checks for claims on erased alerts.

@@ -30,10 +30,10 @@ use vatra_sinks::{SinkConfig, SinkKind};
 use vatra_site::{SUBSCRIPTIONS_MAX, Subscription, Version};
 use vatra_store::replace_file;
 
+use crate::clock::wall;
 use crate::config::layout::ACCEPTED_SINKS_FILE;
 use crate::config::retired_keys::{OwnKey, own_keys};
 use crate::config::{NodeConfig, TokenConfig, TokenRole, decode_certificate, read_file};
-use crate::runtime::clock::wall;
 
 /// Domain-separation label of the creator's signature.
 const SIGNATURE_LABEL: &str = "vatra sink v1";
