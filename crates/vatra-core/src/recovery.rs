@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 use vatra_model::charter::Charter;
+use vatra_model::schema;
 use vatra_model::{MemberCode, MonoMs, codec};
 use vatra_replica::Now;
 use vatra_store::{Commit, CommitError, MetaKey, Reader};
@@ -124,7 +125,8 @@ impl NodeCore {
         // withheld.
         if !self.backlog.recovery.is_digest_current && self.is_caught_up() && !self.has_quarantine()
         {
-            self.replica.set_digest(self.projector.state.digest);
+            self.replica
+                .set_digest(self.projector.state.digest, schema::fingerprint());
             self.backlog.recovery.is_digest_current = true;
         }
         self.replica.compare_digests(now);

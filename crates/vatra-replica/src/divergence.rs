@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use vatra_model::wire::StateDigest;
-use vatra_model::{MonoMs, NodeKey, Sha256, schema};
+use vatra_model::{MonoMs, NodeKey, Sha256};
 
 use crate::{Now, Replica};
 
@@ -65,11 +65,13 @@ impl Divergence {
 
 impl Replica {
     /// Announces `views` as the digest of the current entries. Call this only while all of them are durable and applied.
-    pub fn set_digest(&mut self, views: [u8; 32]) {
+    ///
+    /// `schema` identifies the rules by which the views were derived. Digests under different rules are not compared.
+    pub fn set_digest(&mut self, views: [u8; 32], schema: [u8; 32]) {
         let mut inputs = Sha256::new()
             .chain_update(self.frontier().hash())
             .chain_update(self.trust.charter().state_hash())
-            .chain_update(schema::fingerprint());
+            .chain_update(schema);
 
         // Entries beyond a gap are applied too, but the frontier does not cover them.
         for (_, state) in self.logs.iter() {
